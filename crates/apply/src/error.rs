@@ -7,18 +7,18 @@ use kontiki_types::GroupId;
 
 /// A fatal error of the apply stage. The node must exit.
 #[derive(Debug)]
-pub struct Trouble {
+pub struct StageError {
     /// The affected group.
     pub group: GroupId,
     /// A human-readable description.
     pub reason: String,
     /// The consequence for the group's state.
-    pub kind: TroubleKind,
+    pub kind: StageErrorKind,
 }
 
 /// The consequence of a fatal error for the group's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TroubleKind {
+pub enum StageErrorKind {
     /// None: the next startup uses the state as is.
     Failure,
     /// The stored state is unreadable, and may be corrupt.
@@ -27,32 +27,32 @@ pub enum TroubleKind {
     Difference,
 }
 
-impl Trouble {
+impl StageError {
     /// Classifies a state machine error.
-    pub fn of(group: GroupId, error: &MachineError) -> Self {
+    pub fn from_machine_error(group: GroupId, error: &MachineError) -> Self {
         let kind = match error {
-            error if error.is_damage() => TroubleKind::Damage,
-            error if error.is_difference() => TroubleKind::Difference,
-            _ => TroubleKind::Failure,
+            error if error.is_damage() => StageErrorKind::Damage,
+            error if error.is_difference() => StageErrorKind::Difference,
+            _ => StageErrorKind::Failure,
         };
         Self { group, reason: error.to_string(), kind }
     }
 
     /// Creates an error for a stored state that is unreadable.
     pub fn damage(group: GroupId, reason: String) -> Self {
-        Self { group, reason, kind: TroubleKind::Damage }
+        Self { group, reason, kind: StageErrorKind::Damage }
     }
 
     /// Creates an error for a failed operation that left the state intact.
     pub(crate) fn failed(group: GroupId, context: &str, error: impl fmt::Display) -> Self {
-        Self { group, reason: format!("{context}: {error}"), kind: TroubleKind::Failure }
+        Self { group, reason: format!("{context}: {error}"), kind: StageErrorKind::Failure }
     }
 }
 
-impl fmt::Display for Trouble {
+impl fmt::Display for StageError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "group {}: {}", self.group, self.reason)
     }
 }
 
-impl std::error::Error for Trouble {}
+impl std::error::Error for StageError {}

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kontiki_kv::{Checked, Gate, KeyEvent, Outcome};
 use kontiki_raft::{Entries, Receipt, RestartError, SnapshotMeta, StorageSpace};
-use kontiki_replica::{Answer, Caller, Core, Opened, Question};
+use kontiki_replica::{Answer, Caller, Core, Opened, PendingRead};
 use kontiki_shard::Configuration;
 use kontiki_storage::engine::Presence;
 use kontiki_types::{ClusterVersion, GroupId, Index, LogId, LogTime, Member, Slot};
@@ -105,14 +105,14 @@ pub enum Event {
         /// The group.
         group: GroupId,
         /// The reads.
-        reads: Vec<Question>,
+        reads: Vec<PendingRead>,
     },
     /// Reads hit a slot that is frozen or not owned.
     Barred {
         /// The group.
         group: GroupId,
         /// The reads, each with the slot and its gate.
-        reads: Vec<(Question, Slot, Gate)>,
+        reads: Vec<(PendingRead, Slot, Gate)>,
     },
     /// Answers to the core's internal reads and to reads forwarded by other nodes.
     Answered(Vec<(Caller, Answer)>),
@@ -187,7 +187,7 @@ impl Event {
     ///
     /// # Errors
     /// Fails if a new replica cannot be opened.
-    pub fn tell(self, core: &mut Core) -> Result<(), RestartError> {
+    pub fn deliver(self, core: &mut Core) -> Result<(), RestartError> {
         match self {
             Self::Persisted(receipts) => {
                 for (group, receipt) in receipts {
@@ -200,22 +200,22 @@ impl Event {
             Self::StorageSpace(space) => core.set_storage_space(space),
             Self::Applied { group, applied, log_time, next_due, outcomes, events } => {
                 core.applied(group, applied, log_time, next_due, outcomes);
-                core.told(group, events);
+                core.publish_key_events(group, events);
             }
             Self::ScriptsTookEffect { group, entries } => core.scripts_took_effect(group, &entries),
-            Self::Sized { group, size } => core.sized(group, size),
-            Self::Exceeds { group, excess } => core.exceeds(group, excess),
+            Self::Sized { group, size } => core.record_size(group, size),
+            Self::Exceeds { group, excess } => core.record_excess(group, excess),
             Self::Victims { group, victims } => core.victims(group, victims),
-            Self::Changed { group, keys } => core.changed(group, keys),
-            Self::Joints { group } => core.joints_changed(group),
-            Self::Raised { group, level: version } => core.raised(group, version),
-            Self::DirectoryRaised(version) => core.directory_raised(version),
+            Self::Changed { group, keys } => core.blocked_keys_changed(group, keys),
+            Self::Joints { group } => core.txns_changed(group),
+            Self::Raised { group, level: version } => core.group_upgraded(group, version),
+            Self::DirectoryRaised(version) => core.directory_upgraded(version),
             Self::Checked { group, checked } => core.checked(group, checked),
-            Self::Due { group, reads } => core.due(group, reads),
-            Self::Barred { group, reads } => core.barred(group, reads),
+            Self::Due { group, reads } => core.retry_expiring_reads(group, reads),
+            Self::Barred { group, reads } => core.reroute_reads(group, reads),
             Self::Answered(answers) => core.answered(answers),
             Self::Stewarded { group, configuration } => {
-                core.stewarded(group);
+                core.ownership_changed(group);
                 if let Some(configuration) = configuration {
                     core.set_configuration(configuration);
                 }

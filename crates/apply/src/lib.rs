@@ -5,9 +5,9 @@
 //! threads, and the simulator drives it step by step:
 //!
 //! - [`open_log`], [`bootstrap_groups`] and [`Opener`] recover the replicas at startup.
-//! - [`Stage`] owns the state machines. It takes work and collects the outputs in [`Done`]. Slow
+//! - [`Stage`] owns the state machines. It takes work and collects the outputs in [`Outputs`]. Slow
 //!   work becomes a [`BackgroundJob`], which runs concurrently with the stage.
-//! - [`LogDriver`] wraps the log, and [`carry_out`] executes log requests in order.
+//! - [`LogDriver`] wraps the log, and [`run_migration`] executes log requests in order.
 //! - [`Event`] reports completions, which the event loop delivers to the core.
 //! - [`notes`] stores per-group metadata in the data directory.
 
@@ -24,15 +24,17 @@ mod stage;
 mod startup;
 mod transfers;
 
-pub use error::{Trouble, TroubleKind};
+pub use error::{StageError, StageErrorKind};
 pub use event::Event;
-pub use log_driver::{Batches, LogDriver, LogWork, Receipts, carry_out};
+pub use log_driver::{Batches, LogDriver, LogRequest, Receipts, execute_log_requests};
 pub use machine::{configuration, machine};
 pub use offload::Offloaded;
-pub use snapshot_import::{Adopted, Filled, Filling, Lost};
-pub use stage::{BackgroundJob, Done, LongRead, Stage, Task};
-pub use startup::{Found, Opener, OpeningError, Replicas, Whole, bootstrap_groups, open_log};
-pub use transfers::{Building, TransferCounts, Transfers};
+pub use snapshot_import::{FetchedSnapshot, ImportResult, LostReplica, SnapshotImport};
+pub use stage::{BackgroundJob, LongRead, Outputs, Stage, Task};
+pub use startup::{
+    OpenOutcome, OpenedReplica, Opener, OpeningError, Replicas, bootstrap_groups, open_log,
+};
+pub use transfers::{SnapshotBuild, TransferCounts, Transfers};
 
 #[doc(hidden)]
 pub use compat::*;

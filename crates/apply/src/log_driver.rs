@@ -13,7 +13,7 @@ use tracing::error;
 use crate::event::Event;
 
 /// A request to the log. Requests are executed in order.
-pub enum LogWork {
+pub enum LogRequest {
     /// Makes the batch durable.
     Write(GroupId, WriteBatch<Bytes>),
     /// Reads entries for a follower.
@@ -80,34 +80,34 @@ pub type Receipts = Vec<(GroupId, Receipt)>;
 ///
 /// # Errors
 /// Fails if the log has failed. The state of its tail is then unknown.
-pub fn carry_out<L: LogDriver>(
+pub fn execute_log_requests<L: LogDriver>(
     driver: &mut L,
-    requests: impl Iterator<Item = LogWork>,
+    requests: impl Iterator<Item = LogRequest>,
     receipts: &mut Receipts,
 ) -> Result<(), LogError> {
     let mut batches = Batches::new();
     for request in requests {
         match request {
-            LogWork::Write(group, batch) => batches.push((group, batch)),
-            LogWork::Begin(group, base, opened) => {
+            LogRequest::Write(group, batch) => batches.push((group, batch)),
+            LogRequest::Begin(group, base, opened) => {
                 driver.write(&mut batches, receipts)?;
                 driver.change(|log| log.create_group(group, base.clone()))?;
                 driver.tell(Event::Opened(opened));
             }
-            LogWork::Adopt(opened) => {
+            LogRequest::Adopt(opened) => {
                 driver.write(&mut batches, receipts)?;
                 let adopted = adopt(driver, *opened)?;
                 driver.tell(Event::Opened(Box::new(adopted)));
             }
-            LogWork::Forget(group, member) => {
+            LogRequest::Forget(group, member) => {
                 driver.write(&mut batches, receipts)?;
                 driver.change(|log| log.forget_group(group))?;
                 driver.tell(Event::Closed { group, member });
             }
             // The requested entries were written long ago, so the read need not be ordered with the
             // writes.
-            LogWork::Read { group, to, from, max } => {
-                let entries = read(driver.log(), group, from, max).into();
+            LogRequest::Read { group, to, from, max } => {
+                let entries = read_entries(driver.log(), group, from, max).into();
                 driver.tell(Event::EntriesRead { group, to, from, entries });
             }
         }
@@ -117,7 +117,12 @@ pub fn carry_out<L: LogDriver>(
 
 /// Reads entries, or returns none if the log is corrupt. The follower then gets a snapshot, and the
 /// next startup reports what is lost.
-fn read<D: Disk>(log: &Log<D>, group: GroupId, from: Index, max: usize) -> Vec<Entry<Bytes>> {
+fn read_entries<D: Disk>(
+    log: &Log<D>,
+    group: GroupId,
+    from: Index,
+    max: usize,
+) -> Vec<Entry<Bytes>> {
     log.read(group, from, max).unwrap_or_else(|error| {
         error!(%group, %from, %error, "cannot read log entries");
         Vec::new()

@@ -12,7 +12,7 @@ use kontiki_types::{GroupId, LogTime};
 /// # Errors
 /// Fails if the state cannot be read.
 pub fn machine<S: Store>(store: S) -> Result<Machine<S>, MachineError> {
-    Machine::open(store)?.with_stewards(Box::new(OwnershipBuilder))
+    Machine::open(store)?.with_ownership_factory(Box::new(OwnershipBuilder))
 }
 
 /// Returns the controller's latest applied slot configuration, or `None` for other groups.
@@ -20,9 +20,9 @@ pub fn configuration<S: Store>(group: GroupId, machine: &Machine<S>) -> Option<A
     if group != CONTROLLER {
         return None;
     }
-    let query = ownership::ask(&Query::Configuration { at: None });
+    let query = ownership::encode_query(&Query::Configuration { at: None });
     let Ok(QueryAnswer::Reply(reply)) = machine.query(&query, LogTime(0)) else { return None };
-    match ownership::answered(&reply) {
+    match ownership::decode_query_reply(&reply) {
         Ok(Answer::Configuration { found, .. }) => found.map(Arc::new),
         _ => None,
     }

@@ -2,33 +2,36 @@
 //!
 //! If a store is created sharded, every directory holds the initial configuration of every group,
 //! including the controller. Each group's initial slots are derived from these configurations
-//! ([`Beginning`]), so the first startup needs no consensus. All other metadata is stored in
+//! ([`InitialOwnership`]), so the first startup needs no consensus. All other metadata is stored in
 //! one-line notes, whose names are part of the directory format.
 
 use std::sync::Arc;
 
 use kontiki_replica::FIRST_GROUP;
-use kontiki_replica::ownership::{Beginning, CONTROLLER};
+use kontiki_replica::ownership::{CONTROLLER, InitialOwnership};
 use kontiki_replica::placement::CONTROLLER_REPLICAS_MAX;
 use kontiki_shard::{Configuration, Controller, GroupRef};
 use kontiki_storage::directory::{Directory, DirectoryError};
 use kontiki_storage::disk::Disk;
 use kontiki_types::{ClusterVersion, GroupId, Member, NodeId, ReplicaId};
 
+#[doc(hidden)]
+pub use crate::compat::renamed::notes::*;
+
 /// The replica id of a group's initial members. Replicas added later get higher ids.
-pub const FOUNDING_REPLICA: ReplicaId = ReplicaId(1);
+pub const INITIAL_REPLICA: ReplicaId = ReplicaId(1);
 
 /// The note that records that the log was created.
-const LOG_BEGUN: &str = "log-begun";
+const LOG_CREATED_NOTE: &str = "log-begun";
 
 /// The note that records the initial members' directory version.
-const FOUNDERS_LEVEL: &str = "founders-level";
+const BOOTSTRAP_VERSION_NOTE: &str = "founders-level";
 
 fn replica_note(group: GroupId) -> String {
     format!("replica-{group}")
 }
 
-fn beginning_note(group: GroupId) -> String {
+fn initial_state_note(group: GroupId) -> String {
     format!("begins-{group}")
 }
 
@@ -36,14 +39,14 @@ fn damage_note(group: GroupId) -> String {
     format!("damaged-{group}")
 }
 
-fn difference_note(group: GroupId) -> String {
+fn divergence_note(group: GroupId) -> String {
     format!("differs-{group}")
 }
 
 /// Returns this directory's member identity in `group`.
 pub fn member<D: Disk>(directory: &Directory<D>, group: GroupId) -> Member {
     let replica = directory.note(&replica_note(group)).and_then(|note| note.parse().ok());
-    as_replica(directory, replica.map_or(FOUNDING_REPLICA, ReplicaId))
+    as_replica(directory, replica.map_or(INITIAL_REPLICA, ReplicaId))
 }
 
 /// Returns this directory's member identity with the given replica id.
@@ -65,21 +68,21 @@ pub fn set_replica<D: Disk>(
 }
 
 /// Returns whether the directory has ever had a log.
-pub fn has_begun_log<D: Disk>(directory: &Directory<D>) -> bool {
-    directory.note(LOG_BEGUN).is_some()
+pub fn has_created_log<D: Disk>(directory: &Directory<D>) -> bool {
+    directory.note(LOG_CREATED_NOTE).is_some()
 }
 
 /// Durably records that the directory has a log.
 ///
 /// # Errors
 /// Fails if the directory cannot be written.
-pub fn set_log_begun<D: Disk>(directory: &mut Directory<D>) -> Result<(), DirectoryError> {
-    directory.set_note(LOG_BEGUN, "yes")
+pub fn set_log_created<D: Disk>(directory: &mut Directory<D>) -> Result<(), DirectoryError> {
+    directory.set_note(LOG_CREATED_NOTE, "yes")
 }
 
 /// Returns the version that all initial members' directories had at bootstrap.
-pub fn founders_level<D: Disk>(directory: &Directory<D>) -> ClusterVersion {
-    let version = directory.note(FOUNDERS_LEVEL).and_then(|version| version.parse().ok());
+pub fn bootstrap_version<D: Disk>(directory: &Directory<D>) -> ClusterVersion {
+    let version = directory.note(BOOTSTRAP_VERSION_NOTE).and_then(|version| version.parse().ok());
     version.map_or(ClusterVersion::FIRST, ClusterVersion::at_most)
 }
 
@@ -88,13 +91,13 @@ pub fn founders_level<D: Disk>(directory: &Directory<D>) -> ClusterVersion {
 ///
 /// # Errors
 /// Fails if the directory cannot be written.
-pub fn set_founders_level<D: Disk>(
+pub fn set_bootstrap_version<D: Disk>(
     directory: &mut Directory<D>,
     version: ClusterVersion,
 ) -> Result<(), DirectoryError> {
     match version {
         ClusterVersion::FIRST => Ok(()),
-        version => directory.set_note(FOUNDERS_LEVEL, &version.to_string()),
+        version => directory.set_note(BOOTSTRAP_VERSION_NOTE, &version.to_string()),
     }
 }
 
@@ -119,7 +122,7 @@ pub fn set_damage<D: Disk>(
 ///
 /// # Errors
 /// Fails if the directory cannot be written.
-pub fn forget_damage<D: Disk>(
+pub fn clear_damage<D: Disk>(
     directory: &mut Directory<D>,
     group: GroupId,
 ) -> Result<(), DirectoryError> {
@@ -127,20 +130,20 @@ pub fn forget_damage<D: Disk>(
 }
 
 /// Returns how a group's state diverged from its leader's, if it did.
-pub fn difference<D: Disk>(directory: &Directory<D>, group: GroupId) -> Option<&str> {
-    directory.note(&difference_note(group))
+pub fn divergence<D: Disk>(directory: &Directory<D>, group: GroupId) -> Option<&str> {
+    directory.note(&divergence_note(group))
 }
 
 /// Durably records how a group's state diverged from its leader's.
 ///
 /// # Errors
 /// Fails if the directory cannot be written.
-pub fn set_difference<D: Disk>(
+pub fn set_divergence<D: Disk>(
     directory: &mut Directory<D>,
     group: GroupId,
     reason: &str,
 ) -> Result<(), DirectoryError> {
-    directory.set_note(&difference_note(group), &one_line(reason))
+    directory.set_note(&divergence_note(group), &one_line(reason))
 }
 
 fn one_line(text: &str) -> String {
@@ -175,10 +178,10 @@ pub fn set_initials<D: Disk>(
 
 /// Returns the store's first slot configuration, if it was created sharded. A node uses it until it
 /// learns of a newer one.
-pub fn founding_configuration<D: Disk>(directory: &Directory<D>) -> Option<Arc<Configuration>> {
-    match beginning(directory, CONTROLLER)? {
-        Beginning::FoundingController(groups) => {
-            Some(Arc::new(Controller::founding(&groups).configuration().clone()))
+pub fn initial_configuration<D: Disk>(directory: &Directory<D>) -> Option<Arc<Configuration>> {
+    match initial_state(directory, CONTROLLER)? {
+        InitialOwnership::FoundingController(groups) => {
+            Some(Arc::new(Controller::bootstrap(&groups).configuration().clone()))
         }
         _ => None,
     }
@@ -188,33 +191,38 @@ pub fn founding_configuration<D: Disk>(directory: &Directory<D>) -> Option<Arc<C
 ///
 /// # Errors
 /// Fails if the directory cannot be written.
-pub fn set_beginning<D: Disk>(
+pub fn set_initial_state<D: Disk>(
     directory: &mut Directory<D>,
     group: GroupId,
-    initial_state: &Beginning,
+    initial_state: &InitialOwnership,
 ) -> Result<(), DirectoryError> {
     let text = match initial_state {
-        Beginning::Joined(GroupRef { joined, .. }) => format!("joined {joined}"),
-        Beginning::AdoptingController { group, nodes } => {
+        InitialOwnership::Joined(GroupRef { joined, .. }) => format!("joined {joined}"),
+        InitialOwnership::AdoptingController { group, nodes } => {
             let nodes: Vec<_> = nodes.iter().map(ToString::to_string).collect();
             format!("adopts {group} {}", nodes.join(","))
         }
         // Derived from the initial configurations.
-        Beginning::FoundingController(_) | Beginning::FoundingGroup { .. } => return Ok(()),
+        InitialOwnership::FoundingController(_) | InitialOwnership::FoundingGroup { .. } => {
+            return Ok(());
+        }
     };
-    directory.set_note(&beginning_note(group), &text)
+    directory.set_note(&initial_state_note(group), &text)
 }
 
-fn read_beginning(group: GroupId, note: &str) -> Option<Beginning> {
+fn parse_initial_state(group: GroupId, note: &str) -> Option<InitialOwnership> {
     let mut words = note.split(' ');
     match (words.next()?, words.next()?, words.next()) {
         ("joined", joined, None) => {
-            Some(Beginning::Joined(GroupRef { id: group, joined: joined.parse().ok()? }))
+            Some(InitialOwnership::Joined(GroupRef { id: group, joined: joined.parse().ok()? }))
         }
         ("adopts", adopted, Some(nodes)) => {
             let nodes = nodes.split(',').map(|node| node.parse().ok().map(NodeId));
             let group = GroupId(adopted.parse().ok()?);
-            Some(Beginning::AdoptingController { group, nodes: nodes.collect::<Option<_>>()? })
+            Some(InitialOwnership::AdoptingController {
+                group,
+                nodes: nodes.collect::<Option<_>>()?,
+            })
         }
         _ => None,
     }
@@ -222,17 +230,20 @@ fn read_beginning(group: GroupId, note: &str) -> Option<Beginning> {
 
 /// Returns a group's initial state. `None` means that the group started without slot ownership and
 /// serves every slot.
-pub fn beginning<D: Disk>(directory: &Directory<D>, group: GroupId) -> Option<Beginning> {
-    if let Some(note) = directory.note(&beginning_note(group)) {
-        return read_beginning(group, note);
+pub fn initial_state<D: Disk>(
+    directory: &Directory<D>,
+    group: GroupId,
+) -> Option<InitialOwnership> {
+    if let Some(note) = directory.note(&initial_state_note(group)) {
+        return parse_initial_state(group, note);
     }
     directory.initial(CONTROLLER)?;
     let data_groups = || directory.initials().filter(|(id, _)| *id != CONTROLLER);
     if group == CONTROLLER {
         let nodes = |members: &[Member]| members.iter().map(|member| member.node).collect();
         let data_groups = data_groups().map(|(id, members)| (id, nodes(members)));
-        return Some(Beginning::FoundingController(data_groups.collect()));
+        return Some(InitialOwnership::FoundingController(data_groups.collect()));
     }
     let index = data_groups().position(|(id, _)| id == group)?;
-    Some(Beginning::FoundingGroup { group, at: index, of: data_groups().count() })
+    Some(InitialOwnership::FoundingGroup { group, at: index, of: data_groups().count() })
 }

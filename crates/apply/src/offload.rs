@@ -12,24 +12,24 @@ use kontiki_storage::disk::Disk;
 use kontiki_storage::engine::{Engine, GroupStore};
 use kontiki_types::{ClusterVersion, GroupId, Index, LogId};
 
-use crate::error::Trouble;
+use crate::error::StageError;
 use crate::event::Event;
 use crate::machine::configuration;
-use crate::stage::{Done, Stage};
+use crate::stage::{Outputs, Stage};
 
 /// A group's state before applying entries, used to detect the changes that the event loop needs.
 struct StateBefore {
     applied: Index,
-    level: ClusterVersion,
-    joints: u64,
+    cluster_version: ClusterVersion,
+    txn_changes: u64,
 }
 
 impl StateBefore {
-    fn of<S: GroupStore>(machine: &Machine<S>) -> Self {
+    fn capture<S: GroupStore>(machine: &Machine<S>) -> Self {
         Self {
             applied: machine.applied().index,
-            level: machine.level(),
-            joints: machine.joint_changes(),
+            cluster_version: machine.cluster_version(),
+            txn_changes: machine.txn_changes(),
         }
     }
 }
@@ -49,7 +49,7 @@ impl<S: GroupStore> Offloaded<S> {
         self.group
     }
 
-    /// Applies the entry. The result must be passed to [`Stage::take_back`].
+    /// Applies the entry. The result must be passed to [`Stage::finish_offload`].
     #[must_use]
     pub fn run(mut self) -> Self {
         let mut outcomes = Vec::new();
@@ -60,7 +60,7 @@ impl<S: GroupStore> Offloaded<S> {
 
 impl<E: Engine, D: Disk> Stage<E, D> {
     /// Returns whether an entry scans large values. Returns false if the entry is already applied.
-    pub fn takes_long(&self, group: GroupId, id: LogId, payload: &Bytes) -> bool {
+    pub fn is_slow_entry(&self, group: GroupId, id: LogId, payload: &Bytes) -> bool {
         let machine = self.machines().get(group);
         machine.is_some_and(|machine| {
             machine.applied().index < id.index && machine.takes_long(payload)
@@ -75,8 +75,8 @@ impl<E: Engine, D: Disk> Stage<E, D> {
         &mut self,
         group: GroupId,
         batch: &'a [(LogId, Option<Bytes>)],
-        outputs: &mut Done<E, D>,
-    ) -> Result<&'a [(LogId, Option<Bytes>)], Trouble> {
+        outputs: &mut Outputs<E, D>,
+    ) -> Result<&'a [(LogId, Option<Bytes>)], StageError> {
         let Some(machine) = self.machines().get(group) else { return Ok(&[]) };
         let applied = machine.applied().index;
         let mut count = self.apply_prefix(group, batch, outputs)?;
@@ -95,13 +95,13 @@ impl<E: Engine, D: Disk> Stage<E, D> {
         &mut self,
         group: GroupId,
         batch: &[(LogId, Option<Bytes>)],
-        outputs: &mut Done<E, D>,
-    ) -> Result<usize, Trouble> {
+        outputs: &mut Outputs<E, D>,
+    ) -> Result<usize, StageError> {
         self.prepare(group);
         let waits_for_disk = self.waits_for_disk();
         // Discard entries that arrive after the replica was removed.
         let Some(machine) = self.machines_mut().get_mut(group) else { return Ok(batch.len()) };
-        let before = StateBefore::of(machine);
+        let before = StateBefore::capture(machine);
         // Skip entries that were queued before a snapshot superseded them.
         let skipped = batch.iter().take_while(|(id, _)| id.index <= before.applied).count();
         let new = &batch[skipped..];
@@ -110,21 +110,22 @@ impl<E: Engine, D: Disk> Stage<E, D> {
             machine.prefetch_replaced(new);
         }
         let mut outcomes = Vec::new();
-        let count =
-            machine.apply_prefix(new, &mut outcomes).map_err(|error| Trouble::of(group, &error))?;
+        let count = machine
+            .apply_prefix(new, &mut outcomes)
+            .map_err(|error| StageError::from_machine_error(group, &error))?;
         self.emit_apply_events(group, &before, outcomes, outputs);
         Ok(skipped + count)
     }
 
     /// Takes a group's state machine out of the stage, to apply a slow entry on another thread.
-    pub fn lend(
+    pub fn offload(
         &mut self,
         group: GroupId,
         entry: (LogId, Option<Bytes>),
     ) -> Option<Offloaded<E::Store>> {
         self.prepare(group);
         let machine = self.machines_mut().remove(group)?;
-        let before = StateBefore::of(&machine);
+        let before = StateBefore::capture(&machine);
         Some(Offloaded { group, machine, before, entry: [entry], outcomes: Ok(Vec::new()) })
     }
 
@@ -132,14 +133,14 @@ impl<E: Engine, D: Disk> Stage<E, D> {
     ///
     /// # Errors
     /// See [`Stage::apply`].
-    pub fn take_back(
+    pub fn finish_offload(
         &mut self,
         offloaded: Offloaded<E::Store>,
-        outputs: &mut Done<E, D>,
-    ) -> Result<(), Trouble> {
+        outputs: &mut Outputs<E, D>,
+    ) -> Result<(), StageError> {
         let Offloaded { group, machine, before, outcomes, .. } = offloaded;
         self.machines_mut().insert(group, machine);
-        let outcomes = outcomes.map_err(|error| Trouble::of(group, &error))?;
+        let outcomes = outcomes.map_err(|error| StageError::from_machine_error(group, &error))?;
         self.emit_apply_events(group, &before, outcomes, outputs);
         Ok(())
     }
@@ -150,7 +151,7 @@ impl<E: Engine, D: Disk> Stage<E, D> {
         group: GroupId,
         before: &StateBefore,
         outcomes: Vec<Outcome>,
-        outputs: &mut Done<E, D>,
+        outputs: &mut Outputs<E, D>,
     ) {
         let Some(machine) = self.machines_mut().get_mut(group) else { return };
         if !machine.effective_scripts().is_empty() {
@@ -170,16 +171,16 @@ impl<E: Engine, D: Disk> Stage<E, D> {
         if !keys.is_empty() {
             outputs.events.push(Event::Changed { group, keys });
         }
-        if machine.joint_changes() != before.joints {
+        if machine.txn_changes() != before.txn_changes {
             outputs.events.push(Event::Joints { group });
         }
-        if machine.level() != before.level {
-            outputs.events.push(Event::Raised { group, level: machine.level() });
+        if machine.cluster_version() != before.cluster_version {
+            outputs.events.push(Event::Raised { group, level: machine.cluster_version() });
         }
         if let Some(checked) = machine.checked().filter(|checked| checked.at > before.applied) {
             outputs.events.push(Event::Checked { group, checked });
         }
-        let changed_at = machine.stewarded();
+        let changed_at = machine.ownership_index();
         if self.record_ownership_change(group, changed_at) {
             let configuration =
                 self.machines().get(group).and_then(|machine| configuration(group, machine));

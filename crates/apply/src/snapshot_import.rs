@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use kontiki_kv::{Import, Machine};
 use kontiki_raft::{Recovered, SnapshotMeta};
-use kontiki_replica::placement::life_of;
+use kontiki_replica::placement::generation_of;
 use kontiki_storage::disk::Disk;
 use kontiki_storage::engine::{GroupStore, Persist as _};
 use kontiki_storage::snapshot::{SnapshotReceiver, Snapshots};
@@ -18,7 +18,7 @@ const READ_BYTES: usize = 1 << 20;
 
 /// A replica that still has its log but has lost its state.
 #[derive(Debug)]
-pub struct Lost {
+pub struct LostReplica {
     /// The group.
     pub group: GroupId,
     /// The replica.
@@ -27,13 +27,13 @@ pub struct Lost {
     pub recovered: Recovered<Bytes>,
 }
 
-impl Lost {
+impl LostReplica {
     /// Returns whether a snapshot can replace the lost state: the log must continue from it, and it
     /// must belong to the same generation of the group.
-    pub fn takes(&self, meta: &SnapshotMeta) -> bool {
-        let generation = life_of(self.member.replica);
+    pub fn accepts(&self, meta: &SnapshotMeta) -> bool {
+        let generation = generation_of(self.member.replica);
         let is_same_generation =
-            meta.membership.members().all(|member| life_of(member.replica) == generation);
+            meta.membership.members().all(|member| generation_of(member.replica) == generation);
         is_same_generation && meta.id.index >= self.base()
     }
 
@@ -45,9 +45,9 @@ impl Lost {
 
 /// A snapshot fetched from a peer to replace a lost state.
 #[derive(Debug)]
-pub struct Adopted {
+pub struct FetchedSnapshot {
     /// The replica.
-    pub lost: Lost,
+    pub lost: LostReplica,
     /// The snapshot, already stored among the node's snapshot files.
     pub meta: SnapshotMeta,
 }
@@ -57,12 +57,12 @@ pub(crate) struct IncomingSnapshot {
     pub(crate) group: GroupId,
     pub(crate) meta: Box<SnapshotMeta>,
     /// The replica, if the snapshot was fetched to replace its lost state.
-    pub(crate) lost: Option<Lost>,
+    pub(crate) lost: Option<LostReplica>,
 }
 
 /// A pending import: an empty state and the snapshot to load into it.
-pub struct Filling<S, D: Disk> {
-    pub(crate) arrival: IncomingSnapshot,
+pub struct SnapshotImport<S, D: Disk> {
+    pub(crate) snapshot: IncomingSnapshot,
     pub(crate) store: Result<S, BoxError>,
     /// The staged file, if the snapshot was just received.
     pub(crate) staged: Option<SnapshotReceiver<D>>,
@@ -70,34 +70,35 @@ pub struct Filling<S, D: Disk> {
 }
 
 /// The result of an import: the new state, or the error.
-pub struct Filled<S> {
-    pub(crate) arrival: IncomingSnapshot,
+pub struct ImportResult<S> {
+    pub(crate) snapshot: IncomingSnapshot,
     pub(crate) machine: Result<Machine<S>, BoxError>,
 }
 
-impl<S> Filled<S> {
+impl<S> ImportResult<S> {
     /// Returns the group.
     pub fn group(&self) -> GroupId {
-        self.arrival.group
+        self.snapshot.group
     }
 }
 
-impl<S: GroupStore, D: Disk> Filling<S, D> {
+impl<S: GroupStore, D: Disk> SnapshotImport<S, D> {
     /// Returns the group.
     pub fn group(&self) -> GroupId {
-        self.arrival.group
+        self.snapshot.group
     }
 
     /// Verifies the snapshot and imports it.
-    pub fn run(self) -> Filled<S> {
-        let Self { arrival: snapshot, store, staged, files } = self;
-        let machine =
-            store.and_then(|store| fill(&files, snapshot.group, &snapshot.meta, store, staged));
-        Filled { arrival: snapshot, machine }
+    pub fn run(self) -> ImportResult<S> {
+        let Self { snapshot, store, staged, files } = self;
+        let machine = store.and_then(|store| {
+            import_snapshot(&files, snapshot.group, &snapshot.meta, store, staged)
+        });
+        ImportResult { snapshot, machine }
     }
 }
 
-fn fill<S: GroupStore, D: Disk>(
+fn import_snapshot<S: GroupStore, D: Disk>(
     files: &Snapshots<D>,
     group: GroupId,
     meta: &SnapshotMeta,

@@ -16,8 +16,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use kontiki_kv::{Asked, EventFlags, Limit, Machine, OffloadedRead, QueryAnswer};
 use kontiki_raft::{Base, Config, Entries, EntryData, Membership, Recovered, SnapshotMeta};
-use kontiki_replica::ownership::{BEGINS_AFTER, Beginning};
-use kontiki_replica::{Answer, Caller, Failure, Opened, Question};
+use kontiki_replica::ownership::{BEGINS_AFTER, InitialOwnership};
+use kontiki_replica::{Answer, Caller, Failure, Opened, PendingRead};
 use kontiki_storage::directory::Directory;
 use kontiki_storage::disk::Disk;
 use kontiki_storage::engine::Engine;
@@ -26,13 +26,13 @@ use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClusterVersion, GroupId, GroupMap, Index, LogId, LogTime, Member};
 use tracing::{info, warn};
 
-use crate::error::Trouble;
+use crate::error::StageError;
 use crate::event::Event;
-use crate::log_driver::LogWork;
+use crate::log_driver::LogRequest;
 use crate::machine::{configuration, machine};
 use crate::notes;
-use crate::snapshot_import::{Adopted, Filled, Filling, IncomingSnapshot};
-use crate::transfers::{BoxError, Building, Transfers};
+use crate::snapshot_import::{FetchedSnapshot, ImportResult, IncomingSnapshot, SnapshotImport};
+use crate::transfers::{BoxError, SnapshotBuild, Transfers};
 
 /// An operation on a replica or its snapshots.
 pub enum Task {
@@ -87,7 +87,7 @@ pub enum Task {
         meta: Box<SnapshotMeta>,
     },
     /// Replaces a lost state with a snapshot fetched from a peer.
-    Adopt(Box<Adopted>),
+    Adopt(Box<FetchedSnapshot>),
     /// Creates an empty replica, which its leader will catch up.
     Create {
         /// The group.
@@ -102,7 +102,7 @@ pub enum Task {
         /// The replica.
         member: Member,
         /// The group's initial state.
-        beginning: Beginning,
+        beginning: InitialOwnership,
     },
     /// Raises the data directory's version.
     RaiseDirectory(ClusterVersion),
@@ -134,24 +134,24 @@ impl Task {
         }
     }
 
-    /// Returns whether the task completes asynchronously, in [`Stage::installed`]. The group's
+    /// Returns whether the task completes asynchronously, in [`Stage::finish_install`]. The group's
     /// other work must wait until then.
-    pub fn is_begun_only(&self) -> bool {
+    pub fn is_async(&self) -> bool {
         matches!(self, Self::InstallSnapshot { .. } | Self::Adopt(_))
     }
 }
 
 /// The stage's outputs, which the driver dispatches.
-pub struct Done<E: Engine, D: Disk> {
+pub struct Outputs<E: Engine, D: Disk> {
     /// Events for the event loop, in order.
     pub events: Vec<Event>,
     /// Requests for the log, in order.
-    pub log: Vec<LogWork>,
+    pub log: Vec<LogRequest>,
     /// Jobs to run concurrently with the stage.
     pub errands: Vec<BackgroundJob<E, D>>,
 }
 
-impl<E: Engine, D: Disk> Default for Done<E, D> {
+impl<E: Engine, D: Disk> Default for Outputs<E, D> {
     fn default() -> Self {
         Self { events: Vec::new(), log: Vec::new(), errands: Vec::new() }
     }
@@ -160,9 +160,9 @@ impl<E: Engine, D: Disk> Default for Done<E, D> {
 /// Slow work that runs outside the stage.
 pub enum BackgroundJob<E: Engine, D: Disk> {
     /// Builds a snapshot. The resulting event goes to the event loop.
-    Build(Box<Building<<E::Store as kontiki_kv::Store>::View, D>>),
-    /// Imports a snapshot. The result goes to [`Stage::installed`].
-    Fill(Box<Filling<E::Store, D>>),
+    Build(Box<SnapshotBuild<<E::Store as kontiki_kv::Store>::View, D>>),
+    /// Imports a snapshot. The result goes to [`Stage::finish_install`].
+    Fill(Box<SnapshotImport<E::Store, D>>),
     /// Executes a read that scans large values.
     Answer(Box<LongRead>),
 }
@@ -170,14 +170,17 @@ pub enum BackgroundJob<E: Engine, D: Disk> {
 /// An offloaded read; see [`BackgroundJob::Answer`].
 pub struct LongRead {
     group: GroupId,
-    question: Question,
+    question: PendingRead,
     read: OffloadedRead,
 }
 
 impl LongRead {
     /// Lets `defer` postpone the read until there is buffer space for its reply. Returns `None` if
     /// the read was deferred.
-    pub fn unless(self, defer: impl FnOnce(Question) -> Option<Question>) -> Option<Self> {
+    pub fn unless_deferred(
+        self,
+        defer: impl FnOnce(PendingRead) -> Option<PendingRead>,
+    ) -> Option<Self> {
         let Self { group, question, read } = self;
         defer(question).map(|question| Self { group, question, read })
     }
@@ -186,8 +189,11 @@ impl LongRead {
     ///
     /// # Errors
     /// Fails if the state is corrupt.
-    pub fn run(self) -> Result<(Caller, Answer), Trouble> {
-        let reply = self.read.answer().map_err(|error| Trouble::of(self.group, &error))?;
+    pub fn run(self) -> Result<(Caller, Answer), StageError> {
+        let reply = self
+            .read
+            .answer()
+            .map_err(|error| StageError::from_machine_error(self.group, &error))?;
         Ok((self.question.caller, Answer::Reply(reply)))
     }
 }
@@ -204,7 +210,7 @@ pub struct Stage<E: Engine, D: Disk> {
     raft: Config,
     seed: u64,
     /// The index of each group's last slot ownership change reported to the event loop.
-    stewarded: GroupMap<Index>,
+    ownership_changed_at: GroupMap<Index>,
     waits_for_disk: bool,
     /// The enabled keyspace events, and the log time from which they are emitted.
     events: (EventFlags, LogTime),
@@ -229,7 +235,7 @@ impl<E: Engine, D: Disk> Stage<E, D> {
             directory,
             raft,
             seed,
-            stewarded: GroupMap::new(),
+            ownership_changed_at: GroupMap::new(),
             waits_for_disk: false,
             events: (EventFlags::NONE, LogTime(0)),
             limit: Limit::default(),
@@ -252,8 +258,8 @@ impl<E: Engine, D: Disk> Stage<E, D> {
     ///
     /// # Errors
     /// Fails on an I/O error.
-    pub fn forget_outgrown(&self) -> Result<(), SnapshotError> {
-        self.transfers.files().retain_arriving(|group, id| {
+    pub fn remove_stale_snapshots(&self) -> Result<(), SnapshotError> {
+        self.transfers.files().retain_partial(|group, id| {
             let machine = self.machines.get(group);
             machine.is_some_and(|machine| machine.applied().index < id.index)
         })
@@ -297,12 +303,14 @@ impl<E: Engine, D: Disk> Stage<E, D> {
     }
 
     /// Sets the store-wide `maxmemory` limit, and reports each group's size.
-    fn set_limit(&mut self, limit: Limit, outputs: &mut Done<E, D>) -> Result<(), Trouble> {
+    fn set_limit(&mut self, limit: Limit, outputs: &mut Outputs<E, D>) -> Result<(), StageError> {
         self.limit = limit;
         for (group, machine) in self.machines.iter_mut() {
             machine.set_limit(limit);
             // This fully counts a small state. A large one is counted in idle time.
-            machine.count_expiring().map_err(|error| Trouble::of(group, &error))?;
+            machine
+                .count_expiring()
+                .map_err(|error| StageError::from_machine_error(group, &error))?;
             outputs.events.extend(machine.size().map(|size| Event::Sized { group, size }));
         }
         Ok(())
@@ -340,7 +348,7 @@ impl<E: Engine, D: Disk> Stage<E, D> {
     /// Records the index of the group's last slot ownership change. Returns whether the index
     /// changed.
     pub(crate) fn record_ownership_change(&mut self, group: GroupId, changed_at: Index) -> bool {
-        std::mem::replace(self.stewarded.of(group), changed_at) != changed_at
+        std::mem::replace(self.ownership_changed_at.get_or_default(group), changed_at) != changed_at
     }
 
     /// Executes reads against a single state. Answers for local clients are passed to `answer`, and
@@ -352,15 +360,17 @@ impl<E: Engine, D: Disk> Stage<E, D> {
         &self,
         group: GroupId,
         log_time: LogTime,
-        reads: impl Iterator<Item = Question>,
+        reads: impl Iterator<Item = PendingRead>,
         mut answer: impl FnMut(Caller, Answer),
-        outputs: &mut Done<E, D>,
-    ) -> Result<(), Trouble> {
+        outputs: &mut Outputs<E, D>,
+    ) -> Result<(), StageError> {
         let machine = self.machines.get(group);
         let (mut internal, mut due, mut barred) = (Vec::new(), Vec::new(), Vec::new());
         for question in reads {
-            let result = machine.map(|machine| machine.ask(&question.read, log_time));
-            let result = result.transpose().map_err(|error| Trouble::of(group, &error))?;
+            let result = machine.map(|machine| machine.query_or_offload(&question.read, log_time));
+            let result = result
+                .transpose()
+                .map_err(|error| StageError::from_machine_error(group, &error))?;
             let reply = match result {
                 None => Answer::Failed(Failure::Unavailable),
                 Some(Asked::Answer(QueryAnswer::Reply(reply))) => Answer::Reply(reply),
@@ -381,7 +391,7 @@ impl<E: Engine, D: Disk> Stage<E, D> {
                     continue;
                 }
             };
-            match question.caller.is_inward() {
+            match question.caller.is_internal() {
                 true => internal.push((question.caller, reply)),
                 false => answer(question.caller, reply),
             }
@@ -402,7 +412,7 @@ impl<E: Engine, D: Disk> Stage<E, D> {
     ///
     /// # Errors
     /// Any error is fatal to the stage.
-    pub fn carry_out(&mut self, task: Task, outputs: &mut Done<E, D>) -> Result<(), Trouble> {
+    pub fn execute(&mut self, task: Task, outputs: &mut Outputs<E, D>) -> Result<(), StageError> {
         match task {
             Task::BuildSnapshot { group } => return self.build_snapshot(group, outputs),
             Task::ReadChunk { group, to, meta, offset, max } => {
@@ -418,7 +428,7 @@ impl<E: Engine, D: Disk> Stage<E, D> {
                 let end = written.unwrap_or_else(|error| {
                     // The disk may be full. Offset 0 restarts the transfer after a delay.
                     warn!(%group, %error, "cannot write incoming snapshot chunk");
-                    self.transfers.give_up(group);
+                    self.transfers.abandon(group);
                     0
                 });
                 outputs.events.push(Event::ChunkWritten { group, meta, end });
@@ -434,35 +444,44 @@ impl<E: Engine, D: Disk> Stage<E, D> {
             }
             Task::ChooseVictims { group } => {
                 let victims = self.machines.get_mut(group).map(Machine::victims).transpose();
-                let victims = victims.map_err(|error| Trouble::of(group, &error))?;
+                let victims =
+                    victims.map_err(|error| StageError::from_machine_error(group, &error))?;
                 outputs.events.push(Event::Victims { group, victims: victims.unwrap_or_default() });
             }
             Task::Create { group, member } => return self.create(group, member, outputs),
             Task::Begin { group, member, beginning: initial_state } => {
-                return self.begin(group, member, &initial_state, outputs);
+                return self.bootstrap(group, member, &initial_state, outputs);
             }
             Task::Remove { group, member } => return self.remove(group, member, outputs),
-            Task::RaiseDirectory(version) => match self.directory().raise_level(version) {
-                Ok(()) => outputs.events.push(Event::DirectoryRaised(version)),
-                // The core will retry.
-                Err(error) => {
-                    warn!(%error, "cannot raise the data directory's cluster version")
+            Task::RaiseDirectory(version) => {
+                match self.directory().raise_cluster_version(version) {
+                    Ok(()) => outputs.events.push(Event::DirectoryRaised(version)),
+                    // The core will retry.
+                    Err(error) => {
+                        warn!(%error, "cannot raise the data directory's cluster version")
+                    }
                 }
-            },
+            }
         }
         Ok(())
     }
 
-    fn build_snapshot(&self, group: GroupId, outputs: &mut Done<E, D>) -> Result<(), Trouble> {
+    fn build_snapshot(
+        &self,
+        group: GroupId,
+        outputs: &mut Outputs<E, D>,
+    ) -> Result<(), StageError> {
         let export = self.machines.get(group).map(Machine::export).transpose();
         match (export, self.members.get(&group)) {
             (Ok(Some(export)), Some(members)) => {
                 let (members, files) = (members.clone(), self.transfers.files().clone());
-                let build = Building { group, export, members, files };
+                let build = SnapshotBuild { group, export, members, files };
                 outputs.errands.push(BackgroundJob::Build(Box::new(build)));
                 return Ok(());
             }
-            (Err(error), _) if error.is_damage() => return Err(Trouble::of(group, &error)),
+            (Err(error), _) if error.is_damage() => {
+                return Err(StageError::from_machine_error(group, &error));
+            }
             (Err(error), _) => warn!(%group, %error, "cannot read the state for a snapshot"),
             _ => {}
         }
@@ -470,28 +489,32 @@ impl<E: Engine, D: Disk> Stage<E, D> {
         Ok(())
     }
 
-    fn install(&mut self, group: GroupId, meta: Box<SnapshotMeta>, outputs: &mut Done<E, D>) {
+    fn install(&mut self, group: GroupId, meta: Box<SnapshotMeta>, outputs: &mut Outputs<E, D>) {
         let (staged, store) = match self.transfers.take(group, &meta) {
             Ok(staged) => (Some(staged), self.engine.begin_install(group).map_err(Into::into)),
             Err(error) => (None, Err(error)),
         };
         let (snapshot, files) =
             (IncomingSnapshot { group, meta, lost: None }, self.transfers.files().clone());
-        outputs.errands.push(BackgroundJob::Fill(Box::new(Filling {
-            arrival: snapshot,
+        outputs.errands.push(BackgroundJob::Fill(Box::new(SnapshotImport {
+            snapshot,
             store,
             staged,
             files,
         })));
     }
 
-    fn adopt(&mut self, Adopted { lost, meta }: Adopted, outputs: &mut Done<E, D>) {
+    fn adopt(
+        &mut self,
+        FetchedSnapshot { lost, meta }: FetchedSnapshot,
+        outputs: &mut Outputs<E, D>,
+    ) {
         let group = lost.group;
         let store = self.engine.begin_install(group).map_err(Into::into);
         let snapshot = IncomingSnapshot { group, meta: Box::new(meta), lost: Some(lost) };
         let files = self.transfers.files().clone();
-        outputs.errands.push(BackgroundJob::Fill(Box::new(Filling {
-            arrival: snapshot,
+        outputs.errands.push(BackgroundJob::Fill(Box::new(SnapshotImport {
+            snapshot,
             store,
             staged: None,
             files,
@@ -503,12 +526,12 @@ impl<E: Engine, D: Disk> Stage<E, D> {
     ///
     /// # Errors
     /// Fails if the import was to replace a lost state and did not succeed.
-    pub fn installed(
+    pub fn finish_install(
         &mut self,
-        import: Filled<E::Store>,
-        outputs: &mut Done<E, D>,
-    ) -> Result<(), Trouble> {
-        let Filled { arrival: IncomingSnapshot { group, meta, lost }, machine } = import;
+        import: ImportResult<E::Store>,
+        outputs: &mut Outputs<E, D>,
+    ) -> Result<(), StageError> {
+        let ImportResult { snapshot: IncomingSnapshot { group, meta, lost }, machine } = import;
         let installed = machine.and_then(|machine| {
             if !injected(InjectedBug::LogCutEarly) {
                 self.engine.finish_install(group, machine.store())?;
@@ -523,7 +546,7 @@ impl<E: Engine, D: Disk> Stage<E, D> {
         let machine = match installed {
             Ok(machine) => machine,
             Err(error) if lost.is_some() => {
-                return Err(Trouble::failed(
+                return Err(StageError::failed(
                     group,
                     "cannot install the snapshot fetched from a peer",
                     error,
@@ -538,13 +561,13 @@ impl<E: Engine, D: Disk> Stage<E, D> {
         info!(%group, id = %meta.id, bytes = meta.bytes, "snapshot installed");
         let (applied, log_time, next_due) =
             (machine.applied(), machine.log_time(), machine.next_due());
-        let version = machine.level();
+        let version = machine.cluster_version();
         self.members.insert(group, (meta.membership_id, Arc::clone(&meta.membership)));
         let configuration = configuration(group, &machine);
         self.machines.insert(group, machine);
         // Count the state's size even if no entry follows.
         self.prepare(group);
-        self.stewarded.remove(group);
+        self.ownership_changed_at.remove(group);
         outputs.events.push(Event::Stewarded { group, configuration });
         outputs.events.push(Event::Raised { group, level: version });
         let Some(lost) = lost else {
@@ -562,9 +585,9 @@ impl<E: Engine, D: Disk> Stage<E, D> {
             next_due,
             ..self.empty_replica(group, lost.member)
         };
-        outputs.log.push(LogWork::Adopt(Box::new(opened)));
-        notes::forget_damage(&mut self.directory(), group)
-            .map_err(|error| Trouble::failed(group, "cannot clear the corruption note", error))
+        outputs.log.push(LogRequest::Adopt(Box::new(opened)));
+        notes::clear_damage(&mut self.directory(), group)
+            .map_err(|error| StageError::failed(group, "cannot clear the corruption note", error))
     }
 
     /// Returns a replica with no log and no state.
@@ -582,7 +605,7 @@ impl<E: Engine, D: Disk> Stage<E, D> {
     }
 
     /// Records this directory's replica id in the group.
-    fn note(&self, group: GroupId, member: Member) -> Result<(), BoxError> {
+    fn record_replica_id(&self, group: GroupId, member: Member) -> Result<(), BoxError> {
         if !injected(InjectedBug::NoteAfterLog) {
             notes::set_replica(&mut self.directory(), group, member.replica)?;
         }
@@ -590,7 +613,7 @@ impl<E: Engine, D: Disk> Stage<E, D> {
     }
 
     /// Replaces any existing state of the group with an empty one.
-    fn empty_state(&mut self, group: GroupId) -> Result<E::Store, BoxError> {
+    fn reset_state(&mut self, group: GroupId) -> Result<E::Store, BoxError> {
         self.engine.drop_group(group)?;
         Ok(self.engine.open_group(group)?)
     }
@@ -599,11 +622,12 @@ impl<E: Engine, D: Disk> Stage<E, D> {
         &mut self,
         group: GroupId,
         member: Member,
-        outputs: &mut Done<E, D>,
-    ) -> Result<(), Trouble> {
-        let machine =
-            self.note(group, member).and_then(|()| Ok(machine(self.empty_state(group)?)?));
-        let failed = |error| Trouble::failed(group, "cannot create a replica", error);
+        outputs: &mut Outputs<E, D>,
+    ) -> Result<(), StageError> {
+        let machine = self
+            .record_replica_id(group, member)
+            .and_then(|()| Ok(machine(self.reset_state(group)?)?));
+        let failed = |error| StageError::failed(group, "cannot create a replica", error);
         self.machines.insert(group, machine.map_err(failed)?);
         let opened = self.empty_replica(group, member);
         outputs.events.push(Event::Opened(Box::new(opened)));
@@ -612,19 +636,19 @@ impl<E: Engine, D: Disk> Stage<E, D> {
 
     /// Bootstraps a group with a single replica. The event loop is notified once the log is
     /// created.
-    fn begin(
+    fn bootstrap(
         &mut self,
         group: GroupId,
         member: Member,
-        initial_state: &Beginning,
-        outputs: &mut Done<E, D>,
-    ) -> Result<(), Trouble> {
+        initial_state: &InitialOwnership,
+        outputs: &mut Outputs<E, D>,
+    ) -> Result<(), StageError> {
         if self.machines.contains(group) {
             return Ok(());
         }
         let machine = self
-            .found(group, member, initial_state)
-            .map_err(|error| Trouble::failed(group, "cannot bootstrap the group", error))?;
+            .bootstrap_state(group, member, initial_state)
+            .map_err(|error| StageError::failed(group, "cannot bootstrap the group", error))?;
         if let Some(configuration) = configuration(group, &machine) {
             let configuration = Some(configuration);
             outputs.events.push(Event::Stewarded { group, configuration });
@@ -636,29 +660,30 @@ impl<E: Engine, D: Disk> Stage<E, D> {
         let recovered = Recovered { base: Some(base.clone()), applied, ..Recovered::default() };
         let opened =
             Opened { recovered, applied: BEGINS_AFTER, ..self.empty_replica(group, member) };
-        outputs.log.push(LogWork::Begin(group, base, Box::new(opened)));
+        outputs.log.push(LogRequest::Begin(group, base, Box::new(opened)));
         Ok(())
     }
 
-    fn found(
+    fn bootstrap_state(
         &mut self,
         group: GroupId,
         member: Member,
-        initial_state: &Beginning,
+        initial_state: &InitialOwnership,
     ) -> Result<Machine<E::Store>, BoxError> {
-        self.note(group, member)?;
-        notes::set_beginning(&mut self.directory(), group, initial_state)?;
-        let store = self.empty_state(group)?;
-        Ok(machine(Machine::found(store, BEGINS_AFTER, &*initial_state.steward())?)?)
+        self.record_replica_id(group, member)?;
+        notes::set_initial_state(&mut self.directory(), group, initial_state)?;
+        let store = self.reset_state(group)?;
+        Ok(machine(Machine::bootstrap(store, BEGINS_AFTER, &*initial_state.build())?)?)
     }
 
     fn remove(
         &mut self,
         group: GroupId,
         member: Member,
-        outputs: &mut Done<E, D>,
-    ) -> Result<(), Trouble> {
-        let failed = |error: BoxError| Trouble::failed(group, "cannot remove the replica", error);
+        outputs: &mut Outputs<E, D>,
+    ) -> Result<(), StageError> {
+        let failed =
+            |error: BoxError| StageError::failed(group, "cannot remove the replica", error);
         let write_tombstone = |stage: &Self| {
             let result = stage.directory().set_removed(group, member.replica);
             result.map_err(|error| failed(error.into()))
@@ -669,13 +694,13 @@ impl<E: Engine, D: Disk> Stage<E, D> {
         }
         self.machines.remove(group);
         self.members.remove(&group);
-        self.stewarded.remove(group);
+        self.ownership_changed_at.remove(group);
         self.engine.drop_group(group).map_err(|error| failed(error.into()))?;
-        self.transfers.forget(group).map_err(failed)?;
+        self.transfers.remove_group(group).map_err(failed)?;
         if injected(InjectedBug::StateBeforeTombstone) {
             write_tombstone(self)?;
         }
-        outputs.log.push(LogWork::Forget(group, member));
+        outputs.log.push(LogRequest::Forget(group, member));
         Ok(())
     }
 }

@@ -14,10 +14,10 @@ use bytes::Bytes;
 use kontiki_kv::{Machine, MachineError};
 use kontiki_raft::{Base, Config, Membership, Recovered};
 use kontiki_replica::Opened;
-use kontiki_replica::ownership::{BEGINS_AFTER, Beginning};
+use kontiki_replica::ownership::{BEGINS_AFTER, InitialOwnership};
 use kontiki_storage::directory::{Directory, DirectoryError};
 use kontiki_storage::disk::{Disk, hint};
-use kontiki_storage::engine::{Engine, EngineError, TakenBack, fits};
+use kontiki_storage::engine::{Engine, EngineError, RestoreOutcome, fits};
 use kontiki_storage::log::{self, Log, LogConfig, LogError, OpenError, is_segment};
 use kontiki_storage::recovery::finish_install;
 use kontiki_storage::snapshot::Snapshots;
@@ -26,8 +26,8 @@ use thiserror::Error;
 use tracing::{error, info, warn};
 
 use crate::machine::machine;
-use crate::notes::{self, FOUNDING_REPLICA};
-use crate::snapshot_import::Lost;
+use crate::notes::{self, INITIAL_REPLICA};
+use crate::snapshot_import::LostReplica;
 
 /// An error opening a node's replicas.
 #[derive(Debug, Error)]
@@ -80,7 +80,7 @@ pub fn open_log<D: Disk>(
     applied: &BTreeMap<GroupId, LogId>,
 ) -> Result<log::Opened<D>, OpeningError> {
     let path = directory.log_path();
-    if notes::has_begun_log(directory) {
+    if notes::has_created_log(directory) {
         // An unreadable directory must not be mistaken for a missing log.
         let names = match disk.list(&path) {
             Err(error) if error.kind() != ErrorKind::NotFound => {
@@ -93,7 +93,7 @@ pub fn open_log<D: Disk>(
         }
     }
     let opened = Log::open_after(disk, &path, config, applied)?;
-    notes::set_log_begun(directory)?;
+    notes::set_log_created(directory)?;
     Ok(opened)
 }
 
@@ -120,22 +120,22 @@ pub fn bootstrap_groups<D: Disk>(
     }
     // Bootstrap the groups that list this directory as an initial member and have neither a log nor
     // a tombstone.
-    let initial_member = notes::as_replica(directory, FOUNDING_REPLICA);
+    let initial_member = notes::as_replica(directory, INITIAL_REPLICA);
     let new_groups: Vec<_> = directory
         .initials()
         .filter(|(group, initial)| {
             initial.contains(&initial_member)
                 && !replicas.contains_key(group)
-                && !directory.is_removed(*group, FOUNDING_REPLICA)
+                && !directory.is_removed(*group, INITIAL_REPLICA)
         })
         .map(|(group, members)| (group, members.to_vec()))
         .collect();
     let ids: Vec<GroupId> = new_groups.iter().map(|(group, _)| *group).collect();
-    directory.use_initials(&ids, FOUNDING_REPLICA)?;
+    directory.use_initials(&ids, INITIAL_REPLICA)?;
     let mut bases = Vec::new();
     for (group, initial) in new_groups {
         let membership = Arc::new(Membership::new(initial, Vec::new()));
-        let id = notes::beginning(directory, group).map_or(LogId::ZERO, |_| BEGINS_AFTER);
+        let id = notes::initial_state(directory, group).map_or(LogId::ZERO, |_| BEGINS_AFTER);
         let base = Base { id, membership, ..Base::default() };
         bases.push((group, base.clone()));
         let recovered = Recovered { base: Some(base), ..Recovered::default() };
@@ -146,7 +146,7 @@ pub fn bootstrap_groups<D: Disk>(
 }
 
 /// An opened replica with its state.
-pub struct Whole<S: kontiki_kv::Store> {
+pub struct OpenedReplica<S: kontiki_kv::Store> {
     /// The replica's Raft state, for the core.
     pub opened: Opened,
     /// The state machine.
@@ -156,11 +156,11 @@ pub struct Whole<S: kontiki_kv::Store> {
 }
 
 /// The outcome of opening a replica.
-pub enum Found<S: kontiki_kv::Store> {
+pub enum OpenOutcome<S: kontiki_kv::Store> {
     /// The replica can serve.
-    Whole(Box<Whole<S>>),
+    Whole(Box<OpenedReplica<S>>),
     /// The state is lost, and the log is compacted too far to rebuild it.
-    Lost(Lost),
+    Lost(LostReplica),
     /// The state has diverged from the leader's.
     Differs,
 }
@@ -193,31 +193,31 @@ impl<E: Engine, D: Disk> Opener<'_, E, D> {
         group: GroupId,
         (member, recovered): (Member, Recovered<Bytes>),
         seed: u64,
-    ) -> Result<Found<E::Store>, OpeningError> {
-        if let Some(difference) = notes::difference(self.directory, group) {
+    ) -> Result<OpenOutcome<E::Store>, OpeningError> {
+        if let Some(difference) = notes::divergence(self.directory, group) {
             error!(
                 %group, difference,
                 "replica state diverged from the leader's, so the replica does not serve. If no \
                  other node logs this error, empty this directory, start with --join HOST:PORT, \
                  and run `kontiki cluster readmit --node N`"
             );
-            return Ok(Found::Differs);
+            return Ok(OpenOutcome::Differs);
         }
         if let Some(damage) = notes::damage(self.directory, group) {
             verify_suspect_state(self.engine, group, damage)?;
         }
-        let initial_state = notes::beginning(self.directory, group);
-        let (machine, recovered) = self.state(group, recovered, initial_state)?;
+        let initial_state = notes::initial_state(self.directory, group);
+        let (machine, recovered) = self.recover_state(group, recovered, initial_state)?;
         let Some(machine) = machine else {
-            let base = ends(&recovered).0;
+            let base = log_bounds(&recovered).0;
             error!(
                 %group, %base,
                 "replica state is lost and cannot be rebuilt from the compacted log; the replica \
                  does not serve until it has fetched a snapshot from a peer"
             );
-            return Ok(Found::Lost(Lost { group, member, recovered }));
+            return Ok(OpenOutcome::Lost(LostReplica { group, member, recovered }));
         };
-        notes::forget_damage(self.directory, group)?;
+        notes::clear_damage(self.directory, group)?;
         let applied = machine.applied();
         info!(%group, %member, %applied, "replica opened");
         let members = members_at(&recovered, applied);
@@ -225,27 +225,27 @@ impl<E: Engine, D: Disk> Opener<'_, E, D> {
             group,
             raft: Config { me: member, ..self.raft.clone() },
             applied,
-            level: machine.level(),
+            level: machine.cluster_version(),
             log_time: machine.log_time(),
             next_due: machine.next_due(),
             recovered: Recovered { applied: applied.index, ..recovered },
             seed,
         };
-        Ok(Found::Whole(Box::new(Whole { opened, machine, members })))
+        Ok(OpenOutcome::Whole(Box::new(OpenedReplica { opened, machine, members })))
     }
 
     /// Opens a group's state and completes any interrupted snapshot installation in its log.
     ///
     /// A state that is corrupt or inconsistent with the log is quarantined (rule "persisted state")
     /// and rebuilt from the log. Returns no state machine if the log is compacted too far for that.
-    fn state(
+    fn recover_state(
         &mut self,
         group: GroupId,
         mut recovered: Recovered<Bytes>,
-        initial_state: Option<Beginning>,
+        initial_state: Option<InitialOwnership>,
     ) -> Result<RecoveredState<E::Store>, OpeningError> {
         let mut had_state = false;
-        self.take_back(group, &recovered)?;
+        self.restore_quarantined(group, &recovered)?;
         let opened = self.engine.open_group(group).map_err(OpeningError::from);
         match opened.and_then(|store| Ok(machine(store)?)) {
             Ok(machine) => {
@@ -260,16 +260,16 @@ impl<E: Engine, D: Disk> Opener<'_, E, D> {
                 }
             }
             Err(error) => match self.engine.proof_of_damage(group)? {
-                Some(corruption) => put_aside(self.engine, group, &corruption)?,
+                Some(corruption) => quarantine(self.engine, group, &corruption)?,
                 // The state is intact, so a new one would hit the same error.
                 None => return Err(error),
             },
         }
         // The state is rebuilt by replay, which needs the whole log.
         let recovered = self.log.reload(group, recovered)?;
-        let (base, last) = ends(&recovered);
+        let (base, last) = log_bounds(&recovered);
         let initial_state = initial_state.filter(|_| base == BEGINS_AFTER);
-        put_aside(self.engine, group, "the log does not continue from its applied index")?;
+        quarantine(self.engine, group, "the log does not continue from its applied index")?;
         if base != LogId::ZERO && initial_state.is_none() {
             return Ok((None, recovered));
         }
@@ -278,14 +278,14 @@ impl<E: Engine, D: Disk> Opener<'_, E, D> {
         }
         let mut store = self.engine.open_group(group)?;
         if let Some(initial_state) = initial_state {
-            store = Machine::found(store, BEGINS_AFTER, &*initial_state.steward())?;
+            store = Machine::bootstrap(store, BEGINS_AFTER, &*initial_state.build())?;
         }
         Ok((Some(machine(store)?), recovered))
     }
 
     /// Reinstates a state that an earlier startup quarantined, if the group has no other, the state
     /// is intact, and the log continues from it. The cause may have been transient.
-    fn take_back(
+    fn restore_quarantined(
         &mut self,
         group: GroupId,
         recovered: &Recovered<Bytes>,
@@ -293,14 +293,14 @@ impl<E: Engine, D: Disk> Opener<'_, E, D> {
         let is_installed = |applied| self.snapshots.read(group, applied).is_ok();
         let fits = |applied| log_continues_from(applied, recovered) || is_installed(applied);
         match self.engine.take_back(group, fits)? {
-            TakenBack::Yes(path) => {
+            RestoreOutcome::Yes(path) => {
                 let path = path.display();
                 warn!(%group, %path, "quarantined state is intact and was reinstated");
             }
-            TakenBack::Unreadable(error) => {
+            RestoreOutcome::Unreadable(error) => {
                 error!(%group, %error, "cannot read a quarantined state; leaving it in place");
             }
-            TakenBack::No => {}
+            RestoreOutcome::No => {}
         }
         Ok(())
     }
@@ -313,7 +313,7 @@ fn verify_suspect_state<E: Engine>(
     suspicion: &str,
 ) -> Result<(), OpeningError> {
     match engine.proof_of_damage(group)? {
-        Some(corruption) => put_aside(engine, group, &corruption),
+        Some(corruption) => quarantine(engine, group, &corruption),
         None => {
             info!(%group, suspicion, "state verified after a read error; no corruption found");
             Ok(())
@@ -321,7 +321,7 @@ fn verify_suspect_state<E: Engine>(
     }
 }
 
-fn put_aside<E: Engine>(engine: &mut E, group: GroupId, reason: &str) -> Result<(), OpeningError> {
+fn quarantine<E: Engine>(engine: &mut E, group: GroupId, reason: &str) -> Result<(), OpeningError> {
     if let Some(path) = engine.put_aside(group)? {
         error!(%group, reason, path = %path.display(), "unusable state quarantined");
     }
@@ -330,13 +330,13 @@ fn put_aside<E: Engine>(engine: &mut E, group: GroupId, reason: &str) -> Result<
 
 /// Returns whether the log continues from a state's applied position.
 fn log_continues_from(applied: LogId, recovered: &Recovered<Bytes>) -> bool {
-    let (base, last) = ends(recovered);
+    let (base, last) = log_bounds(recovered);
     let term_matches = recovered.term_at(applied.index).is_none_or(|term| term == applied.term);
     fits(applied, base, last) && term_matches
 }
 
 /// Returns the entry that precedes the log, and the log's last entry.
-fn ends(recovered: &Recovered<Bytes>) -> (LogId, LogId) {
+fn log_bounds(recovered: &Recovered<Bytes>) -> (LogId, LogId) {
     let base = recovered.base.as_ref().map_or(LogId::ZERO, |base| base.id);
     (base, recovered.last())
 }

@@ -11,7 +11,7 @@ use kontiki_storage::snapshot::{SnapshotHead, SnapshotReader, SnapshotReceiver, 
 use kontiki_types::{GroupId, LogId};
 use tracing::{info, warn};
 
-use crate::error::Trouble;
+use crate::error::StageError;
 use crate::event::Event;
 
 pub(crate) type BoxError = Box<dyn Error + Send + Sync>;
@@ -100,7 +100,7 @@ impl<D: Disk> Transfers<D> {
     }
 
     /// Discards the group's staged data.
-    pub(crate) fn give_up(&mut self, group: GroupId) {
+    pub(crate) fn abandon(&mut self, group: GroupId) {
         if let Some(receiver) = self.receiving.remove(&group) {
             receiver.abandon();
         }
@@ -120,7 +120,7 @@ impl<D: Disk> Transfers<D> {
     }
 
     /// Deletes the group's transfers and snapshot files.
-    pub(crate) fn forget(&mut self, group: GroupId) -> Result<(), BoxError> {
+    pub(crate) fn remove_group(&mut self, group: GroupId) -> Result<(), BoxError> {
         self.sending.remove(&group);
         self.receiving.remove(&group);
         Ok(self.files.remove_group(group)?)
@@ -128,7 +128,7 @@ impl<D: Disk> Transfers<D> {
 }
 
 /// A pending snapshot build from a view of the state. It is slow, and runs in the background.
-pub struct Building<V, D: Disk> {
+pub struct SnapshotBuild<V, D: Disk> {
     pub(crate) group: GroupId,
     pub(crate) export: Export<V>,
     /// The view's membership, with the id of the membership entry.
@@ -136,7 +136,7 @@ pub struct Building<V, D: Disk> {
     pub(crate) files: Snapshots<D>,
 }
 
-impl<V: StoreView, D: Disk> Building<V, D> {
+impl<V: StoreView, D: Disk> SnapshotBuild<V, D> {
     /// Returns the group.
     pub fn group(&self) -> GroupId {
         self.group
@@ -147,13 +147,13 @@ impl<V: StoreView, D: Disk> Building<V, D> {
     ///
     /// # Errors
     /// Fails if the state is corrupt.
-    pub fn run(self, on_write: impl FnMut(u64)) -> Result<Event, Trouble> {
+    pub fn run(self, on_write: impl FnMut(u64)) -> Result<Event, StageError> {
         let group = self.group;
         let built = self.write(on_write);
         if let Err(error) = &built {
             warn!(%group, %error, "cannot build a snapshot");
             if let Some(error) = error.downcast_ref::<MachineError>().filter(|e| e.is_damage()) {
-                return Err(Trouble::of(group, error));
+                return Err(StageError::from_machine_error(group, error));
             }
         }
         Ok(Event::SnapshotBuilt { group, built: built.ok() })

@@ -98,7 +98,7 @@ impl Lock {
         match watched {
             Some(watched) if watched.version == read.version => {
                 // This timer started after the holder's, and adds 5% for clock drift.
-                let lease = lease_of(&read.value);
+                let lease = parse_lease(&read.value);
                 (watched.since.elapsed() >= lease + lease / 20).then_some(read.version)
             }
             _ => {
@@ -118,7 +118,7 @@ impl Lock {
 }
 
 /// Parses the lease from a lock value. An unrecognized value never expires.
-fn lease_of(value: &[u8]) -> Duration {
+fn parse_lease(value: &[u8]) -> Duration {
     let text = String::from_utf8_lossy(value);
     let millis = text.split(' ').next().and_then(|millis| millis.parse().ok());
     millis.map_or(Duration::MAX / 2, Duration::from_millis)
@@ -145,7 +145,7 @@ impl Held<'_> {
         let written = lock.client.put_if_version(&lock.key, lock.value(), self.version).await;
         match written {
             Ok(version) => self.version = version,
-            Err(Error::VersionMismatch { .. }) => return self.renewed_unawares().await,
+            Err(Error::VersionMismatch { .. }) => return self.recover_unknown_renewal().await,
             Err(error) => return Err(error),
         }
         self.until = start + lock.lease;
@@ -154,7 +154,7 @@ impl Held<'_> {
 
     /// Checks whether a version mismatch was caused by our own earlier renewal with an unknown
     /// outcome.
-    async fn renewed_unawares(&mut self) -> Result<bool, Error> {
+    async fn recover_unknown_renewal(&mut self) -> Result<bool, Error> {
         let read = self.lock.client.get(&self.lock.key).await?;
         match read {
             // No takeover is possible while the lease is valid.

@@ -32,7 +32,7 @@ impl Client {
         let request = ClusterStatusRequest {};
         let attempt =
             |node: Node, request| async move { node.admin().cluster_status(request).await };
-        self.call(Kind::Repeatable, request, attempt).await
+        self.call(Kind::Idempotent, request, attempt).await
     }
 
     /// Transfers leadership of `group` to node `to`, retrying until it succeeds. Returns the new
@@ -47,7 +47,7 @@ impl Client {
     pub async fn transfer(&self, group: u32, to: u64) -> Result<u64, Error> {
         let request = TransferRequest { group, to };
         let attempt = |node: Node, request| async move { node.admin().transfer(request).await };
-        Ok(self.call(Kind::Repeatable, request, attempt).await?.leader)
+        Ok(self.call(Kind::Idempotent, request, attempt).await?.leader)
     }
 
     /// Adds a replica of `group` on `node`, and returns the membership once the replica is a voter.
@@ -61,7 +61,7 @@ impl Client {
     pub async fn add_replica(&self, group: u32, node: u64) -> Result<Members, Error> {
         let request = AddReplicaRequest { group, node };
         let attempt = |node: Node, request| async move { node.admin().add_replica(request).await };
-        self.call(Kind::Unstamped, request, attempt).await
+        self.call(Kind::AtMostOnce, request, attempt).await
     }
 
     /// Removes the replica of `group` from `node` and returns the remaining members.
@@ -75,7 +75,7 @@ impl Client {
         let request = RemoveReplicaRequest { group, node };
         let attempt =
             |node: Node, request| async move { node.admin().remove_replica(request).await };
-        self.call(Kind::Unstamped, request, attempt).await
+        self.call(Kind::AtMostOnce, request, attempt).await
     }
 
     /// Returns the configuration at `epoch` (the latest if `None`) and the currently active
@@ -90,7 +90,7 @@ impl Client {
     pub async fn slots(&self, epoch: Option<u64>) -> Result<Slots, Error> {
         let request = SlotsRequest { epoch };
         let attempt = |node: Node, request| async move { node.admin().slots(request).await };
-        self.call(Kind::Repeatable, request, attempt).await
+        self.call(Kind::Idempotent, request, attempt).await
     }
 
     /// Changes the set of groups, the slot assignment or the replica placement. Returns once the
@@ -104,6 +104,6 @@ impl Client {
     pub async fn reshape(&self, change: Change) -> Result<Reshaped, Error> {
         let request = ReshapeRequest { change: Some(change) };
         let attempt = |node: Node, request| async move { node.admin().reshape(request).await };
-        self.call(Kind::Unstamped, request, attempt).await
+        self.call(Kind::AtMostOnce, request, attempt).await
     }
 }

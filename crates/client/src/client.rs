@@ -54,7 +54,7 @@ impl Client {
             return Err(Error::not_applied(Reason::Invalid, "no address given"));
         }
         if options.discover {
-            nodes.learn(&ask_status(&nodes, &options).await?, &options);
+            nodes.update(&fetch_status(&nodes, &options).await?, &options);
         }
         let session_info = open_session(&nodes, &options).await?;
         let retention = Duration::from_millis(session_info.retention_ms);
@@ -78,7 +78,7 @@ impl Client {
         if nodes.is_empty() {
             return Err(Error::not_applied(Reason::Invalid, "no address given"));
         }
-        let request_ids = RequestIds::unopened()
+        let request_ids = RequestIds::without_log_time()
             .map_err(|error| Error::not_applied(Reason::Internal, error.to_string()))?;
         let entry_bytes_max = AtomicU64::new(u64::MAX);
         Ok(Self(Arc::new(Inner { nodes, options, request_ids, entry_bytes_max })))
@@ -92,11 +92,11 @@ impl Client {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Versioned>, Error> {
-        let key = copied(key);
+        let key = to_bytes(key);
         let slot = Some(Slot::of(&key));
         let request = GetRequest { key };
         let attempt = |node: Node, request| async move { node.kv().get(request).await };
-        let response = self.call_at(Kind::Repeatable, slot, request, attempt).await?;
+        let response = self.call_slot(Kind::Idempotent, slot, request, attempt).await?;
         self.0.request_ids.observe_log_time(response.log_time_ms);
         let proto::GetResponse { found, value, version, .. } = response;
         Ok(found.then_some(Versioned { value, version: Version(version) }))
@@ -115,7 +115,7 @@ impl Client {
         key: impl AsRef<[u8]>,
         value: impl AsRef<[u8]>,
     ) -> Result<Version, Error> {
-        let (key, value) = (copied(key), copied(value));
+        let (key, value) = (to_bytes(key), to_bytes(value));
         let (length, slot) = (key.len() + value.len(), Some(Slot::of(&key)));
         let request = |session| SetRequest { session: Some(session), key, value };
         let attempt = |node: Node, request| async move { node.kv().set(request).await };
@@ -139,7 +139,7 @@ impl Client {
         value: impl AsRef<[u8]>,
         version: Version,
     ) -> Result<Version, Error> {
-        let (key, value, version) = (copied(key), copied(value), version.0);
+        let (key, value, version) = (to_bytes(key), to_bytes(value), version.0);
         let (length, slot) = (key.len() + value.len(), Some(Slot::of(&key)));
         let request = |session| PutIfVersionRequest { session: Some(session), key, value, version };
         let attempt = |node: Node, request| async move { node.kv().put_if_version(request).await };
@@ -161,7 +161,7 @@ impl Client {
         key: impl AsRef<[u8]>,
         value: impl AsRef<[u8]>,
     ) -> Result<u64, Error> {
-        let (key, value) = (copied(key), copied(value));
+        let (key, value) = (to_bytes(key), to_bytes(value));
         let (length, slot) = (key.len() + value.len(), Some(Slot::of(&key)));
         let request = |session| AppendRequest { session: Some(session), key, value };
         let attempt = |node: Node, request| async move { node.kv().append(request).await };
@@ -178,7 +178,7 @@ impl Client {
     /// # Cancel safety
     /// See [`Client::set`].
     pub async fn delete(&self, key: impl AsRef<[u8]>) -> Result<bool, Error> {
-        let key = copied(key);
+        let key = to_bytes(key);
         let (length, slot) = (key.len(), Some(Slot::of(&key)));
         let request = |session| DeleteRequest { session: Some(session), key };
         let attempt = |node: Node, request| async move { node.kv().delete(request).await };
@@ -196,7 +196,7 @@ impl Client {
     /// # Cancel safety
     /// See [`Client::set`].
     pub async fn batch(&self, ops: impl IntoIterator<Item = Op>) -> Result<Vec<OpResult>, Error> {
-        self.batch_in(KeyForm::Client, ops.into_iter().collect()).await
+        self.batch_by_slot(KeyForm::Client, ops.into_iter().collect()).await
     }
 
     /// Applies a batch like [`Client::batch`], with keys in the stored form that views return:
@@ -209,12 +209,12 @@ impl Client {
         &self,
         ops: impl IntoIterator<Item = Op>,
     ) -> Result<Vec<OpResult>, Error> {
-        self.batch_in(KeyForm::Stored, ops.into_iter().collect()).await
+        self.batch_by_slot(KeyForm::Stored, ops.into_iter().collect()).await
     }
 
-    async fn batch_in(&self, form: KeyForm, ops: Vec<Op>) -> Result<Vec<OpResult>, Error> {
+    async fn batch_by_slot(&self, form: KeyForm, ops: Vec<Op>) -> Result<Vec<OpResult>, Error> {
         if !self.0.nodes.is_sharded() {
-            return self.batch_of(form, ops).await;
+            return self.send_batch(form, ops).await;
         }
         let mut parts: BTreeMap<Slot, (Vec<usize>, Vec<Op>)> = BTreeMap::new();
         for (position, op) in ops.into_iter().enumerate() {
@@ -227,7 +227,7 @@ impl Client {
         for (positions, part) in parts.into_values() {
             let client = self.clone();
             calls.spawn(async move {
-                client.batch_of(form, part).await.map(|results| (positions, results))
+                client.send_batch(form, part).await.map(|results| (positions, results))
             });
         }
         let mut merged = Vec::new();
@@ -243,16 +243,16 @@ impl Client {
     }
 
     /// Sends a batch as a single request.
-    async fn batch_of(&self, form: KeyForm, ops: Vec<Op>) -> Result<Vec<OpResult>, Error> {
+    async fn send_batch(&self, form: KeyForm, ops: Vec<Op>) -> Result<Vec<OpResult>, Error> {
         let slot = ops.first().map(|op| Slot::of(op.key()));
-        let (ops, length) = wire(ops);
+        let (ops, length) = to_proto(ops);
         let sent = ops.clone();
         let request = |session| BatchRequest { session: Some(session), ops: sent };
         let attempt =
             |node: Node, request| async move { node.kv().batch(form.request(request)).await };
         let response = self.write(length, slot, request, attempt).await?;
         self.0.request_ids.observe_log_time(response.log_time_ms);
-        results(&ops, response.results)
+        decode_results(&ops, response.results)
     }
 
     /// Applies `ops` atomically and in order if every comparison holds. Otherwise changes nothing
@@ -271,7 +271,7 @@ impl Client {
         compares: impl IntoIterator<Item = Compare>,
         ops: impl IntoIterator<Item = Op>,
     ) -> Result<Option<Vec<OpResult>>, Error> {
-        self.transaction_in(KeyForm::Client, compares, ops).await
+        self.send_transaction(KeyForm::Client, compares, ops).await
     }
 
     /// Runs a [`Client::transaction`] with keys in the stored form of [`Client::batch_stored`].
@@ -283,10 +283,10 @@ impl Client {
         compares: impl IntoIterator<Item = Compare>,
         ops: impl IntoIterator<Item = Op>,
     ) -> Result<Option<Vec<OpResult>>, Error> {
-        self.transaction_in(KeyForm::Stored, compares, ops).await
+        self.send_transaction(KeyForm::Stored, compares, ops).await
     }
 
-    async fn transaction_in(
+    async fn send_transaction(
         &self,
         form: KeyForm,
         compares: impl IntoIterator<Item = Compare>,
@@ -299,7 +299,7 @@ impl Client {
         let ops: Vec<Op> = ops.into_iter().collect();
         let key = ops.first().map(Op::key).or(compares.first().map(|compare| &compare.key));
         let slot = key.map(|key| Slot::of(key));
-        let (ops, length) = wire(ops);
+        let (ops, length) = to_proto(ops);
         let length = length + compares.iter().map(|compare| compare.key.len()).sum::<usize>();
         let sent = ops.clone();
         let request = |session| TransactionRequest { session: Some(session), compares, ops: sent };
@@ -308,7 +308,7 @@ impl Client {
         let response = self.write(length, slot, request, attempt).await?;
         self.0.request_ids.observe_log_time(response.log_time_ms);
         match response.succeeded {
-            true => results(&ops, response.results).map(Some),
+            true => decode_results(&ops, response.results).map(Some),
             false => Ok(None),
         }
     }
@@ -329,7 +329,7 @@ impl Client {
         &self,
         args: impl IntoIterator<Item = A>,
     ) -> Result<Reply, Error> {
-        let args: Vec<Bytes> = args.into_iter().map(copied).collect();
+        let args: Vec<Bytes> = args.into_iter().map(to_bytes).collect();
         let length = args.iter().map(Bytes::len).sum();
         // The first argument is usually a key. A wrong guess is harmless, since any node accepts
         // the command.
@@ -350,7 +350,7 @@ impl Client {
     /// Cancel safe.
     pub async fn status(&self) -> Result<Status, Error> {
         let attempt = |node: Node, request| async move { node.kv().status(request).await };
-        let response = self.call(Kind::Repeatable, StatusRequest {}, attempt).await?;
+        let response = self.call(Kind::Idempotent, StatusRequest {}, attempt).await?;
         Ok(Status {
             cluster_id: response.cluster_id,
             node: response.node,
@@ -385,11 +385,11 @@ impl Client {
         R: Clone,
         F: Future<Output = Result<Response<T>, tonic::Status>>,
     {
-        self.call_at(kind, None, request, attempt).await
+        self.call_slot(kind, None, request, attempt).await
     }
 
     /// Sends a call to the leader of `slot` if known, and refreshes stale routes in the background.
-    async fn call_at<R, T, F>(
+    async fn call_slot<R, T, F>(
         &self,
         kind: Kind,
         slot: Option<Slot>,
@@ -405,8 +405,8 @@ impl Client {
             let client = self.clone();
             tokio::spawn(async move {
                 let Inner { nodes, options, .. } = &*client.0;
-                if let Ok(status) = ask_status(nodes, options).await {
-                    nodes.learn(&status, options);
+                if let Ok(status) = fetch_status(nodes, options).await {
+                    nodes.update(&status, options);
                 }
                 nodes.finish_refresh();
             });
@@ -439,10 +439,11 @@ impl Client {
             inner.request_ids.observe_log_time(session_info.log_time_ms);
             inner.entry_bytes_max.store(session_info.entry_bytes_max, Ordering::Relaxed);
         }
-        let request_id = inner.request_ids.take();
+        let request_id = inner.request_ids.allocate();
         // Hold the id until the call returns, so that the low-water mark cannot pass it.
-        let response =
-            self.call_at(Kind::Stamped, slot, request(request_id.session.clone()), attempt).await;
+        let response = self
+            .call_slot(Kind::Deduplicated, slot, request(request_id.session.clone()), attempt)
+            .await;
         if let Err(Error::Unknown { reason: FailureCode::Expired, .. }) = response {
             inner.request_ids.invalidate_log_time();
         }
@@ -458,20 +459,20 @@ impl std::fmt::Debug for Client {
 
 async fn open_session(nodes: &Nodes, options: &Options) -> Result<OpenSessionResponse, Error> {
     let attempt = |node: Node, request| async move { node.kv().open_session(request).await };
-    retry(nodes, options, Kind::Repeatable, None, OpenSessionRequest {}, attempt).await
+    retry(nodes, options, Kind::Idempotent, None, OpenSessionRequest {}, attempt).await
 }
 
-async fn ask_status(nodes: &Nodes, options: &Options) -> Result<StatusResponse, Error> {
+async fn fetch_status(nodes: &Nodes, options: &Options) -> Result<StatusResponse, Error> {
     let attempt = |node: Node, request| async move { node.kv().status(request).await };
-    retry(nodes, options, Kind::Repeatable, None, StatusRequest {}, attempt).await
+    retry(nodes, options, Kind::Idempotent, None, StatusRequest {}, attempt).await
 }
 
-fn copied(bytes: impl AsRef<[u8]>) -> Bytes {
+fn to_bytes(bytes: impl AsRef<[u8]>) -> Bytes {
     Bytes::copy_from_slice(bytes.as_ref())
 }
 
 /// Converts operations to protobuf, and returns their total key and value bytes.
-fn wire(ops: impl IntoIterator<Item = Op>) -> (Vec<proto::Op>, usize) {
+fn to_proto(ops: impl IntoIterator<Item = Op>) -> (Vec<proto::Op>, usize) {
     let mut length = 0;
     let ops = ops.into_iter().map(|op| {
         length += op.len();
@@ -480,10 +481,13 @@ fn wire(ops: impl IntoIterator<Item = Op>) -> (Vec<proto::Op>, usize) {
     (ops.collect(), length)
 }
 
-fn results(ops: &[proto::Op], results: Vec<proto::OpResult>) -> Result<Vec<OpResult>, Error> {
+fn decode_results(
+    ops: &[proto::Op],
+    results: Vec<proto::OpResult>,
+) -> Result<Vec<OpResult>, Error> {
     if results.len() != ops.len() {
         let message = format!("{} results for {} operations", results.len(), ops.len());
         return Err(Error::Unknown { reason: FailureCode::Internal, message });
     }
-    Ok(ops.iter().zip(results).map(|(op, result)| OpResult::of(op, result)).collect())
+    Ok(ops.iter().zip(results).map(|(op, result)| OpResult::from_proto(op, result)).collect())
 }

@@ -17,7 +17,7 @@ use crate::error::Error;
 use crate::options::Options;
 
 /// Maximum response size, in bytes.
-const ANSWER_BYTES_MAX: usize = 64 << 20;
+const RESPONSE_BYTES_MAX: usize = 64 << 20;
 
 /// A call triggers a background refresh of routes older than this.
 const ROUTES_AGE_MAX: Duration = Duration::from_secs(1);
@@ -38,29 +38,29 @@ impl Node {
 
     pub(crate) fn kv(&self) -> KvClient<Authenticated> {
         KvClient::new(self.channel.clone())
-            .max_decoding_message_size(ANSWER_BYTES_MAX)
+            .max_decoding_message_size(RESPONSE_BYTES_MAX)
             .max_encoding_message_size(usize::MAX)
     }
 
     pub(crate) fn admin(&self) -> AdminClient<Authenticated> {
-        AdminClient::new(self.channel.clone()).max_decoding_message_size(ANSWER_BYTES_MAX)
+        AdminClient::new(self.channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX)
     }
 }
 
 /// The known nodes, the preferred node and the slot leaders.
 pub(crate) struct Nodes {
-    known: RwLock<RouteCache>,
+    cache: RwLock<RouteCache>,
     preferred: AtomicUsize,
     /// Whether a route refresh is in flight.
     is_refreshing: AtomicBool,
 }
 
 struct RouteCache {
-    all: Vec<Node>,
+    nodes: Vec<Node>,
     /// The last slot of each range and its leader's index in `all`, if known. Sorted by slot.
     routes: Vec<(u32, Option<usize>)>,
     is_sharded: bool,
-    learned: Instant,
+    refreshed_at: Instant,
 }
 
 impl Nodes {
@@ -71,35 +71,30 @@ impl Nodes {
         let all: Result<Vec<_>, _> =
             addresses.into_iter().map(|address| Node::new(address.as_ref(), options)).collect();
         let (routes, is_sharded, refreshed_at) = (Vec::new(), false, Instant::now());
-        let cache =
-            RwLock::new(RouteCache { all: all?, routes, is_sharded, learned: refreshed_at });
-        Ok(Self {
-            known: cache,
-            preferred: AtomicUsize::new(0),
-            is_refreshing: AtomicBool::new(false),
-        })
+        let cache = RwLock::new(RouteCache { nodes: all?, routes, is_sharded, refreshed_at });
+        Ok(Self { cache, preferred: AtomicUsize::new(0), is_refreshing: AtomicBool::new(false) })
     }
 
     // Every update leaves the cache consistent, so lock poisoning can be ignored.
     fn read(&self) -> RwLockReadGuard<'_, RouteCache> {
-        self.known.read().unwrap_or_else(PoisonError::into_inner)
+        self.cache.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, RouteCache> {
-        self.known.write().unwrap_or_else(PoisonError::into_inner)
+        self.cache.write().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.read().all.is_empty()
+        self.read().nodes.is_empty()
     }
 
     /// Returns whether there is no other node to fail over to.
     pub(crate) fn is_single(&self) -> bool {
-        self.read().all.len() == 1
+        self.read().nodes.len() == 1
     }
 
     pub(crate) fn addresses(&self) -> Vec<String> {
-        self.read().all.iter().map(|node| node.address.to_string()).collect()
+        self.read().nodes.iter().map(|node| node.address.to_string()).collect()
     }
 
     /// Returns whether the store is sharded, in which case multi-slot batches are not atomic.
@@ -108,16 +103,16 @@ impl Nodes {
     }
 
     /// Updates the nodes and routes from a status response.
-    pub(crate) fn learn(&self, status: &StatusResponse, options: &Options) {
+    pub(crate) fn update(&self, status: &StatusResponse, options: &Options) {
         let mut cache = self.write();
         let mut indexes = Vec::new();
         for endpoint in &status.endpoints {
             let address = &*endpoint.grpc;
-            let mut index = cache.all.iter().position(|node| *node.address == *address);
+            let mut index = cache.nodes.iter().position(|node| *node.address == *address);
             // Skip an unusable address, since other nodes can serve requests.
             if let (None, Ok(node)) = (index, Node::new(address, options)) {
-                index = Some(cache.all.len());
-                cache.all.push(node);
+                index = Some(cache.nodes.len());
+                cache.nodes.push(node);
             }
             indexes.push((endpoint.node, index));
         }
@@ -132,19 +127,19 @@ impl Nodes {
             next = route.last_slot.saturating_add(1);
         }
         cache.is_sharded = status.sharded;
-        cache.learned = Instant::now();
+        cache.refreshed_at = Instant::now();
     }
 
     /// Claims the route refresh if one is due. On `true`, the caller must refresh the routes and
     /// then call [`Nodes::finish_refresh`].
     pub(crate) fn claim_refresh(&self) -> bool {
-        self.read().learned.elapsed() > ROUTES_AGE_MAX
+        self.read().refreshed_at.elapsed() > ROUTES_AGE_MAX
             && !self.is_refreshing.swap(true, Ordering::Relaxed)
     }
 
     pub(crate) fn finish_refresh(&self) {
         // Reset the age even after a failed refresh, to avoid an immediate retry.
-        self.write().learned = Instant::now();
+        self.write().refreshed_at = Instant::now();
         self.is_refreshing.store(false, Ordering::Relaxed);
     }
 
@@ -155,28 +150,28 @@ impl Nodes {
             let slot = u32::from(slot.get());
             cache.routes.get(cache.routes.partition_point(|(last, _)| *last < slot))?.1
         });
-        match route.and_then(|index| Some((index, cache.all.get(index)?.clone()))) {
+        match route.and_then(|index| Some((index, cache.nodes.get(index)?.clone()))) {
             Some(found) => found,
-            None => self.preferred_of(&cache),
+            None => self.preferred_in(&cache),
         }
     }
 
     /// Returns the preferred node and its index.
     pub(crate) fn preferred(&self) -> (usize, Node) {
-        self.preferred_of(&self.read())
+        self.preferred_in(&self.read())
     }
 
-    fn preferred_of(&self, cache: &RouteCache) -> (usize, Node) {
-        let index = self.preferred.load(Ordering::Relaxed) % cache.all.len();
-        (index, cache.all[index].clone())
+    fn preferred_in(&self, cache: &RouteCache) -> (usize, Node) {
+        let index = self.preferred.load(Ordering::Relaxed) % cache.nodes.len();
+        (index, cache.nodes[index].clone())
     }
 
     /// Invalidates the routes to the failed node at `index`. If it is still the preferred node,
     /// advances to the next one.
-    pub(crate) fn leave(&self, index: usize) {
+    pub(crate) fn mark_failed(&self, index: usize) {
         let mut cache = self.write();
         cache.routes.iter_mut().filter(|(_, at)| *at == Some(index)).for_each(|(_, at)| *at = None);
-        let next = (index + 1) % cache.all.len();
+        let next = (index + 1) % cache.nodes.len();
         let _ = self.preferred.compare_exchange(index, next, Ordering::Relaxed, Ordering::Relaxed);
     }
 }

@@ -22,7 +22,7 @@ pub(crate) struct RequestIds {
 
 struct AllocatorState {
     next: u64,
-    waiting: BTreeSet<u64>,
+    in_flight: BTreeSet<u64>,
     log_time_ms: u64,
     /// When `log_time_ms` was received, or `None` if it must be refreshed.
     observed_at: Option<Instant>,
@@ -44,7 +44,7 @@ impl RequestIds {
     }
 
     /// Creates an allocator without a log time. The client must fetch one before its first write.
-    pub(crate) fn unopened() -> Result<Self, getrandom::Error> {
+    pub(crate) fn without_log_time() -> Result<Self, getrandom::Error> {
         let request_ids = Self::new(0, Duration::ZERO)?;
         request_ids.invalidate_log_time();
         Ok(request_ids)
@@ -57,7 +57,7 @@ impl RequestIds {
             client_id: Bytes::copy_from_slice(&id.to_bytes()),
             state: Mutex::new(AllocatorState {
                 next: 1,
-                waiting: BTreeSet::new(),
+                in_flight: BTreeSet::new(),
                 log_time_ms,
                 observed_at: Some(Instant::now()),
                 retention,
@@ -66,12 +66,12 @@ impl RequestIds {
     }
 
     /// Allocates the id of a new write.
-    pub(crate) fn take(&self) -> RequestIdGuard<'_> {
+    pub(crate) fn allocate(&self) -> RequestIdGuard<'_> {
         let mut state = self.lock();
         let seq = state.next;
         state.next += 1;
-        state.waiting.insert(seq);
-        let low = state.waiting.first().copied().unwrap_or(seq);
+        state.in_flight.insert(seq);
+        let low = state.in_flight.first().copied().unwrap_or(seq);
         let deadline_ms = state.log_time_ms.saturating_add(millis(state.retention));
         let client_id = self.client_id.clone();
         RequestIdGuard { request_ids: self, session: Session { client_id, seq, low, deadline_ms } }
@@ -112,7 +112,7 @@ impl RequestIds {
 
 impl Drop for RequestIdGuard<'_> {
     fn drop(&mut self) {
-        self.request_ids.lock().waiting.remove(&self.session.seq);
+        self.request_ids.lock().in_flight.remove(&self.session.seq);
     }
 }
 
@@ -131,33 +131,33 @@ mod tests {
     #[test]
     fn low_water_mark_tracks_in_flight_writes() {
         let request_ids = request_ids();
-        let first = request_ids.take();
-        let second = request_ids.take();
+        let first = request_ids.allocate();
+        let second = request_ids.allocate();
         assert_eq!((first.session.seq, first.session.low), (1, 1));
         assert_eq!((second.session.seq, second.session.low), (2, 1));
         drop(first);
-        assert_eq!(request_ids.take().session.low, 2);
+        assert_eq!(request_ids.allocate().session.low, 2);
         drop(second);
-        let last = request_ids.take();
+        let last = request_ids.allocate();
         assert_eq!((last.session.seq, last.session.low), (4, 4));
     }
 
     #[test]
     fn deadlines_follow_monotonic_log_time() {
         let request_ids = request_ids();
-        assert_eq!(request_ids.take().session.deadline_ms, 61_000);
+        assert_eq!(request_ids.allocate().session.deadline_ms, 61_000);
         request_ids.observe_log_time(5000);
         request_ids.observe_log_time(4000);
-        assert_eq!(request_ids.take().session.deadline_ms, 65_000);
+        assert_eq!(request_ids.allocate().session.deadline_ms, 65_000);
     }
 
     #[test]
     fn client_ids_are_unique() {
         let (a, b) = (request_ids(), request_ids());
-        let id = a.take().session.client_id.clone();
+        let id = a.allocate().session.client_id.clone();
         assert_eq!(id.len(), ClientId::BYTES);
-        assert_ne!(id, b.take().session.client_id);
-        assert_eq!(id, a.take().session.client_id);
+        assert_ne!(id, b.allocate().session.client_id);
+        assert_eq!(id, a.allocate().session.client_id);
     }
 
     #[test]

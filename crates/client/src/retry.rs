@@ -20,9 +20,9 @@ const BACKOFF_MAX: Duration = Duration::from_millis(100);
 /// The retry decision after a failed attempt.
 enum Verdict {
     /// Fail the call.
-    Stop(Error),
+    Fail(Error),
     /// Retry on another node.
-    Again {
+    Retry {
         /// Whether this attempt may have been applied.
         maybe_applied: bool,
         reason: Reason,
@@ -34,11 +34,11 @@ enum Verdict {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     /// Read-only or idempotent.
-    Repeatable,
+    Idempotent,
     /// Deduplicated by its request id.
-    Stamped,
+    Deduplicated,
     /// Not deduplicated, so never retried once it may have been applied.
-    Unstamped,
+    AtMostOnce,
 }
 
 /// Sends a request to the leader of `slot`. After each failure, backs off and retries on another
@@ -72,15 +72,15 @@ where
             {
                 Ok(Ok(response)) => return Ok(response.into_inner()),
                 Ok(Err(status)) => classify(&status, kind, maybe_applied),
-                Err(_) => Verdict::Again {
-                    maybe_applied: kind != Kind::Repeatable,
+                Err(_) => Verdict::Retry {
+                    maybe_applied: kind != Kind::Idempotent,
                     reason: FailureCode::Timeout,
                     message: "no answer".to_owned(),
                 },
             };
         let (reason, message) = match verdict {
-            Verdict::Stop(error) => return Err(error),
-            Verdict::Again { maybe_applied: attempt_maybe_applied, reason, message } => {
+            Verdict::Fail(error) => return Err(error),
+            Verdict::Retry { maybe_applied: attempt_maybe_applied, reason, message } => {
                 maybe_applied |= attempt_maybe_applied;
                 (reason, format!("{message} ({})", node.address))
             }
@@ -88,8 +88,8 @@ where
         if !maybe_applied && nodes.is_single() && is_permanent(&message) {
             return Err(Error::MayRetry { reason, message });
         }
-        nodes.leave(node_index);
-        if maybe_applied && kind == Kind::Unstamped {
+        nodes.mark_failed(node_index);
+        if maybe_applied && kind == Kind::AtMostOnce {
             return Err(Error::Unknown { reason, message });
         }
         if start.elapsed() + backoff >= options.timeout {
@@ -114,7 +114,7 @@ fn classify(status: &Status, kind: Kind, maybe_applied: bool) -> Verdict {
     let is_conclusive = failure.code == FailureCode::VersionMismatch;
     match (failure.outcome, failure.code) {
         (Outcome::NotApplied, _) if maybe_applied && !is_conclusive => {
-            Verdict::Stop(Error::Unknown {
+            Verdict::Fail(Error::Unknown {
                 reason: failure.code,
                 message: format!(
                     "an attempt got no response, and its retry was rejected: {}",
@@ -125,10 +125,10 @@ fn classify(status: &Status, kind: Kind, maybe_applied: bool) -> Verdict {
         (Outcome::NotApplied, _)
         | (Outcome::Unknown, FailureCode::Invalid)
         | (_, FailureCode::Expired | FailureCode::StampReused | FailureCode::VersionMismatch) => {
-            Verdict::Stop(Error::from_failure(failure))
+            Verdict::Fail(Error::from_failure(failure))
         }
-        (outcome, reason) => Verdict::Again {
-            maybe_applied: outcome != Outcome::MayRetry && kind != Kind::Repeatable,
+        (outcome, reason) => Verdict::Retry {
+            maybe_applied: outcome != Outcome::MayRetry && kind != Kind::Idempotent,
             reason,
             message: failure.message,
         },
@@ -137,7 +137,7 @@ fn classify(status: &Status, kind: Kind, maybe_applied: bool) -> Verdict {
 
 /// Classifies a transport-level status, one that no Kontiki node produced.
 fn classify_transport(status: &Status, kind: Kind) -> Verdict {
-    let sent = kind != Kind::Repeatable && !never_sent(status);
+    let sent = kind != Kind::Idempotent && !never_sent(status);
     let message = match status.message() {
         "" => status.code().description().to_owned(),
         message => message.to_owned(),
@@ -146,12 +146,12 @@ fn classify_transport(status: &Status, kind: Kind) -> Verdict {
     match status.code() {
         // Permanent errors: the message is too large, or the peer is not a Kontiki node.
         Code::OutOfRange | Code::Unimplemented if sent => {
-            Verdict::Stop(Error::Unknown { reason: FailureCode::Invalid, message })
+            Verdict::Fail(Error::Unknown { reason: FailureCode::Invalid, message })
         }
         Code::OutOfRange | Code::Unimplemented => {
-            Verdict::Stop(Error::not_applied(FailureCode::Invalid, message))
+            Verdict::Fail(Error::not_applied(FailureCode::Invalid, message))
         }
-        _ => Verdict::Again { maybe_applied: sent, reason: FailureCode::NoLeader, message },
+        _ => Verdict::Retry { maybe_applied: sent, reason: FailureCode::NoLeader, message },
     }
 }
 

@@ -16,13 +16,13 @@ use crate::view::Opened;
 
 /// Time to wait for more nodes after the first one has connected. The first may have the needed
 /// replicas.
-const REACH_WITHIN: Duration = Duration::from_secs(2);
+const CONNECT_GRACE: Duration = Duration::from_secs(2);
 
 /// Delay between attempts to open all views in the same epoch.
-const PAUSE: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// Keep-alives per view idle timeout.
-const KEEP_EVERY: u64 = 4;
+const KEEPALIVES_PER_TIMEOUT: u64 = 4;
 
 /// Maximum number of snapshot barriers per call.
 const BARRIERS_MAX: usize = 5;
@@ -35,13 +35,13 @@ pub struct Views {
     /// Whether every cross-group transaction is either fully included or absent. False if the
     /// snapshot barrier could not be established.
     pub are_whole: bool,
-    keeping: JoinHandle<()>,
+    keepalive: JoinHandle<()>,
 }
 
 impl Views {
     fn new(groups: Vec<GroupView>, are_whole: bool) -> Self {
         let idle = groups.iter().map(|view| view.opened.idle_ms).min().unwrap_or_default();
-        let interval = Duration::from_millis((idle / KEEP_EVERY).max(1));
+        let interval = Duration::from_millis((idle / KEEPALIVES_PER_TIMEOUT).max(1));
         let views = groups.clone();
         let keepalive = tokio::spawn(async move {
             loop {
@@ -52,13 +52,13 @@ impl Views {
                 }
             }
         });
-        Self { groups, are_whole, keeping: keepalive }
+        Self { groups, are_whole, keepalive }
     }
 }
 
 impl Drop for Views {
     fn drop(&mut self) {
-        self.keeping.abort();
+        self.keepalive.abort();
     }
 }
 
@@ -93,7 +93,7 @@ impl Client {
     /// See [`Client::open_view`].
     pub async fn open_views(&self) -> Result<Views, Error> {
         let deadline = Instant::now() + self.options().timeout;
-        let nodes = self.each_node().await?;
+        let nodes = self.connect_to_each_node().await?;
         let (mut last_error, mut barriers) = (None, 0);
         loop {
             let barrier = match barriers < BARRIERS_MAX {
@@ -138,25 +138,25 @@ impl Client {
                     message: message.to_owned(),
                 }));
             }
-            sleep(PAUSE).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 
     /// Starts a snapshot barrier, which briefly pauses cross-group transactions.
     async fn begin_barrier(&self) -> Result<Option<Resting>, Error> {
         let attempt = |node: Node, request| async move { node.kv().rest(request).await };
-        let barrier = self.call(Kind::Repeatable, RestRequest {}, attempt).await?;
+        let barrier = self.call(Kind::Idempotent, RestRequest {}, attempt).await?;
         Ok(Some(barrier).filter(|barrier| !barrier.groups.is_empty()))
     }
 
     /// Ends the snapshot barrier. Returns whether it held until now.
     async fn end_barrier(&self, barrier: Resting) -> Result<bool, Error> {
         let attempt = |node: Node, request| async move { node.kv().end_rest(request).await };
-        Ok(self.call(Kind::Repeatable, barrier, attempt).await?.lasted)
+        Ok(self.call(Kind::Idempotent, barrier, attempt).await?.lasted)
     }
 
     /// Returns a pinned client for each reachable node, seed addresses first.
-    async fn each_node(&self) -> Result<Vec<(String, Client)>, Error> {
+    async fn connect_to_each_node(&self) -> Result<Vec<(String, Client)>, Error> {
         let mut calls = JoinSet::new();
         for (position, address) in self.addresses().into_iter().enumerate() {
             let options = Options { discover: false, ..self.options() };
@@ -167,12 +167,12 @@ impl Client {
         let (mut nodes, mut last_error) = (Vec::new(), None);
         // Every connection attempt succeeds or fails by this deadline. The first success shortens
         // it, to skip slow nodes.
-        let mut deadline = tokio::time::Instant::now() + self.options().timeout + REACH_WITHIN;
+        let mut deadline = tokio::time::Instant::now() + self.options().timeout + CONNECT_GRACE;
         while let Ok(Some(connected)) = timeout_at(deadline, calls.join_next()).await {
             match connected {
                 Ok((Ok(client), position, address)) => {
                     nodes.push((position, address, client));
-                    deadline = deadline.min(tokio::time::Instant::now() + REACH_WITHIN);
+                    deadline = deadline.min(tokio::time::Instant::now() + CONNECT_GRACE);
                 }
                 Ok((Err(error), ..)) => last_error = Some(error),
                 Err(error) => last_error = Some(internal(&error)),

@@ -102,29 +102,29 @@ impl AnyRow {
     }
 }
 
-fn copied(bytes: impl AsRef<[u8]>) -> Bytes {
+fn to_bytes(bytes: impl AsRef<[u8]>) -> Bytes {
     Bytes::copy_from_slice(bytes.as_ref())
 }
 
 impl Op {
     /// Reads a key.
     pub fn get(key: impl AsRef<[u8]>) -> Self {
-        Self::Get { key: copied(key) }
+        Self::Get { key: to_bytes(key) }
     }
 
     /// Sets a key unconditionally.
     pub fn set(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Self {
-        Self::Set { key: copied(key), value: copied(value) }
+        Self::Set { key: to_bytes(key), value: to_bytes(value) }
     }
 
     /// Appends to a key.
     pub fn append(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Self {
-        Self::Append { key: copied(key), value: copied(value) }
+        Self::Append { key: to_bytes(key), value: to_bytes(value) }
     }
 
     /// Removes a key.
     pub fn delete(key: impl AsRef<[u8]>) -> Self {
-        Self::Delete { key: copied(key) }
+        Self::Delete { key: to_bytes(key) }
     }
 
     pub(crate) fn key(&self) -> &Bytes {
@@ -195,7 +195,7 @@ pub enum OpResult {
 }
 
 impl OpResult {
-    pub(crate) fn of(op: &proto::Op, result: proto::OpResult) -> Self {
+    pub(crate) fn from_proto(op: &proto::Op, result: proto::OpResult) -> Self {
         use proto::op::Op as Wire;
         let proto::OpResult { found, value, version, length } = result;
         let version = Version(version);
@@ -220,7 +220,7 @@ pub struct Compare {
 impl Compare {
     /// Requires the key to have this version.
     pub fn version(key: impl AsRef<[u8]>, version: Version) -> Self {
-        Self { key: copied(key), version }
+        Self { key: to_bytes(key), version }
     }
 
     /// Requires the key not to exist.

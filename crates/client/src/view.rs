@@ -80,7 +80,7 @@ impl Client {
     /// A view may have been opened. It expires after its idle timeout.
     pub async fn open_view(&self, group: u32) -> Result<Opened, Error> {
         let attempt = |node: Node, request| async move { node.kv().open_view(request).await };
-        let opened = self.call(Kind::Repeatable, OpenViewRequest { group }, attempt).await?;
+        let opened = self.call(Kind::Idempotent, OpenViewRequest { group }, attempt).await?;
         Ok(Opened {
             view: ViewId(opened.view),
             applied_index: opened.applied_index,
@@ -107,7 +107,7 @@ impl Client {
         after: Option<Bytes>,
         bytes_max: u32,
     ) -> Result<Page, Error> {
-        let page = self.page(strings(view, prefix, range, after, bytes_max)).await?;
+        let page = self.read_page(string_request(view, prefix, range, after, bytes_max)).await?;
         Ok(Page {
             rows: page.pairs.into_iter().map(row).collect(),
             looked_at: page.looked_at,
@@ -130,8 +130,8 @@ impl Client {
         after: Option<Bytes>,
         bytes_max: u32,
     ) -> Result<(Vec<AnyRow>, Option<Bytes>), Error> {
-        let strings = strings(view, &Bytes::new(), (0, u64::MAX), after, bytes_max);
-        let page = self.page(ReadViewRequest { any_kind: true, ..strings }).await?;
+        let strings = string_request(view, &Bytes::new(), (0, u64::MAX), after, bytes_max);
+        let page = self.read_page(ReadViewRequest { any_kind: true, ..strings }).await?;
         let to_any_row = |pair: KeyAndValue| AnyRow {
             kind: u8::try_from(pair.kind).unwrap_or(u8::MAX),
             row: row(pair),
@@ -155,8 +155,8 @@ impl Client {
         after: Option<Bytes>,
         bytes_max: u32,
     ) -> Result<ElementPage, Error> {
-        let strings = strings(view, prefix, range, after, bytes_max);
-        let page = self.page(ReadViewRequest { elements: true, ..strings }).await?;
+        let strings = string_request(view, prefix, range, after, bytes_max);
+        let page = self.read_page(ReadViewRequest { elements: true, ..strings }).await?;
         let row = |pair: KeyAndValue| ElementRow {
             elements: match pair.kind {
                 0 => vec![vec![pair.value]],
@@ -168,9 +168,9 @@ impl Client {
         Ok(ElementPage { rows: page.pairs.into_iter().map(row).collect(), looked_at, last })
     }
 
-    async fn page(&self, request: ReadViewRequest) -> Result<ReadViewResponse, Error> {
+    async fn read_page(&self, request: ReadViewRequest) -> Result<ReadViewResponse, Error> {
         let attempt = |node: Node, request| async move { node.kv().read_view(request).await };
-        self.call(Kind::Repeatable, request, attempt).await
+        self.call(Kind::Idempotent, request, attempt).await
     }
 
     /// Splits the keys that start with `prefix` into at most `parts` ranges. Returns the start
@@ -189,7 +189,7 @@ impl Client {
     ) -> Result<Vec<u64>, Error> {
         let request = CutViewRequest { view: view.0, prefix: prefix.clone(), parts };
         let attempt = |node: Node, request| async move { node.kv().cut_view(request).await };
-        Ok(self.call(Kind::Repeatable, request, attempt).await?.positions)
+        Ok(self.call(Kind::Idempotent, request, attempt).await?.positions)
     }
 
     /// Resets the view's idle timeout.
@@ -201,7 +201,7 @@ impl Client {
     /// Cancel safe.
     pub async fn keep_view(&self, view: ViewId) -> Result<(), Error> {
         let attempt = |node: Node, request| async move { node.kv().keep_view(request).await };
-        self.call(Kind::Repeatable, KeepViewRequest { view: view.0 }, attempt).await.map(drop)
+        self.call(Kind::Idempotent, KeepViewRequest { view: view.0 }, attempt).await.map(drop)
     }
 
     /// Closes the view.
@@ -213,12 +213,12 @@ impl Client {
     /// Cancel safe.
     pub async fn close_view(&self, view: ViewId) -> Result<(), Error> {
         let attempt = |node: Node, request| async move { node.kv().close_view(request).await };
-        self.call(Kind::Repeatable, CloseViewRequest { view: view.0 }, attempt).await.map(drop)
+        self.call(Kind::Idempotent, CloseViewRequest { view: view.0 }, attempt).await.map(drop)
     }
 }
 
 /// Builds a request for string keys only.
-fn strings(
+fn string_request(
     view: ViewId,
     prefix: &Bytes,
     (from, to): (u64, u64),

@@ -85,7 +85,7 @@ impl Budget {
 
     /// Returns the budget for a read whose reply may take `reply_bytes` on the wire. Reads are not
     /// replicated, so their budget may depend on node settings.
-    pub fn of_reads(reply_bytes: usize) -> Self {
+    pub fn for_reads(reply_bytes: usize) -> Self {
         // Short elements take more memory than bytes on the wire.
         let bytes = (reply_bytes as u64).saturating_mul(3);
         Self { bytes: bytes.max(Self::STANDARD.bytes), ..Self::STANDARD }
@@ -180,7 +180,7 @@ impl Usage {
     }
 
     /// Returns the error reply if the write exceeded its budget and must be rolled back.
-    pub fn refusal(&self) -> Option<Reply> {
+    pub fn rollback_error(&self) -> Option<Reply> {
         self.error().filter(|_| self.scope != Scope::Unbudgeted)
     }
 
@@ -245,7 +245,7 @@ impl Usage {
         Some(Reply::Error(format!("ERR the request exceeds {limit}; {outcome}").into()))
     }
 
-    fn of_key<T>(&self, key: &[u8], update: impl FnOnce(&mut KeyUsage) -> T) -> T {
+    fn with_key_usage<T>(&self, key: &[u8], update: impl FnOnce(&mut KeyUsage) -> T) -> T {
         update(self.keys.borrow_mut().entry(hash64(0, key)).or_default())
     }
 }
@@ -294,7 +294,7 @@ impl<'a> Meter<'a> {
         let (Some(usage), Some(mark)) = (self.0, mark) else { return reply };
         usage.is_writing.set(mark.was_writing);
         usage.scratch.set(0);
-        usage.replies.set(mark.replies.saturating_add(weight(&reply)));
+        usage.replies.set(mark.replies.saturating_add(reply_weight(&reply)));
         usage.check().err().unwrap_or(reply)
     }
 
@@ -326,7 +326,7 @@ impl<'a> Meter<'a> {
     /// Charges work on the value of `key`. The first few scans of each key are free.
     pub(crate) fn scan(self, key: &[u8], steps: u64) -> Result<(), Reply> {
         if let Some(usage) = self.charged().filter(|_| steps > COMMAND_STEPS) {
-            let increase = usage.of_key(key, |key| {
+            let increase = usage.with_key_usage(key, |key| {
                 let increase = steps.saturating_sub(key.scanned);
                 key.scanned += increase;
                 increase
@@ -376,7 +376,8 @@ impl<'a> Meter<'a> {
         // The row replaces the transaction's previous write to this key, e.g. for repeated SETBITs
         // on one bitmap.
         if bytes >= AMBIGUOUS_BYTES {
-            let before = usage.of_key(key, |key| std::mem::replace(&mut key.written, bytes as u64));
+            let before =
+                usage.with_key_usage(key, |key| std::mem::replace(&mut key.written, bytes as u64));
             usage.written.set(usage.written.get().saturating_sub(before));
         }
         add(&usage.written, bytes as u64);
@@ -415,7 +416,7 @@ impl<'a> Meter<'a> {
     /// Charges one element of a reply under construction, and returns it.
     pub(crate) fn element(self, element: Reply) -> Result<Reply, Reply> {
         let Some(usage) = self.0 else { return Ok(element) };
-        add(&usage.scratch, weight(&element));
+        add(&usage.scratch, reply_weight(&element));
         match usage.check() {
             Ok(()) => Ok(element),
             // The command must run to completion, but its reply will be dropped.
@@ -451,7 +452,7 @@ pub fn logical_bytes(value: &Value) -> u64 {
 }
 
 /// Returns the bytes charged for a reply.
-pub fn weight(reply: &Reply) -> u64 {
+pub fn reply_weight(reply: &Reply) -> u64 {
     let content = match reply {
         Reply::Status(bytes)
         | Reply::Bulk(bytes)
@@ -459,9 +460,9 @@ pub fn weight(reply: &Reply) -> u64 {
         | Reply::BigNumber(bytes)
         | Reply::Verbatim(bytes)
         | Reply::Error(bytes) => bytes.len() as u64,
-        Reply::Array(items) | Reply::Set(items) => items.iter().map(weight).sum(),
+        Reply::Array(items) | Reply::Set(items) => items.iter().map(reply_weight).sum(),
         Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::Keyed(pairs) => {
-            pairs.iter().map(|(first, second)| weight(first) + weight(second)).sum()
+            pairs.iter().map(|(first, second)| reply_weight(first) + reply_weight(second)).sum()
         }
         Reply::Ok
         | Reply::Simple(_)

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use kontiki_types::{ClientId, Index, LogTime, Seq, Slot};
 use kontiki_values::checksum::hash64;
-use kontiki_values::codec::{Field, fields, take_whole};
+use kontiki_values::codec::{Field, decode_exact, fields};
 use kontiki_values::encoding::BadBytes;
 use kontiki_values::reply::Reply;
 
@@ -64,13 +64,13 @@ impl Run {
     /// A script can build values that no parser produces, and an undecodable entry stops every
     /// replica.
     pub(crate) fn checked_bytes(&self) -> Result<usize, BadBytes> {
-        const REST: usize = 80;
+        const FIXED_BYTES: usize = 80;
         let mut bytes = Vec::new();
         self.commands.put(&mut bytes);
         self.reply.put(&mut bytes);
         let bytes = Bytes::from(bytes);
-        take_whole::<(Vec<Write>, Reply)>(&bytes, "its effects or its reply")?;
-        Ok(bytes.len() + REST)
+        decode_exact::<(Vec<Write>, Reply)>(&bytes, "its effects or its reply")?;
+        Ok(bytes.len() + FIXED_BYTES)
     }
 }
 
@@ -80,7 +80,7 @@ impl ScriptEffects {
     }
 
     pub(crate) fn decode(bytes: &Bytes) -> Result<Self, BadBytes> {
-        take_whole(bytes, "script effects")
+        decode_exact(bytes, "script effects")
     }
 }
 

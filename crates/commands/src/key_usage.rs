@@ -23,14 +23,14 @@ const LFU_LOG_FACTOR: u64 = 10;
 /// A key's idle time and access frequency. The frequency is a logarithmic counter, which decays by
 /// one per idle minute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Use {
+pub struct AccessStats {
     /// Seconds since the last access.
     pub idle: u64,
     /// The logarithmic LFU counter, after decay.
     pub frequency: u8,
 }
 
-/// A bucket. The upper 24 bits are the access time in seconds since [`Uses`] was created, which
+/// A bucket. The upper 24 bits are the access time in seconds since [`AccessTable`] was created, which
 /// wraps after about half a year. The lower 8 bits are the LFU counter.
 type Bucket = u32;
 
@@ -50,27 +50,27 @@ pub enum Used {
 
 /// Approximate access statistics for the keys of one group.
 #[derive(Debug)]
-pub struct Uses {
+pub struct AccessTable {
     /// Whether the policy is LFU rather than LRU.
     pub is_lfu: bool,
     since: LogTime,
     buckets: Vec<Cell<Bucket>>,
-    uses: Cell<u64>,
+    accesses: Cell<u64>,
 }
 
-impl Uses {
+impl AccessTable {
     /// Creates an empty table. `is_lfu` selects LFU instead of LRU.
     pub fn new(is_lfu: bool, now: LogTime) -> Self {
         Self {
             is_lfu,
             since: now,
             buckets: vec![Cell::new(Bucket::from(LFU_INITIAL)); 1024],
-            uses: Cell::new(0),
+            accesses: Cell::new(0),
         }
     }
 
     /// Grows the table to fit `keys` keys.
-    pub fn make_room(&mut self, keys: u64) {
+    pub fn reserve(&mut self, keys: u64) {
         while keys > self.buckets.len() as u64 && self.buckets.len() < BUCKETS_MAX {
             // Duplicate the buckets, so that a key finds its statistics in either half.
             let copy = self.buckets.clone();
@@ -78,7 +78,7 @@ impl Uses {
         }
     }
 
-    fn mark(&self, position: ScanPosition) -> &Cell<Bucket> {
+    fn bucket(&self, position: ScanPosition) -> &Cell<Bucket> {
         &self.buckets[position.number() as usize & (self.buckets.len() - 1)]
     }
 
@@ -87,29 +87,29 @@ impl Uses {
     }
 
     /// Records an access to the key at `position`.
-    pub fn note(&self, position: ScanPosition, now: LogTime) {
-        let count = self.of(position, now).frequency;
-        let uses = self.uses.get() + 1;
-        self.uses.set(uses);
+    pub fn record_access(&self, position: ScanPosition, now: LogTime) {
+        let count = self.stats(position, now).frequency;
+        let uses = self.accesses.get() + 1;
+        self.accesses.set(uses);
         let excess = u64::from(count.saturating_sub(LFU_INITIAL));
         let increments = hash64(uses, b"use").is_multiple_of(excess * LFU_LOG_FACTOR + 1);
         let count = count.saturating_add(u8::from(increments));
-        self.mark(position).set((self.seconds(now) as Bucket) << 8 | Bucket::from(count));
+        self.bucket(position).set((self.seconds(now) as Bucket) << 8 | Bucket::from(count));
     }
 
     /// Returns the statistic that the policy uses for the key at `position`.
-    pub fn asked(&self, position: ScanPosition, now: LogTime) -> Used {
-        let Use { idle, frequency } = self.of(position, now);
+    pub fn policy_statistic(&self, position: ScanPosition, now: LogTime) -> Used {
+        let AccessStats { idle, frequency } = self.stats(position, now);
         if self.is_lfu { Used::Often(frequency) } else { Used::Idle(idle) }
     }
 
     /// Returns the idle time and decayed LFU counter of the key at `position`.
-    pub fn of(&self, position: ScanPosition, now: LogTime) -> Use {
-        let bucket = self.mark(position).get();
+    pub fn stats(&self, position: ScanPosition, now: LogTime) -> AccessStats {
+        let bucket = self.bucket(position).get();
         let elapsed = self.seconds(now).wrapping_sub(u64::from(bucket >> 8)) & SECONDS_MAX;
         let idle = if elapsed > SECONDS_MAX - CLOCK_STEP_MAX { 0 } else { elapsed };
         let minutes = u8::try_from(idle / 60).unwrap_or(u8::MAX);
-        Use { idle, frequency: (bucket as u8).saturating_sub(minutes) }
+        AccessStats { idle, frequency: (bucket as u8).saturating_sub(minutes) }
     }
 }
 
@@ -119,28 +119,28 @@ mod tests {
 
     #[test]
     fn tracks_recency_and_frequency() {
-        let mut table = Uses::new(false, LogTime(5_000));
+        let mut table = AccessTable::new(false, LogTime(5_000));
         let (often, once) = (ScanPosition::of(b"often"), ScanPosition::of(b"once"));
-        table.note(once, LogTime(5_000));
+        table.record_access(once, LogTime(5_000));
         for second in 0..100 {
-            table.note(often, LogTime(5_000 + second * 1000));
+            table.record_access(often, LogTime(5_000 + second * 1000));
         }
-        table.make_room(5_000);
+        table.reserve(5_000);
         let now = LogTime(110_000);
-        assert_eq!(table.asked(often, now), Used::Idle(6));
-        assert_eq!((table.of(often, now).idle, table.of(once, now).idle), (6, 105));
-        assert!(table.of(often, now).frequency > table.of(once, now).frequency + 2);
-        assert_eq!(table.of(often, LogTime(100_000_000)).frequency, 0);
+        assert_eq!(table.policy_statistic(often, now), Used::Idle(6));
+        assert_eq!((table.stats(often, now).idle, table.stats(once, now).idle), (6, 105));
+        assert!(table.stats(often, now).frequency > table.stats(once, now).frequency + 2);
+        assert_eq!(table.stats(often, LogTime(100_000_000)).frequency, 0);
     }
 
     #[test]
     fn idle_time_survives_clock_wraparound() {
-        let table = Uses::new(false, LogTime(0));
+        let table = AccessTable::new(false, LogTime(0));
         let (before, after) = (ScanPosition::of(b"before"), ScanPosition::of(b"after"));
         let at = |seconds: u64| LogTime((SECONDS_MAX + seconds) * 1000);
-        table.note(before, at(0));
-        table.note(after, at(50));
-        assert_eq!((table.of(before, at(60)).idle, table.of(after, at(60)).idle), (60, 10));
-        assert_eq!(table.of(after, at(49)).idle, 0);
+        table.record_access(before, at(0));
+        table.record_access(after, at(50));
+        assert_eq!((table.stats(before, at(60)).idle, table.stats(after, at(60)).idle), (60, 10));
+        assert_eq!(table.stats(after, at(49)).idle, 0);
     }
 }

@@ -23,7 +23,7 @@ pub use command::txn::steps::{
     Change, Decided, Decision, Held as HeldKeys, RequestId, TransferredValue, TxnId, TxnStep,
     Unresolved, Values, WITHDRAWN,
 };
-pub use command::txn::swap_db::{lacked_slots, still_key};
+pub use command::txn::swap_db::{group_lock_key, is_missing_slots_error};
 pub use effects::{Run, ScriptEffects};
 pub use key_row::KeyRow;
 pub use key_rules::{KEY_BYTES_MAX, STORED_KEY_BYTES_MAX, check_client_key, check_existing_key};

@@ -129,17 +129,17 @@ pub struct Events {
     /// The log time before which entries generate no notifications.
     pub since: LogTime,
     /// The queued notifications, oldest first.
-    pub told: Vec<KeyEvent>,
+    pub queue: Vec<KeyEvent>,
 }
 
 impl Events {
     /// Queues a notification, unless its class is disabled, it predates `since`, or the key is a
     /// system key.
-    pub fn tell(&mut self, now: LogTime, class: EventClass, name: &'static str, key: &[u8]) {
+    pub fn emit(&mut self, now: LogTime, class: EventClass, name: &'static str, key: &[u8]) {
         if self.flags.wants(class) && now >= self.since {
             let (database, key) = split_key(key);
             if database != SYSTEM_DATABASE {
-                self.told.push(KeyEvent { name, database, key: Bytes::copy_from_slice(key) });
+                self.queue.push(KeyEvent { name, database, key: Bytes::copy_from_slice(key) });
             }
         }
     }

@@ -20,23 +20,23 @@ struct ParticipantKey {
 }
 
 /// The state that a cross-group transaction reads and modifies.
-pub struct Joined<'a> {
+pub struct TxnView<'a> {
     local: &'a mut dyn AccessMut,
-    foreign: BTreeMap<Bytes, ParticipantKey>,
+    participant_keys: BTreeMap<Bytes, ParticipantKey>,
 }
 
-impl<'a> Joined<'a> {
+impl<'a> TxnView<'a> {
     /// Creates a view of the local keys and the values that the participants sent.
     pub fn new(local: &'a mut dyn AccessMut, decision: &Decision) -> Result<Self, BadBytes> {
         let foreign = decision.records()?.into_iter();
         let foreign =
             foreign.map(|(key, record)| (key, ParticipantKey { record, is_changed: false }));
-        Ok(Self { local, foreign: foreign.collect() })
+        Ok(Self { local, participant_keys: foreign.collect() })
     }
 
     /// Returns the bytes of the values written to the participants' keys.
     pub fn changed_bytes(&self) -> u64 {
-        let changed = self.foreign.values().filter(|foreign| foreign.is_changed);
+        let changed = self.participant_keys.values().filter(|foreign| foreign.is_changed);
         changed.flat_map(|foreign| &foreign.record).map(|record| logical_bytes(&record.value)).sum()
     }
 
@@ -45,18 +45,18 @@ impl<'a> Joined<'a> {
         let change = |foreign: &ParticipantKey| {
             foreign.is_changed.then(|| foreign.record.as_ref().map(TransferredValue::of))
         };
-        self.foreign.iter().map(|(key, foreign)| (key.clone(), change(foreign))).collect()
+        self.participant_keys.iter().map(|(key, foreign)| (key.clone(), change(foreign))).collect()
     }
 
-    fn put_foreign(&mut self, key: &[u8], record: Option<Record>) -> bool {
-        let Some(foreign) = self.foreign.get_mut(key) else { return false };
+    fn put_participant_key(&mut self, key: &[u8], record: Option<Record>) -> bool {
+        let Some(foreign) = self.participant_keys.get_mut(key) else { return false };
         record.iter().for_each(|record| self.local.meter().write(key, &record.value));
         *foreign = ParticipantKey { record, is_changed: true };
         true
     }
 }
 
-impl Access for Joined<'_> {
+impl Access for TxnView<'_> {
     fn now(&self) -> LogTime {
         self.local.now()
     }
@@ -70,19 +70,23 @@ impl Access for Joined<'_> {
     }
 
     fn get(&self, key: &[u8]) -> Option<Record> {
-        let Some(foreign) = self.foreign.get(key) else { return self.local.get(key) };
+        let Some(foreign) = self.participant_keys.get(key) else { return self.local.get(key) };
         let record =
             foreign.record.clone().filter(|record| self.meter().read(key, &record.value))?;
         record.expires.is_none_or(|expires| expires > self.now()).then_some(record)
     }
 
     fn look_up(&self, key: &[u8]) -> Option<Record> {
-        if self.foreign.contains_key(key) { self.get(key) } else { self.local.look_up(key) }
+        if self.participant_keys.contains_key(key) {
+            self.get(key)
+        } else {
+            self.local.look_up(key)
+        }
     }
 
     fn version(&self, key: &[u8]) -> u64 {
         // The participant validated the watched version when it took the lock.
-        if self.foreign.contains_key(key) { 0 } else { self.local.version(key) }
+        if self.participant_keys.contains_key(key) { 0 } else { self.local.version(key) }
     }
 
     fn choose(&self, database: Option<u8>) -> Option<u8> {
@@ -119,28 +123,28 @@ impl Access for Joined<'_> {
     }
 }
 
-impl AccessMut for Joined<'_> {
+impl AccessMut for TxnView<'_> {
     fn put_value(&mut self, key: &[u8], value: Value, expires: Option<LogTime>) {
-        if self.foreign.contains_key(key) {
-            self.put_foreign(key, Some(Record { value, expires, version: 0 }));
+        if self.participant_keys.contains_key(key) {
+            self.put_participant_key(key, Some(Record { value, expires, version: 0 }));
         } else {
             self.local.put_value(key, value, expires);
         }
     }
 
     fn set_expiry(&mut self, key: &[u8], expires: Option<LogTime>) {
-        if !self.foreign.contains_key(key) {
+        if !self.participant_keys.contains_key(key) {
             self.local.set_expiry(key, expires);
         } else if let Some(record) = self.get(key) {
-            self.put_foreign(key, Some(Record { expires, version: 0, ..record }));
+            self.put_participant_key(key, Some(Record { expires, version: 0, ..record }));
         }
     }
 
     fn remove(&mut self, key: &[u8]) -> bool {
-        if !self.foreign.contains_key(key) {
+        if !self.participant_keys.contains_key(key) {
             return self.local.remove(key);
         }
-        self.get(key).is_some() && self.put_foreign(key, None)
+        self.get(key).is_some() && self.put_participant_key(key, None)
     }
 
     fn tell(&mut self, class: EventClass, name: &'static str, key: &[u8]) {

@@ -28,10 +28,10 @@ pub struct WriteRequest {
 
 impl WriteRequest {
     /// The size of the header that precedes the command.
-    pub(crate) const HEAD: usize = 54;
+    pub(crate) const HEADER_BYTES: usize = 54;
 
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        out.reserve(Self::HEAD + self.command.len());
+        out.reserve(Self::HEADER_BYTES + self.command.len());
         out.extend_from_slice(&self.client.to_bytes());
         out.extend_from_slice(&self.seq.0.to_be_bytes());
         out.extend_from_slice(&self.low.0.to_be_bytes());

@@ -25,9 +25,9 @@ const KEYS: u64 = 50;
 type Failure = Box<dyn Error + Send + Sync>;
 
 /// A worker's statistics: its number of turns, and the duration of the slowest.
-struct Done {
+struct WorkerStats {
     turns: u64,
-    longest: Duration,
+    slowest: Duration,
 }
 
 fn key(worker: usize, turn: u64) -> String {
@@ -55,12 +55,12 @@ fn turn(client: &Client, worker: usize, turn: u64) -> Result<(), Failure> {
     }
 }
 
-fn work(client: &Client, worker: usize, stop: &AtomicBool) -> Result<Done, Failure> {
-    let mut stats = Done { turns: 0, longest: Duration::ZERO };
+fn run_worker(client: &Client, worker: usize, stop: &AtomicBool) -> Result<WorkerStats, Failure> {
+    let mut stats = WorkerStats { turns: 0, slowest: Duration::ZERO };
     while !stop.load(Ordering::Relaxed) {
         let start = Instant::now();
         turn(client, worker, stats.turns)?;
-        stats.longest = stats.longest.max(start.elapsed());
+        stats.slowest = stats.slowest.max(start.elapsed());
         stats.turns += 1;
     }
     Ok(stats)
@@ -87,7 +87,7 @@ fn run() -> Result<(), Failure> {
         rotated.rotate_left(worker % addresses.len().max(1));
         let client = Client::connect(rotated, Options::default())?;
         let stop = Arc::clone(&stop);
-        threads.push(thread::spawn(move || work(&client, worker, &stop)));
+        threads.push(thread::spawn(move || run_worker(&client, worker, &stop)));
     }
     println!("begun");
     std::io::stdin().read_to_end(&mut Vec::new())?;
@@ -98,7 +98,7 @@ fn run() -> Result<(), Failure> {
         let stats = thread.join().map_err(|_| "a worker panicked")??;
         check(&client, worker, stats.turns)?;
         turns += stats.turns;
-        slowest = slowest.max(stats.longest);
+        slowest = slowest.max(stats.slowest);
     }
     println!("native: {turns} turns of a load, each done once; longest {} ms", slowest.as_millis());
     Ok(())

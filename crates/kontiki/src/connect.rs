@@ -14,7 +14,7 @@ use crate::UnknownOutcome;
 use crate::config::{Config, ConfigArgs, OFF};
 
 /// The default gRPC address: that of the first local node.
-const ADDRESS: &str = "127.0.0.1:7101";
+const DEFAULT_ADDRESS: &str = "127.0.0.1:7101";
 
 /// The node's environment variables that also determine how to connect to it. Clients ignore the
 /// others, so that an invalid node setting cannot break a client.
@@ -93,10 +93,10 @@ pub(crate) struct CredentialArgs {
 impl AddressArgs {
     /// Resolves the arguments and the process environment into connection settings.
     pub(crate) fn connector(&self) -> Result<Connector> {
-        self.connector_in(std::env::vars())
+        self.connector_with_env(std::env::vars())
     }
 
-    fn connector_in(
+    fn connector_with_env(
         &self,
         environment: impl IntoIterator<Item = (String, String)>,
     ) -> Result<Connector> {
@@ -132,7 +132,7 @@ impl AddressArgs {
 
 impl CredentialArgs {
     /// Reads the credentials from the environment, for commands that lack these flags.
-    pub(crate) fn of_environment() -> Self {
+    pub(crate) fn from_env() -> Self {
         Self {
             password: std::env::var("KONTIKI_PASSWORD").ok(),
             password_file: std::env::var_os("KONTIKI_PASSWORD_FILE").map(PathBuf::from),
@@ -199,7 +199,7 @@ fn own_address(config: &Config, has_tls: bool) -> Result<String> {
         (Some(listen), _, _) => (listen.clone(), 0),
         (None, Some(listen), _) => (listen.clone(), 100),
         (None, None, Some(id)) => (format!("127.0.0.1:{}", id.saturating_add(7000)), 100),
-        (None, None, None) => return Ok(ADDRESS.to_owned()),
+        (None, None, None) => return Ok(DEFAULT_ADDRESS.to_owned()),
     };
     let parts = listen.rsplit_once(':').and_then(|(host, port)| {
         let port = port.parse::<u16>().ok()?.checked_add(offset)?;
@@ -285,11 +285,11 @@ impl Connector {
 
     /// Fetches the cluster status as seen by the addressed node. Works without a quorum.
     pub(crate) fn cluster_status(&self) -> Result<ClusterStatus> {
-        self.operators()?.cluster_status().map_err(|error| self.connect_error(error))
+        self.admin_client()?.cluster_status().map_err(|error| self.connect_error(error))
     }
 
     /// Returns a client that only contacts the addressed node.
-    pub(crate) fn operators(&self) -> Result<blocking::Client> {
+    pub(crate) fn admin_client(&self) -> Result<blocking::Client> {
         blocking::Client::for_operators([&self.addr], self.options()).map_err(client_error)
     }
 
@@ -362,7 +362,7 @@ mod tests {
 
     fn connector(args: &AddressArgs, environment: &[(&str, &str)]) -> Connector {
         let owned = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
-        args.connector_in(environment.iter().map(owned)).expect("valid settings")
+        args.connector_with_env(environment.iter().map(owned)).expect("valid settings")
     }
 
     fn file(text: &str) -> (tempfile::TempDir, AddressArgs) {

@@ -19,7 +19,7 @@ const PORTS_PER_PROCESS: u32 = 24;
 #[derive(Default)]
 pub(crate) struct FreePorts {
     /// Listeners that reserve the chosen ports until the allocator is dropped.
-    held: Vec<TcpListener>,
+    listeners: Vec<TcpListener>,
 }
 
 impl FreePorts {
@@ -35,7 +35,7 @@ impl FreePorts {
             let port = PORTS.start + (offset % PORTS.len() as u32) as u16;
             match TcpListener::bind((Ipv4Addr::LOCALHOST, port)) {
                 Ok(probe) => {
-                    self.held.push(probe);
+                    self.listeners.push(probe);
                     if suitable(port) {
                         return Ok(port);
                     }

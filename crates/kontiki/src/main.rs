@@ -56,7 +56,7 @@ impl std::fmt::Display for UnknownOutcome {
 impl std::error::Error for UnknownOutcome {}
 
 /// Formats an error and its causes, skipping causes that an earlier message already includes.
-fn chain(error: &anyhow::Error) -> String {
+fn error_chain(error: &anyhow::Error) -> String {
     let mut text = String::new();
     for cause in error.chain() {
         let cause = cause.to_string();
@@ -116,7 +116,7 @@ fn main() -> ExitCode {
         // Already reported, in Hadoop's format.
         Err(error) if error.is::<mr::AlreadyReported>() => ExitCode::FAILURE,
         Err(error) => {
-            cli::print_stderr(format_args!("error: {}", chain(&error)));
+            cli::print_stderr(format_args!("error: {}", error_chain(&error)));
             if error.downcast_ref::<UnknownOutcome>().is_some() {
                 return ExitCode::from(3);
             }

@@ -13,22 +13,22 @@ pub(crate) const NODE_BYTES: u64 = 512 << 20;
 /// available memory, in whole MiB.
 pub(crate) fn share(default: u64, processes: u64) -> u64 {
     let part = |allowed: u64| (allowed / 2 / processes.max(1)) >> 20 << 20;
-    allowed().map_or(default, |allowed| default.min(part(allowed).max(1 << 20)))
+    memory_limit().map_or(default, |allowed| default.min(part(allowed).max(1 << 20)))
 }
 
 /// Returns the minimum of the machine's memory and this process's cgroup limits, or `None` if none
 /// is known.
-fn allowed() -> Option<u64> {
+fn memory_limit() -> Option<u64> {
     let limits = fs::read_to_string("/proc/self/cgroup")
         .map_or_else(|_| Vec::new(), |groups| limit_files(&groups, Path::new("/sys/fs/cgroup")));
     let limits = limits.iter().filter_map(|file| fs::read_to_string(file).ok());
     // "No limit" is `max` in cgroup v2, which fails to parse, and a huge number in v1.
     let limits = limits.filter_map(|text| text.trim().parse::<u64>().ok());
-    limits.chain(machine()).min()
+    limits.chain(machine_memory()).min()
 }
 
 /// Returns the machine's total memory.
-fn machine() -> Option<u64> {
+fn machine_memory() -> Option<u64> {
     let text = fs::read_to_string("/proc/meminfo").ok()?;
     let line = text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
     Some(line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok()? << 10)
@@ -80,7 +80,7 @@ mod tests {
 
     #[test]
     fn share_fits_available_memory() {
-        let allowed = allowed().expect("/proc/meminfo is readable");
+        let allowed = memory_limit().expect("/proc/meminfo is readable");
         assert!(allowed > 1 << 20);
         assert!(share(NODE_BYTES, 3) <= allowed / 6);
         assert_eq!(share(1 << 10, 1), 1 << 10);

@@ -53,7 +53,7 @@ pub(crate) struct SimArgs {
     #[arg(long)]
     list: bool,
     /// Number of voters in the swarm's clusters, 3 or 5 [default: chosen by the seed].
-    #[arg(long, value_parser = voters)]
+    #[arg(long, value_parser = parse_voters)]
     nodes: Option<u64>,
     /// Run the swarm's workload without faults, on three nodes unless --nodes is given.
     #[arg(long)]
@@ -70,7 +70,7 @@ pub(crate) struct SimArgs {
     timeline: Option<PathBuf>,
     /// Inject this bug into the swarm's nodes, to check that it is detected. An unknown name lists
     /// the bugs. Requires a build with the feature `plants`.
-    #[arg(long = "inject", alias = "plant", value_name = "NAME", value_parser = bug, conflicts_with_all = ["all", "scenario"])]
+    #[arg(long = "inject", alias = "plant", value_name = "NAME", value_parser = parse_bug, conflicts_with_all = ["all", "scenario"])]
     plant: Option<InjectedBug>,
     /// Print a trace of all events. Requires --seed.
     #[arg(long, requires = "seed")]
@@ -80,14 +80,14 @@ pub(crate) struct SimArgs {
     faults: Option<Vec<usize>>,
     /// Maximum numbers of connection clients, and of clients with their own sessions. Requires
     /// --seed.
-    #[arg(long, value_name = "CONNECTIONS,SESSIONS", value_parser = two, requires = "seed")]
+    #[arg(long, value_name = "CONNECTIONS,SESSIONS", value_parser = parse_pair, requires = "seed")]
     clients: Option<(usize, usize)>,
     /// Stop injecting faults after this many seconds. Requires --seed.
     #[arg(long, value_name = "SECONDS", requires = "seed")]
     faults_until: Option<u64>,
 }
 
-fn voters(text: &str) -> Result<u64, String> {
+fn parse_voters(text: &str) -> Result<u64, String> {
     match text {
         "3" => Ok(3),
         "5" => Ok(5),
@@ -95,7 +95,7 @@ fn voters(text: &str) -> Result<u64, String> {
     }
 }
 
-fn bug(text: &str) -> Result<InjectedBug, String> {
+fn parse_bug(text: &str) -> Result<InjectedBug, String> {
     InjectedBug::named(text).ok_or_else(|| {
         let names: Vec<_> = InjectedBug::ALL.iter().map(|plant| plant.name()).collect();
         format!("the injectable bugs are {}", names.join(", "))
@@ -103,7 +103,7 @@ fn bug(text: &str) -> Result<InjectedBug, String> {
 }
 
 /// Enables the injected bug for the whole process.
-fn plant(bug: InjectedBug) -> Result<()> {
+fn inject_bug(bug: InjectedBug) -> Result<()> {
     ensure!(
         PLANTABLE,
         "this binary was built without injectable bugs\nhint: cargo run --release -p kontiki \
@@ -114,7 +114,7 @@ fn plant(bug: InjectedBug) -> Result<()> {
     Ok(())
 }
 
-fn two(text: &str) -> Result<(usize, usize), String> {
+fn parse_pair(text: &str) -> Result<(usize, usize), String> {
     let numbers = text
         .split_once(',')
         .and_then(|(first, second)| Some((first.parse().ok()?, second.parse().ok()?)));
@@ -187,7 +187,7 @@ fn run_lab(lab: &Lab, args: &SimArgs) -> Result<()> {
 }
 
 /// Returns the scenario name for a swarm configuration.
-fn name(config: &SwarmConfig) -> &'static str {
+fn scenario_name(config: &SwarmConfig) -> &'static str {
     match (config.is_sharded, config.has_ledgers) {
         (true, true) => TRANSACTIONS,
         (true, false) => SHARDS,
@@ -197,7 +197,7 @@ fn name(config: &SwarmConfig) -> &'static str {
 
 /// Returns whether an injected bug only manifests in a sharded store.
 fn needs_groups(plant: InjectedBug) -> bool {
-    plant.is_of_handoff() || plant.is_of_joint_writes()
+    plant.affects_migration() || plant.affects_transactions()
 }
 
 fn config(args: &SimArgs, is_sharded: bool) -> SwarmConfig {
@@ -209,28 +209,30 @@ fn config(args: &SimArgs, is_sharded: bool) -> SwarmConfig {
         clients: args.clients,
         faults_until: args.faults_until.map(Duration::from_secs),
         keep_trace: args.trace,
-        has_types: args.plant.is_some_and(|plant| plant.is_of_types() || plant.is_of_pages()),
+        has_types: args
+            .plant
+            .is_some_and(|plant| plant.affects_data_types() || plant.affects_paging()),
         has_ledgers: args.scenario.as_deref() == Some(TRANSACTIONS)
-            || args.plant.is_some_and(InjectedBug::is_of_joint_writes),
+            || args.plant.is_some_and(InjectedBug::affects_transactions),
     }
 }
 
 fn run_swarm(args: &SimArgs, is_sharded: bool) -> Result<()> {
     let config = config(args, is_sharded);
     if let Some(bug) = args.plant {
-        plant(bug)?;
+        inject_bug(bug)?;
     }
     if let Some(seed) = args.seed {
-        return one_seed(seed, &config, args);
+        return run_one_seed(seed, &config, args);
     }
     let (first, count) = (args.from, args.seeds.unwrap_or(100));
-    println!("{}: seeds {first} to {}", name(&config), first + count - 1);
+    println!("{}: seeds {first} to {}", scenario_name(&config), first + count - 1);
     let (start, cpu) = (Instant::now(), AtomicU64::new(0));
     let mut summary = Summary::default();
-    let failed = in_order(first, count, &config, &cpu, |report| summary.add(report));
+    let failed = run_seeds_in_order(first, count, &config, &cpu, |report| summary.add(report));
     if let Some(report) = failed {
-        println!("{}: seed {}", name(&config), report.seed);
-        return fail(&report, &config, args);
+        println!("{}: seed {}", scenario_name(&config), report.seed);
+        return report_violation(&report, &config, args);
     }
     println!("{summary}");
     let cpu = Duration::from_nanos(cpu.into_inner());
@@ -255,7 +257,7 @@ fn run_swarm(args: &SimArgs, is_sharded: bool) -> Result<()> {
 
 /// Runs seeds on all cores, and passes their reports to `on_report` in seed order. Stops at the
 /// first violation and returns its report.
-fn in_order(
+fn run_seeds_in_order(
     first: u64,
     count: u64,
     config: &SwarmConfig,
@@ -305,8 +307,8 @@ fn thread_cpu() -> Duration {
     Duration::new(time.tv_sec.unsigned_abs(), time.tv_nsec as u32)
 }
 
-fn one_seed(seed: u64, config: &SwarmConfig, args: &SimArgs) -> Result<()> {
-    println!("{}: seed {seed}", name(config));
+fn run_one_seed(seed: u64, config: &SwarmConfig, args: &SimArgs) -> Result<()> {
+    println!("{}: seed {seed}", scenario_name(config));
     let start = thread_cpu();
     let report = swarm::run(seed, config);
     let cpu = thread_cpu().saturating_sub(start);
@@ -323,7 +325,7 @@ fn one_seed(seed: u64, config: &SwarmConfig, args: &SimArgs) -> Result<()> {
             .with_context(|| format!("cannot write {}", path.display()))?;
     }
     if report.violation.is_some() {
-        return fail(&report, config, args);
+        return report_violation(&report, config, args);
     }
     let mut summary = Summary::default();
     summary.add(&report);
@@ -333,12 +335,12 @@ fn one_seed(seed: u64, config: &SwarmConfig, args: &SimArgs) -> Result<()> {
     Ok(())
 }
 
-fn calm(config: &SwarmConfig) -> &'static str {
+fn calm_flag(config: &SwarmConfig) -> &'static str {
     if config.is_calm { " --calm" } else { "" }
 }
 
 /// Prints a seed's violation, the minimal faults that trigger it, and a replay command.
-fn fail(report: &Report, config: &SwarmConfig, args: &SimArgs) -> Result<()> {
+fn report_violation(report: &Report, config: &SwarmConfig, args: &SimArgs) -> Result<()> {
     let seed = report.seed;
     let Some(violation) = &report.violation else { return Ok(()) };
     println!("violation: {violation}");
@@ -347,13 +349,13 @@ fn fail(report: &Report, config: &SwarmConfig, args: &SimArgs) -> Result<()> {
     let shrunk = if is_shrunk { None } else { swarm::shrink(report, config) };
     if let Some(path) = &args.timeline {
         // Prefer the shrunk run, whose timeline is easier to read.
-        draw(shrunk.as_ref().map_or(report, |shrunk| &shrunk.report), path)?;
+        write_timeline(shrunk.as_ref().map_or(report, |shrunk| &shrunk.report), path)?;
     }
     if let Some(shrunk) = shrunk {
         let mut command = format!(
             "kontiki sim --scenario {} --seed {seed}{}{injected}",
-            name(config),
-            calm(config)
+            scenario_name(config),
+            calm_flag(config)
         );
         if let Some(nodes) = shrunk.config.nodes {
             command.push_str(&format!(" --nodes {nodes}"));
@@ -381,14 +383,14 @@ fn fail(report: &Report, config: &SwarmConfig, args: &SimArgs) -> Result<()> {
     let nodes = config.nodes.map_or(String::new(), |nodes| format!(" --nodes {nodes}"));
     println!(
         "replay: kontiki sim --scenario {} --seed {seed}{}{nodes}{injected}",
-        name(config),
-        calm(config)
+        scenario_name(config),
+        calm_flag(config)
     );
     bail!("seed {seed} violates a property")
 }
 
 /// Writes the HTML timeline of a linearizability violation.
-fn draw(report: &Report, path: &Path) -> Result<()> {
+fn write_timeline(report: &Report, path: &Path) -> Result<()> {
     let Some(violation) = &report.unordered else {
         println!("timeline: none, since the violation is not one of linearizability");
         return Ok(());

@@ -21,7 +21,7 @@ const VALUE: [u8; 128] = [b'v'; 128];
 
 fn main() {
     println!("{ENTRIES} entries, {KEYS} keys, {CLIENTS} clients, values of {} bytes", VALUE.len());
-    store_alone();
+    bench_store();
     for batch in [1, 16, 64, 512] {
         run("SET k v", batch, |key, _| vec![b"SET".to_vec(), key, VALUE.to_vec()]);
     }
@@ -70,12 +70,12 @@ fn run(name: &str, batch: usize, request: impl Fn(Vec<u8>, u64) -> Vec<Vec<u8>>)
     let per_entry = elapsed.as_nanos() as f64 / ENTRIES as f64;
     println!("{name:16} batches of {batch:3}: {per_entry:6.0} ns per entry");
     if batch == 512 {
-        query(&machine);
+        bench_queries(&machine);
     }
 }
 
 /// Measures the store's minimum work for a SET: one lookup and one put.
-fn store_alone() {
+fn bench_store() {
     let mut store = MemStore::new();
     let mut elapsed = Duration::ZERO;
     let mut batch = WriteSet::new();
@@ -108,7 +108,7 @@ fn cpu_time() -> Duration {
     Duration::from_nanos(nanos.expect("the first number is nanoseconds"))
 }
 
-fn query(machine: &Machine<MemStore>) {
+fn bench_queries(machine: &Machine<MemStore>) {
     let reads: Vec<_> = (0..KEYS)
         .map(|number| {
             let key = format!("key:{:012}", scatter(number) % KEYS);

@@ -23,25 +23,25 @@ use crate::state::expiry_stats::Expiring;
 use crate::state::export_cache::ExportCache;
 use crate::state::lookup_stats::Lookups;
 use crate::state::overlay::{Merged, Overlay};
-use crate::state::pages::unfold;
+use crate::state::pages::materialize;
 use crate::state::scan::KeyScanner;
 use crate::txn::TxnTable;
 use crate::watched_keys::WatchedKeys;
 use crate::{Gate, MachineError, SlotOwnership};
 use kontiki_commands::budget::SLOT_TABLE_STEPS;
-use kontiki_commands::key_usage::Uses;
+use kontiki_commands::key_usage::AccessTable;
 use kontiki_commands::notifications::Events;
 use kontiki_commands::{Access, AccessMut, EventClass, Meter, Record, Used};
-use kontiki_values::collection::pages::Home;
+use kontiki_values::collection::pages::PageLocation;
 use kontiki_values::layout::{self, Header};
 use kontiki_values::page_key::PageKey;
 use kontiki_values::position::ScanPosition;
-use kontiki_values::value::WithPages;
+use kontiki_values::value::PagedValue;
 use kontiki_values::{BadBytes, Kind, PageRows, Row, Store, Value, sizes};
 
 /// Flag set in the version of a key that has expired but is not deleted yet. It makes the version
 /// differ from every version that the key had before, whether live or absent.
-pub(crate) const DUE_VERSION: u64 = 1 << 63;
+pub(crate) const EXPIRED_VERSION: u64 = 1 << 63;
 
 /// The state during an apply batch: uncommitted changes layered over the store.
 pub(crate) struct Batch<'a, S> {
@@ -51,7 +51,7 @@ pub(crate) struct Batch<'a, S> {
     pub(crate) next_due: &'a mut u64,
     pub(crate) ownership: Option<&'a dyn SlotOwnership>,
     pub(crate) delta_log: &'a mut DeltaLog,
-    pub(crate) level: ClusterVersion,
+    pub(crate) cluster_version: ClusterVersion,
     pub(crate) meter: Meter<'a>,
     /// The index of the entry being applied.
     pub(crate) index: Index,
@@ -63,24 +63,24 @@ pub(crate) struct Batch<'a, S> {
     pub(crate) export_cache: &'a mut ExportCache,
     pub(crate) txns: &'a TxnTable,
     pub(crate) lookups: &'a Lookups,
-    pub(crate) uses: Option<&'a Uses>,
+    pub(crate) key_usage: Option<&'a AccessTable>,
     pub(crate) watched_keys: &'a mut WatchedKeys,
     /// The selected database. See [`Access::choose`].
     pub(crate) database: Cell<Option<u8>>,
     /// The counter of keys deleted by expiry.
-    pub(crate) expired: &'a mut u64,
+    pub(crate) expired_keys: &'a mut u64,
     pub(crate) events: &'a mut Events,
     /// Whether slots were activated or dropped.
-    pub(crate) has_other_slots: bool,
+    pub(crate) slots_changed: bool,
     /// The resume position for collecting the pages of a deleted collection.
-    pub(crate) collected: &'a mut PageGcCursor,
+    pub(crate) page_gc_cursor: &'a mut PageGcCursor,
     pub(crate) expiry_cursor: &'a mut ExpiryCursor,
     /// The header of the row whose collection [`AccessMut::borrow`] has taken out of the overlay.
-    pub(crate) lent: Option<Header>,
+    pub(crate) borrowed_header: Option<Header>,
     /// The size of the borrowed key before its modification.
-    pub(crate) lent_size: Option<u64>,
+    pub(crate) borrowed_size: Option<u64>,
     /// The first error. Later results are irrelevant, because a failed batch is not committed.
-    pub(crate) failed: Cell<Option<MachineError>>,
+    pub(crate) error: Cell<Option<MachineError>>,
 }
 
 /// A single-row read cache, which also caches misses.
@@ -105,7 +105,7 @@ type HeaderAndRow = (Header, Row);
 impl<S: Store> Batch<'_, S> {
     /// Returns the key's row in the live incarnation, even if it has expired.
     fn row(&self, position: ScanPosition, key: &[u8]) -> Option<HeaderAndRow> {
-        if PageKey::is_one(key) {
+        if PageKey::is_page_key(key) {
             return None;
         }
         let incarnation = self.tables.slots.get(position.slot()).incarnation;
@@ -119,9 +119,9 @@ impl<S: Store> Batch<'_, S> {
     }
 
     /// Returns the location of the key's pages, if it is a paged collection.
-    pub(crate) fn home(&self, slot: Slot, key: &[u8]) -> Option<Home> {
+    pub(crate) fn page_location(&self, slot: Slot, key: &[u8]) -> Option<PageLocation> {
         let may_have_pages = self.tables.slots.get(slot).pages > 0;
-        may_have_pages.then(|| self.header(ScanPosition::of(key), key))??.home
+        may_have_pages.then(|| self.header(ScanPosition::of(key), key))??.location
     }
 
     /// Returns the header of the key's row, even if it has expired.
@@ -140,12 +140,13 @@ impl<S: Store> Batch<'_, S> {
     }
 
     /// Decodes a row into the in-memory form that commands operate on, and caches the result.
-    fn unfolded(&self, position: ScanPosition, key: &[u8], row: Row) -> Option<Row> {
+    fn decode_row(&self, position: ScanPosition, key: &[u8], row: Row) -> Option<Row> {
         let incarnation = self.tables.slots.get(position.slot()).incarnation;
         let rows = Merged { store: self.store, overlay: self.overlay };
         let slot_incarnation = (position.slot(), incarnation);
-        let decoded =
-            unfold(&rows, slot_incarnation, &row, |home| self.page_rows(slot_incarnation, home));
+        let decoded = materialize(&rows, slot_incarnation, &row, |home| {
+            self.page_rows(slot_incarnation, home)
+        });
         let Some(decoded) = self.check(decoded)? else { return Some(row) };
         let row_key = layout::data(position, incarnation, key);
         if self.overlay.get(&row_key).is_none() {
@@ -157,9 +158,13 @@ impl<S: Store> Batch<'_, S> {
 
     /// Returns a handle for loading pages lazily, or `None` if the collection has uncommitted page
     /// changes.
-    fn page_rows(&self, (slot, incarnation): (Slot, u64), home: Home) -> Option<Arc<dyn PageRows>> {
-        let (from, to) = layout::pages_of(slot, incarnation, home.life);
-        if self.overlay.has_any(&from, &to) { None } else { self.store.page_rows() }
+    fn page_rows(
+        &self,
+        (slot, incarnation): (Slot, u64),
+        home: PageLocation,
+    ) -> Option<Arc<dyn PageRows>> {
+        let (from, to) = layout::pages_of(slot, incarnation, home.generation);
+        if self.overlay.has_changes_in(&from, &to) { None } else { self.store.page_rows() }
     }
 
     pub(crate) fn check<T>(&self, result: Result<T, impl Into<MachineError>>) -> Option<T> {
@@ -167,8 +172,8 @@ impl<S: Store> Batch<'_, S> {
     }
 
     fn fail(&self, error: MachineError) {
-        let first = self.failed.take().unwrap_or(error);
-        self.failed.set(Some(first));
+        let first = self.error.take().unwrap_or(error);
+        self.error.set(Some(first));
     }
 
     /// Returns whether `slot` is frozen for a migration's cutover.
@@ -181,7 +186,7 @@ impl<S: Store> Batch<'_, S> {
         self.ownership.is_some_and(|ownership| ownership.is_tracked(slot))
     }
 
-    fn walk(&self) -> KeyScanner<'_, Merged<'_, S>> {
+    fn scanner(&self) -> KeyScanner<'_, Merged<'_, S>> {
         KeyScanner {
             rows: Merged { store: self.store, overlay: self.overlay },
             slots: &self.tables.slots,
@@ -208,7 +213,7 @@ impl<S: Store> Batch<'_, S> {
         let slot = position.slot();
         match old {
             // Overwriting an expired row counts as an expiry followed by a creation.
-            Some(header) if !header.is_due(self.tables.log_time) => {}
+            Some(header) if !header.is_expired(self.tables.log_time) => {}
             old => {
                 if old.is_some() {
                     self.tell(EventClass::Expired, "expired", key);
@@ -216,39 +221,44 @@ impl<S: Store> Batch<'_, S> {
                 self.tell(EventClass::New, "new", key);
             }
         }
-        dirty_keys::note_change(self, slot, key);
-        self.watched_keys.change(key);
-        self.use_key(position);
-        let old_size = self.lent_size.take().unwrap_or_else(|| self.size(position, key));
-        let version = self.tables.slots.set(slot, old.is_none());
+        dirty_keys::mark_dirty(self, slot, key);
+        self.watched_keys.record_change(key);
+        self.record_access(position);
+        let old_size = self.borrowed_size.take().unwrap_or_else(|| self.size(position, key));
+        let version = self.tables.slots.record_write(slot, old.is_none());
         let incarnation = self.tables.slots.get(slot).incarnation;
         if old.is_none() {
-            self.count_key((slot, incarnation), key, 1, 0);
+            self.update_key_counts((slot, incarnation), key, 1, 0);
         }
         // Keep the expiry index in step with the row.
         let expiry = old.and_then(|header| header.expires);
         if expiry != expires {
-            self.remove_due(expiry, slot, incarnation, key);
+            self.remove_expiry(expiry, slot, incarnation, key);
             if let Some(expires) = expires {
-                self.put_due(expires, slot, incarnation, key);
+                self.put_expiry(expires, slot, incarnation, key);
                 *self.next_due = expires.0.min(*self.next_due);
             }
         }
         let row_key = Bytes::copy_from_slice(&layout::data(position, incarnation, key));
         let (row, is_deferred) = row(self, &row_key, version);
         if self.tables.slots.sizes.is_some() {
-            self.count_size(&row_key, (slot, incarnation), old_size, sizes::of_key(key, &row));
+            self.update_size_totals(
+                &row_key,
+                (slot, incarnation),
+                old_size,
+                sizes::key_size(key, &row),
+            );
         }
         match is_deferred {
-            true => self.overlay.put_behind(row_key, row),
+            true => self.overlay.put_deferred(row_key, row),
             false => self.overlay.put(row_key, row),
         }
     }
 
     /// Records an access to the key, for LRU and LFU eviction.
-    fn use_key(&self, position: ScanPosition) {
-        if let Some(uses) = self.uses {
-            uses.note(position, self.now);
+    fn record_access(&self, position: ScanPosition) {
+        if let Some(uses) = self.key_usage {
+            uses.record_access(position, self.now);
         }
     }
 
@@ -258,11 +268,11 @@ impl<S: Store> Batch<'_, S> {
             return 0;
         }
         let row = self.row(position, key);
-        row.and_then(|(_, row)| self.check(sizes::of_key(key, &row))).unwrap_or_default()
+        row.and_then(|(_, row)| self.check(sizes::key_size(key, &row))).unwrap_or_default()
     }
 
     /// Updates the size totals for a key whose size changes from `old_size` to `new_size`.
-    pub(crate) fn count_size(
+    pub(crate) fn update_size_totals(
         &mut self,
         row_key: &[u8],
         slot_incarnation: (Slot, u64),
@@ -278,62 +288,78 @@ impl<S: Store> Batch<'_, S> {
     }
 
     /// Deletes an existing key, given its expiry and the location of its pages.
-    pub(crate) fn remove_row(&mut self, key: &[u8], expiry: Option<LogTime>, home: Option<Home>) {
+    pub(crate) fn remove_row(
+        &mut self,
+        key: &[u8],
+        expiry: Option<LogTime>,
+        home: Option<PageLocation>,
+    ) {
         let position = ScanPosition::of(key);
         let slot = position.slot();
         let incarnation = self.tables.slots.get(slot).incarnation;
         let row_key = layout::data(position, incarnation, key);
         let size = self.size(position, key);
-        self.count_size(&row_key, (slot, incarnation), size, Ok(0));
-        self.leave_pages((slot, &row_key), home, None);
-        dirty_keys::note_change(self, slot, key);
-        self.watched_keys.change(key);
-        self.tables.slots.remove(slot);
-        self.remove_due(expiry, slot, incarnation, key);
-        self.count_key((slot, incarnation), key, -1, 0);
+        self.update_size_totals(&row_key, (slot, incarnation), size, Ok(0));
+        self.tombstone_pages((slot, &row_key), home, None);
+        dirty_keys::mark_dirty(self, slot, key);
+        self.watched_keys.record_change(key);
+        self.tables.slots.record_delete(slot);
+        self.remove_expiry(expiry, slot, incarnation, key);
+        self.update_key_counts((slot, incarnation), key, -1, 0);
         self.overlay.delete(Bytes::copy_from_slice(&row_key));
     }
 
-    fn remove_due(&mut self, expiry: Option<LogTime>, slot: Slot, incarnation: u64, key: &[u8]) {
+    fn remove_expiry(&mut self, expiry: Option<LogTime>, slot: Slot, incarnation: u64, key: &[u8]) {
         if let Some(expiry) = expiry {
-            self.delete_due(expiry, slot, incarnation, key);
+            self.delete_expiry(expiry, slot, incarnation, key);
         }
     }
 
     /// Inserts a new row into the expiry index, and counts the key as expiring.
-    pub(crate) fn put_due(&mut self, expiry: LogTime, slot: Slot, incarnation: u64, key: &[u8]) {
-        self.put_due_row(expiry, slot, incarnation, key);
-        self.count_key((slot, incarnation), key, 0, 1);
+    pub(crate) fn put_expiry(&mut self, expiry: LogTime, slot: Slot, incarnation: u64, key: &[u8]) {
+        self.put_expiry_row(expiry, slot, incarnation, key);
+        self.update_key_counts((slot, incarnation), key, 0, 1);
     }
 
     /// Inserts a row into the expiry index for a key that is already counted as expiring.
-    pub(crate) fn put_due_row(
+    pub(crate) fn put_expiry_row(
         &mut self,
         expiry: LogTime,
         slot: Slot,
         incarnation: u64,
         key: &[u8],
     ) {
-        let row = layout::due(self.tables.generation, expiry.0, slot, incarnation, key);
+        let row = layout::expiry_key(self.tables.generation, expiry.0, slot, incarnation, key);
         let slots = &mut self.tables.slots;
         let is_live = slots.get(slot).incarnation == incarnation;
-        if !PageKey::is_one(key) {
-            slots.due_sums.add(&row, (slot, incarnation), Expiring::one(expiry.0), is_live);
+        if !PageKey::is_page_key(key) {
+            slots.expiry_totals.add(&row, (slot, incarnation), Expiring::single(expiry.0), is_live);
         }
         self.expiry_cursor.note_insert(&row);
         self.overlay.put(row, Bytes::new());
     }
 
     /// Deletes an existing row from the expiry index.
-    pub(crate) fn delete_due(&mut self, expiry: LogTime, slot: Slot, incarnation: u64, key: &[u8]) {
-        let row = layout::due(self.tables.generation, expiry.0, slot, incarnation, key);
+    pub(crate) fn delete_expiry(
+        &mut self,
+        expiry: LogTime,
+        slot: Slot,
+        incarnation: u64,
+        key: &[u8],
+    ) {
+        let row = layout::expiry_key(self.tables.generation, expiry.0, slot, incarnation, key);
         let slots = &mut self.tables.slots;
         let is_live = slots.get(slot).incarnation == incarnation;
-        if !PageKey::is_one(key) {
-            slots.due_sums.remove(&row, (slot, incarnation), Expiring::one(expiry.0), is_live);
+        if !PageKey::is_page_key(key) {
+            slots.expiry_totals.remove(
+                &row,
+                (slot, incarnation),
+                Expiring::single(expiry.0),
+                is_live,
+            );
         }
         self.overlay.delete(row);
-        self.count_key((slot, incarnation), key, 0, -1);
+        self.update_key_counts((slot, incarnation), key, 0, -1);
     }
 }
 
@@ -343,7 +369,7 @@ impl<S: Store> Access for Batch<'_, S> {
     }
 
     fn level(&self) -> ClusterVersion {
-        self.level
+        self.cluster_version
     }
 
     fn meter(&self) -> Meter<'_> {
@@ -353,15 +379,15 @@ impl<S: Store> Access for Batch<'_, S> {
     fn get(&self, key: &[u8]) -> Option<Record> {
         let position = ScanPosition::of(key);
         let (header, row) =
-            self.row(position, key).filter(|(header, _)| !header.is_due(self.now))?;
-        let record = record(header, &self.unfolded(position, key, row)?, self.now)?;
+            self.row(position, key).filter(|(header, _)| !header.is_expired(self.now))?;
+        let record = record(header, &self.decode_row(position, key, row)?, self.now)?;
         self.meter.read(key, &record.value).then_some(record)
     }
 
     fn look_up(&self, key: &[u8]) -> Option<Record> {
         let record = self.look_at(key);
         if record.is_some() {
-            self.use_key(ScanPosition::of(key));
+            self.record_access(ScanPosition::of(key));
         }
         record
     }
@@ -371,7 +397,7 @@ impl<S: Store> Access for Batch<'_, S> {
     }
 
     fn used(&self, key: &[u8]) -> Option<Used> {
-        self.uses.map(|uses| uses.asked(ScanPosition::of(key), self.now))
+        self.key_usage.map(|uses| uses.policy_statistic(ScanPosition::of(key), self.now))
     }
 
     fn version(&self, key: &[u8]) -> u64 {
@@ -385,7 +411,7 @@ impl<S: Store> Access for Batch<'_, S> {
     }
 
     fn scan(&self, from: ScanPosition, limit: usize) -> Vec<Bytes> {
-        self.check(self.walk().keys(from, limit)).unwrap_or_default()
+        self.check(self.scanner().keys(from, limit)).unwrap_or_default()
     }
 
     fn is_damaged(&self, error: BadBytes) {
@@ -393,11 +419,11 @@ impl<S: Store> Access for Batch<'_, S> {
     }
 
     fn len(&self) -> u64 {
-        self.check(self.walk().len()).unwrap_or_default()
+        self.check(self.scanner().len()).unwrap_or_default()
     }
 
     fn random_key(&self, choice: u64) -> Option<Bytes> {
-        self.check(self.walk().random_key(choice)).flatten()
+        self.check(self.scanner().random_key(choice)).flatten()
     }
 
     fn first_unserved(&self, first: Slot, last: Slot) -> Option<Slot> {
@@ -409,7 +435,7 @@ impl<S: Store> Access for Batch<'_, S> {
     }
 
     fn count_in(&self, slots: &[Slot]) -> u64 {
-        self.check(self.walk().count_in(slots)).unwrap_or_default()
+        self.check(self.scanner().count_in(slots)).unwrap_or_default()
     }
 }
 
@@ -417,14 +443,17 @@ impl<S: Store> AccessMut for Batch<'_, S> {
     fn put_value(&mut self, key: &[u8], value: Value, expires: Option<LogTime>) {
         self.meter.write(key, &value);
         let position = ScanPosition::of(key);
-        let old = self.lent.take().or_else(|| self.header(position, key));
+        let old = self.borrowed_header.take().or_else(|| self.header(position, key));
         let expires = expires.map(|at| at.max(LogTime(1)));
-        let old_home = old.and_then(|old| old.home);
+        let old_home = old.and_then(|old| old.location);
         self.write(position, key, expires, old, |batch, row_key, version| {
             let of = (position.slot(), row_key);
-            let WithPages { value, home, waits: is_deferred } =
+            let PagedValue { value, location: home, is_deferred } =
                 batch.put_pages(of, value, old_home, version);
-            (Row::of(Header { kind: value.kind(), expires, version, home }, &value), is_deferred)
+            (
+                Row::of(Header { kind: value.kind(), expires, version, location: home }, &value),
+                is_deferred,
+            )
         });
     }
 
@@ -433,16 +462,16 @@ impl<S: Store> AccessMut for Batch<'_, S> {
         if let Value::Held(_) = record.value {
             let position = ScanPosition::of(key);
             let incarnation = self.tables.slots.get(position.slot()).incarnation;
-            self.lent_size = Some(self.size(position, key));
-            let row = self.overlay.lend(&layout::data(position, incarnation, key));
-            self.lent = row.and_then(|row| self.check(row.header()));
+            self.borrowed_size = Some(self.size(position, key));
+            let row = self.overlay.take_for_update(&layout::data(position, incarnation, key));
+            self.borrowed_header = row.and_then(|row| self.check(row.header()));
         }
         Some(record)
     }
 
     fn give_back(&mut self, key: &[u8], value: Value) {
-        self.lent_size = None;
-        if let Some(header) = self.lent.take() {
+        self.borrowed_size = None;
+        if let Some(header) = self.borrowed_header.take() {
             let position = ScanPosition::of(key);
             let incarnation = self.tables.slots.get(position.slot()).incarnation;
             let row_key = Bytes::copy_from_slice(&layout::data(position, incarnation, key));
@@ -453,7 +482,7 @@ impl<S: Store> AccessMut for Batch<'_, S> {
     fn set_expiry(&mut self, key: &[u8], expires: Option<LogTime>) {
         let position = ScanPosition::of(key);
         if let Some((header, row)) = self.row(position, key)
-            && !header.is_due(self.now)
+            && !header.is_expired(self.now)
         {
             // The expiry is in the row header, so the whole row is rewritten.
             if header.kind == Kind::String {
@@ -469,32 +498,32 @@ impl<S: Store> AccessMut for Batch<'_, S> {
     fn remove(&mut self, key: &[u8]) -> bool {
         // An expired key is logically absent. Expiry deletes its row later.
         let found = self.header(ScanPosition::of(key), key);
-        let Some(header) = found.filter(|header| !header.is_due(self.now)) else {
+        let Some(header) = found.filter(|header| !header.is_expired(self.now)) else {
             return false;
         };
-        self.remove_row(key, header.expires, header.home);
+        self.remove_row(key, header.expires, header.location);
         true
     }
 
     fn tell(&mut self, class: EventClass, name: &'static str, key: &[u8]) {
-        self.events.tell(self.tables.log_time, class, name, key);
+        self.events.emit(self.tables.log_time, class, name, key);
     }
 
     fn told(&self) -> usize {
-        self.events.told.len()
+        self.events.queue.len()
     }
 
     fn take_back(&mut self, count: usize) {
-        self.events.told.truncate(count);
+        self.events.queue.truncate(count);
     }
 
     fn clear(&mut self) {
         if self.meter.work(SLOT_TABLE_STEPS).is_err() {
             return;
         }
-        self.watched_keys.change_all();
-        if self.is_one_of_several() {
-            return self.delete_each(None);
+        self.watched_keys.record_flush();
+        if self.other_databases_have_keys() {
+            return self.delete_keys_individually(None);
         }
         let system_keys = self.system_keys();
         let slots = self.tables.slots.used();
@@ -504,26 +533,26 @@ impl<S: Store> AccessMut for Batch<'_, S> {
         // Start a new generation of the expiry index. Staged rows survive the flush, so they must
         // be indexed again.
         self.tables.generation += 1;
-        self.tables.slots.due_sums.reset();
+        self.tables.slots.expiry_totals.reset();
         *self.next_due = u64::MAX;
-        let result = dirty_keys::redo_due(self);
+        let result = dirty_keys::reindex_staged_expiries(self);
         self.check(result);
-        self.forget_counts();
+        self.drop_dead_counts();
         self.restore_system_keys(system_keys);
     }
 
     fn keep_script(&mut self, text: &Bytes, is_loaded: bool) {
-        script_cache::keep(self, text, is_loaded);
+        script_cache::insert(self, text, is_loaded);
     }
 
     fn forget_scripts(&mut self) {
-        script_cache::forget(self);
+        script_cache::flush(self);
     }
 
     fn clear_in(&mut self, slots: &[Slot]) {
-        self.watched_keys.change_all();
-        if self.is_one_of_several() {
-            return self.delete_each(Some(slots));
+        self.watched_keys.record_flush();
+        if self.other_databases_have_keys() {
+            return self.delete_keys_individually(Some(slots));
         }
         let system_keys = self.system_keys();
         for &slot in slots {
@@ -536,7 +565,7 @@ impl<S: Store> AccessMut for Batch<'_, S> {
         if self.tables.slots.keys() == 0 {
             self.clear();
         } else {
-            self.forget_counts();
+            self.drop_dead_counts();
         }
         self.restore_system_keys(system_keys);
     }
@@ -545,14 +574,14 @@ impl<S: Store> AccessMut for Batch<'_, S> {
 /// Converts a row to a record. Returns `None` if it has expired at `now`.
 pub(crate) fn record(header: Header, row: &Row, now: LogTime) -> Option<Record> {
     let Header { kind, expires, version, .. } = header;
-    (!header.is_due(now)).then(|| Record { value: row.value(kind), expires, version })
+    (!header.is_expired(now)).then(|| Record { value: row.value(kind), expires, version })
 }
 
 /// Returns the key version that clients observe at `now`. An absent key has the version of its
 /// slot's last deletion.
 pub(crate) fn version(header: Option<Header>, deleted: u64, now: LogTime) -> u64 {
     match header {
-        Some(header) if header.is_due(now) => header.version | DUE_VERSION,
+        Some(header) if header.is_expired(now) => header.version | EXPIRED_VERSION,
         Some(header) => header.version,
         None => deleted,
     }

@@ -8,7 +8,7 @@
 use kontiki_commands::{AccessMut, EventClass};
 use kontiki_types::LogTime;
 use kontiki_values::Store;
-use kontiki_values::layout::{self, read_due_key};
+use kontiki_values::layout::{self, read_expiry_key};
 use kontiki_values::page_key::PageKey;
 
 use crate::MachineError;
@@ -42,7 +42,7 @@ impl<S: Store> Batch<'_, S> {
         let (mut has_skipped, mut has_inserted) = (false, false);
         while *self.next_due <= self.tables.log_time.0 && remaining > 0 {
             let now = self.tables.log_time.0;
-            let (from, to) = layout::due_between(self.tables.generation, *self.next_due, now);
+            let (from, to) = layout::expiry_range(self.tables.generation, *self.next_due, now);
             let from = resume_key.take().unwrap_or_else(|| self.expiry_cursor.resume(from));
             let merged = Merged { store: self.store, overlay: self.overlay };
             let batch_size = remaining;
@@ -50,26 +50,26 @@ impl<S: Store> Batch<'_, S> {
             let is_last = rows.len() < batch_size;
             let mut wrote_tombstones = false;
             for (row, _) in rows {
-                let due = read_due_key(&row)?;
-                *self.next_due = due.due;
+                let due = read_expiry_key(&row)?;
+                *self.next_due = due.expires_at;
                 if remaining == 0 {
                     return Ok(());
                 }
-                let may_pass_row = has_skipped || has_inserted && due.due == now;
+                let may_pass_row = has_skipped || has_inserted && due.expires_at == now;
                 let cursor = (!may_pass_row).then(|| row.clone());
                 let previous = std::mem::replace(&mut self.expiry_cursor.deleted, cursor);
                 let live = self.tables.slots.get(due.slot).incarnation;
                 if self.is_frozen(due.slot) || due.incarnation > live {
                     // The slot is frozen or still staged. The row is revisited after an ownership
                     // change.
-                    resume_key = Some(layout::behind(&row));
+                    resume_key = Some(layout::successor(&row));
                     has_skipped = true;
                     self.expiry_cursor.deleted = None;
                     continue;
                 }
                 // Rows of dead incarnations don't count against the limit, because their number
                 // differs between replicas.
-                if live == due.incarnation && PageKey::is_one(&due.key) {
+                if live == due.incarnation && PageKey::is_page_key(&due.key) {
                     let pages = PAGES_MAX.min(remaining * PAGES_PER_KEY);
                     let collected = self.collect_pages(&due, pages)?;
                     if collected == pages {
@@ -79,38 +79,47 @@ impl<S: Store> Batch<'_, S> {
                     }
                     remaining -= collected / PAGES_PER_KEY;
                 } else if live == due.incarnation {
-                    let home = self.home(due.slot, &due.key);
+                    let home = self.page_location(due.slot, &due.key);
                     wrote_tombstones |= home.is_some();
                     has_inserted |= wrote_tombstones;
-                    self.remove_row(&due.key, Some(LogTime(due.due)), home);
+                    self.remove_row(&due.key, Some(LogTime(due.expires_at)), home);
                     self.tell(EventClass::Expired, "expired", &due.key);
-                    *self.expired += 1;
+                    *self.expired_keys += 1;
                     remaining -= 1;
                 } else {
-                    self.delete_due(LogTime(due.due), due.slot, due.incarnation, &due.key);
+                    self.delete_expiry(
+                        LogTime(due.expires_at),
+                        due.slot,
+                        due.incarnation,
+                        &due.key,
+                    );
                 }
             }
             if is_last {
                 // Tombstones written in this pass are due immediately.
-                *self.next_due = if wrote_tombstones { now } else { self.first_due_after(now)? };
+                *self.next_due = if wrote_tombstones { now } else { self.first_expiry_after(now)? };
             }
         }
         Ok(())
     }
 
     /// Returns the earliest expiry after `now`, or `u64::MAX` if there is none.
-    fn first_due_after(&self, now: u64) -> Result<u64, MachineError> {
+    fn first_expiry_after(&self, now: u64) -> Result<u64, MachineError> {
         let Some(from) = now.checked_add(1) else { return Ok(u64::MAX) };
         let merged = Merged { store: self.store, overlay: self.overlay };
-        first_due(&merged, self.tables.generation, from)
+        first_expiry(&merged, self.tables.generation, from)
     }
 }
 
 /// Returns the earliest expiry at or after `from`, or `u64::MAX` if there is none.
-pub(crate) fn first_due(rows: &impl Rows, generation: u64, from: u64) -> Result<u64, MachineError> {
-    let (from, to) = layout::due_between(generation, from, u64::MAX);
+pub(crate) fn first_expiry(
+    rows: &impl Rows,
+    generation: u64,
+    from: u64,
+) -> Result<u64, MachineError> {
+    let (from, to) = layout::expiry_range(generation, from, u64::MAX);
     match rows.range(&from, &to, 1)?.as_slice() {
-        [(row, _), ..] => Ok(read_due_key(row)?.due),
+        [(row, _), ..] => Ok(read_expiry_key(row)?.expires_at),
         [] => Ok(u64::MAX),
     }
 }

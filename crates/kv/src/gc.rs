@@ -30,28 +30,28 @@ const BYTES_MAX: usize = 512 << 10;
 const READS_MAX: usize = 8;
 
 /// The maximum number of slots covered by one range read.
-const TOGETHER: usize = 512;
+const SLOTS_PER_READ: usize = 512;
 
 /// The garbage collector's remaining work and progress.
 #[derive(Debug)]
 pub(crate) struct GarbageCollector {
     slots: BTreeSet<Slot>,
     /// Whether old generations of the expiry index may still have rows.
-    has_dues: bool,
+    has_old_expiries: bool,
     /// The row key at which collection resumes. Resuming there saves an LSM engine from stepping
     /// over the tombstones that it has just written.
-    place: Option<Vec<u8>>,
+    cursor: Option<Vec<u8>>,
     /// The number of rows deleted since the machine was opened.
     deleted: u64,
 }
 
 impl GarbageCollector {
-    pub(crate) fn of(tables: &Tables) -> Self {
-        let with_garbage = tables.slots.used().filter(|(_, state)| state.litter);
+    pub(crate) fn new(tables: &Tables) -> Self {
+        let with_garbage = tables.slots.used().filter(|(_, state)| state.has_garbage);
         Self {
             slots: with_garbage.map(|(slot, _)| slot).collect(),
-            has_dues: tables.generation > 0,
-            place: None,
+            has_old_expiries: tables.generation > 0,
+            cursor: None,
             deleted: 0,
         }
     }
@@ -63,15 +63,15 @@ impl GarbageCollector {
     }
 
     /// Rebuilds the work list after a flush or an ownership change.
-    pub(crate) fn note_flush(&mut self, tables: &Tables) {
-        let cursor = self.place.take();
+    pub(crate) fn rescan(&mut self, tables: &Tables) {
+        let cursor = self.cursor.take();
         let first = self.slots.first().copied();
-        *self = Self { deleted: self.deleted, ..Self::of(tables) };
-        self.place = cursor.filter(|_| self.slots.first().copied() == first);
+        *self = Self { deleted: self.deleted, ..Self::new(tables) };
+        self.cursor = cursor.filter(|_| self.slots.first().copied() == first);
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.slots.is_empty() && !self.has_dues
+        self.slots.is_empty() && !self.has_old_expiries
     }
 
     /// Deletes up to `limit` dead rows. `rows` must include every write before the last flush, so
@@ -90,11 +90,11 @@ impl GarbageCollector {
                 break;
             }
             let batch_size = remaining.min(pacer.rows());
-            let chunk = match self.run(tables) {
+            let chunk = match self.next_slot_range(tables) {
                 Some(range) => self.collect_data(range, batch_size, rows, tables, overlay)?,
-                None => self.collect_dues(batch_size, rows, tables, overlay)?,
+                None => self.collect_expiries(batch_size, rows, tables, overlay)?,
             };
-            pacer.count(&chunk);
+            pacer.observe(&chunk);
             remaining -= chunk.len();
             bytes += chunk.iter().map(|(_, row)| row.weight()).sum::<usize>();
         }
@@ -103,14 +103,14 @@ impl GarbageCollector {
 
     /// Returns the next range of slots to collect. It spans several slots only if none of them has
     /// live rows or earlier deletions.
-    fn run(&self, tables: &Tables) -> Option<(Slot, Slot)> {
+    fn next_slot_range(&self, tables: &Tables) -> Option<(Slot, Slot)> {
         let is_empty = |slot| {
             let slot = Slot::new(slot).filter(|slot| tables.slots.get(*slot).rows() == 0);
             slot.is_some_and(|slot| !tables.slots.is_swept(slot))
         };
         let first = *self.slots.first()?;
         let mut last = first;
-        for next in self.slots.iter().take(TOGETHER) {
+        for next in self.slots.iter().take(SLOTS_PER_READ) {
             if !(last.get()..=next.get()).all(is_empty) {
                 break;
             }
@@ -135,49 +135,50 @@ impl GarbageCollector {
             true => layout::data_slot_end(last),
             false => layout::data_before(last, tables.slots.get(last).incarnation).1,
         };
-        let chunk = rows.range(self.place.as_ref().unwrap_or(&start), &end, limit)?;
+        let chunk = rows.range(self.cursor.as_ref().unwrap_or(&start), &end, limit)?;
         for (key, _) in &chunk {
             let (slot, incarnation, _) = layout::read_data_key(key)?;
             if ignores_incarnation || incarnation < tables.slots.get(slot).incarnation {
                 overlay.delete(key.clone());
-                tables.slots.sweep(slot, incarnation);
+                tables.slots.mark_swept(slot, incarnation);
                 self.deleted += 1;
-                self.place = Some(layout::behind(key));
+                self.cursor = Some(layout::successor(key));
             } else {
                 // The row is staged by an import, and so is the rest of its slot.
-                self.place = Some(layout::data_slot_end(slot));
+                self.cursor = Some(layout::data_slot_end(slot));
             }
         }
         // Slots before the resume position are clean. After a short read, the whole range is.
-        let cursor = self.place.as_deref().filter(|_| chunk.len() == limit);
+        let cursor = self.cursor.as_deref().filter(|_| chunk.len() == limit);
         let cursor_slot = cursor.and_then(layout::data_slot);
         let is_clean = |slot: &Slot| {
             *slot <= last && cursor_slot.is_none_or(|cursor_slot| *slot < cursor_slot)
         };
         while let Some(slot) = self.slots.first().copied().filter(is_clean) {
             self.slots.remove(&slot);
-            tables.slots.clean(slot);
+            tables.slots.mark_clean(slot);
         }
         if self.slots.first().is_none_or(|slot| *slot > last) {
-            self.place = None;
+            self.cursor = None;
         }
         Ok(chunk)
     }
 
     /// Deletes and returns up to `limit` rows of old generations of the expiry index.
-    fn collect_dues(
+    fn collect_expiries(
         &mut self,
         limit: usize,
         rows: &impl Rows,
         tables: &Tables,
         overlay: &mut Overlay,
     ) -> Result<Vec<(Bytes, Row)>, MachineError> {
-        let (start, end) = layout::due_before_generation(tables.generation);
-        let chunk = rows.range(self.place.as_ref().unwrap_or(&start), &end, limit)?;
+        let (start, end) = layout::expiry_before_generation(tables.generation);
+        let chunk = rows.range(self.cursor.as_ref().unwrap_or(&start), &end, limit)?;
         self.deleted += chunk.len() as u64;
         chunk.iter().for_each(|(key, _)| overlay.delete(key.clone()));
-        self.has_dues = chunk.len() == limit;
-        self.place = chunk.last().filter(|_| self.has_dues).map(|(last, _)| layout::behind(last));
+        self.has_old_expiries = chunk.len() == limit;
+        self.cursor =
+            chunk.last().filter(|_| self.has_old_expiries).map(|(last, _)| layout::successor(last));
         Ok(chunk)
     }
 }

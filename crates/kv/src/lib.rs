@@ -58,7 +58,7 @@ pub use kontiki_commands::command::txn::steps::{
     Change, Decided, Decision, Held as HeldKeys, RequestId, TransferredValue, TxnId, TxnStep,
     Unresolved, Values, WITHDRAWN,
 };
-pub use kontiki_commands::command::txn::swap_db::{lacked_slots, still_key};
+pub use kontiki_commands::command::txn::swap_db::{group_lock_key, is_missing_slots_error};
 pub use kontiki_commands::effects::{Run, ScriptEffects};
 pub use kontiki_commands::key_row::KeyRow;
 pub use kontiki_commands::key_rules::{

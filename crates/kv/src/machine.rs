@@ -18,18 +18,18 @@ use std::cell::{Cell, RefCell};
 
 use bytes::Bytes;
 use kontiki_commands::budget::{BATCH_EFFORT_MAX, Budget, Scope, Usage};
-use kontiki_commands::command::{Read, Write, no_steward};
+use kontiki_commands::command::{Read, Write, not_sharded_error};
 use kontiki_commands::notifications::Events;
-use kontiki_commands::proposal::consistency_check::Sums;
+use kontiki_commands::proposal::consistency_check::ChecksumHistory;
 use kontiki_commands::{Access, Body, EventFlags, KeyEvent, Meter, Proposal, WriteRequest};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClusterVersion, Index, LogId, LogTime, Slot};
-use kontiki_values::layout::{self, read_level};
+use kontiki_values::layout::{self, read_cluster_version};
 use kontiki_values::position::ScanPosition;
 use kontiki_values::{BadBytes, Reply, Row, Store, WriteSet};
 
 use crate::batch::{Batch, LastRead, PageGcCursor};
-use crate::expiry::{self, first_due};
+use crate::expiry::{self, first_expiry};
 use crate::gc::{self, GarbageCollector};
 use crate::ownership::{Closed, first_closed};
 use crate::query::QueryView;
@@ -50,12 +50,12 @@ use crate::{
 #[derive(Debug)]
 pub struct Machine<S> {
     store: S,
-    level: ClusterVersion,
+    cluster_version: ClusterVersion,
     tables: Tables,
     delta_log: DeltaLog,
     garbage: GarbageCollector,
     /// The resume position for collecting the pages of a deleted collection.
-    collected: PageGcCursor,
+    page_gc_cursor: PageGcCursor,
     expiry_cursor: ExpiryCursor,
     /// See [`Machine::effective_scripts`].
     effective_scripts: Vec<Index>,
@@ -71,23 +71,23 @@ pub struct Machine<S> {
     /// Creates the ownership component when sharding is enabled.
     factory: Option<Box<dyn OwnershipFactory>>,
     /// The index of the last ownership entry applied since the machine was opened.
-    stewarded: Index,
+    ownership_index: Index,
     /// Cached checksums and dirty keys of migrating slots.
     export_cache: ExportCache,
     txns: TxnTable,
-    limited: EvictionState,
+    eviction: EvictionState,
     defers_gc: bool,
     /// This replica's results of recent consistency checks.
-    sums: Sums,
+    consistency_checks: ChecksumHistory,
     /// Keyspace hits and misses of queries. `applied_lookups` counts those of entries.
-    queried: Lookups,
+    query_lookups: Lookups,
     applied_lookups: Lookups,
     watched_keys: WatchedKeys,
     /// The number of keys deleted by expiry.
     expired: u64,
     events: Events,
     /// The index of the entry being applied.
-    applying: Index,
+    current_index: Index,
     /// The total budget spent by the entries of the current batch.
     effort: u64,
     read_budget: Budget,
@@ -103,24 +103,24 @@ impl<S: Store> Machine<S> {
     /// [`MachineError::State`] if the store holds an unknown format or an incomplete snapshot
     /// import, or [`MachineError::Store`].
     pub fn open(store: S) -> Result<Self, MachineError> {
-        let cluster_version = stored_level(&store)?;
+        let cluster_version = stored_cluster_version(&store)?;
         let rows = Stored(&store);
         let (delta_log, mut tables) = DeltaLog::open(&rows)?;
-        let garbage = GarbageCollector::of(&tables);
-        let next_due = first_due(&rows, tables.generation, 0)?;
+        let garbage = GarbageCollector::new(&tables);
+        let next_due = first_expiry(&rows, tables.generation, 0)?;
         let txns = TxnTable::open(&rows)?;
         let progress = EntryProgress::open(&store)?;
-        tables.slots.has_databases = databases::are_there(&rows)?;
+        tables.slots.has_databases = databases::has_counters(&rows)?;
         if next_due == u64::MAX {
-            tables.slots.due_sums.reset();
+            tables.slots.expiry_totals.reset();
         }
         Ok(Self {
             store,
-            level: cluster_version.unwrap_or_default(),
+            cluster_version: cluster_version.unwrap_or_default(),
             tables,
             delta_log,
             garbage,
-            collected: None,
+            page_gc_cursor: None,
             expiry_cursor: ExpiryCursor::default(),
             effective_scripts: Vec::new(),
             next_due,
@@ -130,18 +130,18 @@ impl<S: Store> Machine<S> {
             scratch: Vec::new(),
             ownership: None,
             factory: None,
-            stewarded: Index(0),
+            ownership_index: Index(0),
             export_cache: ExportCache::default(),
             txns,
-            limited: EvictionState::default(),
+            eviction: EvictionState::default(),
             defers_gc: false,
-            sums: Sums::default(),
-            queried: Lookups::default(),
+            consistency_checks: ChecksumHistory::default(),
+            query_lookups: Lookups::default(),
             applied_lookups: Lookups::default(),
             watched_keys: WatchedKeys::default(),
             expired: 0,
             events: Events::default(),
-            applying: Index(0),
+            current_index: Index(0),
             effort: 0,
             read_budget: Budget::STANDARD,
             progress,
@@ -157,11 +157,11 @@ impl<S: Store> Machine<S> {
     ///
     /// # Errors
     /// [`MachineError::Store`], or an error from `restore` as [`MachineError::State`].
-    pub fn with_steward(
+    pub fn with_ownership(
         mut self,
         restore: impl FnOnce(Option<Bytes>) -> Result<Box<dyn SlotOwnership>, BadBytes>,
     ) -> Result<Self, MachineError> {
-        self.ownership = Some(restore(self.store.get(&layout::STEWARD)?.map(Row::into_bytes))?);
+        self.ownership = Some(restore(self.store.get(&layout::OWNERSHIP)?.map(Row::into_bytes))?);
         Ok(self)
     }
 
@@ -171,11 +171,11 @@ impl<S: Store> Machine<S> {
     /// # Errors
     /// [`MachineError::Store`], or an error from [`OwnershipFactory::restore`] as
     /// [`MachineError::State`].
-    pub fn with_stewards(
+    pub fn with_ownership_factory(
         mut self,
         factory: Box<dyn OwnershipFactory>,
     ) -> Result<Self, MachineError> {
-        let state = self.store.get(&layout::STEWARD)?.map(Row::into_bytes);
+        let state = self.store.get(&layout::OWNERSHIP)?.map(Row::into_bytes);
         self.ownership = state.map(|state| factory.restore(&state)).transpose()?;
         self.factory = Some(factory);
         Ok(self)
@@ -187,7 +187,7 @@ impl<S: Store> Machine<S> {
     ///
     /// # Errors
     /// As for [`Machine::open`], and [`MachineError::State`] if the store is not empty.
-    pub fn found(
+    pub fn bootstrap(
         store: S,
         begins_after: LogId,
         ownership: &dyn SlotOwnership,
@@ -196,19 +196,19 @@ impl<S: Store> Machine<S> {
         if !machine.is_new || machine.applied() != LogId::ZERO {
             return Err(BadBytes::new("cannot bootstrap a group in a non-empty store").into());
         }
-        machine.overlay.put(Bytes::from_static(&layout::STEWARD), ownership.to_bytes());
+        machine.overlay.put(Bytes::from_static(&layout::OWNERSHIP), ownership.to_bytes());
         machine.commit(LogTime(0), begins_after)?;
         Ok(machine.into_store())
     }
 
     /// Returns the slot ownership component, if any.
-    pub fn steward(&self) -> Option<&dyn SlotOwnership> {
+    pub fn ownership(&self) -> Option<&dyn SlotOwnership> {
         self.ownership.as_deref()
     }
 
     /// Returns the index of the last ownership entry applied since the machine was opened, or 0.
-    pub fn stewarded(&self) -> Index {
-        self.stewarded
+    pub fn ownership_index(&self) -> Index {
+        self.ownership_index
     }
 
     /// Sets the size that the delta log may reach before it is checkpointed into pages. The default
@@ -269,18 +269,18 @@ impl<S: Store> Machine<S> {
         }
         let outcome_count = outcomes.len();
         let gc_limit = gc::PER_COMMIT + gc::PER_ENTRY * entries.len();
-        self.guard(|machine| {
+        self.poison_on_error(|machine| {
             let time = machine.tables.log_time;
-            if let Some(key_usage) = &mut machine.limited.uses {
-                key_usage.make_room(machine.tables.slots.keys());
+            if let Some(key_usage) = &mut machine.eviction.key_usage {
+                key_usage.reserve(machine.tables.slots.keys());
             }
             // Background work comes first, because it requires an empty overlay.
             if !machine.defers_gc {
                 machine.collect_garbage(gc_limit)?;
-                machine.count_due_rows(counts::PER_COMMIT)?;
+                machine.count_expiry_rows(counts::PER_COMMIT)?;
                 machine.count_sizes(counts::PER_COMMIT)?;
             }
-            let count = machine.run(entries, outcomes)?;
+            let count = machine.apply_entries(entries, outcomes)?;
             machine.commit(time, entries[count - 1].0).map(|()| count)
         })
         .inspect_err(|_| outcomes.truncate(outcome_count))
@@ -288,12 +288,12 @@ impl<S: Store> Machine<S> {
 
     /// Raises the read budget to allow replies of `bytes` on the wire. Does not affect writes.
     pub fn allow_read_replies(&mut self, bytes: usize) {
-        self.read_budget = Budget::of_reads(bytes);
+        self.read_budget = Budget::for_reads(bytes);
     }
 
-    /// Sets whether [`Machine::apply`] leaves garbage collection to [`Machine::tidy`], for drivers
+    /// Sets whether [`Machine::apply`] leaves garbage collection to [`Machine::run_gc_step`], for drivers
     /// that schedule it in the background.
-    pub fn leave_litter(&mut self, defers: bool) {
+    pub fn defer_gc(&mut self, defers: bool) {
         self.defers_gc = defers;
     }
 
@@ -302,11 +302,11 @@ impl<S: Store> Machine<S> {
     ///
     /// # Errors
     /// As for [`Machine::apply`].
-    pub fn tidy(&mut self) -> Result<bool, MachineError> {
+    pub fn run_gc_step(&mut self) -> Result<bool, MachineError> {
         if self.garbage.is_empty() {
             return Ok(false);
         }
-        self.guard(|machine| {
+        self.poison_on_error(|machine| {
             let time = machine.tables.log_time;
             machine.collect_garbage(GC_STEP_ROWS)?;
             machine.commit(time, machine.store.applied())?;
@@ -316,7 +316,7 @@ impl<S: Store> Machine<S> {
 
     /// Returns the number of slots that may have dead rows from a flush or migration, and the
     /// number of dead rows deleted since the machine was opened.
-    pub fn litter(&self) -> (usize, u64) {
+    pub fn gc_stats(&self) -> (usize, u64) {
         self.garbage.counts()
     }
 
@@ -333,12 +333,12 @@ impl<S: Store> Machine<S> {
         if let Read::Steward { query } = read {
             let ownership = self.ownership.as_ref();
             let answer = ownership.map(|ownership| ownership.query(query, self.tables.log_time));
-            return Ok(QueryAnswer::Reply(answer.map_or_else(no_steward, Reply::Bulk)));
+            return Ok(QueryAnswer::Reply(answer.map_or_else(not_sharded_error, Reply::Bulk)));
         }
         if let Read::Unsettled {} = read {
             return Ok(QueryAnswer::Reply(self.txns.unresolved()));
         }
-        if let Some(closed) = self.answer_if_closed(read) {
+        if let Some(closed) = self.reject_if_closed(read) {
             return Ok(closed);
         }
         if let Read::Ready { attempts, watches: true } = read {
@@ -347,13 +347,13 @@ impl<S: Store> Machine<S> {
         }
         let usage = Usage::new(self.read_budget, Scope::Query);
         let view = QueryView { meter: usage.meter(), ..self.view(clock) };
-        let lookups = self.queried.counts();
+        let lookups = self.query_lookups.counts();
         let reply = read.execute(&view);
-        match view.failed.take().or_else(|| self.page_failure()) {
+        match view.error.take().or_else(|| self.page_failure()) {
             Some(error) => Err(error),
-            None if view.met_due.get() => {
+            None if view.needs_tick.get() => {
                 // The caller retries the read after a tick. Don't count its lookups twice.
-                self.queried.undo(lookups);
+                self.query_lookups.undo(lookups);
                 Ok(QueryAnswer::Due)
             }
             None => Ok(QueryAnswer::Reply(reply)),
@@ -361,7 +361,7 @@ impl<S: Store> Machine<S> {
     }
 
     /// Returns the rejection for a read that touches an unserved slot or a locked key.
-    fn answer_if_closed(&self, read: &Read) -> Option<QueryAnswer> {
+    fn reject_if_closed(&self, read: &Read) -> Option<QueryAnswer> {
         let ownership = self.ownership.as_ref()?;
         let mut slots = Vec::new();
         read.each_key(&mut |key| slots.push(Slot::of(key)));
@@ -374,11 +374,11 @@ impl<S: Store> Machine<S> {
     ///
     /// # Errors
     /// Returns a [`MachineError`] if the state cannot be read.
-    pub fn look(&self, look: &mut dyn FnMut(&dyn Access, Index)) -> Result<(), MachineError> {
+    pub fn inspect(&self, look: &mut dyn FnMut(&dyn Access, Index)) -> Result<(), MachineError> {
         self.check_usable()?;
         let view = self.view(self.tables.log_time);
         look(&view, self.store.applied().index);
-        view.failed.take().or_else(|| self.page_failure()).map_or(Ok(()), Err)
+        view.error.take().or_else(|| self.page_failure()).map_or(Ok(()), Err)
     }
 
     /// Returns the error of a failed lazy page load, if any. It invalidates the results of the
@@ -391,23 +391,23 @@ impl<S: Store> Machine<S> {
         QueryView {
             store: &self.store,
             tables: &self.tables,
-            level: self.level,
+            cluster_version: self.cluster_version,
             meter: Meter::UNLIMITED,
             next_due: self.next_due,
             ownership: self.ownership.as_deref(),
             clock,
-            met_due: Cell::new(false),
-            lookups: &self.queried,
-            uses: self.limited.uses.as_ref(),
+            needs_tick: Cell::new(false),
+            lookups: &self.query_lookups,
+            key_usage: self.eviction.key_usage.as_ref(),
             database: Cell::new(None),
-            failed: Cell::new(None),
+            error: Cell::new(None),
         }
     }
 
     /// Returns the keyspace hits and misses since the machine was opened: first of queries, then of
     /// entries, which every replica counts.
     pub fn lookups(&self) -> (LookupCounts, LookupCounts) {
-        (self.queried.counts(), self.applied_lookups.counts())
+        (self.query_lookups.counts(), self.applied_lookups.counts())
     }
 
     /// Takes the keys watched by [`Read::Ready`] that have since changed. Each is reported once.
@@ -421,15 +421,15 @@ impl<S: Store> Machine<S> {
     }
 
     /// Enables or disables tracking of all modified keys, for client-side caching.
-    pub fn note_touched(&mut self, enabled: bool) {
-        if enabled != self.watched_keys.touched.is_some() {
-            self.watched_keys.touched = enabled.then(ChangedKeys::default);
+    pub fn track_changed_keys(&mut self, enabled: bool) {
+        if enabled != self.watched_keys.modified.is_some() {
+            self.watched_keys.modified = enabled.then(ChangedKeys::default);
         }
     }
 
     /// Takes the keys modified since the last call.
-    pub fn take_touched(&mut self) -> ChangedKeys {
-        self.watched_keys.touched.as_mut().map(std::mem::take).unwrap_or_default()
+    pub fn take_changed_keys(&mut self) -> ChangedKeys {
+        self.watched_keys.modified.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
     /// Enables the keyspace notifications selected by `flags`, for entries from log time `since`
@@ -440,7 +440,7 @@ impl<S: Store> Machine<S> {
 
     /// Takes the keyspace notifications emitted since the last call, in order.
     pub fn take_events(&mut self) -> Vec<KeyEvent> {
-        std::mem::take(&mut self.events.told)
+        std::mem::take(&mut self.events.queue)
     }
 
     /// Prefetches the rows that `read` will need (see [`Store::prefetch`]).
@@ -473,8 +473,8 @@ impl<S: Store> Machine<S> {
     }
 
     /// Returns the group's cluster version as of the last applied entry.
-    pub fn level(&self) -> ClusterVersion {
-        self.level
+    pub fn cluster_version(&self) -> ClusterVersion {
+        self.cluster_version
     }
 
     /// Returns the log time as of the last applied entry.
@@ -527,7 +527,7 @@ impl<S: Store> Machine<S> {
 
     /// Runs a state change, and poisons the machine if it fails: memory may then be ahead of the
     /// store.
-    fn guard<T>(
+    fn poison_on_error<T>(
         &mut self,
         change: impl FnOnce(&mut Self) -> Result<T, MachineError>,
     ) -> Result<T, MachineError> {
@@ -539,7 +539,7 @@ impl<S: Store> Machine<S> {
         result
     }
 
-    fn run(
+    fn apply_entries(
         &mut self,
         entries: &[(LogId, Option<Bytes>)],
         outcomes: &mut Vec<Outcome>,
@@ -556,14 +556,14 @@ impl<S: Store> Machine<S> {
                 return Err(MachineError::Order { applied, found: id.index });
             }
             if let Some(payload) = payload {
-                self.run_one(id.index, payload, outcomes)?;
+                self.apply_entry(id.index, payload, outcomes)?;
             }
             self.end_entry(*id);
         }
         Ok(entries.len())
     }
 
-    fn run_one(
+    fn apply_entry(
         &mut self,
         index: Index,
         payload: &Bytes,
@@ -572,22 +572,22 @@ impl<S: Store> Machine<S> {
         let Proposal { stamp: timestamp, body } =
             Proposal::decode(payload).map_err(|source| MachineError::Entry { index, source })?;
         self.tables.log_time = self.tables.log_time.max(timestamp);
-        self.applying = index;
+        self.current_index = index;
         // An entry that resumes from a checkpoint has already expired its share of keys.
         if matches!(body, Body::Write(_) | Body::Rehearsed(_))
-            && self.progress.resumes(index).is_none()
+            && self.progress.completed_commands(index).is_none()
         {
             self.batch().expire(expiry::PER_WRITE)?;
         }
         match body {
             Body::Tick => self.batch().expire(expiry::PER_TICK),
             Body::Slots(payload) => self.apply_slots(index, &payload),
-            Body::Check(check) => self.check(index, check),
+            Body::Check(check) => self.apply_consistency_check(index, check),
             Body::Evict(victims) => self.evict(&victims),
             Body::Rehearsed(effects) => self.apply_effects(index, *effects, outcomes),
             Body::Level(cluster_version) => {
-                self.level = self.level.max(cluster_version);
-                self.put_level();
+                self.cluster_version = self.cluster_version.max(cluster_version);
+                self.put_cluster_version();
                 Ok(())
             }
             Body::Write(request) => {
@@ -612,7 +612,7 @@ impl<S: Store> Machine<S> {
     fn call_ownership(&mut self, index: Index, call: &Bytes) -> Result<Reply, MachineError> {
         let create = || self.factory.as_ref().and_then(|factory| factory.begin(call));
         let Some(ownership) = self.ownership.take().or_else(create) else {
-            return Ok(no_steward());
+            return Ok(not_sharded_error());
         };
         let reply = self.update_ownership(index, ownership, |ownership, time, rows| {
             ownership.call(index, time, call, rows)
@@ -633,14 +633,14 @@ impl<S: Store> Machine<S> {
         let was_frozen = ownership.frozen().is_some();
         let mut batch = self.batch();
         let result = update(&mut *ownership, time, &mut batch);
-        let (error, slots_changed) = (batch.failed.take(), batch.has_other_slots);
-        self.overlay.put(Bytes::from_static(&layout::STEWARD), ownership.to_bytes());
+        let (error, slots_changed) = (batch.error.take(), batch.slots_changed);
+        self.overlay.put(Bytes::from_static(&layout::OWNERSHIP), ownership.to_bytes());
         self.ownership = Some(ownership);
-        self.stewarded = index;
+        self.ownership_index = index;
         let result = result.map_err(|source| MachineError::Entry { index, source })?;
         error.map_or(Ok(()), Err)?;
         if slots_changed {
-            self.garbage.note_flush(&self.tables);
+            self.garbage.rescan(&self.tables);
         }
         if slots_changed || was_frozen {
             // Activated or unfrozen slots may contain expired keys, so rescan the expiry index.
@@ -658,25 +658,25 @@ impl<S: Store> Machine<S> {
             next_due: &mut self.next_due,
             ownership: self.ownership.as_deref(),
             delta_log: &mut self.delta_log,
-            level: self.level,
+            cluster_version: self.cluster_version,
             meter: Meter::UNLIMITED,
-            index: self.applying,
+            index: self.current_index,
             now,
             last_read: &self.last_read,
             export_cache: &mut self.export_cache,
             txns: &self.txns,
             lookups: &self.applied_lookups,
-            uses: self.limited.uses.as_ref(),
+            key_usage: self.eviction.key_usage.as_ref(),
             watched_keys: &mut self.watched_keys,
             database: Cell::new(None),
-            expired: &mut self.expired,
+            expired_keys: &mut self.expired,
             events: &mut self.events,
-            has_other_slots: false,
-            collected: &mut self.collected,
+            slots_changed: false,
+            page_gc_cursor: &mut self.page_gc_cursor,
             expiry_cursor: &mut self.expiry_cursor,
-            lent: None,
-            lent_size: None,
-            failed: Cell::new(None),
+            borrowed_header: None,
+            borrowed_size: None,
+            error: Cell::new(None),
         }
     }
 
@@ -688,15 +688,15 @@ impl<S: Store> Machine<S> {
         self.garbage.collect(limit, &rows, &mut self.tables, &mut self.overlay)
     }
 
-    fn put_level(&mut self) {
-        self.overlay.put(Bytes::from_static(&layout::META), vec![self.level.get()]);
+    fn put_cluster_version(&mut self) {
+        self.overlay.put(Bytes::from_static(&layout::META), vec![self.cluster_version.get()]);
     }
 
     fn commit(&mut self, time_before: LogTime, applied: LogId) -> Result<(), MachineError> {
         self.page_failure().map_or(Ok(()), Err)?;
-        self.delta_log.close(&mut self.tables, time_before, &mut self.overlay);
+        self.delta_log.finish_batch(&mut self.tables, time_before, &mut self.overlay);
         if self.is_new {
-            self.put_level();
+            self.put_cluster_version();
             self.is_new = false;
         }
         self.overlay.write_all_pages()?;
@@ -708,16 +708,16 @@ impl<S: Store> Machine<S> {
     }
 }
 
-/// Rows deleted per call of [`Machine::tidy`], which takes a few milliseconds.
+/// Rows deleted per call of [`Machine::run_gc_step`], which takes a few milliseconds.
 const GC_STEP_ROWS: usize = 1024;
 
 /// Returns the stored cluster version, or `None` if the store is empty.
-fn stored_level<S: Store>(store: &S) -> Result<Option<ClusterVersion>, MachineError> {
+fn stored_cluster_version<S: Store>(store: &S) -> Result<Option<ClusterVersion>, MachineError> {
     match store.get(&layout::META)?.map(Row::into_bytes).as_deref() {
         Some(&[_]) if injected(InjectedBug::LevelForgottenAtStart) => {
             Ok(Some(ClusterVersion::FIRST))
         }
-        Some(&[cluster_version]) => Ok(Some(read_level("state", cluster_version)?)),
+        Some(&[cluster_version]) => Ok(Some(read_cluster_version("state", cluster_version)?)),
         Some(_) => Err(BadBytes::new("malformed cluster version row").into()),
         None if store.range(&[], &[0xff], 1)?.is_empty() => Ok(None),
         None => Err(BadBytes::new("no cluster version: incomplete snapshot import").into()),

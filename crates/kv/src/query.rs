@@ -3,7 +3,7 @@
 use std::cell::Cell;
 
 use bytes::Bytes;
-use kontiki_commands::key_usage::Uses;
+use kontiki_commands::key_usage::AccessTable;
 use kontiki_commands::{Access, Meter, Record, Used};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClusterVersion, LogTime, Slot};
@@ -13,12 +13,12 @@ use kontiki_values::position::ScanPosition;
 use kontiki_values::{BadBytes, Row, Store};
 
 use crate::batch::{record, version};
-use crate::expiry::first_due;
+use crate::expiry::first_expiry;
 use crate::ownership::first_unserved;
 use crate::state::delta_log::Tables;
 use crate::state::lookup_stats::Lookups;
 use crate::state::overlay::Stored;
-use crate::state::pages::unfold;
+use crate::state::pages::materialize;
 use crate::state::scan::KeyScanner;
 use crate::state::script_rows;
 use crate::{MachineError, SlotOwnership};
@@ -27,30 +27,30 @@ use crate::{MachineError, SlotOwnership};
 pub(crate) struct QueryView<'a, S> {
     pub(crate) store: &'a S,
     pub(crate) tables: &'a Tables,
-    pub(crate) level: ClusterVersion,
+    pub(crate) cluster_version: ClusterVersion,
     pub(crate) meter: Meter<'a>,
     pub(crate) next_due: u64,
     pub(crate) ownership: Option<&'a dyn SlotOwnership>,
     /// The caller's estimate of the leader's clock.
     pub(crate) clock: LogTime,
     /// Whether the reply depends on a key that has expired by `clock`, but not by log time.
-    pub(crate) met_due: Cell<bool>,
+    pub(crate) needs_tick: Cell<bool>,
     pub(crate) lookups: &'a Lookups,
-    pub(crate) uses: Option<&'a Uses>,
+    pub(crate) key_usage: Option<&'a AccessTable>,
     /// The selected database. See [`Access::choose`].
     pub(crate) database: Cell<Option<u8>>,
-    pub(crate) failed: Cell<Option<MachineError>>,
+    pub(crate) error: Cell<Option<MachineError>>,
 }
 
 impl<S: Store> QueryView<'_, S> {
     fn row(&self, position: ScanPosition, key: &[u8]) -> Option<(Header, Row)> {
-        if PageKey::is_one(key) {
+        if PageKey::is_page_key(key) {
             return None;
         }
         let row = self.check(self.store.get(&self.row_key(position, key))).flatten()?;
         let header = self.check(row.header())?;
-        if header.expires.is_some_and(|expires| self.is_between(expires.0)) {
-            self.met_due.set(true);
+        if header.expires.is_some_and(|expires| self.is_expired_by_clock_only(expires.0)) {
+            self.needs_tick.set(true);
         }
         Some((header, row))
     }
@@ -60,7 +60,7 @@ impl<S: Store> QueryView<'_, S> {
     }
 
     /// Returns whether the clock has reached the expiry `expiry`, but log time has not.
-    fn is_between(&self, expiry: u64) -> bool {
+    fn is_expired_by_clock_only(&self, expiry: u64) -> bool {
         self.tables.log_time.0 < expiry
             && expiry <= self.clock.0
             && !injected(InjectedBug::ExpiryByLocalClock)
@@ -68,24 +68,24 @@ impl<S: Store> QueryView<'_, S> {
 
     fn check<T>(&self, result: Result<T, impl Into<MachineError>>) -> Option<T> {
         let keep_first = |error| {
-            let first = self.failed.take().unwrap_or(error);
-            self.failed.set(Some(first));
+            let first = self.error.take().unwrap_or(error);
+            self.error.set(Some(first));
         };
         result.map_err(|error| keep_first(error.into())).ok()
     }
 
     /// Returns a keyspace scanner, or `None` if any key has expired only by the clock. The reply is
     /// then discarded.
-    fn walk(&self) -> Option<KeyScanner<'_, Stored<'_, S>>> {
+    fn scanner(&self) -> Option<KeyScanner<'_, Stored<'_, S>>> {
         let rows = Stored(self.store);
         let now = self.tables.log_time.0;
         // Look past keys that have expired by log time but are not deleted yet.
         let next_due = match self.next_due <= now {
-            true => self.check(first_due(&rows, self.tables.generation, now + 1))?,
+            true => self.check(first_expiry(&rows, self.tables.generation, now + 1))?,
             false => self.next_due,
         };
-        if self.is_between(next_due) {
-            self.met_due.set(true);
+        if self.is_expired_by_clock_only(next_due) {
+            self.needs_tick.set(true);
             return None;
         }
         Some(KeyScanner {
@@ -108,7 +108,7 @@ impl<S: Store> Access for QueryView<'_, S> {
     }
 
     fn level(&self) -> ClusterVersion {
-        self.level
+        self.cluster_version
     }
 
     fn meter(&self) -> Meter<'_> {
@@ -122,13 +122,13 @@ impl<S: Store> Access for QueryView<'_, S> {
             true => self.clock,
             false => self.tables.log_time,
         };
-        if header.is_due(now) {
+        if header.is_expired(now) {
             return None;
         }
         let slot_incarnation =
             (position.slot(), self.tables.slots.get(position.slot()).incarnation);
         if let Some(decoded) =
-            self.check(unfold(&Stored(self.store), slot_incarnation, &row, |_| {
+            self.check(materialize(&Stored(self.store), slot_incarnation, &row, |_| {
                 self.store.page_rows()
             }))?
         {
@@ -140,8 +140,8 @@ impl<S: Store> Access for QueryView<'_, S> {
 
     fn look_up(&self, key: &[u8]) -> Option<Record> {
         let record = self.look_at(key);
-        if let Some(uses) = self.uses.filter(|_| record.is_some()) {
-            uses.note(ScanPosition::of(key), self.now());
+        if let Some(uses) = self.key_usage.filter(|_| record.is_some()) {
+            uses.record_access(ScanPosition::of(key), self.now());
         }
         record
     }
@@ -151,7 +151,7 @@ impl<S: Store> Access for QueryView<'_, S> {
     }
 
     fn used(&self, key: &[u8]) -> Option<Used> {
-        self.uses.map(|uses| uses.asked(ScanPosition::of(key), self.now()))
+        self.key_usage.map(|uses| uses.policy_statistic(ScanPosition::of(key), self.now()))
     }
 
     fn version(&self, key: &[u8]) -> u64 {
@@ -165,7 +165,7 @@ impl<S: Store> Access for QueryView<'_, S> {
     }
 
     fn scan(&self, from: ScanPosition, limit: usize) -> Vec<Bytes> {
-        self.walk().and_then(|scanner| self.check(scanner.keys(from, limit))).unwrap_or_default()
+        self.scanner().and_then(|scanner| self.check(scanner.keys(from, limit))).unwrap_or_default()
     }
 
     fn is_damaged(&self, error: BadBytes) {
@@ -173,11 +173,11 @@ impl<S: Store> Access for QueryView<'_, S> {
     }
 
     fn len(&self) -> u64 {
-        self.walk().and_then(|scanner| self.check(scanner.len())).unwrap_or_default()
+        self.scanner().and_then(|scanner| self.check(scanner.len())).unwrap_or_default()
     }
 
     fn random_key(&self, choice: u64) -> Option<Bytes> {
-        self.walk().and_then(|scanner| self.check(scanner.random_key(choice))).flatten()
+        self.scanner().and_then(|scanner| self.check(scanner.random_key(choice))).flatten()
     }
 
     fn first_unserved(&self, first: Slot, last: Slot) -> Option<Slot> {
@@ -189,6 +189,6 @@ impl<S: Store> Access for QueryView<'_, S> {
     }
 
     fn count_in(&self, slots: &[Slot]) -> u64 {
-        self.walk().and_then(|scanner| self.check(scanner.count_in(slots))).unwrap_or_default()
+        self.scanner().and_then(|scanner| self.check(scanner.count_in(slots))).unwrap_or_default()
     }
 }

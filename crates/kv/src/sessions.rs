@@ -60,7 +60,7 @@ const TAG_ROW: u8 = 4;
 impl RecordedReply {
     /// Converts a reply to its recorded form. If the result is [`RecordedReply::Row`], `scratch`
     /// holds the encoded reply.
-    pub(crate) fn of(reply: &Reply, scratch: &mut Vec<u8>) -> Self {
+    pub(crate) fn from_reply(reply: &Reply, scratch: &mut Vec<u8>) -> Self {
         match reply {
             Reply::Ok => Self::Ok,
             Reply::Nil => Self::Nil,
@@ -68,13 +68,13 @@ impl RecordedReply {
             _ => {
                 scratch.clear();
                 reply.encode(scratch);
-                Self::of_encoded(scratch)
+                Self::from_encoded(scratch)
             }
         }
     }
 
     /// Converts an encoded reply to its recorded form.
-    pub(crate) fn of_encoded(bytes: &[u8]) -> Self {
+    pub(crate) fn from_encoded(bytes: &[u8]) -> Self {
         if bytes.len() > INLINE_REPLY_MAX {
             return Self::Row(hash64(0, bytes));
         }
@@ -149,7 +149,7 @@ impl Record {
         matches!(self.reply, RecordedReply::Row(_))
     }
 
-    fn place(&self) -> (Seq, Slot) {
+    fn sort_key(&self) -> (Seq, Slot) {
         (self.seq, self.slot)
     }
 }
@@ -221,9 +221,9 @@ impl Client {
     pub(crate) fn record(&self, seq: Seq, slot: Slot, now: LogTime) -> Option<&Record> {
         let record = match &self.records {
             Records::None => None,
-            Records::One(record) => Some(record).filter(|record| record.place() == (seq, slot)),
+            Records::One(record) => Some(record).filter(|record| record.sort_key() == (seq, slot)),
             Records::Many(records) => {
-                let index = records.binary_search_by_key(&(seq, slot), Record::place);
+                let index = records.binary_search_by_key(&(seq, slot), Record::sort_key);
                 index.ok().and_then(|index| records.get(index))
             }
         };
@@ -246,7 +246,7 @@ impl Client {
     pub(crate) fn complete(&mut self, record: Record) -> Option<Record> {
         match &mut self.records {
             Records::None => self.records = Records::One(record),
-            Records::One(first) if first.place() == record.place() => {
+            Records::One(first) if first.sort_key() == record.sort_key() => {
                 return Some(core::mem::replace(first, record));
             }
             Records::One(_) => {
@@ -256,8 +256,8 @@ impl Client {
                 return self.complete(record);
             }
             Records::Many(records) => match records.back() {
-                Some(last) if last.place() >= record.place() => {
-                    match records.binary_search_by_key(&record.place(), Record::place) {
+                Some(last) if last.sort_key() >= record.sort_key() => {
+                    match records.binary_search_by_key(&record.sort_key(), Record::sort_key) {
                         Ok(index) => return Some(core::mem::replace(&mut records[index], record)),
                         Err(index) => records.insert(index, record),
                     }
@@ -353,7 +353,7 @@ impl Page {
     }
 
     /// Returns a client's session, creating an empty one if needed.
-    pub(crate) fn of(&mut self, id: ClientId) -> &mut Client {
+    pub(crate) fn get_or_create(&mut self, id: ClientId) -> &mut Client {
         let index = self.0.binary_search_by_key(&id, |(other, _)| *other);
         let index = index.unwrap_or_else(|index| {
             self.0.insert(index, (id, Client::default()));
@@ -380,8 +380,8 @@ impl Clients {
     }
 
     /// Returns a client's session, creating an empty one if needed.
-    pub(crate) fn of(&mut self, id: ClientId) -> &mut Client {
-        self.page(Self::page_of(id)).of(id)
+    pub(crate) fn get_or_create(&mut self, id: ClientId) -> &mut Client {
+        self.page(Self::page_of(id)).get_or_create(id)
     }
 
     pub(crate) fn page(&mut self, page: u8) -> &mut Page {
@@ -400,7 +400,7 @@ impl Clients {
     }
 
     /// Returns all clients, sorted by id.
-    pub(crate) fn in_order(&self) -> Vec<(ClientId, &Client)> {
+    pub(crate) fn sorted(&self) -> Vec<(ClientId, &Client)> {
         let all = self.pages.iter().flat_map(Page::iter);
         let mut all: Vec<_> = all.map(|(id, client)| (*id, client)).collect();
         all.sort_unstable_by_key(|(id, _)| *id);

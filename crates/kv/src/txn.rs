@@ -19,9 +19,9 @@ use kontiki_types::{LogTime, Slot};
 use crate::MachineError;
 use crate::state::overlay::{Overlay, Rows};
 pub(crate) use kontiki_commands::command::txn::steps::{
-    Change, Decided, Held, TxnId, Unresolved, whole, written_bytes,
+    Change, Decided, Held, TxnId, Unresolved, decode_field, encode_field,
 };
-pub(crate) use kontiki_commands::command::txn::swap_db::STILL;
+pub(crate) use kontiki_commands::command::txn::swap_db::GROUP_LOCK_PREFIX;
 use kontiki_values::Reply;
 use kontiki_values::layout;
 
@@ -39,9 +39,9 @@ pub fn barrier_key(number: u32) -> Bytes {
 /// A group's lock table and commit records.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct TxnTable {
-    held: BTreeMap<TxnId, Held>,
+    locks: BTreeMap<TxnId, Held>,
     by_key: BTreeMap<Bytes, TxnId>,
-    decided: BTreeMap<TxnId, Decided>,
+    commit_records: BTreeMap<TxnId, Decided>,
     /// The number of changes since the state was opened.
     pub(crate) changes: u64,
     pub(crate) counts: TxnCounts,
@@ -65,17 +65,17 @@ impl TxnTable {
         if injected(InjectedBug::HoldsForgottenAtStart) {
             return Ok(txns);
         }
-        let (from, to) = layout::joints();
+        let (from, to) = layout::txn_tables();
         for (key, row) in rows.range(&from, &to, usize::MAX)? {
             let row = row.into_bytes();
-            let (is_decided, client, seq) = layout::read_joint(&key)?;
+            let (is_decided, client, seq) = layout::read_txn_key(&key)?;
             let id = TxnId { client, seq };
             if is_decided {
-                txns.decided.insert(id, whole(&row)?);
+                txns.commit_records.insert(id, decode_field(&row)?);
             } else {
-                let held: Held = whole(&row)?;
+                let held: Held = decode_field(&row)?;
                 txns.by_key.extend(held.keys.iter().map(|key| (key.clone(), id)));
-                txns.held.insert(id, held);
+                txns.locks.insert(id, held);
             }
         }
         Ok(txns)
@@ -83,26 +83,26 @@ impl TxnTable {
 
     /// Returns whether there are neither locks nor commit records.
     pub(crate) fn is_empty(&self) -> bool {
-        self.held.is_empty() && self.decided.is_empty()
+        self.locks.is_empty() && self.commit_records.is_empty()
     }
 
     /// Returns whether `key` is locked by a transaction other than `except`.
-    pub(crate) fn holds(&self, key: &[u8], except: Option<TxnId>) -> bool {
+    pub(crate) fn is_locked(&self, key: &[u8], except: Option<TxnId>) -> bool {
         self.by_key.get(key).is_some_and(|id| Some(*id) != except)
     }
 
     /// Returns whether `slot` has locked keys.
-    pub(crate) fn has_keys_of(&self, slot: Slot) -> bool {
+    pub(crate) fn has_locks_in(&self, slot: Slot) -> bool {
         self.by_key.keys().any(|key| Slot::of(key) == slot)
     }
 
     /// Returns a slot matching `predicate` that has a lock or a commit record, and thus cannot
     /// migrate. Under a group-wide lock, returns that lock's slot even if it does not match.
-    pub(crate) fn pinned(&self, predicate: impl Fn(Slot) -> bool) -> Option<Slot> {
+    pub(crate) fn pinned_slot(&self, predicate: impl Fn(Slot) -> bool) -> Option<Slot> {
         if let Some(slot) = self.group_lock_slot(None) {
             return Some(slot);
         }
-        let coordinators = self.decided.values().map(|decided| decided.home);
+        let coordinators = self.commit_records.values().map(|decided| decided.home);
         self.by_key
             .keys()
             .map(|key| Slot::of(key))
@@ -114,59 +114,59 @@ impl TxnTable {
     pub(crate) fn unresolved_slot(&self) -> Option<Slot> {
         let mut held = self.by_key.keys().filter(|key| !key.starts_with(BARRIER_PREFIX));
         let locked_slot = held.next().map(|key| Slot::of(key));
-        locked_slot.or_else(|| self.decided.values().next().map(|decided| decided.home))
+        locked_slot.or_else(|| self.commit_records.values().next().map(|decided| decided.home))
     }
 
     /// Returns the slot of a snapshot barrier held by a transaction other than `except`.
     pub(crate) fn barrier_slot(&self, except: TxnId) -> Option<Slot> {
-        self.held_with(BARRIER_PREFIX, Some(except))
+        self.lock_with_prefix(BARRIER_PREFIX, Some(except))
     }
 
     /// Returns the slot of a group-wide lock held by a transaction other than `except`.
     pub(crate) fn group_lock_slot(&self, except: Option<TxnId>) -> Option<Slot> {
-        self.held_with(STILL, except)
+        self.lock_with_prefix(GROUP_LOCK_PREFIX, except)
     }
 
-    fn held_with(&self, prefix: &[u8], except: Option<TxnId>) -> Option<Slot> {
+    fn lock_with_prefix(&self, prefix: &[u8], except: Option<TxnId>) -> Option<Slot> {
         let from = (Bound::Included(prefix), Bound::Unbounded);
         let (key, id) = self.by_key.range::<[u8], _>(from).next()?;
         (key.starts_with(prefix) && Some(*id) != except).then(|| Slot::of(key))
     }
 
     /// Returns the slot of any key locked by a transaction other than `except`.
-    pub(crate) fn held_but(&self, except: TxnId) -> Option<Slot> {
+    pub(crate) fn other_lock_slot(&self, except: TxnId) -> Option<Slot> {
         let mut held = self.by_key.iter().filter(|(_, id)| **id != except);
         held.next().map(|(key, _)| Slot::of(key))
     }
 
-    pub(crate) fn is_decided(&self, id: TxnId) -> bool {
-        self.decided.contains_key(&id)
+    pub(crate) fn is_committed(&self, id: TxnId) -> bool {
+        self.commit_records.contains_key(&id)
     }
 
-    pub(crate) fn hold(&mut self, id: TxnId, held: Held, overlay: &mut Overlay) {
+    pub(crate) fn lock(&mut self, id: TxnId, held: Held, overlay: &mut Overlay) {
         self.changes += 1;
         self.by_key.extend(held.keys.iter().map(|key| (key.clone(), id)));
         let mut held = held;
-        if let Some(existing) = self.held.remove(&id) {
+        if let Some(existing) = self.locks.remove(&id) {
             // A migration has brought the slots of two participants into this group.
             held.keys.extend(existing.keys);
         }
-        overlay.put(layout::held(id.client, id.seq), written_bytes(&held));
-        self.held.insert(id, held);
+        overlay.put(layout::txn_locks(id.client, id.seq), encode_field(&held));
+        self.locks.insert(id, held);
     }
 
     /// Unlocks `keys`, and returns those that this transaction had locked.
-    pub(crate) fn release<'a>(
+    pub(crate) fn unlock<'a>(
         &mut self,
         id: TxnId,
         keys: &'a [(Bytes, Change)],
         now: LogTime,
         overlay: &mut Overlay,
     ) -> Vec<&'a (Bytes, Change)> {
-        if injected(InjectedBug::LateReleaseCounts) && !self.held.contains_key(&id) {
+        if injected(InjectedBug::LateReleaseCounts) && !self.locks.contains_key(&id) {
             return keys.iter().collect();
         }
-        let Some(held) = self.held.get_mut(&id) else { return Vec::new() };
+        let Some(held) = self.locks.get_mut(&id) else { return Vec::new() };
         let by_key = &mut self.by_key;
         let is_released = |(key, _): &&(Bytes, Change)| {
             by_key.get(key).is_some_and(|owner| *owner == id) && by_key.remove(key).is_some()
@@ -176,35 +176,36 @@ impl TxnTable {
         self.counts.longest_ms = self.counts.longest_ms.max(now.0.saturating_sub(held.since.0));
         self.changes += 1;
         if held.keys.is_empty() {
-            self.held.remove(&id);
-            overlay.delete(layout::held(id.client, id.seq));
+            self.locks.remove(&id);
+            overlay.delete(layout::txn_locks(id.client, id.seq));
         } else {
-            overlay.put(layout::held(id.client, id.seq), written_bytes(held));
+            overlay.put(layout::txn_locks(id.client, id.seq), encode_field(held));
         }
         released
     }
 
-    pub(crate) fn decide(&mut self, id: TxnId, decided: Decided, overlay: &mut Overlay) {
+    pub(crate) fn commit(&mut self, id: TxnId, decided: Decided, overlay: &mut Overlay) {
         if injected(InjectedBug::DecisionUnkept) {
             return;
         }
         self.changes += 1;
         self.counts.decided += 1;
-        overlay.put(layout::decided(id.client, id.seq), written_bytes(&decided));
-        self.decided.insert(id, decided);
+        overlay.put(layout::txn_commit(id.client, id.seq), encode_field(&decided));
+        self.commit_records.insert(id, decided);
     }
 
     pub(crate) fn forget(&mut self, id: TxnId, overlay: &mut Overlay) {
-        if self.decided.remove(&id).is_some() {
+        if self.commit_records.remove(&id).is_some() {
             self.changes += 1;
-            overlay.delete(layout::decided(id.client, id.seq));
+            overlay.delete(layout::txn_commit(id.client, id.seq));
         }
     }
 
     /// Returns the unresolved locks and commit records as a reply, for recovery.
     pub(crate) fn unresolved(&self) -> Reply {
-        let decided = self.decided.iter().map(|(id, decided)| (*id, decided.clone())).collect();
-        let held = self.held.iter().map(|(id, held)| (*id, held.clone())).collect();
+        let decided =
+            self.commit_records.iter().map(|(id, decided)| (*id, decided.clone())).collect();
+        let held = self.locks.iter().map(|(id, held)| (*id, held.clone())).collect();
         Unresolved { decided, held }.reply()
     }
 }

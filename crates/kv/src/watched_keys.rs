@@ -16,9 +16,9 @@ pub(crate) struct WatchedKeys {
     keys: RefCell<BTreeSet<Bytes>>,
     changed: Vec<Bytes>,
     /// All modified keys, if tracking is enabled.
-    pub(crate) touched: Option<ChangedKeys>,
+    pub(crate) modified: Option<ChangedKeys>,
     /// The client whose write is being executed.
-    pub(crate) by: Option<ClientId>,
+    pub(crate) writer: Option<ClientId>,
 }
 
 impl WatchedKeys {
@@ -32,20 +32,20 @@ impl WatchedKeys {
     }
 
     /// Records that a key was written or deleted.
-    pub(crate) fn change(&mut self, key: &[u8]) {
+    pub(crate) fn record_change(&mut self, key: &[u8]) {
         let keys = self.keys.get_mut();
         if !keys.is_empty() {
             self.changed.extend(keys.take(key));
         }
-        if let Some(modified) = &mut self.touched {
-            modified.add(self.by, key);
+        if let Some(modified) = &mut self.modified {
+            modified.add(self.writer, key);
         }
     }
 
     /// Records that any key may have been deleted, as by a flush.
-    pub(crate) fn change_all(&mut self) {
+    pub(crate) fn record_flush(&mut self) {
         self.changed.extend(std::mem::take(self.keys.get_mut()));
-        self.touched.iter_mut().for_each(ChangedKeys::add_all);
+        self.modified.iter_mut().for_each(ChangedKeys::add_all);
     }
 
     /// Takes the watched keys that have changed, each once.

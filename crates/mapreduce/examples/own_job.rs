@@ -22,7 +22,7 @@ use std::thread;
 use std::time::Duration;
 
 use kontiki_mapreduce::api::{
-    Combiner, Emit, HashPartition, Held, Job, Mapper, Output, Record, Reducer, Values,
+    Accumulator, Combiner, Emit, HashPartition, Job, Mapper, Output, Record, Reducer, Values,
 };
 use kontiki_mapreduce::client::{Client, JOB_DONE, SubmitOptions};
 use kontiki_mapreduce::coordinator::{Coordinator, CoordinatorConfig};
@@ -66,7 +66,7 @@ fn is_better(line: &[u8], best: &[u8]) -> bool {
 }
 
 impl Combiner for Longest {
-    fn fold(&mut self, _key: &[u8], accumulator: &mut Held<'_>, value: &[u8]) {
+    fn fold(&mut self, _key: &[u8], accumulator: &mut Accumulator<'_>, value: &[u8]) {
         if is_better(value, accumulator.bytes()) {
             accumulator.replace(value);
         }
@@ -126,10 +126,12 @@ fn jobs() -> Jobs {
 fn main() -> Result<(), Box<dyn Error>> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     match arguments.iter().map(String::as_str).collect::<Vec<_>>().as_slice() {
-        ["worker", url, dir] => worker(url, Path::new(dir)),
-        ["--coordinator", url, output, inputs @ ..] => by_coordinator(url, output, inputs),
-        ["--processes", count, output, inputs @ ..] => in_processes(count.parse()?, output, inputs),
-        [output, inputs @ ..] => in_threads(output, inputs),
+        ["worker", url, dir] => run_worker(url, Path::new(dir)),
+        ["--coordinator", url, output, inputs @ ..] => submit(url, output, inputs),
+        ["--processes", count, output, inputs @ ..] => {
+            run_in_processes(count.parse()?, output, inputs)
+        }
+        [output, inputs @ ..] => run_in_threads(output, inputs),
         [] => Err("usage: own_job [--coordinator URL | --processes N] OUTPUT-DIR INPUT...\n\
                           own_job worker URL DIR"
             .into()),
@@ -137,7 +139,7 @@ fn main() -> Result<(), Box<dyn Error>> {
 }
 
 /// Runs the job on threads of this process.
-fn in_threads(output: &str, inputs: &[&str]) -> Result<(), Box<dyn Error>> {
+fn run_in_threads(output: &str, inputs: &[&str]) -> Result<(), Box<dyn Error>> {
     let output = Path::new(output);
     let work = output.join("_work");
     fs::create_dir_all(&work)?;
@@ -158,7 +160,7 @@ fn in_threads(output: &str, inputs: &[&str]) -> Result<(), Box<dyn Error>> {
 }
 
 /// Submits the job to a coordinator (`kontiki mr coordinator`), whose workers must run this binary.
-fn by_coordinator(url: &str, output: &str, inputs: &[&str]) -> Result<(), Box<dyn Error>> {
+fn submit(url: &str, output: &str, inputs: &[&str]) -> Result<(), Box<dyn Error>> {
     fs::create_dir_all(output)?;
     let maps = plan(&list(inputs)?, SPLIT_BYTES);
     let application = Application::Own { name: "longest-line".into(), parameters: Vec::new() };
@@ -176,7 +178,7 @@ fn by_coordinator(url: &str, output: &str, inputs: &[&str]) -> Result<(), Box<dy
 }
 
 /// Runs the job with an in-process coordinator and `count` worker processes.
-fn in_processes(count: u32, output: &str, inputs: &[&str]) -> Result<(), Box<dyn Error>> {
+fn run_in_processes(count: u32, output: &str, inputs: &[&str]) -> Result<(), Box<dyn Error>> {
     let runtime = Runtime::new()?;
     let guard = runtime.enter();
     let coordinator = Coordinator::start(CoordinatorConfig {
@@ -195,7 +197,7 @@ fn in_processes(count: u32, output: &str, inputs: &[&str]) -> Result<(), Box<dyn
         let mut command = Command::new(std::env::current_exe()?);
         workers.push(command.args(["worker", &url]).arg(dir).spawn()?);
     }
-    let result = by_coordinator(&url, output, inputs);
+    let result = submit(&url, output, inputs);
     for mut worker in workers {
         // The job has ended, so the workers' map output is no longer needed.
         worker.kill()?;
@@ -205,7 +207,7 @@ fn in_processes(count: u32, output: &str, inputs: &[&str]) -> Result<(), Box<dyn
 }
 
 /// Runs a worker until the coordinator has been unreachable for ten seconds.
-fn worker(url: &str, dir: &Path) -> Result<(), Box<dyn Error>> {
+fn run_worker(url: &str, dir: &Path) -> Result<(), Box<dyn Error>> {
     let config = WorkerConfig {
         coordinator: url.to_owned(),
         directory: dir.to_path_buf(),

@@ -91,16 +91,16 @@ impl Client {
     /// # Errors
     /// [`ClientError::Address`].
     pub fn new(url: &str) -> Result<Self, ClientError> {
-        Self::with(url, &Security::default())
+        Self::with_security(url, &Security::default())
     }
 
     /// Creates a client that authenticates with the secret in `security`, or else its password.
     ///
     /// # Errors
     /// [`ClientError::Address`].
-    pub fn with(url: &str, security: &Security) -> Result<Self, ClientError> {
+    pub fn with_security(url: &str, security: &Security) -> Result<Self, ClientError> {
         let token = security.secret.as_ref().or(security.password.as_ref());
-        let coordinators = Coordinators::at(url, token, security.tls.as_ref());
+        let coordinators = Coordinators::connect(url, token, security.tls.as_ref());
         let coordinators = coordinators.map_err(ClientError::Address)?;
         Ok(Self { url: url.to_owned(), coordinators, security: security.clone() })
     }
@@ -162,9 +162,9 @@ impl Client {
         description: &Description,
         options: &SubmitOptions,
     ) -> Result<JobStatus, ClientError> {
-        let _views = store::keep(&description.maps, true);
+        let _views = store::keep_views_alive(&description.maps, true);
         let fenced = description.clone();
-        let fenced = run_blocking(move || fenced.fenced()).await;
+        let fenced = run_blocking(move || fenced.prepare()).await;
         let description = &fenced.map_err(std::io::Error::other)??;
         let job = self.submit(description, options).await?;
         let mut last_contact = std::time::Instant::now();
@@ -216,14 +216,14 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn status(&self) -> Result<String, ClientError> {
-        self.status_of(0).await
+        self.job_status(0).await
     }
 
     /// Returns the status of a job and its attempts as JSON.
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn status_of(&self, job: u64) -> Result<String, ClientError> {
+    pub async fn job_status(&self, job: u64) -> Result<String, ClientError> {
         let status =
             async |mut coordinator: Coordinator| coordinator.status(StatusRequest { job }).await;
         Ok(self.call(CALL_TIMEOUT, status).await?.json)
@@ -258,7 +258,7 @@ impl Client {
                 Err(status) => status,
             };
             self.coordinators.note_failure(current_index, status.code());
-            let reason = self.transient(status)?;
+            let reason = self.transient_cause(status)?;
             remaining -= 1;
             if remaining == 0 {
                 return Err(ClientError::Unreachable { url: self.url.clone(), why: reason });
@@ -267,7 +267,7 @@ impl Client {
     }
 
     /// Returns the root cause of a retryable status, or the `ClientError` for a permanent one.
-    fn transient(&self, status: Status) -> Result<String, ClientError> {
+    fn transient_cause(&self, status: Status) -> Result<String, ClientError> {
         match status.code() {
             Code::NotFound => Err(ClientError::NoJob),
             Code::InvalidArgument

@@ -6,6 +6,9 @@ use std::path::{Path, PathBuf};
 
 use crate::shuffle::ShuffleError;
 
+#[doc(hidden)]
+pub use crate::compat::renamed::error::*;
+
 /// An error from user code, with a human-readable message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
@@ -25,14 +28,14 @@ impl From<&str> for UserError {
 
 /// The location of a record in the input.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct RecordPlace {
+pub struct RecordLocation {
     /// The file name, as given in the input.
     pub file: String,
     /// The record's byte offset in the decompressed file.
     pub offset: u64,
 }
 
-impl std::fmt::Display for RecordPlace {
+impl std::fmt::Display for RecordLocation {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{} at offset {}", self.file, self.offset)
     }
@@ -54,7 +57,7 @@ pub enum TaskError {
     #[error("the record in {place} is longer than {limit} bytes, a quarter of the memory budget")]
     RecordTooLarge {
         /// The start of the record.
-        place: RecordPlace,
+        place: RecordLocation,
         /// The size limit in bytes.
         limit: u64,
     },
@@ -67,12 +70,12 @@ pub enum TaskError {
         limit: u64,
     },
     /// User code failed or panicked.
-    #[error("user code failed{}: {message}", near(.place))]
+    #[error("user code failed{}: {message}", location_suffix(.place))]
     User {
         /// The error or panic message.
         message: String,
         /// The record being mapped, or the first record of the batch, if any.
-        place: Option<RecordPlace>,
+        place: Option<RecordLocation>,
         /// The range of records that may have caused the failure, if known. Records are numbered
         /// from 0 within the task's input.
         suspects: Option<Range<u64>>,
@@ -107,7 +110,7 @@ pub enum TaskError {
     Cancelled,
 }
 
-fn near(location: &Option<RecordPlace>) -> String {
+fn location_suffix(location: &Option<RecordLocation>) -> String {
     location.as_ref().map(|location| format!(" near {location}")).unwrap_or_default()
 }
 

@@ -26,7 +26,7 @@ pub enum Codec {
 impl Codec {
     /// Guesses the codec from the file's extension. The file's first bytes determine the actual
     /// format.
-    pub fn of(name: &[u8]) -> Codec {
+    pub fn from_extension(name: &[u8]) -> Codec {
         if name.ends_with(b".gz") {
             Codec::Gzip
         } else if name.ends_with(b".zst") {
@@ -57,8 +57,8 @@ impl InputFile {
         Self { name, bytes, codec: Codec::Plain, keys: None }
     }
 
-    pub(crate) fn named(name: Vec<u8>, bytes: u64) -> Self {
-        Self { codec: Codec::of(&name), ..Self::plain(name, bytes) }
+    pub(crate) fn from_name(name: Vec<u8>, bytes: u64) -> Self {
+        Self { codec: Codec::from_extension(&name), ..Self::plain(name, bytes) }
     }
 }
 

@@ -17,8 +17,8 @@ use std::thread;
 use std::time::{self, Duration};
 
 use kontiki_schedule::{
-    Assignment, AttemptId, AttemptRef, Cause, Config, Counts, Failure, JobId, JobSpec, NoJournal,
-    Outcome, Output, Phase, Registration, Report, Scheduler, Sign, Verdict, Work, WorkerEpoch,
+    Assignment, AttemptId, AttemptRef, Cause, Config, Counts, Failure, Heartbeat, JobId, JobSpec,
+    NoJournal, Outcome, Output, Phase, Registration, Report, Scheduler, Verdict, Work, WorkerEpoch,
     WorkerId, persist,
 };
 use kontiki_types::Instant;
@@ -29,8 +29,7 @@ use crate::output::destination::Destination;
 use crate::output::names::Names;
 use crate::shuffle::{LocalFetch, ShuffleError};
 use crate::task::{
-    Attempt, Counters, MapFigures, MapOutput, Monitor, Program, ReduceFigures, ReduceOutput,
-    ReduceTask,
+    Attempt, Counters, MapOutput, MapStats, Monitor, Program, ReduceOutput, ReduceStats, ReduceTask,
 };
 
 /// A job for the local runner.
@@ -71,9 +70,9 @@ pub struct Progress {
 #[derive(Debug, Default)]
 pub struct Summary {
     /// Totals over all map tasks.
-    pub map: MapFigures,
+    pub map: MapStats,
     /// Totals over all reduce tasks.
-    pub reduce: ReduceFigures,
+    pub reduce: ReduceStats,
     /// Attempt counts of the map phase.
     pub map_counts: Counts,
     /// Attempt counts of the reduce phase.
@@ -111,13 +110,13 @@ struct SharedState {
     assigned: BTreeMap<WorkerId, Assignment>,
     verdicts: BTreeMap<AttemptId, Verdict>,
     /// The cancellation flag of each attempt.
-    stops: BTreeMap<AttemptId, Arc<AtomicBool>>,
+    cancel_flags: BTreeMap<AttemptId, Arc<AtomicBool>>,
     /// Map output by attempt.
     outputs: BTreeMap<AttemptId, MapOutput>,
     /// The most recently accepted attempt of each map task.
     accepted: BTreeMap<u32, AttemptId>,
-    reduced: BTreeMap<u32, ReduceOutput>,
-    ended: Option<Outcome>,
+    reduce_outputs: BTreeMap<u32, ReduceOutput>,
+    outcome: Option<Outcome>,
 }
 
 struct Runner<'a> {
@@ -136,7 +135,7 @@ struct Runner<'a> {
 struct JobMonitor<'a> {
     progress: &'a Progress,
     files: &'a InputFiles,
-    stop: Arc<AtomicBool>,
+    cancelled: Arc<AtomicBool>,
     counts_input: bool,
 }
 
@@ -152,7 +151,7 @@ impl Monitor for JobMonitor<'_> {
     }
 
     fn is_cancelled(&self) -> bool {
-        self.stop.load(Relaxed) || self.progress.cancelled.load(Relaxed)
+        self.cancelled.load(Relaxed) || self.progress.cancelled.load(Relaxed)
     }
 }
 
@@ -187,7 +186,7 @@ pub fn run_named(
     spec.skip_bad_records = job.skip_bad_records;
     let id =
         scheduler.submit(spec, Instant(0)).map_err(|error| JobError::Failed(error.to_string()))?;
-    let destination = Destination::of(job.output).map_err(|error| {
+    let destination = Destination::parse(job.output).map_err(|error| {
         JobError::Failed(format!("the output {}: {error}", job.output.display()))
     })?;
     let runner = Runner {
@@ -195,17 +194,17 @@ pub fn run_named(
         names,
         destination,
         progress,
-        files: InputFiles::sampled(job.maps),
+        files: InputFiles::from_maps(job.maps),
         state: Mutex::new(SharedState {
             scheduler,
             job: id,
             assigned: BTreeMap::new(),
             verdicts: BTreeMap::new(),
-            stops: BTreeMap::new(),
+            cancel_flags: BTreeMap::new(),
             outputs: BTreeMap::new(),
             accepted: BTreeMap::new(),
-            reduced: BTreeMap::new(),
-            ended: None,
+            reduce_outputs: BTreeMap::new(),
+            outcome: None,
         }),
         changed: Condvar::new(),
         start: time::Instant::now(),
@@ -216,9 +215,9 @@ pub fn run_named(
     thread::scope(|scope| {
         let runner = &runner;
         for worker in 2..=workers {
-            scope.spawn(move || runner.work(WorkerId(worker)));
+            scope.spawn(move || runner.run_worker(WorkerId(worker)));
         }
-        runner.work(WorkerId(1));
+        runner.run_worker(WorkerId(1));
     });
     runner.summary()
 }
@@ -234,7 +233,7 @@ impl Runner<'_> {
 
     /// Processes the scheduler's pending outputs and wakes the waiting threads.
     fn process_outputs(&self, state: &mut SharedState) {
-        if self.progress.cancelled.load(Relaxed) && state.ended.is_none() {
+        if self.progress.cancelled.load(Relaxed) && state.outcome.is_none() {
             state.scheduler.cancel(state.job, self.now());
         }
         while let Some(output) = state.scheduler.poll(self.now()) {
@@ -253,14 +252,14 @@ impl Runner<'_> {
                     state.verdicts.insert(attempt.attempt, verdict);
                 }
                 Output::Cancel { attempt, .. } => {
-                    if let Some(stop) = state.stops.get(&attempt.attempt) {
+                    if let Some(stop) = state.cancel_flags.get(&attempt.attempt) {
                         stop.store(true, Relaxed);
                     }
                 }
                 Output::Submitted { .. } => {}
                 Output::Ended { outcome, .. } => {
-                    state.ended = Some(outcome);
-                    state.stops.values().for_each(|stop| stop.store(true, Relaxed));
+                    state.outcome = Some(outcome);
+                    state.cancel_flags.values().for_each(|stop| stop.store(true, Relaxed));
                 }
             }
         }
@@ -268,11 +267,11 @@ impl Runner<'_> {
     }
 
     /// Runs attempts until the job has ended.
-    fn work(&self, worker: WorkerId) {
+    fn run_worker(&self, worker: WorkerId) {
         let mut sequence = 0;
         let mut heartbeat = || {
             sequence += 1;
-            Sign { worker, life: EPOCH, sequence, running: Vec::new() }
+            Heartbeat { worker, life: EPOCH, sequence, running: Vec::new() }
         };
         let registration =
             Registration { sign: heartbeat(), address: String::new(), slots: 1, held: Vec::new() };
@@ -282,26 +281,26 @@ impl Runner<'_> {
             let id = assignment.attempt;
             match assignment.work {
                 Work::Probe(ref records) => {
-                    self.probe(worker, &assignment, records.clone(), stop);
+                    self.run_probe(worker, &assignment, records.clone(), stop);
                 }
-                Work::Run if id.task.phase == Phase::Map => self.map(worker, &assignment, stop),
-                Work::Run => self.reduce(worker, &assignment, stop),
+                Work::Run if id.task.phase == Phase::Map => self.run_map(worker, &assignment, stop),
+                Work::Run => self.run_reduce(worker, &assignment, stop),
             }
         }
     }
 
     /// Blocks until there is an attempt to run. Returns `None` once the job has ended.
-    fn pull(&self, heartbeat: &Sign) -> Option<(Assignment, Arc<AtomicBool>)> {
+    fn pull(&self, heartbeat: &Heartbeat) -> Option<(Assignment, Arc<AtomicBool>)> {
         let mut state = self.lock();
         state.scheduler.pull(heartbeat, 1, self.now()).ok()?;
         self.process_outputs(&mut state);
         loop {
-            if state.ended.is_some() {
+            if state.outcome.is_some() {
                 return None;
             }
             if let Some(assignment) = state.assigned.remove(&heartbeat.worker) {
                 let stop = Arc::new(AtomicBool::new(false));
-                state.stops.insert(assignment.attempt.attempt, Arc::clone(&stop));
+                state.cancel_flags.insert(assignment.attempt.attempt, Arc::clone(&stop));
                 return Some((assignment, stop));
             }
             state = self.changed.wait(state).unwrap_or_else(PoisonError::into_inner);
@@ -318,15 +317,15 @@ impl Runner<'_> {
             if let Some(verdict) = state.verdicts.remove(&id.attempt) {
                 return verdict;
             }
-            if state.ended.is_some() {
+            if state.outcome.is_some() {
                 return Verdict::Superseded;
             }
             state = self.changed.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
     }
 
-    fn failed(&self, worker: WorkerId, id: AttemptRef, error: &TaskError, cause: Cause) {
-        let failure = Failure { error: chain(error), cause };
+    fn report_failure(&self, worker: WorkerId, id: AttemptRef, error: &TaskError, cause: Cause) {
+        let failure = Failure { error: error_chain(error), cause };
         self.report(worker, id, Report::Failed(failure));
     }
 
@@ -342,17 +341,17 @@ impl Runner<'_> {
     }
 
     fn monitor(&self, stop: Arc<AtomicBool>, counts_input: bool) -> JobMonitor<'_> {
-        JobMonitor { progress: self.progress, files: &self.files, stop, counts_input }
+        JobMonitor { progress: self.progress, files: &self.files, cancelled: stop, counts_input }
     }
 
-    fn map(&self, worker: WorkerId, assignment: &Assignment, stop: Arc<AtomicBool>) {
+    fn run_map(&self, worker: WorkerId, assignment: &Assignment, stop: Arc<AtomicBool>) {
         let id = assignment.attempt;
         let Some(task) = self.job.maps.get(id.task.number as usize) else { return };
         let monitor = self.monitor(stop, true);
         match self.job.program.map(task, &self.attempt(assignment), &monitor) {
             Ok(output) if self.job.reduces == 0 => {
                 let file = output.file.clone();
-                if self.put_in_place(worker, id, &file, |state| {
+                if self.commit_output(worker, id, &file, |state| {
                     state.outputs.insert(id.attempt, output);
                     state.accepted.insert(id.task.number, id.attempt);
                 }) {
@@ -371,11 +370,11 @@ impl Runner<'_> {
                     _ => remove(&file),
                 }
             }
-            Err(error) => self.failed(worker, id, &error, cause(&error)),
+            Err(error) => self.report_failure(worker, id, &error, classify(&error)),
         }
     }
 
-    fn probe(
+    fn run_probe(
         &self,
         worker: WorkerId,
         assignment: &Assignment,
@@ -389,11 +388,11 @@ impl Runner<'_> {
             Ok(()) => {
                 self.report(worker, id, Report::ProbePassed);
             }
-            Err(error) => self.failed(worker, id, &error, cause(&error)),
+            Err(error) => self.report_failure(worker, id, &error, classify(&error)),
         }
     }
 
-    fn reduce(&self, worker: WorkerId, assignment: &Assignment, stop: Arc<AtomicBool>) {
+    fn run_reduce(&self, worker: WorkerId, assignment: &Assignment, stop: Arc<AtomicBool>) {
         let id = assignment.attempt;
         let Some(attempts) = self.map_attempts() else { return };
         let paths = self.paths(&attempts);
@@ -406,8 +405,8 @@ impl Runner<'_> {
         match result {
             Ok(output) => {
                 let file = output.file.clone();
-                if self.put_in_place(worker, id, &file, |state| {
-                    state.reduced.insert(id.task.number, output);
+                if self.commit_output(worker, id, &file, |state| {
+                    state.reduce_outputs.insert(id.task.number, output);
                 }) {
                     self.progress.reduces_done.fetch_add(1, Relaxed);
                 }
@@ -417,9 +416,9 @@ impl Runner<'_> {
                 let from = attempts.get(&map).copied().unwrap_or(id.attempt);
                 let corrupt = matches!(error, ShuffleError::Damaged { .. });
                 let cause = Cause::Fetch { map, from, corrupt };
-                self.failed(worker, id, &TaskError::Shuffle(error), cause);
+                self.report_failure(worker, id, &TaskError::Shuffle(error), cause);
             }
-            Err(error) => self.failed(worker, id, &error, cause(&error)),
+            Err(error) => self.report_failure(worker, id, &error, classify(&error)),
         }
     }
 
@@ -442,7 +441,7 @@ impl Runner<'_> {
 
     /// Commits an output file if the scheduler grants it, and calls `record` to record it. Returns
     /// whether it was accepted as the task's output.
-    fn put_in_place(
+    fn commit_output(
         &self,
         worker: WorkerId,
         id: AttemptRef,
@@ -452,7 +451,7 @@ impl Runner<'_> {
         let failed = |source| {
             remove(file);
             let error = TaskError::files("commit", file, source);
-            self.failed(worker, id, &error, Cause::Worker);
+            self.report_failure(worker, id, &error, Cause::Worker);
             false
         };
         let prepared = match self.destination.prepare(file, id.task.number, self.names) {
@@ -463,7 +462,7 @@ impl Runner<'_> {
             remove(file);
             return false;
         }
-        if let Err(error) = prepared.put_in_place() {
+        if let Err(error) = prepared.commit_unsynced() {
             return failed(error);
         }
         record(&mut self.lock());
@@ -472,7 +471,7 @@ impl Runner<'_> {
 
     fn summary(self) -> Result<Summary, JobError> {
         let state = self.state.into_inner().unwrap_or_else(PoisonError::into_inner);
-        match state.ended {
+        match state.outcome {
             Some(Outcome::Done) => {}
             Some(Outcome::Failed(message)) => return Err(JobError::Failed(message)),
             Some(Outcome::Cancelled) | None => return Err(JobError::Cancelled),
@@ -491,7 +490,7 @@ impl Runner<'_> {
             summary.counters.add_all(&output.counters);
             summary.skipped.extend(output.skipped.clone());
         }
-        for output in state.reduced.values() {
+        for output in state.reduce_outputs.values() {
             summary.reduce.add(&output.figures);
             summary.counters.add_all(&output.counters);
         }
@@ -500,7 +499,7 @@ impl Runner<'_> {
 }
 
 /// Classifies an error for the scheduler.
-fn cause(error: &TaskError) -> Cause {
+fn classify(error: &TaskError) -> Cause {
     match error {
         TaskError::Files { .. } | TaskError::Cancelled => Cause::Worker,
         TaskError::User { suspects, .. } => Cause::User { suspects: suspects.clone() },
@@ -509,7 +508,7 @@ fn cause(error: &TaskError) -> Cause {
 }
 
 /// Formats an error with its chain of sources.
-fn chain(error: &TaskError) -> String {
+fn error_chain(error: &TaskError) -> String {
     let mut text = error.to_string();
     let mut source = std::error::Error::source(error);
     while let Some(cause) = source {

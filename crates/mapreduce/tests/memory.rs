@@ -63,9 +63,9 @@ const CASES: [Case; 5] = [
 /// A job that keys each line by its first word, and counts the bytes of each key's values.
 struct ByKey;
 
-struct Cut;
+struct FirstWordMapper;
 
-impl Mapper for Cut {
+impl Mapper for FirstWordMapper {
     fn map<E: Emit>(&mut self, record: Record<'_>, out: &mut E) -> Result<(), UserError> {
         let index = record.bytes.iter().position(|byte| *byte == b' ').unwrap_or_default();
         let (key, value) = record.bytes.split_at(index);
@@ -74,9 +74,9 @@ impl Mapper for Cut {
     }
 }
 
-struct Bytes;
+struct ByteCountReducer;
 
-impl Reducer for Bytes {
+impl Reducer for ByteCountReducer {
     fn reduce(
         &mut self,
         key: &[u8],
@@ -92,21 +92,21 @@ impl Reducer for Bytes {
 }
 
 impl Job for ByKey {
-    type Mapper = Cut;
+    type Mapper = FirstWordMapper;
     type Combiner = NoCombiner;
-    type Reducer = Bytes;
+    type Reducer = ByteCountReducer;
     type Partition = HashPartition;
 
-    fn mapper(&self) -> Cut {
-        Cut
+    fn mapper(&self) -> FirstWordMapper {
+        FirstWordMapper
     }
 
     fn combiner(&self) -> Option<NoCombiner> {
         None
     }
 
-    fn reducer(&self) -> Bytes {
-        Bytes
+    fn reducer(&self) -> ByteCountReducer {
+        ByteCountReducer
     }
 
     fn partition(&self) -> HashPartition {
@@ -115,7 +115,7 @@ impl Job for ByKey {
 }
 
 /// Runs one case and prints this process's peak memory.
-fn child(dir: &Path, case: &Case) {
+fn run_case(dir: &Path, case: &Case) {
     let (name, reduces, _) = *case;
     let files = list(&[dir.join("in").to_str().unwrap()]).unwrap();
     let program: Box<dyn Program> = match name {
@@ -179,7 +179,7 @@ fn main() -> ExitCode {
     if let [dir, name] = arguments.as_slice()
         && let Some(case) = CASES.iter().find(|case| case.0 == name)
     {
-        child(Path::new(dir), case);
+        run_case(Path::new(dir), case);
         return ExitCode::SUCCESS;
     }
     let mut code = ExitCode::SUCCESS;

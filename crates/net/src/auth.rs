@@ -22,30 +22,30 @@ const TOKENS_MAX: usize = 2;
 
 /// The role that a call requires, determined by its path.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Caller {
+enum Role {
     Node,
     Operator,
     Client,
 }
 
-fn caller_of(path: &str) -> Option<Caller> {
+fn required_role(path: &str) -> Option<Role> {
     match path {
-        "/kontiki.v1.Admin/Hello" => Some(Caller::Node),
-        path if path.starts_with("/kontiki.v1.Peer/") => Some(Caller::Node),
-        path if path.starts_with("/kontiki.v1.Admin/") => Some(Caller::Operator),
-        path if path.starts_with("/kontiki.v1.Kv/") => Some(Caller::Client),
-        path => caller_of_mapreduce(path.strip_prefix("/kontiki.mapreduce.v1.")?),
+        "/kontiki.v1.Admin/Hello" => Some(Role::Node),
+        path if path.starts_with("/kontiki.v1.Peer/") => Some(Role::Node),
+        path if path.starts_with("/kontiki.v1.Admin/") => Some(Role::Operator),
+        path if path.starts_with("/kontiki.v1.Kv/") => Some(Role::Client),
+        path => required_mapreduce_role(path.strip_prefix("/kontiki.mapreduce.v1.")?),
     }
 }
 
 /// Returns the role for a MapReduce call. Workers authenticate like nodes, both to the coordinator
 /// and to each other.
-fn caller_of_mapreduce(call: &str) -> Option<Caller> {
+fn required_mapreduce_role(call: &str) -> Option<Role> {
     match call {
         "Coordinator/Submit" | "Coordinator/Wait" | "Coordinator/Cancel" | "Coordinator/Status" => {
-            Some(Caller::Client)
+            Some(Role::Client)
         }
-        _ => Some(Caller::Node),
+        _ => Some(Role::Node),
     }
 }
 
@@ -57,7 +57,7 @@ struct Credentials {
 }
 
 impl Credentials {
-    fn is(&self, secret: Option<&Secret>) -> bool {
+    fn matches(&self, secret: Option<&Secret>) -> bool {
         secret.is_some_and(|secret| {
             // Don't short-circuit, so that timing does not reveal which token matched.
             self.tokens.iter().fold(false, |matched, token| matched | secret.matches(token))
@@ -65,46 +65,48 @@ impl Credentials {
     }
 }
 
-fn admits(security: &Security, role: Caller, credentials: &Credentials) -> bool {
+fn is_authorized(security: &Security, role: Role, credentials: &Credentials) -> bool {
     let (secret, password) = (security.secret.as_ref(), security.password.as_ref());
     let certificates = security.tls.as_ref().is_some_and(|tls| tls.peer_certificates);
     match role {
-        Caller::Node => {
-            (secret.is_none() || credentials.is(secret))
+        Role::Node => {
+            (secret.is_none() || credentials.matches(secret))
                 && (!certificates || credentials.certificate)
         }
-        Caller::Operator => {
+        Role::Operator => {
             let open = secret.is_none() && password.is_none() && !certificates;
-            open || credentials.is(secret)
-                || credentials.is(password)
+            open || credentials.matches(secret)
+                || credentials.matches(password)
                 || (certificates && credentials.certificate)
         }
-        Caller::Client => password.is_none() || credentials.is(password) || credentials.is(secret),
+        Role::Client => {
+            password.is_none() || credentials.matches(password) || credentials.matches(secret)
+        }
     }
 }
 
 fn check<B>(security: &Security, request: &Request<B>) -> Result<(), Status> {
-    let Some(role) = caller_of(request.uri().path()) else { return Ok(()) };
-    let tokens = tokens_of(request.headers());
+    let Some(role) = required_role(request.uri().path()) else { return Ok(()) };
+    let tokens = extract_tokens(request.headers());
     let has_tokens = !tokens.is_empty();
     let certificate = request
         .extensions()
         .get::<tls_stream::Caller>()
         .is_some_and(tls_stream::Caller::has_certificate);
-    if admits(security, role, &Credentials { tokens, certificate }) {
+    if is_authorized(security, role, &Credentials { tokens, certificate }) {
         return Ok(());
     }
     let required = match role {
-        Caller::Node => "the cluster secret or a node's certificate",
-        Caller::Operator => "the cluster secret or the client password",
-        Caller::Client => "the client password",
+        Role::Node => "the cluster secret or a node's certificate",
+        Role::Operator => "the cluster secret or the client password",
+        Role::Client => "the client password",
     };
     let problem = if has_tokens { "wrong credentials" } else { "no credentials" };
     let message = format!("{problem}: this call needs {required}");
     Err(Failure::not_applied(FailureCode::Unauthenticated, message).into())
 }
 
-fn tokens_of(headers: &http::HeaderMap) -> Vec<Vec<u8>> {
+fn extract_tokens(headers: &http::HeaderMap) -> Vec<Vec<u8>> {
     // `MetadataMap` does the base64 decoding.
     let mut tokens = http::HeaderMap::new();
     for value in headers.get_all(TOKEN).iter().take(TOKENS_MAX) {
@@ -115,26 +117,26 @@ fn tokens_of(headers: &http::HeaderMap) -> Vec<Vec<u8>> {
     all.iter().filter_map(|value| Some(value.to_bytes().ok()?.to_vec())).collect()
 }
 
-/// A layer that wraps a service in a [`Gate`].
+/// A layer that wraps a service in a [`AuthService`].
 #[derive(Clone, Debug)]
-pub(crate) struct GateLayer(pub(crate) LiveSecurity);
+pub(crate) struct AuthLayer(pub(crate) LiveSecurity);
 
-impl<S> Layer<S> for GateLayer {
-    type Service = Gate<S>;
+impl<S> Layer<S> for AuthLayer {
+    type Service = AuthService<S>;
 
-    fn layer(&self, inner: S) -> Gate<S> {
-        Gate { inner, security: self.0.clone() }
+    fn layer(&self, inner: S) -> AuthService<S> {
+        AuthService { inner, security: self.0.clone() }
     }
 }
 
 /// A service that rejects calls without the credentials that [`Security`] requires.
 #[derive(Clone, Debug)]
-pub(crate) struct Gate<S> {
+pub(crate) struct AuthService<S> {
     inner: S,
     security: LiveSecurity,
 }
 
-impl<S> Service<Request<Body>> for Gate<S>
+impl<S> Service<Request<Body>> for AuthService<S>
 where
     S: Service<Request<Body>, Response = Response<Body>>,
     S::Future: Send + 'static,
@@ -142,7 +144,7 @@ where
 {
     type Response = Response<Body>;
     type Error = S::Error;
-    type Future = Answer<S::Future>;
+    type Future = AuthFuture<S::Future>;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
         self.inner.poll_ready(context)
@@ -150,19 +152,19 @@ where
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         match check(&self.security.now(), &request) {
-            Ok(()) => Answer::Admitted(Box::pin(self.inner.call(request))),
-            Err(status) => Answer::Refused(Some(status.into_http())),
+            Ok(()) => AuthFuture::Admitted(Box::pin(self.inner.call(request))),
+            Err(status) => AuthFuture::Rejected(Some(status.into_http())),
         }
     }
 }
 
 /// The inner service's response future, or the rejection.
-pub(crate) enum Answer<F> {
+pub(crate) enum AuthFuture<F> {
     Admitted(std::pin::Pin<Box<F>>),
-    Refused(Option<Response<Body>>),
+    Rejected(Option<Response<Body>>),
 }
 
-impl<F, E> Future for Answer<F>
+impl<F, E> Future for AuthFuture<F>
 where
     F: Future<Output = Result<Response<Body>, E>>,
 {
@@ -171,7 +173,7 @@ where
     fn poll(self: std::pin::Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         match self.get_mut() {
             Self::Admitted(future) => future.as_mut().poll(context),
-            Self::Refused(response) => {
+            Self::Rejected(response) => {
                 Poll::Ready(Ok(response.take().expect("polled after it was ready")))
             }
         }
@@ -183,14 +185,14 @@ mod tests {
     use super::*;
     use crate::security::Tls;
 
-    fn admitted(security: &Security, role: Caller, token: Option<&str>, cert: bool) -> bool {
+    fn admitted(security: &Security, role: Role, token: Option<&str>, cert: bool) -> bool {
         let tokens = token.map(|token| token.as_bytes().to_vec()).into_iter().collect();
-        admits(security, role, &Credentials { tokens, certificate: cert })
+        is_authorized(security, role, &Credentials { tokens, certificate: cert })
     }
 
     #[test]
     fn default_settings_admit_everyone() {
-        for role in [Caller::Node, Caller::Operator, Caller::Client] {
+        for role in [Role::Node, Role::Operator, Role::Client] {
             assert!(admitted(&Security::default(), role, None, false));
         }
     }
@@ -203,7 +205,7 @@ mod tests {
             tls: None,
         };
         for (role, accepts_password) in
-            [(Caller::Node, false), (Caller::Operator, true), (Caller::Client, true)]
+            [(Role::Node, false), (Role::Operator, true), (Role::Client, true)]
         {
             assert_eq!(
                 admitted(&security, role, Some("outer"), false),
@@ -222,29 +224,29 @@ mod tests {
         let tls = Tls { peer_certificates: true, ..Tls::default() };
         let security =
             Security { secret: Some(Secret::new("inner")), password: None, tls: Some(tls) };
-        assert!(!admitted(&security, Caller::Node, Some("inner"), false));
-        assert!(!admitted(&security, Caller::Node, None, true));
-        assert!(admitted(&security, Caller::Node, Some("inner"), true));
+        assert!(!admitted(&security, Role::Node, Some("inner"), false));
+        assert!(!admitted(&security, Role::Node, None, true));
+        assert!(admitted(&security, Role::Node, Some("inner"), true));
     }
 
     #[test]
     fn empty_token_does_not_match_unset_secret() {
         let security = Security { password: Some(Secret::new("outer")), ..Security::default() };
-        assert!(!admitted(&security, Caller::Client, Some(""), false));
-        assert!(!admitted(&security, Caller::Operator, Some(""), false));
-        assert!(admitted(&security, Caller::Node, None, false));
+        assert!(!admitted(&security, Role::Client, Some(""), false));
+        assert!(!admitted(&security, Role::Operator, Some(""), false));
+        assert!(admitted(&security, Role::Node, None, false));
     }
 
     #[test]
     fn maps_paths_to_roles() {
-        assert_eq!(caller_of("/kontiki.v1.Admin/Hello"), Some(Caller::Node));
-        assert_eq!(caller_of("/kontiki.v1.Peer/Exchange"), Some(Caller::Node));
-        assert_eq!(caller_of("/kontiki.v1.Admin/Transfer"), Some(Caller::Operator));
-        assert_eq!(caller_of("/kontiki.v1.Kv/Get"), Some(Caller::Client));
-        let mapreduce = |call| caller_of(&format!("/kontiki.mapreduce.v1.{call}"));
-        assert_eq!(mapreduce("Coordinator/Submit"), Some(Caller::Client));
-        assert_eq!(mapreduce("Coordinator/Register"), Some(Caller::Node));
-        assert_eq!(mapreduce("Shuffle/Read"), Some(Caller::Node));
-        assert_eq!(caller_of("/somebody.Else/Get"), None);
+        assert_eq!(required_role("/kontiki.v1.Admin/Hello"), Some(Role::Node));
+        assert_eq!(required_role("/kontiki.v1.Peer/Exchange"), Some(Role::Node));
+        assert_eq!(required_role("/kontiki.v1.Admin/Transfer"), Some(Role::Operator));
+        assert_eq!(required_role("/kontiki.v1.Kv/Get"), Some(Role::Client));
+        let mapreduce = |call| required_role(&format!("/kontiki.mapreduce.v1.{call}"));
+        assert_eq!(mapreduce("Coordinator/Submit"), Some(Role::Client));
+        assert_eq!(mapreduce("Coordinator/Register"), Some(Role::Node));
+        assert_eq!(mapreduce("Shuffle/Read"), Some(Role::Node));
+        assert_eq!(required_role("/somebody.Else/Get"), None);
     }
 }

@@ -12,15 +12,15 @@ use rustls::{CertificateError, Error};
 use crate::security::{SecurityError, Tls, certificates, provider, roots};
 
 /// The remaining validity below which a certificate should be renewed.
-const SOON: Duration = Duration::from_secs(21 * 24 * 3600);
+const RENEWAL_WINDOW: Duration = Duration::from_secs(21 * 24 * 3600);
 
-/// Caps that threshold at 1/`SOON_PART` of the certificate's lifetime, for short-lived
+/// Caps that threshold at 1/`RENEWAL_WINDOW_DIVISOR` of the certificate's lifetime, for short-lived
 /// certificates.
-const SOON_PART: u32 = 4;
+const RENEWAL_WINDOW_DIVISOR: u32 = 4;
 
 /// A time past every certificate's expiry. Verifying at this time yields an error that holds the
 /// expiry.
-const NEVER: Duration = Duration::from_secs(1 << 40);
+const FAR_FUTURE: Duration = Duration::from_secs(1 << 40);
 
 /// A current or imminent problem with a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -127,7 +127,7 @@ impl Tls {
             certificate,
             &[],
             any_name(),
-            UnixTime::since_unix_epoch(NEVER),
+            UnixTime::since_unix_epoch(FAR_FUTURE),
         ) {
             Some(Error::InvalidCertificate(CertificateError::ExpiredContext {
                 not_after, ..
@@ -142,9 +142,10 @@ impl Tls {
                 })) => Duration::from_secs(not_before.as_secs()),
                 _ => Duration::ZERO,
             };
-        let end = chain.iter().filter_map(end).min().unwrap_or(NEVER);
+        let end = chain.iter().filter_map(end).min().unwrap_or(FAR_FUTURE);
         let time = Duration::from_secs(time.as_secs());
-        let renewal_window = SOON.min(end.saturating_sub(valid_from) / SOON_PART);
+        let renewal_window =
+            RENEWAL_WINDOW.min(end.saturating_sub(valid_from) / RENEWAL_WINDOW_DIVISOR);
         if end < time {
             faults.insert(0, CertificateFault::Expired(time - end));
         } else if end - time < renewal_window {
@@ -170,7 +171,7 @@ mod tests {
     }
 
     /// Examines a certificate that is valid in 2030, `days` days into that year.
-    fn examined(days: u64, name: &str, is_foreign: bool) -> CertificateReport {
+    fn report_at(days: u64, name: &str, is_foreign: bool) -> CertificateReport {
         let signer = authority();
         let mut params = CertificateParams::new(vec!["node1".to_owned()]).expect("a name");
         (params.not_before, params.not_after) =
@@ -191,13 +192,13 @@ mod tests {
     #[test]
     fn reports_certificate_faults() {
         let day = Duration::from_secs(86_400);
-        let valid = examined(100, "node1", false);
+        let valid = report_at(100, "node1", false);
         assert_eq!(valid.faults, []);
         assert_eq!(valid.expires, UNIX_EPOCH + Duration::from_secs(1_924_992_000));
-        assert_eq!(examined(360, "node1", false).faults, [CertificateFault::ExpiresSoon(5 * day)]);
-        assert_eq!(examined(370, "node1", false).faults, [CertificateFault::Expired(5 * day)]);
-        assert_eq!(examined(100, "node1", true).faults, [CertificateFault::Foreign]);
+        assert_eq!(report_at(360, "node1", false).faults, [CertificateFault::ExpiresSoon(5 * day)]);
+        assert_eq!(report_at(370, "node1", false).faults, [CertificateFault::Expired(5 * day)]);
+        assert_eq!(report_at(100, "node1", true).faults, [CertificateFault::Foreign]);
         let other = CertificateFault::OtherName("10.0.0.1".to_owned());
-        assert_eq!(examined(100, "10.0.0.1", false).faults, [other]);
+        assert_eq!(report_at(100, "10.0.0.1", false).faults, [other]);
     }
 }

@@ -32,7 +32,7 @@ impl Token {
         // may check only the first token.
         let tokens = secret
             .into_iter()
-            .flat_map(|secret| secret.former().into_iter().chain([secret.as_bytes()]));
+            .flat_map(|secret| secret.previous().into_iter().chain([secret.as_bytes()]));
         Self(
             tokens
                 .map(|token| {

@@ -13,10 +13,10 @@ use std::time::Instant;
 pub(crate) enum EvictionPolicy {
     /// Evicts the oldest connection that has sent nothing. If there is none, the new connection is
     /// rejected.
-    Strangers,
-    /// Like `Strangers`, but falls back to the longest-idle connection. Suits clients that
+    SilentOnly,
+    /// Like `SilentOnly`, but falls back to the longest-idle connection. Suits clients that
     /// reconnect.
-    Quietest,
+    LongestIdle,
 }
 
 /// A listener's connection limit. Clones share the same permits.
@@ -26,19 +26,19 @@ pub(crate) struct ConnectionLimit(Arc<Shared>);
 struct Shared {
     max: usize,
     eviction: EvictionPolicy,
-    begun: Instant,
-    taken: Mutex<Vec<Weak<ConnectionPermit>>>,
+    created_at: Instant,
+    permits: Mutex<Vec<Weak<ConnectionPermit>>>,
     /// The number of open connections, including evicted ones that have not closed yet.
     open: Arc<AtomicUsize>,
 }
 
 /// A connection's permit, released on drop.
 pub(crate) struct ConnectionPermit {
-    begun: Instant,
+    created_at: Instant,
     /// The time of the last received data, in milliseconds since `begun`; 0 if there was none.
     last_active: AtomicU64,
-    is_cut: AtomicBool,
-    task: Mutex<Option<Waker>>,
+    is_evicted: AtomicBool,
+    waker: Mutex<Option<Waker>>,
     open: Arc<AtomicUsize>,
 }
 
@@ -51,92 +51,92 @@ impl Drop for ConnectionPermit {
 impl ConnectionLimit {
     pub(crate) fn new(max: usize, eviction: EvictionPolicy) -> Self {
         let (created_at, permits, open) = (Instant::now(), Mutex::default(), Arc::default());
-        Self(Arc::new(Shared { max, eviction, begun: created_at, taken: permits, open }))
+        Self(Arc::new(Shared { max, eviction, created_at, permits, open }))
     }
 
-    fn taken(&self) -> MutexGuard<'_, Vec<Weak<ConnectionPermit>>> {
-        self.0.taken.lock().unwrap_or_else(PoisonError::into_inner)
+    fn permits(&self) -> MutexGuard<'_, Vec<Weak<ConnectionPermit>>> {
+        self.0.permits.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns whether evicted connections still hold descriptors beyond the limit. Accepting must
     /// wait until they close, or a burst of connections could exhaust the descriptors.
-    pub(crate) fn are_exceeded(&self) -> bool {
+    pub(crate) fn is_exceeded(&self) -> bool {
         self.0.open.load(Ordering::Acquire) > self.0.max
     }
 
     /// Acquires a permit, evicting another connection if necessary. Returns `None` if the new
     /// connection must be rejected.
-    pub(crate) fn take(&self) -> Option<Arc<ConnectionPermit>> {
-        let mut permits = self.taken();
+    pub(crate) fn acquire(&self) -> Option<Arc<ConnectionPermit>> {
+        let mut permits = self.permits();
         if permits.len() >= self.0.max {
             // Evicted connections close on their next poll, so they no longer count.
-            permits.retain(|permit| permit.upgrade().is_some_and(|permit| !permit.is_cut()));
+            permits.retain(|permit| permit.upgrade().is_some_and(|permit| !permit.is_evicted()));
         }
         if permits.len() >= self.0.max {
-            let at = self.eviction(&permits)?;
+            let at = self.pick_victim(&permits)?;
             if let Some(permit) = permits.remove(at).upgrade() {
-                permit.cut();
+                permit.evict();
             }
         }
         self.0.open.fetch_add(1, Ordering::AcqRel);
         let permit = Arc::new(ConnectionPermit {
             open: Arc::clone(&self.0.open),
-            begun: self.0.begun,
+            created_at: self.0.created_at,
             last_active: AtomicU64::new(0),
-            is_cut: AtomicBool::new(false),
-            task: Mutex::default(),
+            is_evicted: AtomicBool::new(false),
+            waker: Mutex::default(),
         });
         permits.push(Arc::downgrade(&permit));
         Some(permit)
     }
 
     /// Returns the position of the connection to evict.
-    fn eviction(&self, permits: &[Weak<ConnectionPermit>]) -> Option<usize> {
+    fn pick_victim(&self, permits: &[Weak<ConnectionPermit>]) -> Option<usize> {
         let last_active = |permit: &Weak<ConnectionPermit>| {
             permit.upgrade().map_or(0, |permit| permit.last_active.load(Ordering::Relaxed))
         };
         let candidates = permits.iter().enumerate().map(|(at, permit)| (last_active(permit), at));
         let (last_active, at) = candidates.min()?;
-        (last_active == 0 || self.0.eviction == EvictionPolicy::Quietest).then_some(at)
+        (last_active == 0 || self.0.eviction == EvictionPolicy::LongestIdle).then_some(at)
     }
 
     /// Aborts all connections. Peer streams and idle keep-alive clients would otherwise stay open.
-    pub(crate) fn cut_all(&self) {
-        self.taken()
+    pub(crate) fn close_all(&self) {
+        self.permits()
             .drain(..)
             .filter_map(|permit| permit.upgrade())
-            .for_each(|permit| permit.cut());
+            .for_each(|permit| permit.evict());
     }
 }
 
 impl ConnectionPermit {
     /// Records that the connection received data.
     pub(crate) fn record_activity(&self) {
-        let now = self.begun.elapsed().as_millis().try_into().unwrap_or(u64::MAX);
+        let now = self.created_at.elapsed().as_millis().try_into().unwrap_or(u64::MAX);
         self.last_active.store(now.max(1), Ordering::Relaxed);
     }
 
-    fn is_cut(&self) -> bool {
-        self.is_cut.load(Ordering::Acquire)
+    fn is_evicted(&self) -> bool {
+        self.is_evicted.load(Ordering::Acquire)
     }
 
     /// Returns whether the connection was evicted. If not, registers the task to be woken on
     /// eviction.
-    pub(crate) fn is_over(&self, context: &Context<'_>) -> bool {
-        if !self.is_cut() {
-            let mut task = self.task.lock().unwrap_or_else(PoisonError::into_inner);
+    pub(crate) fn poll_evicted(&self, context: &Context<'_>) -> bool {
+        if !self.is_evicted() {
+            let mut task = self.waker.lock().unwrap_or_else(PoisonError::into_inner);
             match &mut *task {
                 Some(waker) => waker.clone_from(context.waker()),
                 none => *none = Some(context.waker().clone()),
             }
         }
         // Check again: `cut` may have run before the waker was registered.
-        self.is_cut()
+        self.is_evicted()
     }
 
-    fn cut(&self) {
-        self.is_cut.store(true, Ordering::Release);
-        let waker = self.task.lock().unwrap_or_else(PoisonError::into_inner).take();
+    fn evict(&self) {
+        self.is_evicted.store(true, Ordering::Release);
+        let waker = self.waker.lock().unwrap_or_else(PoisonError::into_inner).take();
         if let Some(waker) = waker {
             waker.wake();
         }
@@ -149,36 +149,36 @@ mod tests {
 
     #[test]
     fn evicts_silent_connection() {
-        let limit = ConnectionLimit::new(2, EvictionPolicy::Strangers);
+        let limit = ConnectionLimit::new(2, EvictionPolicy::SilentOnly);
         let (active, silent) =
-            (limit.take().expect("below the limit"), limit.take().expect("below the limit"));
+            (limit.acquire().expect("below the limit"), limit.acquire().expect("below the limit"));
         active.record_activity();
-        let third = limit.take().expect("evicts the silent connection");
-        assert!(silent.is_cut() && !active.is_cut() && limit.are_exceeded());
+        let third = limit.acquire().expect("evicts the silent connection");
+        assert!(silent.is_evicted() && !active.is_evicted() && limit.is_exceeded());
         drop(silent);
-        assert!(!limit.are_exceeded());
+        assert!(!limit.is_exceeded());
         third.record_activity();
-        assert!(limit.take().is_none(), "both connections are active");
+        assert!(limit.acquire().is_none(), "both connections are active");
         drop(active);
-        assert!(limit.take().is_some());
+        assert!(limit.acquire().is_some());
     }
 
     #[test]
     fn evicts_longest_idle_connection() {
-        let limit = ConnectionLimit::new(2, EvictionPolicy::Quietest);
+        let limit = ConnectionLimit::new(2, EvictionPolicy::LongestIdle);
         let (first, second) =
-            (limit.take().expect("below the limit"), limit.take().expect("below the limit"));
+            (limit.acquire().expect("below the limit"), limit.acquire().expect("below the limit"));
         second.last_active.store(5, Ordering::Relaxed);
         first.last_active.store(9, Ordering::Relaxed);
-        assert!(limit.take().is_some());
-        assert!(second.is_cut() && !first.is_cut());
+        assert!(limit.acquire().is_some());
+        assert!(second.is_evicted() && !first.is_evicted());
     }
 
     #[test]
     fn close_all_aborts_every_connection() {
-        let limit = ConnectionLimit::new(9, EvictionPolicy::Strangers);
-        let permit = limit.take().expect("below the limit");
-        limit.cut_all();
-        assert!(permit.is_cut());
+        let limit = ConnectionLimit::new(9, EvictionPolicy::SilentOnly);
+        let permit = limit.acquire().expect("below the limit");
+        limit.close_all();
+        assert!(permit.is_evicted());
     }
 }

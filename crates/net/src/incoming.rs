@@ -31,7 +31,7 @@ const HTTP_FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(10);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// The polling interval while an evicted connection closes.
-const CUT_PAUSE: Duration = Duration::from_millis(1);
+const EVICTION_PAUSE: Duration = Duration::from_millis(1);
 
 /// A stream of accepted connections.
 pub(crate) struct Incoming {
@@ -41,7 +41,7 @@ pub(crate) struct Incoming {
     first_bytes: (usize, Duration),
     pause: Option<Pin<Box<Sleep>>>,
     /// Whether the last connection was rejected. Consecutive rejections are logged once.
-    is_refusing: bool,
+    is_rejecting: bool,
     /// The source of the TLS configuration; `None` for a plaintext listener.
     security: Option<LiveSecurity>,
 }
@@ -56,7 +56,7 @@ impl Incoming {
     ) -> Self {
         let first_bytes = (HTTP2_FIRST_BYTES, first_bytes_timeout);
         let security = Some(security);
-        Self { listener, limit, first_bytes, pause: None, is_refusing: false, security }
+        Self { listener, limit, first_bytes, pause: None, is_rejecting: false, security }
     }
 
     fn poll_accept(&mut self, context: &mut Context<'_>) -> Poll<(Connection, SocketAddr)> {
@@ -65,8 +65,8 @@ impl Incoming {
                 ready!(pause.as_mut().poll(context));
                 self.pause = None;
             }
-            if self.limit.are_exceeded() {
-                self.pause = Some(Box::pin(sleep(CUT_PAUSE)));
+            if self.limit.is_exceeded() {
+                self.pause = Some(Box::pin(sleep(EVICTION_PAUSE)));
                 continue;
             }
             let (stream, remote) = match ready!(self.listener.poll_accept(context)) {
@@ -77,13 +77,13 @@ impl Incoming {
                     continue;
                 }
             };
-            let Some(permit) = self.limit.take() else {
-                if !std::mem::replace(&mut self.is_refusing, true) {
+            let Some(permit) = self.limit.acquire() else {
+                if !std::mem::replace(&mut self.is_rejecting, true) {
                     tracing::warn!(%remote, "connection limit reached; rejecting new connections");
                 }
                 continue;
             };
-            self.is_refusing = false;
+            self.is_rejecting = false;
             if let Err(error) = stream.set_nodelay(true) {
                 tracing::debug!(%remote, %error, "connection closed right after accept");
                 continue;
@@ -118,10 +118,10 @@ pub struct HttpListener(Incoming);
 impl HttpListener {
     /// Creates a listener that keeps at most `connections_max` connections open.
     pub fn new(listener: TcpListener, connections_max: usize) -> Self {
-        let limit = ConnectionLimit::new(connections_max, EvictionPolicy::Quietest);
+        let limit = ConnectionLimit::new(connections_max, EvictionPolicy::LongestIdle);
         let first_bytes = (HTTP_FIRST_BYTES, HTTP_FIRST_BYTES_TIMEOUT);
         let (pause, security) = (None, None);
-        Self(Incoming { listener, limit, first_bytes, pause, is_refusing: false, security })
+        Self(Incoming { listener, limit, first_bytes, pause, is_rejecting: false, security })
     }
 
     /// Accepts a connection, and returns it with the remote address. Cancel safe.
@@ -149,13 +149,13 @@ pub struct Connection {
 
 impl Connection {
     /// Returns the result of `poll`, or an error if it is pending and the connection was evicted.
-    fn unless_cut<T>(
+    fn poll_unless_evicted<T>(
         &mut self,
         context: &mut Context<'_>,
         poll: impl FnOnce(Pin<&mut MaybeTlsStream>, &mut Context<'_>) -> Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
         let polled = poll(Pin::new(&mut self.stream), context);
-        if polled.is_pending() && self.permit.is_over(context) {
+        if polled.is_pending() && self.permit.poll_evicted(context) {
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
         polled
@@ -177,7 +177,8 @@ impl AsyncRead for Connection {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
-        let read = self.unless_cut(context, |stream, context| stream.poll_read(context, buffer));
+        let read =
+            self.poll_unless_evicted(context, |stream, context| stream.poll_read(context, buffer));
         if let Some((missing, deadline)) = &mut self.first_bytes {
             *missing = missing.saturating_sub(buffer.filled().len() - before);
             if *missing == 0 {
@@ -199,7 +200,7 @@ impl AsyncWrite for Connection {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.unless_cut(context, |stream, context| stream.poll_write(context, bytes))
+        self.poll_unless_evicted(context, |stream, context| stream.poll_write(context, bytes))
     }
 
     fn poll_write_vectored(
@@ -207,7 +208,9 @@ impl AsyncWrite for Connection {
         context: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.unless_cut(context, |stream, context| stream.poll_write_vectored(context, slices))
+        self.poll_unless_evicted(context, |stream, context| {
+            stream.poll_write_vectored(context, slices)
+        })
     }
 
     fn is_write_vectored(&self) -> bool {

@@ -43,3 +43,5 @@ pub use serve::{Limits, ServeError, serve, serve_peers, serve_routes};
 pub mod proto {
     include!("generated/kontiki.v1.rs");
 }
+
+mod compat;

@@ -59,7 +59,7 @@ impl LiveSecurity {
             return Err(SecurityError::NeedsStart);
         }
         if let Some(tls) = &security.tls {
-            tls.server_config(&[HTTP2], tls.of_peers())?;
+            tls.server_config(&[HTTP2], tls.peer_certificate_policy())?;
             tls.client()?;
         }
         self.0.send_replace(Arc::new(Current::new(security)));
@@ -75,7 +75,7 @@ impl LiveSecurity {
     pub(crate) fn grpc(&self) -> Result<Option<Arc<ServerConfig>>, SecurityError> {
         let current = self.current();
         let Some(tls) = &current.security.tls else { return Ok(None) };
-        let build = || tls.server_config(&[HTTP2], tls.of_peers());
+        let build = || tls.server_config(&[HTTP2], tls.peer_certificate_policy());
         get_or_build(&current.grpc, build).map(Some)
     }
 

@@ -18,19 +18,19 @@ use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret {
     bytes: Vec<u8>,
-    former: Option<Vec<u8>>,
+    previous: Option<Vec<u8>>,
 }
 
 impl Secret {
     /// Creates a secret from arbitrary bytes.
     pub fn new(bytes: impl Into<Vec<u8>>) -> Self {
-        Self { bytes: bytes.into(), former: None }
+        Self { bytes: bytes.into(), previous: None }
     }
 
     /// Adds the previous secret, which is both accepted and presented.
     #[must_use]
-    pub fn or_former(self, previous: impl Into<Vec<u8>>) -> Self {
-        Self { former: Some(previous.into()), ..self }
+    pub fn with_previous(self, previous: impl Into<Vec<u8>>) -> Self {
+        Self { previous: Some(previous.into()), ..self }
     }
 
     /// Returns the current secret's bytes.
@@ -39,15 +39,15 @@ impl Secret {
     }
 
     /// Returns the previous secret's bytes, if it is still accepted.
-    pub fn former(&self) -> Option<&[u8]> {
-        self.former.as_deref()
+    pub fn previous(&self) -> Option<&[u8]> {
+        self.previous.as_deref()
     }
 
     /// Returns whether `token` equals the current or the previous secret. The running time depends
     /// only on the length of `token`.
     pub fn matches(&self, token: &[u8]) -> bool {
         let is_previous =
-            self.former.as_ref().is_some_and(|previous| constant_time_eq(previous, token));
+            self.previous.as_ref().is_some_and(|previous| constant_time_eq(previous, token));
         constant_time_eq(&self.bytes, token) | is_previous
     }
 }
@@ -107,7 +107,7 @@ impl Tls {
 
     /// Returns the gRPC port's client certificate policy. A certificate is optional in the
     /// handshake, because native clients may have none; the gate enforces it for peer calls.
-    pub(crate) fn of_peers(&self) -> ClientCertificates {
+    pub(crate) fn peer_certificate_policy(&self) -> ClientCertificates {
         match self.peer_certificates {
             true => ClientCertificates::Optional,
             false => ClientCertificates::Off,
@@ -267,7 +267,7 @@ mod tests {
         }
         assert!(Secret::new("").matches(b""));
         assert!(!Secret::new("").matches(b"\0"));
-        let rotated = Secret::new("new").or_former("old");
+        let rotated = Secret::new("new").with_previous("old");
         assert!(rotated.matches(b"new") && rotated.matches(b"old") && !rotated.matches(b"newold"));
     }
 

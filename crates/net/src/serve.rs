@@ -7,7 +7,7 @@ use tokio::time::timeout;
 use tonic::service::Routes;
 use tonic::transport::Server;
 
-use crate::auth::GateLayer;
+use crate::auth::AuthLayer;
 use crate::channel::{FRAME_BYTES, WINDOW_BYTES};
 use crate::connection_limit::{ConnectionLimit, EvictionPolicy};
 use crate::incoming::Incoming;
@@ -99,7 +99,7 @@ pub async fn serve<K: Kv, A: Admin>(
     let admin = AdminServer::new(admin)
         .max_decoding_message_size(bytes_max)
         .max_encoding_message_size(bytes_max);
-    let routes = routes_of(peers).add_service(kv).add_service(admin);
+    let routes = peer_routes(peers).add_service(kv).add_service(admin);
     serve_routes(listener, routes, security, limits, shutdown).await
 }
 
@@ -117,10 +117,10 @@ pub async fn serve_peers(
     limits: &Limits,
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), ServeError> {
-    serve_routes(listener, routes_of(peers), security, limits, shutdown).await
+    serve_routes(listener, peer_routes(peers), security, limits, shutdown).await
 }
 
-fn routes_of(peers: &PeerTransport) -> Routes {
+fn peer_routes(peers: &PeerTransport) -> Routes {
     let bytes_max = peers.config().frame_bytes_max;
     Routes::new(PeerServer::new(peers.service()).max_decoding_message_size(bytes_max))
 }
@@ -152,12 +152,12 @@ pub async fn serve_routes(
     let security = security.into();
     // Validate the TLS configuration before the first client connects.
     security.grpc()?;
-    let limit = ConnectionLimit::new(limits.connections_max, EvictionPolicy::Strangers);
+    let limit = ConnectionLimit::new(limits.connections_max, EvictionPolicy::SilentOnly);
     let first_bytes = limits.first_bytes_timeout;
     let incoming = Incoming::new(listener, limit.clone(), first_bytes, security.clone());
     let (shutdown_sender, shutdown_started) = tokio::sync::oneshot::channel();
     let serving = server
-        .layer(GateLayer(security))
+        .layer(AuthLayer(security))
         .add_routes(routes)
         .serve_with_incoming_shutdown(incoming, async {
             shutdown.await;
@@ -172,7 +172,7 @@ pub async fn serve_routes(
     if let Ok(result) = timeout(limits.drain_timeout, &mut serving).await {
         return result.map_err(ServeError::Server);
     }
-    limit.cut_all();
+    limit.close_all();
     // Aborted connections close on their next poll.
     let _ = timeout(limits.drain_timeout, serving).await;
     Ok(())

@@ -32,14 +32,14 @@ pub(crate) struct MaybeTlsStream {
 enum Stream {
     Plain(TcpStream),
     /// The TLS handshake is in progress.
-    Greeting(Box<Accept<TcpStream>>),
+    Handshaking(Box<Accept<TcpStream>>),
     Tls(Box<TlsStream<TcpStream>>),
 }
 
 impl MaybeTlsStream {
     pub(crate) fn new(stream: TcpStream, tls: Option<Arc<ServerConfig>>) -> Self {
         let stream = match tls {
-            Some(tls) => Stream::Greeting(Box::new(TlsAcceptor::from(tls).accept(stream))),
+            Some(tls) => Stream::Handshaking(Box::new(TlsAcceptor::from(tls).accept(stream))),
             None => Stream::Plain(stream),
         };
         Self { stream, caller: Caller::default() }
@@ -51,7 +51,7 @@ impl MaybeTlsStream {
 
     /// Completes the handshake if necessary, and returns the application data stream.
     fn poll_open(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Open<'_>>> {
-        if let Stream::Greeting(accept) = &mut self.stream {
+        if let Stream::Handshaking(accept) = &mut self.stream {
             let stream = ready!(Pin::new(&mut **accept).poll(context))?;
             let has_certificate = stream.get_ref().1.peer_certificates().is_some();
             self.caller.0.store(has_certificate, Ordering::Release);
@@ -60,7 +60,7 @@ impl MaybeTlsStream {
         Poll::Ready(Ok(match &mut self.stream {
             Stream::Plain(stream) => Open::Plain(Pin::new(stream)),
             Stream::Tls(stream) => Open::Tls(Pin::new(&mut **stream)),
-            Stream::Greeting(_) => return Poll::Pending,
+            Stream::Handshaking(_) => return Poll::Pending,
         }))
     }
 }

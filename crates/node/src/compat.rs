@@ -2,3 +2,6 @@
 
 #[deprecated(note = "renamed to `Bootstrapped`")]
 pub use crate::Bootstrapped as Founded;
+
+#[deprecated(note = "renamed to `initial_layout`")]
+pub use crate::initial_layout as founded;

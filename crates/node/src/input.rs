@@ -3,14 +3,14 @@
 use std::sync::mpsc;
 
 use bytes::Bytes;
-use kontiki_apply::{Adopted, Event, Trouble};
+use kontiki_apply::{Event, FetchedSnapshot, StageError};
 use kontiki_kv::{EventFlags, Limit};
 use kontiki_net::PeerEvent;
 use kontiki_raft::SnapshotMeta;
-use kontiki_replica::ownership::Beginning;
+use kontiki_replica::ownership::InitialOwnership;
 use kontiki_replica::{
-    Ask, Caller, ChangeFailure, ChangeKind, FIRST_GROUP, Found, GroupStatus, Look, Message,
-    NodeInfo, Question, Request, ScriptTrace, Speculation, Target,
+    Ask, Caller, ChangeFailure, ChangeKind, FIRST_GROUP, GroupStatus, Inspection, InspectionResult,
+    Message, NodeInfo, PendingRead, Request, ScriptTrace, Speculation, Target,
 };
 use kontiki_shard::SlotSet;
 use kontiki_shard::balance::Loads;
@@ -32,9 +32,9 @@ pub(crate) enum Input {
     /// A pub/sub message from a client, for the subscribers on all nodes.
     Publish(Message),
     /// A change of the keyspace notification flags.
-    Events(EventFlags),
+    SetEventFlags(EventFlags),
     /// A change of the `maxmemory` limit.
-    Limit(Limit),
+    SetLimit(Limit),
     /// A request from a native call.
     Ask { to: Target, caller: Caller, ask: Ask },
     /// A membership change or leadership transfer.
@@ -46,35 +46,39 @@ pub(crate) enum Input {
     /// A fatal error on a storage thread.
     PersistFailed(String),
     /// The result of a speculative script execution.
-    Rehearsed { group: GroupId, rehearsal: Speculation, trace: ScriptTrace },
+    Speculated { group: GroupId, speculation: Speculation, trace: ScriptTrace },
     /// Deferred reads, resubmitted now that there is space for their replies.
-    Again(Vec<Question>),
+    DeferredReads(Vec<PendingRead>),
     /// Retries of executed requests whose replies were discarded.
     Retries { connection: u64, retries: Vec<Request> },
     /// A snapshot chunk read that the rate limiter has released.
     ReadChunk { group: GroupId, to: Member, meta: Box<SnapshotMeta>, offset: u64, max: usize },
     /// A fatal error in a group, from the apply stage or a background reader of its state.
-    Trouble(Trouble),
+    StageFailed(StageError),
     /// A snapshot fetched to replace a lost state.
-    Adopt(Box<Adopted>),
+    RestoreState(Box<FetchedSnapshot>),
     /// The scrubber's request for the list of SSTables.
     TableFiles(mpsc::Sender<Vec<(GroupId, TableFile)>>),
     /// A `Hello` from a joining node, which may reuse a known id with a new incarnation.
-    Introduced(NodeInfo),
+    PeerHello(NodeInfo),
     /// A request to build a snapshot for a peer that has lost its state.
     BuildSnapshot { group: GroupId },
     /// A native call's request for a view of the applied state.
-    TakeView { group: GroupId, taken: oneshot::Sender<PendingView> },
+    TakeView { group: GroupId, reply: oneshot::Sender<PendingView> },
     /// The migration driver's request to read a group's state.
-    Look { group: GroupId, look: Box<Look>, taken: oneshot::Sender<Option<Found>> },
+    ReadState {
+        group: GroupId,
+        look: Box<Inspection>,
+        reply: oneshot::Sender<Option<InspectionResult>>,
+    },
     /// The migration driver's request to pause background I/O for a cutover.
-    Hush,
+    PauseIo,
     /// A peer connection event.
     Peer(PeerEvent),
     /// The migration driver's request to throttle writes to slots whose writers outpace the copy.
-    Slow { group: GroupId, slots: SlotSet },
+    ThrottleSlots { group: GroupId, slots: SlotSet },
     /// The placement reconciler's request to bootstrap a group with this replica.
-    Begin { group: GroupId, member: Member, beginning: Beginning },
+    Bootstrap { group: GroupId, member: Member, initial_state: InitialOwnership },
     /// The placement reconciler's request to remove the replica of a departed group.
     Remove { group: GroupId, member: Member },
     /// A request for the per-slot load, for rebalancing.
@@ -83,7 +87,7 @@ pub(crate) enum Input {
     Status(oneshot::Sender<StatusReport>),
     /// A request to transfer all leaderships before shutdown. Answered once no transferable group
     /// is left.
-    Retire(oneshot::Sender<()>),
+    TransferLeaderships(oneshot::Sender<()>),
     /// Stops the event loop.
     Stop,
 }
@@ -94,7 +98,7 @@ pub(crate) struct StatusReport {
     pub(crate) nodes: Vec<(NodeInfo, bool)>,
     pub(crate) groups: Vec<GroupStatus>,
     /// The groups whose local replica has lost its state.
-    pub(crate) withheld: Vec<GroupId>,
+    pub(crate) without_state: Vec<GroupId>,
 }
 
 /// A guard that fails the event loop if its thread panics.

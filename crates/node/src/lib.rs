@@ -34,7 +34,7 @@ pub use config::settings::{Membership, RaftLimits, Settings};
 pub use error::StartError;
 pub use kontiki_replica::{CrossSlot, GroupConfig, Redirect, RedisMode};
 pub use offline::{salvage, verify};
-pub use start::{Bootstrapped, format_cluster, founded, is_formatted, run};
+pub use start::{Bootstrapped, format_cluster, initial_layout, is_formatted, run};
 
 #[doc(hidden)]
 pub use compat::*;

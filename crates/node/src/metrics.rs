@@ -50,11 +50,11 @@ pub(crate) struct Metrics {
     frames_dropped: Counter,
     role_changes: Counter,
     leader: Gauge,
-    resting: Gauge,
+    quiescent: Gauge,
     pub(crate) checks: Counter,
     pub(crate) scrubs: Counter,
     pub(crate) damaged_files: Counter,
-    pub(crate) withheld: Gauge,
+    pub(crate) replicas_without_state: Gauge,
     pub(crate) disk_full: Gauge,
     fdatasyncs: Counter,
     pub(crate) log_bytes_written: Counter,
@@ -65,7 +65,7 @@ pub(crate) struct Metrics {
     pub(crate) sync_seconds: Histogram,
     pub(crate) stages: Stages,
     pub(crate) start: StartMetrics,
-    pub(crate) turn_seconds: Histogram,
+    pub(crate) iteration_seconds: Histogram,
     pub(crate) command_bytes_applied: Counter,
     pub(crate) entries_applied: Counter,
     pub(crate) apply_seconds: Histogram,
@@ -82,13 +82,13 @@ pub(crate) struct Metrics {
     uncommitted_bytes: PerGroup,
     pending_writes: PerGroup,
     waiting_reads: PerGroup,
-    held_writes: PerGroup,
-    dead_slots: PerGroup,
-    dead_rows_deleted: PerGroup,
-    joint_writes: PerGroup,
-    joint_conflicts: PerGroup,
-    joint_longest: PerGroup,
-    pub(crate) moves: MigrationMetrics,
+    throttled_writes: PerGroup,
+    garbage_slots: PerGroup,
+    garbage_rows_deleted: PerGroup,
+    txns: PerGroup,
+    txn_conflicts: PerGroup,
+    txn_longest_lock: PerGroup,
+    pub(crate) migrations: MigrationMetrics,
     certificate_expiry: OnceLock<Gauge>,
     /// The size of all groups' cached log entries, in bytes.
     pub(crate) log_cached: AtomicU64,
@@ -167,7 +167,7 @@ impl Metrics {
             ),
             role_changes: metric!("role_changes", "Changes of role or leader", Counter::default()),
             leader: metric!("leader", "Groups that this node leads", Gauge::default()),
-            resting: metric!(
+            quiescent: metric!(
                 "groups_resting",
                 "Quiescent replicas, which are idle and run no timers",
                 Gauge::default()
@@ -188,7 +188,7 @@ impl Metrics {
                 "1 while the disk is full and only writes that delete data are accepted",
                 Gauge::default()
             ),
-            withheld: metric!(
+            replicas_without_state: metric!(
                 "replicas_without_state",
                 "Replicas that are not serving because their state is lost or has diverged",
                 Gauge::default()
@@ -266,42 +266,42 @@ impl Metrics {
                 "Pending reads from local clients",
                 PerGroup::default()
             ),
-            dead_slots: metric!(
+            garbage_slots: metric!(
                 "slots_with_dead_rows",
                 "Slots that may contain garbage rows from FLUSHALL, FLUSHDB or a slot migration",
                 PerGroup::default()
             ),
-            dead_rows_deleted: metric!(
+            garbage_rows_deleted: metric!(
                 "dead_rows_deleted",
                 "Garbage rows collected since startup",
                 PerGroup::default()
             ),
-            joint_writes: metric!(
+            txns: metric!(
                 "joint_writes",
                 "Cross-group transactions that this group decided as coordinator since startup",
                 PerGroup::default()
             ),
-            joint_conflicts: metric!(
+            txn_conflicts: metric!(
                 "joint_conflicts",
                 "Times since startup that a write waited for a key locked by a cross-group \
                  transaction",
                 PerGroup::default()
             ),
-            joint_longest: metric!(
+            txn_longest_lock: metric!(
                 "joint_longest_hold_milliseconds",
                 "Longest time since startup that a cross-group transaction held its locks",
                 PerGroup::default()
             ),
-            held_writes: metric!(
+            throttled_writes: metric!(
                 "held_writes",
                 "Times that a write was throttled because writers were outpacing a slot migration",
                 PerGroup::default()
             ),
-            moves: MigrationMetrics::new(&mut registry),
+            migrations: MigrationMetrics::new(&mut registry),
             sync_seconds,
             stages,
             start: StartMetrics::new(&mut registry),
-            turn_seconds,
+            iteration_seconds: turn_seconds,
             apply_seconds,
             certificate_expiry: OnceLock::new(),
             log_cached: AtomicU64::new(0),
@@ -311,7 +311,7 @@ impl Metrics {
         }
     }
 
-    pub(crate) fn event_batch(&self, events: usize) {
+    pub(crate) fn count_event_batch(&self, events: usize) {
         self.event_batches.inc();
         self.events.inc_by(events as u64);
     }
@@ -330,7 +330,7 @@ impl Metrics {
     }
 
     /// Updates the log's counters from its totals since it was opened.
-    pub(crate) fn show_log(&self, fdatasyncs: u64, bytes_written: u64) {
+    pub(crate) fn update_log(&self, fdatasyncs: u64, bytes_written: u64) {
         self.fdatasyncs.inc_by(fdatasyncs.saturating_sub(self.fdatasyncs.get()));
         self.log_bytes_written.inc_by(bytes_written.saturating_sub(self.log_bytes_written.get()));
     }
@@ -343,30 +343,30 @@ impl Metrics {
 
     /// Updates a group's garbage collection gauges: slots that may have dead rows, and rows
     /// deleted.
-    pub(crate) fn show_garbage(&self, group: GroupId, (slots, deleted): (usize, u64)) {
+    pub(crate) fn update_garbage(&self, group: GroupId, (slots, deleted): (usize, u64)) {
         let label = GroupLabel { group: group.0 };
-        self.dead_slots.get_or_create(&label).set(i64::try_from(slots).unwrap_or(i64::MAX));
-        self.dead_rows_deleted.get_or_create(&label).set(deleted.cast_signed());
+        self.garbage_slots.get_or_create(&label).set(i64::try_from(slots).unwrap_or(i64::MAX));
+        self.garbage_rows_deleted.get_or_create(&label).set(deleted.cast_signed());
     }
 
     /// Updates a group's cross-group transaction gauges.
-    pub(crate) fn show_transactions(&self, group: GroupId, counts: TxnCounts) {
+    pub(crate) fn update_transactions(&self, group: GroupId, counts: TxnCounts) {
         let label = GroupLabel { group: group.0 };
         let TxnCounts { decided, conflicts, longest_ms } = counts;
         for (gauge, value) in [
-            (&self.joint_writes, decided),
-            (&self.joint_conflicts, conflicts),
-            (&self.joint_longest, longest_ms),
+            (&self.txns, decided),
+            (&self.txn_conflicts, conflicts),
+            (&self.txn_longest_lock, longest_ms),
         ] {
             gauge.get_or_create(&label).set(value.cast_signed());
         }
     }
 
-    pub(crate) fn show_quiescent(&self, groups: usize) {
-        self.resting.set(i64::try_from(groups).unwrap_or(i64::MAX));
+    pub(crate) fn set_quiescent(&self, groups: usize) {
+        self.quiescent.set(i64::try_from(groups).unwrap_or(i64::MAX));
     }
 
-    pub(crate) fn show_group(&self, status: &GroupStatus) {
+    pub(crate) fn update_group(&self, status: &GroupStatus) {
         let label = GroupLabel { group: status.group.0 };
         let raft = &status.raft;
         let set = |gauge: &PerGroup, value: u64| {
@@ -382,17 +382,17 @@ impl Metrics {
         set(&self.uncommitted_bytes, raft.uncommitted_bytes);
         set(&self.pending_writes, status.pending_writes as u64);
         set(&self.waiting_reads, status.waiting_reads as u64);
-        set(&self.held_writes, status.held_writes);
+        set(&self.throttled_writes, status.held_writes);
     }
 
     /// Records the total size of the groups' log caches.
-    pub(crate) fn log_memory(&self, statuses: &[GroupStatus]) {
+    pub(crate) fn update_log_memory(&self, statuses: &[GroupStatus]) {
         let cached = statuses.iter().map(|status| status.raft.cached_bytes).sum();
         self.log_cached.store(cached, Ordering::Relaxed);
     }
 
     /// Renders all metrics, appending `extra` to the registered ones.
-    pub(crate) fn text(&self, extra: &str) -> String {
+    pub(crate) fn render(&self, extra: &str) -> String {
         let mut text = String::new();
         let registry = self.registry.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         if encode(&mut text, &registry).is_err() {
@@ -428,16 +428,16 @@ pub(crate) fn resident_bytes() -> u64 {
 
 /// Returns the process's peak resident size in bytes, or `None` if `/proc` is unavailable.
 pub(crate) fn resident_bytes_peak() -> Option<u64> {
-    kilobytes("/proc/self/status", "VmHWM:")
+    read_proc_kilobytes("/proc/self/status", "VmHWM:")
 }
 
 /// Returns the machine's total memory in bytes, or `None` if `/proc` is unavailable.
 pub(crate) fn system_bytes() -> Option<u64> {
-    kilobytes("/proc/meminfo", "MemTotal:")
+    read_proc_kilobytes("/proc/meminfo", "MemTotal:")
 }
 
 /// Reads a named field in kilobytes from a `/proc` file, and converts it to bytes.
-fn kilobytes(file: &str, name: &str) -> Option<u64> {
+fn read_proc_kilobytes(file: &str, name: &str) -> Option<u64> {
     let text = fs::read_to_string(file).ok()?;
     let line = text.lines().find_map(|line| line.strip_prefix(name))?;
     Some(line.split_whitespace().next()?.parse::<u64>().ok()? << 10)

@@ -20,7 +20,7 @@ use crate::clients::publish_counts::PublishCounts;
 use crate::clients::pubsub::PubSub;
 use crate::clients::read_ahead::ReadAheadBudget;
 use crate::clients::registry::Registry;
-use crate::clients::users::KnownUsers;
+use crate::clients::users::UserCache;
 use crate::config::listeners::Addresses;
 use crate::config::memory::Budgets;
 use crate::config::settings::LiveSettings;
@@ -28,7 +28,7 @@ use crate::input::Input;
 use crate::metrics::Metrics;
 use crate::runtime::clock;
 use crate::runtime::mailbox::InboxSender;
-use crate::runtime::wakeups::{MigrationWakeups, Waker, Wakeup};
+use crate::runtime::wakeups::{MigrationWakeups, PlacementWaker, Wakeup};
 use crate::views::Views;
 
 /// The tracking table gets 1/`TRACKING_SHARE` of the connection memory.
@@ -47,17 +47,17 @@ pub(crate) struct Shared {
     pub(crate) addresses: Addresses,
     pub(crate) settings: LiveSettings,
     /// The values that `CONFIG SET` has assigned to no-op settings.
-    pub(crate) remembered: Mutex<BTreeMap<&'static str, String>>,
+    pub(crate) noop_settings: Mutex<BTreeMap<&'static str, String>>,
     /// The store-wide `maxmemory` limit.
     limit: Mutex<Limit>,
     pub(crate) security: LiveSecurity,
     pub(crate) registry: Registry,
     /// Pub/sub subscriptions and client tracking.
-    pub(crate) messages: PubSub,
+    pub(crate) pubsub: PubSub,
     pub(crate) pauses: Pauses,
     /// The `MONITOR` clients.
     pub(crate) monitors: Monitors,
-    pub(crate) users: KnownUsers,
+    pub(crate) users: UserCache,
     /// Signalled when a change of the users may have been missed.
     pub(crate) users_are_stale: Notify,
     pub(crate) publish_counts: PublishCounts,
@@ -73,7 +73,7 @@ pub(crate) struct Shared {
     pub(crate) read_ahead: Arc<ReadAheadBudget>,
     /// The state engine's statistics and controls.
     pub(crate) engine: EngineMeter,
-    pub(crate) view: View,
+    pub(crate) published: PublishedState,
     /// The routing table used by connections, replaced atomically on each change.
     pub(crate) routing: Mutex<Arc<RoutingTable>>,
     /// Whether the routing table reliably indicates if the store is sharded. Never reset.
@@ -81,20 +81,20 @@ pub(crate) struct Shared {
     topology_learned: Notify,
     pub(crate) views: Arc<Views>,
     /// Notifications for the migration driver.
-    pub(crate) moving: MigrationWakeups,
+    pub(crate) migration_wakeups: MigrationWakeups,
     /// Wakes the placement reconciler.
-    pub(crate) placing: Waker,
+    pub(crate) placement_waker: PlacementWaker,
     /// Whether the node is shutting down.
     pub(crate) stopping: AtomicBool,
     /// Notified when the node is removed from the cluster.
-    pub(crate) dismissed: Notify,
+    pub(crate) removed: Notify,
     pub(crate) random: AtomicU64,
 }
 
 /// State published by the event loop. Each value is atomic, but together they are not a consistent
 /// snapshot.
 #[derive(Debug, Default)]
-pub(crate) struct View {
+pub(crate) struct PublishedState {
     /// The highest log time of any group. `log_time_at` is the time at which it was sampled.
     pub(crate) log_time: AtomicU64,
     pub(crate) log_time_at: AtomicU64,
@@ -142,10 +142,10 @@ impl Shared {
             started: clock::now(),
             addresses,
             registry: Registry::new(settings.output_bytes_max),
-            messages: PubSub::new(clock::wall_time(), connections / TRACKING_SHARE),
+            pubsub: PubSub::new(clock::wall_time(), connections / TRACKING_SHARE),
             pauses: Pauses::default(),
             monitors: Monitors::default(),
-            users: KnownUsers::default(),
+            users: UserCache::default(),
             users_are_stale: Notify::new(),
             publish_counts: PublishCounts::default(),
             flow: Arc::new(FlowControl::new(
@@ -154,7 +154,7 @@ impl Shared {
                 budgets.connections,
             )),
             settings,
-            remembered: Mutex::default(),
+            noop_settings: Mutex::default(),
             limit: Mutex::default(),
             security,
             events,
@@ -163,27 +163,27 @@ impl Shared {
             transactions: QueueBudget::new(transactions),
             read_ahead: Arc::new(ReadAheadBudget::new(connections / READ_AHEAD_SHARE)),
             engine,
-            view: View::default(),
+            published: PublishedState::default(),
             routing: Mutex::default(),
             has_topology: AtomicBool::new(false),
             topology_learned: Notify::new(),
             views: Arc::default(),
-            moving: MigrationWakeups::default(),
-            placing: Waker::default(),
+            migration_wakeups: MigrationWakeups::default(),
+            placement_waker: PlacementWaker::default(),
             stopping: AtomicBool::new(false),
-            dismissed: Notify::new(),
+            removed: Notify::new(),
             random: AtomicU64::new(seed),
         }
     }
 
     /// Signals that the node was removed from the cluster and must exit.
-    pub(crate) fn dismiss(&self) {
-        self.dismissed.notify_one();
+    pub(crate) fn signal_removed(&self) {
+        self.removed.notify_one();
     }
 
     /// Records a local replica's key counts. `None` means that the replica was removed.
     pub(crate) fn set_keys(&self, group: GroupId, keys: Option<KeyCounts>) {
-        let mut by_group = self.view.keys.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut by_group = self.published.keys.lock().unwrap_or_else(PoisonError::into_inner);
         match keys {
             Some(keys) => by_group.insert(group, keys),
             None => by_group.remove(&group),
@@ -192,7 +192,7 @@ impl Shared {
 
     /// Returns whether the group has a local replica.
     pub(crate) fn has_replica(&self, group: GroupId) -> bool {
-        self.view.keys.lock().unwrap_or_else(PoisonError::into_inner).contains_key(&group)
+        self.published.keys.lock().unwrap_or_else(PoisonError::into_inner).contains_key(&group)
     }
 
     /// Returns this node's live keys. In a sharded store, only groups that this node leads count,
@@ -207,12 +207,12 @@ impl Shared {
     /// Returns the live keys of the whole store.
     pub(crate) fn store_keys(&self) -> KeyCounts {
         let local = self.sum_keys(|_| true);
-        let remote = *self.view.remote_keys.lock().unwrap_or_else(PoisonError::into_inner);
+        let remote = *self.published.remote_keys.lock().unwrap_or_else(PoisonError::into_inner);
         remote.map_or(local, |remote| local.and(remote))
     }
 
     fn sum_keys(&self, includes: impl Fn(GroupId) -> bool) -> KeyCounts {
-        let by_group = self.view.keys.lock().unwrap_or_else(PoisonError::into_inner);
+        let by_group = self.published.keys.lock().unwrap_or_else(PoisonError::into_inner);
         let counted = by_group.iter().filter(|(group, _)| includes(**group)).map(|(_, keys)| *keys);
         let zero = KeyCounts { expiring: Some(Expiring::default()), ..KeyCounts::default() };
         counted.fold(zero, KeyCounts::and)
@@ -220,11 +220,11 @@ impl Shared {
 
     /// Returns the live keys of each local replica.
     pub(crate) fn key_counts(&self) -> BTreeMap<GroupId, KeyCounts> {
-        self.view.keys.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.published.keys.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     pub(crate) fn set_remote_keys(&self, keys: Option<KeyCounts>) {
-        *self.view.remote_keys.lock().unwrap_or_else(PoisonError::into_inner) = keys;
+        *self.published.remote_keys.lock().unwrap_or_else(PoisonError::into_inner) = keys;
     }
 
     /// Returns whether cluster clients should treat the store as a Redis Cluster. Some check this
@@ -260,7 +260,7 @@ impl Shared {
         let routing = self.routing_table();
         let leads = routing.leader(group) == Some(self.id);
         if leads || !routing.is_sharded() {
-            self.metrics.statistics.count_gone(removed);
+            self.metrics.statistics.count_removed_keys(removed);
         }
         if leads {
             self.metrics.statistics.count_lookups(before, lookups);
@@ -275,19 +275,19 @@ impl Shared {
         let before = std::mem::replace(&mut *current, routing);
         drop(current);
         if before.epoch() != epoch {
-            self.moving.tell(Wakeup::Epoch);
+            self.migration_wakeups.push(Wakeup::Epoch);
         }
         if before.epoch() != epoch || unserved.is_some() && before.unserved() != unserved {
-            self.miss_changes();
+            self.invalidate_all();
         }
         if is_sharded {
-            self.learn_topology();
+            self.mark_topology_known();
         }
-        self.placing.wake();
+        self.placement_waker.wake();
     }
 
     /// Records that the routing table can be trusted, and wakes the clients that wait for it.
-    pub(crate) fn learn_topology(&self) {
+    pub(crate) fn mark_topology_known(&self) {
         if !self.has_topology.swap(true, Ordering::AcqRel) {
             self.topology_learned.notify_waiters();
             self.registry.wake_all();
@@ -315,7 +315,7 @@ impl Shared {
     /// down.
     pub(crate) async fn read(&self, to: Target, read: Read) -> Option<Answer> {
         let (sender, receiver) = oneshot::channel();
-        let caller = Caller { connection: 0, ticket: self.registry.call(sender) };
+        let caller = Caller { connection: 0, ticket: self.registry.register_call(sender) };
         self.events.send(Input::Ask { to, caller, ask: Ask::Read(read) });
         receiver.await.ok()
     }

@@ -7,8 +7,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-use kontiki_apply::notes::{self, FOUNDING_REPLICA};
-use kontiki_apply::{Done, Found, Lost, Opener, Stage, Transfers, bootstrap_groups, open_log};
+use kontiki_apply::notes::{self, INITIAL_REPLICA};
+use kontiki_apply::{
+    LostReplica, OpenOutcome, Opener, Outputs, Stage, Transfers, bootstrap_groups, open_log,
+};
 use kontiki_net::{ClusterId, Local, PeerTransport, serve};
 use kontiki_raft::{Config, StorageSpace};
 use kontiki_replica::ownership::CONTROLLER;
@@ -27,7 +29,7 @@ use crate::cluster::admin::AdminService;
 use crate::cluster::peers_file::{self, Peers};
 use crate::cluster::state_recovery::{self, SnapshotServer};
 use crate::cluster::{bootstrap, migration, placement, rejoin, topology};
-use crate::config::advertise::{Advertised, advertised};
+use crate::config::advertise::{Advertised, advertised_address};
 use crate::config::descriptors::Descriptors;
 use crate::config::listeners::{Addresses, Listeners};
 use crate::config::memory::{Budgets, Governor};
@@ -37,11 +39,11 @@ use crate::grpc::service::KvService;
 use crate::input::Input;
 use crate::metrics::Metrics;
 use crate::observe::event_log::report_peer_events;
-use crate::observe::startup_timing::{Replicas, StartClock};
+use crate::observe::startup_timing::{PendingReplay, StartClock};
 use crate::observe::{certificates, http};
 use crate::pipeline::apply::{self, ApplyStage, Work};
 use crate::pipeline::engine::open_engine;
-use crate::pipeline::event_loop::{Ended, EventLoop};
+use crate::pipeline::event_loop::{EventLoop, LoopExit};
 use crate::pipeline::log_writer::LogWriter;
 use crate::pipeline::long_reads::LongReads;
 use crate::pipeline::offload::JobThread;
@@ -68,21 +70,21 @@ pub async fn run(
     if let Some(error) = settings.refusal() {
         return Err(StartError::Settings(error));
     }
-    let mut clock = StartClock::begin();
-    let budgets = Budgets::of(settings.memory_bytes);
+    let mut clock = StartClock::start();
+    let budgets = Budgets::new(settings.memory_bytes);
     let mut settings = settings;
-    budgets.bound(&mut settings);
-    let descriptors = Descriptors::bound(&mut settings);
+    budgets.clamp_settings(&mut settings);
+    let descriptors = Descriptors::apply(&mut settings);
     settings.live = Some(settings.live());
     let listeners = Listeners::bind(&settings).await?;
     let addresses = listeners.addresses()?;
     let stop = std::pin::pin!(stop);
     let mut stop = stop;
     let directory = tokio::select! {
-        directory = bootstrap::directory(&settings, &listeners.grpc, &addresses) => directory?,
+        directory = bootstrap::open_directory(&settings, &listeners.grpc, &addresses) => directory?,
         () = &mut stop => return Ok(()),
     };
-    clock.done("directory");
+    clock.end_stage("directory");
     let node = Node::start(settings, descriptors, directory, listeners, addresses, clock)?;
     listening(&addresses);
     node.run_until(stop).await
@@ -98,8 +100,8 @@ struct Node {
     http_max: usize,
     settings: Settings,
     /// The replicas whose state must be fetched from a peer.
-    lost: Vec<Lost>,
-    ended: oneshot::Receiver<Ended>,
+    lost: Vec<LostReplica>,
+    loop_exit: oneshot::Receiver<LoopExit>,
 }
 
 impl Node {
@@ -113,10 +115,11 @@ impl Node {
     ) -> Result<Self, StartError> {
         let identity = directory.identity().clone();
         let boot = directory.boots();
-        let Advertised { resp, resp_tls, grpc, http } = Advertised::of(&settings, &addresses);
+        let Advertised { resp, resp_tls, grpc, http } = Advertised::new(&settings, &addresses);
         let [resp_cluster, resp_cluster_tls] = listeners.cluster_addresses().map(|address| {
-            address
-                .map_or(String::new(), |address| advertised(&settings, &addresses, None, address))
+            address.map_or(String::new(), |address| {
+                advertised_address(&settings, &addresses, None, address)
+            })
         });
         let me = NodeInfo {
             id: identity.node,
@@ -130,18 +133,18 @@ impl Node {
             grpc,
             http,
             readiness: Readiness::Starting,
-            level: directory.level(),
-            level_max: settings.level_max.max(directory.level()),
+            level: directory.cluster_version(),
+            level_max: settings.level_max.max(directory.cluster_version()),
         };
         let seed = kontiki_storage::random_u64().map_err(StartError::Listener)?;
-        let raft = settings.raft.config(Member::new(me.id, me.incarnation, FOUNDING_REPLICA));
+        let raft = settings.raft.config(Member::new(me.id, me.incarnation, INITIAL_REPLICA));
 
-        let budgets = Budgets::of(settings.memory_bytes);
+        let budgets = Budgets::new(settings.memory_bytes);
         let mut directory = directory;
         // Recover storage in order: the state engine, the log, then each replica.
-        let reserve = disk_full::reserve(&settings.dir, budgets.overlay);
+        let reserve = disk_full::open_reserve(&settings.dir, budgets.overlay);
         let mut engine = open_engine(&settings, budgets.engine(), descriptors.tables)?;
-        clock.done("engine");
+        clock.end_stage("engine");
         let log_config = LogConfig {
             segment_bytes: settings.segment_bytes,
             ..LogConfig::new(identity.incarnation)
@@ -152,13 +155,13 @@ impl Node {
             open_log(RealDisk, &mut directory, log_config, &engine.applied())?;
         info!(bytes_read, ?reading, ?writing, "log opened");
         let recovered = bootstrap_groups(&mut log, groups, &mut directory)?;
-        clock.done("log");
+        clock.end_stage("log");
         let raft = Config {
             log_cache_bytes: Some(log_cache(&settings, &budgets, recovered.len())),
             ..raft
         };
         let meter = engine.meter();
-        let mut replay = Replicas::default();
+        let mut replay = PendingReplay::default();
         let snapshots = SnapshotFiles::open(RealDisk, &directory.snapshot_path())?;
         let (mut intact, mut lost, mut diverged) = (Vec::new(), Vec::new(), Vec::new());
         let mut opener = Opener {
@@ -170,19 +173,19 @@ impl Node {
         };
         for (group, replica) in recovered {
             match opener.open(group, replica, seed ^ u64::from(group.0))? {
-                Found::Whole(replica) => {
+                OpenOutcome::Whole(replica) => {
                     let opened = &replica.opened;
                     let last = opened.recovered.last().index;
                     replay.last.insert(group, last);
                     replay.entries += last.0.saturating_sub(opened.applied.index.0);
                     intact.push(*replica);
                 }
-                Found::Lost(replica) => lost.push(replica),
-                Found::Differs => diverged.push(group),
+                OpenOutcome::Lost(replica) => lost.push(replica),
+                OpenOutcome::Differs => diverged.push(group),
             }
         }
-        clock.done("replicas");
-        let initial_configuration = notes::founding_configuration(&directory);
+        clock.end_stage("replicas");
+        let initial_configuration = notes::initial_configuration(&directory);
         let key_events = notify_setting::initial(&directory, settings.notify_keyspace_events);
         let directory = Arc::new(Mutex::new(directory));
         let transfers = Transfers::new(snapshots.clone());
@@ -197,7 +200,7 @@ impl Node {
             .and_then(|machine| kontiki_apply::configuration(CONTROLLER, machine))
             .or(initial_configuration);
         let (events, inputs) = inbox();
-        stage.forget_outgrown()?;
+        stage.remove_stale_snapshots()?;
         let metrics = Arc::new(Metrics::new());
         let node = Arc::new(Shared::new(
             me.id,
@@ -213,7 +216,7 @@ impl Node {
             seed,
         ));
         if stage.machines().contains(CONTROLLER) {
-            node.moving.tell(Wakeup::Controller);
+            node.migration_wakeups.push(Wakeup::Controller);
         }
         // Connect to the known peers.
         let local = Local {
@@ -265,15 +268,15 @@ impl Node {
             installer: JobThread::start(on_done.clone(), events.clone())
                 .map_err(StartError::Listener)?,
             long_writes: JobThread::start(on_done, events.clone()).map_err(StartError::Listener)?,
-            lent: BTreeMap::new(),
+            offloaded: BTreeMap::new(),
             returned: Arc::default(),
             long_reads: LongReads::start(&node).map_err(StartError::Listener)?,
             peers: Peers::new(settings.dir.clone(), known.clone()),
-            heard: GroupMap::new(),
+            published: GroupMap::new(),
             scratch: Vec::new(),
             is_inline: false,
-            done: Done::default(),
-            out: Vec::new(),
+            outputs: Outputs::default(),
+            pending_inputs: Vec::new(),
         };
         let scrubber = Scrubber {
             dir: settings.dir.clone(),
@@ -293,9 +296,9 @@ impl Node {
         };
         let mut core = Core::new(me, group, known.into_values(), tombstones);
         core.set_time(clock::now(), clock::wall_time());
-        core.begin_with_limit(settings.limit);
-        core.begin_with_events(key_events);
-        node.messages.set_events(key_events.flags);
+        core.init_limit(settings.limit);
+        core.init_events(key_events);
+        node.pubsub.set_events(key_events.flags);
         core.set_messages_before_restart(node.publish_counts.open(&settings.dir, boot));
         if let Some(configuration) = configuration {
             core.set_configuration(configuration);
@@ -307,7 +310,7 @@ impl Node {
             core.open(replica).map_err(|source| StartError::Replica { group, source })?;
         }
         // Clients may connect before the event loop's first iteration.
-        node.set_routing_table(Arc::new(core.atlas()));
+        node.set_routing_table(Arc::new(core.routing_table()));
         let event_loop = EventLoop::new(
             core,
             inputs,
@@ -319,19 +322,20 @@ impl Node {
         );
         let event_loop = event_loop.with_governor(Governor::new(settings.memory_bytes, meter));
         let event_loop = event_loop.with_snapshot_rate(settings.snapshot_rate);
-        let event_loop = event_loop.with_start(clock.runs(&node.metrics.start, replay));
+        let event_loop = event_loop.with_milestones(clock.finish(&node.metrics.start, replay));
         let (changes, configured) =
             (event_loop.event_setting.subscribe(), settings.notify_keyspace_events);
         tokio::spawn(notify_setting::persist(changes, configured, Arc::clone(&directory)));
         let (sender, ended) = oneshot::channel();
         start_loop(event_loop, sender)?;
         let http_max = descriptors.http;
-        Ok(Self { node, directory, peers, listeners, http_max, settings, lost, ended })
+        Ok(Self { node, directory, peers, listeners, http_max, settings, lost, loop_exit: ended })
     }
 
     /// Serves until `stop` completes or a thread fails, then shuts down.
     async fn run_until(self, stop: impl Future<Output = ()>) -> Result<(), StartError> {
-        let Self { node, directory, peers, listeners, http_max, settings, lost, ended } = self;
+        let Self { node, directory, peers, listeners, http_max, settings, lost, loop_exit: ended } =
+            self;
         let (stop_sender, stop_receiver) = watch::channel(false);
         let stopped = |mut receiver: watch::Receiver<bool>| async move {
             let _ = receiver.changed().await;
@@ -357,7 +361,7 @@ impl Node {
         tokio::spawn(acl_refresh::run(Arc::clone(&node), stop_receiver.clone()));
         tokio::spawn(certificates::watch(
             settings.live(),
-            certificates::called(&settings, &node.addresses),
+            certificates::peer_host_name(&settings, &node.addresses),
             Arc::clone(&node.metrics),
             stop_receiver.clone(),
         ));
@@ -393,14 +397,14 @@ impl Node {
         let mut ended = ended;
         // Wait for a reason to stop, and drain gracefully unless the event loop has exited.
         let mut shutdown = tokio::select! {
-            () = stop => ShutdownReason::Told,
-            () = node.dismissed.notified() => ShutdownReason::Dismissed,
-            ended = &mut ended => ShutdownReason::ended(ended),
+            () = stop => ShutdownReason::Requested,
+            () = node.removed.notified() => ShutdownReason::Removed,
+            ended = &mut ended => ShutdownReason::from_loop_exit(ended),
         };
         if !matches!(shutdown, ShutdownReason::Ended(_)) {
             tokio::select! {
                 () = drain(&node, &stop_sender) => {}
-                ended = &mut ended => shutdown = ShutdownReason::ended(ended),
+                ended = &mut ended => shutdown = ShutdownReason::from_loop_exit(ended),
             }
         }
         // Disconnect clients before stopping the loop, so that none observes the shutdown's
@@ -414,7 +418,7 @@ impl Node {
             let _ = serving.await;
         }
         // Only peer streams can remain after the timeout, and they end with the process.
-        if let Ok(Ok(Err(error))) = timeout(GRPC_END_MAX, grpc).await {
+        if let Ok(Ok(Err(error))) = timeout(GRPC_EXIT_TIMEOUT, grpc).await {
             warn!(%error, "gRPC server exited with an error");
         }
         let mut directory = directory.lock().unwrap_or_else(PoisonError::into_inner);
@@ -424,7 +428,7 @@ impl Node {
                 notes::set_damage(&mut directory, *group, reason)
             }
             ShutdownReason::Ended(Err(StartError::Differs { group, reason })) => {
-                notes::set_difference(&mut directory, *group, reason)
+                notes::set_divergence(&mut directory, *group, reason)
             }
             _ => Ok(()),
         };
@@ -432,8 +436,8 @@ impl Node {
             warn!(%error, "cannot record a state's corruption or divergence in the data directory");
         }
         match shutdown {
-            ShutdownReason::Told => Ok(()),
-            ShutdownReason::Dismissed => Err(StartError::Dismissed(node.id)),
+            ShutdownReason::Requested => Ok(()),
+            ShutdownReason::Removed => Err(StartError::Dismissed(node.id)),
             ShutdownReason::Ended(result) => result,
         }
     }
@@ -442,50 +446,50 @@ impl Node {
 /// The reason for a shutdown.
 enum ShutdownReason {
     /// The caller requested it.
-    Told,
+    Requested,
     /// The node was removed from the cluster.
-    Dismissed,
+    Removed,
     /// The event loop exited.
     Ended(Result<(), StartError>),
 }
 
 impl ShutdownReason {
-    fn ended(ended: Result<Ended, oneshot::error::RecvError>) -> Self {
+    fn from_loop_exit(ended: Result<LoopExit, oneshot::error::RecvError>) -> Self {
         Self::Ended(match ended {
-            Ok(Ended::Stopped) => Ok(()),
-            Ok(Ended::Failed(reason)) => Err(StartError::Failed(reason)),
-            Ok(Ended::Damaged(group, reason)) => Err(StartError::Damaged { group, reason }),
-            Ok(Ended::Differs(group, reason)) => Err(StartError::Differs { group, reason }),
+            Ok(LoopExit::Stopped) => Ok(()),
+            Ok(LoopExit::Failed(reason)) => Err(StartError::Failed(reason)),
+            Ok(LoopExit::Damaged(group, reason)) => Err(StartError::Damaged { group, reason }),
+            Ok(LoopExit::Diverged(group, reason)) => Err(StartError::Differs { group, reason }),
             Err(_) => Err(StartError::Failed("the event loop panicked".to_owned())),
         })
     }
 }
 
 /// The timeout for transferring leaderships at shutdown.
-const RETIRE_MAX: Duration = Duration::from_secs(2);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The timeout for draining client connections.
-const CLOSE_MAX: Duration = Duration::from_secs(2);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The time allowed for sending the last pub/sub messages, since the peer transport drops its
 /// queues at shutdown.
 const PUBLISH_DRAIN: Duration = Duration::from_millis(100);
 
 /// The timeout for the gRPC server to exit once all calls are answered.
-const GRPC_END_MAX: Duration = Duration::from_millis(100);
+const GRPC_EXIT_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Shuts down gracefully: transfers leaderships, stops accepting connections, then answers the
 /// accepted requests and closes each connection once it is idle.
 async fn drain(node: &Shared, stop: &watch::Sender<bool>) {
     node.stopping.store(true, Ordering::Release);
     let (done, retired) = oneshot::channel();
-    node.events.send(Input::Retire(done));
-    if timeout(RETIRE_MAX, retired).await.is_err() {
+    node.events.send(Input::TransferLeaderships(done));
+    if timeout(TRANSFER_TIMEOUT, retired).await.is_err() {
         warn!("leadership transfer incomplete at shutdown");
     }
     let _ = stop.send(true);
     node.registry.close_idle();
-    if timeout(CLOSE_MAX, node.registry.all_ended()).await.is_err() {
+    if timeout(DRAIN_TIMEOUT, node.registry.wait_drained()).await.is_err() {
         info!("connection drain timed out; closing the remaining connections");
     }
     if node.publish_counts.has_published() {
@@ -495,7 +499,7 @@ async fn drain(node: &Shared, stop: &watch::Sender<bool>) {
 
 /// Starts the event loop. With a single socket thread, the loop shares it, so that neither has to
 /// wake the other. Otherwise it gets a dedicated thread.
-fn start_loop(event_loop: EventLoop, ended: oneshot::Sender<Ended>) -> Result<(), StartError> {
+fn start_loop(event_loop: EventLoop, ended: oneshot::Sender<LoopExit>) -> Result<(), StartError> {
     let run = async move {
         let _ = ended.send(event_loop.run().await);
     };
@@ -528,7 +532,7 @@ fn known_peers(
     let (initial_members, bootstrap_version): (Vec<Member>, ClusterVersion) = {
         let directory = directory.lock().unwrap_or_else(PoisonError::into_inner);
         let initial_members = directory.initials().flat_map(|(_, members)| members).copied();
-        (initial_members.collect(), notes::founders_level(&directory))
+        (initial_members.collect(), notes::bootstrap_version(&directory))
     };
     let mut known: BTreeMap<_, _> =
         peers_file::read(&settings.dir)?.into_iter().map(|peer| (peer.id, peer)).collect();
@@ -571,14 +575,14 @@ pub fn format_cluster(
     for (node, dir) in nodes {
         let incarnation = Incarnation(random()?);
         Directory::format(&RealDisk, dir, Format { cluster, node: *node, incarnation })?;
-        members.push(Member::new(*node, incarnation, FOUNDING_REPLICA));
+        members.push(Member::new(*node, incarnation, INITIAL_REPLICA));
     }
     // Record the initial configurations in every directory, even those without a replica, so that
     // each node knows its cluster.
     for (_, dir) in nodes {
         let mut directory = Directory::open(RealDisk, dir, Expected::default())?;
-        directory.raise_level(ClusterVersion::NEWEST)?;
-        notes::set_founders_level(&mut directory, ClusterVersion::NEWEST)?;
+        directory.raise_cluster_version(ClusterVersion::NEWEST)?;
+        notes::set_bootstrap_version(&mut directory, ClusterVersion::NEWEST)?;
         notes::set_initials(&mut directory, &members, replicas, groups)?;
     }
     Ok(())
@@ -601,11 +605,11 @@ pub struct Bootstrapped {
 ///
 /// # Errors
 /// Fails if the directory cannot be read.
-pub fn founded(dir: &Path) -> Result<Option<Bootstrapped>, StartError> {
+pub fn initial_layout(dir: &Path) -> Result<Option<Bootstrapped>, StartError> {
     if !is_formatted(dir)? {
         return Ok(None);
     }
-    let initials = Directory::founded(&RealDisk, dir)?;
+    let initials = Directory::read_initials(&RealDisk, dir)?;
     let data = || initials.iter().filter(|(group, _)| *group != CONTROLLER);
     let members = || initials.iter().flat_map(|(_, members)| members);
     Ok((!initials.is_empty()).then(|| Bootstrapped {

@@ -19,13 +19,13 @@ use crate::runtime::clock;
 pub(crate) const VIEWS_MAX: usize = 64;
 
 /// The idle time after which a view is dropped.
-pub(crate) const IDLE: Duration = Duration::from_secs(60);
+pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The maximum lifetime of a view, since the data that it pins grows with the writes.
-const LIFE_MAX: Duration = Duration::from_secs(24 * 3600);
+const LIFETIME_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// A key view, with the engine type erased.
-pub(crate) trait Keys: Send + Sync {
+pub(crate) trait DynKeyView: Send + Sync {
     fn applied(&self) -> u64;
     fn keys(&self) -> u64;
     fn cuts(&self, prefix: &[u8], parts: u32) -> Vec<u64>;
@@ -43,10 +43,10 @@ pub(crate) trait Keys: Send + Sync {
 pub(crate) struct PendingView {
     /// The slots that the group served; `None` means all.
     pub(crate) served: Option<SlotSet>,
-    pub(crate) open: Box<dyn FnOnce() -> Result<Box<dyn Keys>, MachineError> + Send>,
+    pub(crate) open: Box<dyn FnOnce() -> Result<Box<dyn DynKeyView>, MachineError> + Send>,
 }
 
-impl<V: StoreView + Sync> Keys for KeyView<V> {
+impl<V: StoreView + Sync> DynKeyView for KeyView<V> {
     fn applied(&self) -> u64 {
         self.applied().index.0
     }
@@ -77,7 +77,7 @@ impl<V: StoreView + Sync> Keys for KeyView<V> {
 /// Takes a view of `machine`'s applied state.
 pub(crate) fn take<S: GroupStore>(machine: &Machine<S>) -> Result<PendingView, StoreError> {
     let (view, applied) = (machine.store().view()?, machine.applied());
-    let served: Option<SlotSet> = machine.steward().map(|steward| {
+    let served: Option<SlotSet> = machine.ownership().map(|steward| {
         let slots = (0..SLOTS).filter_map(Slot::new);
         slots.filter(|slot| steward.gate(*slot) == Gate::Open).collect()
     });
@@ -87,15 +87,15 @@ pub(crate) fn take<S: GroupStore>(machine: &Machine<S>) -> Result<PendingView, S
         if let Some(served) = only {
             view = view.only(|slot| served.contains(slot));
         }
-        Ok(Box::new(view) as Box<dyn Keys>)
+        Ok(Box::new(view) as Box<dyn DynKeyView>)
     };
     Ok(PendingView { served, open: Box::new(open) })
 }
 
 struct OpenView {
-    keys: Arc<dyn Keys>,
-    opened: Instant,
-    used: Instant,
+    keys: Arc<dyn DynKeyView>,
+    opened_at: Instant,
+    used_at: Instant,
 }
 
 /// A node's open views.
@@ -113,22 +113,22 @@ impl Views {
     }
 
     /// Registers a view under `id`. Returns false if too many are open.
-    pub(crate) fn enter(self: &Arc<Self>, id: u64, keys: Box<dyn Keys>) -> bool {
+    pub(crate) fn insert(self: &Arc<Self>, id: u64, keys: Box<dyn DynKeyView>) -> bool {
         let mut views = self.lock();
         if views.len() >= VIEWS_MAX {
             return false;
         }
         let now = clock::now();
-        views.insert(id, OpenView { keys: keys.into(), opened: now, used: now });
+        views.insert(id, OpenView { keys: keys.into(), opened_at: now, used_at: now });
         tokio::spawn(drop_when_unused(Arc::downgrade(self), id));
         true
     }
 
     /// Returns a view, and resets its idle timer.
-    pub(crate) fn get(&self, id: u64) -> Option<Arc<dyn Keys>> {
+    pub(crate) fn get(&self, id: u64) -> Option<Arc<dyn DynKeyView>> {
         let mut views = self.lock();
         let view = views.get_mut(&id)?;
-        view.used = clock::now();
+        view.used_at = clock::now();
         Some(Arc::clone(&view.keys))
     }
 
@@ -139,18 +139,18 @@ impl Views {
     }
 
     /// Returns the time until the view expires, or `None` if it is closed.
-    fn left(&self, id: u64) -> Option<Duration> {
+    fn time_left(&self, id: u64) -> Option<Duration> {
         let now = clock::now();
         let views = self.lock();
         let view = views.get(&id)?;
-        let idle = IDLE.saturating_sub(now.since(view.used));
-        Some(idle.min(LIFE_MAX.saturating_sub(now.since(view.opened))))
+        let idle = IDLE_TIMEOUT.saturating_sub(now.since(view.used_at));
+        Some(idle.min(LIFETIME_MAX.saturating_sub(now.since(view.opened_at))))
     }
 }
 
 async fn drop_when_unused(views: Weak<Views>, id: u64) {
     loop {
-        let Some(remaining) = views.upgrade().and_then(|views| views.left(id)) else { return };
+        let Some(remaining) = views.upgrade().and_then(|views| views.time_left(id)) else { return };
         if remaining.is_zero() {
             if let Some(views) = views.upgrade() {
                 views.close(id);

@@ -12,7 +12,7 @@ use std::process::ExitCode;
 use kontiki_bench::allocations::Counting;
 use kontiki_bench::raft::{DEPTHS, Kontiki, OURS, Size, measure, table};
 use mimalloc::MiMalloc;
-use raft_rs::Other;
+use raft_rs::RaftRs;
 
 #[global_allocator]
 static ALLOCATOR: Counting<MiMalloc> = Counting(MiMalloc);
@@ -32,8 +32,8 @@ fn main() -> ExitCode {
     let mut rows = Vec::new();
     for depth in DEPTHS {
         rows.push(measure(OURS, depth, size, Kontiki::new));
-        rows.push(measure("raft 0.7", depth, size, || Other::new(false)));
-        rows.push(measure("raft 0.7, batch_append", depth, size, || Other::new(true)));
+        rows.push(measure("raft 0.7", depth, size, || RaftRs::new(false)));
+        rows.push(measure("raft 0.7, batch_append", depth, size, || RaftRs::new(true)));
     }
     match serde_json::to_string_pretty(&rows) {
         Ok(text) if json => println!("{text}"),
@@ -50,7 +50,7 @@ mod tests {
     #[test]
     fn both_apply_same_entries_in_order() {
         for depth in [1, 64] {
-            let (mut ours, mut theirs) = (Kontiki::new(), Other::new(true));
+            let (mut ours, mut theirs) = (Kontiki::new(), RaftRs::new(true));
             drive(&mut ours, 1000, depth);
             drive(&mut theirs, 1000, depth);
             assert_eq!(ours.sums(), theirs.sums());

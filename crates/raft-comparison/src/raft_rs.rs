@@ -7,18 +7,18 @@ use raft::{Config, RawNode};
 
 struct Node {
     raw: RawNode<MemStorage>,
-    sum: Sum,
+    checksum: Sum,
     applied: u64,
 }
 
 /// Three replicas of the `raft` crate.
-pub struct Other {
+pub struct RaftRs {
     nodes: [Node; 3],
     net: Vec<Message>,
     compacted: u64,
 }
 
-impl Other {
+impl RaftRs {
     /// Creates a group and elects a leader. `batch_append` sets the `raft` option of that name.
     pub fn new(batch_append: bool) -> Self {
         let logger = slog::Logger::root(slog::Discard, slog::o!());
@@ -34,7 +34,7 @@ impl Other {
             };
             let storage = MemStorage::new_with_conf_state((vec![1, 2, 3], vec![]));
             let raw = RawNode::new(&config, storage, &logger).expect("a valid configuration");
-            Node { raw, sum: Sum::default(), applied: 0 }
+            Node { raw, checksum: Sum::default(), applied: 0 }
         });
         let mut group = Self { nodes, net: Vec::new(), compacted: 0 };
         group.nodes[0].raw.campaign().expect("a follower may campaign");
@@ -48,7 +48,7 @@ impl Other {
 impl Node {
     fn apply(&mut self, entries: &[Entry]) {
         for entry in entries {
-            self.sum.apply(entry.get_data());
+            self.checksum.apply(entry.get_data());
             self.applied = entry.index;
         }
     }
@@ -78,7 +78,7 @@ impl Node {
     }
 }
 
-impl Group for Other {
+impl Group for RaftRs {
     fn propose(&mut self, payload: Payload) {
         self.nodes[0].raw.propose(Vec::new(), payload.to_vec()).expect("node 1 is the leader");
     }
@@ -98,11 +98,11 @@ impl Group for Other {
     }
 
     fn applied(&self) -> u64 {
-        self.nodes[0].sum.count
+        self.nodes[0].checksum.count
     }
 
     fn sums(&self) -> [Sum; 3] {
-        [self.nodes[0].sum, self.nodes[1].sum, self.nodes[2].sum]
+        [self.nodes[0].checksum, self.nodes[1].checksum, self.nodes[2].checksum]
     }
 
     fn compact(&mut self) {

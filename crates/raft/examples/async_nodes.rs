@@ -58,7 +58,7 @@ async fn run(
     let members: Vec<Member> = (0..addresses.len()).map(member).collect();
     let seed = std::process::id() as u64 ^ (index as u64) << 32; // must differ on every start
     let config = Config::new(member(index));
-    let mut raft = Raft::found(config, Membership::new(members, []), seed, now())
+    let mut raft = Raft::bootstrap(config, Membership::new(members, []), seed, now())
         .expect("the initial configuration is valid");
 
     let (inbox, mut messages) = mpsc::channel(1024);

@@ -79,8 +79,8 @@ struct Node {
     raft: Option<Raft<Command>>,
     state: State,
     /// The snapshot being sent to followers, and the one being received.
-    built: Vec<u8>,
-    arriving: Vec<u8>,
+    outgoing: Vec<u8>,
+    incoming: Vec<u8>,
     /// Whether to crash between installing a snapshot and writing the new log base.
     crashes_once: bool,
 }
@@ -130,27 +130,27 @@ impl Node {
                 }
                 // A follower needs compacted entries: snapshot the current state.
                 Output::BuildSnapshot => {
-                    self.built = self.state.to_bytes();
-                    raft.snapshot_built(now, describe(raft, &self.built, self.state));
+                    self.outgoing = self.state.to_bytes();
+                    raft.snapshot_built(now, snapshot_meta(raft, &self.outgoing, self.state));
                 }
                 // The leader reads the snapshot one chunk at a time, at the follower's pace.
                 Output::ReadChunk { to, meta, offset, max } => {
                     let from = offset as usize;
-                    let data = self.built[from..self.built.len().min(from + max)].to_vec();
+                    let data = self.outgoing[from..self.outgoing.len().min(from + max)].to_vec();
                     raft.chunk_read(now, to, &meta, offset, data);
                 }
                 // The follower stages each chunk.
                 Output::WriteChunk { meta, offset, data } => {
-                    self.arriving.truncate(offset as usize);
-                    self.arriving.extend(data);
-                    raft.chunk_written(now, &meta, self.arriving.len() as u64);
+                    self.incoming.truncate(offset as usize);
+                    self.incoming.extend(data);
+                    raft.chunk_written(now, &meta, self.incoming.len() as u64);
                 }
                 // The snapshot is complete. Make it durable before reporting it. The next write
                 // batch carries the new log base.
                 Output::InstallSnapshot(meta) => {
                     println!("{:>4} ms: {} installs {}", now.0 / 1000, self.me, meta.id);
-                    let is_intact = hash(&self.arriving) == meta.hash;
-                    let state = State::from_bytes(&self.arriving).filter(|_| is_intact);
+                    let is_intact = hash(&self.incoming) == meta.hash;
+                    let state = State::from_bytes(&self.incoming).filter(|_| is_intact);
                     if let Some(state) = state {
                         self.disk.installed = Some((meta.id, state));
                         self.state = state;
@@ -172,7 +172,7 @@ impl Node {
 }
 
 /// Returns the metadata for `bytes`, a snapshot of `state`.
-fn describe(raft: &Raft<Command>, bytes: &[u8], state: State) -> Option<SnapshotMeta> {
+fn snapshot_meta(raft: &Raft<Command>, bytes: &[u8], state: State) -> Option<SnapshotMeta> {
     let index = Index(state.applied);
     let (membership_id, membership) = raft.membership_at(index)?;
     Some(SnapshotMeta {
@@ -229,8 +229,8 @@ pub fn main() {
         disk: Disk { base: Recovered::<Command>::initial(group.clone()).base, ..Disk::default() },
         raft: None,
         state: State::default(),
-        built: Vec::new(),
-        arriving: Vec::new(),
+        outgoing: Vec::new(),
+        incoming: Vec::new(),
         crashes_once: node == 3,
     });
     // Node 3 is down while the others write and compact.

@@ -7,7 +7,7 @@
 //!
 //! # The caller's responsibilities, in order
 //!
-//! 1. **Start.** Bootstrap each voter of a new group once, with [`Raft::found`]. On every restart,
+//! 1. **Start.** Bootstrap each voter of a new group once, with [`Raft::bootstrap`]. On every restart,
 //!    load [`Recovered`] from stable storage and call [`Raft::new`]. A replica that is waiting to
 //!    be added to a group also calls `new`, with an empty `Recovered`. Never restart a removed
 //!    replica.
@@ -139,6 +139,7 @@
 
 extern crate alloc;
 
+mod compat;
 mod config;
 mod entry;
 mod error;

@@ -50,7 +50,7 @@ impl<P: Payload> Log<P> {
         let last = base.id;
         Self {
             base,
-            evicted: Evicted::none(last, 0),
+            evicted: Evicted::empty(last, 0),
             ranges: VecDeque::new(),
             last,
             base_cost: 0,
@@ -97,7 +97,7 @@ impl<P: Payload> Log<P> {
         if index >= self.last.index {
             return self.last_cost;
         }
-        let Some(range) = self.range_of(index).and_then(|position| self.ranges.get(position))
+        let Some(range) = self.range_position(index).and_then(|position| self.ranges.get(position))
         else {
             return self.evicted.cost_at(index).unwrap_or(self.base_cost).max(self.base_cost);
         };
@@ -141,7 +141,7 @@ impl<P: Payload> Log<P> {
         if index > self.base.id.index && index <= self.evicted.last.index {
             return self.evicted.term_at(index);
         }
-        let range = self.ranges.get(self.range_of(index)?)?;
+        let range = self.ranges.get(self.range_position(index)?)?;
         range.entries.get(offset(range.first, index)).map(|entry| entry.id.term)
     }
 
@@ -153,7 +153,7 @@ impl<P: Payload> Log<P> {
     /// there is none.
     pub(crate) fn last_not_above(&self, index: Index, term: Term) -> LogId {
         let index = index.min(self.last.index);
-        let count = self.range_of(index).map_or(0, |position| position + 1);
+        let count = self.range_position(index).map_or(0, |position| position + 1);
         for range in self.ranges.iter().take(count).rev() {
             let count = offset(range.first, index).saturating_add(1).min(range.entries.len());
             let entries = range.entries.get(..count).unwrap_or(&[]);
@@ -269,7 +269,7 @@ impl<P: Payload> Log<P> {
         if upto < self.evicted.last.index {
             self.evicted.start_after(upto);
         } else {
-            self.evicted = Evicted::none(self.base.id, cost);
+            self.evicted = Evicted::empty(self.base.id, cost);
         }
         self.memberships.retain(|(id, _)| id.index > upto);
         while let Some(range) = self.ranges.front_mut() {
@@ -295,7 +295,7 @@ impl<P: Payload> Log<P> {
             return true;
         }
         let origin = self.last_cost;
-        let evicted = Evicted::none(base.id, origin);
+        let evicted = Evicted::empty(base.id, origin);
         *self = Self { evicted, base_cost: origin, last_cost: origin, ..Self::new(base) };
         false
     }
@@ -303,7 +303,7 @@ impl<P: Payload> Log<P> {
     /// Returns a range of entries starting at `from`, and its size. The range holds at most
     /// `bytes_max` bytes but at least one entry, and is empty if `from` is not in memory.
     pub(crate) fn slice(&self, from: Index, bytes_max: usize) -> (Entries<P>, usize) {
-        let Some(position) = self.range_of(from) else { return (Entries::new(), 0) };
+        let Some(position) = self.range_position(from) else { return (Entries::new(), 0) };
         let Some(range) = self.ranges.get(position) else { return (Entries::new(), 0) };
         let mut entries = range.entries.clone();
         entries.drop_front(offset(range.first, from));
@@ -327,8 +327,8 @@ impl<P: Payload> Log<P> {
     }
 
     /// Returns the entries `from..=to` if they lie within a single range.
-    pub(crate) fn one_range(&self, from: Index, to: Index) -> Option<Entries<P>> {
-        let range = self.ranges.get(self.range_of(from)?)?;
+    pub(crate) fn single_range(&self, from: Index, to: Index) -> Option<Entries<P>> {
+        let range = self.ranges.get(self.range_position(from)?)?;
         let skipped = offset(range.first, from);
         let count = offset(from, to).saturating_add(1);
         if from > to || range.entries.len().saturating_sub(skipped) < count {
@@ -343,7 +343,7 @@ impl<P: Payload> Log<P> {
     /// Returns the ranges that make up the entries `from..=to`, which must be in memory.
     pub(crate) fn ranges(&self, from: Index, to: Index) -> impl Iterator<Item = Entries<P>> {
         let count = self.ranges.len();
-        let start = if from > to { None } else { self.range_of(from) };
+        let start = if from > to { None } else { self.range_position(from) };
         self.ranges
             .range(start.map_or(count, |start| start.min(count))..)
             .take_while(move |range| range.first <= to)
@@ -387,7 +387,7 @@ impl<P: Payload> Log<P> {
     }
 
     #[inline]
-    fn range_of(&self, index: Index) -> Option<usize> {
+    fn range_position(&self, index: Index) -> Option<usize> {
         if index <= self.evicted.last.index || index > self.last.index {
             return None;
         }

@@ -67,7 +67,7 @@ impl<P> Default for Recovered<P> {
 impl<P> Recovered<P> {
     /// Returns the state of a bootstrapping voter whose initial configuration is stored outside the
     /// log. No write batch will contain the configuration, whereas
-    /// [`Raft::found`](crate::Raft::found) includes it in the first batch.
+    /// [`Raft::bootstrap`](crate::Raft::found) includes it in the first batch.
     pub fn initial(membership: Membership) -> Self {
         let base = Base { membership: Arc::new(membership), ..Base::default() };
         Self { base: Some(base), ..Self::default() }
@@ -137,12 +137,12 @@ pub struct WriteBatch<P> {
     /// The first range of entries. Most batches contain nothing else, so the rest is boxed in
     /// `more`, which keeps the common case small and allocation-free.
     pub(crate) first: Entries<P>,
-    pub(crate) more: Option<Box<More<P>>>,
+    pub(crate) extras: Option<Box<BatchExtras<P>>>,
     pub(crate) receipt: Receipt,
 }
 
 #[derive(Debug)]
-pub(crate) struct More<P> {
+pub(crate) struct BatchExtras<P> {
     pub(crate) hard_state: Option<HardState>,
     pub(crate) base: Option<Base>,
     pub(crate) truncate_from: Option<Index>,
@@ -152,18 +152,18 @@ pub(crate) struct More<P> {
 impl<P> WriteBatch<P> {
     /// Returns the new hard state, if it changed.
     pub fn hard_state(&self) -> Option<HardState> {
-        self.more.as_ref()?.hard_state
+        self.extras.as_ref()?.hard_state
     }
 
     /// Returns the new log base, if it moved due to compaction or a snapshot. Entries up to and
     /// including its index are obsolete.
     pub fn base(&self) -> Option<&Base> {
-        self.more.as_ref()?.base.as_ref()
+        self.extras.as_ref()?.base.as_ref()
     }
 
     /// Returns the index from which to truncate the log before appending [`WriteBatch::entries`].
     pub fn truncate_from(&self) -> Option<Index> {
-        self.more.as_ref()?.truncate_from
+        self.extras.as_ref()?.truncate_from
     }
 
     /// Returns the entries to append, in order.
@@ -178,7 +178,7 @@ impl<P> WriteBatch<P> {
 
     /// Returns the entries to append as their underlying shared ranges.
     pub fn ranges(&self) -> impl Iterator<Item = &Entries<P>> {
-        let rest = self.more.iter().flat_map(|more| more.rest.iter());
+        let rest = self.extras.iter().flat_map(|more| more.rest.iter());
         core::iter::once(&self.first).chain(rest)
     }
 }

@@ -74,7 +74,7 @@ pub struct Raft<P> {
     pub(crate) sticky_until: Instant,
     /// Whether the replica is quiescent; see `quiesce`. Only a leader, or a follower with a known
     /// leader, can quiesce.
-    pub(crate) quiet: bool,
+    pub(crate) quiescent: bool,
     /// Whether the driver has disabled quiescence with `keep_awake`.
     pub(crate) quiesce_disabled: bool,
     /// The end of the grace period after waking. Until then the leader is presumed alive, since it
@@ -86,14 +86,14 @@ pub struct Raft<P> {
     /// Whether an event since the last drain may have produced outputs.
     pub(crate) changed: bool,
     /// The pending acknowledgement for all appends since the last drain.
-    pub(crate) acknowledge: Option<(Member, Session, Index)>,
+    pub(crate) pending_ack: Option<(Member, Session, Index)>,
     pub(crate) staging: Option<Staging>,
     pub(crate) snapshots: SnapshotSource,
     pub(crate) forwarded: Forwarded,
     pub(crate) storage_space: StorageSpace,
     pub(crate) removed: bool,
     pub(crate) outbox: VecDeque<Output<P>>,
-    published: (Role, Term, Option<Member>),
+    last_role_emitted: (Role, Term, Option<Member>),
     mismatch: Option<(Member, Member)>,
     pub(crate) dropped: u64,
 }
@@ -150,26 +150,26 @@ impl<P: Payload> Raft<P> {
             votes: Vec::new(),
             verified: Index(0),
             leader_commit: Index(0),
-            quiet: false,
+            quiescent: false,
             quiesce_disabled: false,
             wake_grace_until: Instant(0),
             randomized_timeout,
             election_at: now + randomized_timeout,
             changed: true,
-            acknowledge: None,
+            pending_ack: None,
             staging: None,
             snapshots: SnapshotSource::default(),
             forwarded: Forwarded::default(),
             storage_space: StorageSpace::Enough,
             removed: false,
             outbox: VecDeque::new(),
-            published: (Role::Follower, recovered.hard_state.term, None),
+            last_role_emitted: (Role::Follower, recovered.hard_state.term, None),
             mismatch: None,
             dropped: 0,
             config,
         };
         let base = raft.log.base().id.index;
-        raft.notice_removal(base, applied);
+        raft.detect_removal(base, applied);
         raft.evict();
         Ok(raft)
     }
@@ -184,7 +184,7 @@ impl<P: Payload> Raft<P> {
     ///
     /// # Errors
     /// See [`Raft::new`].
-    pub fn found(
+    pub fn bootstrap(
         config: Config,
         initial: Membership,
         seed: u64,
@@ -201,17 +201,17 @@ impl<P: Payload> Raft<P> {
             return;
         }
         let Message { from, to, term, body } = message;
-        let had_output = self.changed || self.quiet || term != self.term();
+        let had_output = self.changed || self.quiescent || term != self.term();
         self.changed = true;
         if to != self.config.me {
             self.removed |= is_from_leader(&body) && self.is_succeeded_by(to);
-            return self.mismatched(from, to);
+            return self.on_mismatch(from, to);
         }
         // The maximum term could never be incremented for another election.
         if from == self.config.me || term == Term(u64::MAX) {
             return self.dropped += 1;
         }
-        if self.quiet {
+        if self.quiescent {
             self.unquiesce_on_message(now, from, term, &body);
         }
         if injected(InjectedBug::TimerResetByAnything) {
@@ -250,7 +250,7 @@ impl<P: Payload> Raft<P> {
             if !is_from_leader(&body) && !self.knows(from) {
                 return self.dropped += 1;
             }
-            self.follow(now, term, None);
+            self.become_follower(now, term, None);
         }
         match body {
             Body::Append { session, prev, commit, entries } => {
@@ -291,7 +291,7 @@ impl<P: Payload> Raft<P> {
     pub fn tick(&mut self, now: Instant) {
         self.changed = true;
         match self.role {
-            _ if self.quiet => {}
+            _ if self.quiescent => {}
             Role::Leader => self.tick_leader(now),
             Role::Follower | Role::PreCandidate | Role::Candidate => self.tick_election(now),
             Role::Removed | Role::Faulted => {}
@@ -305,7 +305,7 @@ impl<P: Payload> Raft<P> {
     /// deadline earlier, even from "never".
     pub fn next_deadline(&self) -> Instant {
         let role = match self.role {
-            _ if self.quiet => Instant::MAX,
+            _ if self.quiescent => Instant::MAX,
             Role::Leader => self.leader_deadline(),
             Role::Follower | Role::PreCandidate | Role::Candidate if self.may_campaign() => {
                 self.election_at
@@ -320,7 +320,7 @@ impl<P: Payload> Raft<P> {
     #[inline]
     pub fn next_deadline_before(&self, limit: Instant) -> Option<Instant> {
         let deadline_bound = match self.role {
-            _ if self.quiet => Instant::MAX,
+            _ if self.quiescent => Instant::MAX,
             Role::Follower | Role::PreCandidate | Role::Candidate => self.election_at,
             Role::Leader => self.leader_deadline(),
             _ => Instant::MAX,
@@ -360,12 +360,12 @@ impl<P: Payload> Raft<P> {
         // Queued outputs may depend on writes that are now lost.
         self.outbox.clear();
         self.transfer_immediately(now);
-        self.follow(now, self.term(), None);
+        self.become_follower(now, self.term(), None);
         self.fail_forwarded();
         self.durability.abandon();
-        self.acknowledge = None;
+        self.pending_ack = None;
         self.role = Role::Faulted;
-        self.publish();
+        self.emit_role_change();
         self.outbox.push_back(Output::Faulted);
     }
 
@@ -442,7 +442,7 @@ impl<P: Payload> Raft<P> {
 
     /// Returns whether [`Raft::poll`] may return an output. Not every event produces one.
     #[inline]
-    pub fn has_news(&self) -> bool {
+    pub fn has_output(&self) -> bool {
         self.changed || !self.outbox.is_empty()
     }
 
@@ -462,18 +462,18 @@ impl<P: Payload> Raft<P> {
         }
         self.flush_forwarded(now);
         self.flush_acknowledgement();
-        self.publish();
-        if self.durability.has_news(&self.log) {
+        self.emit_role_change();
+        if self.durability.has_unwritten(&self.log) {
             let batch = self.durability.next_batch(&self.log, self.hard_state, now);
             self.outbox.push_back(Output::Write(batch));
         }
-        self.durability.file();
+        self.durability.assign_held();
         // Release held messages whose batches are already durable.
         if self.durability.may_release() {
             self.release(now);
         }
         if self.removed && self.role != Role::Removed {
-            self.retire(now);
+            self.stop_removed(now);
         }
         self.emit_committed();
     }
@@ -498,7 +498,7 @@ impl<P: Payload> Raft<P> {
             unapplied_bytes: self.unapplied_cost(),
             log_bytes: self.log.bytes(),
             cached_bytes: self.log.cached_bytes(),
-            quiet: self.quiet,
+            quiet: self.quiescent,
             waiting_reads: self.waiting_reads(),
             dropped_messages: self.dropped,
         }
@@ -572,7 +572,7 @@ impl<P: Payload> Raft<P> {
     /// or not. Returns `None` if this replica is not the leader.
     pub fn replicated(&self) -> Option<Index> {
         let lead = self.lead.as_ref()?;
-        Some(lead.agreed(self.log.last().index, self.commit, |peer| peer.matched))
+        Some(lead.quorum_value(self.log.last().index, self.commit, |peer| peer.matched))
     }
 
     /// Returns the lowest match index of all peers, or `None` if this replica is not the leader.
@@ -602,7 +602,7 @@ impl<P: Payload> Raft<P> {
     }
 
     /// Returns an error unless this replica is the leader.
-    pub(crate) fn may_lead(&self) -> Result<(), Reason> {
+    pub(crate) fn check_leader(&self) -> Result<(), Reason> {
         match self.role {
             Role::Faulted => Err(Reason::Faulted),
             Role::Removed => Err(Reason::Removed),
@@ -627,14 +627,14 @@ impl<P: Payload> Raft<P> {
         let previous = self.commit;
         self.commit = index;
         self.commit_cost = self.log.cost_at(index);
-        self.notice_removal(previous, index);
+        self.detect_removal(previous, index);
     }
 
     /// Emits `Output::Role` if the role, term or leader changed since it was last emitted.
-    pub(crate) fn publish(&mut self) {
+    pub(crate) fn emit_role_change(&mut self) {
         let state = (self.role, self.term(), self.leader);
-        if state != self.published {
-            self.published = state;
+        if state != self.last_role_emitted {
+            self.last_role_emitted = state;
             let (role, term, leader) = state;
             self.outbox.push_back(Output::Role { role, term, leader });
         }
@@ -681,7 +681,7 @@ impl<P: Payload> Raft<P> {
         }
         let from = self.emitted.next();
         self.emitted = upto;
-        match self.log.one_range(from, upto) {
+        match self.log.single_range(from, upto) {
             Some(entries) => self.outbox.push_back(Output::Apply(entries)),
             None => self.outbox.extend(self.log.ranges(from, upto).map(Output::Apply)),
         }
@@ -696,7 +696,7 @@ impl<P: Payload> Raft<P> {
         (other.node, other.incarnation) == (node, incarnation) && other.replica > replica
     }
 
-    fn mismatched(&mut self, from: Member, to: Member) {
+    fn on_mismatch(&mut self, from: Member, to: Member) {
         self.dropped += 1;
         if self.mismatch.replace((from, to)) != Some((from, to)) {
             self.outbox.push_back(Output::Mismatch { from, to });

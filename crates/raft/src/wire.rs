@@ -255,7 +255,7 @@ pub fn decode_entry<P>(
     offset: &mut usize,
     mut make_payload: impl FnMut(Range<usize>) -> P,
 ) -> Result<Entry<P>, DecodeError> {
-    Reader::at(buf, offset, |reader| {
+    Reader::read_at(buf, offset, |reader| {
         Ok(Entry { id: reader.log_id()?, data: reader.data(&mut make_payload)? })
     })
 }
@@ -274,7 +274,7 @@ pub fn encode_hard_state(state: &HardState, out: &mut Vec<u8>) {
 /// # Errors
 /// Returns a [`DecodeError`] on invalid input, leaving `*at` unspecified.
 pub fn decode_hard_state(buf: &[u8], offset: &mut usize) -> Result<HardState, DecodeError> {
-    Reader::at(buf, offset, |reader| {
+    Reader::read_at(buf, offset, |reader| {
         let term = Term(reader.u64()?);
         let vote = if reader.flag()? { Some(reader.member()?) } else { None };
         Ok(HardState { term, vote })
@@ -297,7 +297,7 @@ pub fn encode_membership(membership: &Membership, out: &mut Vec<u8>) {
 /// # Errors
 /// Returns a [`DecodeError`] on invalid input, leaving `*at` unspecified.
 pub fn decode_membership(buf: &[u8], offset: &mut usize) -> Result<Membership, DecodeError> {
-    Reader::at(buf, offset, |reader| reader.membership())
+    Reader::read_at(buf, offset, |reader| reader.membership())
 }
 
 /// Encodes a log base and appends it to `out`.
@@ -312,7 +312,7 @@ pub fn encode_base(base: &Base, out: &mut Vec<u8>) {
 /// # Errors
 /// Returns a [`DecodeError`] on invalid input, leaving `*at` unspecified.
 pub fn decode_base(buf: &[u8], offset: &mut usize) -> Result<Base, DecodeError> {
-    Reader::at(buf, offset, |reader| {
+    Reader::read_at(buf, offset, |reader| {
         Ok(Base {
             id: reader.log_id()?,
             membership: Arc::new(reader.membership()?),
@@ -335,7 +335,7 @@ pub fn encode_snapshot_meta(meta: &SnapshotMeta, out: &mut Vec<u8>) {
 /// # Errors
 /// Returns a [`DecodeError`] on invalid input, leaving `*at` unspecified.
 pub fn decode_snapshot_meta(buf: &[u8], offset: &mut usize) -> Result<SnapshotMeta, DecodeError> {
-    Reader::at(buf, offset, |reader| reader.snapshot_meta())
+    Reader::read_at(buf, offset, |reader| reader.snapshot_meta())
 }
 
 fn kind<P>(body: &Body<P>) -> u8 {
@@ -409,7 +409,7 @@ const ENTRY_BYTES_MIN: usize = 9;
 struct Reader<'a>(ByteReader<'a>);
 
 impl<'a> Reader<'a> {
-    fn at<T>(
+    fn read_at<T>(
         buf: &'a [u8],
         offset: &mut usize,
         read: impl FnOnce(&mut Self) -> Result<T, DecodeError>,

@@ -22,25 +22,30 @@ const OUTVOTED_MIN: usize = 3;
 /// The latest wall clock sample of each peer, with its local arrival time.
 #[derive(Debug, Default)]
 pub(crate) struct WallClocks {
-    heard: BTreeMap<NodeId, (LogTime, Instant)>,
+    samples: BTreeMap<NodeId, (LogTime, Instant)>,
     /// Whether a local replica has voters on other nodes, even if none has been sampled yet.
-    has_others: bool,
+    has_remote_voters: bool,
 }
 
 impl WallClocks {
     /// Records a wall clock sample from `node`. Returns the arrival time of the previous sample.
-    pub(crate) fn hear(&mut self, now: Instant, node: NodeId, wall: LogTime) -> Option<Instant> {
-        self.heard.insert(node, (wall, now)).map(|(_, previous)| previous)
+    pub(crate) fn record_sample(
+        &mut self,
+        now: Instant,
+        node: NodeId,
+        wall: LogTime,
+    ) -> Option<Instant> {
+        self.samples.insert(node, (wall, now)).map(|(_, previous)| previous)
     }
 
     /// Records that a group has voters on other nodes.
-    pub(crate) fn expect_others(&mut self) {
-        self.has_others = true;
+    pub(crate) fn expect_remote_voters(&mut self) {
+        self.has_remote_voters = true;
     }
 
     /// Returns when the last frame from `node` arrived.
     pub(crate) fn last_contact(&self, node: NodeId) -> Option<Instant> {
-        self.heard.get(&node).map(|&(_, at)| at)
+        self.samples.get(&node).map(|&(_, at)| at)
     }
 
     /// Returns how many milliseconds the local clock is ahead of the lower median, or `None` if
@@ -53,10 +58,10 @@ impl WallClocks {
     /// Returns the lower median of the local clock and all fresh samples, or `None` if there are
     /// peers but no fresh samples. Only a node without peers trusts its own clock alone.
     fn lower_median_of_all(&self, now: Instant, local: LogTime) -> Option<LogTime> {
-        let samples = self.heard.values().map(|&(wall, at)| (wall, now.since(at)));
+        let samples = self.samples.values().map(|&(wall, at)| (wall, now.since(at)));
         let fresh = samples.filter(|(_, age)| *age < SAMPLE_LIFETIME);
-        let mut clocks: Vec<LogTime> = fresh.map(|(wall, age)| later(wall, age)).collect();
-        let has_others = self.has_others || !self.heard.is_empty();
+        let mut clocks: Vec<LogTime> = fresh.map(|(wall, age)| advance_by(wall, age)).collect();
+        let has_others = self.has_remote_voters || !self.samples.is_empty();
         if has_others && clocks.is_empty() {
             return None;
         }
@@ -80,10 +85,10 @@ impl WallClocks {
             count += 1;
             if voter == me {
                 clocks.push(local);
-            } else if let Some(&(wall, at)) = self.heard.get(&voter) {
+            } else if let Some(&(wall, at)) = self.samples.get(&voter) {
                 let age = now.since(at);
                 if age < SAMPLE_LIFETIME {
-                    clocks.push(later(wall, age));
+                    clocks.push(advance_by(wall, age));
                 }
             }
         }
@@ -110,11 +115,11 @@ impl GroupClock {
 
     /// Returns the estimated current log time, which is never below the applied log time.
     pub(crate) fn estimate(&self, now: Instant) -> LogTime {
-        if self.base == LogTime(0) { self.base } else { later(self.base, now.since(self.at)) }
+        if self.base == LogTime(0) { self.base } else { advance_by(self.base, now.since(self.at)) }
     }
 
     /// Returns the timestamp for an entry that the leader proposes now.
-    pub(crate) fn stamp(
+    pub(crate) fn next_timestamp(
         &mut self,
         now: Instant,
         clocks: &WallClocks,
@@ -141,7 +146,7 @@ impl GroupClock {
     }
 }
 
-fn later(time: LogTime, elapsed: Duration) -> LogTime {
+fn advance_by(time: LogTime, elapsed: Duration) -> LogTime {
     LogTime(time.0.saturating_add(u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX)))
 }
 
@@ -159,10 +164,10 @@ mod tests {
     #[test]
     fn single_fast_clock_is_outvoted() {
         let (mut clocks, mut clock) = (WallClocks::default(), GroupClock::default());
-        clocks.hear(second(0), NodeId(2), LogTime(1_000_000));
-        clocks.hear(second(0), NodeId(3), LogTime(1_000_001));
+        clocks.record_sample(second(0), NodeId(2), LogTime(1_000_000));
+        clocks.record_sample(second(0), NodeId(3), LogTime(1_000_001));
         let ahead = LogTime(1_000_000 + 3_600_000);
-        let timestamp = clock.stamp(second(0), &clocks, ME, ahead, VOTERS.into_iter());
+        let timestamp = clock.next_timestamp(second(0), &clocks, ME, ahead, VOTERS.into_iter());
         assert_eq!(timestamp, LogTime(1_000_001));
     }
 
@@ -172,13 +177,13 @@ mod tests {
     #[test]
     fn fast_clock_is_outvoted_in_single_voter_group() {
         let (mut clocks, mut clock) = (WallClocks::default(), GroupClock::default());
-        clocks.hear(second(0), NodeId(2), LogTime(1_000_000));
-        clocks.hear(second(0), NodeId(3), LogTime(1_000_001));
+        clocks.record_sample(second(0), NodeId(2), LogTime(1_000_000));
+        clocks.record_sample(second(0), NodeId(3), LogTime(1_000_001));
         let ahead = LogTime(1_000_000 + 3_600_000);
-        let timestamp = clock.stamp(second(0), &clocks, ME, ahead, [ME].into_iter());
+        let timestamp = clock.next_timestamp(second(0), &clocks, ME, ahead, [ME].into_iter());
         assert_eq!(timestamp, LogTime(1_000_001));
         // While partitioned, the node advances by elapsed monotonic time.
-        let timestamp = clock.stamp(second(9), &clocks, ME, ahead, [ME].into_iter());
+        let timestamp = clock.next_timestamp(second(9), &clocks, ME, ahead, [ME].into_iter());
         assert_eq!(timestamp, LogTime(1_009_001));
     }
 
@@ -190,10 +195,10 @@ mod tests {
         for has_others in [true, false] {
             let (mut clocks, mut clock) = (WallClocks::default(), GroupClock::default());
             if has_others {
-                clocks.expect_others();
+                clocks.expect_remote_voters();
             }
             clock.advance(second(1), LogTime(1_000_000));
-            let timestamp = clock.stamp(second(3), &clocks, ME, ahead, [ME].into_iter());
+            let timestamp = clock.next_timestamp(second(3), &clocks, ME, ahead, [ME].into_iter());
             assert_eq!(timestamp, if has_others { LogTime(1_002_000) } else { ahead });
         }
     }
@@ -205,9 +210,9 @@ mod tests {
         let (mut clocks, mut clock) = (WallClocks::default(), GroupClock::default());
         let (good, ahead) = (LogTime(1_000_000), LogTime(1_000_000 + 3_600_000));
         clock.advance(second(0), good);
-        clocks.hear(second(0), NodeId(2), ahead);
-        clocks.hear(second(3), NodeId(3), LogTime(good.0 + 3_000));
-        let timestamp = clock.stamp(second(3), &clocks, ME, ahead, VOTERS.into_iter());
+        clocks.record_sample(second(0), NodeId(2), ahead);
+        clocks.record_sample(second(3), NodeId(3), LogTime(good.0 + 3_000));
+        let timestamp = clock.next_timestamp(second(3), &clocks, ME, ahead, VOTERS.into_iter());
         assert_eq!(timestamp, LogTime(good.0 + 3_000));
     }
 
@@ -216,9 +221,10 @@ mod tests {
         let (mut clocks, mut clock) = (WallClocks::default(), GroupClock::default());
         clock.advance(second(10), LogTime(5_000_000));
         for node in [NodeId(2), NodeId(3)] {
-            clocks.hear(second(12), node, LogTime(1));
+            clocks.record_sample(second(12), node, LogTime(1));
         }
-        let timestamp = clock.stamp(second(12), &clocks, ME, LogTime(1), VOTERS.into_iter());
+        let timestamp =
+            clock.next_timestamp(second(12), &clocks, ME, LogTime(1), VOTERS.into_iter());
         assert_eq!(timestamp, LogTime(5_002_000));
     }
 
@@ -226,16 +232,18 @@ mod tests {
     fn minority_of_clocks_is_ignored() {
         let (clocks, mut clock) = (WallClocks::default(), GroupClock::default());
         clock.advance(second(1), LogTime(7_000));
-        let timestamp = clock.stamp(second(1), &clocks, ME, LogTime(99_000), VOTERS.into_iter());
+        let timestamp =
+            clock.next_timestamp(second(1), &clocks, ME, LogTime(99_000), VOTERS.into_iter());
         assert_eq!(timestamp, LogTime(7_000));
     }
 
     #[test]
     fn old_samples_expire() {
         let (mut clocks, mut clock) = (WallClocks::default(), GroupClock::default());
-        clocks.hear(second(0), NodeId(2), LogTime(50_000));
+        clocks.record_sample(second(0), NodeId(2), LogTime(50_000));
         clock.advance(second(9), LogTime(1_000));
-        let timestamp = clock.stamp(second(9), &clocks, ME, LogTime(90_000), VOTERS.into_iter());
+        let timestamp =
+            clock.next_timestamp(second(9), &clocks, ME, LogTime(90_000), VOTERS.into_iter());
         assert_eq!(timestamp, LogTime(1_000));
     }
 }

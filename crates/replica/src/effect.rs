@@ -9,7 +9,7 @@ use kontiki_kv::table::CommandId;
 use kontiki_kv::{EventFlags, Limit};
 use kontiki_raft::{Entries, Role, SnapshotMeta, WriteBatch};
 use kontiki_session::subscriptions::Message;
-use kontiki_session::types::{Answer, Caller, ChangeFailure, ClientKind, NodeInfo, Question};
+use kontiki_session::types::{Answer, Caller, ChangeFailure, ClientKind, NodeInfo, PendingRead};
 use kontiki_types::{ClusterVersion, GroupId, Index, LogTime, Member, NodeId, Term};
 
 /// The time limit for the speculative execution of a script.
@@ -31,7 +31,7 @@ impl Pace {
     pub const URGENT: Duration = Duration::from_millis(100);
 
     /// Returns the time after which a script is deferred, or `None` if it never is.
-    pub fn most(self) -> Option<Duration> {
+    pub fn time_limit(self) -> Option<Duration> {
         match self {
             Self::Quick => Some(Self::QUICK),
             Self::Urgent => Some(Self::URGENT),
@@ -99,8 +99,8 @@ pub enum Effect {
     /// Execute the reads against a single state that includes all entries emitted so far.
     ///
     /// Reads of a key that has expired by `log_time` but not yet in the log are returned through
-    /// [`Core::due`](crate::Core::due), and reads of an unserved slot through
-    /// [`Core::barred`](crate::Core::barred). Answers for [internal](Caller::is_inward) callers go
+    /// [`Core::retry_expiring_reads`](crate::Core::due), and reads of an unserved slot through
+    /// [`Core::reroute_reads`](crate::Core::barred). Answers for [internal](Caller::is_internal) callers go
     /// to [`Core::answered`](crate::Core::answered).
     Query {
         /// The group.
@@ -108,10 +108,10 @@ pub enum Effect {
         /// The estimated log time when the reads were released.
         log_time: LogTime,
         /// The reads.
-        reads: Vec<Question>,
+        reads: Vec<PendingRead>,
     },
     /// Execute the writes speculatively ([`kontiki_kv::speculate`]), then call
-    /// [`Core::rehearsed`](crate::Core::rehearsed).
+    /// [`Core::speculation_finished`](crate::Core::rehearsed).
     Rehearse {
         /// The group.
         group: GroupId,
@@ -275,7 +275,7 @@ pub enum Effect {
     /// A node was removed from the cluster and is no longer alive. Nothing more will be sent to it.
     Forget(NodeId),
     /// Durably raise the cluster version of the data directory, then call
-    /// [`Core::directory_raised`](crate::Core::directory_raised). Repeated until that call.
+    /// [`Core::directory_upgraded`](crate::Core::directory_raised). Repeated until that call.
     RaiseDirectory(ClusterVersion),
     /// This node was removed from the cluster. Terminate the process.
     Dismissed,

@@ -34,23 +34,25 @@ mod txn_recovery;
 
 pub use self::core::{Core, Opened};
 pub use effect::{Effect, Pace, ScriptTrace};
-pub use group::{GroupConfig, GroupStatus, Speculation, level_of};
+pub use group::{GroupConfig, GroupStatus, Speculation, required_version};
 pub use kontiki_session::connection::{
-    COMPATIBLE_WITH, Connection, ConnectionLimits, Port, QueueBudget, StampedWrite, native_command,
+    COMPATIBLE_WITH, Connection, ConnectionLimits, NativeTxn, Port, QueueBudget, native_command,
     quoted, reply_bytes, reply_too_large,
 };
 pub use kontiki_session::host::{
-    self, ARGUMENT_BYTES_MAX, ARGUMENTS_MAX, Call, CrossSlot, Description, KillFilter, Pause,
-    Redirect, RedisMode, Refused, SlowCall,
+    self, ARGUMENT_BYTES_MAX, ARGUMENTS_MAX, AclDenial, Call, CrossSlot, Description, KillFilter,
+    Pause, Redirect, RedisMode, SlowCall,
 };
-pub use kontiki_session::routing_table::{GroupPlace, Laggard, RoutingTable, Unserved};
-pub use kontiki_session::subscriptions::{Heard, Message, Subscriptions, Topic};
-pub use kontiki_session::tracking::{Tracking, TrackingNews, TrackingOptions};
+pub use kontiki_session::routing_table::{GroupPlacement, Laggard, RoutingTable, Unserved};
+pub use kontiki_session::subscriptions::{Message, Push, Subscriptions, Topic};
+pub use kontiki_session::tracking::{Invalidations, Tracking, TrackingOptions};
 pub use kontiki_session::types::{
     Answer, Ask, Caller, ChangeFailure, ChangeKind, ClientKind, FIRST_GROUP, Failure, NodeInfo,
-    Question, RETENTION_MILLIS, Readiness, Request, SessionWrite, Target,
+    PendingRead, RETENTION_MILLIS, Readiness, Request, SessionWrite, Target,
 };
-pub use migrator::{Found, Look, Migrator, MigratorLimits, MigratorOutput, Report};
+pub use migrator::{
+    Inspection, InspectionResult, Migrator, MigratorLimits, MigratorOutput, Report,
+};
 pub use peer::{
     Asker, BootId, EventSetting, Forwarded, ForwardedAnswer, ForwardedRequest, Frame, FrameError,
     Gossip, GroupUsage, Led, LedGroup, LimitSetting, PEER_VERSION, PeerMessage, Published, Refusal,

@@ -36,7 +36,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kontiki_kv::{Body, Gate, Proposal};
-use kontiki_session::types::{Ask, Caller, Failure, Question, RETENTION_MILLIS, Target};
+use kontiki_session::types::{Ask, Caller, Failure, PendingRead, RETENTION_MILLIS, Target};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{GroupId, Incarnation, Instant, LogTime, Slot};
 
@@ -45,8 +45,8 @@ use kontiki_types::{GroupId, Incarnation, Instant, LogTime, Slot};
 pub(crate) struct Routed {
     pub(crate) caller: Caller,
     pub(crate) to: Target,
-    pub(crate) ask: Ask,
-    pub(crate) give_up: Instant,
+    pub(crate) request: Ask,
+    pub(crate) deadline: Instant,
     /// Number of attempts that may have put the write into a log. Always zero for a read.
     pub(crate) attempts: u32,
 }
@@ -54,8 +54,13 @@ pub(crate) struct Routed {
 impl Routed {
     /// Renews the expired deadline of a local write that was never sent, counting from `timestamp`.
     /// The deadline may have been assigned before the node knew the log time.
-    pub(crate) fn renewed(mut self, me: Incarnation, timestamp: Option<LogTime>) -> Self {
-        if let (Ask::Write(write), Some(timestamp), 0) = (&mut self.ask, timestamp, self.attempts)
+    pub(crate) fn with_renewed_deadline(
+        mut self,
+        me: Incarnation,
+        timestamp: Option<LogTime>,
+    ) -> Self {
+        if let (Ask::Write(write), Some(timestamp), 0) =
+            (&mut self.request, timestamp, self.attempts)
             && write.client.incarnation == me
             && let Some(proposal) = renew_deadline(&write.proposal, timestamp)
         {
@@ -65,10 +70,10 @@ impl Routed {
     }
 }
 
-impl From<Question> for Routed {
-    fn from(question: Question) -> Self {
-        let Question { caller, read, to, give_up } = question;
-        Self { caller, to, ask: Ask::Read(read), give_up, attempts: 0 }
+impl From<PendingRead> for Routed {
+    fn from(question: PendingRead) -> Self {
+        let PendingRead { caller, read, to, give_up } = question;
+        Self { caller, to, request: Ask::Read(read), deadline: give_up, attempts: 0 }
     }
 }
 
@@ -88,7 +93,7 @@ pub(crate) fn renew_deadline(proposal: &Bytes, log_time: LogTime) -> Option<Byte
 }
 
 /// Returns the timeout error: `Unknown` if the write may be in a log, otherwise `Unavailable`.
-pub(crate) fn failure(attempts: u32) -> Failure {
+pub(crate) fn timeout_failure(attempts: u32) -> Failure {
     if attempts > 0 && !injected(InjectedBug::UnknownCalledRefused) {
         Failure::Unknown
     } else {
@@ -97,7 +102,7 @@ pub(crate) fn failure(attempts: u32) -> Failure {
 }
 
 /// Removes and returns the entries whose value matches `predicate`, in key order.
-pub(crate) fn take_out<K: Copy + Ord, V>(
+pub(crate) fn remove_matching<K: Copy + Ord, V>(
     map: &mut BTreeMap<K, V>,
     mut predicate: impl FnMut(&V) -> bool,
 ) -> Vec<(K, V)> {
@@ -112,11 +117,11 @@ pub(crate) enum ReturnReason {
     /// One of its slots is not served; this attempt had no effect.
     Closed(Slot, Gate),
     /// The write's predecessor on its slot is missing; this attempt had no effect.
-    SentBack,
+    MissingPredecessor,
     /// The group no longer owns its slot.
     Moved,
     /// The local replica can no longer serve it.
-    Gone,
+    ReplicaUnavailable,
 }
 
 /// A request that a local replica has returned to the router.
@@ -124,5 +129,5 @@ pub(crate) enum ReturnReason {
 pub(crate) struct Returned {
     pub(crate) group: GroupId,
     pub(crate) routed: Routed,
-    pub(crate) why: ReturnReason,
+    pub(crate) reason: ReturnReason,
 }

@@ -20,7 +20,7 @@ use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClientId, GroupId, Instant, LogTime, Seq, Slot};
 
 use crate::peer::BootId;
-use crate::routed_request::take_out;
+use crate::routed_request::remove_matching;
 
 /// Age at which a lock is stale and its coordinator is queried. A normal transaction takes a few
 /// milliseconds.
@@ -118,7 +118,10 @@ impl TxnRecovery {
         if self.deadline() > now {
             return Vec::new();
         }
-        take_out(&mut self.scans, |at| *at <= now).into_iter().map(|(group, _)| group).collect()
+        remove_matching(&mut self.scans, |at| *at <= now)
+            .into_iter()
+            .map(|(group, _)| group)
+            .collect()
     }
 
     pub(crate) fn is_in_progress(&self, group: GroupId, id: TxnId) -> bool {

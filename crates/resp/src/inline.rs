@@ -23,7 +23,7 @@ pub(crate) fn split(line: &Bytes, args: &mut Vec<Bytes>) -> Result<(), ProtocolE
             pos += 1;
         }
         match line.get(pos) {
-            Some(b'"' | b'\'') => args.push(quoted_word(line, start, &mut pos)?),
+            Some(b'"' | b'\'') => args.push(parse_quoted_word(line, start, &mut pos)?),
             _ => args.push(line.slice(start..pos)),
         }
     }
@@ -45,7 +45,7 @@ fn ends_plain_run(byte: u8) -> bool {
 
 /// Parses a word with a quoted part. `line[start..*at]` is its unquoted prefix, and the opening
 /// quote is at `*at`.
-fn quoted_word(line: &[u8], start: usize, pos: &mut usize) -> Result<Bytes, ProtocolError> {
+fn parse_quoted_word(line: &[u8], start: usize, pos: &mut usize) -> Result<Bytes, ProtocolError> {
     let mut word = line[start..*pos].to_vec();
     let quote = line[*pos];
     *pos += 1;
@@ -56,7 +56,7 @@ fn quoted_word(line: &[u8], start: usize, pos: &mut usize) -> Result<Bytes, Prot
             [end, ..] if end == quote => break,
             [b'\\', b'\'', ..] if quote == b'\'' => (b'\'', 2),
             [b'\\', b'x', high, low, ..] if quote == b'"' && is_hex(high) && is_hex(low) => {
-                (hex(high) << 4 | hex(low), 4)
+                (hex_value(high) << 4 | hex_value(low), 4)
             }
             [b'\\', escaped, ..] if quote == b'"' => (unescape(escaped), 2),
             [byte, ..] => (byte, 1),
@@ -86,7 +86,7 @@ fn is_hex(byte: u8) -> bool {
     byte.is_ascii_hexdigit()
 }
 
-fn hex(byte: u8) -> u8 {
+fn hex_value(byte: u8) -> u8 {
     match byte {
         b'0'..=b'9' => byte - b'0',
         b'a'..=b'f' => byte - b'a' + 10,

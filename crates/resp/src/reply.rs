@@ -164,10 +164,10 @@ impl ReplyParser {
         loop {
             let item = match self.string {
                 Some((kind, len)) => Some(self.string_body(buffer, kind, len)?),
-                None => self.line(buffer)?,
+                None => self.parse_line(buffer)?,
             };
             let done = match item {
-                Some(reply) => self.close(reply),
+                Some(reply) => self.push_element(reply),
                 // An empty aggregate is complete after its header.
                 None => self.close_empty(),
             };
@@ -181,7 +181,7 @@ impl ReplyParser {
 
     /// Parses a line. Returns a complete reply, or `None` for the header of a string or an
     /// aggregate.
-    fn line(&mut self, buffer: &mut BytesMut) -> Result<Option<Reply>, Stop> {
+    fn parse_line(&mut self, buffer: &mut BytesMut) -> Result<Option<Reply>, Stop> {
         let Some(&kind) = buffer.first() else { return Err(Stop::Incomplete) };
         if !b"+-:$*_,#(%~>|!=".contains(&kind) {
             return Err(ReplyError::UnknownType(kind).into());
@@ -189,11 +189,11 @@ impl ReplyParser {
         let newline = buffer[self.searched..].iter().position(|byte| *byte == b'\n');
         let Some(newline) = newline.map(|offset| self.searched + offset) else {
             self.searched = buffer.len();
-            self.within_bytes(buffer.len())?;
+            self.check_size(buffer.len())?;
             return Err(Stop::Incomplete);
         };
         self.searched = 0;
-        self.count(newline + 1)?;
+        self.count_bytes(newline + 1)?;
         let line = buffer.split_to(newline + 1).freeze();
         let [_, text @ .., b'\r', b'\n'] = &line[..] else {
             return Err(ReplyError::Malformed(kind).into());
@@ -202,7 +202,7 @@ impl ReplyParser {
         Ok(Some(match kind {
             b'+' => Reply::Simple(text),
             b'-' => Reply::Error(text),
-            b':' => Reply::Integer(parse_plus(&text).ok_or(ReplyError::Malformed(kind))?),
+            b':' => Reply::Integer(parse_signed(&text).ok_or(ReplyError::Malformed(kind))?),
             b'_' if text.is_empty() => Reply::Null,
             b'#' if text == "t" => Reply::Boolean(true),
             b'#' if text == "f" => Reply::Boolean(false),
@@ -212,11 +212,11 @@ impl ReplyParser {
             b'$' => return self.begin_string(StringKind::Bulk, kind, &text),
             b'!' => return self.begin_string(StringKind::Error, kind, &text),
             b'=' => return self.begin_string(StringKind::Verbatim, kind, &text),
-            b'*' => return self.begin(AggregateKind::Array, 1, kind, &text),
-            b'%' => return self.begin(AggregateKind::Map, 2, kind, &text),
-            b'~' => return self.begin(AggregateKind::Set, 1, kind, &text),
-            b'>' => return self.begin(AggregateKind::Push, 1, kind, &text),
-            b'|' => return self.begin(AggregateKind::Attribute, 2, kind, &text),
+            b'*' => return self.begin_aggregate(AggregateKind::Array, 1, kind, &text),
+            b'%' => return self.begin_aggregate(AggregateKind::Map, 2, kind, &text),
+            b'~' => return self.begin_aggregate(AggregateKind::Set, 1, kind, &text),
+            b'>' => return self.begin_aggregate(AggregateKind::Push, 1, kind, &text),
+            b'|' => return self.begin_aggregate(AggregateKind::Attribute, 2, kind, &text),
             _ => return Err(ReplyError::Malformed(kind).into()),
         }))
     }
@@ -229,7 +229,7 @@ impl ReplyParser {
     ) -> Result<Option<Reply>, Stop> {
         let len = parse_length(text).ok_or(ReplyError::Malformed(byte))?;
         // Reject an oversized string before its bytes arrive.
-        self.within_bytes(len)?;
+        self.check_size(len)?;
         self.string = Some((kind, len));
         Ok(None)
     }
@@ -243,7 +243,7 @@ impl ReplyParser {
         if buffer.len() < len + 2 {
             return Err(Stop::Incomplete);
         }
-        self.count(len + 2)?;
+        self.count_bytes(len + 2)?;
         self.string = None;
         let mut text = buffer.split_to(len).freeze();
         let end = buffer.split_to(2);
@@ -261,7 +261,7 @@ impl ReplyParser {
         })
     }
 
-    fn begin(
+    fn begin_aggregate(
         &mut self,
         kind: AggregateKind,
         items_per_entry: usize,
@@ -286,7 +286,7 @@ impl ReplyParser {
     }
 
     /// Adds a complete element to its parent. Returns the top-level reply if that completes it.
-    fn close(&mut self, mut reply: Reply) -> Option<Reply> {
+    fn push_element(&mut self, mut reply: Reply) -> Option<Reply> {
         loop {
             let Some(parent) = self.open.last_mut() else { return Some(reply) };
             if parent.kind != AggregateKind::Attribute {
@@ -304,21 +304,21 @@ impl ReplyParser {
         match self.open.last() {
             Some(open) if open.missing == 0 && self.string.is_none() => {
                 let reply = self.open.pop()?.finish()?;
-                self.close(reply)
+                self.push_element(reply)
             }
             _ => None,
         }
     }
 
-    fn within_bytes(&self, extra_bytes: usize) -> Result<(), Stop> {
+    fn check_size(&self, extra_bytes: usize) -> Result<(), Stop> {
         match self.bytes.saturating_add(extra_bytes) > self.limits.bytes_max {
             true => Err(ReplyError::TooManyBytes.into()),
             false => Ok(()),
         }
     }
 
-    fn count(&mut self, bytes: usize) -> Result<(), Stop> {
-        self.within_bytes(bytes)?;
+    fn count_bytes(&mut self, bytes: usize) -> Result<(), Stop> {
+        self.check_size(bytes)?;
         self.bytes += bytes;
         Ok(())
     }
@@ -347,7 +347,7 @@ fn parse_length(text: &[u8]) -> Option<usize> {
 }
 
 /// Parses an integer with the optional plus sign that RESP allows.
-fn parse_plus(text: &[u8]) -> Option<i64> {
+fn parse_signed(text: &[u8]) -> Option<i64> {
     match text {
         [b'+', digits @ ..] if !digits.starts_with(b"-") => parse_integer(digits),
         text => parse_integer(text),

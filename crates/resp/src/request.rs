@@ -73,12 +73,12 @@ pub struct RequestParser {
     unauthenticated: bool,
     state: ParserState,
     /// The offset up to which headers and complete arguments have been parsed.
-    at: usize,
+    pos: usize,
     /// The offset up to which the current line has no terminator. Invariant: `at <= searched`, or
     /// it is unused.
     searched: usize,
     /// The buffer positions of the arguments parsed so far.
-    found: Vec<Span>,
+    spans: Vec<Span>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -113,7 +113,7 @@ impl From<ProtocolError> for Stop {
 }
 
 /// The span list capacity retained between requests. A larger list is freed.
-const SPANS_KEPT_MAX: usize = 1024;
+const SPANS_RETAINED_MAX: usize = 1024;
 
 impl RequestParser {
     /// Creates a parser for a new stream, whose client is initially treated as authenticated.
@@ -132,7 +132,7 @@ impl RequestParser {
     /// limits, but the client controls it, so reserve only a bounded part.
     pub fn bytes_missing(&self, buffer: &[u8]) -> usize {
         match self.state {
-            ParserState::Body { len, .. } => (self.at + len + 2).saturating_sub(buffer.len()),
+            ParserState::Body { len, .. } => (self.pos + len + 2).saturating_sub(buffer.len()),
             _ => 0,
         }
     }
@@ -164,14 +164,14 @@ impl RequestParser {
                 ParserState::Failed(error) => return Err(error.into()),
             }
             if let ParserState::Header { missing: 0 } = self.state {
-                self.take(buffer, args);
+                self.split_request(buffer, args);
             }
         }
         Ok(())
     }
 
     fn array_header(&mut self, buffer: &[u8]) -> Result<(), Stop> {
-        let (count, next) = self.number(buffer, ProtocolError::MultibulkCountTooBig)?;
+        let (count, next) = self.parse_header(buffer, ProtocolError::MultibulkCountTooBig)?;
         let count = count.ok_or(ProtocolError::InvalidMultibulkLength)?;
         // A negative count is an empty request.
         let missing = usize::try_from(count.max(0)).unwrap_or(usize::MAX);
@@ -181,18 +181,18 @@ impl RequestParser {
         if self.unauthenticated && missing > UNAUTHENTICATED_ARGS_MAX {
             return Err(ProtocolError::UnauthenticatedMultibulkLength.into());
         }
-        self.go_to(next, ParserState::Header { missing });
+        self.transition(next, ParserState::Header { missing });
         Ok(())
     }
 
     fn bulk_header(&mut self, buffer: &[u8], missing: usize) -> Result<(), Stop> {
-        match buffer.get(self.at) {
+        match buffer.get(self.pos) {
             Some(b'$') => {}
             // Redis checks the type only once the line is complete, but returns the same error.
             Some(other) => return Err(ProtocolError::ExpectedBulk(*other).into()),
             None => return Err(Stop::Incomplete),
         }
-        let (len, next) = self.number(buffer, ProtocolError::BulkCountTooBig)?;
+        let (len, next) = self.parse_header(buffer, ProtocolError::BulkCountTooBig)?;
         let len = len
             .and_then(|len| usize::try_from(len).ok())
             .filter(|len| *len <= self.limits.bulk_bytes_max)
@@ -200,9 +200,9 @@ impl RequestParser {
         if self.unauthenticated && len > UNAUTHENTICATED_BULK_BYTES_MAX {
             return Err(ProtocolError::UnauthenticatedBulkLength.into());
         }
-        self.go_to(next, ParserState::Body { missing, len });
+        self.transition(next, ParserState::Body { missing, len });
         // Reject an oversized request before its bytes arrive.
-        if self.at + len + 2 > self.limits.request_bytes_max {
+        if self.pos + len + 2 > self.limits.request_bytes_max {
             return Err(ProtocolError::RequestTooBig.into());
         }
         Ok(())
@@ -210,11 +210,11 @@ impl RequestParser {
 
     fn bulk_body(&mut self, buffer: &[u8], missing: usize, len: usize) -> Result<(), Stop> {
         // Like Redis, skip the two terminator bytes without checking them.
-        if buffer.len() < self.at + len + 2 {
+        if buffer.len() < self.pos + len + 2 {
             return Err(Stop::Incomplete);
         }
-        self.found.push(Span { start: self.at, len });
-        self.go_to(self.at + len + 2, ParserState::Header { missing: missing - 1 });
+        self.spans.push(Span { start: self.pos, len });
+        self.transition(self.pos + len + 2, ParserState::Header { missing: missing - 1 });
         Ok(())
     }
 
@@ -224,7 +224,7 @@ impl RequestParser {
         };
         let line = buffer.split_to(end).freeze();
         buffer.advance(1);
-        self.restart();
+        self.reset();
         let line = match line.last() {
             Some(b'\r') => line.slice(..end - 1),
             _ => line,
@@ -234,7 +234,7 @@ impl RequestParser {
 
     /// Parses the header line at `at`, whose first byte is its type. Returns its number, or `None`
     /// if that is invalid, and the offset after the line.
-    fn number(
+    fn parse_header(
         &mut self,
         buffer: &[u8],
         too_long: ProtocolError,
@@ -243,7 +243,7 @@ impl RequestParser {
         match end {
             // Like Redis, accept any byte in place of the line feed.
             Some(end) if end + 1 < buffer.len() => {
-                Ok((parse_integer(&buffer[self.at + 1..end]), end + 2))
+                Ok((parse_integer(&buffer[self.pos + 1..end]), end + 2))
             }
             _ => Err(Stop::Incomplete),
         }
@@ -256,36 +256,36 @@ impl RequestParser {
         byte: u8,
         too_long: ProtocolError,
     ) -> Result<Option<usize>, Stop> {
-        let from = self.searched.max(self.at);
+        let from = self.searched.max(self.pos);
         let end = buffer[from..].iter().position(|b| *b == byte).map(|offset| from + offset);
         let line_end = end.unwrap_or(buffer.len());
-        if line_end - self.at > self.limits.line_bytes_max {
+        if line_end - self.pos > self.limits.line_bytes_max {
             return Err(too_long.into());
         }
         self.searched = line_end;
         Ok(end)
     }
 
-    fn go_to(&mut self, pos: usize, state: ParserState) {
-        self.at = pos;
+    fn transition(&mut self, pos: usize, state: ParserState) {
+        self.pos = pos;
         self.state = state;
     }
 
     /// Splits a complete request off the buffer, and slices its arguments.
-    fn take(&mut self, buffer: &mut BytesMut, args: &mut Vec<Bytes>) {
-        let request = buffer.split_to(self.at).freeze();
+    fn split_request(&mut self, buffer: &mut BytesMut, args: &mut Vec<Bytes>) {
+        let request = buffer.split_to(self.pos).freeze();
         args.extend(
-            self.found.drain(..).map(|Span { start, len }| request.slice(start..start + len)),
+            self.spans.drain(..).map(|Span { start, len }| request.slice(start..start + len)),
         );
-        self.restart();
+        self.reset();
     }
 
-    fn restart(&mut self) {
+    fn reset(&mut self) {
         self.state = ParserState::Start;
-        self.at = 0;
+        self.pos = 0;
         self.searched = 0;
-        if self.found.capacity() > SPANS_KEPT_MAX {
-            self.found = Vec::new();
+        if self.spans.capacity() > SPANS_RETAINED_MAX {
+            self.spans = Vec::new();
         }
     }
 }

@@ -18,7 +18,7 @@
 use std::ops::Range;
 
 /// The number of task failures after which probing starts, if bad records may be skipped.
-pub(crate) const FAILURES_BEFORE: u16 = 2;
+pub(crate) const FAILURES_BEFORE_PROBING: u16 = 2;
 /// The maximum number of bad records per task. One more fails the job.
 pub const SKIPPED_MAX: usize = 100;
 
@@ -42,13 +42,13 @@ enum Control {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
     /// The search continues with [`Bisect::next`].
-    Again,
+    Continue,
     /// This record makes user code fail.
     Bad(u64),
     /// No bad record was found.
-    Innocent,
+    NoBadRecord,
     /// User code fails on any input.
-    Always,
+    AlwaysFails,
 }
 
 impl Bisect {
@@ -78,24 +78,24 @@ impl Bisect {
     }
 
     /// Records the result of the probe from [`Bisect::next`].
-    pub(crate) fn probed(&mut self, failed: bool) -> Step {
+    pub(crate) fn record_result(&mut self, failed: bool) -> Step {
         let probe = self.next();
         if self.control != Control::Passed {
             self.control = match (self.control, failed) {
                 (Control::NoRecord, true) => Control::Last,
                 (Control::Last, true) => Control::First,
-                (_, true) => return Step::Always,
+                (_, true) => return Step::AlwaysFails,
                 (_, false) => Control::Passed,
             };
-            return Step::Again;
+            return Step::Continue;
         }
         match (failed, probe == self.suspects) {
             (true, true) => return Step::Bad(probe.start),
-            (false, true) => return Step::Innocent,
+            (false, true) => return Step::NoBadRecord,
             (true, false) => self.suspects = probe,
             (false, false) => self.suspects.start = probe.end,
         }
-        Step::Again
+        Step::Continue
     }
 }
 
@@ -108,8 +108,8 @@ mod tests {
         let mut bisect = Bisect::new(suspects).expect("there are suspects");
         for probes in 1.. {
             let failed = bisect.next().any(&fails);
-            match bisect.probed(failed) {
-                Step::Again => {}
+            match bisect.record_result(failed) {
+                Step::Continue => {}
                 step => return (step, probes),
             }
         }
@@ -124,7 +124,7 @@ mod tests {
             let suspects = start..start + length;
             let first = suspects.clone().find(|record| bad.contains(record));
             let (step, probes) = search(suspects, |record| bad.contains(&record));
-            prop_assert_eq!(step, first.map_or(Step::Innocent, Step::Bad));
+            prop_assert_eq!(step, first.map_or(Step::NoBadRecord, Step::Bad));
             prop_assert!(probes <= length.ilog2() + 2, "{} probes for {}", probes, length);
         }
     }
@@ -134,14 +134,14 @@ mod tests {
         let search = |fails: &dyn Fn(&Range<u64>) -> bool| {
             let mut bisect = Bisect::new(0..1_000_000).expect("suspects").with_control();
             for probes in 1.. {
-                match bisect.probed(fails(&bisect.next())) {
-                    Step::Again => {}
+                match bisect.record_result(fails(&bisect.next())) {
+                    Step::Continue => {}
                     step => return (step, probes),
                 }
             }
             unreachable!("the search ends")
         };
-        assert_eq!(search(&|_| true), (Step::Always, 3));
+        assert_eq!(search(&|_| true), (Step::AlwaysFails, 3));
         // User code that fails on empty input, and on one specific record.
         for bad in [0, 7, 999_999] {
             let (step, probes) = search(&|records| records.is_empty() || records.contains(&bad));
@@ -153,15 +153,15 @@ mod tests {
     #[test]
     fn single_suspect_is_probed_alone() {
         assert_eq!(search(7..8, |_| true), (Step::Bad(7), 1));
-        assert_eq!(search(7..8, |_| false), (Step::Innocent, 1));
+        assert_eq!(search(7..8, |_| false), (Step::NoBadRecord, 1));
         assert_eq!(Bisect::new(7..7), None);
     }
 
     #[test]
     fn last_suspect_is_probed_before_blame() {
         let mut bisect = Bisect::new(0..2).expect("two");
-        assert_eq!(bisect.probed(false), Step::Again);
+        assert_eq!(bisect.record_result(false), Step::Continue);
         assert_eq!(bisect.next(), 1..2);
-        assert_eq!(bisect.probed(false), Step::Innocent);
+        assert_eq!(bisect.record_result(false), Step::NoBadRecord);
     }
 }

@@ -20,7 +20,7 @@ impl Counters {
     /// Adds `amount`, saturating on overflow. Returns false if the counter was dropped because
     /// there are too many.
     pub fn add(&mut self, group: &str, name: &str, amount: i64) -> bool {
-        let key = (cut(group).to_owned(), cut(name).to_owned());
+        let key = (truncate_name(group).to_owned(), truncate_name(name).to_owned());
         if let Some(sum) = self.0.get_mut(&key) {
             *sum = sum.saturating_add(amount);
             return true;
@@ -41,7 +41,10 @@ impl Counters {
 
     /// Returns a counter's value, or 0 if it does not exist.
     pub fn get(&self, group: &str, name: &str) -> i64 {
-        self.0.get(&(cut(group).to_owned(), cut(name).to_owned())).copied().unwrap_or(0)
+        self.0
+            .get(&(truncate_name(group).to_owned(), truncate_name(name).to_owned()))
+            .copied()
+            .unwrap_or(0)
     }
 
     /// Iterates over group, name and value, in order.
@@ -61,7 +64,7 @@ impl Counters {
 }
 
 /// Truncates a name to the length limit, at a character boundary.
-fn cut(text: &str) -> &str {
+fn truncate_name(text: &str) -> &str {
     let mut end = text.len().min(NAME_BYTES_MAX);
     while !text.is_char_boundary(end) {
         end -= 1;

@@ -25,7 +25,7 @@ impl Default for Durations {
 impl Durations {
     pub(crate) fn add(&mut self, duration: Duration) {
         let last = self.buckets.len().saturating_sub(1);
-        if let Some(bucket) = self.buckets.get_mut(bucket_of(duration).min(last)) {
+        if let Some(bucket) = self.buckets.get_mut(bucket_index(duration).min(last)) {
             *bucket = bucket.saturating_add(1);
             self.count += 1;
         }
@@ -44,7 +44,7 @@ impl Durations {
         for (index, bucket) in self.buckets.iter().enumerate() {
             seen += u64::from(*bucket);
             if seen >= half && seen > 0 {
-                return Some(end_of(index).min(self.longest));
+                return Some(bucket_end(index).min(self.longest));
             }
         }
         None
@@ -52,7 +52,7 @@ impl Durations {
 }
 
 /// Returns a duration's bucket: one per millisecond below 8 ms, then [`STEPS`] per power of two.
-fn bucket_of(duration: Duration) -> usize {
+fn bucket_index(duration: Duration) -> usize {
     let millis = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     let steps = u64::from(STEPS);
     if millis < steps {
@@ -63,7 +63,7 @@ fn bucket_of(duration: Duration) -> usize {
     (u64::from(doublings + 1) * steps + step) as usize
 }
 
-fn end_of(bucket: usize) -> Duration {
+fn bucket_end(bucket: usize) -> Duration {
     let (bucket, steps) = (bucket as u64, u64::from(STEPS));
     if bucket < steps {
         return Duration::from_millis(bucket + 1);

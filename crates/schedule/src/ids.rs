@@ -21,23 +21,23 @@ impl fmt::Debug for JobId {
 
 /// The error from parsing an invalid [`JobId`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct NotAJob;
+pub struct ParseJobIdError;
 
-impl fmt::Display for NotAJob {
+impl fmt::Display for ParseJobIdError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("expected a job id like 1-0a1b2c3d")
     }
 }
 
-impl std::error::Error for NotAJob {}
+impl std::error::Error for ParseJobIdError {}
 
 impl std::str::FromStr for JobId {
-    type Err = NotAJob;
+    type Err = ParseJobIdError;
 
-    fn from_str(text: &str) -> Result<Self, NotAJob> {
-        let (high, low) = text.split_once('-').ok_or(NotAJob)?;
-        let high = u32::from_str_radix(high, 16).map_err(|_| NotAJob)?;
-        let low = u32::from_str_radix(low, 16).map_err(|_| NotAJob)?;
+    fn from_str(text: &str) -> Result<Self, ParseJobIdError> {
+        let (high, low) = text.split_once('-').ok_or(ParseJobIdError)?;
+        let high = u32::from_str_radix(high, 16).map_err(|_| ParseJobIdError)?;
+        let low = u32::from_str_radix(low, 16).map_err(|_| ParseJobIdError)?;
         Ok(Self(u64::from(high) << 32 | u64::from(low)))
     }
 }
@@ -153,7 +153,7 @@ mod tests {
             assert_eq!(JobId(number).to_string().parse(), Ok(JobId(number)));
         }
         for text in ["", "1", "-", "1-x", "1-2-3", "100000000-1"] {
-            assert_eq!(text.parse::<JobId>(), Err(NotAJob), "{text}");
+            assert_eq!(text.parse::<JobId>(), Err(ParseJobIdError), "{text}");
         }
     }
 }

@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use kontiki_types::Instant;
 
 use crate::task::Tasks;
-use crate::worker::cut;
+use crate::worker::truncate;
 use crate::{AttemptId, Counters, JobId, JobSpec, Outcome, Phase, Task, TaskId, WorkerId};
 
 /// The number of most recent errors retained per job.
-const ERRORS_KEPT: usize = 20;
+const ERRORS_MAX: usize = 20;
 /// The byte length to which error messages are truncated.
 pub const ERROR_BYTES_MAX: usize = 8 << 10;
 
@@ -26,8 +26,8 @@ pub(crate) struct Job {
     pub(crate) worker_failures: BTreeMap<WorkerId, u32>,
     pub(crate) errors: VecDeque<TaskError>,
     /// The failed attempts, which a delayed heartbeat must not revive.
-    pub(crate) given_up: BTreeSet<AttemptId>,
-    pub(crate) submitted: Instant,
+    pub(crate) failed_attempts: BTreeSet<AttemptId>,
+    pub(crate) submitted_at: Instant,
     pub(crate) ended: Option<(Outcome, Instant)>,
     /// The grants issued before a coordinator restart, with the time until which they may be in
     /// use.
@@ -59,8 +59,8 @@ impl Job {
             counters: Counters::new(),
             worker_failures: BTreeMap::new(),
             errors: VecDeque::new(),
-            given_up: BTreeSet::new(),
-            submitted: now,
+            failed_attempts: BTreeSet::new(),
+            submitted_at: now,
             ended: None,
             old_grants: BTreeMap::new(),
         }
@@ -104,15 +104,15 @@ impl Job {
     }
 
     pub(crate) fn record_error(&mut self, mut error: TaskError) {
-        error.error.truncate(cut(&error.error, ERROR_BYTES_MAX).len());
-        if self.errors.len() == ERRORS_KEPT {
+        error.error.truncate(truncate(&error.error, ERROR_BYTES_MAX).len());
+        if self.errors.len() == ERRORS_MAX {
             self.errors.pop_front();
         }
         self.errors.push_back(error);
     }
 
     /// Adds an attempt's counters to the job's, unless the task was already counted.
-    pub(crate) fn count(&mut self, task: TaskId, counters: &Counters) {
+    pub(crate) fn add_counters(&mut self, task: TaskId, counters: &Counters) {
         if self.tasks_mut(task.phase).count_once(task.number) {
             self.counters.merge(counters);
         }
@@ -124,6 +124,6 @@ impl Job {
         self.spec.payload = Vec::new();
         self.outputs = Vec::new();
         self.old_grants.clear();
-        self.given_up.clear();
+        self.failed_attempts.clear();
     }
 }

@@ -61,7 +61,9 @@ mod worker;
 
 pub use config::{Config, JobSpec, SLOTS_MAX, TASKS_MAX};
 pub use counters::{COUNTERS_MAX, Counters, NAME_BYTES_MAX};
-pub use ids::{AttemptId, AttemptRef, JobId, NotAJob, Phase, TaskId, WorkerEpoch, WorkerId};
+pub use ids::{
+    AttemptId, AttemptRef, JobId, ParseJobIdError, Phase, TaskId, WorkerEpoch, WorkerId,
+};
 pub use job::{ERROR_BYTES_MAX, TaskError};
 pub use outcome::Outcome;
 pub use output::{Assignment, Output, Verdict, Work};
@@ -73,8 +75,8 @@ pub use scheduler::{
 };
 pub use task::Counts;
 pub use worker::{
-    Cause, Failure, Heard, Held, Registration, Report, Running, STATUS_BYTES_MAX, Sign,
-    UnknownWorker, cut,
+    Cause, Failure, Heartbeat, HeartbeatReply, HeldOutput, Registration, Report, Running,
+    STATUS_BYTES_MAX, UnknownWorker, truncate,
 };
 
 #[doc(hidden)]

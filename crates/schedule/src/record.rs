@@ -101,17 +101,17 @@ impl Record {
         match self {
             Self::Started { epoch } => {
                 out.kind(STARTED);
-                out.number(u64::from(*epoch));
+                out.varint(u64::from(*epoch));
             }
             Self::Submitted { job, spec } => {
                 out.kind(SUBMITTED);
-                out.number(job.0);
+                out.varint(job.0);
                 out.spec(spec);
             }
             Self::Accepted { attempt, worker, counters } => {
                 out.kind(ACCEPTED);
                 out.attempt(attempt);
-                out.number(worker.0);
+                out.varint(worker.0);
                 out.counters(counters);
             }
             Self::Granted { attempt } => {
@@ -125,14 +125,14 @@ impl Record {
             }
             Self::Ended { job, outcome } => {
                 out.kind(ENDED);
-                out.number(job.0);
+                out.varint(job.0);
                 out.outcome(outcome);
             }
             Self::Counted { job, counters, lost } => {
                 out.kind(COUNTED);
-                out.number(job.0);
+                out.varint(job.0);
                 out.counters(counters);
-                out.number(lost.len() as u64);
+                out.varint(lost.len() as u64);
                 for task in lost {
                     out.task(*task);
                 }
@@ -163,52 +163,52 @@ impl Encoder {
         self.0.push(kind);
     }
 
-    fn number(&mut self, number: u64) {
+    fn varint(&mut self, number: u64) {
         put_varint(&mut self.0, number);
     }
 
     fn bytes(&mut self, bytes: &[u8]) {
-        self.number(bytes.len() as u64);
+        self.varint(bytes.len() as u64);
         self.0.extend_from_slice(bytes);
     }
 
     fn task(&mut self, task: TaskId) {
-        self.number(u64::from(task.number) << 1 | u64::from(task.phase == Phase::Reduce));
+        self.varint(u64::from(task.number) << 1 | u64::from(task.phase == Phase::Reduce));
     }
 
     fn attempt(&mut self, attempt: &AttemptRef) {
-        self.number(attempt.job.0);
+        self.varint(attempt.job.0);
         self.task(attempt.task);
-        self.number(attempt.attempt.0);
+        self.varint(attempt.attempt.0);
     }
 
     fn spec(&mut self, spec: &JobSpec) {
         self.bytes(spec.name.as_bytes());
         for number in [spec.maps, spec.reduces, spec.failures_max, spec.skip_bad_records.into()] {
-            self.number(u64::from(number));
+            self.varint(u64::from(number));
         }
-        self.number(spec.token);
+        self.varint(spec.token);
         self.bytes(&spec.payload);
     }
 
     fn counters(&mut self, counters: &Counters) {
-        self.number(counters.len() as u64);
+        self.varint(counters.len() as u64);
         for (group, name, sum) in counters.iter() {
             self.bytes(group.as_bytes());
             self.bytes(name.as_bytes());
             // Zigzag encoding keeps small numbers of either sign short.
-            self.number((sum << 1 ^ sum >> 63) as u64);
+            self.varint((sum << 1 ^ sum >> 63) as u64);
         }
     }
 
     fn outcome(&mut self, outcome: &Outcome) {
         match outcome {
-            Outcome::Done => self.number(0),
+            Outcome::Done => self.varint(0),
             Outcome::Failed(message) => {
-                self.number(1);
+                self.varint(1);
                 self.bytes(message.as_bytes());
             }
-            Outcome::Cancelled => self.number(2),
+            Outcome::Cancelled => self.varint(2),
         }
     }
 }
@@ -218,11 +218,11 @@ struct Decoder<'a>(ByteReader<'a>);
 impl Decoder<'_> {
     fn record(&mut self, kind: u8) -> Option<Record> {
         Some(match kind {
-            STARTED => Record::Started { epoch: self.small()? },
+            STARTED => Record::Started { epoch: self.varint_u32()? },
             SUBMITTED => Record::Submitted { job: self.job()?, spec: self.spec()? },
             ACCEPTED => Record::Accepted {
                 attempt: self.attempt()?,
-                worker: WorkerId(self.number()?),
+                worker: WorkerId(self.varint()?),
                 counters: self.counters()?,
             },
             GRANTED => Record::Granted { attempt: self.attempt()? },
@@ -238,19 +238,19 @@ impl Decoder<'_> {
     }
 
     /// Reads a varint, and rejects overlong encodings.
-    fn number(&mut self) -> Option<u64> {
+    fn varint(&mut self) -> Option<u64> {
         let start = self.0.position();
         let number = self.0.varint().ok()?;
         let shortest = (number | 1).ilog2() as usize / 7 + 1;
         (self.0.position() - start == shortest).then_some(number)
     }
 
-    fn small(&mut self) -> Option<u32> {
-        u32::try_from(self.number()?).ok()
+    fn varint_u32(&mut self) -> Option<u32> {
+        u32::try_from(self.varint()?).ok()
     }
 
     fn bytes(&mut self) -> Option<&[u8]> {
-        let length = usize::try_from(self.number()?).ok()?;
+        let length = usize::try_from(self.varint()?).ok()?;
         self.0.take(length)
     }
 
@@ -259,51 +259,52 @@ impl Decoder<'_> {
     }
 
     fn job(&mut self) -> Option<JobId> {
-        self.number().map(JobId)
+        self.varint().map(JobId)
     }
 
     fn task(&mut self) -> Option<TaskId> {
-        let number = self.number()?;
+        let number = self.varint()?;
         let phase = if number & 1 == 0 { Phase::Map } else { Phase::Reduce };
         Some(TaskId { phase, number: u32::try_from(number >> 1).ok()? })
     }
 
     fn tasks(&mut self) -> Option<Vec<TaskId>> {
-        let count = self.number()?;
+        let count = self.varint()?;
         // Do not preallocate, since the count is untrusted.
         (0..count).map(|_| self.task()).collect()
     }
 
     fn attempt(&mut self) -> Option<AttemptRef> {
         let (job, task) = (self.job()?, self.task()?);
-        Some(AttemptRef { job, task, attempt: AttemptId(self.number()?) })
+        Some(AttemptRef { job, task, attempt: AttemptId(self.varint()?) })
     }
 
     fn spec(&mut self) -> Option<JobSpec> {
         let name = self.text()?;
-        let (maps, reduces, failures_max) = (self.small()?, self.small()?, self.small()?);
-        let skip_bad_records = match self.small()? {
+        let (maps, reduces, failures_max) =
+            (self.varint_u32()?, self.varint_u32()?, self.varint_u32()?);
+        let skip_bad_records = match self.varint_u32()? {
             0 => false,
             1 => true,
             _ => return None,
         };
-        let token = self.number()?;
+        let token = self.varint()?;
         let payload = self.bytes()?.to_vec();
         Some(JobSpec { name, maps, reduces, failures_max, skip_bad_records, token, payload })
     }
 
     fn counters(&mut self) -> Option<Counters> {
-        let count = self.number()?;
+        let count = self.varint()?;
         let mut counters = Counters::new();
         for _ in 0..count {
-            let (group, name, sum) = (self.text()?, self.text()?, self.number()?);
+            let (group, name, sum) = (self.text()?, self.text()?, self.varint()?);
             counters.add(&group, &name, (sum >> 1) as i64 ^ -((sum & 1) as i64));
         }
         Some(counters)
     }
 
     fn outcome(&mut self) -> Option<Outcome> {
-        Some(match self.number()? {
+        Some(match self.varint()? {
             0 => Outcome::Done,
             1 => Outcome::Failed(self.text()?),
             2 => Outcome::Cancelled,

@@ -28,7 +28,7 @@ pub(crate) struct Task {
     /// The number of attempts that were lost through no known fault of the task.
     pub(crate) losses: u16,
     /// The number of failed fetches of the accepted output.
-    pub(crate) unfetched: u8,
+    pub(crate) fetch_failures: u8,
     /// Whether the job's counters include an attempt of this task.
     pub(crate) counted: bool,
 }
@@ -143,7 +143,7 @@ impl Tasks {
         if task.accepted.replace((attempt, worker)).is_none() {
             self.done += 1;
         }
-        task.unfetched = 0;
+        task.fetch_failures = 0;
         self.waiting.remove(&number);
         self.searches.remove(&number);
         std::mem::take(&mut task.running)

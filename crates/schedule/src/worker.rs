@@ -12,19 +12,19 @@ use crate::{AttemptId, AttemptRef, Counters, WorkerEpoch, WorkerId};
 pub struct Registration {
     /// The worker's identity and running attempts. Its epoch must never decrease between
     /// registrations.
-    pub sign: Sign,
+    pub sign: Heartbeat,
     /// The address at which it serves map output.
     pub address: String,
     /// The number of attempts that it can run concurrently, from 1 to
     /// [`SLOTS_MAX`](crate::SLOTS_MAX).
     pub slots: u32,
     /// All map outputs that it holds, including those from earlier epochs.
-    pub held: Vec<Held>,
+    pub held: Vec<HeldOutput>,
 }
 
 /// A map output on a worker's disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Held {
+pub struct HeldOutput {
     /// The attempt that produced it.
     pub attempt: AttemptRef,
     /// The attempt's counters.
@@ -33,7 +33,7 @@ pub struct Held {
 
 /// A heartbeat, which is also part of every registration and pull.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Sign {
+pub struct Heartbeat {
     /// The worker's id.
     pub worker: WorkerId,
     /// The worker's epoch, which increases with every restart.
@@ -63,7 +63,7 @@ pub struct Running {
 pub const STATUS_BYTES_MAX: usize = 256;
 
 /// Truncates `text` to at most `bytes_max` bytes, at a character boundary.
-pub fn cut(text: &str, bytes_max: usize) -> &str {
+pub fn truncate(text: &str, bytes_max: usize) -> &str {
     let mut end = text.len().min(bytes_max);
     while !text.is_char_boundary(end) {
         end -= 1;
@@ -73,7 +73,7 @@ pub fn cut(text: &str, bytes_max: usize) -> &str {
 
 /// The immediate reply to a heartbeat, registration or pull.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Heard {
+pub struct HeartbeatReply {
     /// The attempts that are no longer needed. The worker should cancel them or delete their
     /// output.
     pub cancel: Vec<AttemptRef>,
@@ -141,15 +141,15 @@ pub enum Cause {
 /// A registered worker.
 #[derive(Debug)]
 pub(crate) struct Worker {
-    pub(crate) life: WorkerEpoch,
+    pub(crate) epoch: WorkerEpoch,
     pub(crate) address: String,
     pub(crate) slots: u32,
     pub(crate) sequence: u64,
     pub(crate) lease_until: Instant,
-    pub(crate) registered: Instant,
+    pub(crate) registered_at: Instant,
     pub(crate) running: BTreeSet<AttemptId>,
     /// The sequence number of its latest pull, whether answered or not.
-    pub(crate) pulled: u64,
+    pub(crate) last_pull: u64,
     pub(crate) pull: Option<Pull>,
     pub(crate) done: u64,
     pub(crate) failed: u64,
@@ -165,15 +165,15 @@ pub(crate) struct Pull {
 /// A running attempt.
 #[derive(Debug)]
 pub(crate) struct Attempt {
-    pub(crate) of: AttemptRef,
+    pub(crate) id: AttemptRef,
     pub(crate) worker: WorkerId,
-    pub(crate) begun: Instant,
+    pub(crate) started_at: Instant,
     pub(crate) lease_until: Instant,
     pub(crate) progress: u64,
     pub(crate) permille: u16,
     pub(crate) status: String,
     /// The time at which `progress` last increased.
-    pub(crate) moved: Instant,
+    pub(crate) progressed_at: Instant,
     /// The pull that this attempt was assigned to, until the worker lists it as running.
     pub(crate) unconfirmed: Option<u64>,
     pub(crate) is_probe: bool,
@@ -187,7 +187,7 @@ impl Attempt {
     pub(crate) fn set_status(&mut self, status: &str) {
         if self.status != status {
             self.status.clear();
-            self.status.push_str(cut(status, STATUS_BYTES_MAX));
+            self.status.push_str(truncate(status, STATUS_BYTES_MAX));
         }
     }
 }

@@ -12,25 +12,25 @@ use kontiki_types::DATABASES;
 use kontiki_types::SplitMix64;
 use mlua::{Lua, MultiValue, Result, Value};
 
-use crate::convert::{Protocol, error, value};
-use crate::failure::{Failure, clipped};
+use crate::convert::{Protocol, error, to_lua};
+use crate::failure::{Failure, truncate_message};
 use crate::memory::Charge;
 use crate::numbers;
 use crate::watchdog::{Stop, Watchdog};
 
 /// The context in which a script's commands execute, apart from the state.
-pub(crate) struct Calls {
+pub(crate) struct CallContext {
     pub(crate) watchdog: Rc<Watchdog>,
     pub(crate) seed: Cell<u64>,
     pub(crate) protocol: Rc<Cell<Protocol>>,
-    pub(crate) only_reads: Cell<bool>,
+    pub(crate) is_read_only: Cell<bool>,
     /// The selected database: the client's, until the script calls `SELECT`.
     pub(crate) database: Cell<u8>,
     /// The user whose ACL rules apply, or `None` for no restrictions.
     pub(crate) user: Rc<RefCell<Option<User>>>,
 }
 
-impl Calls {
+impl CallContext {
     /// Executes a command and returns its reply.
     ///
     /// # Errors
@@ -47,7 +47,7 @@ impl Calls {
         self.watchdog.check()?;
         let mut charge = Charge::new(lua, &self.watchdog);
         let effects = speculation.effect_count();
-        let (reply, was_counted) = match words(args, &mut charge)? {
+        let (reply, was_counted) = match copy_args(args, &mut charge)? {
             Ok(argv) => (self.execute(&argv, speculation)?, true),
             Err(refusal) => (error(refusal.as_bytes()), false),
         };
@@ -59,11 +59,11 @@ impl Calls {
         if let Reply::Error(text) = &reply
             && raises
         {
-            return Err(mlua::Error::external(Failure::Reply(Bytes::copy_from_slice(clipped(
-                text,
-            )))));
+            return Err(mlua::Error::external(Failure::Reply(Bytes::copy_from_slice(
+                truncate_message(text),
+            ))));
         }
-        let value = value(lua, &self.watchdog, &reply, self.protocol.get())?;
+        let value = to_lua(lua, &self.watchdog, &reply, self.protocol.get())?;
         if let (Reply::Error(_), Value::Table(table)) = (&reply, &value)
             && was_counted
         {
@@ -76,7 +76,7 @@ impl Calls {
     /// Executes a command. Fails if it needs a key of another group, so that the script is rerun
     /// with that key.
     fn execute(&self, argv: &[Bytes], speculation: &mut Speculation<'_>) -> Result<Reply> {
-        let entry = match find(argv) {
+        let entry = match resolve_command(argv) {
             Ok(entry) => entry,
             Err(refusal) => return Ok(error(refusal.as_bytes())),
         };
@@ -92,7 +92,7 @@ impl Calls {
             };
             return Ok(error(format!("ERR The user executing the script {reason}").as_bytes()));
         }
-        if self.only_reads.get() && entry.may_write() {
+        if self.is_read_only.get() && entry.may_write() {
             return Ok(error(b"ERR Write commands are not allowed from read-only scripts."));
         }
         if blocks(entry, argv) {
@@ -102,20 +102,25 @@ impl Calls {
         }
         self.watchdog.called(self.database.get(), argv);
         if entry.is_local() {
-            return Ok(self.local(entry, argv, speculation));
+            return Ok(self.execute_local(entry, argv, speculation));
         }
         let command = match parse_in(self.database.get(), argv, self.random()) {
             Ok(command) => command,
             Err(reply) => return Ok(reply),
         };
-        if speculation.lacks_keys_of(&command) {
+        if speculation.record_missing_keys(&command) {
             return Err(self.watchdog.stop(Stop::With(Bytes::new())));
         }
-        Ok(speculation.carry_out(&command))
+        Ok(speculation.execute_command(&command))
     }
 
     /// Executes a command that accesses no keys.
-    fn local(&self, entry: &Entry, argv: &[Bytes], speculation: &mut Speculation<'_>) -> Reply {
+    fn execute_local(
+        &self,
+        entry: &Entry,
+        argv: &[Bytes],
+        speculation: &mut Speculation<'_>,
+    ) -> Reply {
         if let Err(refusal) = kontiki_kv::table::check_local_limits(entry, argv) {
             return refusal;
         }
@@ -135,7 +140,7 @@ impl Calls {
                     payload: payload.clone(),
                 };
                 let receivers = self.watchdog.receivers(&message);
-                speculation.say(message);
+                speculation.publish(message);
                 Reply::Integer(receivers as i64)
             }
             ("command|count", _) => Reply::Integer(kontiki_kv::table::all().count() as i64),
@@ -186,7 +191,7 @@ fn is_any(word: &[u8], names: &[&str]) -> bool {
 ///
 /// # Errors
 /// The script was stopped.
-pub(crate) fn words(
+pub(crate) fn copy_args(
     args: &MultiValue,
     charge: &mut Charge<'_>,
 ) -> Result<std::result::Result<Vec<Bytes>, &'static str>> {
@@ -197,7 +202,7 @@ pub(crate) fn words(
     charge.add_output(args.iter().map(|arg| size_of::<Bytes>() + length(arg)).sum())?;
     let word = |arg: &Value| match arg {
         Value::String(text) => Ok(Bytes::copy_from_slice(&text.as_bytes())),
-        Value::Integer(number) => Ok(numbers::whole(*number, 17).into()),
+        Value::Integer(number) => Ok(numbers::format_integer(*number, 17).into()),
         Value::Number(number) => Ok(numbers::format(*number, 17).into()),
         _ => Err("ERR Lua redis lib command arguments must be strings or integers"),
     };
@@ -205,7 +210,7 @@ pub(crate) fn words(
 }
 
 /// Looks up the command, and checks its arity and that scripts may call it.
-fn find(argv: &[Bytes]) -> std::result::Result<&'static Entry, &'static str> {
+fn resolve_command(argv: &[Bytes]) -> std::result::Result<&'static Entry, &'static str> {
     const UNKNOWN: &str = "ERR Unknown Redis command called from script";
     const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
     let entry = argv.first().and_then(|name| lookup(name)).ok_or(UNKNOWN)?;

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use kontiki_kv::Reply;
 use mlua::{Lua, LuaString, Result, Table, Value};
 
-use crate::failure::{clipped, refuse};
+use crate::failure::{reply_error, truncate_message};
 use crate::memory::Charge;
 use crate::numbers;
 use crate::watchdog::Watchdog;
@@ -21,16 +21,16 @@ pub(crate) enum Protocol {
 
 /// Returns an error reply with this text.
 pub(crate) fn error(text: &[u8]) -> Reply {
-    Reply::Error(line(text))
+    Reply::Error(single_line(text))
 }
 
 /// Replaces line breaks with spaces.
-fn line(text: &[u8]) -> Bytes {
+fn single_line(text: &[u8]) -> Bytes {
     text.iter().map(|&byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { byte }).collect()
 }
 
 /// Converts a reply to a Lua value.
-pub(crate) fn value(
+pub(crate) fn to_lua(
     lua: &Lua,
     watchdog: &Watchdog,
     reply: &Reply,
@@ -47,7 +47,7 @@ pub(crate) fn value(
     let list = |items: &mut dyn Iterator<Item = &Reply>| {
         let table = lua.create_table()?;
         for (index, item) in items.enumerate() {
-            table.raw_set(index + 1, value(lua, watchdog, item, protocol)?)?;
+            table.raw_set(index + 1, to_lua(lua, watchdog, item, protocol)?)?;
         }
         Ok(Value::Table(table))
     };
@@ -82,7 +82,7 @@ pub(crate) fn value(
         Reply::Set(items) if is_resp3 => {
             let set = lua.create_table()?;
             for item in items {
-                set.raw_set(value(lua, watchdog, item, protocol)?, true)?;
+                set.raw_set(to_lua(lua, watchdog, item, protocol)?, true)?;
             }
             tagged("set", Value::Table(set))
         }
@@ -91,8 +91,8 @@ pub(crate) fn value(
             let map = lua.create_table()?;
             for (key, item) in pairs {
                 map.raw_set(
-                    value(lua, watchdog, key, protocol)?,
-                    value(lua, watchdog, item, protocol)?,
+                    to_lua(lua, watchdog, key, protocol)?,
+                    to_lua(lua, watchdog, item, protocol)?,
                 )?;
             }
             tagged("map", Value::Table(map))
@@ -118,25 +118,25 @@ pub(crate) fn value(
 /// # Errors
 /// The script was stopped, or the value is nested too deeply.
 pub(crate) fn reply(value: &Value, protocol: Protocol, charge: &mut Charge<'_>) -> Result<Reply> {
-    Replies { protocol, charge }.reply(value, 0)
+    ReplyConverter { protocol, charge }.reply(value, 0)
 }
 
-struct Replies<'a, 'b> {
+struct ReplyConverter<'a, 'b> {
     protocol: Protocol,
     charge: &'a mut Charge<'b>,
 }
 
-impl Replies<'_, '_> {
+impl ReplyConverter<'_, '_> {
     fn reply(&mut self, value: &Value, depth: usize) -> Result<Reply> {
         if depth > DEPTH_MAX {
-            return Err(refuse("ERR reached lua stack limit"));
+            return Err(reply_error("ERR reached lua stack limit"));
         }
         // The element's slot, in a vector that grows by doubling from a capacity of four.
         self.charge.add(size_of::<Reply>() * if value.is_table() { 4 } else { 2 })?;
         Ok(match value {
             Value::String(text) => Reply::Bulk(self.copy(text, Bytes::copy_from_slice)?),
             Value::Integer(number) => Reply::Integer(*number),
-            Value::Number(number) => Reply::Integer(numbers::integer(*number)),
+            Value::Number(number) => Reply::Integer(numbers::to_integer(*number)),
             Value::Boolean(value) if self.protocol == Protocol::Resp3 => Reply::Boolean(*value),
             Value::Boolean(true) => Reply::Integer(1),
             Value::Table(table) => self.table(table, depth + 1)?,
@@ -154,10 +154,10 @@ impl Replies<'_, '_> {
     fn table(&mut self, table: &Table, depth: usize) -> Result<Reply> {
         let field = |name: &str| table.raw_get::<Value>(name);
         if let Value::String(text) = field("err")? {
-            return self.copy(&text, line).map(Reply::Error);
+            return self.copy(&text, single_line).map(Reply::Error);
         }
         if let Value::String(text) = field("ok")? {
-            return self.copy(&text, line).map(Reply::Status);
+            return self.copy(&text, single_line).map(Reply::Status);
         }
         match field("double")? {
             // Replicas of cluster version 2 cannot decode a double that is NaN.
@@ -167,7 +167,7 @@ impl Replies<'_, '_> {
             _ => {}
         }
         if let Value::String(digits) = field("big_number")? {
-            return self.copy(&digits, line).map(Reply::BigNumber);
+            return self.copy(&digits, single_line).map(Reply::BigNumber);
         }
         if let Value::Table(verbatim) = field("verbatim_string")?
             && let Value::String(text) = verbatim.raw_get("string")?
@@ -196,22 +196,24 @@ impl Replies<'_, '_> {
 }
 
 /// Returns the message of an error produced by `explain`.
-pub(crate) fn cause(value: &Value) -> Vec<u8> {
+pub(crate) fn error_text(value: &Value) -> Vec<u8> {
     let text = match value {
         Value::Table(table) => table.raw_get("err").unwrap_or(Value::Nil),
         other => other.clone(),
     };
-    text.as_string().map_or_else(Vec::new, |text| clipped(&text.as_bytes()).to_vec())
+    text.as_string().map_or_else(Vec::new, |text| truncate_message(&text.as_bytes()).to_vec())
 }
 
 /// Returns the reply for a script that failed with an error produced by `explain`. If set,
 /// `replacement` replaces the error's message.
-pub(crate) fn failure(value: &Value, script: &[u8], replacement: Option<Bytes>) -> Reply {
+pub(crate) fn failure_reply(value: &Value, script: &[u8], replacement: Option<Bytes>) -> Reply {
     let table = match (value, &replacement) {
         (Value::Table(table), _) => table,
         // The message handler could not run, for lack of memory or stack.
         (_, Some(text)) => return error(text),
-        (Value::String(text), _) => return error(&[b"ERR ", clipped(&text.as_bytes())].concat()),
+        (Value::String(text), _) => {
+            return error(&[b"ERR ", truncate_message(&text.as_bytes())].concat());
+        }
         _ => return error(b"ERR the script has failed"),
     };
     let field = |name: &str| match table.raw_get::<Value>(name) {

@@ -12,7 +12,7 @@ const MESSAGE_BYTES_MAX: usize = 64 << 10;
 pub(crate) const SANDBOX: &str = "=sandbox";
 
 /// Truncates an error message to `MESSAGE_BYTES_MAX`.
-pub(crate) fn clipped(message: &[u8]) -> &[u8] {
+pub(crate) fn truncate_message(message: &[u8]) -> &[u8] {
     &message[..message.len().min(MESSAGE_BYTES_MAX)]
 }
 
@@ -49,17 +49,17 @@ pub(crate) fn fail(lua: &Lua, text: &str) -> Error {
 
 /// Returns a "bad argument" error in the format of Lua's own functions.
 pub(crate) fn bad_argument(lua: &Lua, number: usize, reason: &str) -> Error {
-    let name = called_as(lua);
+    let name = function_name(lua);
     fail(lua, &format!("bad argument #{number} to '{name}' ({reason})"))
 }
 
 /// Returns the name by which the running function was called.
-fn called_as(lua: &Lua) -> String {
+fn function_name(lua: &Lua) -> String {
     let name = lua.inspect_stack(0, |debug| {
         debug
             .names()
             .name
-            .map(|name| String::from_utf8_lossy(clipped(name.as_bytes())).into_owned())
+            .map(|name| String::from_utf8_lossy(truncate_message(name.as_bytes())).into_owned())
     });
     name.flatten().unwrap_or_else(|| "?".to_owned())
 }
@@ -85,20 +85,22 @@ pub(crate) fn type_name(value: &Value) -> &'static str {
 }
 
 /// Returns an error reply that aborts the script unless it is caught.
-pub(crate) fn refuse(text: &str) -> Error {
+pub(crate) fn reply_error(text: &str) -> Error {
     Error::external(Failure::Reply(Bytes::copy_from_slice(text.as_bytes())))
 }
 
 /// Converts a value raised by a script's callback into an error to propagate.
-pub(crate) fn raised(value: Value) -> Error {
+pub(crate) fn propagate(value: Value) -> Error {
     if let Value::Table(table) = &value
         && let Ok(Value::String(text)) = table.raw_get("err")
     {
-        return Error::external(Failure::Reply(Bytes::copy_from_slice(clipped(&text.as_bytes()))));
+        return Error::external(Failure::Reply(Bytes::copy_from_slice(truncate_message(
+            &text.as_bytes(),
+        ))));
     }
     // Build a fresh error, so that a chain of callbacks does not nest its causes.
     Error::external(match &value {
-        Value::Error(error) => failure(error),
+        Value::Error(error) => unwrap_failure(error),
         other => Failure::Text(String::from_utf8_lossy(&describe(other)).into_owned()),
     })
 }
@@ -106,16 +108,18 @@ pub(crate) fn raised(value: Value) -> Error {
 /// Formats a value for an error message, without calling its metamethods.
 pub(crate) fn describe(value: &Value) -> Vec<u8> {
     match value {
-        Value::String(text) => clipped(&text.as_bytes()).to_vec(),
+        Value::String(text) => truncate_message(&text.as_bytes()).to_vec(),
         Value::Table(table) => format!("table: {:?}", table.to_pointer()).into_bytes(),
         other => other.to_string().unwrap_or_default().into_bytes(),
     }
 }
 
 /// Unwraps the failure inside an `mlua` error.
-pub(crate) fn failure(error: &Error) -> Failure {
+pub(crate) fn unwrap_failure(error: &Error) -> Failure {
     match error {
-        Error::CallbackError { cause, .. } | Error::WithContext { cause, .. } => failure(cause),
+        Error::CallbackError { cause, .. } | Error::WithContext { cause, .. } => {
+            unwrap_failure(cause)
+        }
         Error::ExternalError(other) => match other.downcast_ref::<Failure>() {
             Some(inner) => inner.clone(),
             None => Failure::Text(other.to_string()),

@@ -10,7 +10,7 @@ use mlua::{Lua, LuaString, Result, Table, Value};
 
 use crate::failure::SANDBOX;
 use crate::memory::Charge;
-use crate::{Engine, Task, convert, message, unless_stopped};
+use crate::{Engine, Invocation, convert, error_message, unless_stopped};
 
 /// Capacity of the library cache. The cache is cleared when it is full.
 const LOADED_MAX: usize = 256;
@@ -83,12 +83,12 @@ impl Engine {
     }
 
     /// Returns a library's functions, loading it unless it is cached.
-    pub(crate) fn registered(
+    pub(crate) fn load_library(
         &mut self,
         code: &Bytes,
         speculation: &Speculation<'_>,
     ) -> std::result::Result<Rc<Registered>, Reply> {
-        self.make_room(Some(speculation))?;
+        self.reclaim_memory(Some(speculation))?;
         if let Some(cached) = self.functions.loaded.get(code) {
             return Ok(Rc::clone(cached));
         }
@@ -96,8 +96,9 @@ impl Engine {
         let (_, body) = header(code)?;
         let chunk = self.lua.load(&body[..]).set_name("@user_function");
         let chunk = chunk.set_environment(self.functions.env.clone());
-        let chunk = unless_stopped(self.parse(chunk, body.len()), Some(speculation))?
-            .map_err(|lua_error| error("ERR Error compiling function: ", &message(&lua_error)))?;
+        let chunk = unless_stopped(self.parse(chunk, body.len()), Some(speculation))?.map_err(
+            |lua_error| error("ERR Error compiling function: ", &error_message(&lua_error)),
+        )?;
         let result = self.watchdog.run(None, || self.register(&chunk));
         const FAILED: &str = "ERR Error registering functions: ";
         let registered = match unless_stopped(result, Some(speculation))? {
@@ -105,8 +106,8 @@ impl Engine {
                 return Err(convert::error(b"ERR No functions registered"));
             }
             Ok(Ok(registered)) => Rc::new(registered),
-            Ok(Err(value)) => return Err(error(FAILED, &convert::cause(&value))),
-            Err(lua_error) => return Err(error(FAILED, &message(&lua_error))),
+            Ok(Err(value)) => return Err(error(FAILED, &convert::error_text(&value))),
+            Err(lua_error) => return Err(error(FAILED, &error_message(&lua_error))),
         };
         if self.functions.loaded.len() >= LOADED_MAX {
             self.functions.loaded.clear();
@@ -128,7 +129,7 @@ impl Engine {
         library: &Library,
         speculation: &mut Speculation<'_>,
     ) -> std::result::Result<Reply, Reply> {
-        let registered = self.registered(&library.code, speculation)?;
+        let registered = self.load_library(&library.code, speculation)?;
         let matches_name = |(candidate, _): &&(Function, mlua::Function)| {
             candidate.name.eq_ignore_ascii_case(&call.function)
         };
@@ -150,18 +151,18 @@ impl Engine {
         } else if !only_reads {
             speculation.require_memory()?;
         }
-        let task = Task {
+        let task = Invocation {
             function: callback,
             prepare: &self.functions.prepare_call,
             name: &function.name,
             keys: &call.keys,
             args: &call.args,
-            only_reads,
+            is_read_only: only_reads,
             database: call.database,
             user: &call.user,
             call: Some(call),
         };
-        let (reply, was_interrupted) = self.run_task(&task, speculation);
+        let (reply, was_interrupted) = self.invoke(&task, speculation);
         if was_interrupted {
             // The library's variables may be partly updated, so evict it.
             self.functions.loaded.remove(&library.code);

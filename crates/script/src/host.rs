@@ -7,9 +7,9 @@ use kontiki_kv::table::CommandId;
 use mlua::{Lua, LuaString, MultiValue, Result, Table, Value};
 
 use crate::Watchdog;
-use crate::call::{Calls, words};
+use crate::call::{CallContext, copy_args};
 use crate::convert::Protocol;
-use crate::failure::{Failure, SANDBOX, clipped, describe, failure, refuse};
+use crate::failure::{Failure, SANDBOX, describe, reply_error, truncate_message, unwrap_failure};
 use crate::libraries::{self, Settings};
 use crate::memory::Charge;
 use crate::vm;
@@ -24,24 +24,28 @@ const LOG_BYTES_MAX: usize = 1024;
 const LEVELS_MAX: usize = 256;
 
 /// Builds the `host` table that the sandbox receives.
-pub(crate) fn host(lua: &Lua, calls: &Calls, settings: &Settings) -> Result<Table> {
+pub(crate) fn build_host_table(
+    lua: &Lua,
+    calls: &CallContext,
+    settings: &Settings,
+) -> Result<Table> {
     let host = lua.create_table()?;
     let (freeze, assign) = vm::freeze_and_assign(lua)?;
     host.raw_set("freeze", freeze)?;
     host.raw_set("assign", assign)?;
     host.raw_set("libraries", libraries::all(lua, &calls.watchdog, settings)?)?;
-    host.raw_set("text_of", lua.create_function(text_of)?)?;
+    host.raw_set("text_of", lua.create_function(caught_value)?)?;
     let until_zero = |lua: &Lua, text: LuaString| {
         let text = text.as_bytes();
         lua.create_string(&text[..memchr::memchr(0, &text).unwrap_or(text.len())])
     };
     host.raw_set("until_zero", lua.create_function(until_zero)?)?;
-    host.raw_set("redis", redis(lua, calls)?)?;
+    host.raw_set("redis", build_redis_table(lua, calls)?)?;
     Ok(host)
 }
 
 /// Builds the functions of the `redis` table that can fail.
-fn redis(lua: &Lua, calls: &Calls) -> Result<Table> {
+fn build_redis_table(lua: &Lua, calls: &CallContext) -> Result<Table> {
     let redis = lua.create_table()?;
     redis.raw_set("REDIS_VERSION", VERSION.0)?;
     redis.raw_set("REDIS_VERSION_NUM", VERSION.1)?;
@@ -50,7 +54,7 @@ fn redis(lua: &Lua, calls: &Calls) -> Result<Table> {
             let text = lua.coerce_string(text.clone())?;
             Ok(text.map_or_else(|| sha1_hex(b""), |text| sha1_hex(&text.as_bytes())))
         }
-        _ => Err(refuse("ERR wrong number of arguments")),
+        _ => Err(reply_error("ERR wrong number of arguments")),
     };
     redis.raw_set("sha1hex", lua.create_function(sha1hex)?)?;
     let watchdog = Rc::clone(&calls.watchdog);
@@ -58,37 +62,39 @@ fn redis(lua: &Lua, calls: &Calls) -> Result<Table> {
     let protocol = Rc::clone(&calls.protocol);
     let set = move |_: &Lua, args: MultiValue| {
         if args.len() != 1 {
-            return Err(refuse("ERR redis.setresp() requires one argument."));
+            return Err(reply_error("ERR redis.setresp() requires one argument."));
         }
-        protocol.set(match whole(args.front()) {
+        protocol.set(match to_integer(args.front()) {
             Some(2) => Protocol::Resp2,
             Some(3) => Protocol::Resp3,
-            _ => return Err(refuse("ERR RESP version must be 2 or 3.")),
+            _ => return Err(reply_error("ERR RESP version must be 2 or 3.")),
         });
         Ok(())
     };
     redis.raw_set("setresp", lua.create_function(set)?)?;
     let set = |_: &Lua, args: MultiValue| {
-        const WRONG: &str =
+        const INVALID_FLAGS: &str =
             "ERR Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.";
-        match whole(args.front()) {
-            _ if args.len() != 1 => Err(refuse("ERR redis.set_repl() requires two arguments.")),
+        match to_integer(args.front()) {
+            _ if args.len() != 1 => {
+                Err(reply_error("ERR redis.set_repl() requires two arguments."))
+            }
             Some(0..=3) => Ok(()),
-            _ => Err(refuse(WRONG)),
+            _ => Err(reply_error(INVALID_FLAGS)),
         }
     };
     redis.raw_set("set_repl", lua.create_function(set)?)?;
     let (user, watchdog) = (Rc::clone(&calls.user), Rc::clone(&calls.watchdog));
     let check = move |lua: &Lua, args: MultiValue| {
         if args.is_empty() {
-            return Err(refuse(
+            return Err(reply_error(
                 "ERR Please specify at least one argument for this redis.acl_check_cmd() call",
             ));
         }
         let mut charge = Charge::new(lua, &watchdog);
-        let words = words(&args, &mut charge)?.unwrap_or_default();
+        let words = copy_args(&args, &mut charge)?.unwrap_or_default();
         let Some(entry) = CommandId::of(&words).map(CommandId::entry) else {
-            return Err(refuse("ERR Invalid command passed to redis.acl_check_cmd()"));
+            return Err(reply_error("ERR Invalid command passed to redis.acl_check_cmd()"));
         };
         Ok(user.borrow().as_ref().is_none_or(|user| user.check(entry, &words).is_ok()))
     };
@@ -96,7 +102,7 @@ fn redis(lua: &Lua, calls: &Calls) -> Result<Table> {
     Ok(redis)
 }
 
-fn whole(value: Option<&Value>) -> Option<i64> {
+fn to_integer(value: Option<&Value>) -> Option<i64> {
     match value? {
         Value::Integer(number) => Some(*number),
         Value::Number(number) => Some(*number as i64),
@@ -107,16 +113,16 @@ fn whole(value: Option<&Value>) -> Option<i64> {
 /// Implements `redis.log`.
 fn log(lua: &Lua, watchdog: &Watchdog, args: &MultiValue) -> Result<()> {
     let [level, words @ ..] = args.as_slices().0 else {
-        return Err(refuse("ERR redis.log() requires two arguments or more."));
+        return Err(reply_error("ERR redis.log() requires two arguments or more."));
     };
     if words.is_empty() {
-        return Err(refuse("ERR redis.log() requires two arguments or more."));
+        return Err(reply_error("ERR redis.log() requires two arguments or more."));
     }
-    let Some(level) = whole(Some(level)) else {
-        return Err(refuse("ERR First argument must be a number (log level)."));
+    let Some(level) = to_integer(Some(level)) else {
+        return Err(reply_error("ERR First argument must be a number (log level)."));
     };
     let Ok(level @ 0..=3) = u8::try_from(level) else {
-        return Err(refuse("ERR Invalid debug level."));
+        return Err(reply_error("ERR Invalid debug level."));
     };
     let mut message = Vec::new();
     for (index, word) in words.iter().enumerate() {
@@ -126,12 +132,12 @@ fn log(lua: &Lua, watchdog: &Watchdog, args: &MultiValue) -> Result<()> {
         message.extend(word.as_bytes().iter().take(LOG_BYTES_MAX.saturating_sub(message.len())));
     }
     message.truncate(LOG_BYTES_MAX);
-    watchdog.log(level, escaped(&message));
+    watchdog.log(level, escape_controls(&message));
     Ok(())
 }
 
 /// Escapes line breaks and control characters, to prevent log and terminal injection.
-fn escaped(message: &[u8]) -> String {
+fn escape_controls(message: &[u8]) -> String {
     let mut line = String::with_capacity(message.len());
     for character in String::from_utf8_lossy(message).chars() {
         if character.is_control() || matches!(character, '\u{2028}' | '\u{2029}') {
@@ -144,9 +150,9 @@ fn escaped(message: &[u8]) -> String {
 }
 
 /// Converts a caught error to the value that the script sees.
-fn text_of(lua: &Lua, value: Value) -> Result<Value> {
+fn caught_value(lua: &Lua, value: Value) -> Result<Value> {
     Ok(match &value {
-        Value::Error(error) => match failure(error) {
+        Value::Error(error) => match unwrap_failure(error) {
             Failure::Text(text) => Value::String(lua.create_string(text)?),
             Failure::Reply(text) => Value::String(lua.create_string(text)?),
         },
@@ -159,14 +165,14 @@ fn text_of(lua: &Lua, value: Value) -> Result<Value> {
 }
 
 /// The message handler: annotates an error with the location of the innermost script function.
-pub(crate) fn explain(lua: &Lua, error_value: Value) -> Result<Table> {
+pub(crate) fn annotate_error(lua: &Lua, error_value: Value) -> Result<Table> {
     let annotated = lua.create_table()?;
     let text = match &error_value {
         Value::Table(table) => match table.raw_get("err")? {
-            Value::String(text) => clipped(&text.as_bytes()).to_vec(),
+            Value::String(text) => truncate_message(&text.as_bytes()).to_vec(),
             _ => b"ERR unknown error".to_vec(),
         },
-        Value::Error(error) => match failure(error) {
+        Value::Error(error) => match unwrap_failure(error) {
             Failure::Text(text) => [b"ERR ", text.as_bytes()].concat(),
             Failure::Reply(text) => text.to_vec(),
         },

@@ -36,12 +36,12 @@ use kontiki_kv::{Access as _, Interpreter, Reply, Speculation, sha1_hex};
 use mlua::chunk::Chunk;
 use mlua::{Error, Function, Lua, LuaOptions, MultiValue, StdLib, Table, Value};
 
-use call::Calls;
+use call::CallContext;
 use convert::Protocol;
-use failure::{Failure, SANDBOX, clipped};
+use failure::{Failure, SANDBOX, truncate_message};
 use functions::Functions;
 use memory::Charge;
-use shebang::Declared;
+use shebang::AccessMode;
 use watchdog::Watchdog;
 
 pub use watchdog::{Control, Stop, write_log};
@@ -62,7 +62,7 @@ pub const STACK_BYTES: usize = 16 << 20;
 const NOT_READ_ONLY: &[u8] = b"ERR Can not execute a script with write flag using *_ro command.";
 
 /// A script or function invocation.
-struct Task<'a> {
+struct Invocation<'a> {
     function: &'a Function,
     /// The Lua helper that installs the keys, arguments and `redis.call`, and returns the function
     /// to call.
@@ -71,7 +71,7 @@ struct Task<'a> {
     name: &'a [u8],
     keys: &'a [Bytes],
     args: &'a [Bytes],
-    only_reads: bool,
+    is_read_only: bool,
     /// The client's selected database.
     database: u8,
     /// The client's ACL user.
@@ -87,12 +87,12 @@ pub struct Engine {
     prepare: Function,
     xpcall: Function,
     /// The message handler of every run.
-    explain: Function,
-    compiled: HashMap<Bytes, (Function, Declared)>,
+    message_handler: Function,
+    compiled: HashMap<Bytes, (Function, AccessMode)>,
     functions: Functions,
     settings: libraries::Settings,
     watchdog: Rc<Watchdog>,
-    calls: Calls,
+    calls: CallContext,
     /// Whether [`Engine::batch`] is running.
     is_in_batch: bool,
 }
@@ -109,18 +109,18 @@ impl Engine {
     fn with_watchdog(seed: u64, watchdog: Rc<Watchdog>) -> Result<Self, Error> {
         let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH;
         let lua = Lua::new_with(libraries, LuaOptions::default())?;
-        let calls = Calls {
+        let calls = CallContext {
             watchdog: Rc::clone(&watchdog),
             seed: Cell::new(seed),
             protocol: Rc::new(Cell::new(Protocol::Resp2)),
-            only_reads: Cell::new(false),
+            is_read_only: Cell::new(false),
             database: Cell::new(0),
             user: Rc::default(),
         };
         let settings = libraries::Settings::default();
-        let host = host::host(&lua, &calls, &settings)?;
+        let host = host::build_host_table(&lua, &calls, &settings)?;
         let xpcall = lua.globals().raw_get("xpcall")?;
-        let explain = lua.create_function(host::explain)?;
+        let explain = lua.create_function(host::annotate_error)?;
         let sandbox = lua.load(include_str!("sandbox.lua")).set_name(SANDBOX).into_function()?;
         let (globals, prepare, seal): (Table, Function, Function) = sandbox.call(&host)?;
         let functions = Functions::new(&lua, &host, (&globals, &prepare, &seal))?;
@@ -132,7 +132,7 @@ impl Engine {
             lua,
             prepare,
             xpcall,
-            explain,
+            message_handler: explain,
             compiled: HashMap::new(),
             functions,
             settings,
@@ -154,21 +154,21 @@ impl Engine {
     }
 
     /// Returns a script's compiled function, from the cache if possible.
-    fn function(
+    fn compile_cached(
         &mut self,
         sha1: &Bytes,
         text: &[u8],
         speculation: Option<&Speculation<'_>>,
-    ) -> Result<(Function, Declared), Reply> {
+    ) -> Result<(Function, AccessMode), Reply> {
         if let Some(cached) = self.compiled.get(sha1) {
             return Ok(cached.clone());
         }
-        let (body, declared) = shebang::read(text)?;
+        let (body, declared) = shebang::parse(text)?;
         let chunk = self.lua.load(body).set_name("@user_script");
         let function = unless_stopped(self.parse(chunk, body.len()), speculation)?;
         let function = function.map_err(|error| {
             let prefix = b"ERR Error compiling script (new function): ";
-            convert::error(&[prefix, &message(&error)[..]].concat())
+            convert::error(&[prefix, &error_message(&error)[..]].concat())
         })?;
         if self.compiled.len() >= COMPILED_MAX {
             self.compiled.clear();
@@ -191,8 +191,8 @@ impl Engine {
     ///
     /// # Errors
     /// The script need not run, because its transaction will be re-executed, or it cannot run.
-    fn make_room(&mut self, speculation: Option<&Speculation<'_>>) -> Result<(), Reply> {
-        if speculation.is_some_and(Speculation::is_spoiled) {
+    fn reclaim_memory(&mut self, speculation: Option<&Speculation<'_>>) -> Result<(), Reply> {
+        if speculation.is_some_and(Speculation::must_retry) {
             return Err(Reply::Nil);
         }
         if !self.is_in_batch {
@@ -220,56 +220,60 @@ impl Engine {
     }
 
     fn eval(&mut self, script: &Eval, speculation: &mut Speculation<'_>) -> Result<Reply, Reply> {
-        self.make_room(Some(speculation))?;
+        self.reclaim_memory(Some(speculation))?;
         let (sha1, text) = match &script.source {
             Source::Text(text) => (sha1_hex(text).into(), text.clone()),
             Source::Known(sha1) => {
                 let Some(text) = speculation.script(sha1) else {
-                    speculation.lacks_script(sha1);
+                    speculation.record_missing_script(sha1);
                     return Err(convert::error(NO_SCRIPT.as_bytes()));
                 };
                 (sha1.clone(), text)
             }
         };
-        let (function, declared) = self.function(&sha1, &text, Some(speculation))?;
+        let (function, declared) = self.compile_cached(&sha1, &text, Some(speculation))?;
         if matches!(script.source, Source::Text(_)) {
-            speculation.note_script(&text, &sha1);
+            speculation.cache_script(&text, &sha1);
         }
-        if script.only_reads && declared == Declared::MayWrite {
+        if script.only_reads && declared == AccessMode::ReadWrite {
             return Err(convert::error(NOT_READ_ONLY));
         }
-        if shebang::ignores_limit(&text) {
+        if shebang::allows_oom(&text) {
             speculation.ignore_limit();
-        } else if declared == Declared::MayWrite {
+        } else if declared == AccessMode::ReadWrite {
             speculation.require_memory()?;
         }
-        let invocation = Task {
+        let invocation = Invocation {
             function: &function,
             prepare: &self.prepare,
             name: &sha1,
             keys: &script.keys,
             args: &script.args,
-            only_reads: script.only_reads || declared == Declared::OnlyReads,
+            is_read_only: script.only_reads || declared == AccessMode::ReadOnly,
             database: script.database,
             user: &script.user,
             call: None,
         };
-        Ok(self.run_task(&invocation, speculation).0)
+        Ok(self.invoke(&invocation, speculation).0)
     }
 
     /// Runs a script or a function. Returns its reply, and whether a limit or a kill interrupted
     /// it.
-    fn run_task(&self, invocation: &Task<'_>, speculation: &mut Speculation<'_>) -> (Reply, bool) {
+    fn invoke(
+        &self,
+        invocation: &Invocation<'_>,
+        speculation: &mut Speculation<'_>,
+    ) -> (Reply, bool) {
         self.calls.protocol.set(Protocol::Resp2);
-        self.calls.only_reads.set(invocation.only_reads);
+        self.calls.is_read_only.set(invocation.is_read_only);
         self.calls.database.set(invocation.database);
-        *self.calls.user.borrow_mut() = invocation.user.as_ref().map(users::of_script);
+        *self.calls.user.borrow_mut() = invocation.user.as_ref().map(users::decode_script_user);
         self.settings.reset(self.calls.random());
         let (result, stop) =
             self.watchdog.run(invocation.call, || self.execute(invocation, speculation));
         let stop = match stop {
             Some(Stop::Later) => {
-                speculation.put_off();
+                speculation.defer();
                 return (Reply::Nil, true);
             }
             Some(Stop::With(error)) => Some(error),
@@ -279,7 +283,7 @@ impl Engine {
         let is_interrupted = stop.as_ref().is_some_and(|error| !error.is_empty());
         let failure = match (result, stop) {
             (Ok(Ok(reply)), None) => return (reply, false),
-            (Ok(Err(value)), stop) => convert::failure(&value, invocation.name, stop),
+            (Ok(Err(value)), stop) => convert::failure_reply(&value, invocation.name, stop),
             (_, Some(text)) => convert::error(&text),
             (Err(error), None) => error_reply(&error),
         };
@@ -292,7 +296,7 @@ impl Engine {
     /// Returns the script's reply, or its error as annotated by [`host::explain`].
     fn execute(
         &self,
-        invocation: &Task<'_>,
+        invocation: &Invocation<'_>,
         speculation: &mut Speculation<'_>,
     ) -> Result<Result<Reply, Value>, Error> {
         let Self { lua, calls, watchdog, .. } = self;
@@ -313,7 +317,7 @@ impl Engine {
                     let speculation = &mut **speculation.borrow_mut();
                     let value = calls.call(lua, &args, speculation, raises);
                     // After a conflict, the script would continue with inconsistent data.
-                    if speculation.is_spoiled() {
+                    if speculation.must_retry() {
                         Err(watchdog.stop(Stop::With(Bytes::new())))
                     } else {
                         value
@@ -335,7 +339,7 @@ impl Engine {
     /// Calls a script's code under `xpcall`. A wrapper in Lua would be stopped along with the
     /// script.
     fn call_protected(&self, function: Function) -> Result<(bool, Value), Error> {
-        self.xpcall.call((function, &self.explain))
+        self.xpcall.call((function, &self.message_handler))
     }
 }
 
@@ -348,7 +352,7 @@ fn unless_stopped<T>(
         (None, _) => Ok(result),
         (Some(Stop::With(text)), _) => Err(convert::error(&text)),
         (Some(Stop::Later), Some(speculation)) => {
-            speculation.put_off();
+            speculation.defer();
             Err(Reply::Nil)
         }
         (Some(Stop::Later), None) => Err(convert::error(b"ERR the script is too slow to compile")),
@@ -356,16 +360,16 @@ fn unless_stopped<T>(
 }
 
 /// Returns the truncated message of a syntax error or an interpreter error.
-fn message(error: &Error) -> Vec<u8> {
+fn error_message(error: &Error) -> Vec<u8> {
     match error {
-        Error::SyntaxError { message, .. } => clipped(message.as_bytes()).to_vec(),
-        other => clipped(other.to_string().as_bytes()).to_vec(),
+        Error::SyntaxError { message, .. } => truncate_message(message.as_bytes()).to_vec(),
+        other => truncate_message(other.to_string().as_bytes()).to_vec(),
     }
 }
 
 /// Returns the reply for an error outside the script's own code.
 fn error_reply(error: &Error) -> Reply {
-    match failure::failure(error) {
+    match failure::unwrap_failure(error) {
         Failure::Reply(text) => convert::error(&text),
         Failure::Text(text) => convert::error(format!("ERR {text}").as_bytes()),
     }
@@ -377,13 +381,13 @@ impl Interpreter for Engine {
     }
 
     fn check(&mut self, text: &Bytes) -> Result<(), Reply> {
-        self.make_room(None)?;
-        self.function(&sha1_hex(text).into(), text, None).map(drop)
+        self.reclaim_memory(None)?;
+        self.compile_cached(&sha1_hex(text).into(), text, None).map(drop)
     }
 
     fn compile(&mut self, text: &Bytes, speculation: &Speculation<'_>) -> Result<(), Reply> {
-        self.make_room(Some(speculation))?;
-        self.function(&sha1_hex(text).into(), text, Some(speculation)).map(drop)
+        self.reclaim_memory(Some(speculation))?;
+        self.compile_cached(&sha1_hex(text).into(), text, Some(speculation)).map(drop)
     }
 
     fn call(
@@ -401,7 +405,7 @@ impl Interpreter for Engine {
         code: &Bytes,
         speculation: &Speculation<'_>,
     ) -> Result<Vec<LibraryFunction>, Reply> {
-        let registered = self.registered(code, speculation)?;
+        let registered = self.load_library(code, speculation)?;
         Ok(registered.iter().map(|(function, _)| function.clone()).collect())
     }
 

@@ -1,7 +1,7 @@
 //! C-compatible number formatting and integer conversion.
 
 /// Formats an integer like C's `%.{digits}g`.
-pub(crate) fn whole(number: i64, digits: u32) -> String {
+pub(crate) fn format_integer(number: i64, digits: u32) -> String {
     let is_short = number.unsigned_abs() < 10_u64.pow(digits);
     if is_short { number.to_string() } else { format(number as f64, digits as usize) }
 }
@@ -30,7 +30,7 @@ pub(crate) fn format(number: f64, digits: usize) -> String {
 }
 
 /// Casts to an integer like C on x86-64: NaN and out-of-range values become `i64::MIN`.
-pub(crate) fn integer(number: f64) -> i64 {
+pub(crate) fn to_integer(number: f64) -> i64 {
     let is_in_range = (-9_223_372_036_854_775_808.0..9_223_372_036_854_775_808.0).contains(&number);
     if is_in_range { number as i64 } else { i64::MIN }
 }
@@ -62,9 +62,9 @@ mod tests {
 
     #[test]
     fn out_of_range_casts_to_min() {
-        assert_eq!(integer(-3.99), -3);
-        assert_eq!(integer(1e100), i64::MIN);
-        assert_eq!(integer(f64::NAN), i64::MIN);
-        assert_eq!(integer(-9_223_372_036_854_775_808.0), i64::MIN);
+        assert_eq!(to_integer(-3.99), -3);
+        assert_eq!(to_integer(1e100), i64::MIN);
+        assert_eq!(to_integer(f64::NAN), i64::MIN);
+        assert_eq!(to_integer(-9_223_372_036_854_775_808.0), i64::MIN);
     }
 }

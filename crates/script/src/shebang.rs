@@ -6,24 +6,25 @@ use crate::convert::error;
 
 /// The access mode that a script's shebang declares.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Declared {
+pub(crate) enum AccessMode {
     /// The script has no shebang.
-    Nothing,
-    OnlyReads,
-    MayWrite,
+    Undeclared,
+    ReadOnly,
+    ReadWrite,
 }
 
 /// The valid flags other than `no-writes`. Only `allow-oom` has an effect here.
-const OTHERS: [&[u8]; 4] = [b"allow-oom", b"allow-stale", b"no-cluster", b"allow-cross-slot-keys"];
+const OTHER_FLAGS: [&[u8]; 4] =
+    [b"allow-oom", b"allow-stale", b"no-cluster", b"allow-cross-slot-keys"];
 
 /// Returns the text to compile and the declared mode. The shebang's newline is kept, to preserve
 /// line numbers.
 ///
 /// # Errors
 /// Redis would reject the shebang.
-pub(crate) fn read(text: &[u8]) -> Result<(&[u8], Declared), Reply> {
+pub(crate) fn parse(text: &[u8]) -> Result<(&[u8], AccessMode), Reply> {
     if !text.starts_with(b"#!") {
-        return Ok((text, Declared::Nothing));
+        return Ok((text, AccessMode::Undeclared));
     }
     let end = text.iter().position(|byte| *byte == b'\n');
     let (line, rest) = text.split_at(end.ok_or_else(|| error(b"ERR Invalid script shebang"))?);
@@ -35,15 +36,15 @@ pub(crate) fn read(text: &[u8]) -> Result<(&[u8], Declared), Reply> {
         Some(b"#!lua") => {}
         other => return Err(fail("Unexpected engine", other.unwrap_or_default())),
     }
-    let mut declared = Declared::MayWrite;
+    let mut declared = AccessMode::ReadWrite;
     for word in words {
         let Some(flags) = word.strip_prefix(b"flags=") else {
             return Err(error(&[b"ERR Unknown lua shebang option: ", word].concat()));
         };
         for flag in flags.split(|byte| *byte == b',').filter(|flag| !flag.is_empty()) {
             if flag == b"no-writes" {
-                declared = Declared::OnlyReads;
-            } else if !OTHERS.contains(&flag) {
+                declared = AccessMode::ReadOnly;
+            } else if !OTHER_FLAGS.contains(&flag) {
                 return Err(fail("Unexpected flag", flag));
             }
         }
@@ -52,7 +53,7 @@ pub(crate) fn read(text: &[u8]) -> Result<(&[u8], Declared), Reply> {
 }
 
 /// Returns whether a script declares `allow-oom`, and so may write beyond `maxmemory`.
-pub(crate) fn ignores_limit(text: &[u8]) -> bool {
+pub(crate) fn allows_oom(text: &[u8]) -> bool {
     let mut first =
         text.split(|byte| *byte == b'\n').take(1).filter(|line| line.starts_with(b"#!"));
     first.any(|line| line.split(|byte| b" =,".contains(byte)).any(|word| word == b"allow-oom"))
@@ -64,24 +65,24 @@ mod tests {
 
     #[test]
     fn parses_shebang_like_redis() {
-        assert_eq!(read(b"return 1"), Ok((&b"return 1"[..], Declared::Nothing)));
-        assert_eq!(read(b"#!lua\nx"), Ok((&b"\nx"[..], Declared::MayWrite)));
+        assert_eq!(parse(b"return 1"), Ok((&b"return 1"[..], AccessMode::Undeclared)));
+        assert_eq!(parse(b"#!lua\nx"), Ok((&b"\nx"[..], AccessMode::ReadWrite)));
         let flags = b"#!lua flags=allow-oom,no-writes\nx";
-        assert_eq!(read(flags), Ok((&b"\nx"[..], Declared::OnlyReads)));
+        assert_eq!(parse(flags), Ok((&b"\nx"[..], AccessMode::ReadOnly)));
         for (text, expected) in [
             ("#!lua", "ERR Invalid script shebang"),
             ("#!x\n", "ERR Unexpected engine in script shebang: #!x"),
             ("#!lua flags=x\n", "ERR Unexpected flag in script shebang: x"),
             ("#!lua name=x\n", "ERR Unknown lua shebang option: name=x"),
         ] {
-            assert_eq!(read(text.as_bytes()), Err(error(expected.as_bytes())));
+            assert_eq!(parse(text.as_bytes()), Err(error(expected.as_bytes())));
         }
     }
 
     #[test]
     fn allow_oom_is_read_only_from_the_shebang() {
-        assert!(ignores_limit(b"#!lua flags=no-cluster,allow-oom\nreturn 1"));
-        assert!(!ignores_limit(b"#!lua flags=no-writes\nreturn 'flags=allow-oom'"));
-        assert!(!ignores_limit(b"return 'flags=allow-oom'"));
+        assert!(allows_oom(b"#!lua flags=no-cluster,allow-oom\nreturn 1"));
+        assert!(!allows_oom(b"#!lua flags=no-writes\nreturn 'flags=allow-oom'"));
+        assert!(!allows_oom(b"return 'flags=allow-oom'"));
     }
 }

@@ -15,7 +15,7 @@ struct MemoryState(Machine<MemStore>);
 
 impl Base for MemoryState {
     fn look(&self, look: &mut dyn FnMut(&dyn Access, Index)) -> bool {
-        self.0.look(look).is_ok()
+        self.0.inspect(look).is_ok()
     }
 }
 
@@ -28,15 +28,15 @@ fn eval(text: &str) -> Eval {
 fn run(control: impl Control + Send + 'static, texts: &[&str]) -> Vec<String> {
     let texts: Vec<String> = texts.iter().map(|text| (*text).to_owned()).collect();
     let thread = std::thread::Builder::new().stack_size(STACK_BYTES);
-    thread.spawn(move || run_here(control, &texts)).unwrap().join().unwrap()
+    thread.spawn(move || run_on_this_thread(control, &texts)).unwrap().join().unwrap()
 }
 
-fn run_here(control: impl Control + 'static, texts: &[String]) -> Vec<String> {
+fn run_on_this_thread(control: impl Control + 'static, texts: &[String]) -> Vec<String> {
     let mut engine = Engine::new(1, control).unwrap();
     let state = MemoryState(Machine::open(MemStore::new()).unwrap());
     let run = |text: &String| {
         let mut speculation = Speculation::new(&state, &mut engine, LogTime(1_800_000_000_000));
-        match speculation.carry_out(&eval(text).into()) {
+        match speculation.execute_command(&eval(text).into()) {
             Reply::Bulk(text) | Reply::Error(text) => String::from_utf8_lossy(&text).into_owned(),
             other => format!("{other:?}"),
         }
@@ -45,9 +45,9 @@ fn run_here(control: impl Control + 'static, texts: &[String]) -> Vec<String> {
 }
 
 /// A control that stops a script after a number of polls.
-struct After(u32, Stop);
+struct StopAfter(u32, Stop);
 
-impl Control for After {
+impl Control for StopAfter {
     fn look(&mut self) -> Option<Stop> {
         self.0 = self.0.saturating_sub(1);
         (self.0 == 0).then(|| self.1.clone())
@@ -73,7 +73,7 @@ fn endless_scripts_are_stopped() {
          (function() while true do string.find(string.rep('a', 10000), '.-.-b') end end)()",
     ] {
         let stop = Stop::With(Bytes::from_static(b"ERR enough"));
-        let replies = run(After(50, stop), &[endless]);
+        let replies = run(StopAfter(50, stop), &[endless]);
         assert!(replies[0].starts_with("ERR enough"), "{endless}: {}", replies[0]);
     }
 }
@@ -115,7 +115,7 @@ fn stopped_script_aborts_its_transaction() {
     let set = parse(&["SET", "b", "2"].map(Bytes::from), 0).unwrap();
     for commands in [vec![script.clone()], vec![set.clone(), script, set]] {
         let stop = Stop::With(Bytes::from_static(b"ERR enough"));
-        let mut engine = Engine::new(1, After(50, stop)).unwrap();
+        let mut engine = Engine::new(1, StopAfter(50, stop)).unwrap();
         let state = MemoryState(Machine::open(MemStore::new()).unwrap());
         let mut speculation = Speculation::new(&state, &mut engine, LogTime(1));
         let write = ExecScripts { watched: Vec::new(), commands }.into();
@@ -128,7 +128,7 @@ fn stopped_script_aborts_its_transaction() {
 
 #[test]
 fn deferred_script_fails_speculation() {
-    let mut engine = Engine::new(1, After(3, Stop::Later)).unwrap();
+    let mut engine = Engine::new(1, StopAfter(3, Stop::Later)).unwrap();
     let state = MemoryState(Machine::open(MemStore::new()).unwrap());
     let mut speculation = Speculation::new(&state, &mut engine, LogTime(1));
     let write = eval("while true do end").into();

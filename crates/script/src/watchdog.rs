@@ -121,7 +121,7 @@ pub(crate) struct Watchdog {
     /// Memory outside the heap: see [`crate::memory::Charge`].
     charged: Cell<usize>,
     /// The part of `charged` that belongs to earlier writes of the batch.
-    settled: Cell<usize>,
+    committed: Cell<usize>,
     /// Invariant: `reserved - charged`, or 0. The VM reads it at every allocation.
     heap_granted: Cell<usize>,
 }
@@ -137,7 +137,7 @@ impl Watchdog {
             is_stopped: Cell::new(false),
             reserved: Cell::new(0),
             charged: Cell::new(0),
-            settled: Cell::new(0),
+            committed: Cell::new(0),
             heap_granted: Cell::new(0),
         }
     }
@@ -175,9 +175,9 @@ impl Watchdog {
 
     pub(crate) fn end_write(&self, is_final: bool) {
         if is_final {
-            self.settled.set(self.charged.get());
+            self.committed.set(self.charged.get());
         } else {
-            self.set_charged(self.settled.get());
+            self.set_charged(self.committed.get());
         }
         self.control.borrow_mut().end_write(is_final);
     }
@@ -243,7 +243,7 @@ impl Watchdog {
 
     /// Releases all memory retained by earlier scripts.
     pub(crate) fn release_all(&self) {
-        self.settled.set(0);
+        self.committed.set(0);
         self.set_charged(0);
     }
 

@@ -9,12 +9,12 @@ use kontiki_kv::command::users::Users;
 use kontiki_types::{Instant, LogTime, NodeId};
 
 use crate::host::{
-    self, AsHost, Call, CrossSlot, Description, KillFilter, Pause, Redirect, RedisMode, Refused,
+    self, AclDenial, AsHost, Call, CrossSlot, Description, KillFilter, Pause, Redirect, RedisMode,
     SlowCall,
 };
 use crate::routing_table::RoutingTable;
 use crate::subscriptions::{Message, Subscriptions};
-use crate::tracking::{Tracking, TrackingNews};
+use crate::tracking::{Invalidations, Tracking};
 
 /// The predecessor of the role traits in [`host`]. An implementor gets all of them, and so
 /// [`AsHost`].
@@ -91,7 +91,7 @@ pub trait Host: AsHost {
         let _ = (users, cached);
     }
     /// Records a denied request in the ACL log.
-    fn was_refused(&self, refused: Refused) {
+    fn was_refused(&self, refused: AclDenial) {
         let _ = refused;
     }
     /// Executes `ACL LOG`.
@@ -203,7 +203,7 @@ pub trait Host: AsHost {
         0
     }
     /// Calls `ask` on the node's tracking table, and delivers the invalidations that it returns.
-    fn tracking(&self, ask: &mut dyn FnMut(&mut Tracking) -> TrackingNews) {
+    fn tracking(&self, ask: &mut dyn FnMut(&mut Tracking) -> Invalidations) {
         let _ = ask;
     }
     /// Returns whether this node observes changes to a key.
@@ -308,7 +308,7 @@ impl<T: Host> host::AccessControl for T {
         Host::replace_users(self, users, version);
     }
 
-    fn log_denial(&self, refused: Refused) {
+    fn log_denial(&self, refused: AclDenial) {
         Host::was_refused(self, refused);
     }
 
@@ -352,7 +352,7 @@ impl<T: Host> host::PubSub for T {
         Host::publish(self, message)
     }
 
-    fn with_tracking(&self, f: &mut dyn FnMut(&mut Tracking) -> TrackingNews) {
+    fn with_tracking(&self, f: &mut dyn FnMut(&mut Tracking) -> Invalidations) {
         Host::tracking(self, f);
     }
 
@@ -463,5 +463,155 @@ mod tests {
         let args = ["CONFIG", "SET", "name", "value"].map(Bytes::from);
         connection.command(&args, &ReleasedHost, &mut Vec::new());
         assert_eq!(&connection.output()[..], b"$4\r\ntext\r\n-ERR name\r\n");
+    }
+}
+
+/// Renamed methods.
+mod methods {
+    use bytes::Bytes;
+    use kontiki_kv::{ChangedKeys, EventFlags, KeyEvent};
+    use kontiki_types::ClientId;
+
+    use crate::connection::{Connection, Port};
+    use crate::host::{AsHost, CrossSlot, Redirect};
+    use crate::subscriptions::{Message, Push, Subscriptions};
+    use crate::tracking::{Invalidations, Tracking, TrackingOptions};
+    use crate::types::{Caller, Request};
+
+    impl Caller {
+        #[doc(hidden)]
+        #[deprecated(note = "renamed to `is_internal`")]
+        pub fn is_inward(self) -> bool {
+            self.is_internal()
+        }
+    }
+
+    impl Connection {
+        #[doc(hidden)]
+        #[deprecated(note = "renamed to `write_push`")]
+        pub fn hear(&mut self, push: &Push) {
+            self.write_push(push)
+        }
+
+        #[doc(hidden)]
+        #[deprecated(note = "renamed to `with_port`")]
+        pub fn at(self, port: Port) -> Self {
+            self.with_port(port)
+        }
+
+        #[doc(hidden)]
+        #[deprecated(note = "renamed to `is_cluster_library_connection`")]
+        pub fn is_of_cluster_library(&mut self, host: &(impl AsHost + ?Sized)) -> bool {
+            self.is_cluster_library_connection(host)
+        }
+
+        #[doc(hidden)]
+        #[deprecated(note = "renamed to `cancel_blocking`")]
+        pub fn leave(&mut self, requests: &mut Vec<Request>) {
+            self.cancel_blocking(requests)
+        }
+
+        #[doc(hidden)]
+        #[deprecated(note = "renamed to `client_unblock`")]
+        pub fn unblocked_by_client(
+            &mut self,
+            with_error: bool,
+            host: &(impl AsHost + ?Sized),
+            requests: &mut Vec<Request>,
+        ) {
+            self.client_unblock(with_error, host, requests)
+        }
+    }
+
+    impl CrossSlot {
+        #[doc(hidden)]
+        #[deprecated(note = "renamed to `from_name`")]
+        pub fn named(name: &str) -> Option<Self> {
+            Self::from_name(name)
+        }
+    }
+
+    impl Message {
+        #[doc(hidden)]
+        #[deprecated(note = "renamed to `from_event`")]
+        pub fn of(event: &KeyEvent, flags: EventFlags) -> impl Iterator<Item = Self> {
+            Self::from_event(event, flags)
+        }
+    }
+
+    impl Redirect {
+        #[doc(hidden)]
+        #[deprecated(note = "renamed to `from_name`")]
+        pub fn named(name: &str) -> Option<Self> {
+            Self::from_name(name)
+        }
+    }
+
+    impl Subscriptions {
+        #[doc(hidden)]
+        #[deprecated(note = "renamed to `for_each_match`")]
+        pub fn spread(&self, message: &Message, deliver: impl FnMut(u64, Push)) -> usize {
+            self.for_each_match(message, deliver)
+        }
+
+        #[doc(hidden)]
+        #[deprecated(note = "renamed to `unsubscribe_all`")]
+        pub fn leave(&mut self, connection: u64) {
+            self.unsubscribe_all(connection)
+        }
+    }
+
+    impl Tracking {
+        #[doc(hidden)]
+        #[deprecated(note = "renamed to `enable`")]
+        pub fn begin(&mut self, connection: u64, options: TrackingOptions) {
+            self.enable(connection, options)
+        }
+
+        #[doc(hidden)]
+        #[deprecated(note = "renamed to `disable`")]
+        pub fn end(&mut self, connection: u64) {
+            self.disable(connection)
+        }
+
+        #[doc(hidden)]
+        #[deprecated(note = "renamed to `remove_connection`")]
+        pub fn leave(&mut self, connection: u64) -> Invalidations {
+            self.remove_connection(connection)
+        }
+
+        #[doc(hidden)]
+        #[deprecated(note = "renamed to `track`")]
+        pub fn note(&mut self, connection: u64, key: &[u8], ticket: u64) -> Invalidations {
+            self.track(connection, key, ticket)
+        }
+
+        #[doc(hidden)]
+        #[deprecated(note = "renamed to `set_keys_max`")]
+        pub fn limit(&mut self, keys_max: usize) -> Invalidations {
+            self.set_keys_max(keys_max)
+        }
+
+        #[doc(hidden)]
+        #[deprecated(note = "renamed to `invalidate_stale`")]
+        pub fn gone(&self, connection: u64, keys: &[Bytes], ticket: u64) -> Invalidations {
+            self.invalidate_stale(connection, keys, ticket)
+        }
+
+        #[doc(hidden)]
+        #[deprecated(note = "renamed to `invalidate_changed`")]
+        pub fn touch(
+            &mut self,
+            changed: ChangedKeys,
+            connection: impl Fn(ClientId) -> Option<u64>,
+        ) -> Invalidations {
+            self.invalidate_changed(changed, connection)
+        }
+
+        #[doc(hidden)]
+        #[deprecated(note = "renamed to `invalidate_all`")]
+        pub fn miss(&mut self) -> Invalidations {
+            self.invalidate_all()
+        }
     }
 }

@@ -32,7 +32,7 @@ use kontiki_resp::Protocol;
 use kontiki_types::{ClientId, Instant, Seq};
 
 use crate::host::{AsHost, Description};
-use crate::subscriptions::{Heard, Message};
+use crate::subscriptions::{Message, Push};
 use crate::types::{Answer, Request, Target};
 use accounting::{Accounting, CommandRecord};
 use blocking::Blocked;
@@ -59,7 +59,7 @@ pub use cluster::slot_map::Port;
 pub use multi::queue_budget::QueueBudget;
 pub use pipeline::reply_size::{reply_bytes, reply_too_large};
 pub use redis::monitor::quoted;
-pub use txn::native::{StampedWrite, native_command};
+pub use txn::native::{NativeTxn, native_command};
 
 /// Per-connection limits.
 #[derive(Clone, Copy, Debug)]
@@ -227,7 +227,7 @@ impl Connection {
 
     /// Sets the kind of port on which the connection was accepted.
     #[must_use]
-    pub fn at(mut self, port: Port) -> Self {
+    pub fn with_port(mut self, port: Port) -> Self {
         self.cluster.set_port(port);
         self
     }
@@ -315,7 +315,7 @@ impl Connection {
 
     /// Returns whether this is a data connection of a cluster library, which never gets `MOVED`: it
     /// came through the cluster port and has not requested the slot map itself.
-    pub fn is_of_cluster_library(&mut self, host: &(impl AsHost + ?Sized)) -> bool {
+    pub fn is_cluster_library_connection(&mut self, host: &(impl AsHost + ?Sized)) -> bool {
         self.cluster.is_library_connection(host.as_host())
     }
 
@@ -358,7 +358,7 @@ impl Connection {
     }
 
     /// Writes a push to the output buffer.
-    pub fn hear(&mut self, push: &Heard) {
+    pub fn write_push(&mut self, push: &Push) {
         // Use the protocol of the next reply, since a `HELLO` may still be queued.
         let protocol = self.queue.front().map_or(self.client.protocol(), |item| item.protocol);
         self.subscriber.write_push(push, protocol, self.queue.output());

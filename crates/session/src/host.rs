@@ -13,14 +13,14 @@ use std::time::Duration;
 
 use kontiki_types::{Instant, LogTime, NodeId};
 
-pub use acl::{AccessControl, Refused};
+pub use acl::{AccessControl, AclDenial};
 pub use clients::{ClientRegistry, Description, KillFilter, Pause};
 pub use config::{CrossSlot, Redirect, RedisMode, ServerConfig};
 pub use telemetry::{ARGUMENT_BYTES_MAX, ARGUMENTS_MAX, Call, Monitoring, SlowCall, Telemetry};
 
 use crate::routing_table::RoutingTable;
 use crate::subscriptions::{Message, Subscriptions};
-use crate::tracking::{Tracking, TrackingNews};
+use crate::tracking::{Invalidations, Tracking};
 
 /// All node-wide services that a connection needs. Implemented for every type that has all roles.
 pub trait Host:
@@ -135,7 +135,7 @@ pub trait PubSub {
     }
 
     /// Calls `f` on the node's tracking table, and delivers the invalidations that it returns.
-    fn with_tracking(&self, f: &mut dyn FnMut(&mut Tracking) -> TrackingNews) {
+    fn with_tracking(&self, f: &mut dyn FnMut(&mut Tracking) -> Invalidations) {
         let _ = f;
     }
 

@@ -27,17 +27,17 @@ pub mod tracking;
 pub mod types;
 
 pub use connection::{
-    COMPATIBLE_WITH, Connection, ConnectionLimits, Port, QueueBudget, StampedWrite, native_command,
+    COMPATIBLE_WITH, Connection, ConnectionLimits, NativeTxn, Port, QueueBudget, native_command,
     quoted, reply_bytes, reply_too_large,
 };
 pub use host::{
-    ARGUMENT_BYTES_MAX, ARGUMENTS_MAX, Call, CrossSlot, Description, KillFilter, Pause, Redirect,
-    RedisMode, Refused, SlowCall,
+    ARGUMENT_BYTES_MAX, ARGUMENTS_MAX, AclDenial, Call, CrossSlot, Description, KillFilter, Pause,
+    Redirect, RedisMode, SlowCall,
 };
-pub use routing_table::{GroupPlace, Laggard, RoutingTable, Unserved};
-pub use subscriptions::{Heard, Message, Subscriptions, Topic};
-pub use tracking::{Tracking, TrackingNews, TrackingOptions};
+pub use routing_table::{GroupPlacement, Laggard, RoutingTable, Unserved};
+pub use subscriptions::{Message, Push, Subscriptions, Topic};
+pub use tracking::{Invalidations, Tracking, TrackingOptions};
 pub use types::{
     Answer, Ask, Caller, ChangeFailure, ChangeKind, ClientKind, FIRST_GROUP, Failure, NodeInfo,
-    Question, RETENTION_MILLIS, Readiness, Request, SessionWrite, Target,
+    PendingRead, RETENTION_MILLIS, Readiness, Request, SessionWrite, Target,
 };

@@ -17,7 +17,7 @@ use crate::types::{CONTROLLER, FIRST_GROUP, NodeInfo};
 
 /// A group's known leader and voters.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct GroupPlace {
+pub struct GroupPlacement {
     /// The leader, if known.
     pub leader: Option<NodeId>,
     /// The nodes with a voting replica, in order.
@@ -71,7 +71,7 @@ pub struct RoutingTable {
     /// [`FIRST_GROUP`] owns every slot.
     pub configuration: Option<Arc<Configuration>>,
     /// All groups, including the controller if there is one.
-    pub groups: BTreeMap<GroupId, GroupPlace>,
+    pub groups: BTreeMap<GroupId, GroupPlacement>,
     /// All nodes, each with whether it is alive.
     pub nodes: BTreeMap<NodeId, (NodeInfo, bool)>,
     /// The node that blocks the newest cluster version, or `None` if all commands are available.
@@ -130,12 +130,12 @@ impl RoutingTable {
     ///
     /// # Errors
     /// Returns the error reply if the command needs a higher version.
-    pub(crate) fn admit(&self, command: Parsed) -> Result<Parsed, Reply> {
+    pub(crate) fn adapt_to_cluster_version(&self, command: Parsed) -> Result<Parsed, Reply> {
         let Some(laggard) = self.laggard.filter(|_| !injected(InjectedBug::LevelIgnored)) else {
             return Ok(command);
         };
-        let command = command.at_level(laggard.level);
-        match laggard.refusal(command.level()) {
+        let command = command.downgrade_to(laggard.level);
+        match laggard.refusal(command.min_cluster_version()) {
             Some(refusal) => Err(Reply::Error(refusal.into())),
             None => Ok(command),
         }
@@ -203,7 +203,7 @@ impl RoutingTable {
     }
 
     /// Returns all groups except the controller.
-    pub fn data_groups(&self) -> impl Iterator<Item = (GroupId, &GroupPlace)> {
+    pub fn data_groups(&self) -> impl Iterator<Item = (GroupId, &GroupPlacement)> {
         self.groups
             .iter()
             .filter(|(id, _)| **id != CONTROLLER)
@@ -222,7 +222,7 @@ mod tests {
 
     fn routing_table(leader: Option<u64>, alive: [bool; 3]) -> RoutingTable {
         let nodes = [1, 2, 3].map(NodeId);
-        let placement = GroupPlace { leader: leader.map(NodeId), nodes: nodes.to_vec() };
+        let placement = GroupPlacement { leader: leader.map(NodeId), nodes: nodes.to_vec() };
         let alive = nodes.into_iter().zip(alive);
         RoutingTable {
             groups: [(FIRST_GROUP, placement)].into(),

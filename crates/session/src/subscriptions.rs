@@ -41,7 +41,7 @@ impl From<Said> for Message {
 
 impl Message {
     /// Returns the keyspace and keyevent notifications for an event, as selected by `flags`.
-    pub fn of(event: &KeyEvent, flags: EventFlags) -> impl Iterator<Item = Self> {
+    pub fn from_event(event: &KeyEvent, flags: EventFlags) -> impl Iterator<Item = Self> {
         let KeyEvent { name, database, key } = event;
         let by_key = flags.by_key().then(|| Self {
             topic: Topic::Channel,
@@ -59,7 +59,7 @@ impl Message {
 
 /// An out-of-band push to a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Heard {
+pub enum Push {
     /// A message delivered for one subscription.
     Message {
         /// The message.
@@ -78,7 +78,7 @@ pub enum Heard {
     Unheard(u64),
 }
 
-impl Heard {
+impl Push {
     /// Returns the approximate size of the push in an output buffer.
     pub fn bytes(&self) -> usize {
         let bytes = match self {
@@ -139,7 +139,7 @@ impl Subscriptions {
     }
 
     /// Ends all subscriptions of a connection.
-    pub fn leave(&mut self, connection: u64) {
+    pub fn unsubscribe_all(&mut self, connection: u64) {
         for (topic, name) in self.connections.remove(&connection).unwrap_or_default() {
             self.remove(connection, topic, &name);
         }
@@ -151,13 +151,13 @@ impl Subscriptions {
     }
 
     /// Calls `deliver` for each subscription that matches a message. Returns their number.
-    pub fn spread(&self, message: &Message, mut deliver: impl FnMut(u64, Heard)) -> usize {
+    pub fn for_each_match(&self, message: &Message, mut deliver: impl FnMut(u64, Push)) -> usize {
         let mut count = 0;
         let mut deliver_all = |subscribers: &BTreeSet<u64>, pattern: Option<&Bytes>| {
             for &connection in subscribers {
                 count += 1;
                 let (message, pattern) = (message.clone(), pattern.cloned());
-                deliver(connection, Heard::Message { message, pattern });
+                deliver(connection, Push::Message { message, pattern });
             }
         };
         if let Some(subscribers) = self.names(message.topic).get(&message.channel) {
@@ -204,15 +204,15 @@ impl Subscriptions {
 mod tests {
     use super::*;
 
-    fn heard(
+    fn recipients(
         table: &Subscriptions,
         topic: Topic,
         channel: &'static str,
     ) -> Vec<(u64, Option<Bytes>)> {
         let message = Message { topic, channel: channel.into(), payload: Bytes::new() };
         let mut recipients = Vec::new();
-        let count = table.spread(&message, |connection, push| {
-            let Heard::Message { pattern, .. } = push else { panic!("{push:?} is not a message") };
+        let count = table.for_each_match(&message, |connection, push| {
+            let Push::Message { pattern, .. } = push else { panic!("{push:?} is not a message") };
             recipients.push((connection, pattern));
         });
         assert_eq!(count, recipients.len());
@@ -228,14 +228,14 @@ mod tests {
         table.set(3, Topic::Shard, &"news".into(), true);
         let pattern = || Some(Bytes::from("n*"));
         assert_eq!(
-            heard(&table, Topic::Channel, "news"),
+            recipients(&table, Topic::Channel, "news"),
             [(1, None), (1, pattern()), (2, pattern())]
         );
-        assert_eq!(heard(&table, Topic::Shard, "news"), [(3, None)]);
-        assert_eq!(heard(&table, Topic::Channel, "olds"), []);
+        assert_eq!(recipients(&table, Topic::Shard, "news"), [(3, None)]);
+        assert_eq!(recipients(&table, Topic::Channel, "olds"), []);
         table.set(1, Topic::Channel, &"news".into(), false);
         table.set(1, Topic::Pattern, &"n*".into(), false);
-        assert_eq!(heard(&table, Topic::Channel, "news"), [(2, pattern())]);
+        assert_eq!(recipients(&table, Topic::Channel, "news"), [(2, pattern())]);
         assert_eq!(table.all(Topic::Channel).count(), 0);
     }
 }

@@ -3,7 +3,7 @@
 //! A connection's key is tracked before it is read, so every later change finds the entry. A change
 //! sends an invalidation and removes the entry, and the client must read the key again to track it.
 //! If the entry is gone by the time a reply is written, the reply may predate the change, so
-//! another invalidation follows it ([`Tracking::gone`]).
+//! another invalidation follows it ([`Tracking::invalidate_stale`]).
 //!
 //! A missing entry is always safe, and only costs a message. The table can therefore evict keys
 //! when it is full.
@@ -14,7 +14,7 @@ use bytes::Bytes;
 use kontiki_kv::ChangedKeys;
 use kontiki_types::ClientId;
 
-use crate::subscriptions::Heard;
+use crate::subscriptions::Push;
 
 /// Approximate memory per entry, excluding its key.
 const ENTRY_BYTES: usize = 96;
@@ -50,11 +50,11 @@ pub struct Tracking {
     /// The maximum number of keys; 0 for no limit other than memory.
     pub keys_max: usize,
     /// The last evicted key. Eviction continues with its successor.
-    forgotten: Bytes,
+    last_evicted: Bytes,
 }
 
 /// Pushes to deliver, each with its recipient's connection id.
-pub type TrackingNews = Vec<(u64, Heard)>;
+pub type Invalidations = Vec<(u64, Push)>;
 
 impl Default for Tracking {
     /// Creates a table without a memory limit.
@@ -73,7 +73,7 @@ impl Tracking {
             bytes_max,
             // Redis's default.
             keys_max: 1_000_000,
-            forgotten: Bytes::new(),
+            last_evicted: Bytes::new(),
         }
     }
 
@@ -91,17 +91,17 @@ impl Tracking {
     }
 
     /// Turns tracking on for a connection, or changes its options.
-    pub fn begin(&mut self, connection: u64, options: TrackingOptions) {
+    pub fn enable(&mut self, connection: u64, options: TrackingOptions) {
         self.clients.insert(connection, Client { options, is_broken: false });
     }
 
     /// Turns tracking off for a connection.
-    pub fn end(&mut self, connection: u64) {
+    pub fn disable(&mut self, connection: u64) {
         self.clients.remove(&connection);
     }
 
     /// Removes a closed connection. Returns notices for the connections that redirected to it.
-    pub fn leave(&mut self, connection: u64) -> TrackingNews {
+    pub fn remove_connection(&mut self, connection: u64) -> Invalidations {
         self.clients.remove(&connection);
         if self.clients.is_empty() {
             self.keys.clear();
@@ -112,7 +112,7 @@ impl Tracking {
         redirectors
             .map(|(id, client)| {
                 client.is_broken = true;
-                (*id, Heard::Unheard(connection))
+                (*id, Push::Unheard(connection))
             })
             .collect()
     }
@@ -124,8 +124,8 @@ impl Tracking {
 
     /// Tracks a key that a connection is about to read. `ticket` must increase with each read.
     /// Returns the invalidations for any evicted keys.
-    pub fn note(&mut self, connection: u64, key: &[u8], ticket: u64) -> TrackingNews {
-        let mut pushes = TrackingNews::new();
+    pub fn track(&mut self, connection: u64, key: &[u8], ticket: u64) -> Invalidations {
+        let mut pushes = Invalidations::new();
         if !self.clients.contains_key(&connection) {
             return pushes;
         }
@@ -139,34 +139,34 @@ impl Tracking {
             self.keys.insert(Bytes::copy_from_slice(key), BTreeMap::from([(connection, ticket)]));
             self.bytes += ENTRY_BYTES + key.len();
         }
-        self.forget(&mut pushes);
+        self.evict(&mut pushes);
         pushes
     }
 
     /// Sets the maximum number of keys, or 0 for no limit. Returns the invalidations for any
     /// evicted keys.
-    pub fn limit(&mut self, keys_max: usize) -> TrackingNews {
+    pub fn set_keys_max(&mut self, keys_max: usize) -> Invalidations {
         self.keys_max = keys_max;
-        let mut pushes = TrackingNews::new();
-        self.forget(&mut pushes);
+        let mut pushes = Invalidations::new();
+        self.evict(&mut pushes);
         pushes
     }
 
     /// Evicts keys until the table is within its limits.
-    fn forget(&mut self, pushes: &mut TrackingNews) {
+    fn evict(&mut self, pushes: &mut Invalidations) {
         while self.bytes > self.bytes_max || self.keys_max > 0 && self.keys.len() > self.keys_max {
-            let from = (std::ops::Bound::Excluded(&self.forgotten), std::ops::Bound::Unbounded);
+            let from = (std::ops::Bound::Excluded(&self.last_evicted), std::ops::Bound::Unbounded);
             let next = self.keys.range::<Bytes, _>(from).next().or(self.keys.first_key_value());
             let Some((key, _)) = next else { break };
-            self.forgotten = key.clone();
-            self.change(&self.forgotten.clone(), None, pushes);
+            self.last_evicted = key.clone();
+            self.invalidate_key(&self.last_evicted.clone(), None, pushes);
         }
     }
 
     /// Returns invalidations for those of `keys` that are untracked, or have changed since the read
     /// with `ticket`.
-    pub fn gone(&self, connection: u64, keys: &[Bytes], ticket: u64) -> TrackingNews {
-        let mut pushes = TrackingNews::new();
+    pub fn invalidate_stale(&self, connection: u64, keys: &[Bytes], ticket: u64) -> Invalidations {
+        let mut pushes = Invalidations::new();
         let Some(client) = self.clients.get(&connection) else { return pushes };
         let first_read =
             |key: &Bytes| self.keys.get(key).and_then(|readers| readers.get(&connection));
@@ -179,20 +179,20 @@ impl Tracking {
 
     /// Returns the invalidations for changed keys. `connection` maps a writer's client id to its
     /// local connection, if any.
-    pub fn touch(
+    pub fn invalidate_changed(
         &mut self,
         changed: ChangedKeys,
         connection: impl Fn(ClientId) -> Option<u64>,
-    ) -> TrackingNews {
-        let mut pushes = TrackingNews::new();
+    ) -> Invalidations {
+        let mut pushes = Invalidations::new();
         if changed.all {
-            self.forget_all(&mut pushes);
+            self.clear(&mut pushes);
         }
         let keys =
             changed.keys.into_iter().map(|(writer, key)| (writer.and_then(&connection), key));
         let keys: Vec<(Option<u64>, Bytes)> = keys.collect();
         for (writer, key) in &keys {
-            self.change(key, *writer, &mut pushes);
+            self.invalidate_key(key, *writer, &mut pushes);
         }
         for (id, client) in &self.clients {
             // A `BCAST` client gets one message per prefix, with the batch's matching keys
@@ -213,20 +213,20 @@ impl Tracking {
     }
 
     /// Invalidates all clients' caches, after changes may have been missed.
-    pub fn miss(&mut self) -> TrackingNews {
-        let mut pushes = TrackingNews::new();
-        self.forget_all(&mut pushes);
+    pub fn invalidate_all(&mut self) -> Invalidations {
+        let mut pushes = Invalidations::new();
+        self.clear(&mut pushes);
         pushes
     }
 
-    fn forget_all(&mut self, pushes: &mut TrackingNews) {
+    fn clear(&mut self, pushes: &mut Invalidations) {
         self.keys.clear();
         self.bytes = 0;
         self.clients.iter().for_each(|(id, client)| client.invalidate(*id, None, pushes));
     }
 
     /// Removes a key's entries, and sends invalidations to their connections.
-    fn change(&mut self, key: &Bytes, writer: Option<u64>, pushes: &mut TrackingNews) {
+    fn invalidate_key(&mut self, key: &Bytes, writer: Option<u64>, pushes: &mut Invalidations) {
         let Some(readers) = self.keys.remove(key) else { return };
         self.bytes -= key.len() + ENTRY_BYTES * readers.len();
         for id in readers.into_keys() {
@@ -241,11 +241,11 @@ impl Tracking {
 }
 
 impl Client {
-    fn invalidate(&self, connection: u64, keys: Option<Vec<Bytes>>, pushes: &mut TrackingNews) {
+    fn invalidate(&self, connection: u64, keys: Option<Vec<Bytes>>, pushes: &mut Invalidations) {
         let redirect = self.options.redirect;
         let is_redirected = redirect != 0;
         let to = if is_redirected { redirect } else { connection };
-        pushes.push((to, Heard::Changed { keys, is_redirected }));
+        pushes.push((to, Push::Changed { keys, is_redirected }));
     }
 }
 
@@ -253,91 +253,99 @@ impl Client {
 mod tests {
     use super::*;
 
-    fn shown(pushes: TrackingNews) -> Vec<String> {
+    fn format_pushes(pushes: Invalidations) -> Vec<String> {
         let format_push = |(to, push)| match push {
-            Heard::Changed { keys: Some(keys), .. } => {
+            Push::Changed { keys: Some(keys), .. } => {
                 let keys: Vec<_> = keys.iter().map(|key| String::from_utf8_lossy(key)).collect();
                 format!("{to} {}", keys.join(" "))
             }
-            Heard::Changed { keys: None, .. } => format!("{to} all"),
-            Heard::Unheard(lost) => format!("{to} lost {lost}"),
-            Heard::Message { .. } => panic!("no message was sent"),
+            Push::Changed { keys: None, .. } => format!("{to} all"),
+            Push::Unheard(lost) => format!("{to} lost {lost}"),
+            Push::Message { .. } => panic!("no message was sent"),
         };
         pushes.into_iter().map(format_push).collect()
     }
 
-    fn written(table: &mut Tracking, keys: &[&'static str], writer: u64) -> Vec<String> {
+    fn write_keys(table: &mut Tracking, keys: &[&'static str], writer: u64) -> Vec<String> {
         let id = ClientId { connection: writer, ..ClientId::default() };
         let keys = keys.iter().map(|key| (Some(id), Bytes::from(*key))).collect();
-        shown(table.touch(ChangedKeys { all: false, keys }, |id| Some(id.connection)))
+        format_pushes(
+            table.invalidate_changed(ChangedKeys { all: false, keys }, |id| Some(id.connection)),
+        )
     }
 
     #[test]
     fn change_invalidates_readers_once() {
         let mut table = Tracking::default();
-        table.begin(1, TrackingOptions::default());
-        table.begin(2, TrackingOptions { redirect: 9, ..TrackingOptions::default() });
+        table.enable(1, TrackingOptions::default());
+        table.enable(2, TrackingOptions { redirect: 9, ..TrackingOptions::default() });
         for connection in [1, 2, 3] {
-            assert_eq!(shown(table.note(connection, b"a", 1)), [""; 0]);
+            assert_eq!(format_pushes(table.track(connection, b"a", 1)), [""; 0]);
         }
-        assert_eq!(written(&mut table, &["b", "a", "a"], 1), ["1 a", "9 a"]);
-        assert_eq!(shown(table.leave(9)), ["2 lost 9"]);
+        assert_eq!(write_keys(&mut table, &["b", "a", "a"], 1), ["1 a", "9 a"]);
+        assert_eq!(format_pushes(table.remove_connection(9)), ["2 lost 9"]);
         assert!(table.is_broken(2) && !table.is_broken(1));
     }
 
     #[test]
     fn overtaken_read_is_invalidated() {
         let mut table = Tracking::default();
-        table.begin(1, TrackingOptions::default());
+        table.enable(1, TrackingOptions::default());
         let keys = ["a", "b"].map(Bytes::from);
-        keys.iter().for_each(|key| drop(table.note(1, key, 5)));
-        assert_eq!(shown(table.gone(1, &keys, 5)), [""; 0]);
-        written(&mut table, &["a"], 2);
-        assert_eq!(shown(table.gone(1, &keys, 5)), ["1 a"]);
+        keys.iter().for_each(|key| drop(table.track(1, key, 5)));
+        assert_eq!(format_pushes(table.invalidate_stale(1, &keys, 5)), [""; 0]);
+        write_keys(&mut table, &["a"], 2);
+        assert_eq!(format_pushes(table.invalidate_stale(1, &keys, 5)), ["1 a"]);
         // A later read of the same key creates a new entry.
-        table.note(1, b"a", 6);
-        assert_eq!(shown(table.gone(1, &keys, 5)), ["1 a"]);
-        assert_eq!(shown(table.gone(1, &keys, 6)), [""; 0]);
+        table.track(1, b"a", 6);
+        assert_eq!(format_pushes(table.invalidate_stale(1, &keys, 5)), ["1 a"]);
+        assert_eq!(format_pushes(table.invalidate_stale(1, &keys, 6)), [""; 0]);
     }
 
     #[test]
     fn broadcast_sends_one_push_per_prefix() {
         let mut table = Tracking::default();
         let prefixes = Some(["a:", "b:"].map(Bytes::from).into());
-        table.begin(1, TrackingOptions { prefixes, ..TrackingOptions::default() });
-        assert_eq!(written(&mut table, &["b:1", "a:2", "c", "a:1"], 2), ["1 a:1 a:2", "1 b:1"]);
+        table.enable(1, TrackingOptions { prefixes, ..TrackingOptions::default() });
+        assert_eq!(write_keys(&mut table, &["b:1", "a:2", "c", "a:1"], 2), ["1 a:1 a:2", "1 b:1"]);
     }
 
     #[test]
     fn noloop_skips_own_writes() {
         let mut table = Tracking::default();
         let prefixes = |prefix: &'static str| Some(BTreeSet::from([prefix.into()]));
-        table.begin(1, TrackingOptions { prefixes: prefixes("u:"), ..TrackingOptions::default() });
-        table.begin(2, TrackingOptions { prefixes: prefixes(""), skips_own: true, redirect: 0 });
-        table.begin(3, TrackingOptions { skips_own: true, ..TrackingOptions::default() });
-        table.note(3, b"u:1", 1);
-        assert_eq!(written(&mut table, &["u:1", "v", "u:1"], 2), ["3 u:1", "1 u:1"]);
-        assert_eq!(written(&mut table, &["v"], 3), ["2 v"]);
-        table.note(3, b"v", 1);
-        assert_eq!(written(&mut table, &["v"], 3), ["2 v"]);
-        assert_eq!(shown(table.miss()), ["1 all", "2 all", "3 all"]);
+        table.enable(1, TrackingOptions { prefixes: prefixes("u:"), ..TrackingOptions::default() });
+        table.enable(2, TrackingOptions { prefixes: prefixes(""), skips_own: true, redirect: 0 });
+        table.enable(3, TrackingOptions { skips_own: true, ..TrackingOptions::default() });
+        table.track(3, b"u:1", 1);
+        assert_eq!(write_keys(&mut table, &["u:1", "v", "u:1"], 2), ["3 u:1", "1 u:1"]);
+        assert_eq!(write_keys(&mut table, &["v"], 3), ["2 v"]);
+        table.track(3, b"v", 1);
+        assert_eq!(write_keys(&mut table, &["v"], 3), ["2 v"]);
+        assert_eq!(format_pushes(table.invalidate_all()), ["1 all", "2 all", "3 all"]);
     }
 
     #[test]
     fn eviction_sends_invalidations() {
         let mut table = Tracking::default();
-        table.begin(1, TrackingOptions::default());
-        table.limit(2);
-        assert_eq!(shown([table.note(1, b"a", 1), table.note(1, b"b", 2)].concat()), [""; 0]);
-        assert_eq!(shown(table.note(1, b"c", 3)), ["1 a"]);
-        assert_eq!(shown(table.note(1, b"a", 4)), ["1 b"]);
-        assert_eq!(shown(table.limit(1)), ["1 c"]);
-        assert_eq!((shown(table.limit(2)), shown(table.note(1, b"d", 4))), (vec![], vec![]));
+        table.enable(1, TrackingOptions::default());
+        table.set_keys_max(2);
+        assert_eq!(
+            format_pushes([table.track(1, b"a", 1), table.track(1, b"b", 2)].concat()),
+            [""; 0]
+        );
+        assert_eq!(format_pushes(table.track(1, b"c", 3)), ["1 a"]);
+        assert_eq!(format_pushes(table.track(1, b"a", 4)), ["1 b"]);
+        assert_eq!(format_pushes(table.set_keys_max(1)), ["1 c"]);
+        assert_eq!(
+            (format_pushes(table.set_keys_max(2)), format_pushes(table.track(1, b"d", 4))),
+            (vec![], vec![])
+        );
         table.bytes_max = 3 * ENTRY_BYTES;
         let long = [b'x'; 2 * ENTRY_BYTES];
-        assert_eq!(table.note(1, &long, 5).len(), 2);
+        assert_eq!(table.track(1, &long, 5).len(), 2);
         assert_eq!(table.counts(), [1, 1, 1, 0]);
-        table.leave(1);
+        table.remove_connection(1);
         assert_eq!((table.counts(), table.bytes), ([0; 4], 0));
     }
 }

@@ -10,6 +10,6 @@ pub use change::{ChangeFailure, ChangeKind};
 pub use failure::Failure;
 pub use node_info::{ClientKind, NodeInfo, Readiness};
 pub use request::{
-    Answer, Ask, CONTROLLER, Caller, FIRST_GROUP, Question, RETENTION_MILLIS, Request,
+    Answer, Ask, CONTROLLER, Caller, FIRST_GROUP, PendingRead, RETENTION_MILLIS, Request,
     SessionWrite, Target,
 };

@@ -41,9 +41,9 @@ mod wire;
 
 pub use controller::{
     ATTEMPTS_MAX, Aborted, Command, Committed, Configuration, Controller, DEADLINE_MAX_MS,
-    FINISHED_MAX, Finished, GONE_MAX, GROUPS_MAX, GroupEntry, HISTORY_MAX, MOVES_MAX, Move,
-    MoveAnswer, NODES_PER_GROUP_MAX, Observed, Op, Phase, Refusal, Reply, SESSIONS_MAX, Session,
-    Side, Then, What, Why, founding_slots,
+    FINISHED_MAX, Finished, GROUPS_MAX, GroupEntry, HISTORY_MAX, MOVES_MAX, Move, MoveAnswer,
+    NODES_PER_GROUP_MAX, Observed, Op, Phase, REMOVED_NODES_MAX, Refusal, Reply, SESSIONS_MAX,
+    Session, Side, Then, What, Why, initial_slots,
 };
 pub use driver::{
     Limits, Source, Stage, Step, activation, complete_step, source_stage, source_step,
@@ -52,9 +52,9 @@ pub use driver::{
 pub use ids::{Attempt, GroupRef, MoveId, SlotIncarnation, Tag};
 pub use message::{Answer, Call, Query, Told};
 pub use owned_slots::{
-    BadPayload, CHUNK_BYTES_MAX, Changes, Cursor, Dead, Entry, Export, Frozen, Gate, GroupCommand,
-    GroupOp, Import, ImportProgress, ImportStage, ImportStatus, OwnedSlots, Piece, Place, Reached,
-    SKEW_MAX_MS, SlotData, SourceData, Sums, Verdict, Void,
+    BadPayload, CHUNK_BYTES_MAX, Changes, Cursor, Entry, Export, Frozen, Garbage, Gate,
+    GroupCommand, GroupOp, Import, ImportProgress, ImportStage, ImportStatus, OwnedSlots, Piece,
+    Place, Reached, SKEW_MAX_MS, SlotData, SourceData, Sums, Verdict, Void,
 };
 pub use slot_set::{NotSlots, SlotSet};
 pub use wire::BadBytes;

@@ -145,7 +145,7 @@ pub enum Answer {
     Duties {
         /// The latest epoch.
         epoch: Epoch,
-        /// The groups' migrations that may proceed now ([`crate::balance::may_go_on`]).
+        /// The groups' migrations that may proceed now ([`crate::balance::runnable_moves`]).
         moves: Vec<Move>,
     },
     /// The import progress of an attempt.

@@ -93,8 +93,8 @@ impl<T: Wire + Copy + Eq> Wire for Runs<T> {
         const BROKEN: BadBytes = BadBytes::Broken("runs of slots that are not a slot map");
         let mut map = Self { runs: Vec::new() };
         let mut start = 0u16;
-        for _ in 0..reader.number()? {
-            let length = u16::try_from(reader.number()?).map_err(|_| BROKEN)?;
+        for _ in 0..reader.varint()? {
+            let length = u16::try_from(reader.varint()?).map_err(|_| BROKEN)?;
             let end = start.checked_add(length).filter(|end| *end > start && *end <= SLOTS);
             let value = T::take(reader)?;
             if map.runs.last().is_some_and(|(_, last)| *last == value) {

@@ -163,11 +163,11 @@ impl Wire for SlotSet {
     fn take(reader: &mut Reader<'_>) -> Result<Self, BadBytes> {
         const BROKEN: BadBytes = BadBytes::Broken("ranges of slots out of order");
         let mut set = Self::empty();
-        for index in 0..reader.number()? {
+        for index in 0..reader.varint()? {
             let before = set.ranges.last().map_or(0, |(_, last)| u64::from(*last));
-            let gap = reader.number()?;
+            let gap = reader.varint()?;
             let first = before.checked_add(gap).filter(|_| index == 0 || gap > 1).ok_or(BROKEN)?;
-            let last = first.checked_add(reader.number()?).ok_or(BROKEN)?;
+            let last = first.checked_add(reader.varint()?).ok_or(BROKEN)?;
             let last = u16::try_from(last).ok().filter(|last| *last < SLOTS).ok_or(BROKEN)?;
             set.ranges.push((first as u16, last));
         }

@@ -60,7 +60,7 @@ impl<'a> Reader<'a> {
         self.0.array().copied().ok_or(BadBytes::Short)
     }
 
-    pub(crate) fn number(&mut self) -> Result<u64, BadBytes> {
+    pub(crate) fn varint(&mut self) -> Result<u64, BadBytes> {
         self.0.varint().map_err(|error| match error {
             VarintError::Truncated => BadBytes::Short,
             VarintError::Overflow => BadBytes::Broken("a number of more than 64 bits"),
@@ -99,7 +99,7 @@ pub(crate) fn from_bytes<T: Wire>(supported: u8, bytes: &[u8]) -> Result<T, BadB
 }
 
 /// Length of the trailing checksum.
-const CHECKSUM: usize = 4;
+const CHECKSUM_BYTES: usize = 4;
 
 /// Encodes like [`to_bytes`], and appends a CRC32C.
 pub(crate) fn to_checked_bytes(version: u8, value: &impl Wire) -> Vec<u8> {
@@ -111,7 +111,7 @@ pub(crate) fn to_checked_bytes(version: u8, value: &impl Wire) -> Vec<u8> {
 
 /// Verifies the trailing checksum, then decodes like [`from_bytes`].
 pub(crate) fn from_checked_bytes<T: Wire>(supported: u8, bytes: &[u8]) -> Result<T, BadBytes> {
-    let (content, checksum) = bytes.split_last_chunk::<CHECKSUM>().ok_or(BadBytes::Short)?;
+    let (content, checksum) = bytes.split_last_chunk::<CHECKSUM_BYTES>().ok_or(BadBytes::Short)?;
     if crc32c::crc32c(content) != u32::from_be_bytes(*checksum) {
         return Err(BadBytes::Checksum);
     }
@@ -124,7 +124,7 @@ impl Wire for u64 {
     }
 
     fn take(reader: &mut Reader<'_>) -> Result<Self, BadBytes> {
-        reader.number()
+        reader.varint()
     }
 }
 
@@ -134,7 +134,7 @@ impl Wire for u32 {
     }
 
     fn take(reader: &mut Reader<'_>) -> Result<Self, BadBytes> {
-        let number = reader.number()?;
+        let number = reader.varint()?;
         number.try_into().map_err(|_| BadBytes::Broken("a number of more than 32 bits"))
     }
 }
@@ -173,7 +173,7 @@ impl Wire for Bytes {
     }
 
     fn take(reader: &mut Reader<'_>) -> Result<Self, BadBytes> {
-        let length = usize::try_from(reader.number()?).map_err(|_| BadBytes::Short)?;
+        let length = usize::try_from(reader.varint()?).map_err(|_| BadBytes::Short)?;
         reader.take(length).map(Self::copy_from_slice)
     }
 }
@@ -184,7 +184,7 @@ impl Wire for Slot {
     }
 
     fn take(reader: &mut Reader<'_>) -> Result<Self, BadBytes> {
-        let number = u16::try_from(reader.number()?).ok();
+        let number = u16::try_from(reader.varint()?).ok();
         number.and_then(Self::new).ok_or(BadBytes::Broken("a slot out of range"))
     }
 }
@@ -230,7 +230,7 @@ impl<T: Wire> Wire for Vec<T> {
     }
 
     fn take(reader: &mut Reader<'_>) -> Result<Self, BadBytes> {
-        let count = reader.number()?;
+        let count = reader.varint()?;
         let mut items = Self::new();
         for _ in 0..count {
             items.push(T::take(reader)?);
@@ -260,7 +260,7 @@ impl<K: Wire + Ord, V: Wire> Wire for BTreeMap<K, V> {
     }
 
     fn take(reader: &mut Reader<'_>) -> Result<Self, BadBytes> {
-        let count = reader.number()?;
+        let count = reader.varint()?;
         let mut items = Self::new();
         for _ in 0..count {
             let key = K::take(reader)?;

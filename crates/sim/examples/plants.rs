@@ -30,10 +30,10 @@ fn main() {
     let (mut missed, mut unsound) = (0, Vec::new());
     for &bug in InjectedBug::ALL {
         let area = match bug {
-            bug if bug.is_of_handoff() => "handoff",
-            bug if bug.is_of_types() => "types",
-            bug if bug.is_of_pages() => "pages",
-            bug if bug.is_of_joint_writes() => "joint",
+            bug if bug.affects_migration() => "handoff",
+            bug if bug.affects_data_types() => "types",
+            bug if bug.affects_paging() => "pages",
+            bug if bug.affects_transactions() => "joint",
             _ => "store",
         };
         if !names.is_empty() && !names.iter().any(|name| [bug.name(), area].contains(&&**name)) {

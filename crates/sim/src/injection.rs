@@ -41,7 +41,7 @@ pub fn run_of(bug: InjectedBug) -> fn(u64) -> Checked {
         | InjectedBug::WorkerLeaseIgnored => mapreduce_cluster::moments,
         InjectedBug::AnyErrorIsDamage => files::one_is_refused,
         InjectedBug::LevelIgnored => |seed| Upgrade { shards: 0 }.run(seed),
-        bug if bug.is_of_handoff() => swarm::shards,
+        bug if bug.affects_migration() => swarm::shards,
         InjectedBug::LastServedFirst
         | InjectedBug::WaitersLeftBehind
         | InjectedBug::WaitersOfOldLeader
@@ -53,12 +53,12 @@ pub fn run_of(bug: InjectedBug) -> fn(u64) -> Checked {
                 SwarmConfig { has_types: true, is_sharded: true, ..SwarmConfig::default() };
             swarm::run(seed, &config).violation.map_or(Ok(()), Err)
         },
-        bug if bug.is_of_joint_writes() => |seed| {
+        bug if bug.affects_transactions() => |seed| {
             let config =
                 SwarmConfig { has_ledgers: true, is_sharded: true, ..SwarmConfig::default() };
             swarm::run(seed, &config).violation.map_or(Ok(()), Err)
         },
-        bug if bug.is_of_types() || bug.is_of_pages() => |seed| {
+        bug if bug.affects_data_types() || bug.affects_paging() => |seed| {
             let config = SwarmConfig { has_types: true, ..SwarmConfig::default() };
             swarm::run(seed, &config).violation.map_or(Ok(()), Err)
         },

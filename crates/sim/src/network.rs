@@ -211,7 +211,7 @@ impl Network {
     /// Draws a message delay, in microseconds.
     fn delay(&mut self, kind: Kind) -> u64 {
         if kind == Kind::Answer && self.random.chance(self.quality.late_answers) {
-            return LATE_MIN + self.random.between(0, LATE_MORE);
+            return LATE_MIN + self.random.between(0, LATE_RANGE);
         }
         let (min, max) = self.delays;
         self.random.between(min, max)
@@ -219,4 +219,4 @@ impl Network {
 }
 
 const LATE_MIN: u64 = 200_000;
-const LATE_MORE: u64 = 2_000_000;
+const LATE_RANGE: u64 = 2_000_000;

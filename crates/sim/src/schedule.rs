@@ -10,7 +10,7 @@ use kontiki_types::Instant;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Key(u128);
 
-const PLACE_BITS: u32 = 24;
+const SLOT_BITS: u32 = 24;
 const ADDED_BITS: u32 = 40;
 
 /// The capacity of the sorted list. On overflow, its later half moves to the heap.
@@ -18,8 +18,8 @@ const NEXT_MAX: usize = 64;
 
 impl Key {
     fn new(at: Instant, added: u64, slot: usize) -> Self {
-        assert!(slot < 1 << PLACE_BITS && added < 1 << ADDED_BITS, "event counter overflow");
-        let low = added << PLACE_BITS | slot as u64;
+        assert!(slot < 1 << SLOT_BITS && added < 1 << ADDED_BITS, "event counter overflow");
+        let low = added << SLOT_BITS | slot as u64;
         Self(u128::from(at.0) << 64 | u128::from(low))
     }
 
@@ -27,8 +27,8 @@ impl Key {
         Instant((self.0 >> 64) as u64)
     }
 
-    fn place(self) -> usize {
-        self.0 as usize & ((1 << PLACE_BITS) - 1)
+    fn slot(self) -> usize {
+        self.0 as usize & ((1 << SLOT_BITS) - 1)
     }
 }
 
@@ -104,14 +104,14 @@ impl<E> Schedule<E> {
     pub fn pop(&mut self, until: Instant) -> Option<(Instant, E)> {
         let key = self.next.pop_if(|key| key.at() <= until)?;
         if self.next.is_empty() {
-            self.bring_near();
+            self.refill_next();
         }
-        self.free.push(key.place());
-        Some((key.at(), self.events[key.place()].take()?))
+        self.free.push(key.slot());
+        Some((key.at(), self.events[key.slot()].take()?))
     }
 
     #[inline(never)]
-    fn bring_near(&mut self) {
+    fn refill_next(&mut self) {
         while self.next.len() < NEXT_MAX / 2
             && let Some(Reverse(key)) = self.later.pop()
         {

@@ -15,7 +15,7 @@ use std::fmt::Write;
 use crate::history::{History, Operation, Outcome};
 use crate::linearizability::Violation;
 use layout::Layout;
-use text::{Escaped, Time, label, shown, words};
+use text::{Escaped, Time, abbreviate, format_request, label};
 
 /// Renders a violation as an HTML page.
 pub fn html(history: &History, violation: &Violation) -> String {
@@ -33,7 +33,7 @@ struct Page<'a> {
 
 impl Page<'_> {
     fn write(&self, out: &mut String) -> std::fmt::Result {
-        let keys: Vec<String> = self.violation.keys.iter().map(|key| shown(key, 60)).collect();
+        let keys: Vec<String> = self.violation.keys.iter().map(|key| abbreviate(key, 60)).collect();
         let keys = keys.join(", ");
         let title = Escaped(&keys);
         writeln!(out, "<!doctype html>\n<html lang=\"en\">\n<meta charset=\"utf-8\">")?;
@@ -52,7 +52,7 @@ impl Page<'_> {
     }
 
     /// Returns an operation's position in the linearization, starting at 1.
-    fn place(&self, index: usize) -> Option<usize> {
+    fn position(&self, index: usize) -> Option<usize> {
         self.violation.order.iter().position(|&at| at == index).map(|at| at + 1)
     }
 
@@ -69,9 +69,9 @@ impl Page<'_> {
                 "<p>Client {} called <code>{}</code> at {} and was answered <strong>{}</strong> at \
                  {}. <strong>No order explains this answer.</strong></p>",
                 operation.client,
-                Escaped(&words(operation)),
+                Escaped(&format_request(operation)),
                 self.time(operation.call),
-                Escaped(&text::answer(operation)),
+                Escaped(&text::format_outcome(operation)),
                 self.time(self.violation.until),
             )?;
         }
@@ -85,7 +85,7 @@ impl Page<'_> {
         )?;
         for (at, key) in self.violation.keys.iter().enumerate() {
             let value_bytes = self.violation.states.last().and_then(|state| state[at].as_deref());
-            let key = shown(key, 60);
+            let key = abbreviate(key, 60);
             writeln!(
                 out,
                 "<li><code>{} = {}</code></li>",
@@ -94,7 +94,7 @@ impl Page<'_> {
             )?;
         }
         writeln!(out, "</ul>")?;
-        for line in self.when_it_was_there() {
+        for line in self.explain_stale_reads() {
             writeln!(out, "<p>{line}</p>")?;
         }
         writeln!(
@@ -104,11 +104,11 @@ impl Page<'_> {
     }
 
     /// Explains a stale read: which operation overwrote the value, and when.
-    fn when_it_was_there(&self) -> Vec<String> {
+    fn explain_stale_reads(&self) -> Vec<String> {
         let mut lines = Vec::new();
         for &index in &self.violation.stuck {
             let operation = self.operation(index);
-            let Some((key, read)) = text::read_of_one_key(operation) else { continue };
+            let Some((key, read)) = text::single_key_read(operation) else { continue };
             let Some(at) = self.violation.keys.iter().position(|other| other == key) else {
                 continue;
             };
@@ -132,7 +132,7 @@ impl Page<'_> {
                  client {}, which {when}.",
                 Escaped(&value(read)),
                 offset + last + 2,
-                Escaped(&words(after)),
+                Escaped(&format_request(after)),
                 after.client,
             ));
         }
@@ -141,7 +141,7 @@ impl Page<'_> {
 
     /// Selects the operations to draw: the most recent ones, the end of the linearization, and the
     /// write of the disputed value.
-    fn drawn(&self) -> Vec<usize> {
+    fn select_operations(&self) -> Vec<usize> {
         let recent = |index: &usize| {
             let operation = self.operation(*index);
             (operation.returned().unwrap_or(operation.call).min(self.violation.until), *index)
@@ -152,8 +152,9 @@ impl Page<'_> {
         drawn.extend(self.violation.order.iter().rev().take(DRAWN_MAX / 2));
         drawn.extend(&self.violation.stuck);
         for &index in &self.violation.stuck {
-            if let Some((_, Some(read))) = text::read_of_one_key(self.operation(index)) {
-                let wrote = |candidate: &&usize| text::gives(self.operation(**candidate), read);
+            if let Some((_, Some(read))) = text::single_key_read(self.operation(index)) {
+                let wrote =
+                    |candidate: &&usize| text::may_have_written(self.operation(**candidate), read);
                 drawn.extend(self.violation.operations.iter().find(wrote));
             }
         }
@@ -163,10 +164,10 @@ impl Page<'_> {
     }
 
     fn lanes(&self, out: &mut String) -> std::fmt::Result {
-        let drawn = self.drawn();
+        let drawn = self.select_operations();
         let hidden = self.violation.operations.len() - drawn.len();
         let layout = Layout::new(self.history, &drawn, self.violation.until, |index| {
-            label(self.operation(index), self.place(index))
+            label(self.operation(index), self.position(index))
         });
         if hidden > 0 {
             writeln!(out, "<p class=\"note\">{hidden} earlier operations are not drawn.</p>")?;
@@ -198,7 +199,7 @@ impl Page<'_> {
                 out,
                 "<g class=\"{class}\"><title>{}</title><rect x=\"{x}\" y=\"{y}\" width=\"{w}\" \
                  height=\"{}\" rx=\"4\"/><text x=\"{}\" y=\"{}\">{}</text></g>",
-                Escaped(&text::told(operation, self.violation.until)),
+                Escaped(&text::tooltip(operation, self.violation.until)),
                 layout::BAR_HEIGHT,
                 x + 6,
                 y + 15,
@@ -240,7 +241,7 @@ impl Page<'_> {
         }
         write!(out, "<div class=\"scroll\"><table><tr><th>#<th>client<th>operation<th>answer")?;
         for key in &self.violation.keys {
-            write!(out, "<th><code>{}</code> after it", Escaped(&shown(key, 30)))?;
+            write!(out, "<th><code>{}</code> after it", Escaped(&abbreviate(key, 30)))?;
         }
         writeln!(out, "<th>called<th>returned")?;
         for (at, state) in states.iter().enumerate() {
@@ -250,8 +251,8 @@ impl Page<'_> {
                 "<tr><td>{}<td>{}<td><code>{}</code><td><code>{}</code>",
                 offset + at + 1,
                 operation.client,
-                Escaped(&words(operation)),
-                Escaped(&text::answer(operation)),
+                Escaped(&format_request(operation)),
+                Escaped(&text::format_outcome(operation)),
             )?;
             for value_bytes in state {
                 write!(out, "<td><code>{}</code>", Escaped(&value(value_bytes.as_deref())))?;
@@ -267,8 +268,8 @@ impl Page<'_> {
                 "<tr class=\"stuck\"><td>none<td>{}<td><code>{}</code><td><code>{}</code>\
                  <td colspan=\"{}\">fits nowhere<td>{}<td>{}",
                 operation.client,
-                Escaped(&words(operation)),
-                Escaped(&text::answer(operation)),
+                Escaped(&format_request(operation)),
+                Escaped(&text::format_outcome(operation)),
                 self.violation.keys.len(),
                 self.time(operation.call),
                 self.time(self.violation.until),
@@ -279,7 +280,7 @@ impl Page<'_> {
 }
 
 fn value(value_bytes: Option<&[u8]>) -> String {
-    value_bytes.map_or("nil".to_owned(), |value| format!("\"{}\"", shown(value, 60)))
+    value_bytes.map_or("nil".to_owned(), |value| format!("\"{}\"", abbreviate(value, 60)))
 }
 
 /// The approximate number of operations to draw. More would not help a reader.

@@ -13,18 +13,18 @@ use kontiki_storage::engine::{Engine, FjallConfig, FjallEngine, GroupStore, Pers
 use kontiki_storage::log::{Log, LogConfig, Update};
 use kontiki_types::{GroupId, Incarnation, Index, LogId, Term};
 
-type Failure = Box<dyn std::error::Error>;
+type BoxError = Box<dyn std::error::Error>;
 
-fn main() -> Result<(), Failure> {
+fn main() -> Result<(), BoxError> {
     let dir = std::env::args_os().nth(1).map_or_else(std::env::temp_dir, PathBuf::from);
     let dir = dir.join(format!("kontiki-measure-{}", std::process::id()));
-    let result = log(&dir.join("log")).and_then(|()| state(&dir.join("state")));
+    let result = measure_log(&dir.join("log")).and_then(|()| measure_state(&dir.join("state")));
     std::fs::remove_dir_all(&dir)?;
     result
 }
 
 /// Writes and syncs batches of 200 B entries, spread over 16 groups.
-fn log(dir: &Path) -> Result<(), Failure> {
+fn measure_log(dir: &Path) -> Result<(), BoxError> {
     println!("log: batch, entries/s, p50 us, p99 us, bytes written per payload byte");
     for batch in [1, 16, 256] {
         let _ = std::fs::remove_dir_all(dir);
@@ -48,7 +48,7 @@ fn log(dir: &Path) -> Result<(), Failure> {
             let start = Instant::now();
             log.update(&updates)?;
             latencies.push(start.elapsed());
-            if spares.is_wanting() {
+            if spares.needs_fill() {
                 let spares = spares.clone();
                 std::thread::spawn(move || spares.fill());
             }
@@ -75,7 +75,7 @@ fn log(dir: &Path) -> Result<(), Failure> {
 }
 
 /// Runs read-modify-write commits of 64 rows of 128 B, while a background thread flushes.
-fn state(dir: &Path) -> Result<(), Failure> {
+fn measure_state(dir: &Path) -> Result<(), BoxError> {
     const KEYS: u64 = 200_000;
     let mut engine = FjallEngine::open(dir, FjallConfig::default())?;
     let mut store = engine.open_group(GroupId(1))?;

@@ -13,6 +13,7 @@
 //!
 //! This crate makes no decisions about terms, elections or commands.
 
+mod compat;
 pub mod engine;
 pub mod verify;
 

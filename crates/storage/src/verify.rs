@@ -133,14 +133,16 @@ pub fn verify(path: &Path, begins_after: LogId) -> Result<Report, VerifyError> {
     let mut report = Report::default();
     match Directory::identify(&ReadOnlyDisk, path) {
         Ok(format) => report.identity = Some(format),
-        Err(error @ DirectoryError::Io { .. }) => report.unread.push(of_identity(path, &error)),
-        Err(error) => report.findings.push(of_identity(path, &error)),
+        Err(error @ DirectoryError::Io { .. }) => {
+            report.unread.push(identity_finding(path, &error))
+        }
+        Err(error) => report.findings.push(identity_finding(path, &error)),
     }
     let recovered = report.log(path);
     report.snapshots(path)?;
-    report.states(path).map_err(failed)?;
+    report.check_states(path).map_err(failed)?;
     if let Some(recovered) = recovered {
-        report.compare(path, begins_after, &recovered);
+        report.check_states_against_log(path, begins_after, &recovered);
     }
     Ok(report)
 }
@@ -158,7 +160,7 @@ pub fn lock(path: &Path) -> Result<Option<fs::File>, VerifyError> {
     }
 }
 
-fn of_identity(path: &Path, error: &DirectoryError) -> Finding {
+fn identity_finding(path: &Path, error: &DirectoryError) -> Finding {
     Finding {
         part: Part::Identity,
         file: path.join("node"),
@@ -195,13 +197,13 @@ impl Report {
                 Some(recovered)
             }
             Err(error) => {
-                self.log_is_bad(&dir, error);
+                self.add_log_error(&dir, error);
                 None
             }
         }
     }
 
-    fn log_is_bad(&mut self, dir: &Path, error: OpenError) {
+    fn add_log_error(&mut self, dir: &Path, error: OpenError) {
         let detail = first_line(&error.to_string());
         match error {
             OpenError::Corrupt(corruption) => {
@@ -223,7 +225,7 @@ impl Report {
                     }
                 }
             }
-            OpenError::Io { path, .. } => self.is_unread(Part::Log, path, None, detail),
+            OpenError::Io { path, .. } => self.add_unreadable(Part::Log, path, None, detail),
             OpenError::Version { path, .. } | OpenError::Foreign { path, .. } => {
                 self.add(Part::Log, path, None, None, detail)
             }
@@ -248,7 +250,7 @@ impl Report {
                     SnapshotError::Damaged { offset, .. } => Some(*offset),
                     SnapshotError::Io { .. } => {
                         let detail = first_line(&error.to_string());
-                        self.is_unread(Part::Snapshot, file, Some(group), detail);
+                        self.add_unreadable(Part::Snapshot, file, Some(group), detail);
                         continue;
                     }
                     _ => None,
@@ -262,7 +264,7 @@ impl Report {
         Ok(())
     }
 
-    fn states(&mut self, path: &Path) -> io::Result<()> {
+    fn check_states(&mut self, path: &Path) -> io::Result<()> {
         let dir = path.join("state");
         if !dir.exists() {
             return Ok(());
@@ -283,14 +285,14 @@ impl Report {
                 self.add(Part::State, file, offset, Some(group), detail);
             }
             for (file, detail) in unread {
-                self.is_unread(Part::State, file, Some(group), detail);
+                self.add_unreadable(Part::State, file, Some(group), detail);
             }
         }
         Ok(())
     }
 
     /// Checks that the log continues from each state's applied position (rule "persisted state").
-    fn compare(&mut self, path: &Path, begins_after: LogId, logs: &RecoveredLogs) {
+    fn check_states_against_log(&mut self, path: &Path, begins_after: LogId, logs: &RecoveredLogs) {
         for (&group, recovered) in logs {
             let base = recovered.base.as_ref().map_or(LogId::ZERO, |base| base.id);
             let last = recovered.entries.last().map_or(base, |entry| entry.id);
@@ -327,7 +329,13 @@ impl Report {
         }
     }
 
-    fn is_unread(&mut self, part: Part, file: PathBuf, group: Option<GroupId>, detail: String) {
+    fn add_unreadable(
+        &mut self,
+        part: Part,
+        file: PathBuf,
+        group: Option<GroupId>,
+        detail: String,
+    ) {
         self.unread.push(Finding { part, file, offset: None, group, entries: None, detail });
     }
 

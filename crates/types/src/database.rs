@@ -14,13 +14,13 @@ pub const DATABASES: u8 = 16;
 pub const SYSTEM_DATABASE: u8 = DATABASES;
 
 /// The prefix of keys in databases other than 0. It is followed by the database number.
-const MARK: [u8; 5] = [0xff, b'd', b'b', 0xfe, 0xfd];
+const PREFIX: [u8; 5] = [0xff, b'd', b'b', 0xfe, 0xfd];
 
 /// Returns the stored form of a key in `database`.
 pub fn key_in(database: u8, key: &[u8]) -> Vec<u8> {
-    let mut stored = Vec::with_capacity(MARK.len() + 1 + key.len());
+    let mut stored = Vec::with_capacity(PREFIX.len() + 1 + key.len());
     if database > 0 {
-        stored.extend_from_slice(&MARK);
+        stored.extend_from_slice(&PREFIX);
         stored.push(database);
     }
     stored.extend_from_slice(key);
@@ -29,7 +29,7 @@ pub fn key_in(database: u8, key: &[u8]) -> Vec<u8> {
 
 /// Splits a stored key into its database and the key that clients see.
 pub fn split_key(stored: &[u8]) -> (u8, &[u8]) {
-    match stored.strip_prefix(&MARK) {
+    match stored.strip_prefix(&PREFIX) {
         Some([database @ 1..=SYSTEM_DATABASE, key @ ..]) => (*database, key),
         _ => (0, stored),
     }
@@ -39,7 +39,7 @@ pub fn split_key(stored: &[u8]) -> (u8, &[u8]) {
 /// a system key, a page of a collection, or a cursor into one.
 pub fn is_reserved(key: &[u8]) -> bool {
     const LAST_RESERVED: u8 = SYSTEM_DATABASE + 2;
-    matches!(key.strip_prefix(&MARK), Some([1..=LAST_RESERVED, ..]))
+    matches!(key.strip_prefix(&PREFIX), Some([1..=LAST_RESERVED, ..]))
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ impl<T> GroupMap<T> {
         Self(Vec::new())
     }
 
-    fn place(&self, group: GroupId) -> Result<usize, usize> {
+    fn search(&self, group: GroupId) -> Result<usize, usize> {
         let index = group.0 as usize;
         if self.0.get(index).is_some_and(|(id, _)| *id == group) {
             return Ok(index);
@@ -39,27 +39,27 @@ impl<T> GroupMap<T> {
 
     /// Returns whether the map contains `group`.
     pub fn contains(&self, group: GroupId) -> bool {
-        self.place(group).is_ok()
+        self.search(group).is_ok()
     }
 
     /// Returns the value of `group`.
     pub fn get(&self, group: GroupId) -> Option<&T> {
-        let index = self.place(group).ok()?;
+        let index = self.search(group).ok()?;
         self.0.get(index).map(|(_, value)| &**value)
     }
 
     /// Returns a mutable reference to the value of `group`.
     pub fn get_mut(&mut self, group: GroupId) -> Option<&mut T> {
-        let index = self.place(group).ok()?;
+        let index = self.search(group).ok()?;
         self.0.get_mut(index).map(|(_, value)| &mut **value)
     }
 
     /// Returns a mutable reference to the value of `group`, inserting the default if it is absent.
-    pub fn of(&mut self, group: GroupId) -> &mut T
+    pub fn get_or_default(&mut self, group: GroupId) -> &mut T
     where
         T: Default,
     {
-        let index = self.place(group).unwrap_or_else(|index| {
+        let index = self.search(group).unwrap_or_else(|index| {
             self.0.insert(index, (group, Box::default()));
             index
         });
@@ -68,7 +68,7 @@ impl<T> GroupMap<T> {
 
     /// Inserts a value, and returns the previous one.
     pub fn insert(&mut self, group: GroupId, value: T) -> Option<T> {
-        match self.place(group) {
+        match self.search(group) {
             Ok(index) => {
                 self.0.get_mut(index).map(|(_, old)| core::mem::replace(&mut **old, value))
             }
@@ -81,7 +81,7 @@ impl<T> GroupMap<T> {
 
     /// Removes and returns the value of `group`.
     pub fn remove(&mut self, group: GroupId) -> Option<T> {
-        let index = self.place(group).ok()?;
+        let index = self.search(group).ok()?;
         Some(*self.0.remove(index).1)
     }
 
@@ -144,8 +144,8 @@ mod tests {
         assert_eq!(map.keys().map(|id| id.0).collect::<Vec<_>>(), [0, 2, 3, 7, 900]);
         let found: Vec<_> = (0..=1000).filter_map(|id| map.get(GroupId(id)).copied()).collect();
         assert_eq!(found, [0, 2, 3, 8, 900]);
-        *map.of(GroupId(900)) = 5;
-        assert_eq!((*map.of(GroupId(4)), map.remove(GroupId(4))), (0, Some(0)));
+        *map.get_or_default(GroupId(900)) = 5;
+        assert_eq!((*map.get_or_default(GroupId(4)), map.remove(GroupId(4))), (0, Some(0)));
         assert_eq!(map.values().copied().collect::<Vec<_>>(), [0, 2, 3, 8, 5]);
     }
 }

@@ -251,7 +251,7 @@ injected_bugs! {
 
 impl InjectedBug {
     /// Returns whether the bug is in slot migration, and thus needs a sharded store.
-    pub const fn is_of_handoff(self) -> bool {
+    pub const fn affects_migration(self) -> bool {
         matches!(
             self,
             Self::RecordsLeftBehind
@@ -269,7 +269,7 @@ impl InjectedBug {
     }
 
     /// Returns whether the bug is in collections, scripts or blocking commands.
-    pub const fn is_of_types(self) -> bool {
+    pub const fn affects_data_types(self) -> bool {
         matches!(
             self,
             Self::TwoPopsAtOnce
@@ -290,7 +290,7 @@ impl InjectedBug {
     }
 
     /// Returns whether the bug is in the paging of large collections.
-    pub const fn is_of_pages(self) -> bool {
+    pub const fn affects_paging(self) -> bool {
         matches!(
             self,
             Self::PagesStay
@@ -307,7 +307,7 @@ impl InjectedBug {
     }
 
     /// Returns whether the bug is in cross-group transactions.
-    pub const fn is_of_joint_writes(self) -> bool {
+    pub const fn affects_transactions(self) -> bool {
         matches!(
             self,
             Self::HeldKeysWritten

@@ -8,7 +8,7 @@
 pub const PAGE_MARK: [u8; 6] = [0xff, b'd', b'b', 0xfe, 0xfd, 0x11];
 
 /// Returns the slot number encoded in a page key, or `None` for any other key.
-pub(crate) fn slot_of_page(key: &[u8]) -> Option<u16> {
+pub(crate) fn page_slot(key: &[u8]) -> Option<u16> {
     let slot = key.strip_prefix(&PAGE_MARK)?.first_chunk()?;
     Some(u16::from_be_bytes(*slot))
 }

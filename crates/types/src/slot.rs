@@ -3,7 +3,7 @@
 use core::fmt;
 
 use crate::database::split_key;
-use crate::page_key::slot_of_page;
+use crate::page_key::page_slot;
 
 /// The number of hash slots.
 pub const SLOTS: u16 = 16384;
@@ -24,7 +24,7 @@ impl Slot {
     /// Returns a key's slot: the CRC16 of its [`hash_tag`], modulo the slot count. A
     /// [page](crate::PAGE_MARK) key encodes its slot directly.
     pub fn of(key: &[u8]) -> Self {
-        if let Some(slot) = slot_of_page(key) {
+        if let Some(slot) = page_slot(key) {
             return Self(slot % SLOTS);
         }
         Self(crc16(hash_tag(key)) % SLOTS)

@@ -37,11 +37,11 @@ fn absorb(state: u64, block: &[u8; 16]) -> u64 {
 
 /// Returns the 128-bit hash of `bytes` under `seed`, made of two independent halves.
 pub fn hash128(seed: u64, bytes: &[u8]) -> u128 {
-    hash128_of(seed, &[bytes])
+    hash128_parts(seed, &[bytes])
 }
 
 /// Returns the [`hash128`] of the concatenated parts, without copying them.
-pub fn hash128_of(seed: u64, parts: &[&[u8]]) -> u128 {
+pub fn hash128_parts(seed: u64, parts: &[&[u8]]) -> u128 {
     let length: usize = parts.iter().map(|part| part.len()).sum();
     let mut states = [seed, !seed].map(|seed| fold(seed ^ K[0], length as u64 ^ K[1]));
     // A partial block carried over between parts, and its length.
@@ -96,7 +96,7 @@ mod tests {
             for first in 0..=length {
                 for second in first..=length {
                     let parts = [&whole[..first], &whole[first..second], &whole[second..]];
-                    assert_eq!(hash128_of(7, &parts), hash128(7, whole), "{first} {second}");
+                    assert_eq!(hash128_parts(7, &parts), hash128(7, whole), "{first} {second}");
                 }
             }
         }

@@ -106,7 +106,7 @@ pub fn decode<T: Field>(bytes: &Bytes) -> Result<T, DecodeError> {
 }
 
 /// Decodes an unversioned value, which must span all of `bytes`. `what` names it in errors.
-pub fn take_whole<T: Field>(bytes: &Bytes, what: &str) -> Result<T, BadBytes> {
+pub fn decode_exact<T: Field>(bytes: &Bytes, what: &str) -> Result<T, BadBytes> {
     let mut reader = Reader::new(bytes);
     let value = T::take(&mut reader);
     let value = value.map_err(|error| BadBytes::new(format!("{what}: {error}")))?;
@@ -143,7 +143,7 @@ impl<'a> Reader<'a> {
         self.input.is_empty()
     }
 
-    fn number(&mut self) -> Result<u64, DecodeError> {
+    fn varint(&mut self) -> Result<u64, DecodeError> {
         self.input.varint().map_err(|error| match error {
             VarintError::Truncated => DecodeError::Truncated,
             VarintError::Overflow => DecodeError::NumberTooLarge,
@@ -159,7 +159,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Decodes a nested value with `take`, enforcing the maximum depth.
-    pub fn deeper<T>(
+    pub fn nested<T>(
         &mut self,
         take: impl FnOnce(&mut Self) -> Result<T, DecodeError>,
     ) -> Result<T, DecodeError> {
@@ -187,7 +187,7 @@ impl Field for u64 {
     }
 
     fn take(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        reader.number()
+        reader.varint()
     }
 }
 
@@ -197,7 +197,7 @@ impl Field for i64 {
     }
 
     fn take(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let zigzag = reader.number()?;
+        let zigzag = reader.varint()?;
         Ok((zigzag >> 1) as i64 ^ -((zigzag & 1) as i64))
     }
 }
@@ -233,7 +233,7 @@ impl<T: Field> Field for Box<T> {
     }
 
     fn take(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        reader.deeper(T::take).map(Self::new)
+        reader.nested(T::take).map(Self::new)
     }
 }
 
@@ -244,13 +244,13 @@ impl Field for f64 {
     }
 
     fn take(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let number = any_f64(reader)?;
+        let number = take_any_f64(reader)?;
         if number.is_nan() { Err(DecodeError::Invalid { what: "number" }) } else { Ok(number) }
     }
 }
 
 /// Decodes a floating-point number that may be NaN.
-fn any_f64(reader: &mut Reader<'_>) -> Result<f64, DecodeError> {
+fn take_any_f64(reader: &mut Reader<'_>) -> Result<f64, DecodeError> {
     reader.input.u64_be().map(f64::from_bits).ok_or(DecodeError::Truncated)
 }
 
@@ -261,7 +261,7 @@ impl Field for Bytes {
     }
 
     fn take(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let length = reader.number()?;
+        let length = reader.varint()?;
         reader.slice(length)
     }
 }
@@ -299,7 +299,7 @@ impl<T: Field> Field for Vec<T> {
     }
 
     fn take(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let count = reader.number()?;
+        let count = reader.varint()?;
         let mut elements = Self::with_capacity(count.min(RESERVED_ELEMENTS_MAX) as usize);
         for _ in 0..count {
             // Every element takes at least one byte, so a bogus count runs into the end of the
@@ -316,7 +316,7 @@ impl Field for ScanPosition {
     }
 
     fn take(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(Self::from_cursor(reader.number()?))
+        Ok(Self::from_cursor(reader.varint()?))
     }
 }
 
@@ -326,7 +326,7 @@ impl Field for Kind {
     }
 
     fn take(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Self::of_byte(reader.byte()?).map_err(|_| DecodeError::Invalid { what: "kind of value" })
+        Self::from_byte(reader.byte()?).map_err(|_| DecodeError::Invalid { what: "kind of value" })
     }
 }
 
@@ -336,7 +336,7 @@ impl Field for LogTime {
     }
 
     fn take(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        reader.number().map(Self)
+        reader.varint().map(Self)
     }
 }
 
@@ -371,7 +371,7 @@ impl Field for Slot {
     }
 
     fn take(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let slot = u16::try_from(reader.number()?).ok().and_then(Self::new);
+        let slot = u16::try_from(reader.varint()?).ok().and_then(Self::new);
         slot.ok_or(DecodeError::Invalid { what: "slot" })
     }
 }
@@ -474,29 +474,29 @@ impl Field for Reply {
             Self::Ok => out.push(0),
             Self::Nil => out.push(1),
             Self::NilArray => out.push(2),
-            Self::Integer(number) => tag(out, 3, number),
-            Self::Bulk(bytes) => tag(out, 4, bytes),
-            Self::Error(text) => tag(out, 5, text),
+            Self::Integer(number) => put_tagged(out, 3, number),
+            Self::Bulk(bytes) => put_tagged(out, 4, bytes),
+            Self::Error(text) => put_tagged(out, 5, text),
             Self::Simple(text) => match SIMPLE.iter().position(|known| known == text) {
                 Some(position) => out.extend([6, position as u8]),
-                None => tag(out, 7, &Bytes::from_static(text.as_bytes())),
+                None => put_tagged(out, 7, &Bytes::from_static(text.as_bytes())),
             },
-            Self::Status(text) => tag(out, 7, text),
-            Self::Array(elements) => tag(out, 8, elements),
-            Self::Set(elements) => tag(out, 9, elements),
-            Self::Map(pairs) => tag(out, 10, pairs),
-            Self::Verbatim(text) => tag(out, 11, text),
-            Self::Pairs(pairs) => tag(out, 12, pairs),
-            Self::Double(number) => tag(out, 13, number),
-            Self::Keyed(pairs) => tag(out, 14, pairs),
-            Self::Boolean(value) => tag(out, 15, value),
-            Self::BigNumber(digits) => tag(out, 16, digits),
-            Self::Decimal(digits) => tag(out, 17, digits),
+            Self::Status(text) => put_tagged(out, 7, text),
+            Self::Array(elements) => put_tagged(out, 8, elements),
+            Self::Set(elements) => put_tagged(out, 9, elements),
+            Self::Map(pairs) => put_tagged(out, 10, pairs),
+            Self::Verbatim(text) => put_tagged(out, 11, text),
+            Self::Pairs(pairs) => put_tagged(out, 12, pairs),
+            Self::Double(number) => put_tagged(out, 13, number),
+            Self::Keyed(pairs) => put_tagged(out, 14, pairs),
+            Self::Boolean(value) => put_tagged(out, 15, value),
+            Self::BigNumber(digits) => put_tagged(out, 16, digits),
+            Self::Decimal(digits) => put_tagged(out, 17, digits),
         }
     }
 
     fn take(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        reader.deeper(|reader| {
+        reader.nested(|reader| {
             Ok(match reader.byte()? {
                 0 => Self::Ok,
                 1 => Self::Nil,
@@ -516,7 +516,7 @@ impl Field for Reply {
                 11 => Self::Verbatim(Field::take(reader)?),
                 12 => Self::Pairs(Field::take(reader)?),
                 // Scripts of cluster version 2 could log NaN as their reply.
-                13 => Self::Double(any_f64(reader)?),
+                13 => Self::Double(take_any_f64(reader)?),
                 14 => Self::Keyed(Field::take(reader)?),
                 15 => Self::Boolean(Field::take(reader)?),
                 16 => Self::BigNumber(Field::take(reader)?),
@@ -527,7 +527,7 @@ impl Field for Reply {
     }
 }
 
-fn tag(out: &mut Vec<u8>, tag: u8, field: &impl Field) {
+fn put_tagged(out: &mut Vec<u8>, tag: u8, field: &impl Field) {
     out.push(tag);
     field.put(out);
 }

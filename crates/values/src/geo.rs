@@ -21,14 +21,14 @@ const RADIANS: f64 = std::f64::consts::PI / 180.0;
 
 /// A geographic point, in degrees.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Place {
+pub struct Point {
     /// The longitude, from -180 (west) to 180 (east).
     pub longitude: f64,
     /// The latitude, from about -85 (south) to 85 (north).
     pub latitude: f64,
 }
 
-impl Place {
+impl Point {
     /// Returns whether the coordinates can be encoded as a score.
     pub fn is_valid(self) -> bool {
         self.longitude.abs() <= LONGITUDE_MAX && self.latitude.abs() <= LATITUDE_MAX
@@ -40,8 +40,8 @@ impl Place {
     }
 
     /// Decodes a score to the centre of its cell.
-    pub fn of_score(score: f64) -> Self {
-        let cell = Cell::of_bits(bits_of(score));
+    pub fn from_score(score: f64) -> Self {
+        let cell = Cell::from_bits(score_to_bits(score));
         let middle =
             |range: Range<f64>, max: f64| ((range.start + range.end) / 2.0).clamp(-max, max);
         Self {
@@ -97,12 +97,12 @@ pub enum Area {
 
 impl Area {
     /// Returns the distance of `point` from `center`, if it is inside the area.
-    pub fn distance(self, center: Place, point: Place) -> Option<f64> {
+    pub fn distance(self, center: Point, point: Point) -> Option<f64> {
         let distance = || center.distance(point);
         match self {
             Self::Circle { radius } => Some(distance()).filter(|distance| *distance <= radius),
             Self::Box { width, height } => {
-                let same_latitude = Place { longitude: center.longitude, ..point };
+                let same_latitude = Point { longitude: center.longitude, ..point };
                 let is_inside = center.distance_north(point) <= height / 2.0
                     && point.distance(same_latitude) <= width / 2.0;
                 is_inside.then(distance)
@@ -111,7 +111,7 @@ impl Area {
     }
 
     /// Returns non-overlapping score ranges that cover the area.
-    pub fn scores(self, center: Place) -> Vec<Range<f64>> {
+    pub fn scores(self, center: Point) -> Vec<Range<f64>> {
         let (extent, half_width, half_height) = match self {
             Self::Circle { radius } => (radius, radius, radius),
             Self::Box { width, height } => {
@@ -127,9 +127,9 @@ impl Area {
             cell = Cell::around(center, steps, LATITUDE_MAX);
         }
         let mut ranges: Vec<Range<f64>> = Vec::new();
-        for (east, north) in AROUND {
+        for (east, north) in NEIGHBORS {
             let is_needed = steps < 2 || cell.needs(&bounds, east, north);
-            let range = cell.moved(east, north).scores();
+            let range = cell.neighbor(east, north).scores();
             // With huge cells, the eastern and western neighbours coincide.
             if is_needed && ranges.last() != Some(&range) {
                 ranges.push(range);
@@ -140,7 +140,7 @@ impl Area {
 }
 
 /// The (east, north) offsets of a cell and its neighbours, in Redis' search order.
-const AROUND: [(i32, i32); 9] =
+const NEIGHBORS: [(i32, i32); 9] =
     [(0, 0), (0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1)];
 
 /// The bounding box of an area, in degrees.
@@ -150,8 +150,8 @@ struct Bounds {
 }
 
 impl Bounds {
-    fn around(center: Place, half_width: f64, half_height: f64) -> Self {
-        let Place { longitude, latitude } = center;
+    fn around(center: Point, half_width: f64, half_height: f64) -> Self {
+        let Point { longitude, latitude } = center;
         let latitude_delta = half_height / EARTH_RADIUS_METERS / RADIANS;
         // Circles of latitude are shorter towards the poles.
         let edge =
@@ -191,7 +191,7 @@ struct Cell {
 }
 
 impl Cell {
-    fn around(point: Place, steps: u32, latitude_max: f64) -> Self {
+    fn around(point: Point, steps: u32, latitude_max: f64) -> Self {
         let number =
             |degrees: f64, max: f64| ((degrees + max) / (max + max) * f64::from(1 << steps)) as u32;
         Self {
@@ -201,7 +201,7 @@ impl Cell {
         }
     }
 
-    fn of_bits(bits: u64) -> Self {
+    fn from_bits(bits: u64) -> Self {
         let deinterleave =
             |bits: u64| (0..32).map(|at| (bits >> (2 * at) & 1) << at).sum::<u64>() as u32;
         Self { steps: STEPS, x: deinterleave(bits >> 1), y: deinterleave(bits) }
@@ -219,7 +219,7 @@ impl Cell {
     }
 
     /// Returns a neighbouring cell, wrapping around at the edges.
-    fn moved(self, east: i32, north: i32) -> Self {
+    fn neighbor(self, east: i32, north: i32) -> Self {
         let last = (1 << self.steps) - 1;
         let moved = |number: u32, by: i32| number.wrapping_add_signed(by) & last;
         Self { x: moved(self.x, east), y: moved(self.y, north), ..self }
@@ -240,10 +240,10 @@ impl Cell {
 
     /// Returns whether the four adjacent cells extend to the bounding box.
     fn neighbors_cover(self, bounds: &Bounds) -> bool {
-        self.moved(0, 1).latitudes().end >= bounds.latitudes.end
-            && self.moved(0, -1).latitudes().start <= bounds.latitudes.start
-            && self.moved(1, 0).longitudes().end >= bounds.longitudes.end
-            && self.moved(-1, 0).longitudes().start <= bounds.longitudes.start
+        self.neighbor(0, 1).latitudes().end >= bounds.latitudes.end
+            && self.neighbor(0, -1).latitudes().start <= bounds.latitudes.start
+            && self.neighbor(1, 0).longitudes().end >= bounds.longitudes.end
+            && self.neighbor(-1, 0).longitudes().start <= bounds.longitudes.start
     }
 
     /// Returns whether the bounding box extends into the given neighbour.
@@ -261,7 +261,7 @@ impl Cell {
 /// Converts a score to an integer as Redis does. A score that is not a geohash can have any value.
 /// Where C leaves the conversion undefined, this follows x86: a number that overflows `i64` becomes
 /// `i64::MIN`.
-fn bits_of(score: f64) -> u64 {
+fn score_to_bits(score: f64) -> u64 {
     const HALF: f64 = 9_223_372_036_854_775_808.0;
     let signed = |number: f64| match (-HALF..HALF).contains(&number) {
         true => (number as i64).cast_unsigned(),
@@ -274,8 +274,8 @@ fn bits_of(score: f64) -> u64 {
 mod tests {
     use super::*;
 
-    const PALERMO: Place = Place { longitude: 13.361389, latitude: 38.115556 };
-    const CATANIA: Place = Place { longitude: 15.087269, latitude: 37.502669 };
+    const PALERMO: Point = Point { longitude: 13.361389, latitude: 38.115556 };
+    const CATANIA: Point = Point { longitude: 15.087269, latitude: 37.502669 };
 
     #[test]
     fn score_conversion_matches_redis() {
@@ -287,7 +287,7 @@ mod tests {
             (f64::INFINITY, 0),
             (f64::NEG_INFINITY, 1 << 63),
         ] {
-            assert_eq!(bits_of(score), bits, "{score}");
+            assert_eq!(score_to_bits(score), bits, "{score}");
         }
     }
 
@@ -296,7 +296,7 @@ mod tests {
     fn scores_hashes_and_distances_match_redis() {
         assert_eq!(PALERMO.score(), 3_479_099_956_230_698.0);
         assert_eq!(CATANIA.score(), 3_479_447_370_796_909.0);
-        let [palermo, catania] = [PALERMO, CATANIA].map(|point| Place::of_score(point.score()));
+        let [palermo, catania] = [PALERMO, CATANIA].map(|point| Point::from_score(point.score()));
         assert_eq!((palermo.hash(), catania.hash()), ("sqc8b49rny0".into(), "sqdtr74hyu0".into()));
         assert_eq!(format!("{:.4}", palermo.distance(catania)), "166274.1516");
     }
@@ -311,18 +311,18 @@ mod tests {
         };
         let mut inside = 0;
         for _ in 0..20_000 {
-            let center = Place { longitude: random(-179.0, 179.0), latitude: random(-70.0, 70.0) };
+            let center = Point { longitude: random(-179.0, 179.0), latitude: random(-70.0, 70.0) };
             let extent = libm::exp2(random(3.0, 19.0));
             let area = match random(0.0, 2.0) < 1.0 {
                 true => Area::Circle { radius: extent },
                 false => Area::Box { width: extent, height: random(1.0, 2.0 * extent) },
             };
             let degrees = extent / 100_000.0;
-            let point = Place {
+            let point = Point {
                 longitude: (center.longitude + random(-degrees, degrees)).clamp(-180.0, 180.0),
                 latitude: (center.latitude + random(-degrees, degrees)).clamp(-85.0, 85.0),
             };
-            let point = Place::of_score(point.score());
+            let point = Point::from_score(point.score());
             if area.distance(center, point).is_some() {
                 inside += 1;
                 let score = point.score();

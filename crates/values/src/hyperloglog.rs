@@ -24,7 +24,7 @@ const INDEX_BITS: u32 = 14;
 /// this.
 const RUN_BITS: u32 = 64 - INDEX_BITS;
 
-const HEAD_BYTES: usize = 16;
+const HEADER_BYTES: usize = 16;
 const DENSE_BYTES: usize = REGISTERS * 6 / 8;
 /// The maximum size of the sparse encoding: the default of Redis' `hll-sparse-max-bytes`.
 const SPARSE_MAX: usize = 3000;
@@ -39,7 +39,7 @@ const SEED: u64 = 0xadc8_3b19;
 
 /// The reason that a string is not a valid HyperLogLog.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unfit {
+pub enum HllError {
     /// The header or the dense length is wrong.
     WrongType,
     /// The sparse runs do not add up to the number of registers.
@@ -49,7 +49,7 @@ pub enum Unfit {
 /// A HyperLogLog sketch.
 #[derive(Clone, Debug, PartialEq)]
 pub struct HyperLogLog {
-    header: [u8; HEAD_BYTES],
+    header: [u8; HEADER_BYTES],
     registers: Registers,
 }
 
@@ -75,7 +75,7 @@ impl Run {
 
 impl Default for HyperLogLog {
     fn default() -> Self {
-        let mut header = [0; HEAD_BYTES];
+        let mut header = [0; HEADER_BYTES];
         header[..5].copy_from_slice(b"HYLL\x01");
         let all = Run { value: 0, count: REGISTERS as u16 };
         Self { header, registers: Registers::Sparse(vec![all]) }
@@ -84,14 +84,16 @@ impl Default for HyperLogLog {
 
 impl HyperLogLog {
     /// Decodes a sketch from a string value.
-    pub fn read(text: &[u8]) -> Result<Self, Unfit> {
-        let (header, rest) = text.split_first_chunk::<HEAD_BYTES>().ok_or(Unfit::WrongType)?;
+    pub fn read(text: &[u8]) -> Result<Self, HllError> {
+        let (header, rest) = text.split_first_chunk::<HEADER_BYTES>().ok_or(HllError::WrongType)?;
         let registers = match header {
             [b'H', b'Y', b'L', b'L', 0, ..] if rest.len() == DENSE_BYTES => {
                 Registers::Dense(rest.to_vec())
             }
-            [b'H', b'Y', b'L', b'L', 1, ..] => Registers::Sparse(runs(rest).ok_or(Unfit::Corrupt)?),
-            _ => return Err(Unfit::WrongType),
+            [b'H', b'Y', b'L', b'L', 1, ..] => {
+                Registers::Sparse(decode_sparse(rest).ok_or(HllError::Corrupt)?)
+            }
+            _ => return Err(HllError::WrongType),
         };
         Ok(Self { header: *header, registers })
     }
@@ -132,18 +134,18 @@ impl HyperLogLog {
         for (at, value) in values.iter().enumerate().filter(|(_, value)| **value > 0) {
             self.raise(at, *value);
         }
-        self.touch();
+        self.invalidate_cache();
     }
 
     /// Marks the cached estimate as stale.
-    pub fn touch(&mut self) {
-        self.header[HEAD_BYTES - 1] |= 0x80;
+    pub fn invalidate_cache(&mut self) {
+        self.header[HEADER_BYTES - 1] |= 0x80;
     }
 
     /// Converts the sketch to the dense encoding.
     pub fn make_dense(&mut self) {
         if let Registers::Sparse(_) = &self.registers {
-            self.registers = Registers::Dense(packed(&self.values()));
+            self.registers = Registers::Dense(pack_dense(&self.values()));
             self.header[4] = 0;
         }
     }
@@ -151,7 +153,7 @@ impl HyperLogLog {
     /// Returns the value of each register.
     pub fn values(&self) -> Vec<u8> {
         match &self.registers {
-            Registers::Dense(packed) => unpacked(packed),
+            Registers::Dense(packed) => unpack_dense(packed),
             Registers::Sparse(runs) => runs
                 .iter()
                 .flat_map(|run| std::iter::repeat_n(run.value, usize::from(run.count)))
@@ -203,34 +205,34 @@ impl HyperLogLog {
     /// Raises a register to at least `value`. Returns whether it changed.
     fn raise(&mut self, at: usize, value: u8) -> bool {
         let has_changed = match &mut self.registers {
-            Registers::Dense(packed) => raised_dense(packed, at, value),
-            Registers::Sparse(runs) => match raised(runs, at, value) {
-                Raised::Already => false,
-                Raised::Done => true,
-                Raised::NeedsDense => {
+            Registers::Dense(packed) => raise_dense(packed, at, value),
+            Registers::Sparse(runs) => match raise_sparse(runs, at, value) {
+                SparseUpdate::Unchanged => false,
+                SparseUpdate::Updated => true,
+                SparseUpdate::NeedsDense => {
                     self.make_dense();
                     return self.raise(at, value);
                 }
             },
         };
         if has_changed {
-            self.touch();
+            self.invalidate_cache();
         }
         has_changed
     }
 }
 
-enum Raised {
-    Already,
-    Done,
+enum SparseUpdate {
+    Unchanged,
+    Updated,
     NeedsDense,
 }
 
 /// Raises a sparse register. Splits and merges runs exactly as Redis does, so that the strings are
 /// identical.
-fn raised(runs: &mut Vec<Run>, register: usize, value: u8) -> Raised {
+fn raise_sparse(runs: &mut Vec<Run>, register: usize, value: u8) -> SparseUpdate {
     if value > VALUE_MAX {
-        return Raised::NeedsDense;
+        return SparseUpdate::NeedsDense;
     }
     let (mut at, mut first) = (0, 0);
     while first + usize::from(runs[at].count) <= register {
@@ -239,7 +241,7 @@ fn raised(runs: &mut Vec<Run>, register: usize, value: u8) -> Raised {
     }
     let old = runs[at];
     if old.value >= value {
-        return Raised::Already;
+        return SparseUpdate::Unchanged;
     }
     let before = (register - first) as u16;
     let parts = [
@@ -249,18 +251,18 @@ fn raised(runs: &mut Vec<Run>, register: usize, value: u8) -> Raised {
     ];
     let parts = parts.into_iter().filter(|run| run.count > 0);
     let growth = parts.clone().map(Run::bytes).sum::<usize>().saturating_sub(old.bytes());
-    let bytes = HEAD_BYTES + runs.iter().map(|run| run.bytes()).sum::<usize>();
+    let bytes = HEADER_BYTES + runs.iter().map(|run| run.bytes()).sum::<usize>();
     if growth > 0 && bytes + growth > SPARSE_MAX {
-        return Raised::NeedsDense;
+        return SparseUpdate::NeedsDense;
     }
     runs.splice(at..=at, parts);
-    join(runs, at.saturating_sub(1));
-    Raised::Done
+    merge_runs(runs, at.saturating_sub(1));
+    SparseUpdate::Updated
 }
 
 /// Merges adjacent runs with the same value, starting at `at`. Five steps cover the runs that one
 /// update can split.
-fn join(runs: &mut Vec<Run>, mut at: usize) {
+fn merge_runs(runs: &mut Vec<Run>, mut at: usize) {
     const STEPS: usize = 5;
     for _ in 0..STEPS {
         let (Some(run), Some(next)) = (runs.get(at), runs.get(at + 1)) else { return };
@@ -275,7 +277,7 @@ fn join(runs: &mut Vec<Run>, mut at: usize) {
 }
 
 /// Decodes the sparse encoding. Returns `None` unless the runs cover exactly all registers.
-fn runs(mut text: &[u8]) -> Option<Vec<Run>> {
+fn decode_sparse(mut text: &[u8]) -> Option<Vec<Run>> {
     let (mut runs, mut registers) = (Vec::new(), 0);
     while let Some((first, rest)) = text.split_first() {
         text = rest;
@@ -298,7 +300,7 @@ fn runs(mut text: &[u8]) -> Option<Vec<Run>> {
 }
 
 /// Raises a dense register to at least `value`. Returns whether it changed.
-fn raised_dense(packed: &mut [u8], register: usize, value: u8) -> bool {
+fn raise_dense(packed: &mut [u8], register: usize, value: u8) -> bool {
     let (offset, shift) = (register / 4 * 3, register % 4 * 6);
     let bytes = &mut packed[offset..offset + 3];
     let bits = u32::from_le_bytes([bytes[0], bytes[1], bytes[2], 0]);
@@ -310,7 +312,7 @@ fn raised_dense(packed: &mut [u8], register: usize, value: u8) -> bool {
     is_lower
 }
 
-fn packed(values: &[u8]) -> Vec<u8> {
+fn pack_dense(values: &[u8]) -> Vec<u8> {
     let three = |registers: &[u8]| {
         let bits = registers.iter().rev().fold(0, |bits, value| bits << 6 | u32::from(*value));
         bits.to_le_bytes().into_iter().take(3)
@@ -318,7 +320,7 @@ fn packed(values: &[u8]) -> Vec<u8> {
     values.chunks_exact(4).flat_map(three).collect()
 }
 
-fn unpacked(dense: &[u8]) -> Vec<u8> {
+fn unpack_dense(dense: &[u8]) -> Vec<u8> {
     let four = |bytes: &[u8]| {
         let bits = u32::from_le_bytes([bytes[0], bytes[1], bytes[2], 0]);
         [0, 6, 12, 18].map(|shift| (bits >> shift & 0x3f) as u8)
@@ -420,13 +422,14 @@ mod tests {
     #[test]
     fn rejects_invalid_strings() {
         let text = HyperLogLog::default().to_bytes();
-        assert_eq!(&text[HEAD_BYTES..], b"\x7f\xff");
-        for end in 0..HEAD_BYTES {
-            assert_eq!(HyperLogLog::read(&text[..end]), Err(Unfit::WrongType));
+        assert_eq!(&text[HEADER_BYTES..], b"\x7f\xff");
+        for end in 0..HEADER_BYTES {
+            assert_eq!(HyperLogLog::read(&text[..end]), Err(HllError::WrongType));
         }
-        let with = |registers: &[u8]| HyperLogLog::read(&[&text[..HEAD_BYTES], registers].concat());
+        let with =
+            |registers: &[u8]| HyperLogLog::read(&[&text[..HEADER_BYTES], registers].concat());
         for registers in [&b""[..], b"\x7f", b"\x7f\xfe", b"\x7f\xff\0", b"\x7f\xff\x80"] {
-            assert_eq!(with(registers), Err(Unfit::Corrupt));
+            assert_eq!(with(registers), Err(HllError::Corrupt));
         }
         assert_eq!(with(b"\x7f\xfe\x80").unwrap().values().last(), Some(&1));
     }

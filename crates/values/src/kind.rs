@@ -42,7 +42,7 @@ impl Kind {
 
     /// Decodes the type byte of a data row, or returns `None` if it is unknown.
     pub fn of_row(byte: u8) -> Option<Self> {
-        Self::of_byte(byte).ok()
+        Self::from_byte(byte).ok()
     }
 
     /// Returns the type byte for a data row.
@@ -58,7 +58,7 @@ impl Kind {
     }
 
     /// Decodes the type byte of a data row, or fails if it is unknown.
-    pub fn of_byte(byte: u8) -> Result<Self, BadBytes> {
+    pub fn from_byte(byte: u8) -> Result<Self, BadBytes> {
         let kind = Self::ALL.into_iter().find(|kind| kind.byte() == byte);
         kind.ok_or(BadBytes::new("data row: unknown type"))
     }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use kontiki_types::{ClientId, ClusterVersion, LogTime, Seq, Slot};
 
 use crate::Kind;
-use crate::collection::pages::Home;
+use crate::collection::pages::PageLocation;
 use crate::encoding::{BadBytes, Cursor};
 use crate::page_key::PageKey;
 use crate::position::ScanPosition;
@@ -15,12 +15,12 @@ use crate::position::ScanPosition;
 /// The key of the row that holds the cluster version.
 pub const META: [u8; 1] = [0x01];
 /// The key of the slot ownership state, if any.
-pub const STEWARD: [u8; 1] = [0x02];
+pub const OWNERSHIP: [u8; 1] = [0x02];
 const SLOT_PAGE: u8 = 0x10;
 const CLIENT_PAGE: u8 = 0x11;
 const DELTA: u8 = 0x12;
 const REPLY: u8 = 0x13;
-const DUE: u8 = 0x20;
+const EXPIRY_INDEX: u8 = 0x20;
 const DATABASE_KEYS: u8 = 0x21;
 const DATA: u8 = 0x30;
 const STAGED: u8 = 0x40;
@@ -30,8 +30,8 @@ const PINNED: u8 = 0x42;
 pub const CHANGED: u8 = 0x43;
 const CLEARED: u8 = 0x44;
 const SCRIPT: u8 = 0x45;
-const HELD: u8 = 0x46;
-const DECIDED: u8 = 0x47;
+const TXN_LOCKS: u8 = 0x46;
+const TXN_COMMITS: u8 = 0x47;
 /// The key of the checkpoint within an entry that is committed in parts.
 pub const CHECKPOINT: [u8; 1] = [0x48];
 
@@ -59,7 +59,7 @@ pub fn client_page(page: u8) -> [u8; 2] {
 
 /// Returns the key of the delta at `position`.
 pub fn delta(position: u64) -> [u8; 9] {
-    numbered(DELTA, position)
+    numbered_key(DELTA, position)
 }
 
 /// Returns the range of the deltas at position `from` and later.
@@ -68,7 +68,7 @@ pub fn deltas_from(from: u64) -> Bounds {
 }
 
 /// Decodes the position in a delta's key.
-pub fn delta_place(key: &[u8]) -> Result<u64, BadBytes> {
+pub fn delta_position(key: &[u8]) -> Result<u64, BadBytes> {
     let mut cursor = Cursor::new(key);
     cursor.u8()?;
     cursor.u64()
@@ -101,7 +101,7 @@ pub fn data(position: ScanPosition, incarnation: u64, key: &[u8]) -> DataKey {
 
 /// Returns the row key of a collection's page.
 pub fn page(page: PageKey, incarnation: u64) -> DataKey {
-    data(ScanPosition::of_page(page), incarnation, &page.to_bytes())
+    data(ScanPosition::from_page(page), incarnation, &page.to_bytes())
 }
 
 /// The length of a data row key's prefix: table, slot, incarnation and hash.
@@ -144,7 +144,7 @@ impl core::ops::Deref for DataKey {
 }
 
 /// Returns the immediate successor of `key` in byte order.
-pub fn behind(key: &[u8]) -> Vec<u8> {
+pub fn successor(key: &[u8]) -> Vec<u8> {
     let mut next = Vec::with_capacity(key.len() + 1);
     next.extend_from_slice(key);
     next.push(0);
@@ -179,7 +179,7 @@ pub fn data_of(slot: Slot, incarnation: u64) -> Bounds {
 /// Returns the range that contains the pages of `generation`. It may include pages of other
 /// collections.
 pub fn pages_of(slot: Slot, incarnation: u64, generation: u64) -> Bounds {
-    let position = |page| ScanPosition::of_page(PageKey { slot, life: generation, page });
+    let position = |page| ScanPosition::from_page(PageKey { slot, generation, page });
     let mut to = data_prefix(position(u64::MAX), incarnation).to_vec();
     to.extend_from_slice(&[0xff; 8]);
     (data_prefix(position(0), incarnation).to_vec(), to)
@@ -214,7 +214,7 @@ pub fn read_data_key(row: &Bytes) -> Result<(Slot, u64, Bytes), BadBytes> {
 
 /// Returns the key of an importing slot's state.
 pub fn staged(slot: Slot) -> [u8; 3] {
-    of_slot(STAGED, slot)
+    slot_key(STAGED, slot)
 }
 
 /// Returns the range of the states of all importing slots.
@@ -223,40 +223,40 @@ pub fn all_staged() -> Bounds {
 }
 
 /// Returns the range of all migration rows, except staged data rows.
-pub fn moving() -> Bounds {
+pub fn migration_tables() -> Bounds {
     (vec![STAGED], vec![CLEARED + 1])
 }
 
 /// Returns the range of the auxiliary tables, which snapshots copy verbatim: migrations, scripts,
 /// transactions and the checkpoint.
-pub fn apart() -> Bounds {
+pub fn auxiliary_tables() -> Bounds {
     (vec![STAGED], vec![CHECKPOINT[0] + 1])
 }
 
 /// Returns the key of a cross-group transaction's locks.
-pub fn held(client: ClientId, seq: Seq) -> Bytes {
-    of_joint(HELD, client, seq)
+pub fn txn_locks(client: ClientId, seq: Seq) -> Bytes {
+    txn_key(TXN_LOCKS, client, seq)
 }
 
 /// Returns the key of a cross-group transaction's commit record.
-pub fn decided(client: ClientId, seq: Seq) -> Bytes {
-    of_joint(DECIDED, client, seq)
+pub fn txn_commit(client: ClientId, seq: Seq) -> Bytes {
+    txn_key(TXN_COMMITS, client, seq)
 }
 
-fn of_joint(table: u8, client: ClientId, seq: Seq) -> Bytes {
+fn txn_key(table: u8, client: ClientId, seq: Seq) -> Bytes {
     [&[table][..], &client.to_bytes(), &seq.0.to_be_bytes()].concat().into()
 }
 
 /// Returns the range of all locks and commit records.
-pub fn joints() -> Bounds {
-    (vec![HELD], vec![DECIDED + 1])
+pub fn txn_tables() -> Bounds {
+    (vec![TXN_LOCKS], vec![TXN_COMMITS + 1])
 }
 
 /// Decodes the key of a lock or commit record into whether it is a commit record, and the
 /// transaction id.
-pub fn read_joint(key: &[u8]) -> Result<(bool, ClientId, Seq), BadBytes> {
+pub fn read_txn_key(key: &[u8]) -> Result<(bool, ClientId, Seq), BadBytes> {
     let mut cursor = Cursor::new(key);
-    let is_decided = cursor.u8()? == DECIDED;
+    let is_decided = cursor.u8()? == TXN_COMMITS;
     let client = ClientId::from_bytes(cursor.array()?);
     Ok((is_decided, client, Seq(cursor.u64()?)))
 }
@@ -267,7 +267,7 @@ pub fn script(sha1: &[u8]) -> Bytes {
 }
 
 /// Returns the key of a position in the ring of scripts cached by `EVAL`.
-pub fn evaluated(position: u16) -> Bytes {
+pub fn eval_ring_key(position: u16) -> Bytes {
     let [high, low] = position.to_be_bytes();
     Bytes::copy_from_slice(&[SCRIPT, 0, high, low])
 }
@@ -297,18 +297,18 @@ pub fn pinned_key(slot: Slot, incarnation: u64, client: ClientId, seq: Seq) -> B
 
 /// Returns the ranges of the pinned or staged low-water marks and completion records of the slots
 /// `first..=last`, in any incarnation.
-pub fn pinned_among(first: Slot, last: Slot) -> [Bounds; 2] {
+pub fn pinned_ranges(first: Slot, last: Slot) -> [Bounds; 2] {
     [PINNED_LOW, PINNED]
         .map(|table| (pinned_prefix(table, first, 0), pinned_prefix(table, last, u64::MAX)))
 }
 
 /// Returns the range of the states of the importing slots in `first..=last`.
-pub fn staged_among(first: Slot, last: Slot) -> Bounds {
-    (staged(first).to_vec(), behind(&staged(last)))
+pub fn staged_range(first: Slot, last: Slot) -> Bounds {
+    (staged(first).to_vec(), successor(&staged(last)))
 }
 
 /// Decodes the slot and incarnation in a pinned row's key.
-pub fn read_pinned_place(key: &[u8]) -> Result<(Slot, u64), BadBytes> {
+pub fn read_pinned_slot(key: &[u8]) -> Result<(Slot, u64), BadBytes> {
     let mut cursor = Cursor::new(key);
     cursor.u8()?;
     Ok((read_slot(&mut cursor)?, cursor.u64()?))
@@ -326,14 +326,14 @@ pub fn read_pinned_key(key: &[u8]) -> Result<(ClientId, Option<Seq>), BadBytes> 
 
 /// Returns the row key that marks a key of an exporting slot as dirty.
 pub fn changed(slot: Slot, key: &[u8]) -> Bytes {
-    let mut row = of_slot(CHANGED, slot).to_vec();
+    let mut row = slot_key(CHANGED, slot).to_vec();
     row.extend_from_slice(key);
     row.into()
 }
 
 /// Returns the ranges of the flush markers and dirty keys of the slots `first..=last`.
-pub fn changed_among(first: Slot, last: Slot) -> [Bounds; 2] {
-    [CLEARED, CHANGED].map(|table| (of_slot(table, first).to_vec(), slot_end(table, last)))
+pub fn changed_ranges(first: Slot, last: Slot) -> [Bounds; 2] {
+    [CLEARED, CHANGED].map(|table| (slot_key(table, first).to_vec(), slot_end(table, last)))
 }
 
 /// Decodes the slot in the row key of a flush marker or dirty key.
@@ -345,10 +345,10 @@ pub fn read_changed_slot(key: &[u8]) -> Result<Slot, BadBytes> {
 
 /// Returns the row key that marks an exporting slot as flushed.
 pub fn cleared(slot: Slot) -> [u8; 3] {
-    of_slot(CLEARED, slot)
+    slot_key(CLEARED, slot)
 }
 
-fn of_slot(table: u8, slot: Slot) -> [u8; 3] {
+fn slot_key(table: u8, slot: Slot) -> [u8; 3] {
     let [high, low] = slot.get().to_be_bytes();
     [table, high, low]
 }
@@ -359,16 +359,16 @@ fn slot_end(table: u8, slot: Slot) -> Vec<u8> {
 }
 
 fn pinned_prefix(table: u8, slot: Slot, incarnation: u64) -> Vec<u8> {
-    let mut key = of_slot(table, slot).to_vec();
+    let mut key = slot_key(table, slot).to_vec();
     key.extend_from_slice(&incarnation.to_be_bytes());
     key
 }
 
 /// A row of the expiry index. It exists exactly as long as the live `key` has this expiry.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DueKey {
+pub struct ExpiryKey {
     /// The expiry, in milliseconds of log time.
-    pub due: u64,
+    pub expires_at: u64,
     /// The key's slot.
     pub slot: Slot,
     /// The slot incarnation that the key is in.
@@ -378,45 +378,51 @@ pub struct DueKey {
 }
 
 /// Returns the key of a row in the expiry index.
-pub fn due(generation: u64, expires_at: u64, slot: Slot, incarnation: u64, key: &[u8]) -> Bytes {
+pub fn expiry_key(
+    generation: u64,
+    expires_at: u64,
+    slot: Slot,
+    incarnation: u64,
+    key: &[u8],
+) -> Bytes {
     let mut row = Vec::with_capacity(27 + key.len());
-    row.extend_from_slice(&due_prefix(generation, expires_at));
+    row.extend_from_slice(&expiry_prefix(generation, expires_at));
     row.extend_from_slice(&slot.get().to_be_bytes());
     row.extend_from_slice(&incarnation.to_be_bytes());
     row.extend_from_slice(key);
     row.into()
 }
 
-fn due_prefix(generation: u64, expires_at: u64) -> [u8; 17] {
-    let mut prefix = [DUE; 17];
+fn expiry_prefix(generation: u64, expires_at: u64) -> [u8; 17] {
+    let mut prefix = [EXPIRY_INDEX; 17];
     prefix[1..9].copy_from_slice(&generation.to_be_bytes());
     prefix[9..].copy_from_slice(&expires_at.to_be_bytes());
     prefix
 }
 
 /// Returns the range of the expiry index with expiries in `from..=until`.
-pub fn due_between(generation: u64, from: u64, until: u64) -> Bounds {
+pub fn expiry_range(generation: u64, from: u64, until: u64) -> Bounds {
     let to = match until.checked_add(1) {
-        Some(end) => due_prefix(generation, end).to_vec(),
-        None => numbered(DUE, generation + 1).to_vec(),
+        Some(end) => expiry_prefix(generation, end).to_vec(),
+        None => numbered_key(EXPIRY_INDEX, generation + 1).to_vec(),
     };
-    (due_prefix(generation, from).to_vec(), to)
+    (expiry_prefix(generation, from).to_vec(), to)
 }
 
 /// Returns the range of the expiry index's generations below `generation`, which are garbage after
 /// a flush.
-pub fn due_before_generation(generation: u64) -> Bounds {
-    (numbered(DUE, 0).to_vec(), numbered(DUE, generation).to_vec())
+pub fn expiry_before_generation(generation: u64) -> Bounds {
+    (numbered_key(EXPIRY_INDEX, 0).to_vec(), numbered_key(EXPIRY_INDEX, generation).to_vec())
 }
 
 /// Decodes the key of a row in the expiry index.
-pub fn read_due_key(row: &Bytes) -> Result<DueKey, BadBytes> {
+pub fn read_expiry_key(row: &Bytes) -> Result<ExpiryKey, BadBytes> {
     let mut cursor = Cursor::new(row);
     cursor.take(9)?;
     let expires_at = cursor.u64()?;
     let slot = read_slot(&mut cursor)?;
     let incarnation = cursor.u64()?;
-    Ok(DueKey { due: expires_at, slot, incarnation, key: row.slice(cursor.position()..) })
+    Ok(ExpiryKey { expires_at, slot, incarnation, key: row.slice(cursor.position()..) })
 }
 
 /// Returns the key of a slot's counters for a database other than 0.
@@ -438,7 +444,7 @@ pub fn read_database_keys(key: &[u8]) -> Result<(Slot, u64, u8), BadBytes> {
     Ok((read_slot(&mut cursor)?, cursor.u64()?, cursor.u8()?))
 }
 
-fn numbered(table: u8, number: u64) -> [u8; 9] {
+fn numbered_key(table: u8, number: u64) -> [u8; 9] {
     let mut key = [table; 9];
     key[1..].copy_from_slice(&number.to_be_bytes());
     key
@@ -450,7 +456,7 @@ pub fn read_slot(cursor: &mut Cursor<'_>) -> Result<Slot, BadBytes> {
 }
 
 /// Decodes the cluster version that wrote `what`. Fails if this release does not support it.
-pub fn read_level(what: &str, number: u8) -> Result<ClusterVersion, BadBytes> {
+pub fn read_cluster_version(what: &str, number: u8) -> Result<ClusterVersion, BadBytes> {
     ClusterVersion::known(number)
         .ok_or_else(|| BadBytes::version(what, number, ClusterVersion::NEWEST.get()))
 }
@@ -465,32 +471,32 @@ pub struct Header {
     /// The key's version.
     pub version: u64,
     /// The location of the pages, for a paged collection.
-    pub home: Option<Home>,
+    pub location: Option<PageLocation>,
 }
 
 impl Header {
     /// Returns whether the key has expired at `now`.
-    pub fn is_due(&self, now: LogTime) -> bool {
+    pub fn is_expired(&self, now: LogTime) -> bool {
         self.expires.is_some_and(|expires| expires <= now)
     }
 }
 
 /// Encodes a data row.
 pub fn data_row(header: Header, value: &[u8]) -> Bytes {
-    let mut row = row_front(header, value.len());
+    let mut row = encode_header(header, value.len());
     row.extend_from_slice(value);
     row.into()
 }
 
 /// Encodes a data row's header, reserving `capacity` bytes for the value. An expiry of 0 is stored
 /// as 1, because 0 means none and both are long past.
-pub(crate) fn row_front(header: Header, capacity: usize) -> Vec<u8> {
+pub(crate) fn encode_header(header: Header, capacity: usize) -> Vec<u8> {
     let mut row = Vec::with_capacity(LONG_HEADER + capacity);
-    row.push(if header.home.is_some() { WITH_PAGES } else { FORMAT });
+    row.push(if header.location.is_some() { WITH_PAGES } else { FORMAT });
     row.push(header.kind.byte());
     row.extend_from_slice(&header.expires.map_or(0, |at| at.0.max(1)).to_be_bytes());
     row.extend_from_slice(&header.version.to_be_bytes());
-    if let Some(Home { life: generation, edition }) = header.home {
+    if let Some(PageLocation { generation, edition }) = header.location {
         row.extend_from_slice(&generation.to_be_bytes());
         row.extend_from_slice(&edition.to_be_bytes());
     }
@@ -504,14 +510,14 @@ pub fn read_header(row: &[u8]) -> Result<Header, BadBytes> {
     if !(FORMAT..=WITH_PAGES).contains(&format) {
         return Err(BadBytes::version("data row", format, WITH_PAGES));
     }
-    let kind = Kind::of_byte(cursor.u8()?)?;
+    let kind = Kind::from_byte(cursor.u8()?)?;
     let expires = Some(LogTime(cursor.u64()?)).filter(|at| at.0 > 0);
     let version = cursor.u64()?;
     let location = match format {
-        WITH_PAGES => Some(Home { life: cursor.u64()?, edition: cursor.u64()? }),
+        WITH_PAGES => Some(PageLocation { generation: cursor.u64()?, edition: cursor.u64()? }),
         _ => None,
     };
-    Ok(Header { kind, expires, version, home: location })
+    Ok(Header { kind, expires, version, location })
 }
 
 /// Returns the value of a data row, or the trunk of a paged collection. The header must have been
@@ -549,7 +555,7 @@ mod tests {
             assert!(*row >= from && *row < to && to <= data_slot_end(*slot));
             assert!(data_before(*slot, *incarnation).1 == from);
             assert!(data_at(*position, *incarnation) <= *row && *row < data_end());
-            assert!(behind(row) > *row);
+            assert!(successor(row) > *row);
         }
     }
 
@@ -558,16 +564,16 @@ mod tests {
         let slot = Slot::of(b"k");
         let row = Bytes::copy_from_slice(&data(ScanPosition::of(b"k"), 5, b"k"));
         assert_eq!(read_data_key(&row).unwrap(), (slot, 5, Bytes::from_static(b"k")));
-        let row = due(3, 9, slot, 5, b"k");
-        let key = DueKey { due: 9, slot, incarnation: 5, key: Bytes::from_static(b"k") };
-        assert_eq!(read_due_key(&row).unwrap(), key);
-        let (from, to) = due_between(3, 9, 9);
+        let row = expiry_key(3, 9, slot, 5, b"k");
+        let key = ExpiryKey { expires_at: 9, slot, incarnation: 5, key: Bytes::from_static(b"k") };
+        assert_eq!(read_expiry_key(&row).unwrap(), key);
+        let (from, to) = expiry_range(3, 9, 9);
         assert!(row >= from && row < to);
-        assert!(row >= due_before_generation(3).1);
-        assert!(row < due_between(3, 0, u64::MAX).1);
-        let location = Some(Home { life: 5, edition: 6 });
+        assert!(row >= expiry_before_generation(3).1);
+        assert!(row < expiry_range(3, 0, u64::MAX).1);
+        let location = Some(PageLocation { generation: 5, edition: 6 });
         for (expires, location) in [(None, None), (Some(LogTime(7)), None), (None, location)] {
-            let header = Header { kind: Kind::Hash, expires, version: 8, home: location };
+            let header = Header { kind: Kind::Hash, expires, version: 8, location };
             let row = data_row(header, b"value");
             assert_eq!(read_header(&row).unwrap(), header);
             assert_eq!(value(&row), "value");

@@ -8,7 +8,7 @@ pub struct PageKey {
     /// The collection's slot.
     pub slot: Slot,
     /// The collection's generation, which is unique within the slot.
-    pub life: u64,
+    pub generation: u64,
     /// The page number within the collection.
     pub page: u64,
 }
@@ -22,13 +22,13 @@ impl PageKey {
         let mut key = [0; Self::BYTES];
         key[..6].copy_from_slice(&PAGE_MARK);
         key[6..8].copy_from_slice(&self.slot.get().to_be_bytes());
-        key[8..16].copy_from_slice(&self.life.to_be_bytes());
+        key[8..16].copy_from_slice(&self.generation.to_be_bytes());
         key[16..].copy_from_slice(&self.page.to_be_bytes());
         key
     }
 
     /// Returns whether `key` has the page prefix.
-    pub fn is_one(key: &[u8]) -> bool {
+    pub fn is_page_key(key: &[u8]) -> bool {
         key.starts_with(&PAGE_MARK)
     }
 
@@ -39,7 +39,7 @@ impl PageKey {
         let (generation, page) = rest.split_first_chunk()?;
         Some(Self {
             slot: Slot::new(u16::from_be_bytes(*slot))?,
-            life: u64::from_be_bytes(*generation),
+            generation: u64::from_be_bytes(*generation),
             page: u64::from_be_bytes(page.try_into().ok()?),
         })
     }
@@ -54,14 +54,14 @@ mod tests {
         // The slot must not depend on the other bytes, even if they look like a hash tag.
         for generation in [0, u64::from_be_bytes(*b"{tag}k{}"), u64::MAX] {
             for slot in [Slot::default(), Slot::of(b"key"), Slot::LAST] {
-                let page = PageKey { slot, life: generation, page: generation / 3 };
+                let page = PageKey { slot, generation, page: generation / 3 };
                 let key = page.to_bytes();
                 assert_eq!(PageKey::read(&key), Some(page));
                 assert_eq!(Slot::of(&key), slot);
-                assert!(PageKey::is_one(&key));
+                assert!(PageKey::is_page_key(&key));
                 assert_eq!(PageKey::read(&key[..PageKey::BYTES - 1]), None);
             }
         }
-        assert!(!PageKey::is_one(b"key"));
+        assert!(!PageKey::is_page_key(b"key"));
     }
 }

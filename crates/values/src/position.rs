@@ -65,20 +65,20 @@ impl ScanPosition {
     /// Returns the position of a key or page key.
     pub fn of(key: &[u8]) -> Self {
         match PageKey::read(key) {
-            Some(page) => Self::of_page(page),
+            Some(page) => Self::from_page(page),
             None => Self { slot: Slot::of(key), hash: scan_hash(key) },
         }
     }
 
     /// Returns the position of a page.
-    pub(crate) fn of_page(PageKey { slot, life: generation, page }: PageKey) -> Self {
+    pub(crate) fn from_page(PageKey { slot, generation, page }: PageKey) -> Self {
         let low = |number: u64, bits: u32| number & ((1 << bits) - 1);
         let collection = low(generation, HASH_BITS - PAGE_BITS) << PAGE_BITS;
         Self { slot, hash: 1 << HASH_BITS | collection | low(page, PAGE_BITS) }
     }
 
     /// Returns whether this position is reserved for pages.
-    pub(crate) fn is_of_pages(self) -> bool {
+    pub(crate) fn is_page(self) -> bool {
         self.hash >> HASH_BITS > 0
     }
 
@@ -100,18 +100,18 @@ impl ScanPosition {
 
     /// Encodes any position as a number, including a page's. For a key, this is its cursor.
     pub fn number(self) -> u64 {
-        match self.is_of_pages() {
-            true => OF_PAGES | u64::from(self.slot.get()) << (HASH_BITS + 1) | self.hash,
+        match self.is_page() {
+            true => PAGE_FLAG | u64::from(self.slot.get()) << (HASH_BITS + 1) | self.hash,
             false => self.cursor(),
         }
     }
 
     /// Decodes a position encoded by `number`.
     pub fn numbered(number: u64) -> Self {
-        if number & OF_PAGES == 0 {
+        if number & PAGE_FLAG == 0 {
             return Self::from_cursor(number);
         }
-        let slot = (number & !OF_PAGES) >> (HASH_BITS + 1);
+        let slot = (number & !PAGE_FLAG) >> (HASH_BITS + 1);
         let slot = u16::try_from(slot).ok().and_then(Slot::new);
         let hash = number & ((1 << (HASH_BITS + 1)) - 1);
         slot.map_or(Self::LAST, |slot| Self { slot, hash })
@@ -126,7 +126,7 @@ impl ScanPosition {
 }
 
 /// The flag set in the [number](ScanPosition::number) of a page's position.
-const OF_PAGES: u64 = 1 << 63;
+const PAGE_FLAG: u64 = 1 << 63;
 
 const fn slot(number: u16) -> Slot {
     match Slot::new(number) {
@@ -157,9 +157,8 @@ mod tests {
     #[test]
     fn pages_sort_after_keys_and_round_trip() {
         let slot = Slot::of(b"key");
-        let page = |generation, page| {
-            ScanPosition::of(&PageKey { slot, life: generation, page }.to_bytes())
-        };
+        let page =
+            |generation, page| ScanPosition::of(&PageKey { slot, generation, page }.to_bytes());
         let first = page(0, 0);
         let last_key = ScanPosition { slot, hash: (1 << HASH_BITS) - 1 };
         let next = ScanPosition::start_of(Slot::new(slot.get() + 1).unwrap());

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::collection::pages::{Pages, Shelf, Source};
+use crate::collection::pages::{PageLoader, Pages, Source};
 use crate::{BadBytes, Row};
 
 /// The approximate overhead per key, in bytes: slot, incarnation, scan hash, version, expiry and
@@ -15,17 +15,16 @@ use crate::{BadBytes, Row};
 pub const OVERHEAD: usize = 48;
 
 /// Returns the size of a key with this row, including the pages of a large collection.
-pub fn of_key(key: &[u8], row: &Row) -> Result<u64, BadBytes> {
-    let has_pages = row.header()?.home.is_some();
+pub fn key_size(key: &[u8], row: &Row) -> Result<u64, BadBytes> {
+    let has_pages = row.header()?.location.is_some();
     let value = match row {
         Row::Bytes(row) if !has_pages => row.len(),
         Row::Held(held) if has_pages => held.bytes(),
         // The trunk stores the size, so no page is read.
         Row::Bytes(_) => {
-            let pages = |location| {
-                Ok::<_, BadBytes>(Pages::new(location, Source::Shelf(Arc::new(NoPages))))
-            };
-            match row.unfolded(pages)? {
+            let pages =
+                |location| Ok::<_, BadBytes>(Pages::new(location, Source::Lazy(Arc::new(NoPages))));
+            match row.decode(pages)? {
                 Some(Row::Held(held)) => held.bytes(),
                 _ => 0,
             }
@@ -39,10 +38,10 @@ pub fn of_key(key: &[u8], row: &Row) -> Result<u64, BadBytes> {
 #[derive(Debug)]
 struct NoPages;
 
-impl Shelf for NoPages {
+impl PageLoader for NoPages {
     fn page(&self, _: u64) -> Option<Bytes> {
         None
     }
 
-    fn is_damaged(&self, _: BadBytes) {}
+    fn report_corruption(&self, _: BadBytes) {}
 }

@@ -8,7 +8,7 @@ use kontiki_types::injection::{InjectedBug, injected};
 
 use crate::collection::hash::Hash;
 use crate::collection::list::List;
-use crate::collection::pages::{Home, Page, PageChange, Paged, Pages, numbered};
+use crate::collection::pages::{Page, PageChange, PageLocation, Paged, Pages, page_number};
 use crate::collection::set::Set;
 use crate::collection::sorted_set::SortedSet;
 use crate::collection::stream::Stream;
@@ -153,7 +153,8 @@ pub enum Row {
 }
 
 /// The dummy header of a page's row.
-const OF_PAGE: Header = Header { kind: Kind::String, expires: None, version: 0, home: None };
+const PAGE_HEADER: Header =
+    Header { kind: Kind::String, expires: None, version: 0, location: None };
 
 /// A row header with its decoded collection. See [`Row::Held`].
 #[derive(Debug)]
@@ -186,28 +187,30 @@ impl Row {
     /// Decodes the row of a large collection into the form that commands operate on. Returns `None`
     /// if the row is already decoded, or not worth keeping decoded. `pages` supplies the pages of a
     /// paged collection.
-    pub fn unfolded<E: From<BadBytes>>(
+    pub fn decode<E: From<BadBytes>>(
         &self,
-        pages: impl FnOnce(Home) -> Result<Pages, E>,
+        pages: impl FnOnce(PageLocation) -> Result<Pages, E>,
     ) -> Result<Option<Self>, E> {
         /// The row size below which decoding on every access is cheap.
-        const FEW: usize = 1 << 10;
+        const DECODED_BYTES_MIN: usize = 1 << 10;
         let Self::Bytes(row) = self else { return Ok(None) };
         let header = layout::read_header(row)?;
-        let collection = match header.home {
+        let collection = match header.location {
             Some(location) => open(header.kind, &layout::value(row), pages(location)?)?,
-            None if header.kind == Kind::String || row.len() < FEW => return Ok(None),
+            None if header.kind == Kind::String || row.len() < DECODED_BYTES_MIN => {
+                return Ok(None);
+            }
             None => read(header.kind, &layout::value(row))?,
         };
-        let keep_decoded = header.home.is_some() || collection.is_large();
+        let keep_decoded = header.location.is_some() || collection.is_large();
         Ok(keep_decoded.then(|| Self::Held(Arc::new(Held { header, collection }))))
     }
 
     /// Detaches the row from the store's lazy page loader. A view needs this, because the store's
     /// pages may have changed since.
-    pub fn alone(&self) -> Self {
+    pub fn detached(&self) -> Self {
         match self {
-            Self::Held(held) if held.header.home.is_some() => Self::Bytes(self.to_bytes()),
+            Self::Held(held) if held.header.location.is_some() => Self::Bytes(self.to_bytes()),
             _ => self.clone(),
         }
     }
@@ -231,7 +234,7 @@ impl Row {
         let mut number = 0;
         if let Some(unshared) = Arc::get_mut(&mut collection) {
             unshared.each_tree(&mut |tree| {
-                tree.write(&mut |change| put(numbered(number, change.page), change));
+                tree.write(&mut |change| put(page_number(number, change.page), change));
                 number += 1;
             });
         }
@@ -243,7 +246,7 @@ impl Row {
         match self {
             Self::Bytes(row) => layout::read_header(row),
             Self::Held(held) => Ok(held.header),
-            Self::Page(_) => Ok(OF_PAGE),
+            Self::Page(_) => Ok(PAGE_HEADER),
         }
     }
 
@@ -261,18 +264,18 @@ impl Row {
     pub fn to_bytes(&self) -> Bytes {
         match self {
             Self::Bytes(row) => row.clone(),
-            Self::Held(held) if held.header.home.is_some() => {
-                let mut row = layout::row_front(held.header, TRUNK_BYTES);
+            Self::Held(held) if held.header.location.is_some() => {
+                let mut row = layout::encode_header(held.header, TRUNK_BYTES);
                 held.collection.put_trunk(&mut row);
                 row.into()
             }
             Self::Held(held) => {
-                let mut row = layout::row_front(held.header, held.collection.weight());
+                let mut row = layout::encode_header(held.header, held.collection.weight());
                 held.collection.put(&mut row);
                 row.into()
             }
             Self::Page(node) => {
-                let mut row = layout::row_front(OF_PAGE, node.weight());
+                let mut row = layout::encode_header(PAGE_HEADER, node.weight());
                 node.put(&mut row);
                 row.into()
             }
@@ -292,7 +295,7 @@ impl Row {
     pub fn weight(&self) -> usize {
         match self {
             Self::Bytes(row) => row.len(),
-            Self::Held(held) if held.header.home.is_some() => TRUNK_BYTES,
+            Self::Held(held) if held.header.location.is_some() => TRUNK_BYTES,
             Self::Held(held) => held.collection.weight(),
             Self::Page(node) => node.weight(),
         }
@@ -300,7 +303,7 @@ impl Row {
 
     /// Returns the approximate memory usage including the collection's pages, for a row that is
     /// cached without them.
-    pub fn weight_alone(&self) -> usize {
+    pub fn weight_with_pages(&self) -> usize {
         match self {
             Self::Held(held) => held.collection.weight().max(self.weight()),
             _ => self.weight(),
@@ -321,7 +324,7 @@ const TRUNK_BYTES: usize = 128;
 pub(crate) type Put<'a> = &'a mut dyn FnMut(u64, PageChange);
 
 /// The size above which a collection is paged.
-const WHOLE_BYTES: usize = 16 << 10;
+const UNPAGED_BYTES_MAX: usize = 16 << 10;
 
 impl Value {
     /// Prepares a value for storage as the key's version `edition`, and emits its page writes
@@ -335,12 +338,12 @@ impl Value {
     /// allocated or freed.
     pub fn into_pages(
         self,
-        known: Option<Home>,
+        known: Option<PageLocation>,
         edition: u64,
         may_defer: bool,
         put: Put<'_>,
-    ) -> WithPages {
-        let unpaged = |value| WithPages { value, home: None, waits: false };
+    ) -> PagedValue {
+        let unpaged = |value| PagedValue { value, location: None, is_deferred: false };
         let Self::Held(shared) = self else { return unpaged(self) };
         let is_shared = Arc::strong_count(&shared) > 1;
         let mut collection = if is_shared { shared.copied() } else { shared };
@@ -361,17 +364,17 @@ impl Value {
             is_deferred &= tree.has_same_pages();
         });
         // A small collection stays in one row, unless its trees already have pages.
-        if trees == 0 || !has_pages && unshared.bytes() <= WHOLE_BYTES {
+        if trees == 0 || !has_pages && unshared.bytes() <= UNPAGED_BYTES_MAX {
             return unpaged(Self::Held(collection));
         }
         is_deferred &= is_known;
         let keeps_generation = is_known || injected(InjectedBug::LifeServesTwice);
         let generation =
-            known.filter(|_| keeps_generation).map_or(edition, |location| location.life);
-        let location = Home { life: generation, edition };
+            known.filter(|_| keeps_generation).map_or(edition, |location| location.generation);
+        let location = PageLocation { generation, edition };
         let mut number = 0;
         unshared.each_tree(&mut |tree| {
-            let mut put = |change: PageChange| put(numbered(number, change.page), change);
+            let mut put = |change: PageChange| put(page_number(number, change.page), change);
             match is_known {
                 true if is_deferred => {}
                 true => tree.write(&mut put),
@@ -380,18 +383,18 @@ impl Value {
             tree.set_location(location);
             number += 1;
         });
-        WithPages { value: Self::Held(collection), home: Some(location), waits: is_deferred }
+        PagedValue { value: Self::Held(collection), location: Some(location), is_deferred }
     }
 }
 
 /// The result of [`Value::into_pages`].
-pub struct WithPages {
+pub struct PagedValue {
     /// The value to store.
     pub value: Value,
     /// The location of its pages, if it has any.
-    pub home: Option<Home>,
+    pub location: Option<PageLocation>,
     /// Whether page writes were deferred.
-    pub waits: bool,
+    pub is_deferred: bool,
 }
 
 impl From<Bytes> for Row {

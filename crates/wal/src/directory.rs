@@ -58,7 +58,7 @@ pub struct Directory<D: Disk> {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct NodeMetadata {
-    level: ClusterVersion,
+    cluster_version: ClusterVersion,
     format: Format,
     boots: u32,
     /// For each group, whether this directory has bootstrapped it, and its initial members.
@@ -162,7 +162,7 @@ impl<D: Disk> Directory<D> {
             return Err(DirectoryError::Formatted(path.to_path_buf()));
         }
         let state = NodeMetadata {
-            level: ClusterVersion::FIRST,
+            cluster_version: ClusterVersion::FIRST,
             format,
             boots: 0,
             initial: BTreeMap::new(),
@@ -220,7 +220,10 @@ impl<D: Disk> Directory<D> {
     ///
     /// # Errors
     /// See [`DirectoryError`].
-    pub fn founded(disk: &D, path: &Path) -> Result<Vec<(GroupId, Vec<Member>)>, DirectoryError> {
+    pub fn read_initials(
+        disk: &D,
+        path: &Path,
+    ) -> Result<Vec<(GroupId, Vec<Member>)>, DirectoryError> {
         if !Self::is_formatted(disk, path)? {
             return Err(DirectoryError::NotFormatted(path.to_path_buf()));
         }
@@ -234,8 +237,8 @@ impl<D: Disk> Directory<D> {
     }
 
     /// Returns the highest cluster version that this directory's groups may reach.
-    pub fn level(&self) -> ClusterVersion {
-        self.state.level
+    pub fn cluster_version(&self) -> ClusterVersion {
+        self.state.cluster_version
     }
 
     /// Durably raises the directory's version, which locks out releases that do not know it. Never
@@ -243,11 +246,14 @@ impl<D: Disk> Directory<D> {
     ///
     /// # Errors
     /// Returns [`DirectoryError::Io`] on an I/O error.
-    pub fn raise_level(&mut self, cluster_version: ClusterVersion) -> Result<(), DirectoryError> {
-        if cluster_version <= self.state.level {
+    pub fn raise_cluster_version(
+        &mut self,
+        cluster_version: ClusterVersion,
+    ) -> Result<(), DirectoryError> {
+        if cluster_version <= self.state.cluster_version {
             return Ok(());
         }
-        self.change(|state| state.level = cluster_version)
+        self.update(|state| state.cluster_version = cluster_version)
     }
 
     /// Returns the boot count, including this boot.
@@ -287,7 +293,7 @@ impl<D: Disk> Directory<D> {
         if self.state.initial.contains_key(&group) {
             return Ok(());
         }
-        self.change(|state| {
+        self.update(|state| {
             state.initial.insert(group, (false, members));
         })
     }
@@ -300,7 +306,7 @@ impl<D: Disk> Directory<D> {
         &mut self,
         groups: impl IntoIterator<Item = (GroupId, Vec<Member>)>,
     ) -> Result<(), DirectoryError> {
-        self.change(|state| {
+        self.update(|state| {
             for (group, members) in groups {
                 state.initial.entry(group).or_insert((false, members));
             }
@@ -331,7 +337,7 @@ impl<D: Disk> Directory<D> {
         if !is_unused || self.is_removed(group, replica) {
             return Ok(false);
         }
-        self.change(|state| {
+        self.update(|state| {
             if let Some((used, _)) = state.initial.get_mut(&group) {
                 *used = true;
             }
@@ -355,7 +361,7 @@ impl<D: Disk> Directory<D> {
         };
         let unused: Vec<GroupId> = groups.iter().copied().filter(is_free).collect();
         if !unused.is_empty() {
-            self.change(|state| {
+            self.update(|state| {
                 for group in &unused {
                     if let Some((used, _)) = state.initial.get_mut(group) {
                         *used = true;
@@ -378,7 +384,7 @@ impl<D: Disk> Directory<D> {
         if self.is_removed(group, replica) {
             return Ok(());
         }
-        self.change(|state| {
+        self.update(|state| {
             state.removed.insert((group, replica));
         })
     }
@@ -405,7 +411,7 @@ impl<D: Disk> Directory<D> {
         if self.note(name) == Some(text) {
             return Ok(());
         }
-        self.change(|state| {
+        self.update(|state| {
             state.notes.insert(name.to_owned(), text.to_owned());
         })
     }
@@ -418,7 +424,7 @@ impl<D: Disk> Directory<D> {
         if self.note(name).is_none() {
             return Ok(());
         }
-        self.change(|state| {
+        self.update(|state| {
             state.notes.remove(name);
         })
     }
@@ -428,7 +434,7 @@ impl<D: Disk> Directory<D> {
         self.state.notes.get(name).map(String::as_str)
     }
 
-    fn change(&mut self, change: impl FnOnce(&mut NodeMetadata)) -> Result<(), DirectoryError> {
+    fn update(&mut self, change: impl FnOnce(&mut NodeMetadata)) -> Result<(), DirectoryError> {
         let mut next = self.state.clone();
         change(&mut next);
         write(&self.disk, &self.path, &next)?;
@@ -443,7 +449,7 @@ impl Directory<ReadOnlyDisk> {
     ///
     /// # Errors
     /// See [`DirectoryError`].
-    pub fn look(path: &Path) -> Result<Self, DirectoryError> {
+    pub fn open_read_only(path: &Path) -> Result<Self, DirectoryError> {
         let disk = ReadOnlyDisk;
         if !Self::is_formatted(&disk, path)? {
             return Err(DirectoryError::NotFormatted(path.to_path_buf()));
@@ -461,7 +467,7 @@ fn lock<D: Disk>(disk: &D, path: &Path) -> Result<D::Lock, DirectoryError> {
 
 fn write<D: Disk>(disk: &D, path: &Path, state: &NodeMetadata) -> Result<(), DirectoryError> {
     let reserve = path.join(RESERVE);
-    let write = || small_file::write(disk, path, NAME, &state.lines());
+    let write = || small_file::write(disk, path, NAME, &state.to_lines());
     let result = match write() {
         Err(error) if is_full(&error) && disk.exists(&reserve).unwrap_or(false) => {
             disk.remove(&reserve).and_then(|()| write())
@@ -505,10 +511,10 @@ fn io_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Dire
 }
 
 impl NodeMetadata {
-    fn lines(&self) -> Vec<String> {
+    fn to_lines(&self) -> Vec<String> {
         let Format { cluster, node, incarnation } = &self.format;
         let mut lines = vec![
-            format!("kontiki-directory {}", self.level),
+            format!("kontiki-directory {}", self.cluster_version),
             format!("cluster {cluster:016x}"),
             format!("node {node}"),
             format!("incarnation {:016x}", incarnation.get()),
@@ -567,7 +573,7 @@ impl NodeMetadata {
             }
         }
         let format = Format { cluster: cluster?, node: node?, incarnation: incarnation? };
-        Some(Self { level: cluster_version, format, boots: boots?, initial, removed, notes })
+        Some(Self { cluster_version, format, boots: boots?, initial, removed, notes })
     }
 }
 

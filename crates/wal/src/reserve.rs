@@ -13,9 +13,9 @@ use crate::disk::{Disk, File, is_full};
 
 /// The ballast file's name in the data directory.
 const NAME: &str = "spare-space";
-/// The reserve takes at most `1 / PART_OF_ALL` of the file system, so that small ones remain
+/// The reserve takes at most `1 / DISK_SHARE_DIVISOR` of the file system, so that small ones remain
 /// usable.
-const PART_OF_ALL: u64 = 16;
+const DISK_SHARE_DIVISOR: u64 = 16;
 
 /// A data directory's space reserve. Clones share it.
 #[derive(Clone)]
@@ -32,9 +32,9 @@ pub struct Reserve<D: Disk> {
 /// The status of the ballast file.
 #[derive(Debug, Default)]
 struct ReserveState {
-    is_held: bool,
+    is_allocated: bool,
     /// Whether the reserve was released and has not been recreated.
-    is_lacking: bool,
+    is_depleted: bool,
     /// The number of releases. A release invalidates any allocation in progress.
     releases: u64,
 }
@@ -44,11 +44,10 @@ impl<D: Disk> Reserve<D> {
     /// a sixteenth of the file system.
     pub fn open(disk: D, directory: &Path, bytes: u64) -> Self {
         let total = disk.total_space(directory).unwrap_or(u64::MAX);
-        let bytes = bytes.min(total / PART_OF_ALL);
+        let bytes = bytes.min(total / DISK_SHARE_DIVISOR);
         let length = disk.open(&directory.join(NAME)).and_then(|file| file.len());
         let is_allocated = bytes > 0 && length.is_ok_and(|length| length >= bytes);
-        let state =
-            Arc::new(Mutex::new(ReserveState { is_held: is_allocated, ..ReserveState::default() }));
+        let state = Arc::new(Mutex::new(ReserveState { is_allocated, ..ReserveState::default() }));
         Self { disk, directory: directory.to_path_buf(), bytes, state, filling: Arc::default() }
     }
 
@@ -65,8 +64,8 @@ impl<D: Disk> Reserve<D> {
     /// Returns whether the reserve was released and has not been recreated, in which case the disk
     /// counts as full. A reserve that never fit does not count, so that a small disk remains
     /// usable.
-    pub fn is_lacking(&self) -> bool {
-        self.state().is_lacking
+    pub fn is_depleted(&self) -> bool {
+        self.state().is_depleted
     }
 
     /// Releases the reserved space for an essential write. Returns whether there was any.
@@ -75,7 +74,8 @@ impl<D: Disk> Reserve<D> {
     /// Returns I/O errors.
     pub fn release(&self) -> io::Result<bool> {
         let mut state = self.state();
-        *state = ReserveState { is_held: false, is_lacking: true, releases: state.releases + 1 };
+        *state =
+            ReserveState { is_allocated: false, is_depleted: true, releases: state.releases + 1 };
         release(&self.disk, &self.directory)
     }
 
@@ -90,7 +90,7 @@ impl<D: Disk> Reserve<D> {
         let exists = self.disk.exists(&path)?;
         let releases = {
             let state = self.state();
-            if self.bytes == 0 || state.is_held && exists {
+            if self.bytes == 0 || state.is_allocated && exists {
                 return Ok(true);
             }
             state.releases
@@ -105,8 +105,8 @@ impl<D: Disk> Reserve<D> {
         let filled = self.disk.create(&path).and_then(|file| file.hold(self.bytes));
         let mut state = self.state();
         let is_allocated = filled.is_ok() && state.releases == releases;
-        state.is_held = is_allocated;
-        state.is_lacking &= !is_allocated;
+        state.is_allocated = is_allocated;
+        state.is_depleted &= !is_allocated;
         if !is_allocated && self.disk.exists(&path)? {
             self.disk.remove(&path)?;
         }
@@ -145,7 +145,7 @@ mod tests {
         let (disk, directory) = (SimDisk::new(), Path::new("/node"));
         disk.create_dir(directory).unwrap();
         let reserve = Reserve::open(disk.clone(), directory, BYTES);
-        assert!(!reserve.is_lacking());
+        assert!(!reserve.is_depleted());
         assert!(reserve.fill(0).unwrap());
         // Another program fills the disk.
         disk.set_capacity(BYTES);
@@ -153,11 +153,11 @@ mod tests {
         let reserve = Reserve::open(disk.clone(), directory, BYTES);
         assert!(reserve.release().unwrap());
         assert_eq!(disk.free_space(directory).unwrap(), BYTES);
-        assert!(reserve.is_lacking() && !reserve.release().unwrap());
+        assert!(reserve.is_depleted() && !reserve.release().unwrap());
         assert!(!reserve.fill(1).unwrap());
-        assert!(reserve.is_lacking());
+        assert!(reserve.is_depleted());
         disk.set_capacity(2 * BYTES);
         assert!(reserve.fill(1).unwrap());
-        assert!(!reserve.is_lacking());
+        assert!(!reserve.is_depleted());
     }
 }

@@ -200,9 +200,9 @@ impl<D: Disk> Snapshots<D> {
         group: GroupId,
         meta: SnapshotMeta,
     ) -> Result<SnapshotReceiver<D>, SnapshotError> {
-        self.retain_arriving(|other, id| other != group || id == meta.id)?;
+        self.retain_partial(|other, id| other != group || id == meta.id)?;
         let header = encode_header(group, &meta).ok_or(SnapshotError::TooManyMembers)?;
-        let path = self.directory.join(arriving_name(group, meta.id));
+        let path = self.directory.join(partial_name(group, meta.id));
         let exists = self.disk.exists(&path).map_err(io_error("check for", &path))?;
         let file = match exists {
             true => self.disk.open(&path).map_err(io_error("open", &path))?,
@@ -226,13 +226,13 @@ impl<D: Disk> Snapshots<D> {
     ///
     /// # Errors
     /// Returns [`SnapshotError::Io`] on an I/O error.
-    pub fn retain_arriving(
+    pub fn retain_partial(
         &self,
         is_wanted: impl Fn(GroupId, LogId) -> bool,
     ) -> Result<(), SnapshotError> {
         let names = self.disk.list(&self.directory).map_err(io_error("list", &self.directory))?;
         for name in names {
-            let parsed = name.strip_suffix(ARRIVING).and_then(parse_name);
+            let parsed = name.strip_suffix(PARTIAL_SUFFIX).and_then(parse_name);
             if parsed.is_some_and(|(group, id)| !is_wanted(group, id)) {
                 let path = self.directory.join(&name);
                 self.disk.remove(&path).map_err(io_error("remove", &path))?;
@@ -290,7 +290,7 @@ impl<D: Disk> Snapshots<D> {
                 self.disk.remove(&path).map_err(io_error("remove", &path))?;
             }
         }
-        self.retain_arriving(|other, id| other != group || id.index > keep.index)?;
+        self.retain_partial(|other, id| other != group || id.index > keep.index)?;
         self.sync()
     }
 
@@ -580,10 +580,10 @@ fn file_name(group: GroupId, id: LogId) -> String {
 }
 
 /// The file name suffix of a snapshot that is being received.
-const ARRIVING: &str = ".arriving";
+const PARTIAL_SUFFIX: &str = ".arriving";
 
-fn arriving_name(group: GroupId, id: LogId) -> String {
-    file_name(group, id) + ARRIVING
+fn partial_name(group: GroupId, id: LogId) -> String {
+    file_name(group, id) + PARTIAL_SUFFIX
 }
 
 fn parse_name(name: &str) -> Option<(GroupId, LogId)> {

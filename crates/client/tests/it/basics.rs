@@ -92,10 +92,10 @@ async fn concurrent_calls_share_client() {
         assert_eq!(cluster.store().value(&format!("k{key}")).map(|v| v.len()), Some(100));
     }
     let store = cluster.store();
-    let mut seqs: Vec<_> = store.stamps.iter().map(|request_id| request_id.seq).collect();
+    let mut seqs: Vec<_> = store.request_ids.iter().map(|request_id| request_id.seq).collect();
     seqs.sort_unstable();
     assert_eq!(seqs, (1..=500).collect::<Vec<_>>(), "sequence numbers are unique");
-    assert!(store.stamps.iter().all(|request_id| request_id.low <= request_id.seq));
+    assert!(store.request_ids.iter().all(|request_id| request_id.low <= request_id.seq));
 }
 
 #[tokio::test]

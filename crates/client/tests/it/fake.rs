@@ -20,17 +20,17 @@ use tonic::{Request, Response, Status};
 
 /// A fault injected into a node's next call.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Trick {
+pub enum Fault {
     /// Rejects the call with "no leader".
     NoLeader,
     /// Applies the call, then reports a broken connection.
-    LoseAnswer,
+    LoseResponse,
     /// Applies the call, then reports an unknown outcome.
-    Unsure,
+    UnknownOutcome,
     /// Ignores the call and never responds.
     Hang,
     /// Rejects the call, like a node with different settings.
-    Refuse,
+    Reject,
 }
 
 #[derive(Default)]
@@ -39,22 +39,22 @@ pub struct Store {
     version: u64,
     pub log_time_ms: u64,
     pub retention_ms: u64,
-    records: BTreeMap<(Bytes, u64), Result<Answer, Failure>>,
+    records: BTreeMap<(Bytes, u64), Result<WriteResult, Failure>>,
     low: BTreeMap<Bytes, u64>,
     /// All received request ids, in order.
-    pub stamps: Vec<Session>,
+    pub request_ids: Vec<Session>,
     /// The node that received each key operation, in order.
-    pub asked: Vec<u64>,
+    pub contacted: Vec<u64>,
     /// The routes reported in status responses.
     pub routes: Vec<Route>,
     /// The sharding flag reported in status responses.
     pub sharded: bool,
     /// Each node's queue of injected faults.
-    tricks: BTreeMap<u64, VecDeque<Trick>>,
+    faults: BTreeMap<u64, VecDeque<Fault>>,
 }
 
 #[derive(Clone)]
-struct Answer {
+struct WriteResult {
     succeeded: bool,
     results: Vec<OpResult>,
 }
@@ -98,8 +98,8 @@ impl Cluster {
     }
 
     /// Injects faults into the next key operations of `node`.
-    pub fn plan(&self, node: u64, faults: &[Trick]) {
-        self.store().tricks.entry(node).or_default().extend(faults);
+    pub fn inject(&self, node: u64, faults: &[Fault]) {
+        self.store().faults.entry(node).or_default().extend(faults);
     }
 }
 
@@ -136,26 +136,26 @@ impl FakeNode {
         &self,
         call: impl FnOnce(&mut Store) -> Result<T, Failure>,
     ) -> Result<Response<T>, Status> {
-        self.store().asked.push(self.id);
-        let fault = self.store().tricks.get_mut(&self.id).and_then(VecDeque::pop_front);
+        self.store().contacted.push(self.id);
+        let fault = self.store().faults.get_mut(&self.id).and_then(VecDeque::pop_front);
         match fault {
-            Some(Trick::NoLeader) => {
+            Some(Fault::NoLeader) => {
                 return Err(Failure::may_retry(FailureCode::NoLeader, "no leader").into());
             }
-            Some(Trick::Refuse) => {
+            Some(Fault::Reject) => {
                 return Err(Failure::not_applied(
                     FailureCode::Unauthenticated,
                     "unknown credentials",
                 )
                 .into());
             }
-            Some(Trick::Hang) => tokio::time::sleep(Duration::from_secs(3600)).await,
+            Some(Fault::Hang) => tokio::time::sleep(Duration::from_secs(3600)).await,
             _ => {}
         }
         let result = call(&mut self.store());
         match fault {
-            Some(Trick::LoseAnswer) => Err(Status::unavailable("connection reset")),
-            Some(Trick::Unsure) => {
+            Some(Fault::LoseResponse) => Err(Status::unavailable("connection reset")),
+            Some(Fault::UnknownOutcome) => {
                 Err(Failure::unknown(FailureCode::Timeout, "not committed in time").into())
             }
             _ => result.map(Response::new).map_err(Status::from),
@@ -167,7 +167,7 @@ impl FakeNode {
         session: Option<Session>,
         compares: Vec<Compare>,
         ops: Vec<Op>,
-    ) -> Result<(Answer, u64), Status> {
+    ) -> Result<(WriteResult, u64), Status> {
         let apply = |store: &mut Store| {
             let session = session.ok_or_else(|| {
                 Failure::not_applied(FailureCode::Invalid, "write has no request id")
@@ -186,8 +186,8 @@ impl Store {
         session: Session,
         compares: &[Compare],
         ops: Vec<Op>,
-    ) -> Result<Answer, Failure> {
-        self.stamps.push(session.clone());
+    ) -> Result<WriteResult, Failure> {
+        self.request_ids.push(session.clone());
         let Session { client_id, seq, low, deadline_ms } = session;
         if let Some(record) = self.records.get(&(client_id.clone(), seq)) {
             return record.clone();
@@ -204,17 +204,18 @@ impl Store {
         result
     }
 
-    fn execute(&mut self, compares: &[Compare], ops: Vec<Op>) -> Result<Answer, Failure> {
+    fn execute(&mut self, compares: &[Compare], ops: Vec<Op>) -> Result<WriteResult, Failure> {
         let holds =
             |compare: &Compare| self.keys.get(&compare.key).map_or(0, |k| k.1) == compare.version;
         if !compares.iter().all(holds) {
-            return Ok(Answer { succeeded: false, results: vec![] });
+            return Ok(WriteResult { succeeded: false, results: vec![] });
         }
-        let results = ops.into_iter().filter_map(|op| op.op).map(|op| self.one(op)).collect();
-        Ok(Answer { succeeded: true, results })
+        let results =
+            ops.into_iter().filter_map(|op| op.op).map(|op| self.execute_op(op)).collect();
+        Ok(WriteResult { succeeded: true, results })
     }
 
-    fn one(&mut self, op: Wire) -> OpResult {
+    fn execute_op(&mut self, op: Wire) -> OpResult {
         self.version += 1;
         let version = self.version;
         match op {
@@ -242,8 +243,8 @@ impl Store {
         }
     }
 
-    pub fn clear_tricks(&mut self, node: u64) {
-        self.tricks.remove(&node);
+    pub fn clear_faults(&mut self, node: u64) {
+        self.faults.remove(&node);
     }
 
     pub fn value(&self, key: &str) -> Option<Bytes> {
@@ -268,7 +269,7 @@ impl Kv for FakeNode {
     async fn get(&self, request: Request<GetRequest>) -> Reply<GetResponse> {
         let key = request.into_inner().key;
         self.run(|store| {
-            let OpResult { found, value, version, .. } = store.one(Wire::Get(GetOp { key }));
+            let OpResult { found, value, version, .. } = store.execute_op(Wire::Get(GetOp { key }));
             Ok(GetResponse { found, value, version, log_time_ms: store.log_time_ms })
         })
         .await
@@ -321,7 +322,7 @@ impl Kv for FakeNode {
     ) -> Reply<TransactionResponse> {
         let TransactionRequest { session, compares, ops } = request.into_inner();
         let (result, log_time_ms) = self.apply(session, compares, ops).await?;
-        let Answer { succeeded, results } = result;
+        let WriteResult { succeeded, results } = result;
         Ok(Response::new(TransactionResponse { succeeded, results, log_time_ms }))
     }
 

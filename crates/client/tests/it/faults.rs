@@ -2,7 +2,7 @@ use std::time::{Duration, Instant};
 
 use kontiki_client::{Client, Error, Op, Options, Outcome, Version};
 
-use crate::fake::{Cluster, Trick};
+use crate::fake::{Cluster, Fault};
 
 /// Returns options with short timeouts and no discovery.
 fn options() -> Options {
@@ -20,17 +20,17 @@ async fn client(cluster: &Cluster) -> Client {
 
 #[tokio::test]
 async fn retry_applies_once() {
-    for fault in [Trick::LoseAnswer, Trick::Unsure, Trick::NoLeader, Trick::Hang] {
+    for fault in [Fault::LoseResponse, Fault::UnknownOutcome, Fault::NoLeader, Fault::Hang] {
         let cluster = Cluster::start(3);
         let client = client(&cluster).await;
-        cluster.plan(1, &[fault]);
+        cluster.inject(1, &[fault]);
         assert_eq!(client.append("k", "x").await, Ok(1), "{fault:?}");
         assert_eq!(client.append("k", "x").await, Ok(2), "{fault:?}");
         let store = cluster.store();
         assert_eq!(store.value("k"), Some("xx".into()), "{fault:?}");
         // The retry carried exactly the request id of the first attempt.
-        let [.., retry, next] = &store.stamps[..] else { panic!("{fault:?}") };
-        assert!(store.stamps.iter().filter(|id| id.seq == 1).all(|id| id == retry));
+        let [.., retry, next] = &store.request_ids[..] else { panic!("{fault:?}") };
+        assert!(store.request_ids.iter().filter(|id| id.seq == 1).all(|id| id == retry));
         assert_eq!((next.seq, next.low), (2, 2), "{fault:?}");
     }
 }
@@ -39,10 +39,10 @@ async fn retry_applies_once() {
 async fn retried_compare_and_set_returns_first_result() {
     let cluster = Cluster::start(2);
     let client = client(&cluster).await;
-    cluster.plan(1, &[Trick::LoseAnswer]);
+    cluster.inject(1, &[Fault::LoseResponse]);
     // The first attempt is applied, so a retry without deduplication would see a version mismatch.
     let version = client.put_if_version("k", "v", Version::ABSENT).await.expect("put");
-    cluster.plan(2, &[Trick::LoseAnswer]);
+    cluster.inject(2, &[Fault::LoseResponse]);
     let stale = client.put_if_version("k", "w", Version(version.0 + 5)).await;
     assert_eq!(stale, Err(Error::VersionMismatch { version }));
 }
@@ -52,7 +52,7 @@ async fn no_leader_is_retryable() {
     let cluster = Cluster::start(2);
     let client = client(&cluster).await;
     for node in [1, 2] {
-        cluster.plan(node, &[Trick::NoLeader; 1000]);
+        cluster.inject(node, &[Fault::NoLeader; 1000]);
     }
     let start = Instant::now();
     let mut error = client.set("k", "v").await.expect_err("no leader");
@@ -73,14 +73,14 @@ async fn no_leader_is_retryable() {
 async fn no_response_is_unknown_outcome() {
     let cluster = Cluster::start(2);
     let client = client(&cluster).await;
-    for fault in [Trick::LoseAnswer, Trick::Unsure, Trick::Hang] {
+    for fault in [Fault::LoseResponse, Fault::UnknownOutcome, Fault::Hang] {
         for node in [1, 2] {
-            cluster.plan(node, &[fault; 100]);
+            cluster.inject(node, &[fault; 100]);
         }
         let error = client.append("k", "x").await.expect_err("no response");
         assert_eq!(error.outcome(), Outcome::Unknown, "{fault:?}: {error}");
         for node in [1, 2] {
-            cluster.store().clear_tricks(node);
+            cluster.store().clear_faults(node);
         }
     }
     // Each write was applied at most once.
@@ -91,8 +91,8 @@ async fn no_response_is_unknown_outcome() {
 async fn rejected_retry_is_unknown_outcome() {
     let cluster = Cluster::start(2);
     let client = client(&cluster).await;
-    cluster.plan(1, &[Trick::LoseAnswer]);
-    cluster.plan(2, &[Trick::Refuse]);
+    cluster.inject(1, &[Fault::LoseResponse]);
+    cluster.inject(2, &[Fault::Reject]);
     let error = client.set("k", "v").await.expect_err("retry is rejected");
     assert_eq!(error.outcome(), Outcome::Unknown, "{error}");
     assert_eq!(cluster.store().value("k"), Some("v".into()), "the first attempt had applied it");
@@ -119,9 +119,9 @@ async fn discovers_other_nodes() {
     let options = Options { discover: true, ..options() };
     let client = Client::connect(&cluster.addresses[2..], options).await.expect("reachable");
     // Node 1 is the leader and is tried first, then the others.
-    cluster.plan(1, &[Trick::NoLeader]);
-    cluster.plan(3, &[Trick::NoLeader]);
-    cluster.plan(2, &[Trick::NoLeader; 100]);
+    cluster.inject(1, &[Fault::NoLeader]);
+    cluster.inject(3, &[Fault::NoLeader]);
+    cluster.inject(2, &[Fault::NoLeader; 100]);
     assert_eq!(client.append("k", "x").await, Ok(1));
 }
 
@@ -129,21 +129,21 @@ async fn discovers_other_nodes() {
 async fn retries_leadership_transfer() {
     let cluster = Cluster::start(2);
     let client = client(&cluster).await;
-    cluster.plan(1, &[Trick::LoseAnswer, Trick::NoLeader]);
-    cluster.plan(2, &[Trick::NoLeader]);
+    cluster.inject(1, &[Fault::LoseResponse, Fault::NoLeader]);
+    cluster.inject(2, &[Fault::NoLeader]);
     assert_eq!(client.transfer(1, 2).await, Ok(2));
     // The client retried the unanswered call instead of querying its outcome.
-    assert_eq!(cluster.store().asked, [1, 2, 1, 2]);
+    assert_eq!(cluster.store().contacted, [1, 2, 1, 2]);
 }
 
 #[tokio::test]
 async fn membership_change_is_not_retried() {
     let cluster = Cluster::start(2);
     let client = client(&cluster).await;
-    cluster.plan(1, &[Trick::LoseAnswer]);
+    cluster.inject(1, &[Fault::LoseResponse]);
     let error = client.add_replica(1, 4).await.expect_err("no response");
     assert_eq!(error.outcome(), Outcome::Unknown);
-    cluster.plan(2, &[Trick::NoLeader]);
+    cluster.inject(2, &[Fault::NoLeader]);
     assert_eq!(client.add_replica(1, 4).await.expect("retried").voters, vec![4]);
 }
 
@@ -151,12 +151,12 @@ async fn membership_change_is_not_retried() {
 async fn cancelled_write_advances_low_water_mark() {
     let cluster = Cluster::start(1);
     let client = client(&cluster).await;
-    cluster.plan(1, &[Trick::Hang]);
+    cluster.inject(1, &[Fault::Hang]);
     let timed_out = tokio::time::timeout(Duration::from_millis(50), client.set("k", "v")).await;
     assert!(timed_out.is_err());
     client.set("k", "w").await.expect("set");
     let store = cluster.store();
-    let last = store.stamps.last().expect("a request id");
+    let last = store.request_ids.last().expect("a request id");
     assert_eq!((last.seq, last.low), (2, 2));
 }
 
@@ -188,7 +188,7 @@ async fn open_views_waits_for_slow_node() {
     let cluster = Cluster::start(1);
     let client = Client::connect(&cluster.addresses, Options::default()).await.expect("reachable");
     // The first two attempts time out after one and two seconds.
-    cluster.plan(1, &[Trick::Hang, Trick::Hang]);
+    cluster.inject(1, &[Fault::Hang, Fault::Hang]);
     let views = client.open_views().await.expect("third attempt succeeds");
     assert_eq!(views.groups.len(), 1);
 }

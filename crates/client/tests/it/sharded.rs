@@ -4,7 +4,7 @@ use kontiki_client::{Client, Op, OpResult, Options};
 use kontiki_net::proto::Route;
 use kontiki_types::{SLOTS, Slot};
 
-use crate::fake::{Cluster, Trick};
+use crate::fake::{Cluster, Fault};
 
 /// Returns a key in the first or second half of the slots.
 fn key(number: u32, second: bool) -> String {
@@ -20,7 +20,7 @@ async fn client(cluster: &Cluster) -> Client {
     cluster.store().routes = routes;
     cluster.store().sharded = true;
     let client = Client::connect(&cluster.addresses[..1], Options::default()).await;
-    cluster.store().asked.clear();
+    cluster.store().contacted.clear();
     client.expect("reachable")
 }
 
@@ -32,17 +32,17 @@ async fn routes_calls_to_slot_leader() {
         client.set(key(1, second), "v").await.expect("set");
         assert!(client.get(key(1, second)).await.expect("get").is_some());
     }
-    assert_eq!(cluster.store().asked, [3, 3, 2, 2, 3, 3]);
+    assert_eq!(cluster.store().contacted, [3, 3, 2, 2, 3, 3]);
 }
 
 #[tokio::test]
 async fn fails_over_from_unresponsive_leader() {
     let cluster = Cluster::start(3);
     let client = client(&cluster).await;
-    cluster.plan(3, &[Trick::LoseAnswer]);
+    cluster.inject(3, &[Fault::LoseResponse]);
     assert_eq!(client.append(key(1, true), "v").await, Ok(1));
     assert_eq!(client.append(key(1, true), "v").await, Ok(2), "applied once");
-    let contacted = cluster.store().asked.clone();
+    let contacted = cluster.store().contacted.clone();
     assert_eq!(contacted[0], 3);
     assert!(contacted[1..].iter().all(|node| *node != 3), "{contacted:?}");
 }
@@ -63,11 +63,11 @@ async fn splits_batch_by_slot() {
         })
         .collect();
     assert_eq!(lengths, [2, 1, 3, 1]);
-    let mut contacted = cluster.store().asked.clone();
+    let mut contacted = cluster.store().contacted.clone();
     contacted.sort_unstable();
     assert_eq!(contacted, [2, 3]);
     let seqs: std::collections::BTreeSet<u64> =
-        cluster.store().stamps.iter().map(|request_id| request_id.seq).collect();
+        cluster.store().request_ids.iter().map(|request_id| request_id.seq).collect();
     assert_eq!(seqs.len(), 2, "each slot gets its own request id");
 }
 

@@ -20,11 +20,11 @@ const BYTES_PER_CHARGE: usize = 1 << 12;
 
 /// Returns whether all of `text` matches `pattern`.
 pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
-    matches_within(Meter::UNLIMITED, pattern, text) == Ok(true)
+    matches_metered(Meter::UNLIMITED, pattern, text) == Ok(true)
 }
 
 /// Matches as [`matches`] does, and charges the work beyond a few passes over the text.
-fn matches_within(meter: Meter<'_>, pattern: &[u8], text: &[u8]) -> Result<bool, Reply> {
+fn matches_metered(meter: Meter<'_>, pattern: &[u8], text: &[u8]) -> Result<bool, Reply> {
     let (mut examined, mut paid) = (0, 4 * text.len() + 256);
     let mut charge = |bytes: usize| {
         examined += bytes;
@@ -78,12 +78,12 @@ fn matches_one(pattern: &[u8], byte: u8) -> (bool, usize) {
 }
 
 /// Matches a command's optional pattern.
-pub(super) fn selects(
+pub(super) fn matches_optional(
     meter: Meter<'_>,
     pattern: Option<&[u8]>,
     text: &[u8],
 ) -> Result<bool, Reply> {
-    pattern.map_or(Ok(true), |pattern| matches_within(meter, pattern, text))
+    pattern.map_or(Ok(true), |pattern| matches_metered(meter, pattern, text))
 }
 
 /// Returns whether a character class contains `byte`, and the class's length including its closing

@@ -58,11 +58,11 @@ use kontiki_values::{Kind, Reply};
 
 use txn::steps::TxnStep;
 
-pub use dispatch::execute::no_steward;
+pub use dispatch::execute::not_sharded_error;
 pub use dispatch::log_format::CommandList;
 pub use framework::blocking::Blocking;
 pub use framework::error::{unknown, wrong_arity, wrong_subcommand};
-pub use framework::system_keys::LASTING;
+pub use framework::system_keys::SYSTEM_KEYS;
 pub use framework::traits::{
     Command, Cost, FEW, Gather, LARGE, ReadCommand, Shared, Spread, WriteCommand,
 };

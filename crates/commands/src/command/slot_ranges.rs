@@ -10,7 +10,7 @@ use kontiki_types::Slot;
 use kontiki_values::Reply;
 use kontiki_values::position::ScanPosition;
 
-use super::framework::reply::name;
+use super::framework::reply::key_name;
 use super::glob;
 use crate::{Access, AccessMut, Meter};
 
@@ -21,9 +21,9 @@ pub type SlotRanges = Vec<(Slot, Slot)>;
 const PAGE: usize = 1024;
 
 pub(crate) fn count(state: &dyn Access, slots: &[(Slot, Slot)]) -> Reply {
-    let (served, remaining) = split(state, slots);
+    let (served, remaining) = split_served(state, slots);
     let count = state.count_in(&served).min(i64::MAX as u64);
-    answer(Reply::Integer(count.cast_signed()), &remaining)
+    partial_reply(Reply::Integer(count.cast_signed()), &remaining)
 }
 
 pub(crate) fn keys(
@@ -32,26 +32,26 @@ pub(crate) fn keys(
     pattern: Option<&[u8]>,
     limit: u64,
 ) -> Result<Reply, Reply> {
-    let (served, remaining) = split(state, slots);
+    let (served, remaining) = split_served(state, slots);
     let (mut keys, mut charged) = (Vec::new(), Ok(()));
-    for (first, last) in ranges(&served) {
-        list(state, first, last, &mut |key| {
+    for (first, last) in to_ranges(&served) {
+        for_each_key(state, first, last, &mut |key| {
             charged = list_key(state.meter(), pattern, &key, &mut keys);
             charged.is_ok() && (keys.len() as u64) < limit
         });
         charged.clone()?;
     }
-    Ok(answer(Reply::Array(keys), &remaining))
+    Ok(partial_reply(Reply::Array(keys), &remaining))
 }
 
 pub(crate) fn flush(state: &mut dyn AccessMut, slots: &[(Slot, Slot)]) -> Reply {
-    let (served, remaining) = split(state, slots);
+    let (served, remaining) = split_served(state, slots);
     state.clear_in(&served);
-    answer(Reply::Ok, &remaining)
+    partial_reply(Reply::Ok, &remaining)
 }
 
 /// Calls `visit` with the keys of the slots `first..=last`, until it returns `false`.
-pub(crate) fn list(
+pub(crate) fn for_each_key(
     state: &dyn Access,
     first: Slot,
     last: Slot,
@@ -88,7 +88,7 @@ pub(crate) fn list(
 }
 
 /// Splits `slots` into the slots that this group serves and the remaining ranges.
-pub(crate) fn split(state: &dyn Access, slots: &[(Slot, Slot)]) -> (Vec<Slot>, SlotRanges) {
+pub(crate) fn split_served(state: &dyn Access, slots: &[(Slot, Slot)]) -> (Vec<Slot>, SlotRanges) {
     let (mut served, mut remaining) = (Vec::new(), Vec::new());
     for &(first, last) in slots {
         for slot in (first.get()..=last.get()).filter_map(Slot::new) {
@@ -104,7 +104,7 @@ pub(crate) fn split(state: &dyn Access, slots: &[(Slot, Slot)]) -> (Vec<Slot>, S
     (served, remaining)
 }
 
-pub(crate) fn ranges(slots: &[Slot]) -> SlotRanges {
+pub(crate) fn to_ranges(slots: &[Slot]) -> SlotRanges {
     let mut ranges = Vec::new();
     slots.iter().for_each(|slot| push(&mut ranges, *slot));
     ranges
@@ -118,7 +118,7 @@ fn push(ranges: &mut SlotRanges, slot: Slot) {
     }
 }
 
-fn answer(first: Reply, remaining: &[(Slot, Slot)]) -> Reply {
+fn partial_reply(first: Reply, remaining: &[(Slot, Slot)]) -> Reply {
     let number = |slot: Slot| Reply::Integer(i64::from(slot.get()));
     let remaining = remaining.iter().flat_map(|(first, last)| [number(*first), number(*last)]);
     Reply::Array(vec![first, Reply::Array(remaining.collect())])
@@ -131,8 +131,8 @@ pub(crate) fn list_key(
     key: &Bytes,
     found: &mut Vec<Reply>,
 ) -> Result<(), Reply> {
-    let name = name(key);
-    if glob::selects(meter, pattern, &name)? {
+    let name = key_name(key);
+    if glob::matches_optional(meter, pattern, &name)? {
         found.push(meter.element(Reply::Bulk(name))?);
     }
     Ok(())

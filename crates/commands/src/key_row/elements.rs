@@ -26,29 +26,36 @@ impl KeyRow {
         Ok(match self.kind {
             Kind::String => vec![vec![encoded.clone()]],
             Kind::List => {
-                List::take(encoded)?.iter().map(|element| vec![copied(element)]).collect()
+                List::take(encoded)?.iter().map(|element| vec![copy_bytes(element)]).collect()
             }
             Kind::Set => Set::take(encoded)?.iter().map(|member| vec![member]).collect(),
             Kind::Hash => {
                 let hash = Hash::take(encoded)?;
-                hash.0.iter().map(|(field, value)| vec![copied(field), copied(value)]).collect()
+                hash.0
+                    .iter()
+                    .map(|(field, value)| vec![copy_bytes(field), copy_bytes(value)])
+                    .collect()
             }
             Kind::SortedSet => {
                 let set = SortedSet::take(encoded)?;
                 let members = set.range(0..set.len());
                 members
-                    .map(|element| vec![copied(&element.name), format_f64(element.score).into()])
+                    .map(|element| {
+                        vec![copy_bytes(&element.name), format_f64(element.score).into()]
+                    })
                     .collect()
             }
             Kind::Stream => {
                 let stream = Stream::take(encoded)?;
                 let entries = stream.range(Id::ZERO, Id::MAX);
-                entries.map(|entry| once(entry.id.text()).chain(entry.words()).collect()).collect()
+                entries
+                    .map(|entry| once(entry.id.text()).chain(entry.fields_and_values()).collect())
+                    .collect()
             }
         })
     }
 }
 
-fn copied(text: &[u8]) -> Bytes {
+fn copy_bytes(text: &[u8]) -> Bytes {
     Bytes::copy_from_slice(text)
 }

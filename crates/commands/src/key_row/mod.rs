@@ -37,7 +37,7 @@ impl KeyRow {
     pub fn of(key: &Bytes, value: &Value, expires: Option<LogTime>) -> Vec<Self> {
         let (mut rows, mut next) = (Vec::new(), Some(0));
         while let Some(before) = next {
-            let (form, next_part) = part_of(value, before);
+            let (form, next_part) = export_part(value, before);
             let (kind, key) = (value.kind(), key.clone());
             rows.push(Self { key, kind, value: form, before, expires });
             next = next_part;
@@ -46,7 +46,7 @@ impl KeyRow {
     }
 
     /// Returns why a key or value exceeds the store's size limits, or `None` if it fits.
-    pub fn misfit(key: &[u8], value: &Value) -> Option<String> {
+    pub fn size_limit_error(key: &[u8], value: &Value) -> Option<String> {
         let (what, bytes, bytes_max) = match value {
             _ if key.len() > KEY_BYTES_MAX => ("key", key.len(), KEY_BYTES_MAX),
             Value::String(bytes) => ("string", bytes.len(), MAX_VALUE_BYTES),
@@ -90,7 +90,7 @@ impl KeyRow {
 
 /// Returns the part of a value that follows its first `before` elements, and the `before` of the
 /// next part, if there is one.
-pub fn part_of(value: &Value, before: u64) -> (Bytes, Option<u64>) {
+pub fn export_part(value: &Value, before: u64) -> (Bytes, Option<u64>) {
     let Value::Held(collection) = value else { return (value.to_bytes(), None) };
     let mut form = Vec::new();
     let next = collection.put_part(before as usize, PART_BYTES, &mut form);

@@ -15,7 +15,7 @@ use kontiki_types::Index;
 use kontiki_values::encoding::{BadBytes, Cursor};
 
 /// The number of recent checksums retained.
-const KEPT: usize = 8;
+const HISTORY_LEN: usize = 8;
 
 /// A consistency check entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -57,11 +57,11 @@ impl Check {
 
 /// This replica's recent results, newest last.
 #[derive(Debug, Default)]
-pub struct Sums(VecDeque<Checked>);
+pub struct ChecksumHistory(VecDeque<Checked>);
 
-impl Sums {
+impl ChecksumHistory {
     /// Returns the checksum for the check at index `at`, if it is still retained.
-    pub fn of(&self, at: Index) -> Option<u128> {
+    pub fn get(&self, at: Index) -> Option<u128> {
         self.0.iter().find(|result| result.at == at).map(|result| result.sum)
     }
 
@@ -71,8 +71,8 @@ impl Sums {
     }
 
     /// Records a result, dropping the oldest one if the history is full.
-    pub fn add(&mut self, result: Checked) {
-        if self.0.len() == KEPT {
+    pub fn push(&mut self, result: Checked) {
+        if self.0.len() == HISTORY_LEN {
             self.0.pop_front();
         }
         self.0.push_back(result);

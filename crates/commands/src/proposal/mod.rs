@@ -4,9 +4,9 @@ pub mod consistency_check;
 
 use bytes::Bytes;
 use kontiki_types::{ClusterVersion, LogTime, Seq};
-use kontiki_values::codec::{Field, take_whole};
+use kontiki_values::codec::{Field, decode_exact};
 use kontiki_values::encoding::{BadBytes, Cursor};
-use kontiki_values::layout::read_level;
+use kontiki_values::layout::read_cluster_version;
 
 use crate::ScriptEffects;
 use crate::budget::Budget;
@@ -29,7 +29,7 @@ const CLUSTER_VERSION: u8 = 5;
 const EVICT: u8 = 6;
 const TIMESTAMP: core::ops::Range<usize> = 2..10;
 /// The offset of a write's command.
-const COMMAND: usize = TIMESTAMP.end + WriteRequest::HEAD;
+const COMMAND: usize = TIMESTAMP.end + WriteRequest::HEADER_BYTES;
 /// The byte range of a write's `after` field, its predecessor's sequence number.
 const AFTER: core::ops::Range<usize> = COMMAND - 10..COMMAND - 2;
 
@@ -74,7 +74,7 @@ impl Proposal {
     }
 
     /// Creates an upgrade to the cluster version `level`.
-    pub const fn level(stamp: LogTime, level: ClusterVersion) -> Self {
+    pub const fn upgrade(stamp: LogTime, level: ClusterVersion) -> Self {
         Self { stamp, body: Body::Level(level) }
     }
 
@@ -130,7 +130,7 @@ impl Proposal {
             Body::Rehearsed(_) => 256,
             Body::Level(_) => 1,
             Body::Evict(_) => 256,
-            Body::Write(request) => WriteRequest::HEAD + request.command.len(),
+            Body::Write(request) => WriteRequest::HEADER_BYTES + request.command.len(),
         };
         let mut out = Vec::with_capacity(TIMESTAMP.end + command);
         self.encode(&mut out);
@@ -167,8 +167,8 @@ impl Proposal {
                 let effects = ScriptEffects::decode(&bytes.slice(cursor.position()..))?;
                 Body::Rehearsed(Box::new(effects))
             }
-            EVICT => Body::Evict(take_whole(&bytes.slice(cursor.position()..), "eviction")?),
-            CLUSTER_VERSION => Body::Level(read_level("group", cursor.u8()?)?),
+            EVICT => Body::Evict(decode_exact(&bytes.slice(cursor.position()..), "eviction")?),
+            CLUSTER_VERSION => Body::Level(read_cluster_version("group", cursor.u8()?)?),
             _ => return Err(BadBytes::new("proposal: unknown kind")),
         };
         Ok(Self { stamp, body })
@@ -246,7 +246,7 @@ impl Proposal {
 
     /// Returns whether an encoded proposal is for the slot ownership component (`SlotOwnership`),
     /// as an ownership entry or as an ownership write.
-    pub fn is_for_steward(encoded: &[u8]) -> bool {
+    pub fn is_for_ownership(encoded: &[u8]) -> bool {
         match encoded.get(1) {
             Some(&WRITE) => encoded.get(COMMAND..).is_some_and(Write::is_ownership_write),
             kind => kind == Some(&SLOTS),
@@ -255,8 +255,9 @@ impl Proposal {
 
     /// Returns whether an encoded proposal is a write that needs [speculative
     /// execution](crate::Speculation), because it runs or manages scripts.
-    pub fn is_rehearsed(encoded: &[u8]) -> bool {
-        encoded.get(1) == Some(&WRITE) && encoded.get(COMMAND..).is_some_and(scripts::is_rehearsed)
+    pub fn needs_speculation(encoded: &[u8]) -> bool {
+        encoded.get(1) == Some(&WRITE)
+            && encoded.get(COMMAND..).is_some_and(scripts::needs_speculation)
     }
 
     /// Returns whether an encoded write is the commit step of a cross-group transaction. The
@@ -344,13 +345,13 @@ mod tests {
         let first = Proposal::write(LogTime(0), first);
         let check = |before| Proposal::check(LogTime(8), Check { from: 1 << 50, before });
         let checks = [check(None), check(Some((kontiki_types::Index(7), 1 << 100)))];
-        let level = Proposal::level(LogTime(6), ClusterVersion::NEWEST);
+        let level = Proposal::upgrade(LogTime(6), ClusterVersion::NEWEST);
         let all = [Proposal::tick(LogTime(5)), level, write, first, slots];
         for proposal in all.into_iter().chain(checks) {
             let bytes = proposal.to_bytes();
             assert_eq!(Proposal::is_check(&bytes), matches!(proposal.body, Body::Check(_)));
             let is_ownership = matches!(proposal.body, Body::Slots(_));
-            assert_eq!(Proposal::is_for_steward(&bytes), is_ownership);
+            assert_eq!(Proposal::is_for_ownership(&bytes), is_ownership);
             assert_eq!(Proposal::decode(&bytes).unwrap(), proposal);
         }
     }
@@ -367,7 +368,7 @@ mod tests {
             write.encode(&mut command);
             let request = WriteRequest { command: command.into(), ..request() };
             let bytes = Proposal::write(LogTime(1), request).to_bytes();
-            assert_eq!(Proposal::is_for_steward(&bytes), is_ownership);
+            assert_eq!(Proposal::is_for_ownership(&bytes), is_ownership);
         }
     }
 

@@ -39,7 +39,7 @@ use crate::command::scripting::functions::{
 use crate::command::scripting::scripts::{
     Eval, ExecScripts, KeepScript, Lacked, ScriptKill, ScriptLoad,
 };
-use crate::command::{LASTING, Parsed, ScanPosition, Write};
+use crate::command::{Parsed, SYSTEM_KEYS, ScanPosition, Write};
 use crate::{
     Access, AccessMut, Body, Decision, Meter, Proposal, Record, Run, ScriptEffects, WriteRequest,
 };
@@ -63,7 +63,7 @@ const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemo
 /// A script engine.
 pub trait Interpreter {
     /// Runs a script and returns its reply. The script's commands go through
-    /// [`Speculation::carry_out`].
+    /// [`Speculation::execute_command`].
     fn run(&mut self, script: &Eval, speculation: &mut Speculation<'_>) -> Reply;
 
     /// Checks that `text` is a valid script.
@@ -234,9 +234,9 @@ pub struct Speculation<'a> {
     /// See [`Access::choose`].
     database: Cell<Option<u8>>,
     /// The slot of the current write.
-    home: Slot,
+    slot: Slot,
     /// The keys that participants have locked for the current write, with their values.
-    foreign: BTreeMap<Bytes, Option<Record>>,
+    participant_keys: BTreeMap<Bytes, Option<Record>>,
     /// The keys and scripts that the current write found missing.
     missing: RefCell<Lacked>,
     /// A cache of the slots that the group is known to serve.
@@ -267,8 +267,8 @@ impl<'a> Speculation<'a> {
             ignores_limit: false,
             is_opaque: false,
             database: Cell::new(None),
-            home: Slot::default(),
-            foreign: BTreeMap::new(),
+            slot: Slot::default(),
+            participant_keys: BTreeMap::new(),
             missing: RefCell::default(),
             served: RefCell::default(),
         }
@@ -307,12 +307,12 @@ impl<'a> Speculation<'a> {
         self.usage = Rc::new(Usage::new(Budget::STANDARD, Scope::Transaction));
         // Reset the per-write state, and load the participants' values if this is a 2PC commit.
         self.write_needs_memory = false;
-        self.home = request.slot;
+        self.slot = request.slot;
         let decision = match write {
-            Write::Joint { step } => step.rehearsed(),
+            Write::Joint { step } => step.speculative_decision(),
             _ => None,
         };
-        self.foreign = match decision.map(Decision::records).transpose() {
+        self.participant_keys = match decision.map(Decision::records).transpose() {
             Ok(foreign) => foreign.unwrap_or_default(),
             Err(cause) => {
                 self.is_damaged(cause);
@@ -324,17 +324,18 @@ impl<'a> Speculation<'a> {
         let mut reply = match (write, write.data::<ExecScripts>()) {
             (Write::Exec { watched, commands }, _)
             | (_, Some(ExecScripts { watched, commands })) => self.exec(watched, commands),
-            _ => self.top_level(write),
+            _ => self.execute_top_level(write),
         };
         self.meter().transfer(|| {
-            let records = self.foreign.keys().filter_map(|key| self.changes.get(key).flatten());
+            let records =
+                self.participant_keys.keys().filter_map(|key| self.changes.get(key).flatten());
             records.map(|record| logical_bytes(&record.value)).sum()
         });
         let mut commands = std::mem::take(&mut self.commands);
         let mut changes = std::mem::take(&mut self.changes);
         let missing = std::mem::take(self.missing.get_mut());
         let has_missing = !missing.keys.is_empty() || !missing.scripts.is_empty();
-        let aborted = self.aborted.take().or_else(|| self.usage.refusal());
+        let aborted = self.aborted.take().or_else(|| self.usage.rollback_error());
         if aborted.is_some() {
             // An abort does not depend on the reads, so there is nothing to validate.
             *self.reads.get_mut() = overlay::ReadSet::default();
@@ -347,8 +348,8 @@ impl<'a> Speculation<'a> {
         if let Some(decision) = decision {
             // Wrap the effects in a commit step. Later writes in the batch must not see the
             // participants' keys.
-            let foreign = std::mem::take(&mut self.foreign);
-            changes.forget(foreign.keys());
+            let foreign = std::mem::take(&mut self.participant_keys);
+            changes.discard(foreign.keys());
             commands = vec![decision.with_effects(commands)];
         }
         let reads = std::mem::take(self.reads.get_mut());
@@ -370,7 +371,7 @@ impl<'a> Speculation<'a> {
                 Err(error) => format!("cannot be logged: {error}"),
             };
             run.reply =
-                error::made(&[b"ERR the script ", cause.as_bytes(), b"; nothing was written"]);
+                error::concat(&[b"ERR the script ", cause.as_bytes(), b"; nothing was written"]);
         } else {
             return Err(SpeculationFailure::NotAlone);
         }
@@ -424,7 +425,7 @@ impl<'a> Speculation<'a> {
     }
 
     /// Queues a message, which is published if the current write takes effect.
-    pub fn say(&mut self, message: Emitted) {
+    pub fn publish(&mut self, message: Emitted) {
         self.messages.push(message);
     }
 
@@ -434,7 +435,7 @@ impl<'a> Speculation<'a> {
     }
 
     /// Defers the current write, to be rerun where it blocks no other write.
-    pub fn put_off(&self) {
+    pub fn defer(&self) {
         self.failure.set(Some(SpeculationFailure::Slow));
     }
 
@@ -445,7 +446,7 @@ impl<'a> Speculation<'a> {
     }
 
     /// Returns whether the current write must be retried, so that it can stop early.
-    pub fn is_spoiled(&self) -> bool {
+    pub fn must_retry(&self) -> bool {
         self.failure.get().is_some()
     }
 
@@ -453,11 +454,11 @@ impl<'a> Speculation<'a> {
     /// write, and records them as missing. The script must then stop. The transaction's other
     /// scripts continue, to discover their own missing keys. The whole write is rerun once the keys
     /// are locked.
-    pub fn lacks_keys_of(&mut self, command: &Parsed) -> bool {
+    pub fn record_missing_keys(&mut self, command: &Parsed) -> bool {
         let mut missing = Vec::new();
         command.each_key(&mut |key| {
             let slot = Slot::of(key);
-            if slot != self.home && !self.foreign.contains_key(key) && !self.serves(slot) {
+            if slot != self.slot && !self.participant_keys.contains_key(key) && !self.serves(slot) {
                 missing.push(key.clone());
             }
         });
@@ -468,7 +469,7 @@ impl<'a> Speculation<'a> {
 
     /// Records that the script with this SHA-1 is not cached here, if another group may have
     /// it.
-    pub fn lacks_script(&mut self, sha1: &Bytes) {
+    pub fn record_missing_script(&mut self, sha1: &Bytes) {
         if self.first_unserved(Slot::default(), Slot::LAST).is_some() {
             self.missing.get_mut().scripts.insert(sha1.clone());
         }
@@ -480,7 +481,7 @@ impl<'a> Speculation<'a> {
         if self.served.borrow().contains(&slot) {
             return true;
         }
-        let unserved = self.look(|state| state.first_unserved(slot, slot));
+        let unserved = self.read_base(|state| state.first_unserved(slot, slot));
         if unserved == Some(None) {
             self.served.borrow_mut().insert(slot);
         }
@@ -491,10 +492,10 @@ impl<'a> Speculation<'a> {
     ///
     /// As in Redis, a full store rejects only the first write command of a script. Once the script
     /// has written it may finish, so that a worker can pop a job and then update its counters.
-    pub fn carry_out(&mut self, command: &Parsed) -> Reply {
+    pub fn execute_command(&mut self, command: &Parsed) -> Reply {
         let usage = Rc::clone(&self.usage);
         self.is_opaque = reads::is_opaque(command);
-        let reply = usage.refusal().unwrap_or_else(|| {
+        let reply = usage.rollback_error().unwrap_or_else(|| {
             usage.script_call(matches!(command, Parsed::Write(_)), || self.call(command))
         });
         self.is_opaque = false;
@@ -522,7 +523,7 @@ impl<'a> Speculation<'a> {
     }
 
     /// Executes a write sent directly by the client, alone or in a transaction.
-    fn top_level(&mut self, write: &Write) -> Reply {
+    fn execute_top_level(&mut self, write: &Write) -> Reply {
         if write.needs_memory()
             && let Err(error) = self.require_memory()
         {
@@ -562,7 +563,7 @@ impl<'a> Speculation<'a> {
         } else if let Some(call) = write.data::<Fcall>() {
             let library = match &call.library {
                 Some(encoded) => Library::read(encoded).ok(),
-                None => functions::with_function(self, &call.function),
+                None => functions::find_by_function(self, &call.function),
             };
             Some(match library {
                 Some(library) => interpreter.call(call, &library, self),
@@ -595,12 +596,12 @@ impl<'a> Speculation<'a> {
     ) -> Result<Reply, Reply> {
         let &FunctionLoad { ref code, replaces, home, is_repeated } = load;
         let (name, _) = functions::header(code)?;
-        match functions::all(self).get(&name).filter(|_| !replaces) {
+        match functions::load_readable(self).get(&name).filter(|_| !replaces) {
             Some(existing) if is_repeated && existing.code == *code => {
                 return Ok(Reply::Bulk(name));
             }
             Some(_) => {
-                return Err(error::made(&[b"ERR Library '", &name, b"' already exists"]));
+                return Err(error::concat(&[b"ERR Library '", &name, b"' already exists"]));
             }
             None => {}
         }
@@ -619,8 +620,8 @@ impl<'a> Speculation<'a> {
         restore: &FunctionRestore,
     ) -> Result<Reply, Reply> {
         let &FunctionRestore { ref dump, flushes, replaces, home, is_repeated } = restore;
-        let codes = functions::codes(dump)?;
-        let existing = functions::all(self);
+        let codes = functions::parse_sources(dump)?;
+        let existing = functions::load_readable(self);
         let is_loaded =
             |code: &&Bytes| is_repeated && existing.values().any(|loaded| loaded.code == **code);
         let mut library = |code: &Bytes| {
@@ -633,8 +634,8 @@ impl<'a> Speculation<'a> {
     }
 
     /// Adds an evaluated script to the script cache, unless it is already there.
-    pub fn note_script(&mut self, text: &Bytes, sha1: &[u8]) {
-        let is_known = || self.look(|state| state.script(sha1)).flatten().is_some();
+    pub fn cache_script(&mut self, text: &Bytes, sha1: &[u8]) {
+        let is_known = || self.read_base(|state| state.script(sha1)).flatten().is_some();
         if self.changed_script(sha1).is_none() && !is_known() {
             self.write(&KeepScript { text: text.clone(), is_loaded: false }.into());
         }
@@ -652,7 +653,7 @@ impl<'a> Speculation<'a> {
         let replies = commands.iter().map(|command| match command {
             _ if self.meter().is_aborted() => Reply::Nil,
             Parsed::Read(read) => read.execute(self),
-            Parsed::Write(write) => self.top_level(write),
+            Parsed::Write(write) => self.execute_top_level(write),
         });
         Reply::Array(replies.collect())
     }
@@ -667,13 +668,13 @@ impl<'a> Speculation<'a> {
         // Replicas check locks and slot ownership only for the keys in the read set. A key that a
         // cross-group transaction has locked keeps its old version even after that transaction was
         // acknowledged.
-        self.seen(key);
+        self.base_record(key);
         self.version(key) != version
     }
 
     /// Marks the current write as dependent on the whole state.
     fn depend_on_whole_state(&self) {
-        self.look(|_| ());
+        self.read_base(|_| ());
         self.reads.borrow_mut().covers_keyspace = true;
         if !self.runs.is_empty() {
             self.failure.set(Some(SpeculationFailure::NotAlone));
@@ -683,13 +684,13 @@ impl<'a> Speculation<'a> {
 
 impl Speculation<'_> {
     /// Returns whether a key is in the selected database.
-    fn is_here(&self, key: &[u8]) -> bool {
+    fn is_in_selected_database(&self, key: &[u8]) -> bool {
         split_key(key).0 == self.database.get().unwrap_or(0)
     }
 
     /// Reads the applied state with the same database selected.
-    fn look_here<T>(&self, read: impl FnOnce(&dyn Access) -> T) -> Option<T> {
-        self.look(|state| {
+    fn read_selected_database<T>(&self, read: impl FnOnce(&dyn Access) -> T) -> Option<T> {
+        self.read_base(|state| {
             let before = state.choose(self.database.get());
             let result = read(state);
             state.choose(before);
@@ -699,7 +700,7 @@ impl Speculation<'_> {
 }
 
 /// Returns the record of a key that is live at `now`, which may be ahead of log time.
-fn live(state: &dyn Access, key: &[u8], now: LogTime) -> Option<Record> {
+fn live_record(state: &dyn Access, key: &[u8], now: LogTime) -> Option<Record> {
     state.get(key).filter(|record| record.expires.is_none_or(|expires| expires > now))
 }
 
@@ -709,7 +710,7 @@ impl Access for Speculation<'_> {
     }
 
     fn level(&self) -> ClusterVersion {
-        self.look(|state| state.level()).unwrap_or_default()
+        self.read_base(|state| state.level()).unwrap_or_default()
     }
 
     fn meter(&self) -> Meter<'_> {
@@ -717,11 +718,11 @@ impl Access for Speculation<'_> {
     }
 
     fn get(&self, key: &[u8]) -> Option<Record> {
-        self.current(key).filter(|record| self.load(&record.value))
+        self.current_record(key).filter(|record| self.load(&record.value))
     }
 
     fn version(&self, key: &[u8]) -> u64 {
-        let version = self.look(|state| state.version(key)).unwrap_or_default();
+        let version = self.read_base(|state| state.version(key)).unwrap_or_default();
         self.reads.borrow_mut().versions.push((Bytes::copy_from_slice(key), version));
         version
     }
@@ -734,11 +735,13 @@ impl Access for Speculation<'_> {
         self.depend_on_whole_state();
         let order = |key: &Bytes| (ScanPosition::of(key), key.clone());
         let mut keys: Vec<Bytes> =
-            self.changes.keys_from(from).filter(|key| self.is_here(key)).collect();
+            self.changes.keys_from(from).filter(|key| self.is_in_selected_database(key)).collect();
         if !self.changes.is_cleared {
             // Over-fetch, so that enough keys remain after dropping those deleted in the overlay.
             let fetch_limit = limit.saturating_add(keys.len());
-            let stored = self.look_here(|state| state.scan(from, fetch_limit)).unwrap_or_default();
+            let stored = self
+                .read_selected_database(|state| state.scan(from, fetch_limit))
+                .unwrap_or_default();
             if let Some(last) = stored.last().filter(|_| stored.len() == fetch_limit) {
                 keys.retain(|key| order(key) <= order(last));
             }
@@ -753,28 +756,36 @@ impl Access for Speculation<'_> {
 
     fn is_damaged(&self, error: BadBytes) {
         let mut error = Some(error);
-        self.look(|state| error.take().into_iter().for_each(|error| state.is_damaged(error)));
+        self.read_base(|state| error.take().into_iter().for_each(|error| state.is_damaged(error)));
         self.failure.set(Some(SpeculationFailure::Stale));
     }
 
     fn len(&self) -> u64 {
         self.depend_on_whole_state();
         let is_cleared = self.changes.is_cleared;
-        let was_live = |key: &Bytes| !is_cleared && self.seen(key).is_some();
-        let count =
-            if is_cleared { 0 } else { self.look_here(|state| state.len()).unwrap_or_default() };
-        self.changes.keys().filter(|key| self.is_here(key)).fold(count, |count, key| {
-            let is_live = self.current(key).is_some();
-            (count + u64::from(is_live)).saturating_sub(u64::from(was_live(key)))
-        })
+        let was_live = |key: &Bytes| !is_cleared && self.base_record(key).is_some();
+        let count = if is_cleared {
+            0
+        } else {
+            self.read_selected_database(|state| state.len()).unwrap_or_default()
+        };
+        self.changes.keys().filter(|key| self.is_in_selected_database(key)).fold(
+            count,
+            |count, key| {
+                let is_live = self.current_record(key).is_some();
+                (count + u64::from(is_live)).saturating_sub(u64::from(was_live(key)))
+            },
+        )
     }
 
     fn random_key(&self, choice: u64) -> Option<Bytes> {
         self.depend_on_whole_state();
         let is_cleared = self.changes.is_cleared;
-        let key =
-            self.look_here(|state| state.random_key(choice)).flatten().filter(|_| !is_cleared);
-        if key.as_ref().is_some_and(|key| self.current(key).is_some()) {
+        let key = self
+            .read_selected_database(|state| state.random_key(choice))
+            .flatten()
+            .filter(|_| !is_cleared);
+        if key.as_ref().is_some_and(|key| self.current_record(key).is_some()) {
             return key;
         }
         // The key was deleted in the overlay. Take the next one, wrapping around to the first.
@@ -786,7 +797,7 @@ impl Access for Speculation<'_> {
         if let Some(changed) = self.changed_script(sha1) {
             return changed;
         }
-        let text = self.look(|state| state.script(sha1)).flatten();
+        let text = self.read_base(|state| state.script(sha1)).flatten();
         let sha1 = Bytes::copy_from_slice(sha1);
         self.reads.borrow_mut().scripts.insert(sha1, text.is_some());
         text
@@ -798,7 +809,7 @@ impl Access for Speculation<'_> {
     }
 
     fn first_unserved(&self, first: Slot, last: Slot) -> Option<Slot> {
-        self.look(|state| state.first_unserved(first, last)).flatten()
+        self.read_base(|state| state.first_unserved(first, last)).flatten()
     }
 }
 
@@ -810,14 +821,14 @@ impl AccessMut for Speculation<'_> {
 
     fn borrow(&mut self, key: &[u8]) -> Option<Record> {
         let now = self.now;
-        match self.changes.lend(key) {
+        match self.changes.take(key) {
             Some(record)
                 if record.expires.is_none_or(|at| at > now) && self.load(&record.value) =>
             {
                 Some(record)
             }
             Some(record) => {
-                self.changes.give_back(key, record.value);
+                self.changes.put_back(key, record.value);
                 None
             }
             None => self.get(key),
@@ -825,7 +836,7 @@ impl AccessMut for Speculation<'_> {
     }
 
     fn give_back(&mut self, key: &[u8], value: Value) {
-        self.changes.give_back(key, value);
+        self.changes.put_back(key, value);
     }
 
     fn set_expiry(&mut self, key: &[u8], expires: Option<LogTime>) {
@@ -836,7 +847,7 @@ impl AccessMut for Speculation<'_> {
     }
 
     fn remove(&mut self, key: &[u8]) -> bool {
-        let is_live = self.current(key).is_some();
+        let is_live = self.current_record(key).is_some();
         if is_live {
             self.changes.set(key, PendingWrite::Delete);
         }
@@ -855,7 +866,7 @@ impl AccessMut for Speculation<'_> {
             return;
         }
         // The function libraries and ACL users survive FLUSHALL.
-        let system_records = LASTING.map(|key| (key, self.get(key)));
+        let system_records = SYSTEM_KEYS.map(|key| (key, self.get(key)));
         self.changes.clear();
         for (key, record) in system_records {
             if let Some(record) = record {
@@ -865,11 +876,11 @@ impl AccessMut for Speculation<'_> {
     }
 
     fn keep_script(&mut self, text: &Bytes, _: bool) {
-        self.changes.keep_script(text);
+        self.changes.cache_script(text);
     }
 
     fn forget_scripts(&mut self) {
-        self.changes.forget_scripts();
+        self.changes.flush_scripts();
     }
 }
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kontiki_types::LogTime;
 use kontiki_values::Value;
 
-use super::live;
+use super::live_record;
 use crate::command::ScanPosition;
 use crate::{Access, Record, sha1_hex};
 
@@ -42,7 +42,7 @@ pub(super) struct ReadSet {
 impl ReadSet {
     /// Validates the read set against `state`. A key that was absent need only still be absent.
     pub(super) fn validate(&self, state: &dyn Access, now: LogTime) -> bool {
-        let version = |key| live(state, key, now).map(|record| record.version);
+        let version = |key| live_record(state, key, now).map(|record| record.version);
         !self.covers_keyspace
             && self.keys.iter().all(|(key, read)| version(key) == read.version)
             && self.versions.iter().all(|(key, version)| state.version(key) == *version)
@@ -66,7 +66,7 @@ pub(super) struct Overlay {
     /// Whether the keyspace was flushed before these changes.
     pub(super) is_cleared: bool,
     scripts: BTreeMap<Bytes, Bytes>,
-    are_scripts_forgotten: bool,
+    are_scripts_flushed: bool,
     pub(super) reads: ReadSet,
 }
 
@@ -98,21 +98,21 @@ impl Overlay {
     }
 
     /// Takes a key's value out of this layer. It must be returned with [`Overlay::set`] or
-    /// [`Overlay::give_back`].
-    pub(super) fn lend(&mut self, key: &[u8]) -> Option<Record> {
+    /// [`Overlay::put_back`].
+    pub(super) fn take(&mut self, key: &[u8]) -> Option<Record> {
         let Some(PendingWrite::Put(record)) = self.changes.get_mut(key) else { return None };
         let value = std::mem::replace(&mut record.value, Value::String(Bytes::new()));
         Some(Record { value, ..*record })
     }
 
-    pub(super) fn give_back(&mut self, key: &[u8], value: Value) {
+    pub(super) fn put_back(&mut self, key: &[u8], value: Value) {
         if let Some(PendingWrite::Put(record)) = self.changes.get_mut(key) {
             record.value = value;
         }
     }
 
     /// Discards the changes to these keys.
-    pub(super) fn forget<'a>(&mut self, keys: impl Iterator<Item = &'a Bytes>) {
+    pub(super) fn discard<'a>(&mut self, keys: impl Iterator<Item = &'a Bytes>) {
         keys.for_each(|key| drop(self.changes.remove(key)));
     }
 
@@ -125,18 +125,18 @@ impl Overlay {
     /// Returns a script in this layer: `Some(None)` if flushed, `None` if unchanged.
     pub(super) fn script(&self, sha1: &[u8]) -> Option<Option<Bytes>> {
         let cached = self.scripts.get(sha1).cloned();
-        if cached.is_some() { Some(cached) } else { self.are_scripts_forgotten.then_some(None) }
+        if cached.is_some() { Some(cached) } else { self.are_scripts_flushed.then_some(None) }
     }
 
-    pub(super) fn keep_script(&mut self, text: &Bytes) {
+    pub(super) fn cache_script(&mut self, text: &Bytes) {
         self.count += 1;
         self.scripts.insert(sha1_hex(text).into(), text.clone());
     }
 
-    pub(super) fn forget_scripts(&mut self) {
+    pub(super) fn flush_scripts(&mut self) {
         self.count += 1;
         self.scripts.clear();
-        self.are_scripts_forgotten = true;
+        self.are_scripts_flushed = true;
     }
 
     /// Returns the modified keys.
@@ -156,9 +156,9 @@ impl Overlay {
             self.is_cleared = true;
         }
         self.changes.extend(newer.changes);
-        if newer.are_scripts_forgotten {
+        if newer.are_scripts_flushed {
             self.scripts.clear();
-            self.are_scripts_forgotten = true;
+            self.are_scripts_flushed = true;
         }
         self.scripts.extend(newer.scripts);
         for (sha1, cached) in reads.scripts {

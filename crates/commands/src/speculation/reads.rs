@@ -6,10 +6,10 @@ use kontiki_types::Slot;
 use kontiki_values::Value;
 
 use super::overlay::{self, KeyRead};
-use super::{Speculation, SpeculationFailure, live};
+use super::{Speculation, SpeculationFailure, live_record};
 use crate::command::generic::expiry::{Expire, Persist, Ttl};
 use crate::command::generic::keys::{Copy, Exists, Move, Rename, Type};
-use crate::command::{LARGE, LASTING, Parsed};
+use crate::command::{LARGE, Parsed, SYSTEM_KEYS};
 use crate::{Access, Record};
 
 /// The maximum bytes of values cached in the read set. For further keys, only the version is kept.
@@ -31,7 +31,7 @@ pub(super) fn is_opaque(command: &Parsed) -> bool {
 impl Speculation<'_> {
     /// Reads the applied state, first revalidating the read set if the applied index has changed.
     /// On a conflict, marks the execution as stale and returns `None`.
-    pub(super) fn look<T>(&self, read: impl FnOnce(&dyn Access) -> T) -> Option<T> {
+    pub(super) fn read_base<T>(&self, read: impl FnOnce(&dyn Access) -> T) -> Option<T> {
         let (mut read, mut result) = (Some(read), None);
         let is_available = self.base.look(&mut |state, applied| {
             let validated_at = self.as_of.get();
@@ -53,8 +53,8 @@ impl Speculation<'_> {
 
     /// Returns the key's record in the applied state, and adds the key to the read set. Reads no
     /// pages.
-    pub(super) fn seen(&self, key: &[u8]) -> Option<Record> {
-        if let Some(record) = self.foreign.get(key) {
+    pub(super) fn base_record(&self, key: &[u8]) -> Option<Record> {
+        if let Some(record) = self.participant_keys.get(key) {
             return record.clone().filter(|record| record.expires.is_none_or(|at| at > self.now));
         }
         let cached = |reads: &overlay::ReadSet| reads.keys.get(key).cloned();
@@ -63,15 +63,15 @@ impl Speculation<'_> {
             return read.record;
         }
         let slot = Slot::of(key);
-        if slot != self.home
-            && !LASTING.iter().any(|system_key| **system_key == key[..])
+        if slot != self.slot
+            && !SYSTEM_KEYS.iter().any(|system_key| **system_key == key[..])
             && !self.serves(slot)
         {
             // The command derived this key from stored data, as SORT does.
             self.missing.borrow_mut().keys.insert(Bytes::copy_from_slice(key));
             return None;
         }
-        let record = self.look(|state| live(state, key, self.now))?;
+        let record = self.read_base(|state| live_record(state, key, self.now))?;
         // Limit the cache. Strings and small collections are cheap to reread, and a script may read
         // any number of them.
         let bytes = match record.as_ref().map(|record| &record.value) {
@@ -87,10 +87,10 @@ impl Speculation<'_> {
     }
 
     /// Returns the live record of a key, including uncommitted changes. Reads no pages.
-    pub(super) fn current(&self, key: &[u8]) -> Option<Record> {
-        match self.changed(key) {
+    pub(super) fn current_record(&self, key: &[u8]) -> Option<Record> {
+        match self.pending_change(key) {
             Some(record) => record.filter(|record| record.expires.is_none_or(|at| at > self.now)),
-            None => self.seen(key),
+            None => self.base_record(key),
         }
     }
 
@@ -102,11 +102,13 @@ impl Speculation<'_> {
     /// from a key in the read set, and `look` checks that this key is unchanged.
     pub(super) fn load(&self, value: &Value) -> bool {
         let is_large = matches!(value, Value::Held(collection) if collection.bytes() >= LARGE);
-        self.is_opaque && is_large || value.is_loaded() || self.look(|_| value.read_all()).is_some()
+        self.is_opaque && is_large
+            || value.is_loaded()
+            || self.read_base(|_| value.read_all()).is_some()
     }
 
     /// Returns the uncommitted change to a key, if any.
-    fn changed(&self, key: &[u8]) -> Option<Option<Record>> {
+    fn pending_change(&self, key: &[u8]) -> Option<Option<Record>> {
         self.changes.get(key).or_else(|| self.earlier.get(key))
     }
 }

@@ -18,16 +18,16 @@ use tokio::time::{sleep, timeout};
 pub(super) struct ClientContext {
     pub(super) addresses: Arc<Vec<SocketAddr>>,
     /// Origin of the history's timestamps.
-    pub(super) began: Instant,
+    pub(super) start: Instant,
     pub(super) stop: Arc<AtomicBool>,
 }
 
 impl ClientContext {
     fn now(&self) -> u64 {
-        u64::try_from(self.began.elapsed().as_nanos()).unwrap_or(u64::MAX)
+        u64::try_from(self.start.elapsed().as_nanos()).unwrap_or(u64::MAX)
     }
 
-    fn is_over(&self) -> bool {
+    fn is_stopped(&self) -> bool {
         self.stop.load(Ordering::Relaxed)
     }
 }
@@ -37,7 +37,7 @@ pub(super) struct Client {
     pub(super) id: u64,
     pub(super) shared: ClientContext,
     pub(super) random: Random,
-    pub(super) seen: Vec<Operation>,
+    pub(super) history: Vec<Operation>,
     connection: Option<Connection>,
     /// Counter that makes this client's values unique.
     next_value: u64,
@@ -51,14 +51,14 @@ struct Connection {
 
 impl Client {
     pub(super) fn new(id: u64, shared: ClientContext, random: Random) -> Self {
-        Self { id, shared, random, seen: Vec::new(), connection: None, next_value: 0 }
+        Self { id, shared, random, history: Vec::new(), connection: None, next_value: 0 }
     }
 
     /// Runs until stopped, and returns the client's operations.
     pub(super) async fn run(mut self) -> Vec<Operation> {
-        while !self.shared.is_over() {
+        while !self.shared.is_stopped() {
             let count = if self.random.chance(150) { self.random.between(2, 5) } else { 1 };
-            let batch = (0..count).map(|_| self.request()).collect();
+            let batch = (0..count).map(|_| self.random_request()).collect();
             let reply_timeout =
                 self.random.time(Duration::from_millis(300), Duration::from_secs(7));
             if !self.call(batch, reply_timeout).await {
@@ -67,7 +67,7 @@ impl Client {
             let pause = self.random.time(Duration::ZERO, THINK_TIME_MAX);
             sleep(pause).await;
         }
-        self.seen
+        self.history
     }
 
     /// Reads each key once, retrying until a node replies. Returns `None` if `deadline` passes
@@ -79,10 +79,10 @@ impl Client {
     ) -> Option<Vec<Operation>> {
         for key in keys {
             loop {
-                let before = self.seen.len();
+                let before = self.history.len();
                 let request = Request::Command(vec![Bytes::from_static(b"GET"), key.clone()]);
                 self.call(vec![request], Duration::from_secs(7)).await;
-                let last = self.seen[before..].first().map(|operation| &operation.outcome);
+                let last = self.history[before..].first().map(|operation| &operation.outcome);
                 if matches!(last, Some(Outcome::Known { .. })) {
                     break;
                 }
@@ -92,7 +92,7 @@ impl Client {
                 sleep(RECONNECT_PAUSE).await;
             }
         }
-        Some(self.seen)
+        Some(self.history)
     }
 
     /// Sends a batch and records its outcomes. Returns `false` if it could not connect.
@@ -112,11 +112,13 @@ impl Client {
         for request in batch {
             let mut reply = None;
             if is_alive {
-                reply = tokio::time::timeout_at(deadline, connection.answer(&request)).await.ok();
+                reply = tokio::time::timeout_at(deadline, connection.read_response(&request))
+                    .await
+                    .ok();
                 is_alive = reply.as_ref().is_some_and(Option::is_some);
             }
             let outcome = Outcome::of(reply.flatten(), self.shared.now());
-            self.seen.push(Operation { client: self.id, request, call, outcome });
+            self.history.push(Operation { client: self.id, request, call, outcome });
         }
         // Drop a connection with an outstanding reply, which would be attributed to the next
         // request. Occasionally drop a healthy one too.
@@ -135,7 +137,7 @@ impl Client {
 
     /// Generates a random request on one of a few keys. The keys rotate over time, which keeps each
     /// key's history short enough for the linearizability checker.
-    fn request(&mut self) -> Request {
+    fn random_request(&mut self) -> Request {
         let period = self.shared.now() / KEY_ROTATION_NANOS;
         self.next_value += 1;
         let value = format!("{}.{}", self.id, self.next_value);
@@ -186,16 +188,16 @@ impl Client {
 
 impl Connection {
     /// Reads the reply to a request. For a transaction, that is the reply to `EXEC`.
-    async fn answer(&mut self, request: &Request) -> Option<Reply> {
+    async fn read_response(&mut self, request: &Request) -> Option<Reply> {
         if let Request::Transaction(commands) = request {
             for _ in 0..=commands.len() {
-                self.reply().await?;
+                self.read_reply().await?;
             }
         }
-        self.reply().await
+        self.read_reply().await
     }
 
-    async fn reply(&mut self) -> Option<Reply> {
+    async fn read_reply(&mut self) -> Option<Reply> {
         loop {
             match self.parser.parse(&mut self.input) {
                 ReplyParse::Reply(reply) => return Some(reply),

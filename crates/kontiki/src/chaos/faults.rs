@@ -51,7 +51,7 @@ impl FaultKind {
     }
 
     /// Picks a random duration for the fault.
-    fn time(self, random: &mut Random) -> Duration {
+    fn random_duration(self, random: &mut Random) -> Duration {
         let (low, high) = match self {
             Self::Kill | Self::Terminate => (20, 3000),
             Self::KillAll | Self::RestartLoop => (20, 700),
@@ -70,7 +70,7 @@ struct Fault {
     cut: Vec<(Source, u64)>,
     link: LinkState,
     /// Remaining repetitions.
-    again: u64,
+    repeats: u64,
 }
 
 /// The fault scheduler: active faults, and counts of all injected ones.
@@ -95,11 +95,11 @@ impl Faults {
         for at in (0..active.len()).rev() {
             if active[at].until <= now {
                 let mut fault = active.swap_remove(at);
-                end(&fault, cluster)?;
-                if fault.again > 0 {
-                    fault.again -= 1;
-                    begin(&fault, cluster)?;
-                    fault.until = now + fault.kind.time(&mut self.random);
+                heal(&fault, cluster)?;
+                if fault.repeats > 0 {
+                    fault.repeats -= 1;
+                    inject(&fault, cluster)?;
+                    fault.until = now + fault.kind.random_duration(&mut self.random);
                     active.push(fault);
                 }
             }
@@ -108,7 +108,7 @@ impl Faults {
         if now >= self.next {
             self.next = now + self.random.time(Duration::from_millis(150), Duration::from_secs(2));
             if let Some(fault) = self.choose(now) {
-                begin(&fault, cluster)?;
+                inject(&fault, cluster)?;
                 *self.counts.entry(fault.kind).or_default() += 1;
                 self.active.push(fault);
             }
@@ -120,7 +120,7 @@ impl Faults {
     /// Heals all faults.
     pub(super) fn stop(&mut self, cluster: &mut Cluster, links: &Links) -> Result<()> {
         for fault in std::mem::take(&mut self.active) {
-            end(&fault, cluster)?;
+            heal(&fault, cluster)?;
         }
         self.update_links(cluster, links);
         Ok(())
@@ -173,12 +173,12 @@ impl Faults {
         }
         let link = if random.chance(500) { LinkState::Held } else { LinkState::Broken };
         let repeats = if kind == FaultKind::RestartLoop { random.between(2, 5) } else { 0 };
-        let until = now + kind.time(random);
-        Some(Fault { kind, until, nodes, cut, link, again: repeats })
+        let until = now + kind.random_duration(random);
+        Some(Fault { kind, until, nodes, cut, link, repeats })
     }
 }
 
-fn begin(fault: &Fault, cluster: &mut Cluster) -> Result<()> {
+fn inject(fault: &Fault, cluster: &mut Cluster) -> Result<()> {
     for &id in &fault.nodes {
         let node = cluster.node(id);
         match fault.kind {
@@ -191,7 +191,7 @@ fn begin(fault: &Fault, cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-fn end(fault: &Fault, cluster: &mut Cluster) -> Result<()> {
+fn heal(fault: &Fault, cluster: &mut Cluster) -> Result<()> {
     for &id in &fault.nodes {
         match fault.kind {
             FaultKind::Freeze => cluster.node(id).thaw(),

@@ -75,7 +75,7 @@ fn run_test(args: &ChaosArgs, seed: u64, dir: &Path) -> Result<()> {
     links.set_pids(cluster.pids());
     let shared = ClientContext {
         addresses: Arc::new(cluster.nodes.iter().map(cluster::Node::resp).collect()),
-        began: Instant::now(),
+        start: Instant::now(),
         stop: Arc::default(),
     };
     let clients: Vec<_> = (1..=args.clients)
@@ -88,7 +88,7 @@ fn run_test(args: &ChaosArgs, seed: u64, dir: &Path) -> Result<()> {
     while Instant::now() < end && !stopped.load(Ordering::Relaxed) && failure.is_none() {
         failure = faults.tick(&mut cluster, &links).err();
         failure = failure.or_else(|| cluster.nodes.iter_mut().find_map(|n| n.check().err()));
-        thread::sleep(STEP);
+        thread::sleep(POLL_INTERVAL);
     }
     // Heal the faults and collect the clients' histories.
     shared.stop.store(true, Ordering::Relaxed);
@@ -101,7 +101,7 @@ fn run_test(args: &ChaosArgs, seed: u64, dir: &Path) -> Result<()> {
     }
     let under_faults = history.operations.len();
     if failure.is_none() && !stopped.load(Ordering::Relaxed) {
-        failure = read_everything(&runtime, &shared, args, &mut random, &mut history).err();
+        failure = read_all_keys(&runtime, &shared, args, &mut random, &mut history).err();
         failure = failure.or_else(|| cluster.nodes.iter_mut().find_map(|n| n.check().err()));
     }
     // Stop everything before checking the history.
@@ -123,8 +123,8 @@ fn run_test(args: &ChaosArgs, seed: u64, dir: &Path) -> Result<()> {
 }
 
 /// Reads every key in the history through every node. Fails unless all nodes recover within
-/// `HEALING_MAX`.
-fn read_everything(
+/// `RECOVERY_TIMEOUT`.
+fn read_all_keys(
     runtime: &Runtime,
     shared: &ClientContext,
     args: &ChaosArgs,
@@ -141,7 +141,7 @@ fn read_everything(
         })
         .collect();
     let keys: Vec<Bytes> = keys.into_iter().collect();
-    let deadline = Instant::now() + HEALING_MAX;
+    let deadline = Instant::now() + RECOVERY_TIMEOUT;
     let readers: Vec<_> = (0..args.nodes)
         .map(|at| {
             let address = shared.addresses[at as usize];
@@ -153,7 +153,9 @@ fn read_everything(
     for (reader, node) in readers.into_iter().zip(1..) {
         match runtime.block_on(reader).context("a reader has panicked")? {
             Some(operations) => history.operations.extend(operations),
-            None => bail!("node {node} did not recover within {HEALING_MAX:?} after the faults"),
+            None => {
+                bail!("node {node} did not recover within {RECOVERY_TIMEOUT:?} after the faults")
+            }
         }
     }
     Ok(())
@@ -235,9 +237,9 @@ fn watch_signals(runtime: &Runtime) -> Result<Arc<AtomicBool>> {
 }
 
 /// Polling interval for faults and process exits.
-const STEP: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Time that the nodes get to recover after the last fault: elections, snapshots and reconnects.
-const HEALING_MAX: Duration = Duration::from_secs(30);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Bounds on the skew between log time and the clients' clock on one machine. A leader derives its
 /// timestamps from clock samples that it has received.
 const CLOCK_AHEAD: Duration = Duration::from_millis(500);

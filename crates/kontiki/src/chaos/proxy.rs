@@ -97,7 +97,7 @@ impl Links {
                     };
                     if let Some(link) = source.and_then(|source| links.links.get(&(source, node))) {
                         // Broken connections are expected here.
-                        let _ = join(stream, to, link.subscribe()).await;
+                        let _ = proxy_connection(stream, to, link.subscribe()).await;
                     }
                 });
             }
@@ -107,7 +107,7 @@ impl Links {
 
     /// Returns the node that owns the socket with this local address.
     fn source(&self, address: SocketAddr) -> Option<Source> {
-        let socket = format!("socket:[{}]", inode_of(address)?);
+        let socket = format!("socket:[{}]", socket_inode(address)?);
         let pids = self.pids().clone();
         let owns = |pid: u32| {
             let files = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
@@ -118,7 +118,7 @@ impl Links {
 }
 
 /// Looks up the inode of the socket with this local address in `/proc/net/tcp`.
-fn inode_of(address: SocketAddr) -> Option<u64> {
+fn socket_inode(address: SocketAddr) -> Option<u64> {
     let table = fs::read_to_string("/proc/net/tcp").ok()?;
     let port = format!(":{:04X}", address.port());
     table.lines().skip(1).find_map(|line| {
@@ -127,12 +127,12 @@ fn inode_of(address: SocketAddr) -> Option<u64> {
     })
 }
 
-async fn join(
+async fn proxy_connection(
     stream: TcpStream,
     to: SocketAddr,
     mut link: watch::Receiver<LinkState>,
 ) -> std::io::Result<()> {
-    if !until_open(&mut link).await {
+    if !wait_until_open(&mut link).await {
         return Ok(());
     }
     let upstream = TcpStream::connect(to).await?;
@@ -161,7 +161,7 @@ async fn copy(
                 return Ok(());
             }
         };
-        if read == 0 || !until_open(&mut link).await {
+        if read == 0 || !wait_until_open(&mut link).await {
             return Ok(());
         }
         to.write_all(&buffer[..read]).await?;
@@ -169,6 +169,6 @@ async fn copy(
 }
 
 /// Waits while the link is held. Returns `false` if it is broken.
-async fn until_open(link: &mut watch::Receiver<LinkState>) -> bool {
+async fn wait_until_open(link: &mut watch::Receiver<LinkState>) -> bool {
     matches!(link.wait_for(|link| *link != LinkState::Held).await.as_deref(), Ok(LinkState::Open))
 }

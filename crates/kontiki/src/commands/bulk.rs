@@ -25,7 +25,7 @@ const STRING_BYTES: usize = kontiki_kv::command::MAX_VALUE_BYTES / 2;
 /// Page size for reading a view.
 pub(crate) const PAGE_BYTES: u32 = 1 << 20;
 /// Maximum number of batches in flight.
-const BATCHES: usize = 8;
+const BATCHES_IN_FLIGHT_MAX: usize = 8;
 /// Total time for which a batch is retried.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Delay between retries.
@@ -36,7 +36,7 @@ pub(crate) fn runtime() -> Result<tokio::runtime::Runtime> {
 }
 
 /// Overwrites the progress line on stderr, if it is a terminal.
-pub(crate) fn show(line: &str) {
+pub(crate) fn show_progress(line: &str) {
     use std::io::{IsTerminal, Write};
     let mut out = std::io::stderr();
     if out.is_terminal() {
@@ -54,7 +54,7 @@ pub(crate) async fn connect(connector: &Connector) -> Result<Client> {
 }
 
 /// Counts a store's keys, excluding system keys.
-async fn keys_of(client: &Client) -> Result<u64> {
+async fn count_keys(client: &Client) -> Result<u64> {
     let views = client.open_views().await.map_err(client_error)?;
     for view in &views.groups {
         let _ = view.node.close_view(view.opened.view).await;
@@ -75,14 +75,14 @@ pub(crate) struct BulkLoader {
 
 impl BulkLoader {
     /// Connects to a store, which must be empty unless `overwrite` allows otherwise.
-    pub(crate) async fn begin(
+    pub(crate) async fn open(
         connector: &Connector,
         overwrite: &OverwriteArgs,
         hint: &'static str,
     ) -> Result<Self> {
         let client = connect(connector).await?;
         if !overwrite.replace && !overwrite.mirror {
-            let existing = keys_of(&client).await?;
+            let existing = count_keys(&client).await?;
             if existing > 0 {
                 bail!(
                     "the store has {existing} keys already\nhint: --replace overwrites keys of the same \
@@ -100,13 +100,14 @@ impl BulkLoader {
             // Copy the key: a slice would keep its whole buffer, values included, in memory.
             keys.extend(rows.iter().map(|any_row| Box::from(&any_row.row.key[..])));
         }
-        for batch in batches(rows) {
+        for batch in split_into_batches(rows) {
             // A continuation of a collection depends on the earlier parts, so wait for all batches
             // in flight.
             let is_later_part = |op: &Op| matches!(op, Op::SetAny(row) if row.is_later_part());
-            let max_in_flight = if batch.iter().any(is_later_part) { 1 } else { BATCHES };
-            self.wait_for(max_in_flight - 1).await?;
-            self.in_flight.spawn(write(self.client.clone(), batch));
+            let max_in_flight =
+                if batch.iter().any(is_later_part) { 1 } else { BATCHES_IN_FLIGHT_MAX };
+            self.drain_to(max_in_flight - 1).await?;
+            self.in_flight.spawn(write_batch(self.client.clone(), batch));
         }
         Ok(self.written)
     }
@@ -115,9 +116,9 @@ impl BulkLoader {
     ///
     /// With `--mirror`, then deletes all other keys in `only_database` (or in all databases), and
     /// prints their count. System keys are kept.
-    pub(crate) async fn end(mut self, only_database: Option<u64>) -> Result<u64> {
-        self.wait_for(0).await?;
-        show("");
+    pub(crate) async fn finish(mut self, only_database: Option<u64>) -> Result<u64> {
+        self.drain_to(0).await?;
+        show_progress("");
         let Some(source_keys) = self.source_keys.take() else { return Ok(self.written) };
         let is_stale = |row: &AnyRow| {
             let (database, _) = split_key(&row.row.key);
@@ -143,7 +144,7 @@ impl BulkLoader {
                 let deletes = rows.into_iter().filter(&is_selected);
                 let deletes: Vec<_> = deletes.map(|row| Op::Delete { key: row.row.key }).collect();
                 for batch in deletes.chunks(BATCH_KEYS) {
-                    deleted += write(self.client.clone(), batch.to_vec()).await?;
+                    deleted += write_batch(self.client.clone(), batch.to_vec()).await?;
                 }
                 after = last;
                 if after.is_none() {
@@ -156,7 +157,7 @@ impl BulkLoader {
         Ok(deleted)
     }
 
-    async fn wait_for(&mut self, max_in_flight: usize) -> Result<()> {
+    async fn drain_to(&mut self, max_in_flight: usize) -> Result<()> {
         while self.in_flight.len() > max_in_flight
             && let Some(result) = self.in_flight.join_next().await
         {
@@ -166,7 +167,7 @@ impl BulkLoader {
     }
 }
 
-fn batches(rows: Vec<AnyRow>) -> Vec<Vec<Op>> {
+fn split_into_batches(rows: Vec<AnyRow>) -> Vec<Vec<Op>> {
     let (mut batches, mut batch, mut bytes) = (Vec::new(), Vec::new(), 0);
     for AnyRow { row: Row { key, value, expires_at_ms }, kind } in rows {
         let length = key.len() + value.len();
@@ -188,12 +189,12 @@ fn batches(rows: Vec<AnyRow>) -> Vec<Vec<Op>> {
 }
 
 /// Writes a batch, retrying until it is acknowledged or times out. Returns its number of keys.
-async fn write(client: Client, batch: Vec<Op>) -> Result<u64> {
+async fn write_batch(client: Client, batch: Vec<Op>) -> Result<u64> {
     let is_key = |op: &&Op| !matches!(op, Op::SetAny(row) if row.is_later_part());
     let keys = batch.iter().filter(is_key).count() as u64;
     let start = Instant::now();
     loop {
-        match attempt(&client, batch.clone()).await {
+        match try_write_batch(&client, batch.clone()).await {
             Ok(()) => return Ok(keys),
             Err(Error::MayRetry { .. } | Error::Unknown { .. })
                 if start.elapsed() < RETRY_TIMEOUT =>
@@ -206,7 +207,7 @@ async fn write(client: Client, batch: Vec<Op>) -> Result<u64> {
 }
 
 /// Sends a batch once. A string longer than [`STRING_BYTES`] is always alone in its batch.
-async fn attempt(client: &Client, mut batch: Vec<Op>) -> Result<(), Error> {
+async fn try_write_batch(client: &Client, mut batch: Vec<Op>) -> Result<(), Error> {
     let second_half: Option<(Bytes, Bytes)> = match &mut batch[..] {
         [Op::Set { key, value } | Op::SetUntil { key, value, .. }]
             if value.len() > STRING_BYTES =>

@@ -45,14 +45,14 @@ pub(crate) fn run(args: &ClusterArgs) -> Result<()> {
             }
             Ok(())
         }
-        ClusterCommand::AddReplica(args) => change(args, Client::add_replica),
-        ClusterCommand::RemoveReplica(args) => change(args, Client::remove_replica),
+        ClusterCommand::AddReplica(args) => change_membership(args, Client::add_replica),
+        ClusterCommand::RemoveReplica(args) => change_membership(args, Client::remove_replica),
         ClusterCommand::Readmit { node, json, address } => {
             readmit(*node, *json, &address.connector()?)
         }
         ClusterCommand::Slots { json, address } => reshard::print_slots(&connect(address)?, *json),
         ClusterCommand::Query { epoch, json, address } => {
-            let (number, address) = number_or_file(address);
+            let (number, address) = split_legacy_epoch(address);
             reshard::print_configuration(&connect(&address)?, epoch.or(number), *json)
         }
         ClusterCommand::Join { group, nodes, options } => {
@@ -86,7 +86,7 @@ pub(crate) fn run(args: &ClusterArgs) -> Result<()> {
 }
 
 /// Accepts the legacy `query --config NUMBER`, which predates `--config FILE`.
-fn number_or_file(address: &AddressArgs) -> (Option<u64>, AddressArgs) {
+fn split_legacy_epoch(address: &AddressArgs) -> (Option<u64>, AddressArgs) {
     let value = address.config.as_ref().and_then(|value| value.to_str());
     match value.and_then(|value| value.parse().ok()) {
         Some(number) => (Some(number), AddressArgs { config: None, ..address.clone() }),
@@ -221,7 +221,7 @@ fn admit(group: u32, (node, incarnation): (u64, u64), connector: &Connector) -> 
     }
 }
 
-fn change(
+fn change_membership(
     args: &ReplicaArgs,
     apply: fn(&Client, u32, u64) -> Result<Members, kontiki_client::Error>,
 ) -> Result<()> {
@@ -271,9 +271,9 @@ fn has_leader(connector: &Connector, group: u32) -> bool {
 fn print_status(connector: &Connector, json: bool) -> Result<()> {
     let status = connector.cluster_status()?;
     let text = if json {
-        format!("{}\n", serde_json::to_string_pretty(&as_json(&status))?)
+        format!("{}\n", serde_json::to_string_pretty(&status_json(&status))?)
     } else {
-        as_table(&status)
+        status_table(&status)
     };
     match std::io::stdout().write_all(text.as_bytes()) {
         // The reader has closed the pipe.
@@ -284,11 +284,11 @@ fn print_status(connector: &Connector, json: bool) -> Result<()> {
 
 /// Prints the status twice a second until Ctrl-C, redrawing in place on a terminal.
 fn watch_status(connector: &Connector) -> Result<()> {
-    let client = connector.operators()?;
+    let client = connector.admin_client()?;
     let clear = if std::io::stdout().is_terminal() { "\x1b[H\x1b[2J" } else { "" };
     loop {
         let text = match client.cluster_status() {
-            Ok(status) => as_table(&status),
+            Ok(status) => status_table(&status),
             Err(error) => format!("{error}\n"),
         };
         let mut out = std::io::stdout().lock();
@@ -301,7 +301,7 @@ fn watch_status(connector: &Connector) -> Result<()> {
     }
 }
 
-fn as_json(status: &ClusterStatus) -> Value {
+fn status_json(status: &ClusterStatus) -> Value {
     let nodes = status.nodes.iter().map(|node| {
         json!({
             "id": node.id,
@@ -342,7 +342,7 @@ fn as_json(status: &ClusterStatus) -> Value {
     })
 }
 
-fn as_table(status: &ClusterStatus) -> String {
+fn status_table(status: &ClusterStatus) -> String {
     use std::fmt::Write;
     let mut text = String::new();
     for node in &status.nodes {

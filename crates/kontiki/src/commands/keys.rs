@@ -17,14 +17,14 @@ pub(crate) fn get(args: &KeyArgs) -> Result<()> {
 }
 
 pub(crate) fn set(args: &KeyValueArgs) -> Result<()> {
-    let value = value(&args.value)?;
+    let value = read_value(&args.value)?;
     connect(&args.address)?.set(&args.key, value).map_err(client_error)?;
     println!("OK");
     Ok(())
 }
 
 pub(crate) fn append(args: &KeyValueArgs) -> Result<()> {
-    let value = value(&args.value)?;
+    let value = read_value(&args.value)?;
     let length = connect(&args.address)?.append(&args.key, value).map_err(client_error)?;
     println!("{length}");
     Ok(())
@@ -36,7 +36,7 @@ pub(crate) fn del(args: &KeyArgs) -> Result<()> {
     Ok(())
 }
 
-fn value(argument: &str) -> Result<Vec<u8>> {
+fn read_value(argument: &str) -> Result<Vec<u8>> {
     if argument != "-" {
         return Ok(argument.as_bytes().to_vec());
     }

@@ -27,8 +27,12 @@ pub(crate) fn run(args: NodeArgs, log: &LogArgs) -> Result<()> {
     let mut settings = settings(&config)?;
     let live = LiveSecurity::new(settings.security.clone());
     settings.live = Some(live.clone());
-    let reloader =
-        Reloader { file: args.config, flags: args.settings, started: config, security: live };
+    let reloader = Reloader {
+        file: args.config,
+        flags: args.settings,
+        startup_config: config,
+        security: live,
+    };
     let mut runtime = match settings.io_threads {
         // Sockets and the event loop share one thread, which avoids cross-thread wake-ups.
         0 | 1 => tokio::runtime::Builder::new_current_thread(),
@@ -104,7 +108,7 @@ fn settings(config: &Config) -> Result<Settings> {
     let dir = dir.unwrap_or_else(|| PathBuf::from(format!("./kontiki-data/node-{id}")));
     let mut settings = Settings::new(NodeId(id), dir, 7000);
     settings.allocator = Some("mimalloc");
-    addresses(config, &mut settings)?;
+    apply_addresses(config, &mut settings)?;
     settings.peers =
         config.peer.iter().map(|peer| (NodeId(peer.id), peer.address.clone())).collect();
     settings.membership = match &config.join {
@@ -178,7 +182,7 @@ fn settings(config: &Config) -> Result<Settings> {
     Ok(settings)
 }
 
-fn addresses(config: &Config, settings: &mut Settings) -> Result<()> {
+fn apply_addresses(config: &Config, settings: &mut Settings) -> Result<()> {
     settings.resp_tls = config.tls_listen.as_deref().map(resolve).transpose()?;
     settings.resp_cluster = config.listen_cluster.as_deref().map(resolve).transpose()?;
     settings.resp_cluster_tls = config.tls_listen_cluster.as_deref().map(resolve).transpose()?;

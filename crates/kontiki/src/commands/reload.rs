@@ -19,12 +19,12 @@ use crate::config::{Config, ConfigArgs};
 pub(crate) struct Terminals([bool; 3]);
 
 impl Terminals {
-    pub(crate) fn now() -> Self {
+    pub(crate) fn detect() -> Self {
         Self([stdin().is_terminal(), stdout().is_terminal(), stderr().is_terminal()])
     }
 
-    pub(crate) fn are_gone(&self) -> bool {
-        let Self(now) = Self::now();
+    pub(crate) fn have_hung_up(&self) -> bool {
+        let Self(now) = Self::detect();
         self.0.iter().zip(now).any(|(was, is)| *was && !is)
     }
 }
@@ -33,7 +33,7 @@ impl Terminals {
 pub(crate) struct Reloader {
     pub(crate) file: Option<PathBuf>,
     pub(crate) flags: ConfigArgs,
-    pub(crate) started: Config,
+    pub(crate) startup_config: Config,
     pub(crate) security: LiveSecurity,
 }
 
@@ -41,10 +41,10 @@ impl Reloader {
     /// Reloads on each SIGHUP. Returns when the terminal has hung up, and the process should then
     /// exit.
     pub(crate) async fn run(self, mut hangups: Signal) {
-        let terminals = Terminals::now();
-        warn_of_former(&self.security.now());
+        let terminals = Terminals::detect();
+        warn_about_old_secrets(&self.security.now());
         while hangups.recv().await.is_some() {
-            if terminals.are_gone() {
+            if terminals.have_hung_up() {
                 return;
             }
             // Log at `warn`, so that credential changes are visible at the default level.
@@ -53,10 +53,10 @@ impl Reloader {
                 Err(error) => error!(
                     "SIGHUP: reload failed; the passwords, secrets and certificates stay as they \
                      were: {}",
-                    crate::chain(&error)
+                    crate::error_chain(&error)
                 ),
             }
-            warn_of_former(&self.security.now());
+            warn_about_old_secrets(&self.security.now());
         }
         std::future::pending().await
     }
@@ -82,13 +82,13 @@ impl Reloader {
         {
             bail!("adding or removing the password or the cluster secret requires a restart");
         }
-        let changes = changes(&before, &security);
+        let changes = changed_credentials(&before, &security);
         self.security.replace(security)?;
         let mut text = match changes.is_empty() {
             true => "no password, secret or certificate has changed".to_owned(),
             false => format!("reloaded: {}", changes.join(", ")),
         };
-        let others = self.started.differences(&config);
+        let others = self.startup_config.differences(&config);
         if !others.is_empty() {
             text += &format!("; changed, but requires a restart: {}", others.join(", "));
         }
@@ -101,11 +101,11 @@ pub(crate) fn security(config: &Config) -> Result<Security> {
     Ok(Security {
         secret: config.shared_secret()?,
         password: config.password()?,
-        tls: tls(config)?,
+        tls: load_tls(config)?,
     })
 }
 
-fn tls(config: &Config) -> Result<Option<Tls>> {
+fn load_tls(config: &Config) -> Result<Option<Tls>> {
     let (Some(certificate), Some(key)) = (&config.tls_certificate, &config.tls_key) else {
         return Ok(None);
     };
@@ -118,7 +118,7 @@ fn tls(config: &Config) -> Result<Option<Tls>> {
 }
 
 /// Lists the credentials that differ, for the log.
-fn changes(before: &Security, now: &Security) -> Vec<&'static str> {
+fn changed_credentials(before: &Security, now: &Security) -> Vec<&'static str> {
     let (old, new) = (before.tls.as_ref(), now.tls.as_ref());
     let identity = |tls: Option<&Tls>| tls.and_then(|tls| tls.identity.clone());
     let authority = |tls: Option<&Tls>| tls.and_then(|tls| tls.authority.clone());
@@ -131,9 +131,9 @@ fn changes(before: &Security, now: &Security) -> Vec<&'static str> {
     credentials.into_iter().filter(|(differs, _)| *differs).map(|(_, name)| name).collect()
 }
 
-fn warn_of_former(security: &Security) {
+fn warn_about_old_secrets(security: &Security) {
     let has_previous =
-        |secret: &Option<Secret>| secret.as_ref().is_some_and(|s| s.former().is_some());
+        |secret: &Option<Secret>| secret.as_ref().is_some_and(|s| s.previous().is_some());
     if has_previous(&security.password) {
         warn!("the old client password is still accepted, until requirepass-old-file is removed");
     }

@@ -143,17 +143,24 @@ fn wait(client: &Client, goal: &Goal) -> Result<Outcome> {
         match client.slots(None) {
             Ok(current) => {
                 failed_polls = 0;
-                note(&current, goal, &mut seen, &mut outcome);
-                let open = open_moves(&current, goal);
-                let misplaced = misplaced(&current, goal);
+                record_moves(&current, goal, &mut seen, &mut outcome);
+                let open = count_open_moves(&current, goal);
+                let misplaced = count_misplaced(&current, goal);
                 if open == 0 && misplaced == 0 {
-                    break judge(&current, &seen, outcome);
+                    break resolve_outcome(&current, &seen, outcome);
                 }
                 if is_terminal {
-                    let _ =
-                        write!(stderr(), "\r\x1b[K{}", line(goal, open, misplaced, is_cancelling));
+                    let _ = write!(
+                        stderr(),
+                        "\r\x1b[K{}",
+                        progress_line(goal, open, misplaced, is_cancelling)
+                    );
                 } else if polls % POLLS_PER_LINE == POLLS_PER_LINE - 1 {
-                    let _ = writeln!(stderr(), "{}", line(goal, open, misplaced, is_cancelling));
+                    let _ = writeln!(
+                        stderr(),
+                        "{}",
+                        progress_line(goal, open, misplaced, is_cancelling)
+                    );
                 }
                 polls += 1;
             }
@@ -209,7 +216,12 @@ fn interrupts() -> Result<Receiver<()>> {
 }
 
 /// Records the latest state of the goal's migrations, and any cancellations.
-fn note(current: &Slots, goal: &Goal, seen: &mut BTreeMap<u64, SlotMove>, outcome: &mut Outcome) {
+fn record_moves(
+    current: &Slots,
+    goal: &Goal,
+    seen: &mut BTreeMap<u64, SlotMove>,
+    outcome: &mut Outcome,
+) {
     for migration in current.moves.iter().filter(|migration| goal.ids.contains(&migration.part_of))
     {
         if migration.phase() == MovePhase::Cancelled {
@@ -220,14 +232,14 @@ fn note(current: &Slots, goal: &Goal, seen: &mut BTreeMap<u64, SlotMove>, outcom
 }
 
 /// Counts unfinished migrations. A split migration finishes when all its parts do.
-fn open_moves(current: &Slots, goal: &Goal) -> usize {
+fn count_open_moves(current: &Slots, goal: &Goal) -> usize {
     let parts = current.moves.iter().filter(|migration| goal.ids.contains(&migration.part_of));
     parts.map(|migration| migration.part_of).collect::<BTreeSet<_>>().len()
 }
 
 /// Counts the goal's groups that have not reached their desired placement, and all groups,
 /// including the controller, with a replica on the drained node.
-fn misplaced(current: &Slots, goal: &Goal) -> usize {
+fn count_misplaced(current: &Slots, goal: &Goal) -> usize {
     let sorted = |nodes: &[u64]| nodes.iter().copied().collect::<BTreeSet<_>>();
     let has_drained_node = |nodes: &[u64]| goal.drained.is_some_and(|node| nodes.contains(&node));
     let is_misplaced = |group: &&kontiki_client::SlotGroup| {
@@ -240,7 +252,11 @@ fn misplaced(current: &Slots, goal: &Goal) -> usize {
 
 /// Resolves migrations that ended between two polls: one succeeded if the target now owns its
 /// slots.
-fn judge(current: &Slots, seen: &BTreeMap<u64, SlotMove>, mut outcome: Outcome) -> Result<Outcome> {
+fn resolve_outcome(
+    current: &Slots,
+    seen: &BTreeMap<u64, SlotMove>,
+    mut outcome: Outcome,
+) -> Result<Outcome> {
     for (id, migration) in seen {
         let owner = |slot: u32| {
             let range =
@@ -261,7 +277,7 @@ fn judge(current: &Slots, seen: &BTreeMap<u64, SlotMove>, mut outcome: Outcome) 
     Ok(outcome)
 }
 
-fn line(goal: &Goal, open: usize, misplaced: usize, is_cancelling: bool) -> String {
+fn progress_line(goal: &Goal, open: usize, misplaced: usize, is_cancelling: bool) -> String {
     let mut text = String::new();
     if !goal.ids.is_empty() {
         let _ = write!(text, "moves: {} of {} done", goal.ids.len() - open, goal.ids.len());

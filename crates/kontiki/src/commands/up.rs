@@ -21,7 +21,7 @@ use crate::commands::reload::Terminals;
 use crate::config::LogFormat;
 use crate::free_ports::FreePorts;
 use crate::memory;
-use topology::Shape;
+use topology::Topology;
 
 /// Startup timeout for the cluster.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -45,23 +45,23 @@ enum Event {
     /// A node has started listening.
     Listening,
     /// A node's process has exited, with the last lines of its stderr.
-    Ended(u64, String),
+    Exited(u64, String),
     /// Ctrl-C, SIGTERM or a terminal hangup.
     Stop,
     /// SIGHUP: the nodes should reload their credentials.
-    Renew,
+    Reload,
 }
 
 pub(crate) fn run(args: &UpArgs, log: &LogArgs) -> Result<()> {
-    let topology = Shape::of(args)?;
+    let topology = Topology::resolve(args)?;
     check_ports(args.base_port, topology.nodes)?;
-    let mut nodes = plan(args, topology.nodes)?;
+    let mut nodes = plan_nodes(args, topology.nodes)?;
     format_directories(args, &topology, &nodes)?;
     let (events, inbox) = mpsc::channel();
     watch_signals(events.clone())?;
     let mut children = Children(Vec::new());
     for node in &nodes {
-        children.0.push(start(node, &nodes, args, log, &events)?);
+        children.0.push(spawn_node(node, &nodes, args, log, &events)?);
     }
     for (node, child) in nodes.iter_mut().zip(&children.0) {
         node.pid = child.id();
@@ -69,7 +69,7 @@ pub(crate) fn run(args: &UpArgs, log: &LogArgs) -> Result<()> {
     match await_ready(&nodes, &inbox)? {
         Some(()) => {
             print_table(&nodes)?;
-            serve(&inbox, &children);
+            supervise(&inbox, &children);
         }
         None => eprintln!("stopped before it was ready"),
     }
@@ -96,7 +96,7 @@ struct LocalNode {
     pid: u32,
 }
 
-fn plan(args: &UpArgs, nodes: u64) -> Result<Vec<LocalNode>> {
+fn plan_nodes(args: &UpArgs, nodes: u64) -> Result<Vec<LocalNode>> {
     let mut free = FreePorts::default();
     let mut port = |offset: u16, id: u64| -> Result<u16> {
         let fixed = args.base_port + offset + id as u16;
@@ -127,7 +127,7 @@ fn plan(args: &UpArgs, nodes: u64) -> Result<Vec<LocalNode>> {
 
 /// Formats the data directories of a new cluster. An existing cluster is left untouched: a node
 /// that lost its directory may have voted, so it is not reformatted (rule "who may vote").
-fn format_directories(args: &UpArgs, topology: &Shape, nodes: &[LocalNode]) -> Result<()> {
+fn format_directories(args: &UpArgs, topology: &Topology, nodes: &[LocalNode]) -> Result<()> {
     fs::create_dir_all(&args.dir)
         .with_context(|| format!("cannot use the directory {}", args.dir.display()))?;
     let formatted: Vec<bool> = nodes
@@ -140,12 +140,12 @@ fn format_directories(args: &UpArgs, topology: &Shape, nodes: &[LocalNode]) -> R
         kontiki_node::format_cluster(&initial_members, topology.replicas, topology.groups)?;
     } else if let Some(empty) = nodes.iter().zip(&formatted).find(|(_, formatted)| !**formatted) {
         let other = nodes.iter().find(|node| node.id != empty.0.id);
-        warn_of_empty(args, empty.0, other.map_or(0, |node| node.grpc));
+        warn_about_empty_dir(args, empty.0, other.map_or(0, |node| node.grpc));
     }
     Ok(())
 }
 
-fn warn_of_empty(args: &UpArgs, node: &LocalNode, grpc: u16) {
+fn warn_about_empty_dir(args: &UpArgs, node: &LocalNode, grpc: u16) {
     let (dir, id) = (args.dir.display(), node.id);
     eprintln!(
         "warning: the cluster in {dir} exists, but the directory of node {id} is empty; a node \
@@ -160,7 +160,7 @@ fn warn_of_empty(args: &UpArgs, node: &LocalNode, grpc: u16) {
 }
 
 /// Spawns a node's process, and a thread that reports when it listens and when it exits.
-fn start(
+fn spawn_node(
     node: &LocalNode,
     nodes: &[LocalNode],
     args: &UpArgs,
@@ -217,7 +217,7 @@ fn start(
         }
         // Both pipes are closed, so the process has exited.
         let last = errors.join().unwrap_or_default();
-        let _ = events.send(Event::Ended(id, last));
+        let _ = events.send(Event::Exited(id, last));
     });
     Ok(child)
 }
@@ -242,7 +242,7 @@ fn watch_signals(events: mpsc::Sender<Event>) -> Result<()> {
     let (mut interrupt, mut terminate) =
         (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     let mut hangup = signal(SignalKind::hangup())?;
-    let terminals = Terminals::now();
+    let terminals = Terminals::detect();
     drop(_guard);
     thread::spawn(move || {
         runtime.block_on(async {
@@ -250,9 +250,9 @@ fn watch_signals(events: mpsc::Sender<Event>) -> Result<()> {
                 let event = tokio::select! {
                     _ = interrupt.recv() => Event::Stop,
                     _ = terminate.recv() => Event::Stop,
-                    _ = hangup.recv() => match terminals.are_gone() {
+                    _ = hangup.recv() => match terminals.have_hung_up() {
                         true => Event::Stop,
-                        false => Event::Renew,
+                        false => Event::Reload,
                     },
                 };
                 if events.send(event).is_err() {
@@ -274,7 +274,7 @@ fn await_ready(nodes: &[LocalNode], inbox: &mpsc::Receiver<Event>) -> Result<Opt
     while listening + exited.len() < nodes.len() {
         match inbox.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
             Ok(Event::Listening) => listening += 1,
-            Ok(Event::Ended(id, reason)) => {
+            Ok(Event::Exited(id, reason)) => {
                 exited.push((id, reason));
                 // The cluster cannot serve without a majority.
                 if exited.len() * 2 >= nodes.len() {
@@ -285,7 +285,7 @@ fn await_ready(nodes: &[LocalNode], inbox: &mpsc::Receiver<Event>) -> Result<Opt
             }
             Ok(Event::Stop) => return Ok(None),
             // The nodes are starting, so they load their credentials anyway.
-            Ok(Event::Renew) => {}
+            Ok(Event::Reload) => {}
             Err(_) => bail!("the nodes did not listen within {READY_TIMEOUT:?}"),
         }
     }
@@ -336,14 +336,14 @@ fn print_table(nodes: &[LocalNode]) -> Result<()> {
 }
 
 /// Supervises the nodes until Ctrl-C. If a node exits, reports it and leaves the others running.
-fn serve(inbox: &mpsc::Receiver<Event>, children: &Children) {
+fn supervise(inbox: &mpsc::Receiver<Event>, children: &Children) {
     for event in inbox {
         match event {
             Event::Stop => return,
-            Event::Ended(id, _) => {
+            Event::Exited(id, _) => {
                 print_stderr(format_args!("node {id} has exited; the other nodes keep running"));
             }
-            Event::Renew => children.signal(Signal::HUP),
+            Event::Reload => children.signal(Signal::HUP),
             Event::Listening => {}
         }
     }

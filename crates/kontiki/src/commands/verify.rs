@@ -25,8 +25,8 @@ impl std::error::Error for Damaged {}
 pub(crate) fn run(args: &VerifyArgs) -> Result<()> {
     let report = verify(&args.dir)?;
     let text = match args.json {
-        true => format!("{}\n", serde_json::to_string_pretty(&as_json(&args.dir, &report))?),
-        false => as_text(&report),
+        true => format!("{}\n", serde_json::to_string_pretty(&report_json(&args.dir, &report))?),
+        false => report_text(&report),
     };
     std::io::stdout().write_all(text.as_bytes())?;
     match report.findings.len() {
@@ -50,7 +50,7 @@ pub(crate) fn run(args: &VerifyArgs) -> Result<()> {
     }
 }
 
-fn as_text(report: &Report) -> String {
+fn report_text(report: &Report) -> String {
     use std::fmt::Write;
     let mut text = String::new();
     if let Some(format) = &report.identity {
@@ -114,7 +114,7 @@ fn finding_line(finding: &Finding) -> String {
     line
 }
 
-fn as_json(dir: &Path, report: &Report) -> Value {
+fn report_json(dir: &Path, report: &Report) -> Value {
     let groups = report.groups.iter().map(|(group, group_report)| {
         json!({
             "group": group.0,

@@ -25,16 +25,16 @@ impl ConfigArgs {
         for (field, texts) in &self.0 {
             let Some(key) = keys().find(|key| key.field == *field) else { continue };
             let location = format!("--{}", key.name);
-            config.set(key, &value_of(key, texts), &location)?;
+            config.set(key, &to_value(key, texts), &location)?;
         }
         Ok(())
     }
 }
 
-fn value_of(key: &Key, texts: &[String]) -> value::Value {
+fn to_value(key: &Key, texts: &[String]) -> value::Value {
     match texts {
-        _ if key.repeated => Value::List(texts.iter().cloned().map(Value::Loose).collect()),
-        [.., text] => Value::Loose(text.clone()),
+        _ if key.repeated => Value::List(texts.iter().cloned().map(Value::Untyped).collect()),
+        [.., text] => Value::Untyped(text.clone()),
         [] => Value::Boolean(true),
     }
 }
@@ -58,8 +58,8 @@ fn argument(key: &'static Key, section: &'static str) -> Arg {
     let defaults = Config::default();
     let default = (key.show)(&defaults).filter(|_| key.placeholder.is_some());
     let help = match default {
-        Some(default) => format!("{} [default: {}]", key.meaning(), default.trim_matches('"')),
-        None => key.meaning(),
+        Some(default) => format!("{} [default: {}]", key.description(), default.trim_matches('"')),
+        None => key.description(),
     };
     let aliases = RENAMED_SETTINGS.iter().filter(|(_, new)| *new == key.name).map(|(old, _)| *old);
     let argument =

@@ -10,7 +10,7 @@ use crate::compat::RENAMED_SETTINGS;
 
 /// Applies a file's settings to `config`. Errors are prefixed with `name` and the line number.
 pub(super) fn apply(config: &mut Config, name: &str, text: &str) -> Result<(), ConfigError> {
-    let location = |offset: usize| format!("{name}:{}", line_of(text, offset));
+    let location = |offset: usize| format!("{name}:{}", line_number(text, offset));
     let table = DeTable::parse(text).map_err(|error| {
         let offset = error.span().map_or(0, |span| span.start);
         ConfigError::new(location(offset), error.message().to_owned())
@@ -24,26 +24,26 @@ pub(super) fn apply(config: &mut Config, name: &str, text: &str) -> Result<(), C
         let renamed = RENAMED_SETTINGS.iter().find(|(old, _)| *old == key_name);
         let current = renamed.map_or(key_name, |(_, new)| new);
         let Some(key) = keys().find(|key| key.name == current) else {
-            return Err(unknown(location, key_name, value.get_ref()));
+            return Err(unknown_key(location, key_name, value.get_ref()));
         };
-        (key.set)(config, &value_of(value))
+        (key.set)(config, &to_value(value))
             .map_err(|problem| ConfigError::new(location, format!("{key_name}: {problem}")))?;
     }
     Ok(())
 }
 
-fn value_of(value: &Spanned<DeValue<'_>>) -> Value {
+fn to_value(value: &Spanned<DeValue<'_>>) -> Value {
     match value.get_ref() {
         DeValue::String(text) => Value::Text(text.clone().into_owned()),
         DeValue::Boolean(boolean) => Value::Boolean(*boolean),
         DeValue::Integer(number) => i64::from_str_radix(number.as_str(), number.radix())
             .map_or(Value::Other("number beyond 64 bits"), Value::Integer),
-        DeValue::Array(values) => Value::List(values.iter().map(value_of).collect()),
+        DeValue::Array(values) => Value::List(values.iter().map(to_value).collect()),
         other => Value::Other(other.type_str()),
     }
 }
 
-fn unknown(location: String, key_name: &str, value: &DeValue<'_>) -> ConfigError {
+fn unknown_key(location: String, key_name: &str, value: &DeValue<'_>) -> ConfigError {
     let error = ConfigError::new(location, format!("unknown key `{key_name}`"));
     match suggestion(key_name) {
         Some(key) => error.hint(format!("did you mean `{key}`?")),
@@ -57,14 +57,14 @@ fn suggestion(key_name: &str) -> Option<&'static str> {
     let key_name = key_name.replace('_', "-").to_ascii_lowercase();
     let allowed = (key_name.chars().count() / 3).max(1);
     keys()
-        .map(|key| (distance(&key_name, key.name), key.name))
+        .map(|key| (edit_distance(&key_name, key.name), key.name))
         .filter(|(distance, _)| *distance <= allowed)
         .min()
         .map(|(_, name)| name)
 }
 
 /// Returns the edit distance: insertions, deletions, substitutions and adjacent transpositions.
-fn distance(from: &str, to: &str) -> usize {
+fn edit_distance(from: &str, to: &str) -> usize {
     let (from, to): (Vec<_>, Vec<_>) = (from.chars().collect(), to.chars().collect());
     let mut second_previous_row: Vec<usize> = Vec::new();
     let mut previous_row: Vec<usize> = (0..=to.len()).collect();
@@ -86,6 +86,6 @@ fn distance(from: &str, to: &str) -> usize {
 }
 
 /// Returns the 1-based line number of the byte at `offset`.
-fn line_of(text: &str, offset: usize) -> usize {
+fn line_number(text: &str, offset: usize) -> usize {
     1 + text.bytes().take(offset).filter(|byte| *byte == b'\n').count()
 }

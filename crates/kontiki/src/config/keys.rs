@@ -36,7 +36,7 @@ impl Key {
     }
 
     /// Returns the description as a single line.
-    pub(super) fn meaning(&self) -> String {
+    pub(super) fn description(&self) -> String {
         self.doc.iter().map(|line| line.trim()).collect::<Vec<_>>().join(" ")
     }
 }

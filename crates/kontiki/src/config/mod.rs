@@ -34,14 +34,14 @@ use crate::memory;
 /// An invalid setting: its location, the problem and an optional hint.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ConfigError {
-    place: String,
+    location: String,
     problem: String,
     hint: Option<String>,
 }
 
 impl ConfigError {
     fn new(location: impl Into<String>, problem: impl Into<String>) -> Self {
-        Self { place: location.into(), problem: problem.into(), hint: None }
+        Self { location: location.into(), problem: problem.into(), hint: None }
     }
 
     fn hint(self, hint: impl Into<String>) -> Self {
@@ -51,7 +51,7 @@ impl ConfigError {
 
 impl fmt::Display for ConfigError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.place, self.problem)?;
+        write!(f, "{}: {}", self.location, self.problem)?;
         match &self.hint {
             Some(hint) => write!(f, "\nhint: {hint}"),
             None => Ok(()),
@@ -96,7 +96,7 @@ impl Config {
                 crate::compat::RENAMED_SETTINGS.iter().find(|(old, _)| variable(old) == name);
             let current = renamed.map_or_else(|| name.clone(), |(_, new)| variable(new));
             if let Some(key) = keys().find(|key| key.variable() == current) {
-                self.set(key, &Value::Loose(text), &name)?;
+                self.set(key, &Value::Untyped(text), &name)?;
             }
         }
         Ok(())
@@ -114,7 +114,7 @@ impl Config {
     pub(crate) fn password(&self) -> Result<Option<Secret>, ConfigError> {
         let (text, file) = (self.requirepass.as_ref(), self.requirepass_file.as_ref());
         let secret = secret("requirepass-file", text, file)?;
-        with_former(secret, "requirepass-old-file", self.requirepass_old_file.as_ref())
+        with_previous(secret, "requirepass-old-file", self.requirepass_old_file.as_ref())
     }
 
     /// Returns the cluster secret, from the setting or its file. It includes the previous secret
@@ -125,7 +125,7 @@ impl Config {
     pub(crate) fn shared_secret(&self) -> Result<Option<Secret>, ConfigError> {
         let (text, file) = (self.cluster_secret.as_ref(), self.cluster_secret_file.as_ref());
         let secret = secret("cluster-secret-file", text, file)?;
-        with_former(secret, "cluster-secret-old-file", self.cluster_secret_old_file.as_ref())
+        with_previous(secret, "cluster-secret-old-file", self.cluster_secret_old_file.as_ref())
     }
 
     /// Returns the names of the settings that differ, excluding those that SIGHUP reloads.
@@ -213,7 +213,7 @@ const RELOADABLE: [&str; 10] = [
 pub(crate) const OFF: &str = "off";
 
 /// Adds the previous secret from `file`, which exists only during a rotation.
-fn with_former(
+fn with_previous(
     secret: Option<Secret>,
     key: &str,
     file: Option<&PathBuf>,
@@ -222,7 +222,9 @@ fn with_former(
     let location = format!("{key} {}", path.display());
     match std::fs::read_to_string(path) {
         Ok(content) => match content.lines().next() {
-            Some(line) if !line.is_empty() => Ok(Some(current.clone().or_former(line.as_bytes()))),
+            Some(line) if !line.is_empty() => {
+                Ok(Some(current.clone().with_previous(line.as_bytes())))
+            }
             _ => Err(ConfigError::new(location, "the first line is empty")),
         },
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(secret),

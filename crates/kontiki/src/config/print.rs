@@ -63,7 +63,7 @@ This page is generated from `crates/kontiki/src/config/keys.rs`, and a test chec
                 true => format!("`{value}`"),
                 false => format!("none; e.g. `{value}`"),
             };
-            text += &format!("| `{}` | {default} | {} |\n", key.name, key.meaning());
+            text += &format!("| `{}` | {default} | {} |\n", key.name, key.description());
         }
     }
     text

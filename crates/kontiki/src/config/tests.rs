@@ -14,7 +14,7 @@ fn from_file(text: &str) -> Result<Config, String> {
     Ok(config)
 }
 
-fn refused(text: &str) -> String {
+fn error_for(text: &str) -> String {
     from_file(text).expect_err("rejected")
 }
 
@@ -52,20 +52,20 @@ fn file_sets_every_value_type() {
 #[test]
 fn unknown_key_reports_line_and_suggestion() {
     assert_eq!(
-        refused("id = 1\n\nelectoin-timeout = \"1s\"\n"),
+        error_for("id = 1\n\nelectoin-timeout = \"1s\"\n"),
         "kontiki.toml:3: unknown key `electoin-timeout`\nhint: did you mean `election-timeout`?"
     );
     assert_eq!(
-        refused("log_keep = 1"),
+        error_for("log_keep = 1"),
         "kontiki.toml:1: unknown key `log_keep`\nhint: did you mean `log-keep`?"
     );
     assert_eq!(
-        refused("[raft]\nheartbeat = \"10ms\""),
+        error_for("[raft]\nheartbeat = \"10ms\""),
         "kontiki.toml:1: unknown key `raft`\n\
          hint: there are no sections: all keys are top-level"
     );
     assert_eq!(
-        refused("colour = \"blue\""),
+        error_for("colour = \"blue\""),
         "kontiki.toml:1: unknown key `colour`\nhint: `kontiki config --defaults` prints all keys"
     );
 }
@@ -95,10 +95,10 @@ fn invalid_value_reports_line() {
         ("listen = 1979-05-27", "kontiki.toml:1: listen: expected a text, not a datetime"),
         ("requirepass = \"\"", "kontiki.toml:1: requirepass: expected a text, not \"\""),
     ] {
-        assert_eq!(refused(text), problem);
+        assert_eq!(error_for(text), problem);
     }
-    assert!(refused("id = 1\nid = 2").starts_with("kontiki.toml:2: duplicate key"));
-    assert!(refused("id = \n").starts_with("kontiki.toml:1: "));
+    assert!(error_for("id = 1\nid = 2").starts_with("kontiki.toml:2: duplicate key"));
+    assert!(error_for("id = \n").starts_with("kontiki.toml:1: "));
 }
 
 #[test]
@@ -112,7 +112,7 @@ fn rejects_conflicting_settings() {
         ("peer = [\"2=a:1\", \"2=b:1\"]", "peer"),
         ("segment-bytes = \"1MiB\"", "segment-bytes"),
     ] {
-        assert!(refused(text).starts_with(&format!("{key}: ")), "{text}: {}", refused(text));
+        assert!(error_for(text).starts_with(&format!("{key}: ")), "{text}: {}", error_for(text));
     }
 }
 
@@ -169,7 +169,7 @@ fn old_secret_is_accepted_while_its_file_exists() {
         cluster_secret_old_file: Some(path.clone()),
         ..Config::default()
     };
-    assert_eq!(config.shared_secret(), Ok(Some(Secret::new("s").or_former("former"))));
+    assert_eq!(config.shared_secret(), Ok(Some(Secret::new("s").with_previous("former"))));
     fs::write(&path, "\n").expect("writable");
     assert!(config.shared_secret().is_err(), "an empty secret protects nothing");
     fs::remove_file(&path).expect("exists");
@@ -233,8 +233,8 @@ fn accepts_zero_where_it_disables() {
     let config = config.expect("valid config");
     assert!(config.scrub_interval.0.is_zero() && config.check_interval.0.is_zero());
     assert_eq!(config.snapshot_rate.0, Size(0));
-    assert!(refused("memory = 0").contains("a number of bytes"));
-    assert!(refused("heartbeat = \"0s\"").contains("a time"));
+    assert!(error_for("memory = 0").contains("a number of bytes"));
+    assert!(error_for("heartbeat = \"0s\"").contains("a time"));
 }
 
 #[test]
@@ -244,8 +244,8 @@ fn idle_timeout_is_whole_seconds() {
         file::apply(&mut config, "file", text).expect("valid");
         assert_eq!(config.timeout.0, seconds, "{text}");
     }
-    assert!(refused("timeout = \"1500ms\"").contains("whole seconds"));
-    assert!(refused("notify-keyspace-events = \"KEq\"").contains("letters"));
+    assert!(error_for("timeout = \"1500ms\"").contains("whole seconds"));
+    assert!(error_for("notify-keyspace-events = \"KEq\"").contains("letters"));
 }
 
 #[test]

@@ -13,7 +13,7 @@ use kontiki_types::ClusterVersion;
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Value {
     /// Untyped text from the environment or a flag.
-    Loose(String),
+    Untyped(String),
     /// A TOML string.
     Text(String),
     /// A TOML integer.
@@ -29,7 +29,7 @@ pub(super) enum Value {
 impl Value {
     fn text(&self) -> Option<&str> {
         match self {
-            Self::Loose(text) | Self::Text(text) => Some(text),
+            Self::Untyped(text) | Self::Text(text) => Some(text),
             _ => None,
         }
     }
@@ -37,7 +37,7 @@ impl Value {
     fn unsigned(&self) -> Option<u64> {
         match self {
             Self::Integer(number) => u64::try_from(*number).ok(),
-            Self::Loose(text) => text.parse().ok(),
+            Self::Untyped(text) => text.parse().ok(),
             _ => None,
         }
     }
@@ -46,7 +46,7 @@ impl Value {
 impl fmt::Display for Value {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Loose(text) | Self::Text(text) => write!(f, "\"{text}\""),
+            Self::Untyped(text) | Self::Text(text) => write!(f, "\"{text}\""),
             Self::Integer(number) => write!(f, "{number}"),
             Self::Boolean(boolean) => write!(f, "{boolean}"),
             Self::List(_) => f.write_str("a list"),
@@ -69,7 +69,7 @@ pub(super) trait Setting: Sized {
     fn to_toml(&self) -> Option<String>;
 }
 
-fn wrong(expected: &str, value: &Value) -> String {
+fn type_error(expected: &str, value: &Value) -> String {
     format!("expected {expected}, not {value}")
 }
 
@@ -96,9 +96,9 @@ impl Setting for bool {
     fn read(value: &Value) -> Result<Self, String> {
         match value {
             Value::Boolean(boolean) => Ok(*boolean),
-            Value::Loose(text) if text == "true" => Ok(true),
-            Value::Loose(text) if text == "false" => Ok(false),
-            _ => Err(wrong("true or false", value)),
+            Value::Untyped(text) if text == "true" => Ok(true),
+            Value::Untyped(text) if text == "false" => Ok(false),
+            _ => Err(type_error("true or false", value)),
         }
     }
 
@@ -115,7 +115,8 @@ macro_rules! number {
             fn read(value: &Value) -> Result<Self, String> {
                 let number = value.unsigned().and_then(|number| Self::try_from(number).ok());
                 let number = number.filter(|number| *number > 0);
-                number.ok_or_else(|| wrong(&format!("a number from 1 to {}", Self::MAX), value))
+                number
+                    .ok_or_else(|| type_error(&format!("a number from 1 to {}", Self::MAX), value))
             }
 
             fn to_toml(&self) -> Option<String> {
@@ -136,7 +137,7 @@ impl Setting for ClusterVersion {
     fn read(value: &Value) -> Result<Self, String> {
         let number = value.unsigned().and_then(|number| u8::try_from(number).ok());
         let error = || {
-            wrong(
+            type_error(
                 &format!("a cluster version (level) from {} to {}", Self::FIRST, Self::NEWEST),
                 value,
             )
@@ -154,7 +155,7 @@ impl Setting for String {
 
     fn read(value: &Value) -> Result<Self, String> {
         match value.text() {
-            Some("") | None => Err(wrong("a text", value)),
+            Some("") | None => Err(type_error("a text", value)),
             Some(text) => Ok(text.to_owned()),
         }
     }
@@ -168,7 +169,7 @@ impl Setting for PathBuf {
     const PLACEHOLDER: Option<&'static str> = Some("PATH");
 
     fn read(value: &Value) -> Result<Self, String> {
-        String::read(value).map(Self::from).map_err(|_| wrong("a path", value))
+        String::read(value).map(Self::from).map_err(|_| type_error("a path", value))
     }
 
     fn to_toml(&self) -> Option<String> {
@@ -213,8 +214,8 @@ pub(crate) fn parse_size(text: &str) -> Result<u64, String> {
     text.parse::<Size>().map(|size| size.0)
 }
 
-const A_SIZE: &str = "a number of bytes such as \"64KiB\", \"256MiB\" or \"2GiB\"";
-const A_TIME: &str = "a time with its unit such as \"150ms\", \"5s\" or \"2m\"";
+const EXPECTED_SIZE: &str = "a number of bytes such as \"64KiB\", \"256MiB\" or \"2GiB\"";
+const EXPECTED_DURATION: &str = "a time with its unit such as \"150ms\", \"5s\" or \"2m\"";
 
 /// A size or duration for which 0 is valid, and means "never" or "unlimited".
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -225,7 +226,7 @@ impl Setting for OrZero<Size> {
 
     fn read(value: &Value) -> Result<Self, String> {
         let size = value.unsigned().or_else(|| Size::parse(value.text()?));
-        size.map(|size| Self(Size(size))).ok_or_else(|| wrong(A_SIZE, value))
+        size.map(|size| Self(Size(size))).ok_or_else(|| type_error(EXPECTED_SIZE, value))
     }
 
     fn to_toml(&self) -> Option<String> {
@@ -243,7 +244,7 @@ impl Setting for OrZero<Duration> {
             let micros = TIME_UNITS.iter().find(|(name, _)| *name == unit.trim_start())?.1;
             Some(Duration::from_micros(number.parse::<u64>().ok()?.checked_mul(micros)?))
         };
-        value.text().and_then(parse).map(Self).ok_or_else(|| wrong(A_TIME, value))
+        value.text().and_then(parse).map(Self).ok_or_else(|| type_error(EXPECTED_DURATION, value))
     }
 
     fn to_toml(&self) -> Option<String> {
@@ -256,7 +257,7 @@ impl Setting for Size {
 
     fn read(value: &Value) -> Result<Self, String> {
         let size = OrZero::<Self>::read(value).ok().filter(|size| size.0.0 > 0);
-        size.map(|size| size.0).ok_or_else(|| wrong(A_SIZE, value))
+        size.map(|size| size.0).ok_or_else(|| type_error(EXPECTED_SIZE, value))
     }
 
     fn to_toml(&self) -> Option<String> {
@@ -273,7 +274,7 @@ impl Setting for Duration {
 
     fn read(value: &Value) -> Result<Self, String> {
         let time = OrZero::<Self>::read(value).ok().filter(|time| !time.0.is_zero());
-        time.map(|time| time.0).ok_or_else(|| wrong(A_TIME, value))
+        time.map(|time| time.0).ok_or_else(|| type_error(EXPECTED_DURATION, value))
     }
 
     fn to_toml(&self) -> Option<String> {
@@ -298,7 +299,7 @@ impl Setting for Seconds {
         };
         let seconds =
             value.unsigned().or_else(with_unit).and_then(|total| u32::try_from(total).ok());
-        seconds.map(Self).ok_or_else(|| wrong("whole seconds such as 300 or \"5m\"", value))
+        seconds.map(Self).ok_or_else(|| type_error("whole seconds such as 300 or \"5m\"", value))
     }
 
     fn to_toml(&self) -> Option<String> {
@@ -311,7 +312,7 @@ impl Setting for EventFlags {
 
     fn read(value: &Value) -> Result<Self, String> {
         let flags = value.text().and_then(Self::parse);
-        flags.ok_or_else(|| wrong("letters out of \"Ag$lshzxeKEtmdn\"", value))
+        flags.ok_or_else(|| type_error("letters out of \"Ag$lshzxeKEtmdn\"", value))
     }
 
     fn to_toml(&self) -> Option<String> {
@@ -339,7 +340,7 @@ impl Setting for Peer {
             let id = id.parse().ok().filter(|id| *id > 0)?;
             (!host.is_empty()).then(|| Self { id, address: address.to_owned() })
         };
-        value.text().and_then(parse).ok_or_else(|| wrong("\"ID=HOST:PORT\"", value))
+        value.text().and_then(parse).ok_or_else(|| type_error("\"ID=HOST:PORT\"", value))
     }
 
     fn to_toml(&self) -> Option<String> {
@@ -357,12 +358,12 @@ impl Setting for Vec<Peer> {
                 let parts: Result<Vec<Self>, _> = values.iter().map(Self::read).collect();
                 Ok(parts?.concat())
             }
-            Value::Loose(text) => {
-                let parse_peer = |text: &str| Peer::read(&Value::Loose(text.to_owned()));
+            Value::Untyped(text) => {
+                let parse_peer = |text: &str| Peer::read(&Value::Untyped(text.to_owned()));
                 text.split(',').map(parse_peer).collect()
             }
             Value::Text(_) => Ok(vec![Peer::read(value)?]),
-            _ => Err(wrong("a list of \"ID=HOST:PORT\"", value)),
+            _ => Err(type_error("a list of \"ID=HOST:PORT\"", value)),
         }
     }
 
@@ -388,7 +389,7 @@ impl Setting for LogFormat {
         match value.text() {
             Some("text") => Ok(Self::Text),
             Some("json") => Ok(Self::Json),
-            _ => Err(wrong("\"text\" or \"json\"", value)),
+            _ => Err(type_error("\"text\" or \"json\"", value)),
         }
     }
 
@@ -404,8 +405,8 @@ impl Setting for Redirect {
     const PLACEHOLDER: Option<&'static str> = Some("MODE");
 
     fn read(value: &Value) -> Result<Self, String> {
-        let parsed = value.text().and_then(Self::named);
-        parsed.ok_or_else(|| wrong("\"auto\", \"always\" or \"never\"", value))
+        let parsed = value.text().and_then(Self::from_name);
+        parsed.ok_or_else(|| type_error("\"auto\", \"always\" or \"never\"", value))
     }
 
     fn to_toml(&self) -> Option<String> {
@@ -417,8 +418,8 @@ impl Setting for RedisMode {
     const PLACEHOLDER: Option<&'static str> = Some("MODE");
 
     fn read(value: &Value) -> Result<Self, String> {
-        let parsed = value.text().and_then(Self::named);
-        parsed.ok_or_else(|| wrong("\"auto\", \"standalone\" or \"cluster\"", value))
+        let parsed = value.text().and_then(Self::from_name);
+        parsed.ok_or_else(|| type_error("\"auto\", \"standalone\" or \"cluster\"", value))
     }
 
     fn to_toml(&self) -> Option<String> {
@@ -430,8 +431,8 @@ impl Setting for CrossSlot {
     const PLACEHOLDER: Option<&'static str> = Some("POLICY");
 
     fn read(value: &Value) -> Result<Self, String> {
-        let parsed = value.text().and_then(Self::named);
-        parsed.ok_or_else(|| wrong("\"allow\" or \"refuse\"", value))
+        let parsed = value.text().and_then(Self::from_name);
+        parsed.ok_or_else(|| type_error("\"allow\" or \"refuse\"", value))
     }
 
     fn to_toml(&self) -> Option<String> {
@@ -443,7 +444,7 @@ impl Setting for Policy {
     const PLACEHOLDER: Option<&'static str> = Some("POLICY");
 
     fn read(value: &Value) -> Result<Self, String> {
-        value.text().and_then(Self::named).ok_or_else(|| wrong(Self::NAMES, value))
+        value.text().and_then(Self::named).ok_or_else(|| type_error(Self::NAMES, value))
     }
 
     fn to_toml(&self) -> Option<String> {
@@ -459,7 +460,7 @@ impl Setting for ClientCertificates {
             Some("off") => Ok(Self::Off),
             Some("optional") => Ok(Self::Optional),
             Some("required") => Ok(Self::Required),
-            _ => Err(wrong("\"off\", \"optional\" or \"required\"", value)),
+            _ => Err(type_error("\"off\", \"optional\" or \"required\"", value)),
         }
     }
 
@@ -476,7 +477,7 @@ impl std::str::FromStr for Size {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        Self::read(&Value::Loose(text.to_owned()))
+        Self::read(&Value::Untyped(text.to_owned()))
     }
 }
 
@@ -484,6 +485,6 @@ impl std::str::FromStr for LogFormat {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        Self::read(&Value::Loose(text.to_owned()))
+        Self::read(&Value::Untyped(text.to_owned()))
     }
 }

@@ -60,15 +60,15 @@ impl StoreArgs {
     /// Installs these store credentials for the whole process. Without a coordinator, its `flags`
     /// apply to stores too.
     pub(super) fn apply(&self, flags: Option<&AccessArgs>) {
-        let mut credentials = CredentialArgs::of_environment();
+        let mut credentials = CredentialArgs::from_env();
         if let Some(flags) = flags {
-            credentials = flags.over(credentials);
+            credentials = flags.merge_into(credentials);
         }
         let args =
             AddressArgs { config: self.config.clone(), credentials, ..AddressArgs::default() };
-        store::reach_by(move || {
+        store::set_access_provider(move || {
             let connector =
-                args.connector().map_err(|error| io::Error::other(crate::chain(&error)))?;
+                args.connector().map_err(|error| io::Error::other(crate::error_chain(&error)))?;
             Ok(connector.access())
         });
     }
@@ -76,7 +76,7 @@ impl StoreArgs {
 
 impl AccessArgs {
     /// Returns `credentials` with these flags overriding it.
-    fn over(&self, credentials: CredentialArgs) -> CredentialArgs {
+    fn merge_into(&self, credentials: CredentialArgs) -> CredentialArgs {
         let has_token = self.password_file.is_some() || self.secret_file.is_some();
         CredentialArgs {
             password: credentials.password.filter(|_| !has_token),
@@ -93,7 +93,7 @@ impl AccessArgs {
     }
 
     /// Returns the flags as environment variables for a child process.
-    pub(super) fn for_children(&self) -> Vec<(&'static str, PathBuf)> {
+    pub(super) fn to_env(&self) -> Vec<(&'static str, PathBuf)> {
         let variables = [
             ("KONTIKI_PASSWORD_FILE", &self.password_file),
             ("KONTIKI_CLUSTER_SECRET_FILE", &self.secret_file),
@@ -118,8 +118,8 @@ impl AccessArgs {
             None => None,
         };
         Ok(Security {
-            secret: self.secret_file.as_deref().map(first_line).transpose()?,
-            password: self.password_file.as_deref().map(first_line).transpose()?,
+            secret: self.secret_file.as_deref().map(read_secret).transpose()?,
+            password: self.password_file.as_deref().map(read_secret).transpose()?,
             tls,
         })
     }
@@ -160,7 +160,7 @@ impl AccessArgs {
     }
 }
 
-fn first_line(path: &Path) -> Result<Secret> {
+fn read_secret(path: &Path) -> Result<Secret> {
     let text = fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
     let line = text.split(|byte| *byte == b'\n').next().unwrap_or_default();
     let line = line.strip_suffix(b"\r").unwrap_or(line);

@@ -9,7 +9,7 @@ use clap::Args;
 use kontiki_mapreduce::output::results::{copy, outputs};
 use kontiki_mapreduce::storage::objects::is_url;
 
-use super::data::unless_closed;
+use super::data::ignore_broken_pipe;
 use super::output_lock;
 
 #[derive(Args, Debug)]
@@ -24,20 +24,22 @@ pub(super) fn run(args: &CatArgs) -> Result<()> {
     let mut out = BufWriter::with_capacity(256 * 1024, stdout().lock());
     for dir in &args.output {
         let display = dir.display();
-        for output in in_order(dir)? {
+        for output in list_outputs(dir)? {
             let mut error = None;
             let result = copy(&output, &mut ErrorRecorder { out: &mut out, error: &mut error });
             match error {
-                Some(error) => return unless_closed(Err(error)).context("cannot write to stdout"),
+                Some(error) => {
+                    return ignore_broken_pipe(Err(error)).context("cannot write to stdout");
+                }
                 None => result.with_context(|| format!("cannot read the output in {display}"))?,
             }
         }
     }
-    unless_closed(out.flush()).context("cannot write to stdout")
+    ignore_broken_pipe(out.flush()).context("cannot write to stdout")
 }
 
 /// Returns the files of a complete output, in order.
-pub(super) fn in_order(dir: &Path) -> Result<Vec<Vec<u8>>> {
+pub(super) fn list_outputs(dir: &Path) -> Result<Vec<Vec<u8>>> {
     let display = dir.display();
     if !is_url(dir.as_os_str().as_bytes()) && output_lock::is_incomplete(dir) {
         bail!("{display} is not complete: its job is still running, or was killed");

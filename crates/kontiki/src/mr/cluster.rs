@@ -29,13 +29,13 @@ pub(super) fn runtime() -> Result<Runtime> {
         .context("cannot start the I/O threads")
 }
 
-fn address(text: &str) -> Result<SocketAddr> {
+fn resolve_address(text: &str) -> Result<SocketAddr> {
     let mut addresses =
         text.to_socket_addrs().with_context(|| format!("invalid address: {text}"))?;
     addresses.next().ok_or_else(|| anyhow!("invalid address: {text}"))
 }
 
-async fn asked_to_stop() -> Result<()> {
+async fn shutdown_signal() -> Result<()> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     tokio::select! {
@@ -45,7 +45,7 @@ async fn asked_to_stop() -> Result<()> {
     Ok(())
 }
 
-pub(super) fn schedule(args: &ScheduleArgs) -> Result<Config> {
+pub(super) fn schedule_config(args: &ScheduleArgs) -> Result<Config> {
     if !(0.1..=3600.0).contains(&args.lease) {
         bail!("--lease must be between 0.1 and 3600 seconds");
     }
@@ -57,7 +57,7 @@ pub(super) fn schedule(args: &ScheduleArgs) -> Result<Config> {
     Ok(config)
 }
 
-fn seconds(seconds: f64) -> Result<Duration> {
+fn parse_timeout(seconds: f64) -> Result<Duration> {
     match Duration::try_from_secs_f64(seconds) {
         Ok(time) if !time.is_zero() => Ok(time),
         _ => bail!("invalid timeout: {seconds}"),
@@ -66,12 +66,12 @@ fn seconds(seconds: f64) -> Result<Duration> {
 
 /// Runs a coordinator until Ctrl-C or SIGTERM.
 pub(super) fn coordinator(args: &CoordinatorArgs) -> Result<()> {
-    let listen = address(&args.listen)?;
+    let listen = resolve_address(&args.listen)?;
     let config = CoordinatorConfig {
         directory: args.dir.clone(),
         listen,
-        http: args.http.as_deref().map(address).transpose()?,
-        schedule: schedule(&args.schedule)?,
+        http: args.http.as_deref().map(resolve_address).transpose()?,
+        schedule: schedule_config(&args.schedule)?,
         security: args.access.server(&args.server, listen, true)?,
     };
     if !(0.5..=3600.0).contains(&args.takeover) {
@@ -88,7 +88,7 @@ pub(super) fn coordinator(args: &CoordinatorArgs) -> Result<()> {
                 let journal = url.as_bytes();
                 tokio::select! {
                     coordinator = Coordinator::stand_by(config, journal, takeover, on_standby) => coordinator?,
-                    stopped = asked_to_stop() => return stopped,
+                    stopped = shutdown_signal() => return stopped,
                 }
             }
         };
@@ -99,7 +99,7 @@ pub(super) fn coordinator(args: &CoordinatorArgs) -> Result<()> {
                 Some(error) => Err(error.into()),
                 None => bail!("the coordinator's thread ended"),
             },
-            stopped = asked_to_stop() => {
+            stopped = shutdown_signal() => {
                 coordinator.stop().await;
                 stopped
             }
@@ -112,7 +112,7 @@ pub(super) fn worker(args: &WorkerArgs) -> Result<()> {
     if let Some(parent) = args.parent {
         die_with(parent)?;
     }
-    let listen = address(&args.listen)?;
+    let listen = resolve_address(&args.listen)?;
     let config = WorkerConfig {
         coordinator: args.coordinator.clone(),
         directory: args.dir.clone(),
@@ -120,7 +120,7 @@ pub(super) fn worker(args: &WorkerArgs) -> Result<()> {
         advertise: args.advertise.clone(),
         slots: args.slots,
         memory_bytes: args.memory,
-        patience: args.give_up.map(seconds).transpose()?,
+        patience: args.give_up.map(parse_timeout).transpose()?,
         security: args.access.server(&args.server, listen, false)?,
     };
     let runtime = runtime()?;
@@ -129,7 +129,7 @@ pub(super) fn worker(args: &WorkerArgs) -> Result<()> {
         println!("listening  shuffle {}", worker.address());
         let stop = async {
             // If the signal handlers cannot be installed, run until killed.
-            if asked_to_stop().await.is_err() {
+            if shutdown_signal().await.is_err() {
                 std::future::pending::<()>().await;
             }
         };
@@ -141,7 +141,7 @@ pub(super) fn worker(args: &WorkerArgs) -> Result<()> {
 }
 
 /// Returns the named job, or the only running job if none is named.
-pub(super) async fn chosen(client: &Client, job_id: Option<&str>) -> Result<JobId> {
+pub(super) async fn select_job(client: &Client, job_id: Option<&str>) -> Result<JobId> {
     let job = match job_id {
         Some(job) => job.to_owned(),
         None => {
@@ -163,8 +163,8 @@ pub(super) async fn chosen(client: &Client, job_id: Option<&str>) -> Result<JobI
 pub(super) fn cancel(args: &CancelArgs) -> Result<()> {
     let security = args.access.client()?;
     let cancelled = async {
-        let client = Client::with(&args.coordinator, &security)?;
-        let job = chosen(&client, args.job.as_deref()).await?;
+        let client = Client::with_security(&args.coordinator, &security)?;
+        let job = select_job(&client, args.job.as_deref()).await?;
         let status = client.cancel(job.0).await?;
         anyhow::Ok((job, status.state))
     };
@@ -179,10 +179,10 @@ pub(super) fn cancel(args: &CancelArgs) -> Result<()> {
 pub(super) fn status(args: &StatusArgs) -> Result<()> {
     let security = args.access.client()?;
     let status = async {
-        let client = Client::with(&args.coordinator, &security)?;
+        let client = Client::with_security(&args.coordinator, &security)?;
         let Some(job) = &args.job else { return Ok(client.status().await?) };
-        let job = chosen(&client, Some(job)).await?;
-        anyhow::Ok(client.status_of(job.0).await?)
+        let job = select_job(&client, Some(job)).await?;
+        anyhow::Ok(client.job_status(job.0).await?)
     };
     let text = runtime()?.block_on(status)?;
     if args.json {
@@ -279,7 +279,7 @@ mod tests {
                 MrCommand::Worker(args) => (&args.access, &args.server, &args.listen, false),
                 _ => continue,
             };
-            let listen = address(listen).expect("an address");
+            let listen = resolve_address(listen).expect("an address");
             if let Err(error) = access.server(server, listen, accepts_jobs) {
                 panic!("{line}: {error}");
             }

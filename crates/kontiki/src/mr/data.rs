@@ -10,7 +10,7 @@ use kontiki_mapreduce::shuffle::{Fetch, LocalFetch, RunReader, parse_bucket_name
 use kontiki_mapreduce::text::generate::{records, text, text_of_lines};
 use kontiki_mapreduce::worker::MapOutputs;
 
-use super::cluster::{chosen, runtime};
+use super::cluster::{runtime, select_job};
 use super::{DumpArgs, GenArgs, Kind};
 
 /// Generates test data.
@@ -33,7 +33,7 @@ pub(super) fn generate(args: &GenArgs) -> Result<()> {
     };
     let Some(dir) = &args.output else {
         let result = write_data(args.size, args.seed, &mut stdout().lock()).map(|_| ());
-        return unless_closed(result).context("cannot write to stdout");
+        return ignore_broken_pipe(result).context("cannot write to stdout");
     };
     fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
     for number in 0..args.files {
@@ -50,7 +50,7 @@ pub(super) fn generate(args: &GenArgs) -> Result<()> {
 }
 
 /// Ignores a broken pipe, since a reader such as `head` may exit early.
-pub(super) fn unless_closed(result: io::Result<()>) -> io::Result<()> {
+pub(super) fn ignore_broken_pipe(result: io::Result<()>) -> io::Result<()> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
         result => result,
@@ -63,22 +63,22 @@ pub(super) fn dump(args: &DumpArgs) -> Result<()> {
         .ok_or_else(|| anyhow!("invalid bucket name `{}`: expected mr-X-Y", args.bucket))?;
     if let Some(url) = &args.coordinator {
         let runtime = runtime()?;
-        let outputs = runtime.block_on(outputs_of_job(args, url))?;
-        return print(&outputs, map, reduce);
+        let outputs = runtime.block_on(fetch_map_outputs(args, url))?;
+        return print_partition(&outputs, map, reduce);
     }
     let work = args.work.as_ref().ok_or_else(|| anyhow!("--work or --coordinator is missing"))?;
     let mut paths = vec![PathBuf::new(); map as usize];
-    paths.push(map_file(work, map)?);
-    print(&LocalFetch::new(paths), map, reduce)
+    paths.push(find_map_file(work, map)?);
+    print_partition(&LocalFetch::new(paths), map, reduce)
 }
 
-async fn outputs_of_job(args: &DumpArgs, url: &str) -> Result<MapOutputs> {
-    let client = Client::with(url, &args.access.client()?)?;
-    let job = chosen(&client, args.job.as_deref()).await?;
+async fn fetch_map_outputs(args: &DumpArgs, url: &str) -> Result<MapOutputs> {
+    let client = Client::with_security(url, &args.access.client()?)?;
+    let job = select_job(&client, args.job.as_deref()).await?;
     Ok(client.map_outputs(job.0).await?)
 }
 
-fn print(fetch: &dyn Fetch, map: u32, reduce: u32) -> Result<()> {
+fn print_partition(fetch: &dyn Fetch, map: u32, reduce: u32) -> Result<()> {
     let bucket = fetch.bucket(map, reduce)?;
     let mut out = BufWriter::new(stdout().lock());
     for run in &bucket.runs {
@@ -96,11 +96,11 @@ fn print(fetch: &dyn Fetch, map: u32, reduce: u32) -> Result<()> {
             result?;
         }
     }
-    unless_closed(out.flush()).context("cannot write to stdout")
+    ignore_broken_pipe(out.flush()).context("cannot write to stdout")
 }
 
 /// Finds a map task's shuffle file in a work directory.
-fn map_file(work: &PathBuf, map: u32) -> Result<PathBuf> {
+fn find_map_file(work: &PathBuf, map: u32) -> Result<PathBuf> {
     let prefix = format!("map-{map}-");
     let entries = fs::read_dir(work).with_context(|| format!("cannot read {}", work.display()))?;
     for entry in entries {

@@ -15,7 +15,7 @@ use tokio::runtime::Builder;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// Time that a job gets to clean up.
-pub(super) const GRACE: Duration = Duration::from_secs(10);
+pub(super) const GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 /// The error of a job that was interrupted by this signal.
 #[derive(Debug, Clone, Copy)]
@@ -86,7 +86,7 @@ struct Signals {
 
 impl Signals {
     fn open() -> std::io::Result<Self> {
-        let ignored = ignored();
+        let ignored = ignored_signal_mask();
         let open = |kind: SignalKind| {
             let is_ignored = (ignored >> (kind.as_raw_value() - 1)) & 1 == 1;
             (!is_ignored).then(|| signal(kind)).transpose()
@@ -100,15 +100,15 @@ impl Signals {
 
     async fn next(&mut self) -> i32 {
         let number = tokio::select! {
-            () = received(&mut self.hangup) => SignalKind::hangup(),
-            () = received(&mut self.interrupt) => SignalKind::interrupt(),
-            () = received(&mut self.terminate) => SignalKind::terminate(),
+            () = wait_for_signal(&mut self.hangup) => SignalKind::hangup(),
+            () = wait_for_signal(&mut self.interrupt) => SignalKind::interrupt(),
+            () = wait_for_signal(&mut self.terminate) => SignalKind::terminate(),
         };
         number.as_raw_value()
     }
 }
 
-async fn received(signal: &mut Option<Signal>) {
+async fn wait_for_signal(signal: &mut Option<Signal>) {
     let received = match signal {
         Some(signal) => signal.recv().await,
         None => None,
@@ -119,7 +119,7 @@ async fn received(signal: &mut Option<Signal>) {
 }
 
 /// Returns the bit mask of ignored signals, or 0 if `/proc` does not provide it.
-fn ignored() -> u64 {
+fn ignored_signal_mask() -> u64 {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0)

@@ -203,7 +203,7 @@ struct RunArgs {
     quiet: bool,
 }
 
-fn order(text: &str) -> Result<String, String> {
+fn parse_order(text: &str) -> Result<String, String> {
     text.parse::<Order>().map(|_| text.to_owned())
 }
 
@@ -246,7 +246,7 @@ struct StreamingArgs {
     partitioner: Partitioning,
     /// Sort order of the reducers' keys, in the syntax of `sort`: numeric (-n), reverse (-r), or by
     /// fields (-k1,1 -k2,2nr).
-    #[arg(long, value_name = "HOW", requires = "mapper", allow_hyphen_values = true, value_parser = order)]
+    #[arg(long, value_name = "HOW", requires = "mapper", allow_hyphen_values = true, value_parser = parse_order)]
     order: Option<String>,
     /// Comma-separated files to ship with the job, up to 16 MiB in total. They appear in each
     /// command's working directory under their base names.

@@ -13,7 +13,7 @@ use anyhow::{Context, Result, bail};
 use kontiki_mapreduce::output::names::Names;
 
 /// The lock file. Jobs ignore input files whose names start with an underscore.
-const NAME: &str = "_running";
+const LOCK_FILE: &str = "_running";
 
 /// The completion marker for Hadoop-style outputs.
 pub(super) const SUCCESS: &str = "_SUCCESS";
@@ -22,15 +22,15 @@ pub(super) const SUCCESS: &str = "_SUCCESS";
 const COMPLETE: &str = "complete\n";
 
 /// An exclusive lock on an output directory, released on drop.
-pub(super) struct Claim {
+pub(super) struct OutputLock {
     path: PathBuf,
     file: File,
 }
 
-impl Claim {
+impl OutputLock {
     /// Locks an existing directory. Returns `None` if the file system does not support locks.
-    pub(super) fn take(dir: &Path) -> Result<Option<Self>> {
-        let path = dir.join(NAME);
+    pub(super) fn acquire(dir: &Path) -> Result<Option<Self>> {
+        let path = dir.join(LOCK_FILE);
         let context = || format!("cannot write {}", path.display());
         let mut options = File::options();
         let file = options.read(true).write(true).create(true).truncate(false).open(&path);
@@ -49,40 +49,40 @@ impl Claim {
 
     /// Takes over the lock of a run that was killed before completing, if there is one. Its partial
     /// output is not removed.
-    pub(super) fn inherit(dir: &Path) -> Result<Option<Self>> {
-        if !dir.join(NAME).exists() {
+    pub(super) fn acquire_stale(dir: &Path) -> Result<Option<Self>> {
+        if !dir.join(LOCK_FILE).exists() {
             return Ok(None);
         }
         // Read the file under the lock, since the other run may be about to complete.
-        let lock = Self::take(dir)?;
-        Ok(lock.filter(|lock| !lock.text().ends_with(COMPLETE)))
+        let lock = Self::acquire(dir)?;
+        Ok(lock.filter(|lock| !lock.contents().ends_with(COMPLETE)))
     }
 
-    fn text(&self) -> String {
+    fn contents(&self) -> String {
         fs::read_to_string(&self.path).unwrap_or_default()
     }
 
     /// Returns the recorded coordinator URL and job id.
     pub(super) fn job(&self) -> Option<(String, u64)> {
-        let text = self.text();
+        let text = self.contents();
         let (job, url) = text.trim_end().split_once(' ')?;
         Some((url.to_owned(), job.parse().ok()?))
     }
 
     /// Records the remote job that writes to the directory, which keeps running if this process is
     /// killed.
-    pub(super) fn note(&self, url: &str, job: u64) -> std::io::Result<()> {
+    pub(super) fn record_job(&self, url: &str, job: u64) -> std::io::Result<()> {
         (&self.file).write_all(format!("{job} {url}\n").as_bytes())
     }
 
     /// Durably marks the result as complete, so that no later run deletes it.
-    pub(super) fn complete(&self) -> std::io::Result<()> {
+    pub(super) fn mark_complete(&self) -> std::io::Result<()> {
         (&self.file).write_all(COMPLETE.as_bytes())?;
         self.file.sync_all()
     }
 
     /// Returns whether the lock file is the directory's only entry.
-    pub(super) fn is_alone(&self) -> std::io::Result<bool> {
+    pub(super) fn is_only_entry(&self) -> std::io::Result<bool> {
         let dir = self.path.parent().unwrap_or(Path::new("."));
         Ok(fs::read_dir(dir)?.count() <= 1)
     }
@@ -95,7 +95,7 @@ impl Claim {
     }
 }
 
-impl Drop for Claim {
+impl Drop for OutputLock {
     fn drop(&mut self) {
         // Best effort: the next run detects a stale lock file.
         let _ = fs::remove_file(&self.path);
@@ -104,19 +104,19 @@ impl Drop for Claim {
 
 /// Returns whether the directory belongs to a run that has not completed.
 pub(super) fn is_incomplete(dir: &Path) -> bool {
-    fs::read_to_string(dir.join(NAME)).is_ok_and(|text| !text.ends_with(COMPLETE))
+    fs::read_to_string(dir.join(LOCK_FILE)).is_ok_and(|text| !text.ends_with(COMPLETE))
 }
 
 /// Removes this process's lock file, immediately before it exits.
 pub(super) fn release(dir: &Path) {
     // Best effort: the next run detects a stale lock file.
-    let _ = fs::remove_file(dir.join(NAME));
+    let _ = fs::remove_file(dir.join(LOCK_FILE));
 }
 
 /// Removes everything that a run writes to its output directory, except the lock file.
 pub(super) fn clear(dir: &Path) -> std::io::Result<()> {
     // Remove the work directory first, since orphaned attempts may still commit outputs from it.
-    retire(&dir.join("_work"))?;
+    rename_and_remove(&dir.join("_work"))?;
     for entry in fs::read_dir(dir)? {
         let name = entry?.file_name();
         let text = name.to_string_lossy();
@@ -134,7 +134,7 @@ pub(super) fn clear(dir: &Path) -> std::io::Result<()> {
 
 /// Removes a directory that other processes may still be writing to. It is renamed first, so that
 /// their paths stop resolving.
-pub(super) fn retire(work: &Path) -> std::io::Result<()> {
+pub(super) fn rename_and_remove(work: &Path) -> std::io::Result<()> {
     let mut renamed_path = work.to_path_buf();
     renamed_path.set_extension(std::process::id().to_string());
     match fs::rename(work, &renamed_path) {
@@ -159,10 +159,11 @@ mod tests {
     fn clears_only_leftovers_of_killed_run() {
         let dir = tempfile::tempdir().expect("create temp dir");
         let dir = dir.path();
-        assert!(Claim::inherit(dir).expect("inspect lock").is_none());
-        let lock = Claim::take(dir).expect("acquire lock").expect("file system supports locks");
-        assert!(Claim::take(dir).is_err(), "already locked");
-        lock.note("http://host:1,http://host:2", 7).expect("write lock file");
+        assert!(OutputLock::acquire_stale(dir).expect("inspect lock").is_none());
+        let lock =
+            OutputLock::acquire(dir).expect("acquire lock").expect("file system supports locks");
+        assert!(OutputLock::acquire(dir).is_err(), "already locked");
+        lock.record_job("http://host:1,http://host:2", 7).expect("write lock file");
         for work in ["_work/worker", "_work.7"] {
             fs::create_dir_all(dir.join(work)).expect("create dir");
         }
@@ -178,19 +179,23 @@ mod tests {
             fs::write(dir.join(name), "").expect("written");
         }
         // Simulate a kill: the lock is released, but the file remains.
-        let text = fs::read(dir.join(NAME)).expect("exists");
+        let text = fs::read(dir.join(LOCK_FILE)).expect("exists");
         drop(lock);
-        fs::write(dir.join(NAME), text).expect("written");
-        let lock = Claim::inherit(dir).expect("inspect lock").expect("stale lock exists");
+        fs::write(dir.join(LOCK_FILE), text).expect("written");
+        let lock =
+            OutputLock::acquire_stale(dir).expect("inspect lock").expect("stale lock exists");
         assert_eq!(lock.job(), Some(("http://host:1,http://host:2".into(), 7)));
         lock.clear().expect("cleared");
         assert_eq!(lock.job(), None);
-        lock.complete().expect("write lock file");
-        let text = fs::read(dir.join(NAME)).expect("exists");
+        lock.mark_complete().expect("write lock file");
+        let text = fs::read(dir.join(LOCK_FILE)).expect("exists");
         drop(lock);
-        fs::write(dir.join(NAME), text).expect("written");
-        assert!(Claim::inherit(dir).expect("inspect lock").is_none(), "the output is complete");
-        assert!(!dir.join(NAME).exists(), "the lock file is removed");
+        fs::write(dir.join(LOCK_FILE), text).expect("written");
+        assert!(
+            OutputLock::acquire_stale(dir).expect("inspect lock").is_none(),
+            "the output is complete"
+        );
+        assert!(!dir.join(LOCK_FILE).exists(), "the lock file is removed");
         let mut remaining: Vec<_> = fs::read_dir(dir).expect("listed").flatten().collect();
         remaining.sort_by_key(fs::DirEntry::file_name);
         let remaining: Vec<_> = remaining.iter().map(fs::DirEntry::file_name).collect();

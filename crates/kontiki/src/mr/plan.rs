@@ -8,11 +8,11 @@ use anyhow::{Context, Result};
 use kontiki_mapreduce::input::{InputFile, MapTask};
 use kontiki_mapreduce::job::spec::Application;
 use kontiki_mapreduce::output::names::Names;
-use kontiki_mapreduce::storage::objects::{Place, is_url};
-use kontiki_mapreduce::storage::store::KeptViews;
+use kontiki_mapreduce::storage::objects::{ObjectUrl, is_url};
+use kontiki_mapreduce::storage::store::ViewKeepAlive;
 
 use super::RunArgs;
-use super::output_lock::{self, Claim};
+use super::output_lock::{self, OutputLock};
 
 /// A validated job, split into tasks.
 pub(super) struct Plan {
@@ -21,38 +21,39 @@ pub(super) struct Plan {
     pub(super) reduces: u32,
     pub(super) application: Application,
     /// The lock on the output directory, once that exists.
-    pub(super) claim: Option<Claim>,
+    pub(super) lock: Option<OutputLock>,
     /// The naming scheme of the output files.
     pub(super) names: Names,
     pub(super) output: PathBuf,
     /// Keeps the input stores' views alive until the job ends.
-    pub(super) _views: KeptViews,
+    pub(super) _views: ViewKeepAlive,
 }
 
 impl Plan {
     /// Returns the number of output files.
-    pub(super) fn outputs(&self) -> u32 {
+    pub(super) fn output_count(&self) -> u32 {
         if self.reduces == 0 { self.tasks.len() as u32 } else { self.reduces }
     }
 
     /// Marks the output as complete. Must be called before success is reported.
-    pub(super) fn complete(&self) -> Result<()> {
+    pub(super) fn mark_complete(&self) -> Result<()> {
         if self.names == Names::Hadoop {
-            self.mark().with_context(|| format!("cannot write {}", output_lock::SUCCESS))?;
+            self.write_success_marker()
+                .with_context(|| format!("cannot write {}", output_lock::SUCCESS))?;
         }
         // Without the marker, a run after a crash would treat the output as leftovers. That does
         // not justify failing a finished job.
-        if let Some(Err(error)) = self.claim.as_ref().map(Claim::complete) {
+        if let Some(Err(error)) = self.lock.as_ref().map(OutputLock::mark_complete) {
             eprintln!("warning: cannot mark the output directory as complete: {error}");
         }
         Ok(())
     }
 
     /// Writes the empty `_SUCCESS` file that marks Hadoop-style output as complete.
-    fn mark(&self) -> std::io::Result<()> {
+    fn write_success_marker(&self) -> std::io::Result<()> {
         let path = self.output.join(output_lock::SUCCESS);
         if is_url(self.output.as_os_str().as_bytes()) {
-            return Place::of(path.as_os_str().as_bytes())?.write("");
+            return ObjectUrl::parse(path.as_os_str().as_bytes())?.write("");
         }
         fs::write(path, "")
     }
@@ -60,7 +61,7 @@ impl Plan {
 
 /// Returns the work directory: `--work`, or a directory inside the output, or, for a URL output,
 /// inside the system's temporary directory.
-pub(super) fn work_folder(args: &RunArgs) -> PathBuf {
+pub(super) fn work_dir(args: &RunArgs) -> PathBuf {
     if let Some(work) = &args.work {
         return work.clone();
     }

@@ -11,7 +11,7 @@ use kontiki_mapreduce::local::Progress;
 const REFRESH_INTERVALS: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(2)];
 
 /// Width of the bar in characters.
-const BAR: u64 = 30;
+const BAR_WIDTH: u64 = 30;
 
 /// A progress reporter for a local job.
 pub(super) struct Reporter<'a> {
@@ -86,8 +86,8 @@ impl<'a> Reporter<'a> {
     fn bar(&self) -> String {
         let reduced =
             self.progress.reduces_done.load(Relaxed) * 100 / u64::from(self.reduces.max(1));
-        let filled = (self.input_percent() + reduced) * BAR / 200;
-        let cells = (0..BAR).map(|cell| if cell < filled { '#' } else { '.' });
+        let filled = (self.input_percent() + reduced) * BAR_WIDTH / 200;
+        let cells = (0..BAR_WIDTH).map(|cell| if cell < filled { '#' } else { '.' });
         format!("[{}]", cells.collect::<String>())
     }
 }

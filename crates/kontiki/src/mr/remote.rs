@@ -18,7 +18,7 @@ use kontiki_mapreduce::output::destination::Destination;
 use kontiki_mapreduce::rpc::access::Security;
 use kontiki_mapreduce::rpc::proto::{JobStatus, Phase};
 use kontiki_mapreduce::storage::objects::is_url;
-use kontiki_mapreduce::streaming::UNCUT;
+use kontiki_mapreduce::streaming::UNSPLIT_LINES_COUNTER;
 use kontiki_schedule::Config;
 use tokio::sync::Notify;
 use tokio::time::timeout;
@@ -26,10 +26,10 @@ use tokio::time::timeout;
 use super::RunArgs;
 use super::cluster::runtime;
 use super::front_end::JobStats;
-use super::interrupt::{GRACE, Interrupt};
-use super::output_lock::retire;
-use super::plan::{Plan, work_folder};
-use super::report::hint_at_separator;
+use super::interrupt::{GRACE_PERIOD, Interrupt};
+use super::output_lock::rename_and_remove;
+use super::plan::{Plan, work_dir};
+use super::report::print_separator_hint;
 
 /// How long to retry an unreachable coordinator, which may be restarting.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -49,22 +49,22 @@ pub(super) fn run(args: &RunArgs, plan: &Plan, start: Instant) -> Result<()> {
     let description =
         Description::new(plan.application.clone(), plan.tasks.clone(), plan.reduces, output);
     let context = || format!("the output {}", output.display());
-    let description = description.named(plan.names).fenced().with_context(context)?;
+    let description = description.with_names(plan.names).prepare().with_context(context)?;
     let cancel_requested = Arc::new(Notify::new());
     let notify = Arc::clone(&cancel_requested);
-    let interrupt = Interrupt::listen(GRACE, move || notify.notify_one())?;
+    let interrupt = Interrupt::listen(GRACE_PERIOD, move || notify.notify_one())?;
     let result = runtime.block_on(async {
         match &args.coordinator {
             Some(url) => {
                 let security = args.access.client()?;
-                let on_submitted = |job| match &plan.claim {
-                    Some(lock) => lock.note(url, job),
+                let on_submitted = |job| match &plan.lock {
+                    Some(lock) => lock.record_job(url, job),
                     None => Ok(()),
                 };
                 submit_and_wait(args, &description, url, &security, &cancel_requested, on_submitted)
                     .await
             }
-            None => in_processes(args, &description, &cancel_requested).await,
+            None => run_in_processes(args, &description, &cancel_requested).await,
         }
     });
     let result = match interrupt.caught() {
@@ -77,10 +77,10 @@ pub(super) fn run(args: &RunArgs, plan: &Plan, start: Instant) -> Result<()> {
         }
         None => result,
     };
-    let cleanup = description.destination()?.end(plan.outputs()).with_context(context);
+    let cleanup = description.destination()?.end(plan.output_count()).with_context(context);
     // Abandoned reduce attempts may have left temporary files.
     if !is_url {
-        let _ = retire(&output.join("_work"));
+        let _ = rename_and_remove(&output.join("_work"));
     }
     let result = result.and_then(|status| {
         if status.state == 1 && !is_url {
@@ -91,11 +91,11 @@ pub(super) fn run(args: &RunArgs, plan: &Plan, start: Instant) -> Result<()> {
     let status = match result {
         Ok(status) if status.state == 1 => {
             cleanup?;
-            plan.complete()?;
+            plan.mark_complete()?;
             status
         }
         other => {
-            Destination::of(output)?.remove_named(plan.outputs(), plan.names);
+            Destination::parse(output)?.remove_named(plan.output_count(), plan.names);
             let status = other?;
             if status.state == 3 {
                 bail!("the job was cancelled");
@@ -107,14 +107,17 @@ pub(super) fn run(args: &RunArgs, plan: &Plan, start: Instant) -> Result<()> {
         job.report_stats(JobStats::Cluster(&status));
     }
     if !args.quiet {
-        eprintln!("{}", sentence(&status, start));
+        eprintln!("{}", format_summary(&status, start));
         for counter in status.counters.iter().filter(|counter| counter.group != "kontiki") {
             eprintln!("counter {} {} {}", counter.group, counter.name, counter.sum);
         }
-        hint_at_separator(ours(&status, UNCUT), ours(&status, "map_emitted"));
+        print_separator_hint(
+            builtin_counter(&status, UNSPLIT_LINES_COUNTER),
+            builtin_counter(&status, "map_emitted"),
+        );
     }
     if args.json {
-        println!("{}", json(&status, start));
+        println!("{}", summary_json(&status, start));
     }
     Ok(())
 }
@@ -123,7 +126,7 @@ pub(super) fn run(args: &RunArgs, plan: &Plan, start: Instant) -> Result<()> {
 /// written to an unshared directory with the same path.
 fn check_outputs(output: &Path, plan: &Plan) -> Result<()> {
     let start = Instant::now();
-    for name in (0..plan.outputs()).map(|number| plan.names.of(number)) {
+    for name in (0..plan.output_count()).map(|number| plan.names.file_name(number)) {
         while !output.join(&name).is_file() {
             // Network file systems can take a while to show new files.
             if start.elapsed() > VISIBILITY_TIMEOUT {
@@ -150,12 +153,12 @@ impl Drop for Process {
     }
 }
 
-async fn in_processes(
+async fn run_in_processes(
     args: &RunArgs,
     description: &Description,
     cancel_requested: &Notify,
 ) -> Result<JobStatus> {
-    let work = work_folder(args);
+    let work = work_dir(args);
     let created = !work.is_dir();
     let config = CoordinatorConfig {
         directory: None,
@@ -169,7 +172,7 @@ async fn in_processes(
     let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u32);
     let count = args.workers.unwrap_or(cores);
     let processes: Result<Vec<_>> = (1..=count)
-        .map(|number| worker(&url, &work.join(format!("worker-{number}")), args))
+        .map(|number| spawn_worker(&url, &work.join(format!("worker-{number}")), args))
         .collect();
     let processes = processes?;
     let security = Security::default();
@@ -182,7 +185,7 @@ async fn in_processes(
     result
 }
 
-fn worker(url: &str, dir: &PathBuf, args: &RunArgs) -> Result<Process> {
+fn spawn_worker(url: &str, dir: &PathBuf, args: &RunArgs) -> Result<Process> {
     let binary = std::env::current_exe().context("cannot locate the kontiki executable")?;
     let memory = args.memory.to_string();
     let config =
@@ -191,7 +194,7 @@ fn worker(url: &str, dir: &PathBuf, args: &RunArgs) -> Result<Process> {
         .args(["mr", "worker", "--coordinator", url, "--memory", &memory, "--dir"])
         .arg(dir)
         .args(config)
-        .envs(args.access.for_children())
+        .envs(args.access.to_env())
         .args(["--parent", &std::process::id().to_string()])
         .stdin(Stdio::null())
         .stdout(Stdio::null())
@@ -210,7 +213,7 @@ async fn submit_and_wait(
     cancel_requested: &Notify,
     on_submitted: impl FnOnce(u64) -> std::io::Result<()>,
 ) -> Result<JobStatus> {
-    let client = Client::with(url, security)?;
+    let client = Client::with_security(url, security)?;
     let name = args.app.map_or_else(|| "streaming".to_owned(), |app| format!("{app:?}"));
     let options = SubmitOptions {
         name: name.to_lowercase(),
@@ -240,9 +243,9 @@ async fn submit_and_wait(
 
 /// Cancels the job of a killed run, so that a new run can reuse its output directory. Returns
 /// whether that job had already succeeded.
-pub(super) fn end_abandoned(args: &RunArgs, url: &str, job: u64) -> Result<bool> {
+pub(super) fn cancel_abandoned(args: &RunArgs, url: &str, job: u64) -> Result<bool> {
     let cancelled = async {
-        let client = Client::with(url, &args.access.client()?)?;
+        let client = Client::with_security(url, &args.access.client()?)?;
         match client.cancel(job).await {
             Ok(status) => Ok(status.state == 1),
             Err(ClientError::NoJob) => Ok(false),
@@ -272,7 +275,7 @@ async fn wait(client: &Client, job: u64, quiet: bool, total: u64) -> Result<JobS
             }
             Ok(status) => {
                 unreachable_since = None;
-                let line = progress(&status, total);
+                let line = format_progress(&status, total);
                 if !quiet && line != last_line {
                     // Progress output is best effort.
                     let _ = if is_terminal {
@@ -299,7 +302,7 @@ fn phases(status: &JobStatus) -> [Phase; 2] {
     [status.maps.unwrap_or_default(), status.reduces.unwrap_or_default()]
 }
 
-fn progress(status: &JobStatus, input_bytes: u64) -> String {
+fn format_progress(status: &JobStatus, input_bytes: u64) -> String {
     let [maps, reduces] = phases(status);
     format!(
         "map {}/{} of {input_bytes} bytes, reduce {}/{}",
@@ -307,13 +310,13 @@ fn progress(status: &JobStatus, input_bytes: u64) -> String {
     )
 }
 
-fn ours(status: &JobStatus, name: &str) -> i64 {
+fn builtin_counter(status: &JobStatus, name: &str) -> i64 {
     let mut counters = status.counters.iter();
     let matching = counters.find(|counter| counter.group == "kontiki" && counter.name == name);
     matching.map_or(0, |counter| counter.sum)
 }
 
-fn sentence(status: &JobStatus, start: Instant) -> String {
+fn format_summary(status: &JobStatus, start: Instant) -> String {
     let [maps, reduces] = phases(status);
     format!(
         "{} maps in {} attempts, {} reduces in {} attempts, in {:.2} s: {} bytes in {} lines; {} \
@@ -323,16 +326,17 @@ fn sentence(status: &JobStatus, start: Instant) -> String {
         reduces.total,
         reduces.started,
         start.elapsed().as_secs_f64(),
-        ours(status, "map_input_bytes"),
-        ours(status, "map_input_records"),
-        ours(status, "map_emitted"),
-        ours(status, "map_records"),
-        ours(status, "map_stored_bytes"),
-        ours(status, "map_output_records") + ours(status, "reduce_output_records"),
+        builtin_counter(status, "map_input_bytes"),
+        builtin_counter(status, "map_input_records"),
+        builtin_counter(status, "map_emitted"),
+        builtin_counter(status, "map_records"),
+        builtin_counter(status, "map_stored_bytes"),
+        builtin_counter(status, "map_output_records")
+            + builtin_counter(status, "reduce_output_records"),
     )
 }
 
-fn json(status: &JobStatus, start: Instant) -> serde_json::Value {
+fn summary_json(status: &JobStatus, start: Instant) -> serde_json::Value {
     let counters: Vec<serde_json::Value> = status
         .counters
         .iter()

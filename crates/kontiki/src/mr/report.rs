@@ -3,7 +3,7 @@
 use std::io::Write;
 
 use kontiki_mapreduce::local::Summary;
-use kontiki_mapreduce::streaming::OURS;
+use kontiki_mapreduce::streaming::COUNTER_GROUP;
 
 /// A job's task counts and duration.
 #[derive(Clone, Copy)]
@@ -14,12 +14,12 @@ pub(super) struct RunTotals {
 }
 
 /// Returns the user-defined counters.
-pub(super) fn users(summary: &Summary) -> impl Iterator<Item = (&str, &str, i64)> {
-    summary.counters.iter().filter(|(group, ..)| *group != OURS)
+pub(super) fn user_counters(summary: &Summary) -> impl Iterator<Item = (&str, &str, i64)> {
+    summary.counters.iter().filter(|(group, ..)| *group != COUNTER_GROUP)
 }
 
 /// Prints a hint if no mapper output line contained the separator, which suggests a forgotten tab.
-pub(super) fn hint_at_separator(unsplit: i64, emitted: i64) {
+pub(super) fn print_separator_hint(unsplit: i64, emitted: i64) {
     if unsplit > 0 && unsplit == emitted {
         eprintln!(
             "hint: no mapper output line contains a tab, so each whole line is a key: write KEY \
@@ -29,7 +29,7 @@ pub(super) fn hint_at_separator(unsplit: i64, emitted: i64) {
 }
 
 /// Returns a one-line summary of the job.
-pub(super) fn sentence(summary: &Summary, totals: RunTotals) -> String {
+pub(super) fn format_summary(summary: &Summary, totals: RunTotals) -> String {
     let mut text = Vec::new();
     let map = &summary.map;
     let reduce = &summary.reduce;
@@ -59,8 +59,8 @@ pub(super) fn sentence(summary: &Summary, totals: RunTotals) -> String {
 }
 
 /// Returns the summary as JSON.
-pub(super) fn json(summary: &Summary, totals: RunTotals) -> serde_json::Value {
-    let counters: Vec<serde_json::Value> = users(summary)
+pub(super) fn summary_json(summary: &Summary, totals: RunTotals) -> serde_json::Value {
+    let counters: Vec<serde_json::Value> = user_counters(summary)
         .map(|(group, name, sum)| serde_json::json!({"group": group, "name": name, "sum": sum}))
         .collect();
     let (map, reduce) = (&summary.map, &summary.reduce);

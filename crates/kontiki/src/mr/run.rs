@@ -10,7 +10,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail};
 use kontiki_mapreduce::apps::sample;
-use kontiki_mapreduce::input::{InputFile, MapTask, first_without_utf8, list, plan, read_old_text};
+use kontiki_mapreduce::input::{
+    InputFile, MapTask, enable_legacy_text, first_without_utf8, list, plan,
+};
 use kontiki_mapreduce::job::registry::Jobs;
 use kontiki_mapreduce::job::spec::{Application, REDUCES};
 use kontiki_mapreduce::local::{self, LocalJob, Progress, Summary};
@@ -18,18 +20,18 @@ use kontiki_mapreduce::output::destination::Destination;
 use kontiki_mapreduce::storage::objects::is_url;
 use kontiki_mapreduce::storage::store::{self, is_store};
 use kontiki_mapreduce::streaming::{
-    Commands, Fields, LOGS, ORDER, OURS, Order, Partitioning, RAW_LINES, ROWS, ShippedFile,
-    TIME_LIMIT, UNCUT, check_command,
+    COUNTER_GROUP, Commands, Fields, LOGS, ORDER, Order, Partitioning, RAW_LINES, ROWS,
+    ShippedFile, TIME_LIMIT, UNSPLIT_LINES_COUNTER, check_command,
 };
-use kontiki_mapreduce::table::keep_rows;
-use kontiki_mapreduce::task::{MEMORY_BYTES_MIN, Program, commit, make_folder};
+use kontiki_mapreduce::table::align_to_rows;
+use kontiki_mapreduce::task::{MEMORY_BYTES_MIN, Program, commit, create_dir_synced};
 
 use super::front_end::JobStats;
-use super::interrupt::{GRACE, Interrupt};
-use super::output_lock::{self, Claim};
-use super::plan::{Plan, work_folder};
+use super::interrupt::{GRACE_PERIOD, Interrupt};
+use super::output_lock::{self, OutputLock};
+use super::plan::{Plan, work_dir};
 use super::progress::Reporter;
-use super::report::{RunTotals, hint_at_separator, json, sentence, users};
+use super::report::{RunTotals, format_summary, print_separator_hint, summary_json, user_counters};
 use super::{App, RunArgs, tables};
 
 pub(super) fn run(args: &RunArgs) -> Result<()> {
@@ -37,16 +39,16 @@ pub(super) fn run(args: &RunArgs) -> Result<()> {
     let mut plan = prepare(args)?;
     let program = Jobs::new().program(&plan.application)?;
     let is_dir = !is_url(args.output.as_os_str().as_bytes());
-    let created = is_dir && make_output(&args.output)?;
-    if is_dir && plan.claim.is_none() {
-        plan.claim = Claim::take(&args.output)?;
+    let created = is_dir && create_output_dir(&args.output)?;
+    if is_dir && plan.lock.is_none() {
+        plan.lock = OutputLock::acquire(&args.output)?;
     }
     let result = if args.sequential {
-        sequential(args, &plan, &*program, created)
+        run_sequential(args, &plan, &*program, created)
     } else if args.processes || args.coordinator.is_some() {
         super::remote::run(args, &plan, start)
     } else {
-        local(args, &plan, &program, start)
+        run_local(args, &plan, &program, start)
     };
     if result.is_ok() && !args.quiet && !is_store(args.output.as_os_str().as_bytes()) {
         eprintln!("`kontiki mr cat {}` prints the output", args.output.display());
@@ -76,7 +78,7 @@ fn prepare(args: &RunArgs) -> Result<Plan> {
         }
         reduces = 1;
     }
-    let query = tables::question(args)?;
+    let query = tables::parse_query(args)?;
     if query.is_some() {
         // Default to a single file, sorted by group.
         reduces = args.reduces.unwrap_or(1);
@@ -111,7 +113,7 @@ fn prepare(args: &RunArgs) -> Result<Plan> {
     let mut files = list(&inputs)?;
     let reads_lines = args.mapper.is_some() && !args.streaming.raw_lines;
     if args.encoding.is_some() || reads_lines || query.is_some() {
-        read_old_text(&mut files, args.encoding.is_some())?;
+        enable_legacy_text(&mut files, args.encoding.is_some())?;
     }
     args.front_end.as_ref().map_or(Ok(()), |job| job.check(&files))?;
     if matches!(args.app, Some(App::Wc | App::Indexer | App::Top))
@@ -125,19 +127,19 @@ fn prepare(args: &RunArgs) -> Result<Plan> {
     }
     let mut tasks = plan(&files, args.split_size);
     let application = match &query {
-        Some(query) => tables::application(&args.table, query, &files, &mut tasks, reduces)?,
+        Some(query) => tables::plan_query(&args.table, query, &files, &mut tasks, reduces)?,
         None => {
             match args.table.rows() {
                 Some(rows) => rows.plan(&files, &mut tasks)?,
-                None if args.mapper.is_some() => keep_rows(&mut tasks)?,
+                None if args.mapper.is_some() => align_to_rows(&mut tasks)?,
                 None => {}
             }
-            application(args, &files, &tasks, reduces)?
+            build_application(args, &files, &tasks, reduces)?
         }
     };
-    let _views = store::keep(&tasks, true);
+    let _views = store::keep_views_alive(&tasks, true);
     let (names, output) = (args.output_names.into(), args.output.clone());
-    Ok(Plan { files, tasks, reduces, application, claim: lock, names, output, _views })
+    Ok(Plan { files, tasks, reduces, application, lock, names, output, _views })
 }
 
 /// Validates a streaming job's commands, and returns its number of reduce tasks.
@@ -156,14 +158,14 @@ fn check_commands(args: &RunArgs, reduces: u32) -> Result<u32> {
     for command in [args.mapper.as_deref(), args.combiner.as_deref(), reducer].into_iter().flatten()
     {
         let first = command.split_whitespace().next().unwrap_or_default();
-        if !files.iter().any(|file| file.is_meant_by(first)) {
+        if !files.iter().any(|file| file.is_run_by(first)) {
             check_command(command).map_err(|error| anyhow!(error))?;
         }
     }
     Ok(if maps_only { 0 } else { reduces })
 }
 
-fn commands(args: &RunArgs) -> Result<Commands> {
+fn build_commands(args: &RunArgs) -> Result<Commands> {
     let streaming = &args.streaming;
     let mut fields = Fields { key_fields: streaming.key_fields, ..Fields::default() };
     if let Some(separator) = &streaming.map_output_separator {
@@ -218,7 +220,7 @@ fn commands(args: &RunArgs) -> Result<Commands> {
     })
 }
 
-fn application(
+fn build_application(
     args: &RunArgs,
     files: &[InputFile],
     tasks: &[MapTask],
@@ -238,31 +240,31 @@ fn application(
         // Table jobs do not get here: they are planned in `tables`.
         _ => Application::Streaming(match &args.front_end {
             Some(job) => job.commands().clone(),
-            None => commands(args)?,
+            None => build_commands(args)?,
         }),
     })
 }
 
 /// Checks that the output is empty, after removing any leftovers of a killed run. If that run's
 /// remote job went on to succeed, its output is a result, and is kept.
-fn check_output(args: &RunArgs) -> Result<Option<Claim>> {
+fn check_output(args: &RunArgs) -> Result<Option<OutputLock>> {
     let output = args.output.as_path();
     let context = || format!("the output {}", output.display());
-    let destination = Destination::of(output).with_context(context)?;
+    let destination = Destination::parse(output).with_context(context)?;
     let is_dir = matches!(destination, Destination::Folder(_));
-    let mut lock = if is_dir { Claim::inherit(output)? } else { None };
-    let job = lock.as_ref().and_then(Claim::job);
+    let mut lock = if is_dir { OutputLock::acquire_stale(output)? } else { None };
+    let job = lock.as_ref().and_then(OutputLock::job);
     if let Some((url, job)) = job
-        && super::remote::end_abandoned(args, &url, job)?
+        && super::remote::cancel_abandoned(args, &url, job)?
     {
-        output_lock::retire(&output.join("_work"))?;
+        output_lock::rename_and_remove(&output.join("_work"))?;
         lock = None;
     }
     if let Some(lock) = &lock {
         lock.clear()?;
     }
     let is_empty = match &lock {
-        Some(lock) => lock.is_alone().with_context(context)?,
+        Some(lock) => lock.is_only_entry().with_context(context)?,
         None => destination.is_empty().with_context(context)?,
     };
     if !is_empty {
@@ -275,16 +277,16 @@ fn check_output(args: &RunArgs) -> Result<Option<Claim>> {
 }
 
 /// Creates the output directory durably. Returns `false` if it already existed.
-fn make_output(output: &Path) -> Result<bool> {
+fn create_output_dir(output: &Path) -> Result<bool> {
     if output.is_dir() {
         return Ok(false);
     }
-    let result = make_folder(output);
+    let result = create_dir_synced(output);
     result.with_context(|| format!("cannot create the output directory {}", output.display()))?;
     Ok(true)
 }
 
-fn sequential(args: &RunArgs, plan: &Plan, program: &dyn Program, created: bool) -> Result<()> {
+fn run_sequential(args: &RunArgs, plan: &Plan, program: &dyn Program, created: bool) -> Result<()> {
     if is_url(args.output.as_os_str().as_bytes()) {
         bail!("--sequential can only write to a directory, not to {}", args.output.display());
     }
@@ -312,11 +314,16 @@ fn sequential(args: &RunArgs, plan: &Plan, program: &dyn Program, created: bool)
         let _ = fs::remove_file(&temporary);
     }
     committed?;
-    plan.complete()
+    plan.mark_complete()
 }
 
-fn local(args: &RunArgs, plan: &Plan, program: &Arc<dyn Program>, start: Instant) -> Result<()> {
-    let work = work_folder(args);
+fn run_local(
+    args: &RunArgs,
+    plan: &Plan,
+    program: &Arc<dyn Program>,
+    start: Instant,
+) -> Result<()> {
+    let work = work_dir(args);
     let created_work_dir = !work.is_dir();
     // Intermediate data may be in the shared temporary directory, so only the owner gets access.
     let result = work.parent().map_or(Ok(()), fs::create_dir_all);
@@ -337,7 +344,8 @@ fn local(args: &RunArgs, plan: &Plan, program: &Arc<dyn Program>, start: Instant
     let total: u64 = plan.tasks.iter().map(MapTask::bytes).sum();
     let progress = Arc::new(Progress::default());
     let cancelled = Arc::clone(&progress);
-    let interrupt = Interrupt::listen(GRACE, move || cancelled.cancelled.store(true, Relaxed))?;
+    let interrupt =
+        Interrupt::listen(GRACE_PERIOD, move || cancelled.cancelled.store(true, Relaxed))?;
     let reporter = Reporter::new(&progress, plan.tasks.len() as u64, plan.reduces, total);
     let outcome = std::thread::scope(|scope| {
         if !args.quiet {
@@ -348,17 +356,17 @@ fn local(args: &RunArgs, plan: &Plan, program: &Arc<dyn Program>, start: Instant
         outcome
     });
     let outcome = outcome.map_err(anyhow::Error::from).and_then(|summary| {
-        keep_skipped(&summary, &Destination::of(&args.output)?)?;
-        plan.complete()?;
+        save_skipped_records(&summary, &Destination::parse(&args.output)?)?;
+        plan.mark_complete()?;
         Ok(summary)
     });
     if !args.keep_work {
-        clear(&work, created_work_dir);
+        clean_work_dir(&work, created_work_dir);
     }
     let summary = match outcome {
         Ok(summary) => summary,
         Err(error) => {
-            Destination::of(&args.output)?.remove_named(plan.outputs(), plan.names);
+            Destination::parse(&args.output)?.remove_named(plan.output_count(), plan.names);
             return Err(interrupt.caught().map_or(error, anyhow::Error::from));
         }
     };
@@ -368,20 +376,23 @@ fn local(args: &RunArgs, plan: &Plan, program: &Arc<dyn Program>, start: Instant
     let (maps, reduces) = (plan.tasks.len(), plan.reduces);
     let totals = RunTotals { maps, reduces, seconds: start.elapsed().as_secs_f64() };
     if !args.quiet {
-        eprintln!("{}", sentence(&summary, totals));
-        for (group, name, sum) in users(&summary) {
+        eprintln!("{}", format_summary(&summary, totals));
+        for (group, name, sum) in user_counters(&summary) {
             eprintln!("counter {group} {name} {sum}");
         }
-        hint_at_separator(summary.counters.get(OURS, UNCUT), summary.map.emitted as i64);
+        print_separator_hint(
+            summary.counters.get(COUNTER_GROUP, UNSPLIT_LINES_COUNTER),
+            summary.map.emitted as i64,
+        );
     }
     if args.json {
-        println!("{}", json(&summary, totals));
+        println!("{}", summary_json(&summary, totals));
     }
     Ok(())
 }
 
 /// Adds the files of skipped records to the output.
-fn keep_skipped(summary: &Summary, destination: &Destination) -> Result<()> {
+fn save_skipped_records(summary: &Summary, destination: &Destination) -> Result<()> {
     for file in &summary.skipped {
         if let Some(name) = file.file_name() {
             let added = destination.add(file, &name.to_string_lossy());
@@ -393,7 +404,7 @@ fn keep_skipped(summary: &Summary, destination: &Destination) -> Result<()> {
 
 /// Removes this job's files from the work directory, and the directory itself if this run created
 /// it.
-fn clear(work: &PathBuf, created: bool) {
+fn clean_work_dir(work: &PathBuf, created: bool) {
     if created {
         // Best effort: leftovers do not affect the output.
         let _ = local::clear(work);

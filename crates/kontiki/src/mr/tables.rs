@@ -4,7 +4,9 @@ use anyhow::{Result, bail};
 use clap::{Args, ValueEnum};
 use kontiki_mapreduce::input::{InputFile, MapTask};
 use kontiki_mapreduce::job::spec::Application;
-use kontiki_mapreduce::table::{Answer, Format, Function, Hints, Mark, Question, RowLines};
+use kontiki_mapreduce::table::{
+    DecimalMark, Format, Function, Query, QueryJob, RowLines, TableOptions,
+};
 
 use super::{App, RunArgs};
 
@@ -79,17 +81,17 @@ impl App {
 }
 
 impl TableArgs {
-    fn hints(&self) -> Hints {
+    fn hints(&self) -> TableOptions {
         let format = self.format.map(|format| match format {
             FormatArg::Csv => Format::Csv,
             FormatArg::Tsv => Format::Tsv,
             FormatArg::Jsonl => Format::Jsonl,
         });
         let decimal = self.decimal.map(|mark| match mark {
-            MarkArg::Point => Mark::Point,
-            MarkArg::Comma => Mark::Comma,
+            MarkArg::Point => DecimalMark::Point,
+            MarkArg::Comma => DecimalMark::Comma,
         });
-        Hints {
+        TableOptions {
             format,
             has_no_header: self.no_header,
             decimal,
@@ -107,13 +109,13 @@ impl TableArgs {
 }
 
 /// Returns the aggregation query, or `None` if this is not a table job.
-pub(super) fn question(args: &RunArgs) -> Result<Option<Question>> {
+pub(super) fn parse_query(args: &RunArgs) -> Result<Option<Query>> {
     let table = &args.table;
     let Some(function) = args.app.and_then(App::function) else {
         if !table.by.is_empty() || table.of.is_some() {
             bail!("--by and --of are only valid for sum, count, avg, min and max");
         }
-        if table.hints() != Hints::default() && table.rows().is_none() {
+        if table.hints() != TableOptions::default() && table.rows().is_none() {
             bail!("table options require sum, count, avg, min, max, --columns or --json-rows");
         }
         return Ok(None);
@@ -124,16 +126,16 @@ pub(super) fn question(args: &RunArgs) -> Result<Option<Question>> {
     if args.skip_bad_records {
         bail!("--skip-bad-records is not supported for tables");
     }
-    Ok(Some(Question { function, by: table.by.clone(), of: table.of.clone() }))
+    Ok(Some(Query { function, by: table.by.clone(), of: table.of.clone() }))
 }
 
 /// Inspects the files, and plans the job for an aggregation query.
-pub(super) fn application(
+pub(super) fn plan_query(
     args: &TableArgs,
-    query: &Question,
+    query: &Query,
     files: &[InputFile],
     tasks: &mut [MapTask],
     reduces: u32,
 ) -> Result<Application> {
-    Ok(Application::Table(Box::new(Answer::plan(query, &args.hints(), files, tasks, reduces)?)))
+    Ok(Application::Table(Box::new(QueryJob::plan(query, &args.hints(), files, tasks, reduces)?)))
 }

@@ -1,7 +1,7 @@
 //! Per-database key counts and flushes within an apply batch.
 
 use bytes::Bytes;
-use kontiki_commands::command::LASTING;
+use kontiki_commands::command::SYSTEM_KEYS;
 use kontiki_commands::{Access, AccessMut, Record};
 use kontiki_types::{PAGE_MARK, SYSTEM_DATABASE, Slot, split_key};
 use kontiki_values::position::ScanPosition;
@@ -10,13 +10,13 @@ use kontiki_values::{Store, layout};
 use super::{Batch, dirty_keys};
 use crate::MachineError;
 use crate::state::database_keys::DatabaseKeys;
-use crate::state::overlay::{Merged, each_row};
+use crate::state::overlay::{Merged, for_each_row};
 use crate::state::scan::LiveRows;
 
 impl<S: Store> Batch<'_, S> {
     /// Adjusts the key count and expiring-key count of the database of `key`. Database 0 has no
     /// counters.
-    pub(crate) fn count_key(
+    pub(crate) fn update_key_counts(
         &mut self,
         (slot, incarnation): (Slot, u64),
         key: &[u8],
@@ -45,16 +45,16 @@ impl<S: Store> Batch<'_, S> {
     }
 
     /// Returns whether a database is selected and other databases also have keys.
-    pub(crate) fn is_one_of_several(&self) -> bool {
+    pub(crate) fn other_databases_have_keys(&self) -> bool {
         let selected = self.database.get().is_some();
         let system_key_count =
-            || LASTING.iter().filter(|key| self.get(key).is_some()).count() as u64;
+            || SYSTEM_KEYS.iter().filter(|key| self.get(key).is_some()).count() as u64;
         selected && self.len() + system_key_count() < self.tables.slots.keys()
     }
 
     /// Returns the system keys, which survive a flush.
     pub(super) fn system_keys(&self) -> Vec<(&'static Bytes, Record)> {
-        LASTING.into_iter().filter_map(|key| Some((key, self.get(key)?))).collect()
+        SYSTEM_KEYS.into_iter().filter_map(|key| Some((key, self.get(key)?))).collect()
     }
 
     /// Restores the system keys after a flush.
@@ -70,20 +70,20 @@ impl<S: Store> Batch<'_, S> {
     /// incarnations.
     pub(super) fn flush_slot(&mut self, slot: Slot) {
         if self.tables.slots.can_flush(slot) {
-            dirty_keys::clear_tracked(self, slot);
+            dirty_keys::mark_flushed(self, slot);
             return self.tables.slots.flush(slot);
         }
         let selected = self.database.get();
         for database in 0..=SYSTEM_DATABASE {
             self.database.set(Some(database));
-            self.delete_each(Some(&[slot]));
+            self.delete_keys_individually(Some(&[slot]));
         }
         self.database.set(selected);
     }
 
     /// Deletes the keys of the selected database one by one, restricted to the sorted slots in
     /// `only` if given.
-    pub(crate) fn delete_each(&mut self, only: Option<&[Slot]>) {
+    pub(crate) fn delete_keys_individually(&mut self, only: Option<&[Slot]>) {
         let selected = self.database.get().unwrap_or(0);
         let key_count = usize::try_from(self.tables.slots.keys()).unwrap_or(usize::MAX);
         // Clients cannot name reserved keys, so this one can represent the whole keyspace.
@@ -94,7 +94,7 @@ impl<S: Store> Batch<'_, S> {
             split_key(key).0 == selected
                 && only.is_none_or(|only| only.binary_search(&slot).is_ok())
         };
-        let mut live = LiveRows::from(ScanPosition::START, &self.tables.slots).of_keys();
+        let mut live = LiveRows::from(ScanPosition::START, &self.tables.slots).without_pages();
         let mut keys = Vec::new();
         loop {
             let merged = Merged { store: self.store, overlay: self.overlay };
@@ -109,14 +109,14 @@ impl<S: Store> Batch<'_, S> {
     }
 
     /// Deletes the per-database counters of dead slot incarnations.
-    pub(crate) fn forget_counts(&mut self) {
+    pub(crate) fn drop_dead_counts(&mut self) {
         if !self.tables.slots.has_databases {
             return;
         }
         let merged = Merged { store: self.store, overlay: self.overlay };
         let mut dead_keys = Vec::new();
         let (from, to) = layout::all_database_keys();
-        let result = each_row(&merged, from, &to, |row_key, _| {
+        let result = for_each_row(&merged, from, &to, |row_key, _| {
             let (slot, incarnation, _) = layout::read_database_keys(row_key)?;
             if incarnation < self.tables.slots.get(slot).incarnation {
                 dead_keys.push(row_key.clone());

@@ -8,15 +8,15 @@ use kontiki_values::{Row, Store};
 
 use super::Batch;
 use crate::MachineError;
-use crate::state::overlay::{Merged, each_row};
+use crate::state::overlay::{Merged, for_each_row};
 use crate::state::slots::SlotState;
 
 /// Marks a key as dirty, if its slot is tracked. Must be called before the row changes.
-pub(super) fn note_change<S: Store>(batch: &mut Batch<'_, S>, slot: Slot, key: &[u8]) {
+pub(super) fn mark_dirty<S: Store>(batch: &mut Batch<'_, S>, slot: Slot, key: &[u8]) {
     if batch.is_tracked(slot) {
         let index = Bytes::copy_from_slice(&batch.index.0.to_be_bytes());
         batch.overlay.put(layout::changed(slot, key), index);
-        if batch.export_cache.has(slot) {
+        if batch.export_cache.contains(slot) {
             let merged = Merged { store: batch.store, overlay: batch.overlay };
             let mut read_error = None;
             let row = |row_key: &[u8]| {
@@ -27,30 +27,32 @@ pub(super) fn note_change<S: Store>(batch: &mut Batch<'_, S>, slot: Slot, key: &
                 row.map(Row::into_bytes)
             };
             let incarnation = batch.tables.slots.get(slot).incarnation;
-            batch.export_cache.key_changes(slot, incarnation, key, batch.index, row);
+            batch.export_cache.record_change(slot, incarnation, key, batch.index, row);
             batch.check(read_error.map_or(Ok(()), Err));
         }
     }
 }
 
 /// Records that a slot is being flushed, if it is tracked.
-pub(super) fn clear_tracked<S: Store>(batch: &mut Batch<'_, S>, slot: Slot) {
+pub(super) fn mark_flushed<S: Store>(batch: &mut Batch<'_, S>, slot: Slot) {
     if batch.is_tracked(slot) {
         let index = Bytes::copy_from_slice(&batch.index.0.to_be_bytes());
         batch.overlay.put(Bytes::copy_from_slice(&layout::cleared(slot)), index);
-        batch.export_cache.slot_empties(slot, batch.index);
+        batch.export_cache.record_flush(slot, batch.index);
     }
 }
 
 /// Reinserts the expiries of staged rows after the expiry index has started a new generation.
-pub(super) fn redo_due<S: Store>(batch: &mut Batch<'_, S>) -> Result<(), MachineError> {
+pub(super) fn reindex_staged_expiries<S: Store>(
+    batch: &mut Batch<'_, S>,
+) -> Result<(), MachineError> {
     let merged = Merged { store: batch.store, overlay: batch.overlay };
     let mut expiries = Vec::new();
     let (from, to) = layout::all_staged();
-    each_row(&merged, from, &to, |_, row| {
+    for_each_row(&merged, from, &to, |_, row| {
         let (slot, state) = SlotState::decode(&mut Cursor::new(row))?;
         let (from, to) = layout::data_of(slot, state.incarnation);
-        each_row(&merged, from, &to, |key, row| {
+        for_each_row(&merged, from, &to, |key, row| {
             if let Some(expiry) = read_header(row)?.expires {
                 let (_, incarnation, key) = layout::read_data_key(key)?;
                 expiries.push((expiry, slot, incarnation, key));
@@ -59,7 +61,7 @@ pub(super) fn redo_due<S: Store>(batch: &mut Batch<'_, S>) -> Result<(), Machine
         })
     })?;
     for (expiry, slot, incarnation, key) in expiries {
-        batch.put_due_row(expiry, slot, incarnation, &key);
+        batch.put_expiry_row(expiry, slot, incarnation, &key);
     }
     Ok(())
 }

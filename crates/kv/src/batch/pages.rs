@@ -9,10 +9,10 @@
 use bytes::Bytes;
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{LogTime, Slot};
-use kontiki_values::collection::pages::Home;
-use kontiki_values::layout::{self, DueKey, Header, behind};
+use kontiki_values::collection::pages::PageLocation;
+use kontiki_values::layout::{self, ExpiryKey, Header, successor};
 use kontiki_values::page_key::PageKey;
-use kontiki_values::value::WithPages;
+use kontiki_values::value::PagedValue;
 use kontiki_values::{Kind, Row, Store, Value};
 
 use super::{Batch, dirty_keys};
@@ -20,7 +20,7 @@ use crate::MachineError;
 use crate::state::overlay::{Merged, Rows};
 
 /// The page number of a generation's tombstone. No tree node uses it.
-const END: u64 = u64::MAX;
+const TOMBSTONE_PAGE: u64 = u64::MAX;
 
 /// The resume position of page collection: the tombstone and slot incarnation, and the row key
 /// after the last deleted page.
@@ -36,9 +36,9 @@ impl<S: Store> Batch<'_, S> {
         &mut self,
         (slot, row_key): (Slot, &[u8]),
         value: Value,
-        old_home: Option<Home>,
+        old_home: Option<PageLocation>,
         version: u64,
-    ) -> WithPages {
+    ) -> PagedValue {
         let mut changes = Vec::new();
         // A migrating slot must track every dirty page, so its writes are not deferred.
         let may_defer = !self.is_tracked(slot);
@@ -46,20 +46,20 @@ impl<S: Store> Batch<'_, S> {
             changes.push((page, change));
         });
         for (page, change) in changes {
-            let generation = paged.home.map_or(0, |home| home.life);
+            let generation = paged.location.map_or(0, |home| home.generation);
             self.put_page(
-                PageKey { slot, life: generation, page },
+                PageKey { slot, generation, page },
                 change.node.map(Row::Page),
                 change.is_new,
             );
         }
-        self.leave_pages((slot, row_key), old_home, paged.home);
+        self.tombstone_pages((slot, row_key), old_home, paged.location);
         paged
     }
 
     fn put_page(&mut self, page: PageKey, row: Option<Row>, is_new: bool) {
         if !injected(InjectedBug::PageUntracked) {
-            dirty_keys::note_change(self, page.slot, &page.to_bytes());
+            dirty_keys::mark_dirty(self, page.slot, &page.to_bytes());
         }
         let incarnation = self.tables.slots.get(page.slot).incarnation;
         let row_key = Bytes::copy_from_slice(&layout::page(page, incarnation));
@@ -78,25 +78,26 @@ impl<S: Store> Batch<'_, S> {
 
     /// Writes a tombstone for the page generation `old`, unless the collection under `row_key`
     /// still uses it in `new`.
-    pub(super) fn leave_pages(
+    pub(super) fn tombstone_pages(
         &mut self,
         (slot, row_key): (Slot, &[u8]),
-        old: Option<Home>,
-        new: Option<Home>,
+        old: Option<PageLocation>,
+        new: Option<PageLocation>,
     ) {
-        let is_replaced = |home: &Home| new.is_none_or(|new| new.life != home.life);
-        let Some(Home { life: generation, .. }) = old.filter(is_replaced) else { return };
+        let is_replaced =
+            |home: &PageLocation| new.is_none_or(|new| new.generation != home.generation);
+        let Some(PageLocation { generation, .. }) = old.filter(is_replaced) else { return };
         if injected(InjectedBug::PagesStay) {
             return;
         }
         let result = self.overlay.write_pages(row_key);
         self.check(result);
-        let tombstone = PageKey { slot, life: generation, page: END };
+        let tombstone = PageKey { slot, generation, page: TOMBSTONE_PAGE };
         let due = self.tables.log_time.max(LogTime(1));
-        let header = Header { kind: Kind::String, expires: Some(due), version: 0, home: None };
+        let header = Header { kind: Kind::String, expires: Some(due), version: 0, location: None };
         self.put_page(tombstone, Some(layout::data_row(header, &[]).into()), true);
         let incarnation = self.tables.slots.get(slot).incarnation;
-        self.put_due(due, slot, incarnation, &tombstone.to_bytes());
+        self.put_expiry(due, slot, incarnation, &tombstone.to_bytes());
         *self.next_due = due.0.min(*self.next_due);
     }
 
@@ -104,7 +105,7 @@ impl<S: Store> Batch<'_, S> {
     /// `limit` means that none remain and the tombstone is deleted too.
     pub(crate) fn collect_pages(
         &mut self,
-        due: &DueKey,
+        due: &ExpiryKey,
         limit: usize,
     ) -> Result<usize, MachineError> {
         let Some(tombstone) = PageKey::read(&due.key) else { return Ok(0) };
@@ -113,10 +114,10 @@ impl<S: Store> Batch<'_, S> {
         } else {
             limit
         };
-        let PageKey { slot, life: generation, .. } = tombstone;
+        let PageKey { slot, generation, .. } = tombstone;
         let (first, to) = layout::pages_of(slot, due.incarnation, generation);
         let cursor_id = (tombstone, due.incarnation);
-        let cursor = self.collected.take().filter(|(id, _)| *id == cursor_id);
+        let cursor = self.page_gc_cursor.take().filter(|(id, _)| *id == cursor_id);
         let mut from = cursor.map_or(first, |(_, row_key)| row_key);
         let mut dead = Vec::new();
         while dead.len() < limit {
@@ -128,21 +129,21 @@ impl<S: Store> Batch<'_, S> {
                 // The range may include pages of another collection.
                 dead.extend(
                     PageKey::read(&key)
-                        .filter(|page| page.life == generation && *page != tombstone),
+                        .filter(|page| page.generation == generation && *page != tombstone),
                 );
             }
             match rows.last() {
-                Some((last, _)) if rows.len() == remaining => from = behind(last),
+                Some((last, _)) if rows.len() == remaining => from = successor(last),
                 _ => break,
             }
         }
         let count = dead.len();
         dead.into_iter().for_each(|page| self.put_page(page, None, false));
         if count < limit {
-            self.remove_due(Some(LogTime(due.due)), slot, due.incarnation, &due.key);
+            self.remove_expiry(Some(LogTime(due.expires_at)), slot, due.incarnation, &due.key);
             self.put_page(tombstone, None, false);
         } else {
-            *self.collected = Some((cursor_id, from));
+            *self.page_gc_cursor = Some((cursor_id, from));
         }
         Ok(count)
     }

@@ -15,21 +15,21 @@ use crate::state::script_rows::{self, LOADED};
 const EVALUATED_MAX: u64 = 500;
 
 /// The ring position whose row stores the total count of evaluated scripts.
-const COUNT: u16 = u16::MAX;
+const COUNTER_POSITION: u16 = u16::MAX;
 
 impl<S: Store> Batch<'_, S> {
     pub(super) fn script_row(&self, sha1: &[u8]) -> Option<Row> {
-        self.row_apart(&layout::script(sha1))
+        self.auxiliary_row(&layout::script(sha1))
     }
 
-    fn row_apart(&self, key: &[u8]) -> Option<Row> {
+    fn auxiliary_row(&self, key: &[u8]) -> Option<Row> {
         self.check(Merged { store: self.store, overlay: self.overlay }.get(key)).flatten()
     }
 }
 
 pub(super) use script_rows::text;
 
-pub(super) fn keep<S: Store>(batch: &mut Batch<'_, S>, text: &Bytes, is_loaded: bool) {
+pub(super) fn insert<S: Store>(batch: &mut Batch<'_, S>, text: &Bytes, is_loaded: bool) {
     let sha1 = Bytes::from(sha1_hex(text));
     let existing = batch.script_row(&sha1).map(Row::into_bytes);
     if existing.is_some_and(|row| !is_loaded || row.first() == Some(&LOADED)) {
@@ -40,10 +40,10 @@ pub(super) fn keep<S: Store>(batch: &mut Batch<'_, S>, text: &Bytes, is_loaded: 
         return;
     }
     // Take the next position in the ring, and evict its script unless that has been loaded since.
-    let count = batch.row_apart(&layout::evaluated(COUNT)).map(Row::into_bytes);
+    let count = batch.auxiliary_row(&layout::eval_ring_key(COUNTER_POSITION)).map(Row::into_bytes);
     let count = count.and_then(|row| row[..].try_into().ok()).map_or(0, u64::from_be_bytes);
-    let ring_key = layout::evaluated((count % EVALUATED_MAX) as u16);
-    if let Some(oldest) = batch.row_apart(&ring_key).map(Row::into_bytes)
+    let ring_key = layout::eval_ring_key((count % EVALUATED_MAX) as u16);
+    if let Some(oldest) = batch.auxiliary_row(&ring_key).map(Row::into_bytes)
         && oldest != sha1
         && batch.script_row(&oldest).is_some_and(|row| row.into_bytes().first() != Some(&LOADED))
     {
@@ -51,10 +51,10 @@ pub(super) fn keep<S: Store>(batch: &mut Batch<'_, S>, text: &Bytes, is_loaded: 
     }
     batch.overlay.put(ring_key, sha1);
     let count = Bytes::copy_from_slice(&(count + 1).to_be_bytes());
-    batch.overlay.put(layout::evaluated(COUNT), count);
+    batch.overlay.put(layout::eval_ring_key(COUNTER_POSITION), count);
 }
 
-pub(super) fn forget<S: Store>(batch: &mut Batch<'_, S>) {
+pub(super) fn flush<S: Store>(batch: &mut Batch<'_, S>) {
     let (from, to) = layout::scripts();
     let rows = Merged { store: batch.store, overlay: batch.overlay }.range(&from, &to, usize::MAX);
     for (key, _) in batch.check(rows).unwrap_or_default() {

@@ -35,7 +35,7 @@ pub(super) struct EntryProgress {
     /// The stored checkpoint: an entry's index and its number of completed commands.
     stored: Option<(Index, u64)>,
     /// The value of `Overlay::bytes_put` at which the overlay is measured again.
-    weigh_at: u64,
+    measure_at: u64,
 }
 
 impl EntryProgress {
@@ -48,7 +48,7 @@ impl EntryProgress {
 
     /// Returns the number of commands of this entry that are already committed, or `None` if it has
     /// no checkpoint.
-    pub(super) fn resumes(&self, index: Index) -> Option<u64> {
+    pub(super) fn completed_commands(&self, index: Index) -> Option<u64> {
         self.stored.filter(|(entry, _)| *entry == index).map(|(_, completed)| completed)
     }
 }
@@ -60,7 +60,7 @@ impl<S: Store> Machine<S> {
         watched: Vec<(Bytes, u64)>,
         commands: &[Parsed],
     ) -> Result<Reply, MachineError> {
-        let resumed = self.progress.resumes(self.applying);
+        let resumed = self.progress.completed_commands(self.current_index);
         if resumed.is_none() {
             // Validate the watched keys with an empty transaction. A resumed entry has already
             // passed this check.
@@ -81,7 +81,7 @@ impl<S: Store> Machine<S> {
                 Parsed::Read(read) => read.execute(&batch),
                 Parsed::Write(write) => write.execute(&mut batch),
             });
-            batch.failed.take().map_or(Ok(()), Err)?;
+            batch.error.take().map_or(Ok(()), Err)?;
             self.checkpoint_if_large(completed)?;
         }
         self.effort = self.effort.saturating_add(usage.effort());
@@ -95,19 +95,20 @@ impl<S: Store> Machine<S> {
     pub(super) fn checkpoint_if_large(&mut self, completed: u64) -> Result<(), MachineError> {
         // Measuring takes a pass over the overlay, so skip it until the limit may have been
         // reached.
-        if self.overlay.bytes_put() <= self.progress.weigh_at.max(OVERLAY_BYTES_MAX) {
+        if self.overlay.bytes_put() <= self.progress.measure_at.max(OVERLAY_BYTES_MAX) {
             return Ok(());
         }
         if self.overlay.bytes() <= OVERLAY_BYTES_MAX {
-            self.progress.weigh_at = self.overlay.bytes_put() + OVERLAY_BYTES_MAX / 8;
+            self.progress.measure_at = self.overlay.bytes_put() + OVERLAY_BYTES_MAX / 8;
             return Ok(());
         }
         if let Some((client, low)) = self.progress.raised_low.take() {
-            self.delta_log.low(client, low, self.tables.log_time);
+            self.delta_log.log_low_mark(client, low, self.tables.log_time);
         }
-        let row = [self.applying.0.to_be_bytes(), completed.to_be_bytes()].concat();
+        let row = [self.current_index.0.to_be_bytes(), completed.to_be_bytes()].concat();
         self.overlay.put(Bytes::from_static(&layout::CHECKPOINT), row);
-        (self.progress.stored, self.progress.weigh_at) = (Some((self.applying, completed)), 0);
+        (self.progress.stored, self.progress.measure_at) =
+            (Some((self.current_index, completed)), 0);
         self.commit(LogTime(0), self.progress.previous)
     }
 

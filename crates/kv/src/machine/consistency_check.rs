@@ -14,20 +14,24 @@ use crate::state::scan::{LiveRow, LiveRows};
 
 /// The number of rows and bytes that one entry checksums, which takes a few milliseconds. Rows with
 /// the same scan position are never split across checks. Must be the same on all replicas.
-const ROWS: usize = 1024;
-const BYTES: usize = 2 << 20;
+const CHECK_ROWS: usize = 1024;
+const CHECK_BYTES: usize = 2 << 20;
 
 impl<S: Store> Machine<S> {
     /// Returns the result of the last consistency check since the machine was opened.
     pub fn checked(&self) -> Option<Checked> {
-        self.sums.last()
+        self.consistency_checks.last()
     }
 
     /// Applies a consistency check. Fails if this replica's checksum for an earlier check differs
     /// from the leader's.
-    pub(super) fn check(&mut self, index: Index, check: Check) -> Result<(), MachineError> {
+    pub(super) fn apply_consistency_check(
+        &mut self,
+        index: Index,
+        check: Check,
+    ) -> Result<(), MachineError> {
         if let Some((at, leader_checksum)) = check.before
-            && let Some(local_checksum) = self.sums.of(at)
+            && let Some(local_checksum) = self.consistency_checks.get(at)
             && local_checksum != leader_checksum
         {
             return Err(MachineError::Differs {
@@ -40,14 +44,14 @@ impl<S: Store> Machine<S> {
         let (rows, tables) = (self.merged(), &self.tables);
         let mut digest = StateDigest::default();
         if check.from == 0 {
-            digest.tables(tables);
-            if let Some(state) = rows.get(&layout::STEWARD)? {
-                digest.ownership(&state.into_bytes());
+            digest.add_tables(tables);
+            if let Some(state) = rows.get(&layout::OWNERSHIP)? {
+                digest.add_ownership(&state.into_bytes());
             }
         }
         let next = checksum_range(&mut digest, &rows, tables, check.from)?;
         let checksum = digest.sum();
-        self.sums.add(Checked { at: index, sum: checksum, next });
+        self.consistency_checks.push(Checked { at: index, sum: checksum, next });
         Ok(())
     }
 }
@@ -62,16 +66,16 @@ fn checksum_range<S: Store>(
 ) -> Result<u64, MachineError> {
     let mut live = LiveRows::from(ScanPosition::numbered(from), &tables.slots);
     let (mut count, mut bytes, mut last) = (0, 0, from);
-    while let Some(chunk) = live.chunk(rows, &tables.slots, ROWS)? {
+    while let Some(chunk) = live.chunk(rows, &tables.slots, CHECK_ROWS)? {
         for LiveRow { key, row, .. } in chunk {
             let position = ScanPosition::of(&key).number();
-            if (count >= ROWS || bytes >= BYTES) && position != last {
+            if (count >= CHECK_ROWS || bytes >= CHECK_BYTES) && position != last {
                 return Ok(position);
             }
             // Count serialized bytes, not the in-memory size: all replicas must stop at the same
             // row.
             let row = row.into_bytes();
-            digest.row(&key, &row);
+            digest.add_row(&key, &row);
             (count, bytes, last) = (count + 1, bytes + row.len(), position);
         }
     }

@@ -1,7 +1,7 @@
 //! Key counts and expiry statistics, as reported by `INFO`.
 
 use kontiki_values::Store;
-use kontiki_values::layout::{self, read_due_key};
+use kontiki_values::layout::{self, read_expiry_key};
 use kontiki_values::page_key::PageKey;
 
 use super::Machine;
@@ -16,7 +16,7 @@ use crate::state::row_totals::RowTotals;
 pub(super) const PER_COMMIT: usize = 64;
 
 /// Rows counted per call of [`Machine::count_expiring`], which takes about a millisecond.
-const AT_ONCE: usize = 4096;
+const SCAN_STEP_ROWS: usize = 4096;
 
 impl<S: Store> Machine<S> {
     /// Returns the key counts as of the last applied entry.
@@ -28,7 +28,7 @@ impl<S: Store> Machine<S> {
     /// Returns a [`MachineError`] if the state cannot be read.
     pub fn key_counts(&self) -> Result<KeyCounts, MachineError> {
         let slots = &self.tables().slots;
-        let (keys, expiring) = (slots.keys(), slots.due_sums.live());
+        let (keys, expiring) = (slots.keys(), slots.expiry_totals.live());
         let others = databases::count(&Stored(self.store()), slots, None)?;
         Ok(KeyCounts { keys, expiring, others, size: self.size().unwrap_or_default() })
     }
@@ -40,34 +40,38 @@ impl<S: Store> Machine<S> {
     /// # Errors
     /// Returns a [`MachineError`] if the state cannot be read.
     pub fn count_expiring(&mut self) -> Result<bool, MachineError> {
-        Ok(self.count_due_rows(AT_ONCE)? || self.count_sizes(AT_ONCE)?)
+        Ok(self.count_expiry_rows(SCAN_STEP_ROWS)? || self.count_sizes(SCAN_STEP_ROWS)?)
     }
 
     /// Returns whether the initial scan of expiries and key sizes is complete.
     pub fn is_counted(&self) -> bool {
         let slots = &self.tables().slots;
-        let sizes = slots.sizes.as_ref().and_then(RowTotals::reached);
-        slots.due_sums.reached().or(sizes).is_none()
+        let sizes = slots.sizes.as_ref().and_then(RowTotals::cursor);
+        slots.expiry_totals.cursor().or(sizes).is_none()
     }
 
     /// Counts up to `limit` rows of the expiry index, and returns whether rows remain. The overlay
     /// must be empty.
-    pub(super) fn count_due_rows(&mut self, limit: usize) -> Result<bool, MachineError> {
-        let Some(cursor) = self.tables().slots.due_sums.reached() else { return Ok(false) };
-        let (start, end) = layout::due_between(self.tables().generation, 0, u64::MAX);
-        let from = if cursor.is_empty() { start } else { layout::behind(cursor) };
+    pub(super) fn count_expiry_rows(&mut self, limit: usize) -> Result<bool, MachineError> {
+        let Some(cursor) = self.tables().slots.expiry_totals.cursor() else { return Ok(false) };
+        let (start, end) = layout::expiry_range(self.tables().generation, 0, u64::MAX);
+        let from = if cursor.is_empty() { start } else { layout::successor(cursor) };
         let rows = Stored(self.store()).range(&from, &end, limit)?;
         let slots = &mut self.tables_mut().slots;
         for (row, _) in &rows {
-            let due = read_due_key(row)?;
-            if PageKey::is_one(&due.key) {
+            let due = read_expiry_key(row)?;
+            if PageKey::is_page_key(&due.key) {
                 continue;
             }
             let is_live = slots.get(due.slot).incarnation == due.incarnation;
-            slots.due_sums.count((due.slot, due.incarnation), Expiring::one(due.due), is_live);
+            slots.expiry_totals.count(
+                (due.slot, due.incarnation),
+                Expiring::single(due.expires_at),
+                is_live,
+            );
         }
-        slots.due_sums.reach(rows.into_iter().nth(limit - 1).map(|(last, _)| last));
-        Ok(slots.due_sums.reached().is_some())
+        slots.expiry_totals.set_cursor(rows.into_iter().nth(limit - 1).map(|(last, _)| last));
+        Ok(slots.expiry_totals.cursor().is_some())
     }
 }
 
@@ -111,17 +115,17 @@ mod tests {
             run(&mut machine, &format!("SET k{key} v PX {}", 10_000 + key * 100));
         }
         let mut machine = Machine::open(machine.into_store()).unwrap();
-        machine.leave_litter(true);
+        machine.defer_gc(true);
         assert_eq!(machine.key_counts().unwrap(), KeyCounts { keys: 60, ..KeyCounts::default() });
         for (step, key) in (0..60).step_by(3).enumerate() {
-            let is_uncounted = machine.count_due_rows(3).unwrap();
+            let is_uncounted = machine.count_expiry_rows(3).unwrap();
             assert_eq!(is_uncounted, machine.key_counts().unwrap().expiring.is_none());
             // Modify keys on both sides of the scan position.
             run(&mut machine, &format!("DEL k{key}"));
             run(&mut machine, &format!("PERSIST k{}", 59 - key));
             run(&mut machine, &format!("SET n{step} v PX {}", 10_000 + (key * 37 % 60) * 100));
         }
-        while machine.count_due_rows(3).unwrap() {}
+        while machine.count_expiry_rows(3).unwrap() {}
         let counts = machine.key_counts().unwrap();
         let mut reopened = Machine::open(machine.into_store()).unwrap();
         assert!(!reopened.count_expiring().unwrap());

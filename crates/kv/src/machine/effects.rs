@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use kontiki_commands::command::Write;
 use kontiki_commands::key_rules::VERSION_2_ROW_KEY_BYTES_MAX;
-use kontiki_commands::txn_view::Joined;
+use kontiki_commands::txn_view::TxnView;
 use kontiki_commands::{Access as _, KEY_BYTES_MAX, Run, ScriptEffects, TxnStep, WriteRequest};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClientId, ClusterVersion, Index, Seq, Slot};
@@ -30,18 +30,19 @@ impl<S: Store> Machine<S> {
         effects: ScriptEffects,
         outcomes: &mut Vec<Outcome>,
     ) -> Result<(), MachineError> {
-        if let Some(completed) = self.progress.resumes(index) {
-            return self.resume(index, effects, completed, outcomes);
+        if let Some(completed) = self.progress.completed_commands(index) {
+            return self.resume_effects(index, effects, completed, outcomes);
         }
         // Admit every write before executing any, because the entry is all-or-nothing.
         let mut rejections = Vec::with_capacity(effects.runs.len());
         let mut before: Vec<(ClientId, Seq)> = Vec::new();
         for run in &effects.runs {
-            rejections.push(self.refusal(run, &effects, &before)?);
+            rejections.push(self.admit_run(run, &effects, &before)?);
             before.push((run.client, run.seq));
         }
         let is_valid = rejections.iter().all(Option::is_none)
-            && (self.holds(index, &effects)? || injected(InjectedBug::ScriptOverOldState))
+            && (self.validate_read_set(index, &effects)?
+                || injected(InjectedBug::ScriptOverOldState))
             && !self.writes_oversized_key(&effects)?;
         if is_valid {
             self.effective_scripts.push(index);
@@ -71,7 +72,7 @@ impl<S: Store> Machine<S> {
     }
 
     /// Finishes an entry of which `completed` commands were committed with a checkpoint.
-    fn resume(
+    fn resume_effects(
         &mut self,
         index: Index,
         effects: ScriptEffects,
@@ -95,13 +96,13 @@ impl<S: Store> Machine<S> {
     }
 
     /// Returns the verdict that prevents a write from executing, if any.
-    fn refusal(
+    fn admit_run(
         &mut self,
         run: &Run,
         effects: &ScriptEffects,
         before: &[(ClientId, Seq)],
     ) -> Result<Option<Verdict>, MachineError> {
-        if let Some(Closed { slot, gate }) = self.closed_to(run, effects) {
+        if let Some(Closed { slot, gate }) = self.blocking_slot(run, effects) {
             return Ok(Some(Verdict::Closed { slot, gate }));
         }
         let &Run { client, seq, low, deadline, after, slot, .. } = run;
@@ -110,12 +111,12 @@ impl<S: Store> Machine<S> {
         let follows = after.is_some_and(|after| before.contains(&(client, after)));
         let (rejection, low_advanced) = self.admit(client, &request, run.digest, follows)?;
         if low_advanced {
-            self.delta_log.low(client, low, self.tables.log_time);
+            self.delta_log.log_low_mark(client, low, self.tables.log_time);
         }
         Ok(rejection)
     }
 
-    fn closed_to(&self, run: &Run, effects: &ScriptEffects) -> Option<Closed> {
+    fn blocking_slot(&self, run: &Run, effects: &ScriptEffects) -> Option<Closed> {
         let ownership = self.ownership.as_deref()?;
         let mut slots = vec![run.slot];
         for command in &run.commands {
@@ -130,7 +131,11 @@ impl<S: Store> Machine<S> {
     }
 
     /// Returns whether the read set is still valid.
-    fn holds(&mut self, index: Index, effects: &ScriptEffects) -> Result<bool, MachineError> {
+    fn validate_read_set(
+        &mut self,
+        index: Index,
+        effects: &ScriptEffects,
+    ) -> Result<bool, MachineError> {
         if effects.directly_after.is_some_and(|before| before.next() != index) {
             return Ok(false);
         }
@@ -144,7 +149,7 @@ impl<S: Store> Machine<S> {
                 .scripts
                 .iter()
                 .all(|(sha1, is_cached)| batch.script(sha1).is_some() == *is_cached);
-        batch.failed.take().map_or(Ok(is_valid), Err)
+        batch.error.take().map_or(Ok(is_valid), Err)
     }
 
     /// Returns whether the entry writes a row whose key stopped every replica of cluster version 2.
@@ -158,7 +163,7 @@ impl<S: Store> Machine<S> {
             .clone()
             .for_each(|write| write.each_key(&mut |key| longest = longest.max(key.len())));
         // Leaders of later versions check every key that a script names.
-        if longest <= KEY_BYTES_MAX || self.level >= ClusterVersion::THIRD {
+        if longest <= KEY_BYTES_MAX || self.cluster_version >= ClusterVersion::THIRD {
             return Ok(false);
         }
         let savepoint = self.savepoint(true);
@@ -168,12 +173,12 @@ impl<S: Store> Machine<S> {
             if let Write::Joint { step } = write
                 && let TxnStep::Decide(decision) = &**step
             {
-                decision.write.execute(&mut Joined::new(&mut batch, decision)?);
+                decision.write.execute(&mut TxnView::new(&mut batch, decision)?);
             } else {
                 write.execute(&mut batch);
             }
         }
-        batch.failed.take().map_or(Ok(()), Err)?;
+        batch.error.take().map_or(Ok(()), Err)?;
         let is_oversized = self.overlay.longest_key_changed() > VERSION_2_ROW_KEY_BYTES_MAX;
         self.roll_back(savepoint);
         Ok(is_oversized)
@@ -189,7 +194,7 @@ impl<S: Store> Machine<S> {
         first: u64,
         done: u64,
     ) -> Result<kontiki_values::Reply, MachineError> {
-        self.watched_keys.by = Some(run.client);
+        self.watched_keys.writer = Some(run.client);
         for (number, command) in
             (first + 1..).zip(&run.commands).filter(|(number, _)| *number > done)
         {
@@ -200,14 +205,14 @@ impl<S: Store> Machine<S> {
             let mut batch = self.batch();
             batch.now = now;
             command.execute(&mut batch);
-            if let Some(error) = batch.failed.take() {
+            if let Some(error) = batch.error.take() {
                 return Err(error);
             }
             self.checkpoint_if_large(number)?;
         }
-        self.watched_keys.by = None;
-        if run.commands.iter().any(kontiki_commands::command::Write::leaves_litter) {
-            self.garbage.note_flush(&self.tables);
+        self.watched_keys.writer = None;
+        if run.commands.iter().any(kontiki_commands::command::Write::leaves_garbage) {
+            self.garbage.rescan(&self.tables);
         }
         let Run { client, seq, slot, deadline, digest, reply, .. } = run;
         if injected(InjectedBug::ScriptWithoutRecord) {

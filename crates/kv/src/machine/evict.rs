@@ -6,12 +6,12 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kontiki_commands::command::LASTING;
-use kontiki_commands::key_usage::Uses;
+use kontiki_commands::command::SYSTEM_KEYS;
+use kontiki_commands::key_usage::AccessTable;
 use kontiki_commands::{AccessMut, EventClass};
 use kontiki_types::Slot;
 use kontiki_values::checksum::hash64;
-use kontiki_values::layout::{self, read_data_key, read_due_key};
+use kontiki_values::layout::{self, read_data_key, read_expiry_key};
 use kontiki_values::page_key::PageKey;
 use kontiki_values::position::ScanPosition;
 use kontiki_values::{Row, Store, sizes};
@@ -29,17 +29,17 @@ const VICTIMS_MAX: usize = 1024;
 
 /// The number of keys per sample. One in `PART` of them is evicted.
 const SAMPLES: usize = 64;
-const PART: usize = 4;
+const SAMPLES_PER_VICTIM: usize = 4;
 
 /// The number of samples per entry, enough to find `VICTIMS_MAX` victims.
-const ATTEMPTS: u64 = (VICTIMS_MAX * PART / SAMPLES) as u64;
+const ATTEMPTS: u64 = (VICTIMS_MAX * SAMPLES_PER_VICTIM / SAMPLES) as u64;
 
 /// The memory limit, and the statistics needed to enforce it.
 #[derive(Debug, Default)]
 pub(super) struct EvictionState {
     limit: Limit,
     /// Access statistics, for the LRU and LFU policies.
-    pub(super) uses: Option<Uses>,
+    pub(super) key_usage: Option<AccessTable>,
     /// The group's share of the limit, or `None` for all of it.
     quota: Option<u64>,
     /// The number of keys evicted since the machine was opened.
@@ -58,19 +58,21 @@ struct Candidate {
 impl<S: Store> Machine<S> {
     /// Sets the store-wide memory limit and the eviction policy.
     pub fn set_limit(&mut self, limit: Limit) {
-        if limit == self.limited.limit {
+        if limit == self.eviction.limit {
             return;
         }
-        self.limited.limit = limit;
-        self.limited.quota = None;
+        self.eviction.limit = limit;
+        self.eviction.quota = None;
         let sizes = &mut self.tables.slots.sizes;
         match limit.bytes {
             0 => *sizes = None,
             _ => drop(sizes.get_or_insert_with(RowTotals::new)),
         }
-        match (limit.policy.counts_uses(), &mut self.limited.uses) {
+        match (limit.policy.counts_uses(), &mut self.eviction.key_usage) {
             (Some(is_lfu), Some(uses)) => uses.is_lfu = is_lfu,
-            (is_lfu, uses) => *uses = is_lfu.map(|is_lfu| Uses::new(is_lfu, self.tables.log_time)),
+            (is_lfu, uses) => {
+                *uses = is_lfu.map(|is_lfu| AccessTable::new(is_lfu, self.tables.log_time))
+            }
         }
     }
 
@@ -82,19 +84,19 @@ impl<S: Store> Machine<S> {
 
     /// Returns the number of keys evicted since the machine was opened.
     pub fn evicted(&self) -> u64 {
-        self.limited.evicted
+        self.eviction.evicted
     }
 
     /// Sets the group's share of the limit, which depends on the sizes of the other groups.
     /// Changing the limit resets it.
     pub fn set_quota(&mut self, bytes: u64) {
-        self.limited.quota = Some(bytes);
+        self.eviction.quota = Some(bytes);
     }
 
     /// Returns by how many bytes the keys exceed the group's [quota](Machine::set_quota), or the
     /// whole limit if no quota is set.
     pub fn excess(&mut self) -> u64 {
-        let quota = self.limited.quota.unwrap_or(self.limited.limit.bytes);
+        let quota = self.eviction.quota.unwrap_or(self.eviction.limit.bytes);
         self.size().map_or(0, |size| size.saturating_sub(quota))
     }
 
@@ -106,7 +108,7 @@ impl<S: Store> Machine<S> {
     pub fn victims(&mut self) -> Result<Vec<(Bytes, u64)>, MachineError> {
         let mut excess = self.excess();
         let mut victims = BTreeMap::new();
-        let Policy::Evict { order, only_expiring } = self.limited.limit.policy else {
+        let Policy::Evict { order, only_expiring } = self.eviction.limit.policy else {
             return Ok(Vec::new());
         };
         for attempt in 0..ATTEMPTS {
@@ -117,7 +119,7 @@ impl<S: Store> Machine<S> {
             if order != Order::Expiry {
                 self.sample(attempt, order, only_expiring, &mut candidates)?;
             }
-            let mut victim_count = candidates.len().div_ceil(PART);
+            let mut victim_count = candidates.len().div_ceil(SAMPLES_PER_VICTIM);
             let is_last = candidates.is_empty();
             if is_last && only_expiring {
                 // Use the expiry index: either the policy is `volatile-ttl`, or too few keys have
@@ -161,7 +163,7 @@ impl<S: Store> Machine<S> {
         let start = ScanPosition::hashed(slot, choice);
         let mut remaining = SAMPLES;
         for from in [start, ScanPosition::start_of(slot)] {
-            let mut live = LiveRows::from(from, slots).of_keys();
+            let mut live = LiveRows::from(from, slots).without_pages();
             while remaining > 0
                 && let Some(chunk) = live.chunk(&rows, slots, remaining)?
             {
@@ -182,12 +184,12 @@ impl<S: Store> Machine<S> {
         candidates: &mut Vec<Candidate>,
     ) -> Result<(), MachineError> {
         let now = self.tables.log_time.0;
-        let (mut from, to) = layout::due_between(self.tables.generation, now + 1, u64::MAX);
+        let (mut from, to) = layout::expiry_range(self.tables.generation, now + 1, u64::MAX);
         let mut size = 0;
         while size < excess && candidates.len() < VICTIMS_MAX {
             let rows = Stored(&self.store).range(&from, &to, SAMPLES)?;
             for (row, _) in &rows {
-                let due = read_due_key(row)?;
+                let due = read_expiry_key(row)?;
                 let is_live = self.tables.slots.get(due.slot).incarnation == due.incarnation;
                 let position = ScanPosition::of(&due.key);
                 let row_key = layout::data(position, due.incarnation, &due.key);
@@ -201,7 +203,7 @@ impl<S: Store> Machine<S> {
                 }
             }
             match rows.last() {
-                Some((last, _)) if rows.len() == SAMPLES => from = layout::behind(last),
+                Some((last, _)) if rows.len() == SAMPLES => from = layout::successor(last),
                 _ => break,
             }
         }
@@ -218,21 +220,22 @@ impl<S: Store> Machine<S> {
         let header = row.header()?;
         let position = ScanPosition::of(&key);
         if only_expiring && header.expires.is_none()
-            || header.is_due(self.tables.log_time)
-            || PageKey::is_one(&key)
-            || LASTING.iter().any(|system_key| **system_key == key)
-            || self.txns.has_keys_of(position.slot())
+            || header.is_expired(self.tables.log_time)
+            || PageKey::is_page_key(&key)
+            || SYSTEM_KEYS.iter().any(|system_key| **system_key == key)
+            || self.txns.has_locks_in(position.slot())
         {
             return Ok(None);
         }
-        let usage = self.limited.uses.as_ref().map(|uses| uses.of(position, self.tables.log_time));
+        let usage =
+            self.eviction.key_usage.as_ref().map(|uses| uses.stats(position, self.tables.log_time));
         let rank = match order {
             Order::Idle => usage.map_or(0, |usage| u64::MAX - usage.idle),
             Order::Rare => usage.map_or(0, |usage| u64::from(usage.frequency)),
             Order::Random => hash64(header.version, &key),
             Order::Expiry => header.expires.map_or(u64::MAX, |at| at.0),
         };
-        let size = sizes::of_key(&key, row)?;
+        let size = sizes::key_size(&key, row)?;
         Ok(Some(Candidate { rank, size, key, version: header.version }))
     }
 
@@ -242,7 +245,7 @@ impl<S: Store> Machine<S> {
             let slot = Slot::of(key);
             let is_open =
                 self.ownership.as_ref().is_none_or(|ownership| ownership.gate(slot) == Gate::Open);
-            is_open && !self.txns.has_keys_of(slot)
+            is_open && !self.txns.has_locks_in(slot)
         };
         let eligible: Vec<_> = victims.iter().filter(|(key, _)| open(key)).collect();
         let mut batch = self.batch();
@@ -250,8 +253,8 @@ impl<S: Store> Machine<S> {
         for (key, version) in eligible {
             evicted += u64::from(batch.evict(key, *version));
         }
-        let error = batch.failed.take();
-        self.limited.evicted += evicted;
+        let error = batch.error.take();
+        self.eviction.evicted += evicted;
         error.map_or(Ok(()), Err)
     }
 
@@ -262,31 +265,31 @@ impl<S: Store> Machine<S> {
         let (mut remaining, mut bytes, mut pacer) = (limit, 0, ReadPacer::START);
         while remaining > 0 && bytes < BYTES {
             let Some(sizes) = &self.tables.slots.sizes else { return Ok(false) };
-            let Some(cursor) = sizes.reached() else { return Ok(false) };
+            let Some(cursor) = sizes.cursor() else { return Ok(false) };
             let (start, end) = layout::all_data();
-            let from = if cursor.is_empty() { start } else { layout::behind(cursor) };
+            let from = if cursor.is_empty() { start } else { layout::successor(cursor) };
             let batch_size = pacer.rows().min(remaining);
             let rows = Stored(&self.store).range(&from, &end, batch_size)?;
-            pacer.count(&rows);
+            pacer.observe(&rows);
             remaining -= batch_size;
             bytes += rows.iter().map(|(_, row)| row.weight()).sum::<usize>();
-            self.count_sizes_of(&rows, batch_size)?;
+            self.add_row_sizes(&rows, batch_size)?;
         }
-        Ok(self.tables.slots.sizes.as_ref().is_some_and(|sizes| sizes.reached().is_some()))
+        Ok(self.tables.slots.sizes.as_ref().is_some_and(|sizes| sizes.cursor().is_some()))
     }
 
     /// Adds the result of a range read with limit `limit` to the size totals.
-    fn count_sizes_of(&mut self, rows: &[(Bytes, Row)], limit: usize) -> Result<(), MachineError> {
+    fn add_row_sizes(&mut self, rows: &[(Bytes, Row)], limit: usize) -> Result<(), MachineError> {
         let mut last = rows.get(limit - 1).map(|(last, _)| last.clone());
         for (position, row) in rows {
             let (slot, incarnation, key) = read_data_key(position)?;
-            if PageKey::is_one(&key) {
+            if PageKey::is_page_key(&key) {
                 // Pages sort after the keys of their slot and count towards those keys, so skip to
                 // the end of the slot.
                 last = Some(layout::data_of(slot, incarnation).1.into());
                 break;
             }
-            let size = sizes::of_key(&key, row)?;
+            let size = sizes::key_size(&key, row)?;
             let slots = &mut self.tables.slots;
             let is_live = slots.get(slot).incarnation == incarnation;
             if let Some(sizes) = &mut slots.sizes {
@@ -294,7 +297,7 @@ impl<S: Store> Machine<S> {
             }
         }
         if let Some(sizes) = &mut self.tables.slots.sizes {
-            sizes.reach(last);
+            sizes.set_cursor(last);
         }
         Ok(())
     }
@@ -304,10 +307,10 @@ impl<S: Store> Batch<'_, S> {
     /// Deletes a key if it still has this version.
     fn evict(&mut self, key: &Bytes, version: u64) -> bool {
         let Some(header) = self.header(ScanPosition::of(key), key) else { return false };
-        if header.version != version || header.is_due(self.now) {
+        if header.version != version || header.is_expired(self.now) {
             return false;
         }
-        self.remove_row(key, header.expires, header.home);
+        self.remove_row(key, header.expires, header.location);
         self.tell(EventClass::Evicted, "evicted", key);
         true
     }

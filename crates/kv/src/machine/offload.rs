@@ -20,7 +20,7 @@ use kontiki_commands::{Access, Meter, Proposal, Record};
 use kontiki_values::layout;
 use kontiki_values::{BadBytes, Reply, Store, Value};
 
-/// The result of [`Machine::ask`].
+/// The result of [`Machine::query_or_offload`].
 #[derive(Debug)]
 pub enum Asked {
     /// The read was executed inline.
@@ -62,7 +62,7 @@ impl OffloadedRead {
     /// Returns an error if a stored value is corrupt.
     pub fn answer(self) -> Result<Reply, MachineError> {
         let reply = self.read.execute(&self.values);
-        match self.values.damage.into_inner() {
+        match self.values.corruption.into_inner() {
             Some(error) => Err(error.into()),
             None => Ok(reply),
         }
@@ -86,16 +86,16 @@ impl<S: Store> Machine<S> {
     /// Returns whether an entry is a tick that expires so many keys that it should not run on a
     /// thread which also sends heartbeats.
     pub fn expires_many(&self, payload: &[u8]) -> bool {
-        const MANY: usize = 64;
+        const MASS_EXPIRY_KEYS: usize = 64;
         let Some(timestamp) = Proposal::tick_stamp(payload) else { return false };
         let now = self.tables.log_time.max(timestamp).0;
         if self.next_due > now {
             return false;
         }
-        let (from, to) = layout::due_between(self.tables.generation, self.next_due, now);
+        let (from, to) = layout::expiry_range(self.tables.generation, self.next_due, now);
         // A store error is reported when the entry is applied.
-        let due = self.store.range(&self.expiry_cursor.resume(from), &to, MANY);
-        due.is_ok_and(|due| due.len() == MANY)
+        let due = self.store.range(&self.expiry_cursor.resume(from), &to, MASS_EXPIRY_KEYS);
+        due.is_ok_and(|due| due.len() == MASS_EXPIRY_KEYS)
     }
 
     /// Executes a read like [`Machine::query`], but returns a long read for offloading instead of
@@ -103,18 +103,18 @@ impl<S: Store> Machine<S> {
     ///
     /// # Errors
     /// Returns a [`MachineError`] if the state cannot be read.
-    pub fn ask(&self, read: &Read, clock: LogTime) -> Result<Asked, MachineError> {
+    pub fn query_or_offload(&self, read: &Read, clock: LogTime) -> Result<Asked, MachineError> {
         let offload_threshold = read.long_from();
         if offload_threshold == usize::MAX {
             return self.query(read, clock).map(Asked::Answer);
         }
         self.check_usable()?;
-        if let Some(closed) = self.answer_if_closed(read) {
+        if let Some(closed) = self.reject_if_closed(read) {
             return Ok(Asked::Answer(closed));
         }
         let usage = Usage::new(self.read_budget, Scope::Query);
         let view = QueryView { meter: usage.meter(), ..self.view(clock) };
-        let lookups = self.queried.counts();
+        let lookups = self.query_lookups.counts();
         let (mut records, mut bytes) = (BTreeMap::new(), 0);
         read.each_key(&mut |key| {
             let record = view.look_up(key);
@@ -127,7 +127,7 @@ impl<S: Store> Machine<S> {
                 drop(usage.meter().hold(copied));
             }
         });
-        if let Some(refusal) = usage.refusal() {
+        if let Some(refusal) = usage.rollback_error() {
             return Ok(Asked::Answer(QueryAnswer::Reply(refusal)));
         }
         let mut values = ReadSnapshot::new(records, view.now(), self.read_budget);
@@ -136,13 +136,13 @@ impl<S: Store> Machine<S> {
         *values.usage = Usage::new(self.read_budget, Scope::Query);
         if is_long {
             // Load all pages now: they may have changed in the store by the time the read runs.
-            values.found.values().flatten().for_each(|record| record.value.read_all());
+            values.records.values().flatten().for_each(|record| record.value.read_all());
         }
-        if let Some(error) = view.failed.take().or_else(|| self.page_failure()) {
+        if let Some(error) = view.error.take().or_else(|| self.page_failure()) {
             return Err(error);
         }
-        if view.met_due.get() {
-            self.queried.undo(lookups);
+        if view.needs_tick.get() {
+            self.query_lookups.undo(lookups);
             return Ok(Asked::Answer(QueryAnswer::Due));
         }
         let offloaded = OffloadedRead { read: read.clone(), values };
@@ -157,18 +157,18 @@ impl<S: Store> Machine<S> {
 /// A snapshot of the keys of one read.
 #[derive(Debug)]
 struct ReadSnapshot {
-    found: BTreeMap<Bytes, Option<Record>>,
+    records: BTreeMap<Bytes, Option<Record>>,
     now: LogTime,
-    damage: RefCell<Option<BadBytes>>,
+    corruption: RefCell<Option<BadBytes>>,
     usage: Box<Usage>,
 }
 
 impl ReadSnapshot {
     fn new(records: BTreeMap<Bytes, Option<Record>>, now: LogTime, budget: Budget) -> Self {
         Self {
-            found: records,
+            records,
             now,
-            damage: RefCell::default(),
+            corruption: RefCell::default(),
             usage: Box::new(Usage::new(budget, Scope::Query)),
         }
     }
@@ -184,7 +184,7 @@ impl Access for ReadSnapshot {
     }
 
     fn get(&self, key: &[u8]) -> Option<Record> {
-        self.found.get(key)?.clone().filter(|record| self.meter().read(key, &record.value))
+        self.records.get(key)?.clone().filter(|record| self.meter().read(key, &record.value))
     }
 
     fn version(&self, key: &[u8]) -> u64 {
@@ -200,11 +200,11 @@ impl Access for ReadSnapshot {
     }
 
     fn is_damaged(&self, error: BadBytes) {
-        self.damage.borrow_mut().get_or_insert(error);
+        self.corruption.borrow_mut().get_or_insert(error);
     }
 
     fn len(&self) -> u64 {
-        self.found.values().flatten().count() as u64
+        self.records.values().flatten().count() as u64
     }
 
     fn random_key(&self, _: u64) -> Option<Bytes> {

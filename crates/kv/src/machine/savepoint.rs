@@ -42,9 +42,9 @@ impl<S: Store> Machine<S> {
         let mut batch = self.batch();
         batch.meter = usage.meter();
         let result = execute(&mut batch);
-        batch.failed.take().map_or(Ok(()), Err)?;
+        batch.error.take().map_or(Ok(()), Err)?;
         self.effort = self.effort.saturating_add(usage.effort());
-        match (usage.refusal(), savepoint) {
+        match (usage.rollback_error(), savepoint) {
             (Some(rejection), Some(savepoint)) => {
                 self.roll_back(savepoint);
                 Ok(Err(rejection))
@@ -65,7 +65,7 @@ impl<S: Store> Machine<S> {
         Savepoint {
             generation: self.tables.generation,
             next_due: self.next_due,
-            events: self.events.told.len(),
+            events: self.events.queue.len(),
         }
     }
 
@@ -74,7 +74,7 @@ impl<S: Store> Machine<S> {
         self.tables.slots.roll_back();
         self.tables.generation = savepoint.generation;
         self.next_due = savepoint.next_due;
-        self.events.told.truncate(savepoint.events);
+        self.events.queue.truncate(savepoint.events);
         // These caches are rebuilt from the store on demand.
         self.export_cache = ExportCache::default();
         self.expiry_cursor = ExpiryCursor::default();

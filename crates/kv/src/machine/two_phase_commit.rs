@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::convert::identity;
 
 use bytes::Bytes;
-use kontiki_commands::budget::{Budget, Scope, Usage, logical_bytes, weight};
+use kontiki_commands::budget::{Budget, Scope, Usage, logical_bytes, reply_weight};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{LogTime, Slot};
 
@@ -21,9 +21,9 @@ pub(crate) use kontiki_commands::command::scripting::scripts;
 pub(crate) use kontiki_commands::command::txn::steps::{
     Decided, Decision, Held, RequestId, TransferredValue, TxnId, TxnStep, Values, WITHDRAWN,
 };
-pub(crate) use kontiki_commands::command::txn::swap_db::{self, Share, exchanged_by};
+pub(crate) use kontiki_commands::command::txn::swap_db::{self, SwapShare, swapped_databases};
 use kontiki_commands::command::{Read, Write};
-use kontiki_commands::txn_view::Joined;
+use kontiki_commands::txn_view::TxnView;
 use kontiki_commands::{Access as _, AccessMut as _, Meter};
 use kontiki_values::{BadBytes, Reply, Store};
 
@@ -33,12 +33,12 @@ const TRANSFER_BYTES_MAX: usize = 4 << 20;
 impl<S: Store> Machine<S> {
     /// Returns the number of changes to the lock table and commit records since the machine was
     /// opened.
-    pub fn joint_changes(&self) -> u64 {
+    pub fn txn_changes(&self) -> u64 {
         self.txns.changes
     }
 
     /// Returns the statistics of cross-group transactions since the machine was opened.
-    pub fn joint_counts(&self) -> TxnCounts {
+    pub fn txn_counts(&self) -> TxnCounts {
         self.txns.counts
     }
 
@@ -57,8 +57,8 @@ impl<S: Store> Machine<S> {
                 return Some(lock_wait(slot));
             }
             Write::Joint { step }
-                if step.needs_stillness()
-                    && let Some(slot) = self.txns.held_but(step.id()) =>
+                if step.needs_group_lock()
+                    && let Some(slot) = self.txns.other_lock_slot(step.id()) =>
             {
                 return Some(lock_wait(slot));
             }
@@ -75,12 +75,12 @@ impl<S: Store> Machine<S> {
             return Some(lock_wait(slot));
         }
         // Flushes and `SWAPDB` affect all keys, so they wait for every unresolved transaction.
-        if write.leaves_litter() || write.data::<SwapDb>().is_some() {
+        if write.leaves_garbage() || write.data::<SwapDb>().is_some() {
             return self.txns.unresolved_slot().map(lock_wait);
         }
         let mut locked = None;
         write.each_key(&mut |key| {
-            if locked.is_none() && self.txns.holds(key, own_txn) {
+            if locked.is_none() && self.txns.is_locked(key, own_txn) {
                 locked = Some(Slot::of(key));
             }
         });
@@ -96,7 +96,7 @@ impl<S: Store> Machine<S> {
             return None;
         }
         let group_lock = self.txns.group_lock_slot(None);
-        let key_lock = || keys.find(|key| self.txns.holds(key, None)).map(|key| Slot::of(key));
+        let key_lock = || keys.find(|key| self.txns.is_locked(key, None)).map(|key| Slot::of(key));
         group_lock.or_else(key_lock).map(lock_wait)
     }
 
@@ -147,18 +147,18 @@ impl<S: Store> Machine<S> {
                 let batch = self.batch();
                 let has_changed =
                     watched.iter().any(|(key, version)| batch.version(key) != *version);
-                batch.failed.take().map_or(Ok(()), Err)?;
+                batch.error.take().map_or(Ok(()), Err)?;
                 if has_changed {
                     return Ok(Reply::NilArray);
                 }
-                if let Some(rejection) = self.oversized(&keys, &unread, budget)? {
+                if let Some(rejection) = self.reject_if_oversized(&keys, &unread, budget)? {
                     return Ok(rejection);
                 }
                 let batch = self.batch();
                 let unread: BTreeSet<&Bytes> = unread.iter().collect();
                 let values = keys.iter().map(|key| {
-                    if let Some(databases) = exchanged_by(key) {
-                        return Some(Share::of(&batch, databases).carried());
+                    if let Some(databases) = swapped_databases(key) {
+                        return Some(SwapShare::of(&batch, databases).to_value());
                     }
                     let transferred = if unread.contains(key) {
                         TransferredValue::unread
@@ -168,16 +168,16 @@ impl<S: Store> Machine<S> {
                     batch.get(key).as_ref().map(transferred)
                 });
                 let values = Values(values.collect());
-                batch.failed.take().map_or(Ok(()), Err)?;
+                batch.error.take().map_or(Ok(()), Err)?;
                 let bytes: usize = values.0.iter().flatten().map(|value| value.form.len()).sum();
                 if bytes > TRANSFER_BYTES_MAX {
                     return Ok(too_large(bytes as u64));
                 }
                 let held = Held { home: coordinator, deadline, since: now, keys };
-                self.txns.hold(id, held, &mut self.overlay);
+                self.txns.lock(id, held, &mut self.overlay);
                 Ok(values.reply())
             }
-            TxnStep::Rehearse(_) => Ok(scripts::not_rehearsed().unwrap_or_else(identity)),
+            TxnStep::Rehearse(_) => Ok(scripts::not_speculated_error().unwrap_or_else(identity)),
             TxnStep::Decide(decision) if decision.write.data::<SwapDb>().is_some() => {
                 self.commit_swap_db(decision, budget)
             }
@@ -191,17 +191,17 @@ impl<S: Store> Machine<S> {
                 {
                     let keys = decision.held.into_iter().map(|(key, _)| (key, None)).collect();
                     let decided = Decided { home: decision.home, keys, record: None };
-                    self.txns.decide(decision.id, decided, &mut self.overlay);
+                    self.txns.commit(decision.id, decided, &mut self.overlay);
                     return Ok(reply);
                 }
                 // The commit point: execute the command over the local keys and the participants'
                 // values.
                 let executed = self.within_budget(budget, &decision.write, |batch| {
                     batch.now = time;
-                    let mut joined = Joined::new(batch, &decision)?;
+                    let mut joined = TxnView::new(batch, &decision)?;
                     let reply = decision.write.execute(&mut joined);
                     // A native client's completion record travels with the values.
-                    let recorded = decision.stamp.as_ref().map_or(0, |_| weight(&reply));
+                    let recorded = decision.stamp.as_ref().map_or(0, |_| reply_weight(&reply));
                     joined.meter().transfer(|| joined.changed_bytes() + recorded);
                     let is_aborted = joined.meter().is_aborted();
                     Ok::<_, BadBytes>((
@@ -220,9 +220,9 @@ impl<S: Store> Machine<S> {
                 let Decision { id, home: coordinator, stamp: request_id, .. } = decision;
                 let mut record = request_id.map(|request_id| (request_id, reply.clone()));
                 if let Some((request_id, reply)) = record.take_if(|_| is_local) {
-                    self.keep_record(&request_id, &reply);
+                    self.store_completion_record(&request_id, &reply);
                 }
-                self.txns.decide(
+                self.txns.commit(
                     id,
                     Decided { home: coordinator, keys, record },
                     &mut self.overlay,
@@ -232,13 +232,13 @@ impl<S: Store> Machine<S> {
             TxnStep::Release { id, keys, record } => {
                 // Unlock. Only keys still locked by this transaction are written, so a duplicate
                 // has no effect.
-                let released = self.txns.release(id, &keys, now, &mut self.overlay);
+                let released = self.txns.unlock(id, &keys, now, &mut self.overlay);
                 let record = record.filter(|_| !released.is_empty());
                 let mut batch = self.batch();
                 for (key, change) in released {
                     match change {
-                        Some(Some(share)) if let Some(databases) = exchanged_by(key) => {
-                            Share::read(share)?.exchange(&mut batch, databases);
+                        Some(Some(share)) if let Some(databases) = swapped_databases(key) => {
+                            SwapShare::from_value(share)?.swap(&mut batch, databases);
                         }
                         None => {}
                         Some(None) => drop(batch.remove(key)),
@@ -247,14 +247,14 @@ impl<S: Store> Machine<S> {
                         }
                     }
                 }
-                batch.failed.take().map_or(Ok(()), Err)?;
+                batch.error.take().map_or(Ok(()), Err)?;
                 if let Some((request_id, reply)) = record {
-                    self.keep_record(&request_id, &reply);
+                    self.store_completion_record(&request_id, &reply);
                 }
                 Ok(Reply::Ok)
             }
             TxnStep::Withdraw { id, home: coordinator, deadline } => {
-                self.withdraw(id, coordinator, deadline)
+                self.abort_txn(id, coordinator, deadline)
             }
             TxnStep::Forget { id, .. } => {
                 self.txns.forget(id, &mut self.overlay);
@@ -266,7 +266,7 @@ impl<S: Store> Machine<S> {
     /// Returns the error for a prepare whose values are too large even to serialize, or whose
     /// databases are too large to swap. This is safe on replay: such a prepare either has a budget
     /// or was always rejected.
-    fn oversized(
+    fn reject_if_oversized(
         &mut self,
         keys: &[Bytes],
         unread: &[Bytes],
@@ -276,10 +276,12 @@ impl<S: Store> Machine<S> {
         let unread: BTreeSet<&Bytes> = unread.iter().collect();
         let mut batch = self.batch();
         let (mut bytes, mut rejection) = (0, None);
-        for key in keys.iter().filter(|key| !unread.contains(key) || exchanged_by(key).is_some()) {
-            if let Some(databases) = exchanged_by(key) {
+        for key in
+            keys.iter().filter(|key| !unread.contains(key) || swapped_databases(key).is_some())
+        {
+            if let Some(databases) = swapped_databases(key) {
                 batch.meter = usage.as_ref().map_or(Meter::UNLIMITED, Usage::meter);
-                rejection = Share::of(&batch, databases).charge(&batch, databases).err();
+                rejection = SwapShare::of(&batch, databases).charge(&batch, databases).err();
                 break;
             }
             // This estimate loads no pages, and may be a few times too high. The exact size is
@@ -290,7 +292,7 @@ impl<S: Store> Machine<S> {
                 break;
             }
         }
-        batch.failed.take().map_or(Ok(rejection), Err)
+        batch.error.take().map_or(Ok(rejection), Err)
     }
 
     /// Commits a `SWAPDB`: swaps the databases in this group, and records the slots that each
@@ -301,23 +303,23 @@ impl<S: Store> Machine<S> {
         budget: Option<Budget>,
     ) -> Result<Reply, MachineError> {
         let Decision { id, home: coordinator, own, held, .. } = decision;
-        let oversized = self.oversized(&own, &[], budget)?;
+        let oversized = self.reject_if_oversized(&own, &[], budget)?;
         let mut batch = self.batch();
         let mut reply = Reply::Ok;
-        if let Some(databases) = own.first().and_then(|key| exchanged_by(key)) {
-            let share = Share::of(&batch, databases);
+        if let Some(databases) = own.first().and_then(|key| swapped_databases(key)) {
+            let share = SwapShare::of(&batch, databases);
             let others = held.iter().filter_map(|(_, share)| share.as_ref());
-            let others = others.map(Share::read).collect::<Result<Vec<_>, _>>()?;
-            match swap_db::refusal(others.iter().chain([&share])).or(oversized) {
+            let others = others.map(SwapShare::from_value).collect::<Result<Vec<_>, _>>()?;
+            match swap_db::validation_error(others.iter().chain([&share])).or(oversized) {
                 Some(rejection) => reply = rejection,
-                None => share.exchange(&mut batch, databases),
+                None => share.swap(&mut batch, databases),
             }
         }
-        batch.failed.take().map_or(Ok(()), Err)?;
+        batch.error.take().map_or(Ok(()), Err)?;
         let is_committed = reply == Reply::Ok;
         let keys =
             held.into_iter().map(|(key, share)| (key, is_committed.then_some(share))).collect();
-        self.txns.decide(id, Decided { home: coordinator, keys, record: None }, &mut self.overlay);
+        self.txns.commit(id, Decided { home: coordinator, keys, record: None }, &mut self.overlay);
         Ok(reply)
     }
 
@@ -329,22 +331,22 @@ impl<S: Store> Machine<S> {
         if injected(InjectedBug::StampUncompared) {
             return Ok(None);
         }
-        let session = self.tables.clients.of(client);
+        let session = self.tables.clients.get_or_create(client);
         if let Some(record) = session.record(seq, slot, now) {
             if record.digest != digest {
                 return Ok(Some(Reply::Error(Bytes::from_static(NUMBER_REUSED))));
             }
             let recorded = record.reply.clone();
-            return self.recall(&recorded, (client, seq, slot)).map(Some);
+            return self.load_reply(&recorded, (client, seq, slot)).map(Some);
         }
         let is_expired = seq < session.low(now) || now > deadline || session.is_full(now);
         Ok(is_expired.then(|| Reply::Error(Bytes::from_static(REQUEST_EXPIRED))))
     }
 
-    fn keep_record(&mut self, request_id: &RequestId, reply: &Reply) {
+    fn store_completion_record(&mut self, request_id: &RequestId, reply: &Reply) {
         let &RequestId { client, seq, low, deadline, slot, digest } = request_id;
         let (now, overlay) = (self.tables.log_time, &mut self.overlay);
-        let session = self.tables.clients.of(client);
+        let session = self.tables.clients.get_or_create(client);
         let low_advanced =
             session.raise_low(low, now, |record| free_reply(client, record, overlay));
         self.complete(
@@ -357,25 +359,25 @@ impl<S: Store> Machine<S> {
 
     /// Aborts a transaction unless it has committed. The abort record is a completion record under
     /// the transaction id, which fences a late commit.
-    fn withdraw(
+    fn abort_txn(
         &mut self,
         id: TxnId,
         slot: Slot,
         deadline: LogTime,
     ) -> Result<Reply, MachineError> {
         let (now, TxnId { client, seq }) = (self.tables.log_time, id);
-        let session = self.tables.clients.of(client);
+        let session = self.tables.clients.get_or_create(client);
         let may_commit = seq >= session.low(now) && now <= deadline;
-        let has_commit_record = Reply::Integer(self.txns.is_decided(id).into());
+        let has_commit_record = Reply::Integer(self.txns.is_committed(id).into());
         match session.record(seq, slot, now).map(|record| (record.digest, record.reply.clone())) {
             Some((ABORT_DIGEST, _)) => {}
             Some((_, recorded)) => {
                 return Ok(Reply::Array(vec![
                     has_commit_record,
-                    self.recall(&recorded, (client, seq, slot))?,
+                    self.load_reply(&recorded, (client, seq, slot))?,
                 ]));
             }
-            None if self.txns.is_decided(id) => return Ok(Reply::Array(vec![has_commit_record])),
+            None if self.txns.is_committed(id) => return Ok(Reply::Array(vec![has_commit_record])),
             None if may_commit && !injected(InjectedBug::WithdrawnWithoutTrace) => {
                 let digest = ABORT_DIGEST;
                 let completed = Completed { seq, slot, deadline, digest, reply: &Reply::Nil };

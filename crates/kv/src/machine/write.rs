@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use kontiki_commands::WriteRequest;
-use kontiki_commands::budget::{Budget, weight};
+use kontiki_commands::budget::{Budget, reply_weight};
 use kontiki_commands::command::Write;
 use kontiki_commands::key_rules::{KEY_BYTES_MAX, RESERVED, STORED_KEY_BYTES_MAX};
 use kontiki_types::injection::{InjectedBug, injected};
@@ -30,7 +30,11 @@ pub(super) struct Completed<'a> {
 impl<S: Store> Machine<S> {
     /// Returns the slot that blocks `request`, if any: one that is frozen, not owned, or has a
     /// conflicting lock.
-    fn closed(&self, index: Index, request: &WriteRequest) -> Result<Option<Closed>, MachineError> {
+    fn blocking_slot_of_write(
+        &self,
+        index: Index,
+        request: &WriteRequest,
+    ) -> Result<Option<Closed>, MachineError> {
         let Some(ownership) = &self.ownership else { return Ok(None) };
         let write = decode_command(index, &request.command)?;
         if matches!(write, Write::Steward { .. }) {
@@ -57,8 +61,8 @@ impl<S: Store> Machine<S> {
     ) -> Result<Verdict, MachineError> {
         // Check ownership before deduplication: the completion record may have migrated with its
         // slot.
-        if let Some(Closed { slot, gate }) = self.closed(index, &request)? {
-            self.txns.counts.conflicts += u64::from(self.txns.has_keys_of(slot));
+        if let Some(Closed { slot, gate }) = self.blocking_slot_of_write(index, &request)? {
+            self.txns.counts.conflicts += u64::from(self.txns.has_locks_in(slot));
             return Ok(Verdict::Closed { slot, gate });
         }
         let mut now = self.tables.log_time;
@@ -71,10 +75,10 @@ impl<S: Store> Machine<S> {
         if let Some(verdict) = rejection {
             // A retried pipeline recalls all its replies, which must not pile up in one batch.
             if let Verdict::Done(reply) = &verdict {
-                self.effort = self.effort.saturating_add(weight(reply));
+                self.effort = self.effort.saturating_add(reply_weight(reply));
             }
             if raised_low {
-                self.delta_log.low(id, request.low, now);
+                self.delta_log.log_low_mark(id, request.low, now);
             }
             return Ok(verdict);
         }
@@ -85,13 +89,13 @@ impl<S: Store> Machine<S> {
             // The ownership component may advance log time, and merge marks and records of the same
             // client. Log the mark first, so that recovery replays these changes in the same order
             // and at the same times.
-            self.delta_log.low(id, low, now);
+            self.delta_log.log_low_mark(id, low, now);
             raised_low = None;
         }
         self.progress.raised_low = raised_low.map(|low| (id, low));
-        self.watched_keys.by = Some(id);
+        self.watched_keys.writer = Some(id);
         let reply = self.execute(write, budget);
-        self.watched_keys.by = None;
+        self.watched_keys.writer = None;
         let reply = reply?;
         if injected(InjectedBug::PopWithoutRecord)
             && matches!(reply, Reply::Bulk(_) | Reply::Array(_))
@@ -122,7 +126,7 @@ impl<S: Store> Machine<S> {
         let now = self.tables.log_time;
         let &WriteRequest { seq, slot, deadline, low, after, .. } = request;
         let overlay = &mut self.overlay;
-        let client = self.tables.clients.of(id);
+        let client = self.tables.clients.get_or_create(id);
         let low_advanced = client.raise_low(low, now, |record| free_reply(id, record, overlay));
         let low = client.low(now);
 
@@ -131,7 +135,7 @@ impl<S: Store> Machine<S> {
                 Some(Verdict::DigestMismatch)
             } else {
                 let recorded = record.reply.clone();
-                Some(Verdict::Done(self.recall(&recorded, (id, seq, slot))?))
+                Some(Verdict::Done(self.load_reply(&recorded, (id, seq, slot))?))
             }
         } else if seq < low
             || now > deadline
@@ -159,7 +163,7 @@ impl<S: Store> Machine<S> {
         now: LogTime,
     ) {
         let Completed { seq, slot, deadline, digest, reply } = completed;
-        let recorded = RecordedReply::of(reply, &mut self.scratch);
+        let recorded = RecordedReply::from_reply(reply, &mut self.scratch);
         if matches!(recorded, RecordedReply::Row(_)) {
             let row = match self.scratch.len() {
                 ..SCRATCH_BYTES_MAX => Bytes::copy_from_slice(&self.scratch),
@@ -168,25 +172,25 @@ impl<S: Store> Machine<S> {
             self.overlay.put(layout::reply(id, seq, slot), row);
         }
         let record = Record { seq, deadline, digest, reply: recorded, slot };
-        self.delta_log.write(id, raised_low, &record, now);
+        self.delta_log.log_record(id, raised_low, &record, now);
         let has_row = record.has_reply_row();
-        let replaced = self.tables.clients.of(id).complete(record);
+        let replaced = self.tables.clients.get_or_create(id).complete(record);
         if let Some(dead) = replaced.filter(|_| !has_row) {
             free_reply(id, &dead, &mut self.overlay);
         }
     }
 
     fn execute(&mut self, write: Write, budget: Option<Budget>) -> Result<Reply, MachineError> {
-        if let Some(rejection) = refusal_at_apply(&write, self.level) {
+        if let Some(rejection) = validate_keys(&write, self.cluster_version) {
             return Ok(rejection);
         }
         if let Write::Steward { call } = &write {
-            return self.call_ownership(self.applying, call);
+            return self.call_ownership(self.current_index, call);
         }
         if let Write::Joint { step } = write {
             return self.txn_step(*step, self.tables.log_time, budget);
         }
-        let creates_garbage = write.leaves_litter();
+        let creates_garbage = write.leaves_garbage();
         let reply = match (write, budget) {
             (Write::Exec { watched, commands }, None) => {
                 self.exec_unbudgeted(watched, &commands)?
@@ -197,13 +201,13 @@ impl<S: Store> Machine<S> {
             }
         };
         if creates_garbage {
-            self.garbage.note_flush(&self.tables);
+            self.garbage.rescan(&self.tables);
         }
         Ok(reply)
     }
 
     /// Loads the reply of a completion record.
-    pub(super) fn recall(
+    pub(super) fn load_reply(
         &self,
         recorded: &RecordedReply,
         (client, seq, slot): (ClientId, Seq, Slot),
@@ -238,14 +242,14 @@ fn decode_command(index: Index, command: &Bytes) -> Result<Write, MachineError> 
 const SCRATCH_BYTES_MAX: usize = 1 << 20;
 
 /// Returns the error for a logged write with a key that no replica may store.
-fn refusal_at_apply(write: &Write, cluster_version: ClusterVersion) -> Option<Reply> {
+fn validate_keys(write: &Write, cluster_version: ClusterVersion) -> Option<Reply> {
     // Earlier versions counted the prefix, and their logs must replay with the same effects.
     let is_legacy = cluster_version < ClusterVersion::THIRD;
     let bytes_max = if is_legacy { KEY_BYTES_MAX } else { STORED_KEY_BYTES_MAX };
     let (mut longest, mut is_page_key) = (0, false);
     write.each_key(&mut |key| {
         longest = longest.max(if is_legacy { key.len() } else { split_key(key).1.len() });
-        is_page_key |= PageKey::is_one(key);
+        is_page_key |= PageKey::is_page_key(key);
     });
     if longest > bytes_max {
         let line = format!("ERR a key of {longest} bytes is longer than {KEY_BYTES_MAX}");

@@ -1,10 +1,10 @@
 //! Slot checksums, computed identically on the source and the target (rule "slot sums").
 
 use kontiki_types::Slot;
-use kontiki_values::checksum::{hash128, hash128_of};
+use kontiki_values::checksum::{hash128, hash128_parts};
 use kontiki_values::layout;
 
-use crate::state::overlay::{Rows, each_row};
+use crate::state::overlay::{Rows, for_each_row};
 use crate::state::slots::SlotState;
 use crate::{MachineError, SlotSums};
 
@@ -14,7 +14,7 @@ const RECORD: u64 = 18;
 
 /// Adds a slot's counters to the checksums.
 pub(super) fn add_counters(checksums: &mut SlotSums, slot: Slot, state: &SlotState) {
-    let counters = SlotState { incarnation: 0, litter: false, ..*state };
+    let counters = SlotState { incarnation: 0, has_garbage: false, ..*state };
     let mut bytes = Vec::new();
     counters.encode(slot, &mut bytes);
     checksums.rows = checksums.rows.wrapping_add(hash128(SLOT, &bytes));
@@ -27,13 +27,13 @@ pub(super) fn add_pinned(
     slots: &[Slot],
     incarnation: impl Fn(Slot) -> Option<u64>,
 ) -> Result<(), MachineError> {
-    each_pinned(rows, slots, incarnation, |key, row| {
+    for_each_pinned(rows, slots, incarnation, |key, row| {
         // Hash the table and slot, but not the incarnation, which differs between source and
         // target.
         let prefix = key.get(..3).unwrap_or_default();
         let name = key.get(layout::PINNED_PREFIX..).unwrap_or_default();
         checksums.records =
-            checksums.records.wrapping_add(hash128_of(RECORD, &[prefix, name, row]));
+            checksums.records.wrapping_add(hash128_parts(RECORD, &[prefix, name, row]));
         Ok(())
     })
 }
@@ -41,16 +41,16 @@ pub(super) fn add_pinned(
 /// Calls `visit` with every low-water mark, then every completion record, that is pinned or staged
 /// under the given incarnation of one of `slots`. Scans all slots together, since there are many
 /// and most have no such rows.
-pub(super) fn each_pinned(
+pub(super) fn for_each_pinned(
     rows: &impl Rows,
     slots: &[Slot],
     incarnation: impl Fn(Slot) -> Option<u64>,
     mut visit: impl FnMut(&bytes::Bytes, &bytes::Bytes) -> Result<(), MachineError>,
 ) -> Result<(), MachineError> {
     let (Some(&first), Some(&last)) = (slots.first(), slots.last()) else { return Ok(()) };
-    for (from, to) in layout::pinned_among(first, last) {
-        each_row(rows, from, &to, |key, row| {
-            let (slot, row_incarnation) = layout::read_pinned_place(key)?;
+    for (from, to) in layout::pinned_ranges(first, last) {
+        for_each_row(rows, from, &to, |key, row| {
+            let (slot, row_incarnation) = layout::read_pinned_slot(key)?;
             match slots.binary_search(&slot).is_ok() && incarnation(slot) == Some(row_incarnation) {
                 true => visit(key, row),
                 false => Ok(()),
@@ -61,14 +61,14 @@ pub(super) fn each_pinned(
 }
 
 /// Calls `visit` with every dirty-key row and flush marker of `slots`.
-pub(super) fn each_changed(
+pub(super) fn for_each_dirty(
     rows: &impl Rows,
     slots: &[Slot],
     mut visit: impl FnMut(Slot, &bytes::Bytes, &bytes::Bytes) -> Result<(), MachineError>,
 ) -> Result<(), MachineError> {
     let (Some(&first), Some(&last)) = (slots.first(), slots.last()) else { return Ok(()) };
-    for (from, to) in layout::changed_among(first, last) {
-        each_row(rows, from, &to, |key, row| {
+    for (from, to) in layout::changed_ranges(first, last) {
+        for_each_row(rows, from, &to, |key, row| {
             let slot = layout::read_changed_slot(key)?;
             match slots.binary_search(&slot).is_ok() {
                 true => visit(slot, key, row),

@@ -6,13 +6,13 @@ use kontiki_values::Store;
 
 use crate::{Machine, MachineError};
 
-/// The progress of a size estimate, advanced by [`Machine::weigh`].
+/// The progress of a size estimate, advanced by [`Machine::estimate_size`].
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct SizeEstimator {
     /// The total bytes of the rows scanned so far.
     bytes: u64,
     /// The row key of the last row scanned.
-    place: Option<Bytes>,
+    cursor: Option<Bytes>,
 }
 
 /// The result of a size estimate.
@@ -35,7 +35,7 @@ impl<S: Store> Machine<S> {
     ///
     /// # Errors
     /// Returns a [`MachineError`] if the state cannot be read.
-    pub fn weigh(
+    pub fn estimate_size(
         &self,
         slots: &[Slot],
         estimator: &mut SizeEstimator,
@@ -43,15 +43,15 @@ impl<S: Store> Machine<S> {
         step_bytes: usize,
     ) -> Result<SizeEstimate, MachineError> {
         let (mut bytes, mut fitting_slots) = (estimator.bytes, None);
-        let cursor = self.walk(slots, estimator.place.as_deref(), step_bytes, |row| {
-            bytes += (row.place.len() + row.row.weight()) as u64;
+        let cursor = self.scan_slots(slots, estimator.cursor.as_deref(), step_bytes, |row| {
+            bytes += (row.row_key.len() + row.row.weight()) as u64;
             if bytes > bytes_max && fitting_slots.is_none() {
                 fitting_slots = Some(slots.partition_point(|slot| *slot < row.slot).max(1));
             }
             Ok(())
         })?;
         let is_last = cursor.is_none();
-        *estimator = SizeEstimator { bytes, place: cursor };
+        *estimator = SizeEstimator { bytes, cursor };
         Ok(match fitting_slots {
             Some(first) if first < slots.len() => SizeEstimate::Heavy { first },
             None if !is_last => SizeEstimate::GoesOn,

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use kontiki_values::page_key::PageKey;
 use kontiki_values::{Store, layout};
 
-use crate::state::overlay::{Stored, each_row};
-use crate::state::pages::unfold;
+use crate::state::overlay::{Stored, for_each_row};
+use crate::state::pages::materialize;
 use crate::{Gate, Machine, MachineError};
 
 impl<S: Store> Machine<S> {
@@ -14,7 +14,7 @@ impl<S: Store> Machine<S> {
     ///
     /// Counts rows of slots that are not owned, rows of old incarnations, migration rows, pages of
     /// deleted collections, and collections with inconsistent pages. Without an active migration,
-    /// the count is 0 once [`Machine::tidy`] has finished and entries have collected the dead
+    /// the count is 0 once [`Machine::run_gc_step`] has finished and entries have collected the dead
     /// pages.
     ///
     /// # Errors
@@ -24,28 +24,28 @@ impl<S: Store> Machine<S> {
         let mut dead = 0;
         let (mut live_generations, mut pages) = (BTreeSet::new(), BTreeMap::new());
         let first = layout::data_before(kontiki_types::Slot::default(), 0).0;
-        each_row(&rows, first, &layout::data_end(), |key, row| {
+        for_each_row(&rows, first, &layout::data_end(), |key, row| {
             let (slot, incarnation, key) = layout::read_data_key(key)?;
             let is_away =
-                self.steward().is_some_and(|ownership| ownership.gate(slot) == Gate::Away);
+                self.ownership().is_some_and(|ownership| ownership.gate(slot) == Gate::Away);
             let is_dead = incarnation != self.tables().slots.get(slot).incarnation;
             if is_away || is_dead {
                 dead += 1;
             } else if let Some(page) = PageKey::read(&key) {
-                *pages.entry((slot, page.life)).or_default() += 1;
-            } else if let Some(home) = layout::read_header(row)?.home {
-                live_generations.insert((slot, home.life));
+                *pages.entry((slot, page.generation)).or_default() += 1;
+            } else if let Some(home) = layout::read_header(row)?.location {
+                live_generations.insert((slot, home.generation));
                 let slot_incarnation = (slot, incarnation);
                 dead += u64::from(
-                    unfold(&rows, slot_incarnation, &row.clone().into(), |_| None).is_err(),
+                    materialize(&rows, slot_incarnation, &row.clone().into(), |_| None).is_err(),
                 );
             }
             Ok(())
         })?;
         let orphans = pages.iter().filter(|(generation, _)| !live_generations.contains(generation));
         dead += orphans.map(|(_, pages)| pages).sum::<u64>();
-        let (from, to) = layout::moving();
-        each_row(&rows, from, &to, |_, _| {
+        let (from, to) = layout::migration_tables();
+        for_each_row(&rows, from, &to, |_, _| {
             dead += 1;
             Ok(())
         })?;

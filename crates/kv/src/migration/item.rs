@@ -3,7 +3,7 @@
 
 use kontiki_types::{ClientId, ClusterVersion, LogTime, Seq, Slot};
 use kontiki_values::encoding::{BadBytes, Cursor, put_blob, put_varint};
-use kontiki_values::layout::{read_header, read_level, read_slot};
+use kontiki_values::layout::{read_cluster_version, read_header, read_slot};
 
 use crate::sessions::Record;
 
@@ -32,7 +32,7 @@ pub(super) enum Item<'a> {
 }
 
 impl Item<'_> {
-    pub(super) fn put(&self, out: &mut Vec<u8>) {
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
         if out.is_empty() {
             // A placeholder, which the exporter replaces with the group's cluster version.
             out.push(ClusterVersion::FIRST.get());
@@ -72,7 +72,7 @@ impl Item<'_> {
 }
 
 /// Decodes a chunk, and calls `visit` with every item.
-pub(super) fn each_item<'a>(
+pub(super) fn for_each_item<'a>(
     payload: &'a [u8],
     mut visit: impl FnMut(Item<'a>) -> Result<(), BadBytes>,
 ) -> Result<(), BadBytes> {
@@ -80,7 +80,7 @@ pub(super) fn each_item<'a>(
     if cursor.is_empty() {
         return Ok(());
     }
-    read_level("migration chunk", cursor.u8()?)?;
+    read_cluster_version("migration chunk", cursor.u8()?)?;
     while !cursor.is_empty() {
         visit(match cursor.u8()? {
             ROW => {
@@ -137,7 +137,7 @@ pub(super) fn read_record<'a>(
 ) -> Result<(Record, Option<&'a [u8]>), BadBytes> {
     let record = Record::decode(cursor)?;
     let reply = if record.has_reply_row() { Some(cursor.blob()?) } else { None };
-    let recorded = reply.map(crate::sessions::RecordedReply::of_encoded);
+    let recorded = reply.map(crate::sessions::RecordedReply::from_encoded);
     if recorded.is_some_and(|recorded| recorded != record.reply) {
         return Err(BadBytes::new("reply does not match its completion record"));
     }

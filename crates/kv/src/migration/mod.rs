@@ -15,7 +15,7 @@
 //!
 //! The target updates its checksums (rule "slot sums") with each staged row. The source computes
 //! its checksums in pieces before the freeze, and then maintains them incrementally
-//! (`Machine::tally`).
+//! (`Machine::advance_checksums`).
 
 mod checksums;
 mod estimate;
@@ -56,6 +56,6 @@ pub struct SlotChanges {
 }
 
 /// Converts an incarnation to its stored form, whose low half counts flushes.
-fn stored(incarnation: u32) -> u64 {
+fn stored_incarnation(incarnation: u32) -> u64 {
     u64::from(incarnation) << 32
 }

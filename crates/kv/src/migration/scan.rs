@@ -19,7 +19,7 @@ impl<S: Store> Machine<S> {
     /// Calls `visit` with the rows of `slots` after the row key `cursor`, or from the start. Stops
     /// after about `bytes_max` bytes, and at least one row. Returns the last row key if more rows
     /// may follow.
-    pub(super) fn walk(
+    pub(super) fn scan_slots(
         &self,
         slots: &[Slot],
         cursor: Option<&[u8]>,
@@ -30,7 +30,7 @@ impl<S: Store> Machine<S> {
         let (mut last, mut rows, mut bytes) = (None, 0, 0_usize);
         for run in slots.chunk_by(|slot, next| slot.get() + 1 == next.get()) {
             let (Some(&first), Some(&end)) = (run.first(), run.last()) else { continue };
-            let mut live = LiveRows::among((first, end), cursor, slot_table);
+            let mut live = LiveRows::in_slots((first, end), cursor, slot_table);
             loop {
                 // Estimate how many more rows fit, from the average size so far.
                 let remaining = bytes_max.saturating_sub(bytes).saturating_mul(rows);
@@ -42,8 +42,8 @@ impl<S: Store> Machine<S> {
                 for row in chunk {
                     visit(&row)?;
                     rows += 1;
-                    bytes += row.place.len() + row.row.weight();
-                    last = Some(row.place);
+                    bytes += row.row_key.len() + row.row.weight();
+                    last = Some(row.row_key);
                     if bytes >= bytes_max {
                         return Ok(last);
                     }

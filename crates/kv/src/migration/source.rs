@@ -9,20 +9,20 @@ use kontiki_values::page_key::PageKey;
 use kontiki_values::position::ScanPosition;
 use kontiki_values::{Store, layout};
 
-use super::checksums::{add_counters, add_pinned, each_changed};
+use super::checksums::{add_counters, add_pinned, for_each_dirty};
 use super::item::{Item, read_low, read_record};
 use super::{SlotChanges, SlotPiece};
-use crate::state::export_cache::of_row;
+use crate::state::export_cache::row_checksum;
 use crate::state::overlay::{Rows, Stored};
 use crate::state::scan::LiveRow;
 use crate::{Machine, MachineError, SlotSums};
 
 /// Rows per range read. Kept small, because a row may be megabytes.
-const ROWS: usize = 16;
+const ROWS_PER_READ: usize = 16;
 
 /// The maximum size of one entry's changes, unless they are a single row. An entry's changes are
 /// never split across chunks.
-const TOGETHER_MAX: usize = 8 << 20;
+const ENTRY_CHANGES_BYTES_MAX: usize = 8 << 20;
 
 impl<S: Store> Machine<S> {
     /// Exports about `bytes_max` bytes of the data rows of `slots`, at least one row. `from` is
@@ -38,14 +38,14 @@ impl<S: Store> Machine<S> {
     ) -> Result<SlotPiece, MachineError> {
         let mut out = Vec::with_capacity(bytes_max + bytes_max / 8);
         let cursor = Some(&from[..]).filter(|cursor| !cursor.is_empty());
-        let next = self.walk(slots, cursor, bytes_max, |row| {
-            Item::Row { key: &row.key, row: &row.row.to_bytes() }.put(&mut out);
+        let next = self.scan_slots(slots, cursor, bytes_max, |row| {
+            Item::Row { key: &row.key, row: &row.row.to_bytes() }.encode(&mut out);
             Ok(())
         })?;
         if out.len() < bytes_max / 2 {
             out.shrink_to_fit();
         }
-        Ok(SlotPiece { payload: self.payload(out), next })
+        Ok(SlotPiece { payload: self.finish_chunk(out), next })
     }
 
     /// Exports the current state of the keys in `slots` that were modified by entries after
@@ -74,7 +74,7 @@ impl<S: Store> Machine<S> {
             last.extend(cached.map(|(index, key)| (key.clone(), *index)));
             changes.extend(last.into_iter().map(|(key, index)| (index, *slot, key)));
         }
-        each_changed(&Stored(self.store()), &uncached, |slot, key, row| {
+        for_each_dirty(&Stored(self.store()), &uncached, |slot, key, row| {
             let index = Index(Cursor::new(row).u64()?);
             if index > after {
                 let is_key = key.first() == Some(&layout::CHANGED);
@@ -99,7 +99,7 @@ impl<S: Store> Machine<S> {
             }
             if *index > entry_index {
                 (entry_index, entry_offset) = (*index, out.len());
-            } else if out.len() - entry_offset > TOGETHER_MAX {
+            } else if out.len() - entry_offset > ENTRY_CHANGES_BYTES_MAX {
                 let payload = Bytes::new();
                 return Ok(SlotChanges {
                     payload,
@@ -109,19 +109,19 @@ impl<S: Store> Machine<S> {
                 });
             }
             let Some(key) = key else {
-                Item::Cleared { slot: *slot }.put(&mut out);
+                Item::Cleared { slot: *slot }.encode(&mut out);
                 continue;
             };
             let incarnation = self.tables().slots.get(*slot).incarnation;
             let row = self.store().get(&layout::data(ScanPosition::of(key), incarnation, key))?;
             match &row {
-                Some(row) => Item::Row { key, row: &row.to_bytes() }.put(&mut out),
-                None => Item::Deleted { key }.put(&mut out),
+                Some(row) => Item::Row { key, row: &row.to_bytes() }.encode(&mut out),
+                None => Item::Deleted { key }.encode(&mut out),
             }
         }
         let bytes_per_key = out.len().checked_div(taken).unwrap_or(0) as u64;
         let left_keys = (changes.len() - taken) as u64;
-        Ok(SlotChanges { payload: self.payload(out), upto, left_keys, bytes_per_key })
+        Ok(SlotChanges { payload: self.finish_chunk(out), upto, left_keys, bytes_per_key })
     }
 
     /// Exports the state that is sent only after the freeze: version counters, and the pinned
@@ -141,15 +141,15 @@ impl<S: Store> Machine<S> {
             for slot in slots {
                 let state = self.tables().slots.get(*slot);
                 let (version, deleted) = (state.version, state.deleted);
-                Item::Slot { slot: *slot, version, deleted }.put(&mut out);
+                Item::Slot { slot: *slot, version, deleted }.encode(&mut out);
             }
         }
         let (Some(&first), Some(&last)) = (slots.first(), slots.last()) else {
-            return Ok(SlotPiece { payload: self.payload(out), next: None });
+            return Ok(SlotPiece { payload: self.finish_chunk(out), next: None });
         };
-        let ranges = layout::pinned_among(first, last).into_iter();
-        self.piece(out, ranges, from, bytes_max, |key, row, out| {
-            let (slot, incarnation) = layout::read_pinned_place(key)?;
+        let ranges = layout::pinned_ranges(first, last).into_iter();
+        self.build_chunk(out, ranges, from, bytes_max, |key, row, out| {
+            let (slot, incarnation) = layout::read_pinned_slot(key)?;
             let is_exported = slots.binary_search(&slot).is_ok()
                 && self.tables().slots.get(slot).incarnation == incarnation;
             if is_exported { put_pinned(key, row, out) } else { Ok(()) }
@@ -157,15 +157,15 @@ impl<S: Store> Machine<S> {
     }
 
     /// Turns encoded items into a chunk, by filling in the group's cluster version.
-    fn payload(&self, mut items: Vec<u8>) -> Bytes {
+    fn finish_chunk(&self, mut items: Vec<u8>) -> Bytes {
         if let Some(cluster_version) = items.first_mut() {
-            *cluster_version = self.level().get();
+            *cluster_version = self.cluster_version().get();
         }
         items.into()
     }
 
     /// Builds a chunk by appending to `out` the rows in the ascending `ranges` that follow `from`.
-    fn piece(
+    fn build_chunk(
         &self,
         mut out: Vec<u8>,
         ranges: impl Iterator<Item = (Vec<u8>, Vec<u8>)>,
@@ -174,34 +174,37 @@ impl<S: Store> Machine<S> {
         put: impl Fn(&Bytes, &[u8], &mut Vec<u8>) -> Result<(), BadBytes>,
     ) -> Result<SlotPiece, MachineError> {
         for (first, end) in ranges {
-            let mut cursor = if from.is_empty() { first } else { first.max(layout::behind(from)) };
+            let mut cursor =
+                if from.is_empty() { first } else { first.max(layout::successor(from)) };
             while cursor < end {
-                let chunk = Stored(self.store()).range(&cursor, &end, ROWS)?;
+                let chunk = Stored(self.store()).range(&cursor, &end, ROWS_PER_READ)?;
                 for (key, row) in &chunk {
                     put(key, &row.to_bytes(), &mut out)?;
                     if out.len() >= bytes_max {
                         let next = Some(key.clone());
-                        return Ok(SlotPiece { payload: self.payload(out), next });
+                        return Ok(SlotPiece { payload: self.finish_chunk(out), next });
                     }
                 }
                 match chunk.last() {
-                    Some((last, _)) if chunk.len() == ROWS => cursor = layout::behind(last),
+                    Some((last, _)) if chunk.len() == ROWS_PER_READ => {
+                        cursor = layout::successor(last)
+                    }
                     _ => break,
                 }
             }
         }
-        Ok(SlotPiece { payload: self.payload(out), next: None })
+        Ok(SlotPiece { payload: self.finish_chunk(out), next: None })
     }
 
     /// Returns the checksums of the frozen `slots`, including their pinned state. Scans every slot
-    /// that [`Machine::tally`] has not completed.
+    /// that [`Machine::advance_checksums`] has not completed.
     ///
     /// # Errors
     /// Returns a [`MachineError`] if the state cannot be read.
-    pub fn live_sums(&self, slots: &[Slot]) -> Result<SlotSums, MachineError> {
+    pub fn live_checksums(&self, slots: &[Slot]) -> Result<SlotSums, MachineError> {
         let (mut checksums, mut uncounted) = (SlotSums::default(), Vec::new());
         for slot in slots {
-            match self.tallied(*slot)? {
+            match self.cached_checksums(*slot)? {
                 Some(cached) => {
                     checksums.keys += cached.keys;
                     checksums.rows = checksums.rows.wrapping_add(cached.rows);
@@ -210,9 +213,9 @@ impl<S: Store> Machine<S> {
             }
             add_counters(&mut checksums, *slot, self.tables().slots.get(*slot));
         }
-        self.walk(&uncounted, None, usize::MAX, |LiveRow { key, row, .. }| {
-            checksums.keys += u64::from(!PageKey::is_one(key));
-            checksums.rows = checksums.rows.wrapping_add(of_row(key, &row.to_bytes()));
+        self.scan_slots(&uncounted, None, usize::MAX, |LiveRow { key, row, .. }| {
+            checksums.keys += u64::from(!PageKey::is_page_key(key));
+            checksums.rows = checksums.rows.wrapping_add(row_checksum(key, &row.to_bytes()));
             Ok(())
         })?;
         let incarnation_of = |slot| Some(self.tables().slots.get(slot).incarnation);
@@ -228,11 +231,11 @@ fn put_pinned(key: &[u8], row: &[u8], out: &mut Vec<u8>) -> Result<(), BadBytes>
     match seq {
         Some(_) => {
             let (record, reply) = read_record(&mut cursor)?;
-            Item::Record { client, record, reply }.put(out);
+            Item::Record { client, record, reply }.encode(out);
         }
         None => {
             let (low, until) = read_low(&mut cursor)?;
-            Item::Low { client, low, until }.put(out);
+            Item::Low { client, low, until }.encode(out);
         }
     }
     Ok(())

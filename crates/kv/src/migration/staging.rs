@@ -11,13 +11,13 @@ use kontiki_values::page_key::PageKey;
 use kontiki_values::position::ScanPosition;
 use kontiki_values::{Row, Store, sizes};
 
-use super::checksums::{add_counters, add_pinned, each_changed, each_pinned};
-use super::item::{Item, each_item, put_low, put_record, read_low, read_record};
-use super::stored;
+use super::checksums::{add_counters, add_pinned, for_each_dirty, for_each_pinned};
+use super::item::{Item, for_each_item, put_low, put_record, read_low, read_record};
+use super::stored_incarnation;
 use crate::batch::Batch;
 use crate::state::delta_log::free_reply;
-use crate::state::export_cache::of_row;
-use crate::state::overlay::{Merged, each_row};
+use crate::state::export_cache::row_checksum;
+use crate::state::overlay::{Merged, for_each_row};
 use crate::state::slots::SlotState;
 use crate::{MachineError, SlotRows, SlotSums};
 
@@ -27,10 +27,10 @@ struct Staged {
     state: SlotState,
     /// The checksum of the slot's data rows. It is maintained incrementally, because a full scan at
     /// the end of the import would stall the group.
-    sum: u128,
+    checksum: u128,
 }
 
-fn staged<S: Store>(
+fn load_staged<S: Store>(
     batch: &Batch<'_, S>,
     slot: Slot,
     incarnation: u64,
@@ -45,27 +45,27 @@ fn read_staged(row: &Bytes) -> Result<(Slot, Staged), BadBytes> {
     let mut cursor = Cursor::new(row);
     let (slot, state) = SlotState::decode(&mut cursor)?;
     let checksum = u128::from_be_bytes(*cursor.array()?);
-    Ok((slot, Staged { state, sum: checksum }))
+    Ok((slot, Staged { state, checksum }))
 }
 
 fn put_staged<S: Store>(batch: &mut Batch<'_, S>, slot: Slot, staged: Staged) {
     let mut row = Vec::new();
     staged.state.encode(slot, &mut row);
-    row.extend_from_slice(&staged.sum.to_be_bytes());
+    row.extend_from_slice(&staged.checksum.to_be_bytes());
     batch.overlay.put(Bytes::copy_from_slice(&layout::staged(slot)), row);
 }
 
 impl<S: Store> Batch<'_, S> {
-    fn attempt(&mut self, operation: impl FnOnce(&mut Self) -> Result<(), MachineError>) {
+    fn try_run(&mut self, operation: impl FnOnce(&mut Self) -> Result<(), MachineError>) {
         let result = operation(self);
         self.check(result);
     }
 
     /// Deletes the dirty-key rows of `slots`.
-    fn delete_changed(&mut self, slots: &[Slot]) -> Result<(), MachineError> {
+    fn delete_dirty_keys(&mut self, slots: &[Slot]) -> Result<(), MachineError> {
         let mut keys = Vec::new();
         let merged = Merged { store: self.store, overlay: self.overlay };
-        each_changed(&merged, slots, |_, key, _| {
+        for_each_dirty(&merged, slots, |_, key, _| {
             keys.push(key.clone());
             Ok(())
         })?;
@@ -82,7 +82,7 @@ impl<S: Store> Batch<'_, S> {
         let mut keys = Vec::new();
         let merged = Merged { store: self.store, overlay: self.overlay };
         let incarnation_of = |slot| Some(incarnation(self, slot));
-        each_pinned(&merged, slots, incarnation_of, |key, _| {
+        for_each_pinned(&merged, slots, incarnation_of, |key, _| {
             keys.push(key.clone());
             Ok(())
         })?;
@@ -91,7 +91,7 @@ impl<S: Store> Batch<'_, S> {
     }
 
     /// Returns the subset of `slots` that is staged under `incarnation`.
-    fn staged_of(
+    fn staged_slots(
         &self,
         slots: &[Slot],
         incarnation: u64,
@@ -99,8 +99,8 @@ impl<S: Store> Batch<'_, S> {
         let mut by_slot = BTreeMap::new();
         let (Some(&first), Some(&last)) = (slots.first(), slots.last()) else { return Ok(by_slot) };
         let merged = Merged { store: self.store, overlay: self.overlay };
-        let (from, to) = layout::staged_among(first, last);
-        each_row(&merged, from, &to, |_, row| {
+        let (from, to) = layout::staged_range(first, last);
+        for_each_row(&merged, from, &to, |_, row| {
             let (slot, staged) = read_staged(row)?;
             if staged.state.incarnation == incarnation && slots.binary_search(&slot).is_ok() {
                 by_slot.insert(slot, staged);
@@ -112,22 +112,22 @@ impl<S: Store> Batch<'_, S> {
 
     /// Deletes a key's staged row, if any, and subtracts it from the counters and the checksum.
     fn unstage(&mut self, staged: &mut Staged, key: &[u8]) -> Result<(), MachineError> {
-        let Staged { state, sum: checksum } = staged;
+        let Staged { state, checksum } = staged;
         let position = ScanPosition::of(key);
         let row_key = layout::data(position, state.incarnation, key);
         let old = Merged { store: self.store, overlay: self.overlay }.get(&row_key)?;
         let Some(old) = old.map(Row::into_bytes) else { return Ok(()) };
         if let Some(expiry) = read_header(&old)?.expires {
-            self.delete_due(expiry, position.slot(), state.incarnation, key);
+            self.delete_expiry(expiry, position.slot(), state.incarnation, key);
         }
-        if !PageKey::is_one(key) {
-            let size = self.check(sizes::of_key(key, &old.clone().into())).unwrap_or_default();
-            self.count_size(&row_key, (position.slot(), state.incarnation), size, Ok(0));
+        if !PageKey::is_page_key(key) {
+            let size = self.check(sizes::key_size(key, &old.clone().into())).unwrap_or_default();
+            self.update_size_totals(&row_key, (position.slot(), state.incarnation), size, Ok(0));
         }
         self.overlay.delete(Bytes::copy_from_slice(&row_key));
-        self.count_key((position.slot(), state.incarnation), key, -1, 0);
-        *state.rows_like(key) = state.rows_like(key).saturating_sub(1);
-        *checksum = checksum.wrapping_sub(of_row(key, &old));
+        self.update_key_counts((position.slot(), state.incarnation), key, -1, 0);
+        *state.counter_for(key) = state.counter_for(key).saturating_sub(1);
+        *checksum = checksum.wrapping_sub(row_checksum(key, &old));
         Ok(())
     }
 
@@ -145,24 +145,24 @@ impl<S: Store> Batch<'_, S> {
         };
         let unexpected_slot = || BadBytes::new("migration chunk: unexpected slot");
         slots.binary_search(&slot).map_err(|_| unexpected_slot())?;
-        let Some(mut staged) = staged(self, slot, incarnation)? else {
+        let Some(mut staged) = load_staged(self, slot, incarnation)? else {
             return Err(BadBytes::new("migration chunk: slot is not staged").into());
         };
         match item {
             Item::Row { key, row } => {
                 self.unstage(&mut staged, key)?;
-                self.count_key((slot, incarnation), key, 1, 0);
-                *staged.state.rows_like(key) += 1;
-                staged.sum = staged.sum.wrapping_add(of_row(key, row));
+                self.update_key_counts((slot, incarnation), key, 1, 0);
+                *staged.state.counter_for(key) += 1;
+                staged.checksum = staged.checksum.wrapping_add(row_checksum(key, row));
                 if let Some(expiry) = read_header(row)?.expires {
-                    self.put_due(expiry, slot, incarnation, key);
+                    self.put_expiry(expiry, slot, incarnation, key);
                 }
                 let row_key = layout::data(ScanPosition::of(key), incarnation, key);
                 let row_key = Bytes::copy_from_slice(&row_key);
                 let row = Bytes::copy_from_slice(row);
-                if !PageKey::is_one(key) {
-                    let size = sizes::of_key(key, &row.clone().into());
-                    self.count_size(&row_key, (slot, incarnation), 0, size);
+                if !PageKey::is_page_key(key) {
+                    let size = sizes::key_size(key, &row.clone().into());
+                    self.update_size_totals(&row_key, (slot, incarnation), 0, size);
                 }
                 self.overlay.put(row_key, row);
             }
@@ -171,7 +171,7 @@ impl<S: Store> Batch<'_, S> {
                 let mut keys = Vec::new();
                 let merged = Merged { store: self.store, overlay: self.overlay };
                 let (from, to) = layout::data_of(slot, incarnation);
-                each_row(&merged, from, &to, |key, _| {
+                for_each_row(&merged, from, &to, |key, _| {
                     keys.push(layout::read_data_key(key)?.2);
                     Ok(())
                 })?;
@@ -201,7 +201,7 @@ impl<S: Store> Batch<'_, S> {
         let now = self.tables.log_time;
         let merged = Merged { store: self.store, overlay: self.overlay };
         let (mut lows, mut records) = (Vec::new(), Vec::new());
-        each_pinned(
+        for_each_pinned(
             &merged,
             slots,
             |_| Some(incarnation),
@@ -219,13 +219,13 @@ impl<S: Store> Batch<'_, S> {
         )?;
         let Self { tables, overlay, delta_log, .. } = self;
         for (id, low) in lows {
-            let client = tables.clients.of(id);
+            let client = tables.clients.get_or_create(id);
             if client.raise_low(low, now, |record| free_reply(id, record, overlay)) {
-                delta_log.low(id, low, now);
+                delta_log.log_low_mark(id, low, now);
             }
         }
         for (id, record, reply) in records {
-            let client = tables.clients.of(id);
+            let client = tables.clients.get_or_create(id);
             if now > record.deadline || record.seq < client.low(now) {
                 continue;
             }
@@ -233,7 +233,7 @@ impl<S: Store> Batch<'_, S> {
             if let Some(reply) = reply {
                 overlay.put(layout::reply(id, record.seq, record.slot), reply);
             }
-            delta_log.write(id, None, &record, now);
+            delta_log.log_record(id, None, &record, now);
             if let Some(dead) = client.complete(record).filter(|_| !has_row) {
                 free_reply(id, &dead, overlay);
             }
@@ -242,15 +242,15 @@ impl<S: Store> Batch<'_, S> {
     }
 
     fn activate_slots(&mut self, slots: &[Slot], incarnation: u64) -> Result<(), MachineError> {
-        let staged = self.staged_of(slots, incarnation)?;
+        let staged = self.staged_slots(slots, incarnation)?;
         if staged.len() < slots.len() {
             return Err(BadBytes::new("cannot activate a slot that is not staged").into());
         }
         for (slot, Staged { state, .. }) in staged {
             // Rows of earlier incarnations become garbage.
             let before = self.tables.slots.get(slot);
-            let has_garbage = before.litter || before.rows() > 0;
-            self.tables.slots.install(slot, SlotState { litter: has_garbage, ..state });
+            let has_garbage = before.has_garbage || before.rows() > 0;
+            self.tables.slots.install(slot, SlotState { has_garbage, ..state });
             self.overlay.delete(Bytes::copy_from_slice(&layout::staged(slot)));
         }
         self.merge_pinned(slots, incarnation)?;
@@ -261,10 +261,10 @@ impl<S: Store> Batch<'_, S> {
         let live = *self.tables.slots.get(slot);
         if live.incarnation >> 32 == incarnation >> 32 {
             self.tables.slots.flush(slot);
-        } else if staged(self, slot, incarnation)?.is_some() {
+        } else if load_staged(self, slot, incarnation)?.is_some() {
             self.overlay.delete(Bytes::copy_from_slice(&layout::staged(slot)));
             // Advance past the staged incarnation, which turns its rows into garbage.
-            let state = SlotState { incarnation: incarnation + 1, litter: true, ..live };
+            let state = SlotState { incarnation: incarnation + 1, has_garbage: true, ..live };
             self.tables.slots.install(slot, state);
         }
         Ok(())
@@ -274,7 +274,7 @@ impl<S: Store> Batch<'_, S> {
         let now = self.tables.log_time;
         let first = slots.first().copied().unwrap_or_default();
         let mut rows = Vec::new();
-        for (id, client) in self.tables.clients.in_order() {
+        for (id, client) in self.tables.clients.sorted() {
             if let Some((low, until)) = client.low_mark(now) {
                 let mut row = Vec::new();
                 put_low(&mut row, low, until);
@@ -306,20 +306,21 @@ impl<S: Store> Batch<'_, S> {
 
 impl<S: Store> SlotRows for Batch<'_, S> {
     fn are_kept(&self, slots: &[Slot]) -> bool {
-        self.txns.pinned(|slot| slots.binary_search(&slot).is_ok()).is_some()
+        self.txns.pinned_slot(|slot| slots.binary_search(&slot).is_ok()).is_some()
             && !injected(InjectedBug::FrozenWhileHeld)
     }
 
     fn open(&mut self, slots: &[Slot], incarnation: u32) {
         for slot in slots {
-            let state = SlotState { incarnation: stored(incarnation), ..SlotState::default() };
-            put_staged(self, *slot, Staged { state, sum: 0 });
+            let state =
+                SlotState { incarnation: stored_incarnation(incarnation), ..SlotState::default() };
+            put_staged(self, *slot, Staged { state, checksum: 0 });
         }
     }
 
     fn stage(&mut self, slots: &[Slot], incarnation: u32, payload: &[u8]) -> Result<(), BadBytes> {
-        each_item(payload, |item| {
-            match self.stage_item(slots, stored(incarnation), item) {
+        for_each_item(payload, |item| {
+            match self.stage_item(slots, stored_incarnation(incarnation), item) {
                 Err(MachineError::State(error)) => return Err(error),
                 result => {
                     self.check(result);
@@ -332,9 +333,9 @@ impl<S: Store> SlotRows for Batch<'_, S> {
     fn staged_sums(&self, slots: &[Slot], incarnation: u32) -> SlotSums {
         let mut checksums = SlotSums::default();
         let merged = Merged { store: self.store, overlay: self.overlay };
-        let incarnation = stored(incarnation);
-        let staged = self.check(self.staged_of(slots, incarnation)).unwrap_or_default();
-        for (slot, Staged { state, sum: checksum }) in &staged {
+        let incarnation = stored_incarnation(incarnation);
+        let staged = self.check(self.staged_slots(slots, incarnation)).unwrap_or_default();
+        for (slot, Staged { state, checksum }) in &staged {
             checksums.keys += state.keys;
             checksums.rows = checksums.rows.wrapping_add(*checksum);
             add_counters(&mut checksums, *slot, state);
@@ -345,16 +346,16 @@ impl<S: Store> SlotRows for Batch<'_, S> {
     }
 
     fn activate(&mut self, slots: &[Slot], incarnation: u32, time: LogTime) {
-        self.has_other_slots = true;
+        self.slots_changed = true;
         self.tables.log_time = self.tables.log_time.max(time);
-        self.attempt(|batch| batch.activate_slots(slots, stored(incarnation)));
-        self.forget_counts();
+        self.try_run(|batch| batch.activate_slots(slots, stored_incarnation(incarnation)));
+        self.drop_dead_counts();
     }
 
     fn retire(&mut self, slots: &[Slot], incarnation: u32) {
-        self.has_other_slots = true;
-        let incarnation = stored(incarnation);
-        self.attempt(|batch| {
+        self.slots_changed = true;
+        let incarnation = stored_incarnation(incarnation);
+        self.try_run(|batch| {
             // The dropped incarnation is either staged, or live and possibly flushed since.
             batch.delete_pinned(slots, |batch, slot| {
                 let live = batch.tables.slots.get(slot).incarnation;
@@ -362,21 +363,21 @@ impl<S: Store> SlotRows for Batch<'_, S> {
             })?;
             slots.iter().try_for_each(|slot| batch.retire_slot(*slot, incarnation))
         });
-        self.forget_counts();
+        self.drop_dead_counts();
     }
 
     fn pin(&mut self, slots: &[Slot]) {
-        self.attempt(|batch| batch.pin_all(slots));
+        self.try_run(|batch| batch.pin_all(slots));
     }
 
     fn unpin(&mut self, slots: &[Slot]) {
-        self.attempt(|batch| {
+        self.try_run(|batch| {
             batch.delete_pinned(slots, |batch, slot| batch.tables.slots.get(slot).incarnation)
         });
     }
 
     fn untrack(&mut self, slots: &[Slot]) {
-        slots.iter().for_each(|slot| self.export_cache.forget(*slot));
-        self.attempt(|batch| batch.delete_changed(slots));
+        slots.iter().for_each(|slot| self.export_cache.remove(*slot));
+        self.try_run(|batch| batch.delete_dirty_keys(slots));
     }
 }

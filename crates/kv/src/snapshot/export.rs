@@ -15,7 +15,7 @@ use super::{
 };
 use crate::state::delta_log::{DeltaLog, Tables};
 use crate::state::digest::StateDigest;
-use crate::state::overlay::{Viewed, each_row};
+use crate::state::overlay::{Viewed, for_each_row};
 use crate::state::scan::{LiveRow, LiveRows};
 use crate::state::slots::SlotState;
 use crate::{Machine, MachineError};
@@ -27,14 +27,14 @@ use crate::{Machine, MachineError};
 #[derive(Debug)]
 pub struct Export<V> {
     view: V,
-    level: ClusterVersion,
+    cluster_version: ClusterVersion,
     applied: LogId,
     stage: Stage,
     /// Encoded items. Those from offset `taken` on are not framed yet.
     items: Vec<u8>,
-    taken: usize,
+    framed: usize,
     frames: u64,
-    summary: StateDigest,
+    digest: StateDigest,
     scratch: Vec<u8>,
 }
 
@@ -55,13 +55,13 @@ impl<S: Store> Machine<S> {
     pub fn export(&self) -> Result<Export<S::View>, MachineError> {
         Ok(Export {
             view: self.store().view()?,
-            level: self.level(),
+            cluster_version: self.cluster_version(),
             applied: self.applied(),
             stage: Stage::Tables,
             items: Vec::new(),
-            taken: 0,
+            framed: 0,
             frames: 0,
-            summary: StateDigest::default(),
+            digest: StateDigest::default(),
             scratch: Vec::new(),
         })
     }
@@ -74,15 +74,15 @@ impl<V: StoreView> Export<V> {
     }
 
     /// Encodes items until they fill a frame or none remain.
-    fn gather(&mut self) -> Result<(), MachineError> {
-        self.items.drain(..self.taken);
-        self.taken = 0;
+    fn fill_frame(&mut self) -> Result<(), MachineError> {
+        self.items.drain(..self.framed);
+        self.framed = 0;
         while self.items.len() < FRAME_BYTES_MAX {
             match core::mem::replace(&mut self.stage, Stage::Done) {
                 Stage::Tables => {
                     let (_, tables) = DeltaLog::open(&Viewed(&self.view))?;
                     self.put_tables(&tables)?;
-                    let ranges = self.put_moving()?;
+                    let ranges = self.put_auxiliary()?;
                     self.stage = Stage::Staged(Box::new(tables), ranges);
                 }
                 Stage::Staged(tables, mut ranges) => match ranges.pop() {
@@ -90,11 +90,11 @@ impl<V: StoreView> Export<V> {
                         let rows = self.view.range(&from, &to, STAGED_ROWS)?;
                         for (key, row) in &rows {
                             let row = row.to_bytes();
-                            self.summary.staged(key, &row);
+                            self.digest.add_staged(key, &row);
                             put_pair(&mut self.items, STAGED, key, &row);
                         }
                         if let Some((last, _)) = rows.last() {
-                            ranges.push((layout::behind(last), to));
+                            ranges.push((layout::successor(last), to));
                         }
                         self.stage = Stage::Staged(tables, ranges);
                     }
@@ -110,8 +110,11 @@ impl<V: StoreView> Export<V> {
                             self.stage = Stage::Rows(tables, rows);
                         }
                         None => {
-                            let hash =
-                                self.summary.finish(self.level, self.applied, tables.log_time);
+                            let hash = self.digest.finish(
+                                self.cluster_version,
+                                self.applied,
+                                tables.log_time,
+                            );
                             put_item(&mut self.items, END, &hash.to_be_bytes());
                         }
                     }
@@ -124,25 +127,25 @@ impl<V: StoreView> Export<V> {
 
     fn put_tables(&mut self, tables: &Tables) -> Result<(), MachineError> {
         let mut body = MAGIC.to_vec();
-        body.push(self.level.get());
+        body.push(self.cluster_version.get());
         body.extend_from_slice(&self.applied.term.0.to_be_bytes());
         body.extend_from_slice(&self.applied.index.0.to_be_bytes());
         body.extend_from_slice(&tables.log_time.0.to_be_bytes());
         put_item(&mut self.items, HEADER, &body);
-        if let Some(ownership) = self.view.get(&layout::STEWARD)? {
+        if let Some(ownership) = self.view.get(&layout::OWNERSHIP)? {
             let ownership = ownership.into_bytes();
-            self.summary.ownership(&ownership);
+            self.digest.add_ownership(&ownership);
             put_item(&mut self.items, OWNERSHIP, &ownership);
         }
         for (slot, state) in tables.slots.used() {
-            self.summary.slot(slot, state, &mut self.scratch);
+            self.digest.add_slot(slot, state, &mut self.scratch);
             put_item(&mut self.items, SLOT, &self.scratch);
         }
-        for (id, client) in tables.clients.in_order() {
+        for (id, client) in tables.clients.sorted() {
             if injected(InjectedBug::SnapshotWithoutRecords) {
                 break;
             }
-            self.summary.client(id, client, tables.log_time, &mut self.scratch);
+            self.digest.add_client(id, client, tables.log_time, &mut self.scratch);
             if self.scratch.is_empty() {
                 continue;
             }
@@ -160,12 +163,12 @@ impl<V: StoreView> Export<V> {
 
     /// Encodes the auxiliary tables (migrations, scripts, transactions), and returns the ranges of
     /// staged data rows in reverse order.
-    fn put_moving(&mut self) -> Result<Vec<Bounds>, MachineError> {
+    fn put_auxiliary(&mut self) -> Result<Vec<Bounds>, MachineError> {
         let mut ranges = Vec::new();
-        let (from, to) = layout::apart();
+        let (from, to) = layout::auxiliary_tables();
         let staged = layout::all_staged().1;
-        each_row(&Viewed(&self.view), from, &to, |key, row| {
-            self.summary.moving(key, row);
+        for_each_row(&Viewed(&self.view), from, &to, |key, row| {
+            self.digest.add_auxiliary(key, row);
             put_pair(&mut self.items, AUXILIARY, key, row);
             if key[..] < staged[..] {
                 let (slot, state) = SlotState::decode(&mut Cursor::new(row))?;
@@ -180,8 +183,8 @@ impl<V: StoreView> Export<V> {
     fn put_rows(&mut self, rows: &[LiveRow]) {
         for LiveRow { key, row, .. } in rows {
             let row = row.to_bytes();
-            self.summary.row(key, &row);
-            if injected(InjectedBug::SnapshotWithoutPages) && PageKey::is_one(key) {
+            self.digest.add_row(key, &row);
+            if injected(InjectedBug::SnapshotWithoutPages) && PageKey::is_page_key(key) {
                 continue;
             }
             put_pair(&mut self.items, ROW, key, &row);
@@ -209,21 +212,21 @@ impl<V: StoreView> Iterator for Export<V> {
     type Item = Result<Bytes, MachineError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        if self.items.len() - self.taken < FRAME_BYTES_MAX
-            && let Err(error) = self.gather()
+        if self.items.len() - self.framed < FRAME_BYTES_MAX
+            && let Err(error) = self.fill_frame()
         {
             self.items.clear();
-            self.taken = 0;
+            self.framed = 0;
             return Some(Err(error));
         }
-        let rest = &self.items[self.taken..];
+        let rest = &self.items[self.framed..];
         if rest.is_empty() {
             return None;
         }
         let content = &rest[..rest.len().min(FRAME_BYTES_MAX)];
         let mut frame = Vec::with_capacity(FRAME_HEADER + content.len());
         put_frame(&mut frame, self.frames, content);
-        self.taken += content.len();
+        self.framed += content.len();
         self.frames += 1;
         Some(Ok(frame.into()))
     }

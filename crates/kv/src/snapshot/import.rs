@@ -8,7 +8,7 @@ use kontiki_types::{ClusterVersion, LogId, LogTime, Slot, Term, split_key};
 use kontiki_values::collection::Typed as _;
 use kontiki_values::collection::stream::Stream;
 use kontiki_values::encoding::Cursor;
-use kontiki_values::layout::{self, read_header, read_level};
+use kontiki_values::layout::{self, read_cluster_version, read_header};
 use kontiki_values::page_key::PageKey;
 use kontiki_values::position::ScanPosition;
 use kontiki_values::{BadBytes, Kind, Row, Store, StoreError, Value, WriteSet};
@@ -60,14 +60,14 @@ pub struct Import<S> {
     frames: u64,
     /// Buffered frame contents of an incomplete item.
     items: Vec<u8>,
-    level: ClusterVersion,
+    cluster_version: ClusterVersion,
     applied: Option<LogId>,
     rows: u64,
     pages: u64,
     /// Key counts of databases other than 0, by slot, incarnation and database.
     databases: BTreeMap<(Slot, u64, u8), DatabaseKeys>,
     is_complete: bool,
-    summary: StateDigest,
+    digest: StateDigest,
     scratch: Vec<u8>,
 }
 
@@ -89,13 +89,13 @@ impl<S: Store> Import<S> {
             bytes: Vec::new(),
             frames: 0,
             items: Vec::new(),
-            level: ClusterVersion::FIRST,
+            cluster_version: ClusterVersion::FIRST,
             applied: None,
             rows: 0,
             pages: 0,
             databases: BTreeMap::new(),
             is_complete: false,
-            summary: StateDigest::default(),
+            digest: StateDigest::default(),
             scratch: Vec::new(),
         })
     }
@@ -118,7 +118,7 @@ impl<S: Store> Import<S> {
         let items = core::mem::take(&mut self.items);
         let mut consumed = 0;
         while let Some((tag, body, length)) = read_item(&items[consumed..]) {
-            self.take(tag, body)?;
+            self.import_item(tag, body)?;
             consumed += length;
         }
         self.items = items;
@@ -141,15 +141,15 @@ impl<S: Store> Import<S> {
         }
         DeltaLog::write_all(&mut self.tables, &mut self.overlay);
         if injected(InjectedBug::LevelNotInSnapshot) {
-            self.level = ClusterVersion::FIRST;
+            self.cluster_version = ClusterVersion::FIRST;
         }
-        self.overlay.put(Bytes::from_static(&layout::META), vec![self.level.get()]);
+        self.overlay.put(Bytes::from_static(&layout::META), vec![self.cluster_version.get()]);
         self.overlay.drain_into(&mut self.changes);
         self.store.commit(&mut self.changes, applied)?;
         Ok((self.store, applied))
     }
 
-    fn take(&mut self, tag: u8, body: &[u8]) -> Result<(), SnapshotError> {
+    fn import_item(&mut self, tag: u8, body: &[u8]) -> Result<(), SnapshotError> {
         if self.is_complete {
             return Err(BadBytes::new("trailing data after the end item").into());
         }
@@ -158,36 +158,39 @@ impl<S: Store> Import<S> {
             (HEADER, None) => self.applied = Some(self.read_header(&mut cursor)?),
             (OWNERSHIP, Some(_)) => {
                 let state = cursor.rest();
-                self.summary.ownership(state);
+                self.digest.add_ownership(state);
                 let row = Bytes::copy_from_slice(state);
-                self.put(Bytes::from_static(&layout::STEWARD), row)?;
+                self.put(Bytes::from_static(&layout::OWNERSHIP), row)?;
             }
             (AUXILIARY, Some(_)) => {
                 let (key, row) = (cursor.blob()?, cursor.rest());
-                let (from, to) = layout::apart();
+                let (from, to) = layout::auxiliary_tables();
                 if key < &*from || key >= &*to {
                     return Err(BadBytes::new("auxiliary row from an unexpected table").into());
                 }
-                self.summary.moving(key, row);
+                self.digest.add_auxiliary(key, row);
                 self.put(Bytes::copy_from_slice(key), Bytes::copy_from_slice(row))?;
             }
             (STAGED, Some(_)) => {
                 let (key, row) = (Bytes::copy_from_slice(cursor.blob()?), cursor.rest());
-                self.summary.staged(&key, row);
+                self.digest.add_staged(&key, row);
                 let (slot, incarnation, name) = layout::read_data_key(&key)?;
                 if *layout::data(ScanPosition::of(&name), incarnation, &name) != *key {
                     return Err(BadBytes::new("staged row key does not match its key").into());
                 }
                 let expires = read_header(row)?.expires;
-                self.count((slot, incarnation), &name, expires.is_some());
+                self.count_key((slot, incarnation), &name, expires.is_some());
                 if let Some(expiry) = expires {
-                    self.put(layout::due(0, expiry.0, slot, incarnation, &name), Bytes::new())?;
+                    self.put(
+                        layout::expiry_key(0, expiry.0, slot, incarnation, &name),
+                        Bytes::new(),
+                    )?;
                 }
                 self.put(key, Bytes::copy_from_slice(row))?;
             }
             (SLOT, Some(_)) => {
                 let (slot, state) = SlotState::decode(&mut cursor)?;
-                self.summary.slot(slot, &state, &mut self.scratch);
+                self.digest.add_slot(slot, &state, &mut self.scratch);
                 self.tables.slots.restore(slot, state);
             }
             (CLIENT, Some(_)) => self.read_client(&mut cursor)?,
@@ -195,11 +198,12 @@ impl<S: Store> Import<S> {
                 let key = cursor.blob()?;
                 let row = cursor.rest();
                 self.put_row(key, row)?;
-                self.summary.row(key, row);
+                self.digest.add_row(key, row);
             }
             (END, Some(applied)) => {
                 let hash = u128::from_be_bytes(*cursor.array()?);
-                let computed = self.summary.finish(self.level, applied, self.tables.log_time);
+                let computed =
+                    self.digest.finish(self.cluster_version, applied, self.tables.log_time);
                 let pages = self.tables.slots.used().map(|(_, state)| state.pages).sum::<u64>();
                 if hash != computed || (self.rows, self.pages) != (self.tables.slots.keys(), pages)
                 {
@@ -221,7 +225,7 @@ impl<S: Store> Import<S> {
         if cursor.array::<8>()? != MAGIC {
             return Err(BadBytes::new("not a snapshot").into());
         }
-        self.level = read_level("snapshot", cursor.u8()?)?;
+        self.cluster_version = read_cluster_version("snapshot", cursor.u8()?)?;
         let (term, index) = (Term(cursor.u64()?), cursor.u64()?);
         self.tables.log_time = LogTime(cursor.u64()?);
         Ok(LogId::new(term, index.into()))
@@ -230,7 +234,7 @@ impl<S: Store> Import<S> {
     fn read_client(&mut self, cursor: &mut Cursor<'_>) -> Result<(), SnapshotError> {
         let now = self.tables.log_time;
         let (id, client) = Client::decode(cursor)?;
-        self.summary.client(id, &client, now, &mut self.scratch);
+        self.digest.add_client(id, &client, now, &mut self.scratch);
         let rows: Vec<_> = client
             .records(now)
             .filter(|record| record.has_reply_row())
@@ -238,12 +242,12 @@ impl<S: Store> Import<S> {
             .collect();
         for (key, recorded) in rows {
             let reply = cursor.blob()?;
-            if RecordedReply::of_encoded(reply) != recorded {
+            if RecordedReply::from_encoded(reply) != recorded {
                 return Err(BadBytes::new("reply does not match its completion record").into());
             }
             self.put(key, Bytes::copy_from_slice(reply))?;
         }
-        *self.tables.clients.of(id) = client;
+        *self.tables.clients.get_or_create(id) = client;
         Ok(())
     }
 
@@ -253,12 +257,12 @@ impl<S: Store> Import<S> {
         let incarnation = self.tables.slots.get(slot).incarnation;
         let header = read_header(row)?;
         // Snapshots omit the per-database counters and the expiry index, so rebuild them.
-        self.count((slot, incarnation), key, header.expires.is_some());
+        self.count_key((slot, incarnation), key, header.expires.is_some());
         if let Some(expiry) = header.expires {
-            self.put(layout::due(0, expiry.0, slot, incarnation, key), Bytes::new())?;
+            self.put(layout::expiry_key(0, expiry.0, slot, incarnation, key), Bytes::new())?;
         }
         let row_key = Bytes::copy_from_slice(&layout::data(position, incarnation, key));
-        *if PageKey::is_one(key) { &mut self.pages } else { &mut self.rows } += 1;
+        *if PageKey::is_page_key(key) { &mut self.pages } else { &mut self.rows } += 1;
         let mut row = Bytes::copy_from_slice(row);
         if injected(InjectedBug::PendingNotInSnapshot) && header.kind == Kind::Stream {
             let stream = Stream::take(&layout::value(&row))?.without_pending();
@@ -267,7 +271,7 @@ impl<S: Store> Import<S> {
         self.put(row_key, row)
     }
 
-    fn count(&mut self, (slot, incarnation): (Slot, u64), key: &[u8], expires: bool) {
+    fn count_key(&mut self, (slot, incarnation): (Slot, u64), key: &[u8], expires: bool) {
         let (database, _) = split_key(key);
         if database > 0 {
             let counts = self.databases.entry((slot, incarnation, database)).or_default();

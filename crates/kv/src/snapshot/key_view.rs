@@ -6,7 +6,7 @@
 use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
-use kontiki_commands::key_row::{KeyRow, part_of};
+use kontiki_commands::key_row::{KeyRow, export_part};
 use kontiki_types::{LogId, LogTime, SLOTS, SYSTEM_DATABASE, Slot};
 use kontiki_values::position::ScanPosition;
 use kontiki_values::{Kind, Row, StoreView, Value};
@@ -15,14 +15,14 @@ use crate::MachineError;
 use crate::state::databases;
 use crate::state::delta_log::DeltaLog;
 use crate::state::overlay::Viewed;
-use crate::state::pages::unfold;
+use crate::state::pages::materialize;
 use crate::state::scan::{LiveRow, LiveRows};
 use crate::state::slots::{SlotState, Slots};
 
 /// The maximum number of keys examined per page, including those without the prefix. A page must
 /// take well under a second even on a slow disk, because the reader times out on an unresponsive
 /// node.
-const LOOKED_AT_MAX: u64 = 1 << 12;
+const EXAMINED_KEYS_MAX: u64 = 1 << 12;
 
 /// The end of the position space, as a [cursor](ScanPosition::cursor).
 const END: u64 = (SLOTS as u64) << ScanPosition::HASH_BITS;
@@ -35,21 +35,21 @@ pub struct KeyView<V> {
     slots: Slots,
     log_time: LogTime,
     /// The large collection last read, cached because its parts are requested in sequence.
-    whole: Mutex<Option<(Bytes, Value)>>,
+    cached_collection: Mutex<Option<(Bytes, Value)>>,
 }
 
 /// Prefix of a cursor that points inside a large collection. It is followed by the number of
 /// elements already read, and the key.
-const WITHIN: [u8; 6] = [0xff, b'd', b'b', 0xfe, 0xfd, 0x12];
+const INNER_CURSOR_PREFIX: [u8; 6] = [0xff, b'd', b'b', 0xfe, 0xfd, 0x12];
 
 /// The element count of a cursor that points past a whole key.
-const BEHIND_ALL: u64 = u64::MAX;
+const PAST_LAST_ELEMENT: u64 = u64::MAX;
 
 /// Returns the cursor past `key`. This is the key itself, escaped if it could be mistaken for a
 /// cursor inside a collection.
-fn behind(key: Bytes) -> Bytes {
-    match key.starts_with(&WITHIN) {
-        true => [&WITHIN, &BEHIND_ALL.to_be_bytes()[..], &key].concat().into(),
+fn cursor_after(key: Bytes) -> Bytes {
+    match key.starts_with(&INNER_CURSOR_PREFIX) {
+        true => [&INNER_CURSOR_PREFIX, &PAST_LAST_ELEMENT.to_be_bytes()[..], &key].concat().into(),
         false => key,
     }
 }
@@ -73,14 +73,14 @@ impl<V: StoreView> KeyView<V> {
     /// Returns a [`MachineError`] if the state cannot be read.
     pub fn open(view: V, applied: LogId) -> Result<Self, MachineError> {
         let (_, mut tables) = DeltaLog::open(&Viewed(&view))?;
-        tables.slots.has_databases = databases::are_there(&Viewed(&view))?;
+        tables.slots.has_databases = databases::has_counters(&Viewed(&view))?;
         let collection = Mutex::default();
         Ok(Self {
             view,
             applied,
             slots: tables.slots,
             log_time: tables.log_time,
-            whole: collection,
+            cached_collection: collection,
         })
     }
 
@@ -112,11 +112,11 @@ impl<V: StoreView> KeyView<V> {
     /// with about the same number of keys. Returns the ascending boundaries, from the start of the
     /// first part to the end of the last.
     pub fn cuts(&self, prefix: &[u8], parts: u32) -> Vec<u64> {
-        let slots = slots_of(prefix);
+        let slots = slots_for_prefix(prefix);
         let weight = |slot: Slot| self.slots.get(slot).keys;
         let range = || (slots.start..slots.end).filter_map(Slot::new);
         let total: u64 = range().map(weight).sum();
-        let mut cuts = vec![at_slot(slots.start)];
+        let mut cuts = vec![slot_start(slots.start)];
         let (mut before, mut part) = (0, 1);
         for slot in range() {
             let keys = weight(slot);
@@ -129,7 +129,7 @@ impl<V: StoreView> KeyView<V> {
                 // Hashes are uniformly distributed within a slot.
                 let span = 1_u128 << ScanPosition::HASH_BITS;
                 let hash = (span * u128::from(offset) / u128::from(keys)) as u64;
-                let cut = at_slot(slot.get()) + hash;
+                let cut = slot_start(slot.get()) + hash;
                 if cuts.last().is_some_and(|last| *last < cut) {
                     cuts.push(cut);
                 }
@@ -137,7 +137,7 @@ impl<V: StoreView> KeyView<V> {
             }
             before += keys;
         }
-        cuts.push(at_slot(slots.end));
+        cuts.push(slot_start(slots.end));
         cuts
     }
 
@@ -183,22 +183,26 @@ impl<V: StoreView> KeyView<V> {
         bytes_max: u64,
         any_kind: bool,
     ) -> Result<KeyPage, MachineError> {
-        let slots = slots_of(prefix);
-        let (from, to) = (from.max(at_slot(slots.start)), to.min(at_slot(slots.end)).min(END));
+        let slots = slots_for_prefix(prefix);
+        let (from, to) =
+            (from.max(slot_start(slots.start)), to.min(slot_start(slots.end)).min(END));
         let mut page = KeyPage::default();
         if from >= to {
             return Ok(page);
         }
-        let within = after.and_then(|after| after.strip_prefix(&WITHIN)?.split_first_chunk());
+        let within =
+            after.and_then(|after| after.strip_prefix(&INNER_CURSOR_PREFIX)?.split_first_chunk());
         let mut within = within.map(|(offset, key)| (u64::from_be_bytes(*offset), key));
-        let after =
-            within.take_if(|(offset, _)| *offset == BEHIND_ALL).map(|(_, key)| key).or(after);
+        let after = within
+            .take_if(|(offset, _)| *offset == PAST_LAST_ELEMENT)
+            .map(|(_, key)| key)
+            .or(after);
         let mut live_rows = match after {
             _ if let Some((_, key)) = within => LiveRows::at_key(key, &self.slots),
             Some(key) => LiveRows::after(key, &self.slots),
             None => LiveRows::from(ScanPosition::from_cursor(from), &self.slots),
         }
-        .of_keys();
+        .without_pages();
         let (mut bytes, mut last) = (0, None);
         while let Some(chunk) = live_rows.chunk(&Viewed(&self.view), &self.slots, usize::MAX)? {
             for LiveRow { slot, key, row, .. } in chunk {
@@ -208,16 +212,16 @@ impl<V: StoreView> KeyView<V> {
                 let header = row.header()?;
                 let is_wanted =
                     key.starts_with(prefix) && (any_kind || header.kind == Kind::String);
-                if is_wanted && !header.is_due(self.log_time) {
+                if is_wanted && !header.is_expired(self.log_time) {
                     let offset = within.take().filter(|(_, cached_key)| *cached_key == key);
                     let offset = offset.map_or(0, |(offset, _)| offset);
-                    let (value, next_offset) = match header.home {
-                        Some(_) => self.part(slot, &key, &row, offset)?,
+                    let (value, next_offset) = match header.location {
+                        Some(_) => self.read_part(slot, &key, &row, offset)?,
                         None => (row.value(header.kind).to_bytes(), None),
                     };
                     bytes += (key.len() + value.len()) as u64;
                     if bytes > bytes_max && !page.rows.is_empty() {
-                        page.last = last.map(behind);
+                        page.last = last.map(cursor_after);
                         return Ok(page);
                     }
                     let (kind, expires) = (header.kind, header.expires);
@@ -229,14 +233,17 @@ impl<V: StoreView> KeyView<V> {
                         expires,
                     });
                     if let Some(next_offset) = next_offset {
-                        page.last =
-                            Some([&WITHIN, &next_offset.to_be_bytes()[..], &key].concat().into());
+                        page.last = Some(
+                            [&INNER_CURSOR_PREFIX, &next_offset.to_be_bytes()[..], &key]
+                                .concat()
+                                .into(),
+                        );
                         return Ok(page);
                     }
                 }
                 page.looked_at += 1;
-                if page.looked_at >= LOOKED_AT_MAX {
-                    page.last = Some(behind(key));
+                if page.looked_at >= EXAMINED_KEYS_MAX {
+                    page.last = Some(cursor_after(key));
                     return Ok(page);
                 }
                 last = Some(key);
@@ -249,26 +256,26 @@ impl<V: StoreView> KeyView<V> {
 impl<V: StoreView> KeyView<V> {
     /// Returns the part of a large collection that follows its first `offset` elements, and the
     /// element offset of the next part, if any.
-    fn part(
+    fn read_part(
         &self,
         slot: Slot,
         key: &Bytes,
         row: &Row,
         offset: u64,
     ) -> Result<(Bytes, Option<u64>), MachineError> {
-        let mut last = self.whole.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.cached_collection.lock().unwrap_or_else(PoisonError::into_inner);
         let cached = last.take().filter(|(cached_key, _)| cached_key == key);
         let collection = match cached {
             Some((_, collection)) => collection,
             None => {
                 let slot_incarnation = (slot, self.slots.get(slot).incarnation);
                 let decoded =
-                    unfold(&Viewed(&self.view), slot_incarnation, &row.alone(), |_| None)?;
+                    materialize(&Viewed(&self.view), slot_incarnation, &row.detached(), |_| None)?;
                 let row = decoded.as_ref().unwrap_or(row);
                 row.value(row.header()?.kind)
             }
         };
-        let (form, next_offset) = part_of(&collection, offset);
+        let (form, next_offset) = export_part(&collection, offset);
         if next_offset.is_some() {
             *last = Some((key.clone(), collection));
         }
@@ -276,13 +283,13 @@ impl<V: StoreView> KeyView<V> {
     }
 }
 
-fn at_slot(slot: u16) -> u64 {
+fn slot_start(slot: u16) -> u64 {
     u64::from(slot) << ScanPosition::HASH_BITS
 }
 
 /// Returns the slots that can contain keys with `prefix`: a single slot if the prefix includes a
 /// complete hash tag.
-fn slots_of(prefix: &[u8]) -> core::ops::Range<u16> {
+fn slots_for_prefix(prefix: &[u8]) -> core::ops::Range<u16> {
     let open = prefix.iter().position(|byte| *byte == b'{');
     let tag = open.and_then(|open| {
         let rest = &prefix[open + 1..];

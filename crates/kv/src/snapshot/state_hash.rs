@@ -4,8 +4,8 @@ use kontiki_values::encoding::Cursor;
 use kontiki_values::position::ScanPosition;
 use kontiki_values::{Store, layout};
 
-use crate::state::digest::{Items, StateDigest, shown};
-use crate::state::overlay::{Stored, each_row};
+use crate::state::digest::{Items, StateDigest, format_item};
+use crate::state::overlay::{Stored, for_each_row};
 use crate::state::scan::{LiveRow, LiveRows};
 use crate::state::slots::SlotState;
 use crate::{Machine, MachineError};
@@ -21,7 +21,7 @@ impl<S: Store> Machine<S> {
     /// Returns a [`MachineError`] if the state cannot be read.
     pub fn state_hash(&self) -> Result<u128, MachineError> {
         let digest = self.digest_state(StateDigest::default())?;
-        Ok(digest.finish(self.level(), self.applied(), self.log_time()))
+        Ok(digest.finish(self.cluster_version(), self.applied(), self.log_time()))
     }
 
     /// Returns a human-readable diff of two logical states, with a line for each item that only one
@@ -37,7 +37,7 @@ impl<S: Store> Machine<S> {
         let (left, right) = (items(self)?, items(other)?);
         let only = |items: &Items, others: &Items, side: &str| -> Vec<String> {
             let items = items.difference(others);
-            items.map(|(kind, item)| format!("{side} only: {}", shown(*kind, item))).collect()
+            items.map(|(kind, item)| format!("{side} only: {}", format_item(*kind, item))).collect()
         };
         let mut lines = only(&left, &right, "the first");
         lines.extend(only(&right, &left, "the second"));
@@ -46,29 +46,29 @@ impl<S: Store> Machine<S> {
 
     fn digest_state(&self, mut digest: StateDigest) -> Result<StateDigest, MachineError> {
         let tables = self.tables();
-        digest.tables(tables);
-        if let Some(state) = self.store().get(&layout::STEWARD)? {
-            digest.ownership(&state.into_bytes());
+        digest.add_tables(tables);
+        if let Some(state) = self.store().get(&layout::OWNERSHIP)? {
+            digest.add_ownership(&state.into_bytes());
         }
         let mut rows = LiveRows::from(ScanPosition::START, &tables.slots);
         let stored = Stored(self.store());
-        let (from, to) = layout::apart();
-        each_row(&stored, from, &to, |key, row| {
-            digest.moving(key, row);
+        let (from, to) = layout::auxiliary_tables();
+        for_each_row(&stored, from, &to, |key, row| {
+            digest.add_auxiliary(key, row);
             Ok(())
         })?;
         let (from, to) = layout::all_staged();
-        each_row(&stored, from, &to, |_, row| {
+        for_each_row(&stored, from, &to, |_, row| {
             let (slot, state) = SlotState::decode(&mut Cursor::new(row))?;
             let (from, to) = layout::data_of(slot, state.incarnation);
-            each_row(&stored, from, &to, |key, row| {
-                digest.staged(key, row);
+            for_each_row(&stored, from, &to, |key, row| {
+                digest.add_staged(key, row);
                 Ok(())
             })
         })?;
         while let Some(chunk) = rows.chunk(&Stored(self.store()), &tables.slots, usize::MAX)? {
             for LiveRow { key, row, .. } in chunk {
-                digest.row(&key, &row.into_bytes());
+                digest.add_row(&key, &row.into_bytes());
             }
         }
         Ok(digest)

@@ -11,11 +11,11 @@ use kontiki_values::layout;
 
 use crate::MachineError;
 use crate::state::database_keys::{DatabaseKeys, EachDatabase};
-use crate::state::overlay::{Rows, each_row};
+use crate::state::overlay::{Rows, for_each_row};
 use crate::state::slots::Slots;
 
 /// Returns whether any counter row exists.
-pub(crate) fn are_there(rows: &impl Rows) -> Result<bool, MachineError> {
+pub(crate) fn has_counters(rows: &impl Rows) -> Result<bool, MachineError> {
     let (from, to) = layout::all_database_keys();
     Ok(!rows.range(&from, &to, 1)?.is_empty())
 }
@@ -32,7 +32,7 @@ pub(crate) fn count(
         return Ok(totals);
     }
     let (from, to) = layout::all_database_keys();
-    each_row(rows, from, &to, |row_key: &Bytes, row| {
+    for_each_row(rows, from, &to, |row_key: &Bytes, row| {
         let (slot, incarnation, database) = layout::read_database_keys(row_key)?;
         let is_selected = only.is_none_or(|only| only.binary_search(&slot).is_ok());
         if is_selected && slots.get(slot).incarnation == incarnation {

@@ -27,7 +27,7 @@ use kontiki_values::layout::{self, FORMAT};
 
 use crate::MachineError;
 use crate::sessions::{CLIENT_PAGES, Client, Clients, Record};
-use crate::state::overlay::{Overlay, Rows, each_row};
+use crate::state::overlay::{Overlay, Rows, for_each_row};
 use crate::state::slots::{SLOT_PAGES, SLOTS_PER_PAGE, SlotState, Slots};
 
 /// The size of the delta log below which no pages are rewritten. Replaying it takes a fraction of a
@@ -89,9 +89,9 @@ pub(crate) struct DeltaLog {
     /// Positions of obsolete deltas, available for reuse.
     free: Vec<u64>,
     /// The first position that has never been used.
-    next_place: u64,
+    next_position: u64,
     stored_bytes: usize,
-    turn: usize,
+    next_page: usize,
     pages: Vec<Page>,
     /// The bytes of pages that may still be rewritten.
     credit: usize,
@@ -103,7 +103,7 @@ pub(crate) struct DeltaLog {
 struct StoredDelta {
     number: u64,
     /// The position in the delta's row key.
-    place: u64,
+    position: u64,
     bytes: usize,
 }
 
@@ -112,7 +112,7 @@ struct Page {
     /// The number of the last delta that the page includes.
     upto: u64,
     /// Whether the page is dirty, that is, modified by a delta after `upto`.
-    is_touched: bool,
+    is_dirty: bool,
 }
 
 impl DeltaLog {
@@ -122,9 +122,9 @@ impl DeltaLog {
         let mut pages = read_pages(rows, &mut tables)?;
         let mut deltas = read_deltas(rows)?;
         deltas.sort_unstable_by_key(|(delta, _)| delta.number);
-        let next_position = deltas.iter().map(|(delta, _)| delta.place + 1).max().unwrap_or(1);
+        let next_position = deltas.iter().map(|(delta, _)| delta.position + 1).max().unwrap_or(1);
         for (delta, row) in &deltas {
-            read_delta(row, delta.number, &mut pages, &mut tables)?;
+            replay_delta(row, delta.number, &mut pages, &mut tables)?;
         }
         let stored: VecDeque<_> = deltas.into_iter().map(|(delta, _)| delta).collect();
         // The round-robin restarts, so keep all deltas until it has visited every page again.
@@ -138,8 +138,8 @@ impl DeltaLog {
             stored_bytes: stored.iter().map(|delta| delta.bytes).sum(),
             stored,
             free: Vec::new(),
-            next_place: next_position,
-            turn: 0,
+            next_position,
+            next_page: 0,
             pages,
             credit: 0,
             row: Vec::new(),
@@ -149,14 +149,14 @@ impl DeltaLog {
 
     /// Logs a completion record added at `now`, preceded by the client's new low-water mark if it
     /// advanced.
-    pub(crate) fn write(
+    pub(crate) fn log_record(
         &mut self,
         client: ClientId,
         low: Option<Seq>,
         record: &Record,
         now: LogTime,
     ) {
-        self.client(if low.is_some() { WRITE_WITH_LOW } else { WRITE }, client, now);
+        self.log_client(if low.is_some() { WRITE_WITH_LOW } else { WRITE }, client, now);
         if let Some(low) = low {
             put_varint(&mut self.delta, low.0);
         }
@@ -164,19 +164,19 @@ impl DeltaLog {
     }
 
     /// Logs that only the client's low-water mark advanced.
-    pub(crate) fn low(&mut self, client: ClientId, low: Seq, now: LogTime) {
-        self.client(LOW, client, now);
+    pub(crate) fn log_low_mark(&mut self, client: ClientId, low: Seq, now: LogTime) {
+        self.log_client(LOW, client, now);
         put_varint(&mut self.delta, low.0);
     }
 
-    fn client(&mut self, kind: u8, client: ClientId, now: LogTime) {
-        self.time(now);
-        self.pages[client_page(client)].is_touched = true;
+    fn log_client(&mut self, kind: u8, client: ClientId, now: LogTime) {
+        self.log_timestamp(now);
+        self.pages[client_page(client)].is_dirty = true;
         self.delta.push(kind);
         self.delta.extend_from_slice(&client.to_bytes());
     }
 
-    fn time(&mut self, now: LogTime) {
+    fn log_timestamp(&mut self, now: LogTime) {
         if self.delta_time != Some(now) {
             self.delta_time = Some(now);
             self.delta.push(TIME);
@@ -186,7 +186,7 @@ impl DeltaLog {
 
     /// Writes the batch's delta to `overlay`, and the next pages to checkpoint. `stored_time` is
     /// the log time of the previous commit.
-    pub(crate) fn close(
+    pub(crate) fn finish_batch(
         &mut self,
         tables: &mut Tables,
         stored_time: LogTime,
@@ -198,16 +198,16 @@ impl DeltaLog {
             return;
         }
         self.generation = tables.generation;
-        self.time(tables.log_time);
+        self.log_timestamp(tables.log_time);
         for slot in changed {
-            self.pages[slot_page(slot)].is_touched = true;
+            self.pages[slot_page(slot)].is_dirty = true;
             self.delta.push(SLOT);
             tables.slots.get(slot).encode(slot, &mut self.delta);
         }
         let number = self.next_number;
         self.next_number += 1;
-        let position = self.free.pop().unwrap_or(self.next_place);
-        self.next_place = self.next_place.max(position + 1);
+        let position = self.free.pop().unwrap_or(self.next_position);
+        self.next_position = self.next_position.max(position + 1);
         let mut row = Vec::with_capacity(1 + 10 + 1 + 10 + self.delta.len());
         row.push(FORMAT);
         put_varint(&mut row, self.generation);
@@ -216,7 +216,7 @@ impl DeltaLog {
         row.append(&mut self.delta);
         self.delta_time = None;
         let bytes = row.len();
-        self.stored.push_back(StoredDelta { number, place: position, bytes });
+        self.stored.push_back(StoredDelta { number, position, bytes });
         self.stored_bytes += bytes;
         overlay.put(Bytes::copy_from_slice(&layout::delta(position)), row);
         if self.stored_bytes > self.delta_bytes_kept {
@@ -230,7 +230,7 @@ impl DeltaLog {
         let number = 1;
         let mut row = Vec::new();
         for page in 0..PAGES {
-            page_row(page, number, tables, &mut row);
+            encode_page(page, number, tables, &mut row);
             if row.len() > PAGE_HEADER {
                 let key = Bytes::copy_from_slice(&page_key(page));
                 overlay.put(key, Bytes::copy_from_slice(&row));
@@ -249,27 +249,27 @@ impl DeltaLog {
             if self.credit == 0 {
                 break;
             }
-            let page = self.turn;
-            self.turn = (page + 1) % PAGES;
-            let cost = sweep(page, tables, overlay, &mut self.pages[page].is_touched);
+            let page = self.next_page;
+            self.next_page = (page + 1) % PAGES;
+            let cost = sweep(page, tables, overlay, &mut self.pages[page].is_dirty);
             self.credit = self.credit.saturating_sub(cost * SWEEP_COST);
-            if self.pages[page].is_touched {
-                page_row(page, number, tables, &mut self.row);
+            if self.pages[page].is_dirty {
+                encode_page(page, number, tables, &mut self.row);
                 self.credit = self.credit.saturating_sub(self.row.len());
                 let key = Bytes::copy_from_slice(&page_key(page));
                 overlay.put(key, Bytes::copy_from_slice(&self.row));
             }
-            self.pages[page] = Page { upto: number, is_touched: false };
+            self.pages[page] = Page { upto: number, is_dirty: false };
         }
         // The next page in turn has the oldest checkpoint.
-        let obsolete_upto = self.pages[self.turn].upto.min(number - 1);
+        let obsolete_upto = self.pages[self.next_page].upto.min(number - 1);
         while let Some(&first) = self.stored.front().filter(|first| first.number <= obsolete_upto) {
             self.stored.pop_front();
             self.stored_bytes -= first.bytes;
             if self.free.len() < FREE_MAX {
-                self.free.push(first.place);
+                self.free.push(first.position);
             } else {
-                overlay.delete(Bytes::copy_from_slice(&layout::delta(first.place)));
+                overlay.delete(Bytes::copy_from_slice(&layout::delta(first.position)));
             }
         }
         if self.stored_bytes <= self.delta_bytes_kept {
@@ -313,7 +313,7 @@ fn sweep(page: usize, tables: &mut Tables, overlay: &mut Overlay, is_dirty: &mut
 const PAGE_HEADER: usize = 9;
 
 /// Encodes a page into `row`: the header, followed by its items.
-fn page_row(page: usize, number: u64, tables: &mut Tables, row: &mut Vec<u8>) {
+fn encode_page(page: usize, number: u64, tables: &mut Tables, row: &mut Vec<u8>) {
     row.clear();
     row.push(FORMAT);
     row.extend_from_slice(&number.to_be_bytes());
@@ -346,8 +346,8 @@ fn read_pages(rows: &impl Rows, tables: &mut Tables) -> Result<Vec<Page>, Machin
     let mut pages = vec![Page::default(); PAGES];
     // One scan instead of a seek for each page: a seek decompresses the block that it lands in, and
     // that block may hold a value of megabytes.
-    let (from, to) = (page_key(0).to_vec(), layout::behind(&page_key(PAGES - 1)));
-    each_row(rows, from, &to, |key, row| {
+    let (from, to) = (page_key(0).to_vec(), layout::successor(&page_key(PAGES - 1)));
+    for_each_row(rows, from, &to, |key, row| {
         if let Some(number) = (0..PAGES).find(|number| page_key(*number) == key[..]) {
             pages[number].upto = read_page(row, number, tables)?;
         }
@@ -366,7 +366,7 @@ fn read_page(row: &[u8], page: usize, tables: &mut Tables) -> Result<u64, BadByt
             tables.slots.restore(slot, state);
         } else {
             let (id, client) = Client::decode(&mut cursor)?;
-            *tables.clients.of(id) = client;
+            *tables.clients.get_or_create(id) = client;
         }
     }
     Ok(number)
@@ -384,13 +384,13 @@ fn read_deltas(rows: &impl Rows) -> Result<Vec<(StoredDelta, Bytes)>, MachineErr
         let chunk = rows.range(&from, &to, CHUNK)?;
         let last = chunk.last().filter(|_| chunk.len() == CHUNK).map(|(last, _)| last.clone());
         for (key, row) in chunk {
-            let position = layout::delta_place(&key)?;
+            let position = layout::delta_position(&key)?;
             let row = row.into_bytes();
             let number = read_number(&row)?.unwrap_or(position);
-            deltas.push((StoredDelta { number, place: position, bytes: row.len() }, row));
+            deltas.push((StoredDelta { number, position, bytes: row.len() }, row));
         }
         match last {
-            Some(last) => from = layout::behind(&last),
+            Some(last) => from = layout::successor(&last),
             None => return Ok(deltas),
         }
     }
@@ -407,7 +407,7 @@ fn read_number(row: &[u8]) -> Result<Option<u64>, BadBytes> {
 }
 
 /// Replays a delta onto the pages that predate it.
-fn read_delta(
+fn replay_delta(
     row: &[u8],
     number: u64,
     pages: &mut [Page],
@@ -419,7 +419,7 @@ fn read_delta(
     let mut applies_to = |page: usize| {
         let page = &mut pages[page];
         let applies_to = number > page.upto;
-        page.is_touched |= applies_to;
+        page.is_dirty |= applies_to;
         applies_to
     };
     while !cursor.is_empty() {
@@ -437,7 +437,7 @@ fn read_delta(
                 let low = if kind == WRITE { None } else { Some(Seq(cursor.varint()?)) };
                 let record = if kind == LOW { None } else { Some(Record::decode(&mut cursor)?) };
                 if applies_to(client_page(id)) {
-                    let client = tables.clients.of(id);
+                    let client = tables.clients.get_or_create(id);
                     if let Some(low) = low {
                         client.raise_low(low, tables.log_time, |_| ());
                     }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use kontiki_types::{ClientId, ClusterVersion, LogId, LogTime, Slot};
-use kontiki_values::checksum::{hash128, hash128_of};
+use kontiki_values::checksum::{hash128, hash128_parts};
 use kontiki_values::encoding::Cursor;
 
 use crate::sessions::Client;
@@ -30,27 +30,27 @@ pub(crate) struct StateDigest {
     sum: u128,
     items: u64,
     /// The items themselves, if they are retained for a diff.
-    kept: Option<Items>,
+    retained: Option<Items>,
 }
 
 impl StateDigest {
     /// Creates a digest that retains its items.
     pub(crate) fn with_items() -> Self {
-        Self { kept: Some(Items::new()), ..Self::default() }
+        Self { retained: Some(Items::new()), ..Self::default() }
     }
 
     /// Returns the retained items, if any.
     pub(crate) fn into_items(self) -> Items {
-        self.kept.unwrap_or_default()
+        self.retained.unwrap_or_default()
     }
 
-    pub(crate) fn slot(&mut self, slot: Slot, state: &SlotState, scratch: &mut Vec<u8>) {
+    pub(crate) fn add_slot(&mut self, slot: Slot, state: &SlotState, scratch: &mut Vec<u8>) {
         scratch.clear();
         state.logical().encode(slot, scratch);
         self.add(SLOT, &[&scratch[..]]);
     }
 
-    pub(crate) fn client(
+    pub(crate) fn add_client(
         &mut self,
         id: ClientId,
         client: &Client,
@@ -63,32 +63,32 @@ impl StateDigest {
         }
     }
 
-    pub(crate) fn ownership(&mut self, state: &[u8]) {
+    pub(crate) fn add_ownership(&mut self, state: &[u8]) {
         self.add(OWNERSHIP, &[state]);
     }
 
     /// Adds a row of an auxiliary table (migrations, scripts, transactions).
-    pub(crate) fn moving(&mut self, key: &[u8], row: &[u8]) {
-        self.pair(AUXILIARY, key, row);
+    pub(crate) fn add_auxiliary(&mut self, key: &[u8], row: &[u8]) {
+        self.add_pair(AUXILIARY, key, row);
     }
 
     /// Adds a staged data row, under its full row key.
-    pub(crate) fn staged(&mut self, key: &[u8], row: &[u8]) {
-        self.pair(STAGED, key, row);
+    pub(crate) fn add_staged(&mut self, key: &[u8], row: &[u8]) {
+        self.add_pair(STAGED, key, row);
     }
 
-    pub(crate) fn row(&mut self, key: &[u8], row: &[u8]) {
-        self.pair(ROW, key, row);
+    pub(crate) fn add_row(&mut self, key: &[u8], row: &[u8]) {
+        self.add_pair(ROW, key, row);
     }
 
-    fn pair(&mut self, kind: u64, key: &[u8], row: &[u8]) {
+    fn add_pair(&mut self, kind: u64, key: &[u8], row: &[u8]) {
         self.add(kind, &[&(key.len() as u64).to_be_bytes(), key, row]);
     }
 
     fn add(&mut self, kind: u64, item: &[&[u8]]) {
-        self.sum = self.sum.wrapping_add(hash128_of(kind, item));
+        self.sum = self.sum.wrapping_add(hash128_parts(kind, item));
         self.items += 1;
-        if let Some(retained) = &mut self.kept {
+        if let Some(retained) = &mut self.retained {
             retained.insert((kind, item.concat()));
         }
     }
@@ -118,19 +118,19 @@ impl StateDigest {
     }
 
     /// Adds the slot table and the client table.
-    pub(crate) fn tables(&mut self, tables: &Tables) {
+    pub(crate) fn add_tables(&mut self, tables: &Tables) {
         let mut scratch = Vec::new();
         for (slot, state) in tables.slots.used() {
-            self.slot(slot, state, &mut scratch);
+            self.add_slot(slot, state, &mut scratch);
         }
-        for (id, client) in tables.clients.in_order() {
-            self.client(id, client, tables.log_time, &mut scratch);
+        for (id, client) in tables.clients.sorted() {
+            self.add_client(id, client, tables.log_time, &mut scratch);
         }
     }
 }
 
 /// Formats an item for a human-readable diff.
-pub(crate) fn shown(kind: u64, item: &[u8]) -> String {
+pub(crate) fn format_item(kind: u64, item: &[u8]) -> String {
     let mut cursor = Cursor::new(item);
     match kind {
         SLOT => match SlotState::decode(&mut cursor) {

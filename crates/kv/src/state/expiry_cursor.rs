@@ -20,7 +20,7 @@ impl ExpiryCursor {
     /// Returns where to scan for the rows that start with `prefix`, a generation and an expiry.
     pub(crate) fn resume(&self, prefix: Vec<u8>) -> Vec<u8> {
         match &self.deleted {
-            Some(row) if row.starts_with(&prefix) => layout::behind(row),
+            Some(row) if row.starts_with(&prefix) => layout::successor(row),
             _ => prefix,
         }
     }

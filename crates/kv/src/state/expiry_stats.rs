@@ -53,7 +53,7 @@ impl Expiring {
     }
 
     /// Returns the statistics of a single key that expires at `expiry`.
-    pub(crate) fn one(expiry: u64) -> Self {
+    pub(crate) fn single(expiry: u64) -> Self {
         Self { keys: 1, due_sum: expiry.into() }
     }
 
@@ -76,4 +76,4 @@ impl Amount for Expiring {
 }
 
 /// Running totals over the expiry index.
-pub(crate) type DueSums = RowTotals<Expiring>;
+pub(crate) type ExpiryTotals = RowTotals<Expiring>;

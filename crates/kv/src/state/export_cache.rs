@@ -2,7 +2,7 @@
 //!
 //! Both can always be read from the store, but cutover leaves no time to scan a slot's rows or its
 //! whole dirty-key table. The source's leader therefore scans the rows in pieces between entries
-//! ([`Machine::tally`](crate::Machine::tally)), and then follows each change. The cache is
+//! ([`Machine::advance_checksums`](crate::Machine::tally)), and then follows each change. The cache is
 //! replica-local, and a replica without it reads the store.
 //!
 //! When a key changes, its old row is subtracted from the checksum and the key is marked as
@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use kontiki_types::{Index, Slot};
-use kontiki_values::checksum::hash128_of;
+use kontiki_values::checksum::hash128_parts;
 use kontiki_values::layout;
 use kontiki_values::page_key::PageKey;
 use kontiki_values::position::ScanPosition;
@@ -25,8 +25,8 @@ use kontiki_values::position::ScanPosition;
 const ROW: u64 = 16;
 
 /// Returns a data row's contribution to its slot's checksum.
-pub(crate) fn of_row(key: &[u8], row: &[u8]) -> u128 {
-    hash128_of(ROW, &[&(key.len() as u64).to_be_bytes(), key, row])
+pub(crate) fn row_checksum(key: &[u8], row: &[u8]) -> u128 {
+    hash128_parts(ROW, &[&(key.len() as u64).to_be_bytes(), key, row])
 }
 
 /// The maximum number of cached changes per slot. Beyond it, the slot's cache is dropped and
@@ -37,8 +37,8 @@ const CHANGES_MAX: usize = 1 << 16;
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum ScanProgress {
     /// Scanned up to and including this row key. Empty before the first row.
-    To(Vec<u8>),
-    Through,
+    UpTo(Vec<u8>),
+    Complete,
 }
 
 /// The cached checksum and dirty keys of one slot.
@@ -46,9 +46,9 @@ pub(crate) enum ScanProgress {
 pub(crate) struct CachedSlot {
     pub(crate) keys: u64,
     pub(crate) rows: u128,
-    pub(crate) walked: ScanProgress,
+    pub(crate) progress: ScanProgress,
     /// The pending keys: scanned, but modified since and subtracted from the checksum.
-    pub(crate) changed: BTreeSet<Bytes>,
+    pub(crate) pending: BTreeSet<Bytes>,
     /// The index after which `changes` is complete.
     since: Index,
     /// All changes after `since`, in order. A change without a key is a flush.
@@ -64,34 +64,34 @@ impl CachedSlot {
         Self {
             keys: 0,
             rows: 0,
-            walked: ScanProgress::To(Vec::new()),
-            changed: BTreeSet::new(),
+            progress: ScanProgress::UpTo(Vec::new()),
+            pending: BTreeSet::new(),
             since,
             changes: Vec::new(),
         }
     }
 
-    pub(crate) fn has_passed(&self, row_key: &[u8]) -> bool {
-        match &self.walked {
-            ScanProgress::To(upto) => row_key <= &upto[..],
-            ScanProgress::Through => true,
+    pub(crate) fn has_scanned(&self, row_key: &[u8]) -> bool {
+        match &self.progress {
+            ScanProgress::UpTo(upto) => row_key <= &upto[..],
+            ScanProgress::Complete => true,
         }
     }
 
     pub(crate) fn add(&mut self, key: &[u8], row: &[u8]) {
-        self.keys += u64::from(!PageKey::is_one(key));
-        self.rows = self.rows.wrapping_add(of_row(key, row));
+        self.keys += u64::from(!PageKey::is_page_key(key));
+        self.rows = self.rows.wrapping_add(row_checksum(key, row));
     }
 }
 
 impl ExportCache {
     /// Returns whether the slot is cached.
-    pub(crate) fn has(&self, slot: Slot) -> bool {
+    pub(crate) fn contains(&self, slot: Slot) -> bool {
         self.0.contains_key(&slot)
     }
 
     /// Records that a key is about to change. `row` looks up its current row by row key.
-    pub(crate) fn key_changes(
+    pub(crate) fn record_change(
         &mut self,
         slot: Slot,
         incarnation: u64,
@@ -109,27 +109,27 @@ impl ExportCache {
             cached.changes.push((index, Some(key.clone())));
         }
         let row_key = layout::data(ScanPosition::of(&key), incarnation, &key);
-        if !cached.has_passed(&row_key) || cached.changed.contains(&key) {
+        if !cached.has_scanned(&row_key) || cached.pending.contains(&key) {
             return;
         }
         if let Some(row) = row(&row_key) {
-            cached.keys = cached.keys.saturating_sub(u64::from(!PageKey::is_one(&key)));
-            cached.rows = cached.rows.wrapping_sub(of_row(&key, &row));
+            cached.keys = cached.keys.saturating_sub(u64::from(!PageKey::is_page_key(&key)));
+            cached.rows = cached.rows.wrapping_sub(row_checksum(&key, &row));
         }
-        cached.changed.insert(key);
+        cached.pending.insert(key);
     }
 
     /// Records that the slot is about to be flushed.
-    pub(crate) fn slot_empties(&mut self, slot: Slot, index: Index) {
+    pub(crate) fn record_flush(&mut self, slot: Slot, index: Index) {
         if let Some(cached) = self.0.get_mut(&slot) {
             (cached.keys, cached.rows) = (0, 0);
-            cached.changed.clear();
+            cached.pending.clear();
             cached.changes.push((index, None));
         }
     }
 
     /// Drops the cache of a slot that is no longer migrating.
-    pub(crate) fn forget(&mut self, slot: Slot) {
+    pub(crate) fn remove(&mut self, slot: Slot) {
         self.0.remove(&slot);
     }
 

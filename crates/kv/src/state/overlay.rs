@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use bytes::Bytes;
-use kontiki_values::layout::{self, behind};
+use kontiki_values::layout::{self, successor};
 use kontiki_values::page_key::PageKey;
 use kontiki_values::{BadBytes, Row, Store, StoreError, StoreView, WriteSet};
 
@@ -41,12 +41,12 @@ impl<V: StoreView> Rows for Viewed<'_, V> {
 pub(crate) struct Overlay {
     rows: BTreeMap<Bytes, Option<Row>>,
     /// The row keys of collections with deferred page writes.
-    behind: BTreeSet<Bytes>,
+    deferred: BTreeSet<Bytes>,
     /// The undo log while a savepoint is set: the original state of each row modified since.
     undo: Option<BTreeMap<Bytes, Saved>>,
-    /// Whether [`Overlay::lend`] saves the row to the undo log, which costs a copy instead of an
+    /// Whether [`Overlay::take_for_update`] saves the row to the undo log, which costs a copy instead of an
     /// in-place update.
-    saves_lent: bool,
+    saves_borrowed: bool,
     /// The total bytes of the rows written since the last commit.
     bytes_put: u64,
 }
@@ -56,7 +56,7 @@ pub(crate) struct Overlay {
 struct Saved {
     /// The overlay's entry for the row, or `None` if it had none.
     change: Option<Option<Row>>,
-    was_behind: bool,
+    was_deferred: bool,
 }
 
 impl Overlay {
@@ -75,15 +75,15 @@ impl Overlay {
     }
 
     /// Writes the row of a collection whose page writes are deferred.
-    pub(crate) fn put_behind(&mut self, key: Bytes, row: Row) {
+    pub(crate) fn put_deferred(&mut self, key: Bytes, row: Row) {
         self.put(key.clone(), row);
-        self.behind.insert(key);
+        self.deferred.insert(key);
     }
 
     /// Takes out the row of a large collection, so that the caller has the only reference and can
     /// update it in place. The caller must put it back.
-    pub(crate) fn lend(&mut self, key: &[u8]) -> Option<Row> {
-        if self.saves_lent
+    pub(crate) fn take_for_update(&mut self, key: &[u8]) -> Option<Row> {
+        if self.saves_borrowed
             && let Some((key, _)) = self.rows.get_key_value(key)
         {
             self.save(&key.clone());
@@ -92,24 +92,22 @@ impl Overlay {
     }
 
     /// Sets a savepoint. Unless `saves_borrowed` is set, a rollback is impossible after
-    /// [`Overlay::lend`].
+    /// [`Overlay::take_for_update`].
     pub(crate) fn begin(&mut self, saves_borrowed: bool) {
-        (self.undo, self.saves_lent) = (Some(BTreeMap::new()), saves_borrowed);
+        (self.undo, self.saves_borrowed) = (Some(BTreeMap::new()), saves_borrowed);
     }
 
     /// Drops the savepoint, and keeps the changes.
     pub(crate) fn release(&mut self) {
-        (self.undo, self.saves_lent) = (None, false);
+        (self.undo, self.saves_borrowed) = (None, false);
     }
 
     /// Undoes the changes since the savepoint, and drops it.
     pub(crate) fn roll_back(&mut self) {
-        for (key, Saved { change, was_behind: was_deferred }) in
-            self.undo.take().into_iter().flatten()
-        {
+        for (key, Saved { change, was_deferred }) in self.undo.take().into_iter().flatten() {
             match was_deferred {
-                true => self.behind.insert(key.clone()),
-                false => self.behind.remove(&key),
+                true => self.deferred.insert(key.clone()),
+                false => self.deferred.remove(&key),
             };
             match change {
                 Some(change) => self.rows.insert(key, change),
@@ -140,23 +138,23 @@ impl Overlay {
         if let Some(undo) = &mut self.undo {
             undo.entry(key.clone()).or_insert_with(|| Saved {
                 change: self.rows.get(key).cloned(),
-                was_behind: self.behind.contains(key),
+                was_deferred: self.deferred.contains(key),
             });
         }
     }
 
     /// Writes the deferred pages of the collection with the row key `key`.
     pub(crate) fn write_pages(&mut self, key: &[u8]) -> Result<(), BadBytes> {
-        let Some(key) = self.behind.get(key).cloned() else { return Ok(()) };
+        let Some(key) = self.deferred.get(key).cloned() else { return Ok(()) };
         self.save(&key);
-        self.behind.remove(&key);
+        self.deferred.remove(&key);
         let (slot, incarnation, _) = layout::read_data_key(&key)?;
         let Some(Some(row)) = self.rows.get_mut(&key) else { return Ok(()) };
-        let generation = row.header()?.home.map_or(0, |home| home.life);
+        let generation = row.header()?.location.map_or(0, |home| home.generation);
         let mut pages = Vec::new();
         row.write_pages(&mut |page, change| pages.push((page, change.node)));
         for (page, node) in pages {
-            let row_key = layout::page(PageKey { slot, life: generation, page }, incarnation);
+            let row_key = layout::page(PageKey { slot, generation, page }, incarnation);
             self.set(Bytes::copy_from_slice(&row_key), node.map(Row::Page));
         }
         Ok(())
@@ -164,7 +162,7 @@ impl Overlay {
 
     /// Writes the deferred pages of all collections.
     pub(crate) fn write_all_pages(&mut self) -> Result<(), BadBytes> {
-        while let Some(key) = self.behind.first().cloned() {
+        while let Some(key) = self.deferred.first().cloned() {
             self.write_pages(&key)?;
         }
         Ok(())
@@ -176,7 +174,7 @@ impl Overlay {
     }
 
     /// Returns whether any row with `from <= key < to` has changed.
-    pub(crate) fn has_any(&self, from: &[u8], to: &[u8]) -> bool {
+    pub(crate) fn has_changes_in(&self, from: &[u8], to: &[u8]) -> bool {
         let bounds = (Bound::Included(from), Bound::Excluded(to));
         from < to && self.rows.range::<[u8], _>(bounds).next().is_some()
     }
@@ -188,7 +186,7 @@ impl Overlay {
 
     /// Moves all changes into `batch`, in key order. Deferred pages must have been written.
     pub(crate) fn drain_into(&mut self, batch: &mut WriteSet) {
-        debug_assert!(self.behind.is_empty() && self.undo.is_none());
+        debug_assert!(self.deferred.is_empty() && self.undo.is_none());
         self.bytes_put = 0;
         batch.extend(core::mem::take(&mut self.rows));
     }
@@ -230,7 +228,7 @@ impl<S: Store> Rows for Merged<'_, S> {
             let stored = self.store.range(&from, to, limit)?;
             let is_last = stored.len() < limit;
             if let Some((last, _)) = stored.last() {
-                from = behind(last);
+                from = successor(last);
             }
             let mut is_full = false;
             for (key, row) in stored {
@@ -253,23 +251,23 @@ impl<S: Store> Rows for Merged<'_, S> {
     }
 }
 
-/// Rows per range read in [`each_row`].
-const AT_ONCE: usize = 64;
+/// Rows per range read in [`for_each_row`].
+const ROWS_PER_READ: usize = 64;
 
 /// Calls `visit` with every row in `from..to`.
-pub(crate) fn each_row(
+pub(crate) fn for_each_row(
     rows: &impl Rows,
     mut from: Vec<u8>,
     to: &[u8],
     mut visit: impl FnMut(&Bytes, &Bytes) -> Result<(), MachineError>,
 ) -> Result<(), MachineError> {
     loop {
-        let chunk = rows.range(&from, to, AT_ONCE)?;
+        let chunk = rows.range(&from, to, ROWS_PER_READ)?;
         for (key, row) in &chunk {
             visit(key, &row.to_bytes())?;
         }
         match chunk.last() {
-            Some((last, _)) if chunk.len() == AT_ONCE => from = behind(last),
+            Some((last, _)) if chunk.len() == ROWS_PER_READ => from = successor(last),
             _ => return Ok(()),
         }
     }

@@ -14,31 +14,34 @@ use kontiki_types::Slot;
 
 use crate::MachineError;
 use crate::state::overlay::Rows;
-pub(crate) use kontiki_values::collection::pages::{Home, Pages, Shelf, Source};
-use kontiki_values::layout::{self, behind, read_data_key};
+pub(crate) use kontiki_values::collection::pages::{PageLoader, PageLocation, Pages, Source};
+use kontiki_values::layout::{self, read_data_key, successor};
 use kontiki_values::page_key::PageKey;
 use kontiki_values::{BadBytes, PageRows, Row, StoreError};
 
 /// Pages per range read.
-const AT_ONCE: usize = 256;
+const PAGES_PER_READ: usize = 256;
 
 /// Decodes a row of the given slot and incarnation into the in-memory form that commands operate
 /// on. Returns `None` if it is already in that form.
 ///
 /// `lazy_rows` provides a handle for loading pages lazily. If it returns `None`, all pages are
 /// loaded now.
-pub(crate) fn unfold(
+pub(crate) fn materialize(
     rows: &impl Rows,
     (slot, incarnation): (Slot, u64),
     row: &Row,
-    lazy_rows: impl FnOnce(Home) -> Option<Arc<dyn PageRows>>,
+    lazy_rows: impl FnOnce(PageLocation) -> Option<Arc<dyn PageRows>>,
 ) -> Result<Option<Row>, MachineError> {
-    row.unfolded(|home| {
+    row.decode(|home| {
         let source = match lazy_rows(home) {
-            Some(rows) => {
-                Source::Shelf(Arc::new(PageLoader { rows, slot, incarnation, life: home.life }))
-            }
-            None => Source::All(read_pages(rows, (slot, incarnation), home)?),
+            Some(rows) => Source::Lazy(Arc::new(StoredPages {
+                rows,
+                slot,
+                incarnation,
+                generation: home.generation,
+            })),
+            None => Source::Preloaded(read_pages(rows, (slot, incarnation), home)?),
         };
         Ok(Pages::new(home, source))
     })
@@ -47,21 +50,21 @@ pub(crate) fn unfold(
 fn read_pages(
     rows: &impl Rows,
     (slot, incarnation): (Slot, u64),
-    home: Home,
+    home: PageLocation,
 ) -> Result<BTreeMap<u64, Bytes>, MachineError> {
     let mut pages = BTreeMap::new();
-    let (mut from, to) = layout::pages_of(slot, incarnation, home.life);
+    let (mut from, to) = layout::pages_of(slot, incarnation, home.generation);
     loop {
-        let chunk = rows.range(&from, &to, AT_ONCE)?;
+        let chunk = rows.range(&from, &to, PAGES_PER_READ)?;
         for (row_key, row) in &chunk {
             let (_, _, key) = read_data_key(row_key)?;
-            let page = PageKey::read(&key).filter(|page| page.life == home.life);
+            let page = PageKey::read(&key).filter(|page| page.generation == home.generation);
             if let Some(page) = page {
                 pages.insert(page.page, layout::value(&row.to_bytes()));
             }
         }
         match chunk.last() {
-            Some((last, _)) if chunk.len() == AT_ONCE => from = behind(last),
+            Some((last, _)) if chunk.len() == PAGES_PER_READ => from = successor(last),
             _ => return Ok(pages),
         }
     }
@@ -69,21 +72,21 @@ fn read_pages(
 
 /// A lazy loader for the pages of one collection.
 #[derive(Debug)]
-struct PageLoader {
+struct StoredPages {
     rows: Arc<dyn PageRows>,
     slot: Slot,
     incarnation: u64,
-    life: u64,
+    generation: u64,
 }
 
-impl Shelf for PageLoader {
+impl PageLoader for StoredPages {
     fn page(&self, number: u64) -> Option<Bytes> {
-        let page = PageKey { slot: self.slot, life: self.life, page: number };
+        let page = PageKey { slot: self.slot, generation: self.generation, page: number };
         let row = layout::page(page, self.incarnation);
         match self.rows.get(&row) {
             Ok(Some(row)) => Some(layout::value(&row.to_bytes())),
             Ok(None) => {
-                self.is_damaged(BadBytes::new("page: missing"));
+                self.report_corruption(BadBytes::new("page: missing"));
                 None
             }
             Err(error) => {
@@ -93,7 +96,7 @@ impl Shelf for PageLoader {
         }
     }
 
-    fn is_damaged(&self, error: BadBytes) {
+    fn report_corruption(&self, error: BadBytes) {
         self.rows.has_failed(StoreError::damage(error));
     }
 }

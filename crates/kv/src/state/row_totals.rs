@@ -31,8 +31,8 @@ impl Amount for u64 {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum ScanProgress {
     /// Scanned up to and including this row key. Empty before the first row.
-    To(Bytes),
-    Through,
+    UpTo(Bytes),
+    Complete,
 }
 
 /// Running totals of rows, per slot.
@@ -42,7 +42,7 @@ pub(crate) struct RowTotals<A> {
     slots: BTreeMap<(Slot, u64), A>,
     // Invariant: the sum over the live incarnations of all slots.
     live: A,
-    walked: ScanProgress,
+    progress: ScanProgress,
     /// `live` and `walked` as of the savepoint, while there is one.
     saved: Option<(A, ScanProgress)>,
     /// The totals replaced since the savepoint, oldest first.
@@ -51,14 +51,8 @@ pub(crate) struct RowTotals<A> {
 
 impl<A: Amount> RowTotals<A> {
     pub(crate) fn new() -> Self {
-        let progress = ScanProgress::To(Bytes::new());
-        Self {
-            slots: BTreeMap::new(),
-            live: A::default(),
-            walked: progress,
-            saved: None,
-            undo: Vec::new(),
-        }
+        let progress = ScanProgress::UpTo(Bytes::new());
+        Self { slots: BTreeMap::new(), live: A::default(), progress, saved: None, undo: Vec::new() }
     }
 
     /// Resets the totals for an empty table, which needs no scan.
@@ -67,12 +61,12 @@ impl<A: Amount> RowTotals<A> {
         if self.saved.is_some() {
             self.undo.extend(old);
         }
-        (self.live, self.walked) = (A::default(), ScanProgress::Through);
+        (self.live, self.progress) = (A::default(), ScanProgress::Complete);
     }
 
     /// Sets a savepoint.
     pub(crate) fn begin(&mut self) {
-        self.saved = Some((self.live, self.walked.clone()));
+        self.saved = Some((self.live, self.progress.clone()));
     }
 
     /// Drops the savepoint, and keeps the changes.
@@ -84,13 +78,13 @@ impl<A: Amount> RowTotals<A> {
     /// Undoes the changes since the savepoint, and drops it.
     pub(crate) fn roll_back(&mut self) {
         let Some(saved) = self.saved.take() else { return };
-        (self.live, self.walked) = saved;
+        (self.live, self.progress) = saved;
         while let Some((key, sum)) = self.undo.pop() {
-            self.change(key, |_| sum);
+            self.update(key, |_| sum);
         }
     }
 
-    fn change(&mut self, key: (Slot, u64), change: impl FnOnce(A) -> A) {
+    fn update(&mut self, key: (Slot, u64), change: impl FnOnce(A) -> A) {
         let sum = self.slots.entry(key).or_default();
         if self.saved.is_some() {
             self.undo.push((key, *sum));
@@ -103,17 +97,17 @@ impl<A: Amount> RowTotals<A> {
 
     /// Accounts for an inserted row. `is_live` means that it is in its slot's live incarnation.
     pub(crate) fn add(&mut self, row: &[u8], key: (Slot, u64), amount: A, is_live: bool) {
-        if self.has_passed(row) {
+        if self.has_scanned(row) {
             self.count(key, amount, is_live);
         }
     }
 
     /// Accounts for a deleted row.
     pub(crate) fn remove(&mut self, row: &[u8], key: (Slot, u64), amount: A, is_live: bool) {
-        if !self.has_passed(row) {
+        if !self.has_scanned(row) {
             return;
         }
-        self.change(key, |sum| sum.without(amount));
+        self.update(key, |sum| sum.without(amount));
         if is_live {
             self.live = self.live.without(amount);
         }
@@ -126,43 +120,43 @@ impl<A: Amount> RowTotals<A> {
     }
 
     /// Drops the slot's totals for incarnations below `incarnation`.
-    pub(crate) fn forget_before(&mut self, slot: Slot, incarnation: u64) {
+    pub(crate) fn remove_before(&mut self, slot: Slot, incarnation: u64) {
         while let Some((&key, _)) = self.slots.range((slot, 0)..(slot, incarnation)).next() {
-            self.change(key, |_| A::default());
+            self.update(key, |_| A::default());
         }
     }
 
     /// Returns the total over live incarnations, or `None` until the scan is complete.
     pub(crate) fn live(&self) -> Option<A> {
-        (self.walked == ScanProgress::Through).then_some(self.live)
+        (self.progress == ScanProgress::Complete).then_some(self.live)
     }
 
     /// Returns the last row key scanned, which is empty at the start, or `None` once the scan is
     /// complete.
-    pub(crate) fn reached(&self) -> Option<&Bytes> {
-        match &self.walked {
-            ScanProgress::To(cursor) => Some(cursor),
-            ScanProgress::Through => None,
+    pub(crate) fn cursor(&self) -> Option<&Bytes> {
+        match &self.progress {
+            ScanProgress::UpTo(cursor) => Some(cursor),
+            ScanProgress::Complete => None,
         }
     }
 
     /// Advances the scan position to `last`. `None` completes the scan.
-    pub(crate) fn reach(&mut self, last: Option<Bytes>) {
-        self.walked = last.map_or(ScanProgress::Through, ScanProgress::To);
+    pub(crate) fn set_cursor(&mut self, last: Option<Bytes>) {
+        self.progress = last.map_or(ScanProgress::Complete, ScanProgress::UpTo);
     }
 
     /// Adds a row found by the scan.
     pub(crate) fn count(&mut self, key: (Slot, u64), amount: A, is_live: bool) {
-        self.change(key, |sum| sum.and(amount));
+        self.update(key, |sum| sum.and(amount));
         if is_live {
             self.live = self.live.and(amount);
         }
     }
 
-    fn has_passed(&self, row: &[u8]) -> bool {
-        match &self.walked {
-            ScanProgress::To(cursor) => row <= &cursor[..],
-            ScanProgress::Through => true,
+    fn has_scanned(&self, row: &[u8]) -> bool {
+        match &self.progress {
+            ScanProgress::UpTo(cursor) => row <= &cursor[..],
+            ScanProgress::Complete => true,
         }
     }
 }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use kontiki_types::{LogTime, Slot, split_key};
 use kontiki_values::Row;
 use kontiki_values::checksum::hash64;
-use kontiki_values::layout::{self, read_data_key, read_due_key};
+use kontiki_values::layout::{self, read_data_key, read_expiry_key};
 use kontiki_values::page_key::PageKey;
 use kontiki_values::position::ScanPosition;
 
@@ -26,7 +26,7 @@ const HASH_BITS: u32 = 39;
 pub(crate) struct LiveRow {
     pub(crate) slot: Slot,
     /// The full row key in the store.
-    pub(crate) place: Bytes,
+    pub(crate) row_key: Bytes,
     pub(crate) key: Bytes,
     pub(crate) row: Row,
 }
@@ -35,10 +35,10 @@ pub(crate) struct LiveRow {
 #[derive(Debug)]
 pub(crate) struct LiveRows {
     /// The row key at which to resume, or `None` at the end.
-    place: Option<Vec<u8>>,
+    cursor: Option<Vec<u8>>,
     /// The last slot to scan.
     last: Slot,
-    pace: ReadPacer,
+    pacer: ReadPacer,
     /// Whether to include the pages of large collections.
     with_pages: bool,
 }
@@ -55,7 +55,7 @@ impl ReadPacer {
     }
 
     /// Adjusts the limit after a read. The limit at most doubles.
-    pub(crate) fn count(&mut self, rows: &[(Bytes, Row)]) {
+    pub(crate) fn observe(&mut self, rows: &[(Bytes, Row)]) {
         let bytes: usize = rows.iter().map(|(_, row)| row.weight()).sum();
         let fitting = (rows.len() * CHUNK_BYTES).checked_div(bytes).unwrap_or(CHUNK);
         self.0 = fitting.clamp(1, CHUNK.min(2 * self.0));
@@ -71,7 +71,7 @@ impl LiveRows {
     pub(crate) fn after(key: &[u8], slots: &Slots) -> Self {
         let position = ScanPosition::of(key);
         let incarnation = slots.get(position.slot()).incarnation;
-        Self::at(layout::behind(&layout::data(position, incarnation, key)))
+        Self::at(layout::successor(&layout::data(position, incarnation, key)))
     }
 
     /// Starts a scan at the row of `key`.
@@ -82,20 +82,24 @@ impl LiveRows {
     }
 
     /// Starts a scan of the slots `first..=last`, after the row key `cursor` if given.
-    pub(crate) fn among((first, last): (Slot, Slot), cursor: Option<&[u8]>, slots: &Slots) -> Self {
+    pub(crate) fn in_slots(
+        (first, last): (Slot, Slot),
+        cursor: Option<&[u8]>,
+        slots: &Slots,
+    ) -> Self {
         let (start, _) = layout::data_of(first, slots.get(first).incarnation);
         Self {
             last,
-            ..Self::at(cursor.map_or(start.clone(), |cursor| start.max(layout::behind(cursor))))
+            ..Self::at(cursor.map_or(start.clone(), |cursor| start.max(layout::successor(cursor))))
         }
     }
 
     fn at(cursor: Vec<u8>) -> Self {
-        Self { place: Some(cursor), last: Slot::LAST, pace: ReadPacer::START, with_pages: true }
+        Self { cursor: Some(cursor), last: Slot::LAST, pacer: ReadPacer::START, with_pages: true }
     }
 
     /// Excludes the pages of large collections.
-    pub(crate) fn of_keys(self) -> Self {
+    pub(crate) fn without_pages(self) -> Self {
         Self { with_pages: false, ..self }
     }
 
@@ -106,39 +110,39 @@ impl LiveRows {
         slots: &Slots,
         limit: usize,
     ) -> Result<Option<Vec<LiveRow>>, MachineError> {
-        let Some(cursor) = self.place.take() else { return Ok(None) };
+        let Some(cursor) = self.cursor.take() else { return Ok(None) };
         let first = layout::data_slot(&cursor).filter(|slot| *slot <= self.last);
         let Some(first) = first else { return Ok(None) };
-        let limit = limit.min(self.pace.rows());
+        let limit = limit.min(self.pacer.rows());
         // Each non-empty slot has at least one row, so the read spans at most `limit` of them.
         let range = slots.next_live(first, limit).filter(|(start, _)| *start <= self.last);
         let Some((start, last)) = range else { return Ok(None) };
         let (live, _) = layout::data_of(start, slots.get(start).incarnation);
         let end = layout::data_slot_end(last.min(self.last));
         let chunk = rows.range(&cursor.max(live), &end, limit)?;
-        self.pace.count(&chunk);
+        self.pacer.observe(&chunk);
         let is_full = chunk.len() == limit;
-        self.place = Some(match chunk.last() {
-            Some((last, _)) if is_full => layout::behind(last),
+        self.cursor = Some(match chunk.last() {
+            Some((last, _)) if is_full => layout::successor(last),
             _ => end,
         });
         let (mut live_rows, mut skip_to) = (Vec::with_capacity(chunk.len()), None);
         for (row_key, row) in chunk {
             let (slot, incarnation, key) = read_data_key(&row_key)?;
             let live = slots.get(slot).incarnation;
-            let is_unwanted = !self.with_pages && PageKey::is_one(&key);
+            let is_unwanted = !self.with_pages && PageKey::is_page_key(&key);
             skip_to = (incarnation != live || is_unwanted).then(|| match incarnation < live {
                 true => layout::data_of(slot, live).0,
                 false => layout::data_slot_end(slot),
             });
             if skip_to.is_none() {
-                live_rows.push(LiveRow { slot, place: row_key, key, row });
+                live_rows.push(LiveRow { slot, row_key, key, row });
             }
         }
         if is_full && skip_to.is_some() {
             // Garbage and pages may span many rows. Seek past them, to the live incarnation or the
             // next slot.
-            self.place = skip_to;
+            self.cursor = skip_to;
         }
         Ok(Some(live_rows))
     }
@@ -164,12 +168,12 @@ impl<R: Rows> KeyScanner<'_, R> {
         limit: usize,
     ) -> Result<Vec<Bytes>, MachineError> {
         let mut keys = Vec::new();
-        let mut live_rows = LiveRows::from(from, self.slots).of_keys();
+        let mut live_rows = LiveRows::from(from, self.slots).without_pages();
         while keys.len() < limit {
             let remaining = limit - keys.len();
             let Some(chunk) = live_rows.chunk(&self.rows, self.slots, remaining)? else { break };
             for LiveRow { key, row, .. } in chunk {
-                if split_key(&key).0 == self.database && !row.header()?.is_due(self.now) {
+                if split_key(&key).0 == self.database && !row.header()?.is_expired(self.now) {
                     keys.push(key);
                 }
             }
@@ -181,27 +185,29 @@ impl<R: Rows> KeyScanner<'_, R> {
     pub(crate) fn len(&self) -> Result<u64, MachineError> {
         let mut overdue = 0;
         if self.next_due <= self.now.0 {
-            self.each_due(|_, key| overdue += u64::from(split_key(key).0 == self.database))?;
+            self.for_each_expired(|_, key| {
+                overdue += u64::from(split_key(key).0 == self.database)
+            })?;
         }
-        Ok(self.counted(self.slots.keys(), None)?.saturating_sub(overdue))
+        Ok(self.database_key_count(self.slots.keys(), None)?.saturating_sub(overdue))
     }
 
     /// Returns the number of live keys in the sorted `slots`.
     pub(crate) fn count_in(&self, slots: &[Slot]) -> Result<u64, MachineError> {
         let mut overdue = 0;
         if self.next_due <= self.now.0 {
-            self.each_due(|slot, key| {
+            self.for_each_expired(|slot, key| {
                 let is_selected = slots.binary_search(&slot).is_ok();
                 overdue += u64::from(is_selected && split_key(key).0 == self.database);
             })?;
         }
         let keys: u64 = slots.iter().map(|slot| self.slots.get(*slot).keys).sum();
-        Ok(self.counted(keys, Some(slots))?.saturating_sub(overdue))
+        Ok(self.database_key_count(keys, Some(slots))?.saturating_sub(overdue))
     }
 
     /// Returns this database's key count, including expired keys, given the total `total` over all
     /// databases.
-    fn counted(&self, total: u64, only: Option<&[Slot]>) -> Result<u64, MachineError> {
+    fn database_key_count(&self, total: u64, only: Option<&[Slot]>) -> Result<u64, MachineError> {
         let others = databases::count(&self.rows, self.slots, only)?;
         Ok(match self.database {
             0 => total.saturating_sub(others.iter().map(|counts| counts.keys).sum()),
@@ -214,7 +220,7 @@ impl<R: Rows> KeyScanner<'_, R> {
     pub(crate) fn random_key(&self, choice: u64) -> Result<Option<Bytes>, MachineError> {
         let Some(mut nth) = choice.checked_rem(self.slots.keys()) else { return Ok(None) };
         let mut slot = Slot::default();
-        for (candidate, state) in self.slots.from(slot) {
+        for (candidate, state) in self.slots.used_from(slot) {
             slot = candidate;
             match nth.checked_sub(state.keys) {
                 Some(rest) => nth = rest,
@@ -232,19 +238,19 @@ impl<R: Rows> KeyScanner<'_, R> {
     }
 
     /// Calls `visit` with every key of a live incarnation that has expired but is not deleted yet.
-    fn each_due(&self, mut visit: impl FnMut(Slot, &[u8])) -> Result<(), MachineError> {
-        let (mut from, to) = layout::due_between(self.generation, self.next_due, self.now.0);
+    fn for_each_expired(&self, mut visit: impl FnMut(Slot, &[u8])) -> Result<(), MachineError> {
+        let (mut from, to) = layout::expiry_range(self.generation, self.next_due, self.now.0);
         loop {
             let chunk = self.rows.range(&from, &to, CHUNK)?;
             for (row, _) in &chunk {
-                let due = read_due_key(row)?;
+                let due = read_expiry_key(row)?;
                 let is_live = self.slots.get(due.slot).incarnation == due.incarnation;
-                if is_live && !PageKey::is_one(&due.key) {
+                if is_live && !PageKey::is_page_key(&due.key) {
                     visit(due.slot, &due.key);
                 }
             }
             match chunk.last() {
-                Some((last, _)) if chunk.len() == CHUNK => from = layout::behind(last),
+                Some((last, _)) if chunk.len() == CHUNK => from = layout::successor(last),
                 _ => return Ok(()),
             }
         }
@@ -263,9 +269,9 @@ mod tests {
     const EMPTY: core::ops::Range<u16> = 4000..12_000;
 
     /// A store that counts the rows read from the emptied slots.
-    struct Counted<'a>(&'a MemStore, Cell<usize>);
+    struct CountingRows<'a>(&'a MemStore, Cell<usize>);
 
-    impl Rows for Counted<'_> {
+    impl Rows for CountingRows<'_> {
         fn range(
             &self,
             from: &[u8],
@@ -303,7 +309,7 @@ mod tests {
         }
         expected.sort_unstable();
         store.commit(&mut rows, kontiki_types::LogId::ZERO).expect("the commit succeeds");
-        let counted = Counted(&store, Cell::new(0));
+        let counted = CountingRows(&store, Cell::new(0));
         let mut live = LiveRows::from(ScanPosition::START, &slots);
         let mut found = Vec::new();
         while let Some(chunk) = live.chunk(&counted, &slots, usize::MAX).expect("the scan succeeds")

@@ -7,7 +7,7 @@ use kontiki_values::encoding::{BadBytes, Cursor, put_varint};
 use kontiki_values::layout::read_slot;
 use kontiki_values::page_key::PageKey;
 
-use crate::state::expiry_stats::DueSums;
+use crate::state::expiry_stats::ExpiryTotals;
 use crate::state::row_totals::RowTotals;
 
 /// Slots per checkpoint [page](crate::state::delta_log).
@@ -17,7 +17,7 @@ pub(crate) const SLOT_PAGES: u8 = (SLOTS / SLOTS_PER_PAGE) as u8;
 
 /// Flags of a stored slot.
 const HAS_INCARNATION: u8 = 1;
-const HAS_LITTER: u8 = 2;
+const HAS_GARBAGE: u8 = 2;
 const HAS_PAGES: u8 = 4;
 
 /// The metadata of one slot. All zero if the slot was never written.
@@ -38,13 +38,13 @@ pub(crate) struct SlotState {
     /// The number of collection pages in the live incarnation.
     pub(crate) pages: u64,
     /// Whether dead incarnations may still have rows. Not part of the logical state.
-    pub(crate) litter: bool,
+    pub(crate) has_garbage: bool,
 }
 
 impl SlotState {
     /// Returns the state without its replica-local fields.
     pub(crate) fn logical(self) -> Self {
-        Self { litter: false, ..self }
+        Self { has_garbage: false, ..self }
     }
 
     /// Returns the number of rows in the live incarnation.
@@ -53,15 +53,17 @@ impl SlotState {
     }
 
     /// Returns the counter for the kind of row that `key` names: pages or keys.
-    pub(crate) fn rows_like(&mut self, key: &[u8]) -> &mut u64 {
-        if PageKey::is_one(key) { &mut self.pages } else { &mut self.keys }
+    pub(crate) fn counter_for(&mut self, key: &[u8]) -> &mut u64 {
+        if PageKey::is_page_key(key) { &mut self.pages } else { &mut self.keys }
     }
 
     pub(crate) fn encode(self, slot: Slot, out: &mut Vec<u8>) {
         out.extend_from_slice(&slot.get().to_be_bytes());
         let flag = |is_set: bool, flag: u8| if is_set { flag } else { 0 };
         let incarnation = flag(self.incarnation > 0, HAS_INCARNATION);
-        out.push(incarnation | flag(self.litter, HAS_LITTER) | flag(self.pages > 0, HAS_PAGES));
+        out.push(
+            incarnation | flag(self.has_garbage, HAS_GARBAGE) | flag(self.pages > 0, HAS_PAGES),
+        );
         put_varint(out, self.version);
         put_varint(out, self.version - self.deleted);
         put_varint(out, self.keys);
@@ -76,7 +78,7 @@ impl SlotState {
     pub(crate) fn decode(cursor: &mut Cursor<'_>) -> Result<(Slot, Self), BadBytes> {
         let slot = read_slot(cursor)?;
         let flags = cursor.u8()?;
-        if flags & !(HAS_INCARNATION | HAS_LITTER | HAS_PAGES) != 0 {
+        if flags & !(HAS_INCARNATION | HAS_GARBAGE | HAS_PAGES) != 0 {
             return Err(BadBytes::new("slot: unknown flags"));
         }
         let version = cursor.varint()?;
@@ -85,29 +87,35 @@ impl SlotState {
         let keys = cursor.varint()?;
         let incarnation = if flags & HAS_INCARNATION > 0 { cursor.u64()? } else { 0 };
         let pages = if flags & HAS_PAGES > 0 { cursor.varint()? } else { 0 };
-        let has_garbage = flags & HAS_LITTER > 0;
-        Ok((slot, Self { incarnation, version, deleted, keys, pages, litter: has_garbage }))
+        let has_garbage = flags & HAS_GARBAGE > 0;
+        Ok((slot, Self { incarnation, version, deleted, keys, pages, has_garbage }))
     }
 }
 
 /// The number of consecutive emptied slots that a scan seeks over instead of reading through. Fewer
 /// are not worth a seek.
-const EMPTIED: usize = 16;
+const EMPTY_SLOTS_TO_SEEK: usize = 16;
 
 /// Slots per chunk. A chunk is allocated when one of its slots is first written.
-const TOGETHER: usize = 64;
+const SLOTS_PER_CHUNK: usize = 64;
 
 #[derive(Clone, Debug)]
 struct Chunk {
-    states: [SlotState; TOGETHER],
+    states: [SlotState; SLOTS_PER_CHUNK],
     /// A bitmap of the slots that are in [`Slots::changed`].
     changed: u64,
 }
 
 /// A chunk of slots that were never written.
 const UNWRITTEN: Chunk = Chunk {
-    states: [SlotState { incarnation: 0, version: 0, deleted: 0, keys: 0, pages: 0, litter: false };
-        TOGETHER],
+    states: [SlotState {
+        incarnation: 0,
+        version: 0,
+        deleted: 0,
+        keys: 0,
+        pages: 0,
+        has_garbage: false,
+    }; SLOTS_PER_CHUNK],
     changed: 0,
 };
 
@@ -123,7 +131,7 @@ pub(crate) struct Slots {
     /// rows.
     swept: BTreeMap<Slot, u64>,
     /// Running totals of the keys with an expiry.
-    pub(crate) due_sums: DueSums,
+    pub(crate) expiry_totals: ExpiryTotals,
     /// Running totals of key sizes, if they are tracked.
     pub(crate) sizes: Option<RowTotals<u64>>,
     /// Whether databases other than 0 may have keys.
@@ -135,13 +143,13 @@ pub(crate) struct Slots {
 
 impl Slots {
     pub(crate) fn new() -> Self {
-        let chunks = vec![None; usize::from(SLOTS).div_ceil(TOGETHER)];
+        let chunks = vec![None; usize::from(SLOTS).div_ceil(SLOTS_PER_CHUNK)];
         Self {
             chunks,
             keys: 0,
             changed: Vec::new(),
             swept: BTreeMap::new(),
-            due_sums: DueSums::new(),
+            expiry_totals: ExpiryTotals::new(),
             sizes: None,
             has_databases: false,
             has_savepoint: false,
@@ -152,7 +160,7 @@ impl Slots {
     /// Sets a savepoint.
     pub(crate) fn begin(&mut self) {
         self.has_savepoint = true;
-        self.due_sums.begin();
+        self.expiry_totals.begin();
         self.sizes.iter_mut().for_each(RowTotals::begin);
     }
 
@@ -160,7 +168,7 @@ impl Slots {
     pub(crate) fn release(&mut self) {
         self.has_savepoint = false;
         self.undo.clear();
-        self.due_sums.release();
+        self.expiry_totals.release();
         self.sizes.iter_mut().for_each(RowTotals::release);
     }
 
@@ -170,7 +178,7 @@ impl Slots {
         while let Some((slot, state)) = self.undo.pop() {
             self.restore(slot, state);
         }
-        self.due_sums.roll_back();
+        self.expiry_totals.roll_back();
         self.sizes.iter_mut().for_each(RowTotals::roll_back);
     }
 
@@ -180,23 +188,23 @@ impl Slots {
     }
 
     pub(crate) fn get(&self, slot: Slot) -> &SlotState {
-        let (chunk, offset) = place(slot);
+        let (chunk, offset) = locate(slot);
         let chunk = self.chunks.get(chunk).and_then(Option::as_deref);
         &chunk.unwrap_or(&UNWRITTEN).states[offset]
     }
 
     /// Returns all slots that were ever written, in order.
     pub(crate) fn used(&self) -> impl Iterator<Item = (Slot, &SlotState)> {
-        self.from(Slot::default())
+        self.used_from(Slot::default())
     }
 
     /// Returns all slots from `first` on that were ever written, in order.
-    pub(crate) fn from(&self, first: Slot) -> impl Iterator<Item = (Slot, &SlotState)> {
-        let (chunk, _) = place(first);
+    pub(crate) fn used_from(&self, first: Slot) -> impl Iterator<Item = (Slot, &SlotState)> {
+        let (chunk, _) = locate(first);
         let chunks = self.chunks.iter().enumerate().skip(chunk);
         let states = chunks.flat_map(|(chunk, states)| {
             let states = states.iter().flat_map(|chunk| &chunk.states);
-            states.enumerate().map(move |(offset, state)| (chunk * TOGETHER + offset, state))
+            states.enumerate().map(move |(offset, state)| (chunk * SLOTS_PER_CHUNK + offset, state))
         });
         let used = states.filter(|(_, state)| **state != SlotState::default());
         let named = used.filter_map(|(slot, state)| Some((Slot::new(slot as u16)?, state)));
@@ -207,15 +215,19 @@ impl Slots {
     /// slot has live rows. The range starts and ends with a non-empty slot, and contains at most
     /// `limit` of them.
     pub(crate) fn next_live(&self, first: Slot, limit: usize) -> Option<(Slot, Slot)> {
-        let mut used = self.from(first).skip_while(|(_, state)| state.rows() == 0);
+        let mut used = self.used_from(first).skip_while(|(_, state)| state.rows() == 0);
         let (start, state) = used.next()?;
         let mut last = start;
-        if state.litter || self.is_swept(start) {
+        if state.has_garbage || self.is_swept(start) {
             return Some((start, last));
         }
         let (mut non_empty, mut emptied) = (1, 0);
         for (slot, state) in used {
-            if non_empty == limit || emptied == EMPTIED || state.litter || self.is_swept(slot) {
+            if non_empty == limit
+                || emptied == EMPTY_SLOTS_TO_SEEK
+                || state.has_garbage
+                || self.is_swept(slot)
+            {
                 break;
             }
             if state.rows() > 0 {
@@ -238,20 +250,20 @@ impl Slots {
     }
 
     /// Records that garbage collection has reached `incarnation`. It proceeds in ascending order.
-    pub(crate) fn sweep(&mut self, slot: Slot, incarnation: u64) {
+    pub(crate) fn mark_swept(&mut self, slot: Slot, incarnation: u64) {
         self.swept.insert(slot, incarnation);
     }
 
     /// Restores a slot's state without marking it as modified.
     pub(crate) fn restore(&mut self, slot: Slot, state: SlotState) {
-        let (chunk, offset) = self.place_mut(slot);
+        let (chunk, offset) = self.locate_mut(slot);
         let before = core::mem::replace(&mut chunk.states[offset], state);
         self.keys = self.keys.saturating_sub(before.keys).saturating_add(state.keys);
     }
 
     /// Replaces a slot's state when an import is activated or dropped.
     pub(crate) fn install(&mut self, slot: Slot, state: SlotState) {
-        let before = self.change(slot);
+        let before = self.modify(slot);
         let old = core::mem::replace(before, state);
         self.keys = self.keys.saturating_sub(old.keys).saturating_add(state.keys);
         self.change_incarnation(slot, old.incarnation, state.incarnation);
@@ -259,16 +271,16 @@ impl Slots {
 
     /// Updates the running totals for a change of the slot's live incarnation.
     fn change_incarnation(&mut self, slot: Slot, old: u64, new: u64) {
-        self.due_sums.replace(slot, old, new);
+        self.expiry_totals.replace(slot, old, new);
         if let Some(sizes) = &mut self.sizes {
             sizes.replace(slot, old, new);
-            sizes.forget_before(slot, new);
+            sizes.remove_before(slot, new);
         }
     }
 
     /// Records a write to a key in `slot`, and returns the key's new version.
-    pub(crate) fn set(&mut self, slot: Slot, is_new: bool) -> u64 {
-        let state = self.change(slot);
+    pub(crate) fn record_write(&mut self, slot: Slot, is_new: bool) -> u64 {
+        let state = self.modify(slot);
         state.version += 1;
         state.keys += u64::from(is_new);
         let version = state.version;
@@ -277,8 +289,8 @@ impl Slots {
     }
 
     /// Records the deletion of a key in `slot`.
-    pub(crate) fn remove(&mut self, slot: Slot) {
-        let state = self.change(slot);
+    pub(crate) fn record_delete(&mut self, slot: Slot) {
+        let state = self.modify(slot);
         state.version += 1;
         state.deleted = state.version;
         assert!(state.keys > 0, "key count of slot {slot} underflowed");
@@ -288,7 +300,7 @@ impl Slots {
 
     /// Adjusts the page count of `slot` by `delta`.
     pub(crate) fn count_pages(&mut self, slot: Slot, delta: i64) {
-        let state = self.change(slot);
+        let state = self.modify(slot);
         state.pages = state.pages.saturating_add_signed(delta);
     }
 
@@ -299,12 +311,12 @@ impl Slots {
 
     /// Removes all keys of `slot` by advancing its incarnation.
     pub(crate) fn flush(&mut self, slot: Slot) {
-        let state = self.change(slot);
+        let state = self.modify(slot);
         assert!(state.incarnation as u32 != u32::MAX, "{slot} was flushed 2^32 times");
         state.incarnation += 1;
         state.version += 1;
         state.deleted = state.version;
-        state.litter = true;
+        state.has_garbage = true;
         state.pages = 0;
         let keys = core::mem::take(&mut state.keys);
         let incarnation = state.incarnation;
@@ -313,9 +325,9 @@ impl Slots {
     }
 
     /// Records that `slot` has no dead rows left.
-    pub(crate) fn clean(&mut self, slot: Slot) {
-        let state = self.change(slot);
-        state.litter = false;
+    pub(crate) fn mark_clean(&mut self, slot: Slot) {
+        let state = self.modify(slot);
+        state.has_garbage = false;
         let incarnation = state.incarnation;
         if let Some(upto) = self.swept.get_mut(&slot) {
             *upto = incarnation;
@@ -326,13 +338,13 @@ impl Slots {
     pub(crate) fn take_changed(&mut self) -> Vec<Slot> {
         let changed = core::mem::take(&mut self.changed);
         for &slot in &changed {
-            self.place_mut(slot).0.changed = 0;
+            self.locate_mut(slot).0.changed = 0;
         }
         changed
     }
 
-    fn change(&mut self, slot: Slot) -> &mut SlotState {
-        let (chunk, offset) = place(slot);
+    fn modify(&mut self, slot: Slot) -> &mut SlotState {
+        let (chunk, offset) = locate(slot);
         let chunk = self.chunks[chunk].get_or_insert_with(|| Box::new(UNWRITTEN));
         if chunk.changed & 1 << offset == 0 {
             chunk.changed |= 1 << offset;
@@ -344,16 +356,16 @@ impl Slots {
         &mut chunk.states[offset]
     }
 
-    fn place_mut(&mut self, slot: Slot) -> (&mut Chunk, usize) {
-        let (chunk, offset) = place(slot);
+    fn locate_mut(&mut self, slot: Slot) -> (&mut Chunk, usize) {
+        let (chunk, offset) = locate(slot);
         (self.chunks[chunk].get_or_insert_with(|| Box::new(UNWRITTEN)), offset)
     }
 }
 
 /// Returns a slot's chunk index and its offset in that chunk.
-fn place(slot: Slot) -> (usize, usize) {
+fn locate(slot: Slot) -> (usize, usize) {
     let slot = usize::from(slot.get());
-    (slot / TOGETHER, slot % TOGETHER)
+    (slot / SLOTS_PER_CHUNK, slot % SLOTS_PER_CHUNK)
 }
 
 #[cfg(test)]
@@ -364,7 +376,7 @@ mod tests {
     fn slot_state_round_trips() {
         let slot = Slot::of(b"k");
         let plain = SlotState { version: 300, deleted: 299, keys: 1, ..SlotState::default() };
-        let moved = SlotState { incarnation: 7 << 32 | 1, litter: true, ..plain };
+        let moved = SlotState { incarnation: 7 << 32 | 1, has_garbage: true, ..plain };
         let paged = SlotState { pages: 500, ..moved };
         for state in [SlotState::default(), plain, moved, paged] {
             let mut bytes = Vec::new();
@@ -380,11 +392,11 @@ mod tests {
     fn versions_increase_across_deletions() {
         let slot = Slot::of(b"k");
         let mut slots = Slots::new();
-        let first = slots.set(slot, true);
-        let second = slots.set(slot, false);
-        slots.remove(slot);
+        let first = slots.record_write(slot, true);
+        let second = slots.record_write(slot, false);
+        slots.record_delete(slot);
         let deleted = slots.get(slot).deleted;
-        let third = slots.set(slot, true);
+        let third = slots.record_write(slot, true);
         slots.flush(slot);
         let flushed = slots.get(slot).deleted;
         assert!([first, second, deleted, third, flushed].is_sorted_by(|a, b| a < b));

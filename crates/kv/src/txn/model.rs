@@ -24,7 +24,7 @@ const KEYS: [&[u8]; 2] = [b"a", b"b"];
 const GROUPS: usize = 3;
 const ATTEMPTS: u64 = 2;
 /// The increment of the single-group write.
-const ALONE: u64 = 10;
+const LOCAL_INCREMENT: u64 = 10;
 const STATES_MAX: usize = 3_000_000;
 
 /// A protocol rule, which a test can disable to check that the model fails.
@@ -33,24 +33,24 @@ enum Rule {
     PlainWritesWait,
     ReadsWait,
     DecisionsWait,
-    DecisionsAreKept,
-    WithdrawalsAreRecorded,
-    SlotsWithHeldKeysStay,
-    OnlyHeldKeysAreReleased,
-    TheHomeIsAsked,
-    NumbersAreWithdrawnFirst,
+    CommitsAreRecorded,
+    AbortsAreRecorded,
+    LockedSlotsDoNotMigrate,
+    UnlockRequiresLock,
+    CoordinatorIsQueried,
+    AbortBeforeRetry,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Record {
-    Held,
-    Done,
-    Withdrawn,
+    Locked,
+    Committed,
+    Aborted,
 }
 
 /// A key, with all the state that migrates with its slot.
 #[derive(Clone, Debug, Default)]
-struct Place {
+struct KeyState {
     owner: usize,
     value: u64,
     records: BTreeMap<(bool, TxnId), Record>,
@@ -58,20 +58,20 @@ struct Place {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Client {
-    Begins(u64),
+    Starting(u64),
     /// Has locked the key `first` and read its value, and will send the commit to the group `home`.
-    Holds {
+    Prepared {
         attempt: u64,
         first: usize,
         value: u64,
         home: usize,
     },
     /// The coordinator no longer owned its key.
-    IsLost {
+    Redirected {
         attempt: u64,
         first: usize,
     },
-    Ended,
+    Finished,
 }
 
 /// A message, which may be duplicated.
@@ -84,15 +84,15 @@ enum Message {
 
 #[derive(Clone, Debug)]
 struct World {
-    places: [Place; 2],
+    keys: [KeyState; 2],
     groups: [TxnTable; GROUPS],
     clients: [Client; 2],
-    copies: Vec<Message>,
+    duplicates: Vec<Message>,
     /// The remaining numbers of duplicates, client crashes, migrations and single-group writes.
-    left: [u8; 4],
+    budget: [u8; 4],
     /// The number of single-group writes executed.
-    alone: u8,
-    without: Option<Rule>,
+    local_writes: u8,
+    disabled_rule: Option<Rule>,
 }
 
 fn id(client: usize, attempt: u64) -> TxnId {
@@ -108,7 +108,7 @@ fn slot(key: usize) -> Slot {
     Slot::of(KEYS[key])
 }
 
-fn carried(value: u64) -> TransferredValue {
+fn transferred_value(value: u64) -> TransferredValue {
     TransferredValue {
         kind: Kind::String,
         form: value.to_string().into(),
@@ -123,51 +123,51 @@ fn number(carried: &TransferredValue) -> u64 {
 
 impl World {
     fn new(budget: [u8; 4], disabled_rule: Option<Rule>) -> Self {
-        let at = |owner| Place { owner, ..Place::default() };
+        let at = |owner| KeyState { owner, ..KeyState::default() };
         Self {
-            places: [at(0), at(1)],
+            keys: [at(0), at(1)],
             groups: Default::default(),
-            clients: [Client::Begins(1); 2],
-            copies: Vec::new(),
-            left: budget,
-            alone: 0,
-            without: disabled_rule,
+            clients: [Client::Starting(1); 2],
+            duplicates: Vec::new(),
+            budget,
+            local_writes: 0,
+            disabled_rule,
         }
     }
 
     fn has(&self, rule: Rule) -> bool {
-        self.without != Some(rule)
+        self.disabled_rule != Some(rule)
     }
 
-    fn is_held(&self, key: usize, except: Option<TxnId>) -> bool {
-        self.groups[self.places[key].owner].holds(KEYS[key], except)
+    fn is_locked(&self, key: usize, except: Option<TxnId>) -> bool {
+        self.groups[self.keys[key].owner].is_locked(KEYS[key], except)
     }
 
     /// Returns the violated invariant, if any.
     fn violation(&self) -> Option<&'static str> {
         for client in 0..2 {
-            let done = |state: &Place| {
+            let done = |state: &KeyState| {
                 let of = |(is_decision, id): &(bool, TxnId)| {
                     *is_decision && id.client.connection == client
                 };
                 state
                     .records
                     .iter()
-                    .filter(|(key, record)| of(key) && **record == Record::Done)
+                    .filter(|(key, record)| of(key) && **record == Record::Committed)
                     .count()
             };
-            if self.places.iter().map(done).sum::<usize>() > 1 {
+            if self.keys.iter().map(done).sum::<usize>() > 1 {
                 return Some("a request was executed twice");
             }
         }
-        if self.has(Rule::ReadsWait) && (self.is_held(0, None) || self.is_held(1, None)) {
+        if self.has(Rule::ReadsWait) && (self.is_locked(0, None) || self.is_locked(1, None)) {
             return None;
         }
-        let [a, b] = [0, 1].map(|key| self.places[key].value);
-        if a / ALONE != u64::from(self.alone) {
+        let [a, b] = [0, 1].map(|key| self.keys[key].value);
+        if a / LOCAL_INCREMENT != u64::from(self.local_writes) {
             return Some("a plain write is lost");
         }
-        (a % ALONE != b).then_some("the keys differ")
+        (a % LOCAL_INCREMENT != b).then_some("the keys differ")
     }
 
     /// Delivers a message. Returns whether the group accepted it, or `None` if it must wait for a
@@ -176,31 +176,31 @@ impl World {
         let mut overlay = Overlay::default();
         match message {
             &Message::Hold { id, key, to } => {
-                let is_known = self.places[key].records.contains_key(&(false, id));
-                if self.places[key].owner != to || is_known {
+                let is_known = self.keys[key].records.contains_key(&(false, id));
+                if self.keys[key].owner != to || is_known {
                     return Some(false);
                 }
-                if self.is_held(key, Some(id)) {
+                if self.is_locked(key, Some(id)) {
                     return None;
                 }
                 let (home, keys) = (slot(1 - key), vec![name(key)]);
                 let held = Held { home, deadline: LogTime(0), since: LogTime(0), keys };
-                self.groups[to].hold(id, held, &mut overlay);
-                self.places[key].records.insert((false, id), Record::Held);
+                self.groups[to].lock(id, held, &mut overlay);
+                self.keys[key].records.insert((false, id), Record::Locked);
             }
             &Message::Decide { id, key, to, value } => {
-                let is_known = self.places[key].records.contains_key(&(true, id));
-                if self.places[key].owner != to || is_known {
+                let is_known = self.keys[key].records.contains_key(&(true, id));
+                if self.keys[key].owner != to || is_known {
                     return Some(false);
                 }
-                if self.is_held(key, Some(id)) && self.has(Rule::DecisionsWait) {
+                if self.is_locked(key, Some(id)) && self.has(Rule::DecisionsWait) {
                     return None;
                 }
-                self.places[key].value += 1;
-                self.places[key].records.insert((true, id), Record::Done);
-                if self.has(Rule::DecisionsAreKept) {
-                    let keys = vec![(name(1 - key), Some(Some(carried(value + 1))))];
-                    self.groups[to].decide(
+                self.keys[key].value += 1;
+                self.keys[key].records.insert((true, id), Record::Committed);
+                if self.has(Rule::CommitsAreRecorded) {
+                    let keys = vec![(name(1 - key), Some(Some(transferred_value(value + 1))))];
+                    self.groups[to].commit(
                         id,
                         Decided { home: slot(key), keys, record: None },
                         &mut overlay,
@@ -209,11 +209,11 @@ impl World {
             }
             Message::Release { id, key, to, change } => {
                 let keys = vec![(name(*key), change.clone())];
-                let released = self.groups[*to].release(*id, &keys, LogTime(0), &mut overlay);
-                if (!released.is_empty() || !self.has(Rule::OnlyHeldKeysAreReleased))
+                let released = self.groups[*to].unlock(*id, &keys, LogTime(0), &mut overlay);
+                if (!released.is_empty() || !self.has(Rule::UnlockRequiresLock))
                     && let Some(Some(carried)) = change
                 {
-                    self.places[*key].value = number(carried);
+                    self.keys[*key].value = number(carried);
                 }
             }
         }
@@ -221,139 +221,140 @@ impl World {
     }
 
     /// Returns the states after delivering a message, with and without a duplicate left in flight.
-    fn sent(&self, message: Message, then: impl Fn(&mut Self, bool)) -> Vec<Self> {
+    fn send(&self, message: Message, then: impl Fn(&mut Self, bool)) -> Vec<Self> {
         let mut next = self.clone();
         let Some(accepted) = next.deliver(&message) else { return Vec::new() };
         then(&mut next, accepted);
         let mut worlds = vec![next.clone()];
-        if next.left[0] > 0 {
-            next.left[0] -= 1;
-            next.copies.push(message);
+        if next.budget[0] > 0 {
+            next.budget[0] -= 1;
+            next.duplicates.push(message);
             worlds.push(next);
         }
         worlds
     }
 
-    fn next(&self) -> Vec<Self> {
+    fn successors(&self) -> Vec<Self> {
         let mut worlds = Vec::new();
         for client in 0..2 {
-            worlds.extend(self.client_acts(client));
-            if self.left[1] > 0 && self.clients[client] != Client::Ended {
+            worlds.extend(self.client_steps(client));
+            if self.budget[1] > 0 && self.clients[client] != Client::Finished {
                 let mut next = self.clone();
-                next.left[1] -= 1;
-                next.clients[client] = Client::Ended;
+                next.budget[1] -= 1;
+                next.clients[client] = Client::Finished;
                 worlds.push(next);
             }
         }
-        for copy in 0..self.copies.len() {
+        for copy in 0..self.duplicates.len() {
             let mut next = self.clone();
-            let message = next.copies.remove(copy);
+            let message = next.duplicates.remove(copy);
             if next.deliver(&message).is_some() {
                 worlds.push(next);
             }
         }
         for group in 0..GROUPS {
-            worlds.extend(self.leader_acts(group));
+            worlds.extend(self.recovery_steps(group));
         }
         for key in 0..2 {
-            let owner = self.places[key].owner;
-            let is_pinned = self.groups[owner].pinned(|other| other == slot(key)).is_some();
-            if self.left[2] > 0 && (!is_pinned || !self.has(Rule::SlotsWithHeldKeysStay)) {
+            let owner = self.keys[key].owner;
+            let is_pinned = self.groups[owner].pinned_slot(|other| other == slot(key)).is_some();
+            if self.budget[2] > 0 && (!is_pinned || !self.has(Rule::LockedSlotsDoNotMigrate)) {
                 for to in (0..GROUPS).filter(|to| *to != owner) {
                     let mut next = self.clone();
-                    next.left[2] -= 1;
-                    next.places[key].owner = to;
+                    next.budget[2] -= 1;
+                    next.keys[key].owner = to;
                     worlds.push(next);
                 }
             }
         }
-        if self.left[3] > 0 && (!self.is_held(0, None) || !self.has(Rule::PlainWritesWait)) {
+        if self.budget[3] > 0 && (!self.is_locked(0, None) || !self.has(Rule::PlainWritesWait)) {
             let mut next = self.clone();
-            next.left[3] -= 1;
-            next.places[0].value += ALONE;
-            next.alone += 1;
+            next.budget[3] -= 1;
+            next.keys[0].value += LOCAL_INCREMENT;
+            next.local_writes += 1;
             worlds.push(next);
         }
         worlds
     }
 
-    fn client_acts(&self, client: usize) -> Vec<Self> {
-        let retry =
-            |attempt| if attempt < ATTEMPTS { Client::Begins(attempt + 1) } else { Client::Ended };
+    fn client_steps(&self, client: usize) -> Vec<Self> {
+        let retry = |attempt| {
+            if attempt < ATTEMPTS { Client::Starting(attempt + 1) } else { Client::Finished }
+        };
         match self.clients[client] {
-            Client::Begins(attempt) => {
-                let [a, b] = [0, 1].map(|key| self.places[key].owner);
+            Client::Starting(attempt) => {
+                let [a, b] = [0, 1].map(|key| self.keys[key].owner);
                 if a == b {
                     return self.execute_locally(client, attempt);
                 }
                 let (first, coordinator) = if a < b { (0, b) } else { (1, a) };
-                let (id, value) = (id(client, attempt), self.places[first].value);
-                let to = self.places[first].owner;
-                self.sent(Message::Hold { id, key: first, to }, |next, accepted| {
+                let (id, value) = (id(client, attempt), self.keys[first].value);
+                let to = self.keys[first].owner;
+                self.send(Message::Hold { id, key: first, to }, |next, accepted| {
                     next.clients[client] = match accepted {
-                        true => Client::Holds { attempt, first, value, home: coordinator },
+                        true => Client::Prepared { attempt, first, value, home: coordinator },
                         false => retry(attempt),
                     };
                 })
             }
-            Client::Holds { attempt, first, value, home: coordinator } => {
+            Client::Prepared { attempt, first, value, home: coordinator } => {
                 let (id, key) = (id(client, attempt), 1 - first);
                 let decide = Message::Decide { id, key, to: coordinator, value };
-                self.sent(decide, |next, accepted| {
-                    let record = next.places[key].records.get(&(true, id));
+                self.send(decide, |next, accepted| {
+                    let record = next.keys[key].records.get(&(true, id));
                     next.clients[client] = match (accepted, record) {
-                        (false, Some(Record::Withdrawn)) => retry(attempt),
-                        (false, None) if next.has(Rule::NumbersAreWithdrawnFirst) => {
-                            Client::IsLost { attempt, first }
+                        (false, Some(Record::Aborted)) => retry(attempt),
+                        (false, None) if next.has(Rule::AbortBeforeRetry) => {
+                            Client::Redirected { attempt, first }
                         }
                         (false, None) => retry(attempt),
-                        _ => Client::Ended,
+                        _ => Client::Finished,
                     };
                 })
             }
-            Client::IsLost { attempt, first } => {
+            Client::Redirected { attempt, first } => {
                 let mut next = self.clone();
-                let is_committed = next.withdraw(id(client, attempt), 1 - first);
-                next.clients[client] = if is_committed { Client::Ended } else { retry(attempt) };
+                let is_committed = next.abort(id(client, attempt), 1 - first);
+                next.clients[client] = if is_committed { Client::Finished } else { retry(attempt) };
                 vec![next]
             }
-            Client::Ended => Vec::new(),
+            Client::Finished => Vec::new(),
         }
     }
 
     /// Executes the transaction as a single-group write, because one group owns both keys.
     fn execute_locally(&self, client: usize, attempt: u64) -> Vec<Self> {
-        if self.is_held(0, None) || self.is_held(1, None) {
+        if self.is_locked(0, None) || self.is_locked(1, None) {
             return Vec::new();
         }
         let mut next = self.clone();
-        next.places.iter_mut().for_each(|state| state.value += 1);
-        next.places[0].records.insert((true, id(client, attempt)), Record::Done);
-        next.clients[client] = Client::Ended;
+        next.keys.iter_mut().for_each(|state| state.value += 1);
+        next.keys[0].records.insert((true, id(client, attempt)), Record::Committed);
+        next.clients[client] = Client::Finished;
         vec![next]
     }
 
     /// Aborts the transaction unless it has committed. Returns whether it has.
-    fn withdraw(&mut self, id: TxnId, coordinator: usize) -> bool {
-        let is_recorded = self.has(Rule::WithdrawalsAreRecorded);
-        let records = &mut self.places[coordinator].records;
+    fn abort(&mut self, id: TxnId, coordinator: usize) -> bool {
+        let is_recorded = self.has(Rule::AbortsAreRecorded);
+        let records = &mut self.keys[coordinator].records;
         if records.get(&(true, id)).is_none() && is_recorded {
-            records.insert((true, id), Record::Withdrawn);
+            records.insert((true, id), Record::Aborted);
         }
-        records.get(&(true, id)) == Some(&Record::Done)
+        records.get(&(true, id)) == Some(&Record::Committed)
     }
 
     /// Runs recovery: delivers commit decisions, deletes acknowledged commit records, and resolves
     /// stale locks.
-    fn leader_acts(&self, group: usize) -> Vec<Self> {
+    fn recovery_steps(&self, group: usize) -> Vec<Self> {
         let mut worlds = Vec::new();
-        for (&id, decided) in &self.groups[group].decided {
+        for (&id, decided) in &self.groups[group].commit_records {
             for (key, change) in &decided.keys {
                 let key = usize::from(key == KEYS[1]);
-                let to = self.places[key].owner;
-                if self.groups[to].held.contains_key(&id) {
+                let to = self.keys[key].owner;
+                if self.groups[to].locks.contains_key(&id) {
                     let change = change.clone();
-                    worlds.extend(self.sent(Message::Release { id, key, to, change }, |_, _| {}));
+                    worlds.extend(self.send(Message::Release { id, key, to, change }, |_, _| {}));
                 } else {
                     let mut next = self.clone();
                     next.groups[group].forget(id, &mut Overlay::default());
@@ -361,14 +362,16 @@ impl World {
                 }
             }
         }
-        for (&id, held) in &self.groups[group].held {
+        for (&id, held) in &self.groups[group].locks {
             let key = usize::from(held.keys[0] == KEYS[1]);
             let mut next = self.clone();
-            next.withdraw(id, 1 - key);
-            let coordinator = &next.groups[next.places[1 - key].owner];
-            if !self.has(Rule::TheHomeIsAsked) || !coordinator.decided.contains_key(&id) {
+            next.abort(id, 1 - key);
+            let coordinator = &next.groups[next.keys[1 - key].owner];
+            if !self.has(Rule::CoordinatorIsQueried)
+                || !coordinator.commit_records.contains_key(&id)
+            {
                 let release = Message::Release { id, key, to: group, change: None };
-                worlds.extend(next.sent(release, |_, _| {}));
+                worlds.extend(next.send(release, |_, _| {}));
             }
         }
         worlds
@@ -379,11 +382,11 @@ impl World {
 fn explore(budget: [u8; 4], disabled_rule: Option<Rule>) -> Result<usize, &'static str> {
     let hash = |world: &World| {
         let mut hasher = DefaultHasher::new();
-        let World { places, groups, clients, copies, left: budget, .. } = world;
+        let World { keys: places, groups, clients, duplicates: copies, budget, .. } = world;
         format!("{places:?}{clients:?}{copies:?}{budget:?}").hash(&mut hasher);
-        groups
-            .iter()
-            .for_each(|group| format!("{:?}{:?}", group.held, group.decided).hash(&mut hasher));
+        groups.iter().for_each(|group| {
+            format!("{:?}{:?}", group.locks, group.commit_records).hash(&mut hasher)
+        });
         hasher.finish()
     };
     let first = World::new(budget, disabled_rule);
@@ -393,8 +396,8 @@ fn explore(budget: [u8; 4], disabled_rule: Option<Rule>) -> Result<usize, &'stat
         if let Some(violation) = world.violation() {
             return Err(violation);
         }
-        let successors = world.next();
-        if successors.is_empty() && world.groups.iter().any(|group| !group.held.is_empty()) {
+        let successors = world.successors();
+        if successors.is_empty() && world.groups.iter().any(|group| !group.locks.is_empty()) {
             return Err("a key stays locked forever");
         }
         for next in successors {
@@ -424,12 +427,12 @@ fn disabling_any_rule_is_detected() {
         (PlainWritesWait, [0, 0, 0, 1]),
         (ReadsWait, [0, 0, 0, 0]),
         (DecisionsWait, [0, 0, 3, 0]),
-        (DecisionsAreKept, [0, 0, 0, 0]),
-        (WithdrawalsAreRecorded, [0, 0, 0, 0]),
-        (SlotsWithHeldKeysStay, [0, 0, 1, 0]),
-        (OnlyHeldKeysAreReleased, [1, 0, 0, 0]),
-        (TheHomeIsAsked, [0, 0, 0, 0]),
-        (NumbersAreWithdrawnFirst, [1, 0, 2, 0]),
+        (CommitsAreRecorded, [0, 0, 0, 0]),
+        (AbortsAreRecorded, [0, 0, 0, 0]),
+        (LockedSlotsDoNotMigrate, [0, 0, 1, 0]),
+        (UnlockRequiresLock, [1, 0, 0, 0]),
+        (CoordinatorIsQueried, [0, 0, 0, 0]),
+        (AbortBeforeRetry, [1, 0, 2, 0]),
     ] {
         let result = explore(budget, Some(rule));
         println!("{rule:?}: {result:?}");

@@ -16,7 +16,7 @@ const WORK: &str = "command-work-max";
 
 /// The budget that an entry was logged with.
 #[derive(Clone, Copy, PartialEq)]
-enum Logged {
+enum LoggedBudget {
     /// No budget, as at cluster version 2.
     WithoutBudget,
     Standard,
@@ -24,15 +24,15 @@ enum Logged {
     Small,
 }
 
-fn payload(connection: u64, write: &command::Write, logged: Logged) -> Bytes {
-    let proposal = Write::of(connection, 1, Slot::default(), write).proposal().to_bytes();
-    let cluster_version = if logged == Logged::WithoutBudget {
+fn payload(connection: u64, write: &command::Write, logged: LoggedBudget) -> Bytes {
+    let proposal = Write::from_command(connection, 1, Slot::default(), write).proposal().to_bytes();
+    let cluster_version = if logged == LoggedBudget::WithoutBudget {
         ClusterVersion::SECOND
     } else {
         ClusterVersion::THIRD
     };
     let mut payload = Proposal::for_log(&proposal, cluster_version);
-    if logged == Logged::Small {
+    if logged == LoggedBudget::Small {
         *payload.last_chunk_mut().unwrap() = [20, 20];
     }
     payload.into()
@@ -41,7 +41,7 @@ fn payload(connection: u64, write: &command::Write, logged: Logged) -> Bytes {
 fn entries(
     group: &Group,
     writes: &[command::Write],
-    logged: Logged,
+    logged: LoggedBudget,
 ) -> Vec<(LogId, Option<Bytes>)> {
     let indexes = group.machine.applied().index.0 + 1..;
     let entry =
@@ -50,7 +50,7 @@ fn entries(
 }
 
 /// Applies the writes as one batch, and returns their replies.
-fn apply(group: &mut Group, writes: &[command::Write], logged: Logged) -> Vec<Reply> {
+fn apply(group: &mut Group, writes: &[command::Write], logged: LoggedBudget) -> Vec<Reply> {
     let (entries, mut outcomes) = (entries(group, writes, logged), Vec::new());
     group.machine.apply(&entries, &mut outcomes).unwrap();
     let reply = |verdict| match verdict {
@@ -76,7 +76,7 @@ fn words(count: usize, word: impl Fn(usize) -> String) -> String {
 }
 
 #[track_caller]
-fn assert_names(reply: &Reply, limit: &str, case: &str) {
+fn assert_exceeds(reply: &Reply, limit: &str, case: &str) {
     let Reply::Error(line) = reply else { panic!("{case:.60} fits the budget") };
     assert!(String::from_utf8_lossy(line).contains(limit), "{case:.60}: {line:?}");
 }
@@ -90,7 +90,7 @@ fn data(group: &Group) -> Vec<(Bytes, Bytes)> {
 /// Builds a group with a 64 KiB string, and a 2,000-element collection of each type.
 fn filled() -> Group {
     let mut group = Group::new();
-    group.apply(&[Proposal::level(LogTime(0), ClusterVersion::THIRD)]);
+    group.apply(&[Proposal::upgrade(LogTime(0), ClusterVersion::THIRD)]);
     group.run("SETRANGE string 65535 x");
     group.run(&format!("RPUSH list {}", words(2000, |nth| format!("{nth}"))));
     group.run(&format!("SADD set {}", words(2000, |nth| format!("member{nth}"))));
@@ -133,8 +133,8 @@ fn over_budget_transaction_has_no_effect() {
     let mut group = filled();
     let before = data(&group);
     for (request, limit) in cases {
-        let replies = apply(&mut group, &[repeated(request, 1000)], Logged::Small);
-        assert_names(&replies[0], limit, request);
+        let replies = apply(&mut group, &[repeated(request, 1000)], LoggedBudget::Small);
+        assert_exceeds(&replies[0], limit, request);
         assert!(data(&group) == before, "{request} has changed the state");
     }
 }
@@ -160,21 +160,21 @@ fn repeated_keys_and_options_are_charged() {
     let before = data(&group);
     for (request, limit) in &cases {
         let reply = match parsed(request) {
-            Parsed::Read(read) => group.ask(&read),
-            Parsed::Write(write) => apply(&mut group, &[write], Logged::Standard).remove(0),
+            Parsed::Read(read) => group.execute_read(&read),
+            Parsed::Write(write) => apply(&mut group, &[write], LoggedBudget::Standard).remove(0),
         };
-        assert_names(&reply, limit, request);
+        assert_exceeds(&reply, limit, request);
         assert!(data(&group) == before, "{request:.60} has changed the state");
     }
     group.run(&format!("SADD wide {}", "x".repeat(1 << 20)));
-    assert_names(&group.query("SRANDMEMBER wide -1000000"), BYTES, "SRANDMEMBER");
+    assert_exceeds(&group.query("SRANDMEMBER wide -1000000"), BYTES, "SRANDMEMBER");
 }
 
 #[test]
 fn linear_work_fits_budget() {
     let mut group = filled();
     for request in ["SETBIT string # 1", "GETBIT string #", "SADD set new#", "LREM list 1 #"] {
-        let replies = apply(&mut group, &[repeated(request, 1000)], Logged::Small);
+        let replies = apply(&mut group, &[repeated(request, 1000)], LoggedBudget::Small);
         assert!(matches!(replies[0], Reply::Array(_)), "{request}: {:?}", replies[0]);
     }
     // Each of these exceeds the small budget.
@@ -182,7 +182,7 @@ fn linear_work_fits_budget() {
         ["SORT list STORE new", "ZUNIONSTORE new 2 zset set", "ZDIFFSTORE new 2 set zset"]
     {
         let Parsed::Write(write) = parsed(request) else { panic!("{request}") };
-        let replies = apply(&mut group, &[write], Logged::Small);
+        let replies = apply(&mut group, &[write], LoggedBudget::Small);
         assert!(matches!(replies[0], Reply::Integer(1..)), "{request}: {:?}", replies[0]);
     }
 }
@@ -192,8 +192,8 @@ fn oversized_reply_rolls_back_write() {
     let mut group = filled();
     group.run(&format!("RPUSH queue {}", words(20, |_| "x".repeat(1 << 16))));
     let replies =
-        apply(&mut group, &[crate::support::group::write("LPOP queue 10")], Logged::Small);
-    assert_names(&replies[0], BYTES, "LPOP");
+        apply(&mut group, &[crate::support::group::write("LPOP queue 10")], LoggedBudget::Small);
+    assert_exceeds(&replies[0], BYTES, "LPOP");
     assert_eq!(group.query("LLEN queue"), Reply::Integer(20));
 }
 
@@ -202,13 +202,13 @@ fn unbudgeted_entry_keeps_its_effects() {
     let mut group = filled();
     let reads = (0..4000).map(|_| parsed("GET string"));
     let write = exec([parsed("INCR n")].into_iter().chain(reads).chain([parsed("LPOP list 5")]));
-    let replies = apply(&mut group, &[write], Logged::WithoutBudget);
-    assert_names(&replies[0], "its writes took effect", "GET");
+    let replies = apply(&mut group, &[write], LoggedBudget::WithoutBudget);
+    assert_exceeds(&replies[0], "its writes took effect", "GET");
     assert_eq!((group.query("GET n"), group.query("LLEN list")), (bulk("1"), Reply::Integer(1995)));
 
     let writes = [repeated("SETRANGE new# 8000000 x", 20)];
-    assert_names(&apply(&mut group, &writes, Logged::Standard)[0], BYTES, "SETRANGE");
-    let replies = apply(&mut group, &writes, Logged::WithoutBudget);
+    assert_exceeds(&apply(&mut group, &writes, LoggedBudget::Standard)[0], BYTES, "SETRANGE");
+    let replies = apply(&mut group, &writes, LoggedBudget::WithoutBudget);
     assert!(matches!(&replies[0], Reply::Array(replies) if replies.len() == 21));
     assert_eq!(group.query("STRLEN new19"), Reply::Integer(8_000_001));
 }
@@ -219,7 +219,7 @@ fn batch_ends_on_large_effects() {
     let writes: Vec<_> = (0..20)
         .map(|nth| crate::support::group::write(&format!("SETRANGE k{nth} 4194303 x")))
         .collect();
-    let (entries, mut outcomes) = (entries(&group, &writes, Logged::Standard), Vec::new());
+    let (entries, mut outcomes) = (entries(&group, &writes, LoggedBudget::Standard), Vec::new());
     let count = group.machine.apply_prefix(&entries, &mut outcomes).unwrap();
     assert_eq!((count, outcomes.len(), group.machine.applied().index), (4, 4, Index(4)));
     group.machine.apply(&entries[count..], &mut outcomes).unwrap();
@@ -269,11 +269,11 @@ fn rollback_leaves_no_trace() {
             }
             rolled_back.extend((0..20).map(|nth| parsed(&format!("SETRANGE new{nth} 65535 x"))));
             let batch = [before, exec(rolled_back), after];
-            let mut log = entries(&tested, &batch, Logged::Standard);
-            log[1].1 = Some(payload(log[1].0.index.0, &batch[1], Logged::Small));
+            let mut log = entries(&tested, &batch, LoggedBudget::Standard);
+            log[1].1 = Some(payload(log[1].0.index.0, &batch[1], LoggedBudget::Small));
             let (mut outcomes, mut expected) = (Vec::new(), Vec::new());
             tested.machine.apply(&log, &mut outcomes).unwrap();
-            log[1].1 = Some(payload(log[1].0.index.0, &exec([]), Logged::Small));
+            log[1].1 = Some(payload(log[1].0.index.0, &exec([]), LoggedBudget::Small));
             model.machine.apply(&log, &mut expected).unwrap();
 
             let case = format!("seed {seed}, round {round}");
@@ -310,11 +310,11 @@ fn replicas_agree_on_budget_boundary() {
                 setup.iter().map(|line| crate::support::group::write(line)).collect();
             writes.push(repeated(request, times));
             let (mut warm, mut cold) = (small(), small());
-            let in_one_batch = apply(&mut warm, &writes, Logged::Small).pop();
-            apply(&mut cold, &writes[..2], Logged::Small);
+            let in_one_batch = apply(&mut warm, &writes, LoggedBudget::Small).pop();
+            apply(&mut cold, &writes[..2], LoggedBudget::Small);
             cold.machine = from_bytes(&cold);
             assert!(
-                apply(&mut cold, &writes[2..], Logged::Small).pop() == in_one_batch,
+                apply(&mut cold, &writes[2..], LoggedBudget::Small).pop() == in_one_batch,
                 "{request} × {times}"
             );
             exceeded.push(matches!(in_one_batch, Some(Reply::Error(_))));
@@ -343,9 +343,9 @@ fn from_bytes(group: &Group) -> Machine<MemStore> {
 }
 
 /// A store that fails after a given number of commits, as if its node were killed.
-struct Mortal(MemStore, usize);
+struct CrashingStore(MemStore, usize);
 
-impl Store for Mortal {
+impl Store for CrashingStore {
     type View = <MemStore as Store>::View;
 
     fn get(&self, key: &[u8]) -> Result<Option<Row>, StoreError> {
@@ -377,14 +377,14 @@ fn huge_unbudgeted_entry_resumes_after_crash() {
     let lines = (0..28).flat_map(|nth| ["INCR n".to_owned(), format!("SETRANGE k{nth} 8000000 x")]);
     let lines: Vec<String> = lines.collect();
     let transaction =
-        payload(1, &exec(lines.iter().map(|line| parsed(line))), Logged::WithoutBudget);
+        payload(1, &exec(lines.iter().map(|line| parsed(line))), LoggedBudget::WithoutBudget);
     let scripts =
         crate::commands::key_rules::script_entry(1, &[&lines[..2], &lines[2..50], &lines[50..]]);
     for payload in [transaction, scripts.to_bytes()] {
         let log = [(LogId::new(Term(1), Index(1)), Some(payload))];
-        let mut machine = Machine::open(Mortal(MemStore::new(), 1)).unwrap();
+        let mut machine = Machine::open(CrashingStore(MemStore::new(), 1)).unwrap();
         assert!(machine.apply(&log, &mut Vec::new()).is_err());
-        let mut group = Group::over(machine.into_store().0);
+        let mut group = Group::with_store(machine.into_store().0);
         assert_eq!(group.machine.applied(), LogId::ZERO);
         assert_eq!(group.query("GET n"), bulk("21"));
         group.machine.apply(&log, &mut Vec::new()).unwrap();
@@ -397,7 +397,8 @@ fn huge_unbudgeted_entry_resumes_after_crash() {
 fn batch_ends_on_large_recorded_replies() {
     let mut group = Group::new();
     group.run("SETRANGE k 4194303 x");
-    let write = payload(1, &crate::support::group::write("GETEX k PERSIST"), Logged::Standard);
+    let write =
+        payload(1, &crate::support::group::write("GETEX k PERSIST"), LoggedBudget::Standard);
     let copies: Vec<_> =
         (2..22).map(|index| (LogId::new(Term(1), Index(index)), Some(write.clone()))).collect();
     group.machine.apply(&copies[..1], &mut Vec::new()).unwrap();
@@ -416,7 +417,7 @@ fn deferred_pages_survive_copy_and_rollback() {
         apply(
             &mut group,
             &[crate::support::group::write("LSET wide 150 new"), second],
-            Logged::Small,
+            LoggedBudget::Small,
         );
         group.machine = from_bytes(&group);
         assert_eq!(group.query("LINDEX wide 150"), bulk("new"));

@@ -34,9 +34,9 @@ fn retry_after_deadline_is_unknown() {
     let mut group = Group::new();
     let incr = Write::new(1, 5, "INCR n").low(5);
     assert_eq!(group.write(incr.clone().proposal()), done(Reply::Integer(1)));
-    let late = incr.clone().stamped(WINDOW).proposal();
+    let late = incr.clone().with_timestamp(WINDOW).proposal();
     assert_eq!(group.write(late), done(Reply::Integer(1)), "the deadline itself is in time");
-    assert_eq!(group.write(incr.stamped(WINDOW + 1).proposal()), Verdict::Unknown);
+    assert_eq!(group.write(incr.with_timestamp(WINDOW + 1).proposal()), Verdict::Unknown);
     assert_eq!(group.query("GET n"), bulk("1"));
 }
 
@@ -80,7 +80,10 @@ fn low_mark_outlives_earlier_deadlines() {
             let value = format!("SET {other} {}", "x".repeat(100));
             group.write(Write::new(100 + other, 1, &value).at(timestamp).proposal());
         }
-        assert_eq!(group.write(lost.clone().stamped(timestamp).proposal()), Verdict::Unknown);
+        assert_eq!(
+            group.write(lost.clone().with_timestamp(timestamp).proposal()),
+            Verdict::Unknown
+        );
     }
     assert_eq!(group.query("GET n"), Reply::Nil);
 }
@@ -89,7 +92,8 @@ fn low_mark_outlives_earlier_deadlines() {
 fn rejects_past_or_distant_deadline() {
     let mut group = Group::new();
     group.tick(1_000);
-    let with = |deadline| Write::new(1, 1, "INCR n").deadline(deadline).stamped(1_000).proposal();
+    let with =
+        |deadline| Write::new(1, 1, "INCR n").deadline(deadline).with_timestamp(1_000).proposal();
     assert_eq!(group.write(with(999)), Verdict::Unknown);
     assert_eq!(group.write(with(1_000 + RETRY_WINDOW_MAX_MS + 1)), Verdict::Unknown);
     assert_eq!(group.query("GET n"), Reply::Nil);
@@ -101,7 +105,7 @@ fn rejects_past_or_distant_deadline() {
 #[test]
 fn own_timestamp_counts_against_deadline() {
     let mut group = Group::new();
-    let late = Write::new(1, 1, "SET k v").deadline(5).stamped(6).proposal();
+    let late = Write::new(1, 1, "SET k v").deadline(5).with_timestamp(6).proposal();
     assert_eq!(group.write(late), Verdict::Unknown);
     assert_eq!(group.now(), 6, "the rejected entry still advances log time");
 }
@@ -223,7 +227,7 @@ fn nil_exec_reply_is_recorded() {
         commands: vec![kontiki_kv::command::Parsed::Write(write("SET k mine"))],
     };
     let slot = kontiki_types::Slot::of(b"k");
-    let exec = Write::of(1, 1, slot, &exec);
+    let exec = Write::from_command(1, 1, slot, &exec);
     assert_eq!(group.write(exec.clone().proposal()), done(Reply::NilArray));
     let set = Write::new(1, 2, "SET k later").low(1).after(1).proposal();
     assert_eq!(group.write(set), done(Reply::Ok), "its successor finds its record");

@@ -7,7 +7,7 @@ use kontiki_types::{ClientId, LogTime, Seq, Slot};
 use crate::support::group::{Group, Write, parsed};
 
 fn takes_long(group: &Group, write: &Command) -> bool {
-    let payload = Write::of(1, 1, Slot::default(), write).proposal().to_bytes();
+    let payload = Write::from_command(1, 1, Slot::default(), write).proposal().to_bytes();
     group.machine.takes_long(&payload)
 }
 

@@ -10,7 +10,7 @@ use kontiki_kv::{
     Reply, SlotOwnership, SlotRows, Verdict,
 };
 use kontiki_shard::{
-    BadPayload, Changes, Command, Controller, Cursor, Dead, Entry, GroupCommand, GroupRef,
+    BadPayload, Changes, Command, Controller, Cursor, Entry, Garbage, GroupCommand, GroupRef,
     ImportStatus, Limits, Move, MoveAnswer, MoveId, Op, OwnedSlots, Phase, Piece, Session,
     SlotData, SlotIncarnation, SlotSet, Source, SourceData, Step, Sums, Then, Why, source_step,
     target_step,
@@ -21,9 +21,9 @@ use crate::support::group::{Write, read};
 
 /// Adapts a group's `OwnedSlots` to the machine's ownership interface.
 #[derive(Debug)]
-struct Keeper(OwnedSlots);
+struct OwnershipAdapter(OwnedSlots);
 
-impl Keeper {
+impl OwnershipAdapter {
     fn read(
         initial: OwnedSlots,
     ) -> impl FnOnce(Option<Bytes>) -> Result<Box<dyn SlotOwnership>, BadBytes> {
@@ -37,7 +37,7 @@ impl Keeper {
     }
 }
 
-impl SlotOwnership for Keeper {
+impl SlotOwnership for OwnershipAdapter {
     fn apply(
         &mut self,
         index: Index,
@@ -93,7 +93,7 @@ fn list(slots: &SlotSet) -> Vec<Slot> {
     slots.iter().collect()
 }
 
-fn life(incarnation: SlotIncarnation) -> u32 {
+fn incarnation_number(incarnation: SlotIncarnation) -> u32 {
     incarnation.0.try_into().unwrap()
 }
 
@@ -113,7 +113,7 @@ impl SlotData for Rows<'_> {
     }
 
     fn open(&mut self, slots: &SlotSet, incarnation: SlotIncarnation) {
-        self.0.open(&list(slots), life(incarnation));
+        self.0.open(&list(slots), incarnation_number(incarnation));
     }
 
     fn stage(
@@ -122,39 +122,39 @@ impl SlotData for Rows<'_> {
         incarnation: SlotIncarnation,
         payload: &[u8],
     ) -> Result<(), BadPayload> {
-        self.0.stage(&list(slots), life(incarnation), payload).map_err(|_| BadPayload)
+        self.0.stage(&list(slots), incarnation_number(incarnation), payload).map_err(|_| BadPayload)
     }
 
     fn sums(&self, slots: &SlotSet, incarnation: SlotIncarnation) -> Sums {
-        let checksums = self.0.staged_sums(&list(slots), life(incarnation));
+        let checksums = self.0.staged_sums(&list(slots), incarnation_number(incarnation));
         Sums { keys: checksums.keys, rows: checksums.rows, records: checksums.records }
     }
 
     fn activate(&mut self, slots: &SlotSet, incarnation: SlotIncarnation, time: LogTime) {
-        self.0.activate(&list(slots), life(incarnation), time);
+        self.0.activate(&list(slots), incarnation_number(incarnation), time);
     }
 
-    fn retire(&mut self, dead: &Dead) {
-        self.0.retire(&list(dead.slots()), life(dead.incarnation()));
+    fn retire(&mut self, dead: &Garbage) {
+        self.0.retire(&list(dead.slots()), incarnation_number(dead.incarnation()));
     }
 }
 
 /// A single-replica group.
 struct Group {
     machine: Machine<MemStore>,
-    first: OwnedSlots,
+    initial: OwnedSlots,
     term: u64,
     /// How often the checksums of migrating slots were verified.
-    counted: usize,
+    checksum_checks: usize,
 }
 
 impl Group {
     fn new(first: OwnedSlots) -> Self {
-        Self { machine: open(MemStore::new(), &first), first, term: 1, counted: 0 }
+        Self { machine: open(MemStore::new(), &first), initial: first, term: 1, checksum_checks: 0 }
     }
 
-    fn holdings(&self) -> OwnedSlots {
-        OwnedSlots::from_bytes(&self.machine.steward().unwrap().to_bytes()).unwrap()
+    fn owned_slots(&self) -> OwnedSlots {
+        OwnedSlots::from_bytes(&self.machine.ownership().unwrap().to_bytes()).unwrap()
     }
 
     fn apply(&mut self, proposal: &Proposal) -> Vec<Outcome> {
@@ -201,7 +201,7 @@ impl Group {
         } else {
             self.machine.store().clone()
         };
-        self.machine = open(store, &self.first);
+        self.machine = open(store, &self.initial);
         assert_eq!(self.machine.state_hash().unwrap(), hash);
         self.term += 1;
     }
@@ -209,21 +209,21 @@ impl Group {
     /// Checks the running count of expiring keys against a full scan.
     fn compare_key_counts(&mut self) {
         while self.machine.count_expiring().unwrap() {}
-        let mut reopened = open(self.machine.store().clone(), &self.first);
+        let mut reopened = open(self.machine.store().clone(), &self.initial);
         while reopened.count_expiring().unwrap() {}
         assert_eq!(self.machine.key_counts().unwrap(), reopened.key_counts().unwrap());
     }
 
     /// Advances the cached checksums of migrating slots, and checks them against a full scan.
-    fn count(&mut self, slots: &SlotSet) {
+    fn verify_checksums(&mut self, slots: &SlotSet) {
         let slots = list(slots);
-        let is_counted = self.machine.tally(&slots, 100).unwrap();
-        let reopened = open(self.machine.store().clone(), &self.first);
+        let is_counted = self.machine.advance_checksums(&slots, 100).unwrap();
+        let reopened = open(self.machine.store().clone(), &self.initial);
         if is_counted {
-            self.counted += 1;
+            self.checksum_checks += 1;
             assert_eq!(
-                self.machine.live_sums(&slots).unwrap(),
-                reopened.live_sums(&slots).unwrap()
+                self.machine.live_checksums(&slots).unwrap(),
+                reopened.live_checksums(&slots).unwrap()
             );
         }
         let after = Index(self.machine.applied().index.0.saturating_sub(3));
@@ -234,25 +234,25 @@ impl Group {
     /// Runs garbage collection to completion, and returns the number of remaining data and
     /// migration rows.
     fn rows_left(&mut self) -> usize {
-        while self.machine.tidy().unwrap() {}
+        while self.machine.run_gc_step().unwrap() {}
         let rows = self.machine.store().rows();
         rows.filter(|(key, _)| key[0] == 0x30 || key[0] >= 0x40).count()
     }
 }
 
 fn open(store: MemStore, initial: &OwnedSlots) -> Machine<MemStore> {
-    Machine::open(store).unwrap().with_steward(Keeper::read(initial.clone())).unwrap()
+    Machine::open(store).unwrap().with_ownership(OwnershipAdapter::read(initial.clone())).unwrap()
 }
 
 /// Exposes a source's rows to its migration driver.
-struct Out<'a>(&'a Machine<MemStore>);
+struct SourceRows<'a>(&'a Machine<MemStore>);
 
 fn piece(piece: kontiki_kv::SlotPiece) -> Piece {
     let next = piece.next.map_or(Cursor::Done, |position| Cursor::At { place: position });
     Piece { payload: piece.payload, next }
 }
 
-impl SourceData for Out<'_> {
+impl SourceData for SourceRows<'_> {
     type Error = MachineError;
 
     fn applied(&self) -> Index {
@@ -289,7 +289,7 @@ impl SourceData for Out<'_> {
     }
 
     fn live_sums(&self, slots: &SlotSet) -> Result<Sums, MachineError> {
-        let checksums = self.0.live_sums(&list(slots))?;
+        let checksums = self.0.live_checksums(&list(slots))?;
         Ok(Sums { keys: checksums.keys, rows: checksums.rows, records: checksums.records })
     }
 }
@@ -309,7 +309,7 @@ impl Cluster {
         let mut controller = Controller::adopting(GroupId(1), Vec::new());
         let join = Op::Join { groups: vec![(GroupId(2), Vec::new())] };
         controller.apply(Index(1), &request(1, join));
-        let first = OwnedSlots::of_everything(GroupRef { id: GroupId(1), joined: 0 });
+        let first = OwnedSlots::with_all_slots(GroupRef { id: GroupId(1), joined: 0 });
         let second = OwnedSlots::new(GroupRef { id: GroupId(2), joined: 1 });
         let groups = [Group::new(first), Group::new(second)];
         let limits = Limits { chunk_bytes: 64, freeze_bytes: 0 };
@@ -332,8 +332,8 @@ impl Cluster {
         self.controller.apply(Index(self.index), &command);
     }
 
-    fn found(&self, id: MoveId) -> Option<Move> {
-        match self.controller.answer(id) {
+    fn migration(&self, id: MoveId) -> Option<Move> {
+        match self.controller.move_status(id) {
             MoveAnswer::UnderWay(migration) => Some(migration),
             _ => None,
         }
@@ -341,15 +341,15 @@ impl Cluster {
 
     /// Runs the next step of the source or the target. Returns false if there is none.
     fn step(&mut self, id: MoveId, is_source: bool) -> bool {
-        let Some(migration) = self.found(id) else { return false };
+        let Some(migration) = self.migration(id) else { return false };
         let number = |group: Option<GroupRef>| usize::from(group.unwrap().id == GroupId(2));
         let (source, target) = (number(migration.from), number(Some(migration.to)));
         let next = if is_source {
-            self.groups[source].count(&migration.slots);
+            self.groups[source].verify_checksums(&migration.slots);
             let status = self.status(&migration, target);
             source_step(&Source {
-                holdings: &self.groups[source].holdings(),
-                data: &Out(&self.groups[source].machine),
+                holdings: &self.groups[source].owned_slots(),
+                data: &SourceRows(&self.groups[source].machine),
                 term: Term(self.groups[source].term),
                 clock: self.clock,
                 found: &migration,
@@ -359,7 +359,7 @@ impl Cluster {
             })
             .unwrap()
         } else {
-            target_step(&self.groups[target].holdings(), &migration)
+            target_step(&self.groups[target].owned_slots(), &migration)
         };
         match next {
             Step::Propose(command) | Step::Send(command) => {
@@ -375,13 +375,13 @@ impl Cluster {
 
     fn status(&self, migration: &Move, target: usize) -> ImportStatus {
         let group = &self.groups[target];
-        group.holdings().status(migration.tag, &migration.slots, group.machine.log_time())
+        group.owned_slots().status(migration.tag, &migration.slots, group.machine.log_time())
     }
 
     /// Runs a migration to completion, calling `between_steps` between steps.
-    fn carry_out(&mut self, id: MoveId, mut between_steps: impl FnMut(&mut Self, usize)) {
+    fn run_migration(&mut self, id: MoveId, mut between_steps: impl FnMut(&mut Self, usize)) {
         for number in 0.. {
-            assert!(number < 10_000, "the migration does not finish: {:?}", self.found(id));
+            assert!(number < 10_000, "the migration does not finish: {:?}", self.migration(id));
             let progressed = self.step(id, true) | self.step(id, false);
             if !progressed {
                 break;
@@ -391,7 +391,7 @@ impl Cluster {
             }
             between_steps(self, number);
         }
-        assert_eq!(self.found(id), None);
+        assert_eq!(self.migration(id), None);
     }
 }
 
@@ -433,9 +433,9 @@ fn migrates_all_slot_state() {
     assert_eq!(first.write(&acknowledged), integer(1));
 
     let id = cluster.plan(slots_of("{k}"), 1);
-    cluster.carry_out(id, |_, _| {});
+    cluster.run_migration(id, |_, _| {});
     let [first, second] = &mut cluster.groups;
-    assert!(first.counted > 0, "the cached checksums were never complete");
+    assert!(first.checksum_checks > 0, "the cached checksums were never complete");
     assert_eq!(second.query("GET {k}42"), bulk("value-42"));
     assert_eq!(second.query("PTTL {k}ttl"), QueryAnswer::Reply(Reply::Integer(5_000)));
     assert_eq!(second.query("DBSIZE"), QueryAnswer::Reply(Reply::Integer(103)));
@@ -472,7 +472,7 @@ fn writes_are_exactly_once_across_leader_changes() {
         let mut seq = 0;
         for round in 0..2 {
             let id = cluster.plan(slots_of("{k}"), 1 - owner);
-            cluster.carry_out(id, |cluster, number| {
+            cluster.run_migration(id, |cluster, number| {
                 if number == changes_at {
                     cluster.groups.iter_mut().for_each(|group| group.change_leader(by_snapshot));
                 }
@@ -523,8 +523,8 @@ fn aborted_attempt_leaves_one_owner() {
             cluster.groups[0].run(number + 10, &format!("SET {{k}}{number} v PX 60000"));
         }
         let id = cluster.plan(slots_of("{k}"), 1);
-        cluster.carry_out(id, |cluster, number| {
-            if let Some(migration) = cluster.found(id).filter(|_| number == aborted_at) {
+        cluster.run_migration(id, |cluster, number| {
+            if let Some(migration) = cluster.migration(id).filter(|_| number == aborted_at) {
                 let then = if number % 2 == 0 { Then::Cancel } else { Then::Retry };
                 cluster.decide(Op::Abort { tag: migration.tag, then, why: Why::Asked });
             }
@@ -552,15 +552,15 @@ fn flush_on_source_or_target() {
             }
             // Give the target a slot too, so that it accepts a flush.
             let id = cluster.plan(slots_of("{o}"), 1);
-            cluster.carry_out(id, |_, _| {});
+            cluster.run_migration(id, |_, _| {});
             cluster.groups[1].run(10, "SET {o} v");
             let id = cluster.plan(slots_of("{k}"), 1);
             let mut was_served = false;
-            cluster.carry_out(id, |cluster, number| {
+            cluster.run_migration(id, |cluster, number| {
                 if number == flushed_at {
                     let group = &mut cluster.groups[side];
                     was_served =
-                        group.machine.steward().unwrap().gate(Slot::of(b"{k}")) == Gate::Open;
+                        group.machine.ownership().unwrap().gate(Slot::of(b"{k}")) == Gate::Open;
                     let mut flush = Write::new(7, 1, "FLUSHALL");
                     flush.request.slot = Slot::of(if side == 0 { b"" } else { b"{o}" });
                     let verdict = group.write(&flush);
@@ -587,7 +587,7 @@ fn staged_key_expires_at_target() {
     cluster.groups[1].tick(1_400);
     let id = cluster.plan(slots_of("{k}"), 1);
     // The target's clock is past the expiry of the staged key.
-    cluster.carry_out(id, |cluster, number| cluster.groups[1].tick(1_400 + number as u64));
+    cluster.run_migration(id, |cluster, number| cluster.groups[1].tick(1_400 + number as u64));
     let target = &mut cluster.groups[1];
     assert_eq!(target.query("GET {k}"), QueryAnswer::Reply(Reply::Nil));
     target.tick(1_500);
@@ -605,13 +605,13 @@ fn key_versions_survive_migration() {
     };
     let before = version(&cluster, 0);
     let id = cluster.plan(slots_of("{k}"), 1);
-    cluster.carry_out(id, |_, _| {});
+    cluster.run_migration(id, |_, _| {});
     assert_eq!(version(&cluster, 1), before);
     cluster.groups[1].run(11, "SET {k} 1");
     assert_ne!(version(&cluster, 1), before);
     let migrated = version(&cluster, 1);
     let id = cluster.plan(slots_of("{k}"), 0);
-    cluster.carry_out(id, |_, _| {});
+    cluster.run_migration(id, |_, _| {});
     assert_eq!(version(&cluster, 0), migrated);
 }
 
@@ -621,7 +621,7 @@ fn rejects_target_with_clock_skew() {
     cluster.groups[1].tick(5_000);
     let id = cluster.plan(slots_of("{k}"), 1);
     while cluster.step(id, true) {
-        if let Some(Move { phase: Phase::Cancelled { why }, .. }) = cluster.found(id) {
+        if let Some(Move { phase: Phase::Cancelled { why }, .. }) = cluster.migration(id) {
             assert_eq!(why, Why::Skew { millis: 5_000 });
             return;
         }
@@ -636,7 +636,7 @@ fn idle_source_is_not_clock_skew() {
     cluster.groups[1].tick(5_000);
     cluster.clock = LogTime(4_500);
     let id = cluster.plan(slots_of("{k}"), 1);
-    cluster.carry_out(id, |_, _| {});
+    cluster.run_migration(id, |_, _| {});
     assert_eq!(cluster.groups[1].query("GET {k}"), bulk("v"));
 }
 
@@ -675,7 +675,7 @@ fn reads_version_1_snapshots() {
         }
         let mut import = Import::new(MemStore::new()).unwrap();
         import.feed(&std::fs::read(&golden).unwrap()).unwrap();
-        let read = open(import.finish().unwrap().0, &group.first);
+        let read = open(import.finish().unwrap().0, &group.initial);
         assert_eq!(read.state_hash().unwrap(), group.machine.state_hash().unwrap(), "{side}");
     }
 }

@@ -57,7 +57,7 @@ fn expired_predecessor_counts_as_missing() {
     group.write(Write::new(1, 1, "SET k 1").low(1).proposal());
     let second = Write::new(1, 2, "SET k 2").low(1).after(1).at(WINDOW + 1);
     assert_eq!(group.write(second.clone().proposal()), Verdict::SentBack);
-    assert_eq!(group.write(second.stamped(3 * WINDOW).proposal()), Verdict::Unknown);
+    assert_eq!(group.write(second.with_timestamp(3 * WINDOW).proposal()), Verdict::Unknown);
     assert_eq!(group.query("GET k"), bulk("1"));
 }
 

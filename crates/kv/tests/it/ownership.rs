@@ -81,12 +81,12 @@ impl SlotOwnership for OneSlot {
 
 fn group() -> Group {
     let mut group = Group::new();
-    group.machine = stewarded(group.machine.store().clone());
+    group.machine = open_with_ownership(group.machine.store().clone());
     group
 }
 
-fn stewarded(store: MemStore) -> Machine<MemStore> {
-    Machine::open(store).unwrap().with_steward(OneSlot::read).unwrap()
+fn open_with_ownership(store: MemStore) -> Machine<MemStore> {
+    Machine::open(store).unwrap().with_ownership(OneSlot::read).unwrap()
 }
 
 fn gate(gate: u8, key: &str, timestamp: u64) -> Proposal {
@@ -194,7 +194,7 @@ fn frozen_slot_defers_expiry() {
     // The other key and its expiry index row are deleted.
     assert_eq!(group.rows(), rows - 2);
     // A restarted replica behaves identically.
-    let mut restarted = stewarded(group.machine.store().clone());
+    let mut restarted = open_with_ownership(group.machine.store().clone());
     group.tick(7_000);
     let last = group.log.last().unwrap().clone();
     restarted.apply(&[last], &mut Vec::new()).unwrap();
@@ -214,8 +214,8 @@ fn ownership_survives_snapshot_and_restart() {
     let open = group.hash();
     group.apply(&[gate(2, "k", 0)]);
     assert_ne!(group.hash(), open);
-    let restarted = stewarded(group.machine.store().clone());
-    let ownership = restarted.steward().unwrap();
+    let restarted = open_with_ownership(group.machine.store().clone());
+    let ownership = restarted.ownership().unwrap();
     assert_eq!(ownership.gate(Slot::of(b"k")), Gate::Away);
     let mut import = Import::new(MemStore::new()).unwrap();
     let export: Export<_> = group.machine.export().unwrap();
@@ -224,9 +224,9 @@ fn ownership_survives_snapshot_and_restart() {
     }
     let (store, applied) = import.finish().unwrap();
     assert_eq!(applied, group.machine.applied());
-    let copy = stewarded(store);
+    let copy = open_with_ownership(store);
     assert_eq!(copy.state_hash().unwrap(), group.hash());
-    assert_eq!(copy.steward().unwrap().gate(Slot::of(b"k")), Gate::Away);
+    assert_eq!(copy.ownership().unwrap().gate(Slot::of(b"k")), Gate::Away);
 }
 
 #[test]
@@ -243,7 +243,7 @@ fn invalid_ownership_entry_stops_machine() {
 /// Builds a client's write that calls the ownership component.
 fn call(connection: u64, seq: u64, call: &'static [u8]) -> Write {
     let command = kontiki_kv::command::Write::Steward { call: Bytes::from_static(call) };
-    Write::of(connection, seq, Slot::default(), &command).low(1)
+    Write::from_command(connection, seq, Slot::default(), &command).low(1)
 }
 
 #[test]
@@ -257,9 +257,9 @@ fn ownership_call_executes_once_despite_gate() {
     assert_eq!(group.write(first.clone().proposal()), bulk(&[2, 0, 0]));
     assert_eq!(group.write(call(7, 2, &[0, 0, 0]).proposal()), bulk(&[1, 0, 0]));
     // A delayed copy of the first call is answered from its record.
-    let before = group.machine.stewarded();
+    let before = group.machine.ownership_index();
     assert_eq!(group.write(first.proposal()), bulk(&[2, 0, 0]));
-    assert_eq!(group.machine.stewarded(), before);
+    assert_eq!(group.machine.ownership_index(), before);
     let query = kontiki_kv::command::Read::Steward { query: Bytes::from_static(b"now ") };
     let answer = group.machine.query(&query, LogTime(0)).unwrap();
     assert_eq!(answer, QueryAnswer::Reply(Reply::Bulk(Bytes::from_static(b"now \0\0\0"))));
@@ -273,22 +273,22 @@ fn low_mark_recovers_when_call_advances_time() {
     group.write(call(7, 2, &[3, 0, 0]).low(2).proposal());
     assert_eq!(group.machine.log_time().0, before.0 + 500);
     let machine = Machine::open(group.machine.store().clone()).unwrap();
-    let reopened = machine.with_steward(OneSlot::read).unwrap();
+    let reopened = machine.with_ownership(OneSlot::read).unwrap();
     assert_eq!(reopened.state_hash().unwrap(), group.machine.state_hash().unwrap());
 }
 
 /// An ownership component for the slot of `k`. An empty call pins the slot's state. Any other call
 /// imports its payload, from a group whose log time is more than a retry window ahead.
 #[derive(Debug)]
-pub struct Hands;
+pub struct ImportingOwnership;
 
-impl Hands {
-    pub fn over(store: MemStore) -> Machine<MemStore> {
-        Machine::open(store).unwrap().with_steward(|_| Ok(Box::new(Self))).unwrap()
+impl ImportingOwnership {
+    pub fn open_machine(store: MemStore) -> Machine<MemStore> {
+        Machine::open(store).unwrap().with_ownership(|_| Ok(Box::new(Self))).unwrap()
     }
 }
 
-impl SlotOwnership for Hands {
+impl SlotOwnership for ImportingOwnership {
     fn apply(
         &mut self,
         _: Index,
@@ -345,27 +345,27 @@ impl SlotOwnership for Hands {
 fn imported_marks_replay_after_call_mark() {
     let ownership = |seq, call: Bytes| {
         let command = kontiki_kv::command::Write::Steward { call };
-        Write::of(7, seq, Slot::default(), &command)
+        Write::from_command(7, seq, Slot::default(), &command)
     };
     let (mut source, mut target) = (Group::new(), Group::new());
-    source.machine = Hands::over(source.machine.store().clone());
-    target.machine = Hands::over(target.machine.store().clone());
+    source.machine = ImportingOwnership::open_machine(source.machine.store().clone());
+    target.machine = ImportingOwnership::open_machine(target.machine.store().clone());
     for seq in 1..=3 {
         source.write(Write::new(7, seq, "INCR k").low(seq).proposal());
     }
     source.write(ownership(4, Bytes::new()).low(3).proposal());
     let sent = source.machine.export_closing(&[Slot::of(b"k")], &Bytes::new(), 1 << 20).unwrap();
     target.write(ownership(9, sent.payload).low(9).proposal());
-    let read = Hands::over(target.machine.store().clone());
+    let read = ImportingOwnership::open_machine(target.machine.store().clone());
     assert_eq!(read.differences(&target.machine).unwrap(), Vec::<String>::new());
     assert_eq!(read.state_hash().unwrap(), target.machine.state_hash().unwrap());
 }
 
 /// A factory that creates a component for calls whose first byte is 9.
 #[derive(Debug)]
-struct Nine;
+struct TestFactory;
 
-impl OwnershipFactory for Nine {
+impl OwnershipFactory for TestFactory {
     fn restore(&self, state: &Bytes) -> Result<Box<dyn SlotOwnership>, BadBytes> {
         OneSlot::read(Some(state.clone()))
     }
@@ -381,7 +381,8 @@ fn factory_creates_persistent_ownership() {
     let rejected = Reply::Error(b"ERR this group is not part of a sharded store"[..].into());
     assert_eq!(group.write(call(7, 1, &[9, 0, 0]).proposal()), Verdict::Done(rejected.clone()));
     let store = group.machine.store().clone();
-    group.machine = Machine::open(store).unwrap().with_stewards(Box::new(Nine)).unwrap();
+    group.machine =
+        Machine::open(store).unwrap().with_ownership_factory(Box::new(TestFactory)).unwrap();
     assert_eq!(group.write(call(7, 2, &[2, 0, 0]).proposal()), Verdict::Done(rejected));
     let created = Verdict::Done(Reply::Bulk(Bytes::from_static(&[0, 0, 0])));
     assert_eq!(group.write(call(7, 3, &[9, 0, 0]).proposal()), created);
@@ -394,7 +395,8 @@ fn factory_creates_persistent_ownership() {
     }
     let stores = [import.finish().unwrap().0, group.machine.store().clone()];
     for store in stores {
-        group.machine = Machine::open(store).unwrap().with_stewards(Box::new(Nine)).unwrap();
+        group.machine =
+            Machine::open(store).unwrap().with_ownership_factory(Box::new(TestFactory)).unwrap();
         let answer = QueryAnswer::Closed { slot: Slot::of(b"k"), gate: Gate::Away };
         assert_eq!(group.query_at("GET k", 0), answer);
     }
@@ -404,10 +406,11 @@ fn factory_creates_persistent_ownership() {
 fn bootstraps_with_ownership() {
     let begins_after = LogId::new(Term(0), Index(1));
     let first = OneSlot(Bytes::from_static(&[2, 0, 0]));
-    let bootstrap = |store| Machine::found(store, begins_after, &first);
+    let bootstrap = |store| Machine::bootstrap(store, begins_after, &first);
     let store = bootstrap(MemStore::new()).unwrap();
     assert!(bootstrap(store.clone()).is_err());
-    let machine = Machine::open(store).unwrap().with_stewards(Box::new(Nine)).unwrap();
+    let machine =
+        Machine::open(store).unwrap().with_ownership_factory(Box::new(TestFactory)).unwrap();
     assert_eq!(machine.applied(), begins_after);
-    assert_eq!(machine.steward().map(|steward| steward.gate(Slot::default())), Some(Gate::Away));
+    assert_eq!(machine.ownership().map(|steward| steward.gate(Slot::default())), Some(Gate::Away));
 }

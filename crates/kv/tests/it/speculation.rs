@@ -10,7 +10,7 @@ use kontiki_kv::{
 };
 use kontiki_types::{Index, LogTime, Seq, Slot};
 
-use crate::ownership::Hands;
+use crate::ownership::ImportingOwnership;
 use crate::support::group::{Group, WINDOW, Write, args, bulk, done};
 use crate::support::requests::{FAMILIES, Random, request};
 
@@ -21,7 +21,7 @@ struct Applied<'a>(&'a Machine<MemStore>);
 
 impl Base for Applied<'_> {
     fn look(&self, look: &mut dyn FnMut(&dyn Access, Index)) -> bool {
-        self.0.look(look).is_ok()
+        self.0.inspect(look).is_ok()
     }
 }
 
@@ -51,7 +51,7 @@ impl Interpreter for Requests {
             let words: Vec<Bytes> =
                 request.split(|byte| *byte == SPACE).map(Bytes::copy_from_slice).collect();
             match parse(&words, 7) {
-                Ok(command) => speculation.carry_out(&command),
+                Ok(command) => speculation.execute_command(&command),
                 Err(error) => error,
             }
         });
@@ -69,16 +69,16 @@ fn script(requests: &[Vec<Bytes>]) -> command::Write {
 /// Builds a client's script from requests with space-separated words.
 pub fn write(connection: u64, requests: &[&str]) -> Write {
     let requests: Vec<_> = requests.iter().map(|request| args(request)).collect();
-    Write::of(connection, 1, Slot::of(b"a"), &script(&requests))
+    Write::from_command(connection, 1, Slot::of(b"a"), &script(&requests))
 }
 
 /// Executes the writes speculatively on the current state, and returns their entry. All of them
 /// must succeed.
 fn entry(group: &Group, now: u64, writes: &[Write]) -> Proposal {
-    entry_over(&Applied(&group.machine), now, writes)
+    entry_on(&Applied(&group.machine), now, writes)
 }
 
-pub fn entry_over(base: &dyn Base, now: u64, writes: &[Write]) -> Proposal {
+pub fn entry_on(base: &dyn Base, now: u64, writes: &[Write]) -> Proposal {
     let writes: Vec<Bytes> =
         writes.iter().map(|write| write.clone().proposal().to_bytes()).collect();
     // Room for a reply with the longest string, plus overhead.
@@ -156,7 +156,7 @@ fn ignore_limit_is_per_script() {
 fn exec(connection: u64, watched: &[(&'static str, u64)], commands: &[command::Write]) -> Write {
     let watched = watched.iter().map(|&(key, version)| (key.into(), version)).collect();
     let commands = commands.iter().cloned().map(Parsed::Write).collect();
-    Write::of(connection, 1, Slot::of(b"a"), &scripts::exec(watched, commands))
+    Write::from_command(connection, 1, Slot::of(b"a"), &scripts::exec(watched, commands))
 }
 
 #[test]
@@ -175,13 +175,14 @@ fn watch_sees_earlier_writes_of_the_same_batch() {
 
 #[test]
 fn watch_waits_for_txn_lock() {
-    let mut group = Group { machine: Hands::over(MemStore::new()), log: Vec::new() };
+    let mut group =
+        Group { machine: ImportingOwnership::open_machine(MemStore::new()), log: Vec::new() };
     group.run("SET w 1");
     let watching = exec(2, &[("w", group.version("w"))], &[script(&[args("INCR a")])]);
     let id = TxnId { client: watching.request.client, seq: Seq(9) };
     let step = |connection, step| {
         let step = command::Write::Joint { step: Box::new(step) };
-        Write::of(connection, 1, Slot::of(b"w"), &step).proposal()
+        Write::from_command(connection, 1, Slot::of(b"w"), &step).proposal()
     };
     let lock = TxnStep::Hold {
         id,
@@ -228,7 +229,7 @@ fn oom_rejects_only_first_write_of_script() {
         write(3, &["LPOP queue", "INCR done"]),
         exec(4, &[], &[pop(), script(&[args("INCR sent")])]),
     ];
-    let entry = entry_over(&Full(Applied(&group.machine)), 0, &writes);
+    let entry = entry_on(&Full(Applied(&group.machine)), 0, &writes);
     assert_eq!(
         group.apply(&[entry]),
         [
@@ -345,14 +346,14 @@ fn script_matches_transaction() {
         let commands: Vec<Result<Parsed, Reply>> =
             requests.iter().map(|words| parse(words, 7)).collect();
         let slot = Slot::of(b"a");
-        let write = Write::of(round, 1, slot, &script(&requests)).at(now);
+        let write = Write::from_command(round, 1, slot, &script(&requests)).at(now);
         let Verdict::Done(Reply::Array(ours)) = scripted.write(entry(&scripted, now, &[write]))
         else {
             panic!("round {round}: {requests:?}")
         };
         let valid = commands.iter().filter_map(|command| command.clone().ok()).collect();
         let exec = command::Write::Exec { watched: Vec::new(), commands: valid };
-        let exec = Write::of(round, 1, slot, &exec).at(now).proposal();
+        let exec = Write::from_command(round, 1, slot, &exec).at(now).proposal();
         let Verdict::Done(Reply::Array(theirs)) = plain.write(exec) else { panic!("{round}") };
         let mut theirs = theirs.into_iter();
         for ((ours, command), words) in ours.into_iter().zip(commands).zip(&requests) {

@@ -66,7 +66,7 @@ fn ttl_counts_down_while_idle() {
     // A transaction uses the entry's time, which is the same on all replicas.
     let commands = vec![crate::support::group::parsed("PTTL lock")];
     let exec = command::Write::Exec { watched: Vec::new(), commands };
-    let exec = Write::of(2, 1, Slot::of(b"lock"), &exec).at(4_000);
+    let exec = Write::from_command(2, 1, Slot::of(b"lock"), &exec).at(4_000);
     assert_eq!(group.write(exec.proposal()), done(Reply::Array(vec![Reply::Integer(7_000)])));
 }
 
@@ -215,7 +215,7 @@ fn time_is_frozen_within_transaction() {
     let mut group = Group::new();
     let commands = ["SET k v PX 1", "GET k", "DBSIZE"].map(crate::support::group::parsed).to_vec();
     let exec = kontiki_kv::command::Write::Exec { watched: Vec::new(), commands };
-    let exec = Write::of(1, 1, kontiki_types::Slot::of(b"k"), &exec).at(1_000).proposal();
+    let exec = Write::from_command(1, 1, kontiki_types::Slot::of(b"k"), &exec).at(1_000).proposal();
     let replies = vec![Reply::Ok, bulk("v"), Reply::Integer(1)];
     assert_eq!(group.write(exec), done(Reply::Array(replies)));
 }

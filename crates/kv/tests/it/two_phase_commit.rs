@@ -8,14 +8,14 @@ use kontiki_kv::{
 };
 use kontiki_types::{LogTime, Seq, Slot};
 
-use crate::ownership::Hands;
+use crate::ownership::ImportingOwnership;
 use crate::support::group::{Group, WINDOW, Write, bulk, done, read, write};
 
 const CLIENT: u64 = 1;
 /// The connection id of the participant's leader, which queries the coordinator.
 const LEADER: u64 = 2;
 
-fn home() -> Slot {
+fn coordinator_slot() -> Slot {
     Slot::of(b"own")
 }
 
@@ -27,48 +27,49 @@ fn step(step: TxnStep) -> Command {
     Command::Joint { step: Box::new(step) }
 }
 
-fn decide(seq: u64) -> Write {
+fn commit(seq: u64) -> Write {
     let held = vec![("other".into(), None)];
     let write = Box::new(write("MSET own 1 other 2"));
     let own = vec!["own".into()];
-    let decision = Decision { id: id(seq), home: home(), own, held, write, stamp: None };
-    Write::of(CLIENT, seq, home(), &step(TxnStep::Decide(decision)))
+    let decision =
+        Decision { id: id(seq), home: coordinator_slot(), own, held, write, stamp: None };
+    Write::from_command(CLIENT, seq, coordinator_slot(), &step(TxnStep::Decide(decision)))
 }
 
 /// Queries the coordinator for the decision on transaction `number`.
-fn ask(group: &mut Group, number: u64, seq: u64) -> Verdict {
+fn query_decision(group: &mut Group, number: u64, seq: u64) -> Verdict {
     let deadline = LogTime(WINDOW);
-    let query = step(TxnStep::Withdraw { id: id(number), home: home(), deadline });
-    group.write(Write::of(LEADER, seq, home(), &query).proposal())
+    let query = step(TxnStep::Withdraw { id: id(number), home: coordinator_slot(), deadline });
+    group.write(Write::from_command(LEADER, seq, coordinator_slot(), &query).proposal())
 }
 
 #[test]
 fn coordinator_reports_pending_commit_record() {
     let mut group = Group::new();
-    assert_eq!(group.write(decide(1).proposal()), done(Reply::Ok));
+    assert_eq!(group.write(commit(1).proposal()), done(Reply::Ok));
     let answer =
         |has_commit_record| done(Reply::Array(vec![Reply::Integer(has_commit_record), Reply::Ok]));
-    assert_eq!(ask(&mut group, 1, 1), answer(1));
-    let forget = step(TxnStep::Forget { id: id(1), home: home() });
-    group.write(Write::of(LEADER, 2, home(), &forget).proposal());
-    assert_eq!(ask(&mut group, 1, 3), answer(0));
+    assert_eq!(query_decision(&mut group, 1, 1), answer(1));
+    let forget = step(TxnStep::Forget { id: id(1), home: coordinator_slot() });
+    group.write(Write::from_command(LEADER, 2, coordinator_slot(), &forget).proposal());
+    assert_eq!(query_decision(&mut group, 1, 3), answer(0));
 }
 
 #[test]
 fn unrelated_record_is_not_a_commit() {
     let mut group = Group::new();
     group.write(Write::new(CLIENT, 1, "INCRBY own 1").proposal());
-    let answer = ask(&mut group, 1, 1);
+    let answer = query_decision(&mut group, 1, 1);
     assert_eq!(answer, done(Reply::Array(vec![Reply::Integer(0), Reply::Integer(1)])));
 }
 
 #[test]
 fn abort_fences_late_commit() {
     let mut group = Group::new();
-    assert_eq!(ask(&mut group, 1, 1), done(Reply::Integer(WITHDRAWN)));
-    assert_eq!(group.write(decide(1).proposal()), Verdict::DigestMismatch);
+    assert_eq!(query_decision(&mut group, 1, 1), done(Reply::Integer(WITHDRAWN)));
+    assert_eq!(group.write(commit(1).proposal()), Verdict::DigestMismatch);
     assert_eq!(group.query("GET own"), Reply::Nil);
-    assert_eq!(group.write(decide(2).proposal()), done(Reply::Ok));
+    assert_eq!(group.write(commit(2).proposal()), done(Reply::Ok));
     assert_eq!(group.query("GET own"), bulk("1"));
 }
 
@@ -83,7 +84,7 @@ fn prepare_omits_unread_values() {
         let (id, keys) = (id(seq), vec!["own".into(), "none".into()]);
         let prepare = TxnStep::Hold {
             id,
-            home: home(),
+            home: coordinator_slot(),
             deadline,
             keys,
             unread,
@@ -91,8 +92,8 @@ fn prepare_omits_unread_values() {
             frees: false,
             stamp: None,
         };
-        let Verdict::Done(reply) =
-            group.write(Write::of(CLIENT, seq, home(), &step(prepare)).proposal())
+        let Verdict::Done(reply) = group
+            .write(Write::from_command(CLIENT, seq, coordinator_slot(), &step(prepare)).proposal())
         else {
             panic!("the prepare failed")
         };
@@ -100,7 +101,7 @@ fn prepare_omits_unread_values() {
         let [Some(own), None] = &values[..] else { panic!("{values:?}") };
         assert_eq!((own.kind, !own.form.is_empty()), (kind, is_full));
         let unlock = TxnStep::Release { id, keys: vec![("own".into(), None)], record: None };
-        group.write(Write::of(LEADER, seq, home(), &step(unlock)).proposal());
+        group.write(Write::from_command(LEADER, seq, coordinator_slot(), &step(unlock)).proposal());
     }
     assert_eq!(group.query("LLEN own"), Reply::Integer(2));
 }
@@ -112,7 +113,7 @@ fn versioned_reads_see_one_state() {
     let get = |key: &str| Parsed::Read(read(&format!("GET {key}")));
     let query = Read::Dated { reads: vec![get("own"), get("none")], watched: vec!["own".into()] };
     let versions = |group: &Group| {
-        let Reply::Array(mut both) = group.ask(&query) else { panic!("no array") };
+        let Reply::Array(mut both) = group.execute_read(&query) else { panic!("no array") };
         assert_eq!(both[0], Reply::Array(vec![bulk("1"), Reply::Nil]));
         both.pop()
     };
@@ -129,13 +130,17 @@ fn versioned_reads_see_one_state() {
 #[test]
 fn retried_transaction_executes_once() {
     let mut group = Group::new();
-    let request_id =
-        RequestId { slot: home(), ..RequestId::of(&Write::new(9, 4, "SET own x").request) };
+    let request_id = RequestId {
+        slot: coordinator_slot(),
+        ..RequestId::of(&Write::new(9, 4, "SET own x").request)
+    };
     let attempt = |seq, request_id: &RequestId| {
         let (held, own) = (vec![("other".into(), None)], vec!["own".into()]);
         let (write, request_id) = (Box::new(write("RPUSH own 1")), Some(request_id.clone()));
-        let decision = Decision { id: id(seq), home: home(), own, held, write, stamp: request_id };
-        Write::of(CLIENT, seq, home(), &step(TxnStep::Decide(decision))).proposal()
+        let decision =
+            Decision { id: id(seq), home: coordinator_slot(), own, held, write, stamp: request_id };
+        Write::from_command(CLIENT, seq, coordinator_slot(), &step(TxnStep::Decide(decision)))
+            .proposal()
     };
     for seq in [1, 2] {
         assert_eq!(group.write(attempt(seq, &request_id)), done(Reply::Integer(1)));
@@ -154,8 +159,10 @@ fn retried_transaction_executes_once() {
 #[test]
 fn participant_stores_completion_record() {
     let mut group = Group::new();
-    let request_id =
-        RequestId { slot: home(), ..RequestId::of(&Write::new(9, 4, "SET own x").request) };
+    let request_id = RequestId {
+        slot: coordinator_slot(),
+        ..RequestId::of(&Write::new(9, 4, "SET own x").request)
+    };
     let prepare = |seq| {
         let (deadline, request_id) = (LogTime(WINDOW), Some(request_id.clone()));
         let prepare = TxnStep::Hold {
@@ -168,13 +175,13 @@ fn participant_stores_completion_record() {
             frees: false,
             stamp: request_id,
         };
-        Write::of(CLIENT, seq, home(), &step(prepare)).proposal()
+        Write::from_command(CLIENT, seq, coordinator_slot(), &step(prepare)).proposal()
     };
     let unlock = |seq, number| {
         let (id, keys) = (id(seq), vec![("own".into(), None)]);
         let unlock =
             TxnStep::Release { id, keys, record: Some((request_id.clone(), Reply::Integer(7))) };
-        Write::of(LEADER, number, home(), &step(unlock)).proposal()
+        Write::from_command(LEADER, number, coordinator_slot(), &step(unlock)).proposal()
     };
     // This transaction held no lock, so its record is ignored.
     group.write(unlock(1, 1));
@@ -187,7 +194,8 @@ fn participant_stores_completion_record() {
 
 #[test]
 fn barrier_blocks_only_new_transactions() {
-    let mut group = Group { machine: Hands::over(MemStore::new()), log: Vec::new() };
+    let mut group =
+        Group { machine: ImportingOwnership::open_machine(MemStore::new()), log: Vec::new() };
     let prepare = |seq: u64, key: Bytes| {
         let (home, deadline) = (Slot::of(&key), LogTime(WINDOW));
         let (id, keys) = (id(seq), vec![key]);
@@ -201,12 +209,12 @@ fn barrier_blocks_only_new_transactions() {
             frees: false,
             stamp: None,
         });
-        Write::of(CLIENT, seq, home, &step).proposal()
+        Write::from_command(CLIENT, seq, home, &step).proposal()
     };
     let unlock = |seq: u64, key: Bytes| {
         let slot = Slot::of(&key);
         let step = TxnStep::Release { id: id(seq), keys: vec![(key, None)], record: None };
-        Write::of(LEADER, seq, slot, &self::step(step)).proposal()
+        Write::from_command(LEADER, seq, slot, &self::step(step)).proposal()
     };
     let is_locked = |verdict| matches!(verdict, Verdict::Done(Reply::Bulk(_)));
     assert!(is_locked(group.write(prepare(1, "first".into()))));

@@ -14,10 +14,10 @@ fn exec(watched: &[(&'static str, u64)], requests: &[&str]) -> Write {
         .collect();
     let commands = requests.iter().map(|request| Parsed::Write(write(request))).collect();
     let slot = Slot::of(watched.first().map_or(b"k", |(key, _)| key));
-    Write::of(77, 1, slot, &command::Write::Exec { watched, commands })
+    Write::from_command(77, 1, slot, &command::Write::Exec { watched, commands })
 }
 
-fn passes(group: &mut Group, key: &'static str, version: u64) -> bool {
+fn watch_passes(group: &mut Group, key: &'static str, version: u64) -> bool {
     let run = exec(&[(key, version)], &["SET done yes"]).at(group.now());
     match group.write(run.proposal()) {
         kontiki_kv::Verdict::Done(Reply::NilArray) => false,
@@ -76,7 +76,7 @@ fn watch_detects_create_and_delete() {
     let version = group.version("k");
     group.run("SET k v");
     group.run("DEL k");
-    assert!(!passes(&mut group, "k", version));
+    assert!(!watch_passes(&mut group, "k", version));
 }
 
 #[test]
@@ -99,10 +99,10 @@ fn watch_detects_expiry() {
     let version = group.version("k");
     group.tick(99);
     let unexpired = group.reopened();
-    assert!(passes(&mut group, "k", version));
+    assert!(watch_passes(&mut group, "k", version));
     let mut group = Group { machine: unexpired, log: Vec::new() };
     group.tick(100);
-    assert!(!passes(&mut group, "k", version));
+    assert!(!watch_passes(&mut group, "k", version));
 }
 
 /// As above, while the key's row waits behind a backlog of expired keys.
@@ -129,7 +129,7 @@ fn flush_raises_versions() {
     assert!(flushed > version);
     group.run("SET k v");
     assert!(group.version("k") > flushed);
-    assert!(!passes(&mut group, "k", version));
+    assert!(!watch_passes(&mut group, "k", version));
 }
 
 #[test]
@@ -146,6 +146,6 @@ fn transaction_sees_own_writes() {
         Reply::Integer(0),
         Reply::Integer(0),
     ];
-    let run = Write::of(1, 1, Slot::of(b"k"), &exec).proposal();
+    let run = Write::from_command(1, 1, Slot::of(b"k"), &exec).proposal();
     assert_eq!(group.write(run), done(Reply::Array(replies)));
 }

@@ -1,6 +1,6 @@
 //! The `Job` trait and partitioners.
 
-use super::{Combiner, Held, Mapper, Reducer};
+use super::{Accumulator, Combiner, Mapper, Reducer};
 
 /// A partitioner, which assigns each key to a reduce task.
 pub trait Partition: Send {
@@ -29,7 +29,7 @@ impl Partition for HashPartition {
 pub enum NoCombiner {}
 
 impl Combiner for NoCombiner {
-    fn fold(&mut self, _key: &[u8], _accumulator: &mut Held<'_>, _value: &[u8]) {
+    fn fold(&mut self, _key: &[u8], _accumulator: &mut Accumulator<'_>, _value: &[u8]) {
         match *self {}
     }
 }

@@ -18,13 +18,16 @@ mod output;
 mod record;
 mod values;
 
-pub use accumulator::Held;
+pub use accumulator::Accumulator;
 pub use job::{HashPartition, Job, NoCombiner, Partition};
 pub use output::Output;
 pub use record::{Batch, Record, Records, Source};
 pub use values::{ValueSource, Values};
 
 use crate::error::{TaskError, UserError};
+
+#[doc(hidden)]
+pub use crate::compat::renamed::api::*;
 
 /// The sink for a mapper's key/value pairs.
 ///
@@ -92,7 +95,7 @@ pub(crate) fn records<'a, M: Mapper + ?Sized>(mapper: &M, batch: &Batch<'a>) -> 
 pub trait Combiner: Send {
     /// Folds `value` into the accumulator for `key`. The accumulator starts as the key's first
     /// value.
-    fn fold(&mut self, key: &[u8], accumulator: &mut Held<'_>, value: &[u8]);
+    fn fold(&mut self, key: &[u8], accumulator: &mut Accumulator<'_>, value: &[u8]);
 }
 
 /// A reducer, which turns a key and its values into output. One instance processes all keys of an

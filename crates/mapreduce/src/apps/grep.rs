@@ -25,11 +25,11 @@ impl Grep {
 
 /// A mapper that emits each matching line, keyed by its position in the input.
 #[derive(Debug, Clone)]
-pub struct Lines {
+pub struct GrepMapper {
     finder: Finder<'static>,
 }
 
-impl Lines {
+impl GrepMapper {
     fn emit<E: Emit>(record: Record<'_>, out: &mut E) {
         let mut key = [0; 16];
         // Big-endian, so that byte order equals numeric order.
@@ -41,14 +41,14 @@ impl Lines {
     }
 }
 
-impl Mapper for Lines {
+impl Mapper for GrepMapper {
     fn keeps_bytes(&self) -> bool {
         true
     }
 
     fn map<E: Emit>(&mut self, record: Record<'_>, out: &mut E) -> Result<(), UserError> {
         if self.finder.find(record.bytes).is_some() {
-            Lines::emit(record, out);
+            GrepMapper::emit(record, out);
         }
         Ok(())
     }
@@ -68,7 +68,7 @@ impl Mapper for Lines {
             // An empty pattern also matches after the last newline, where there is no line.
             let bytes = batch.bytes.get(start..end).unwrap_or_default();
             let offset = batch.offset + start as u64;
-            Lines::emit(Record { bytes, source: batch.source, offset }, out);
+            GrepMapper::emit(Record { bytes, source: batch.source, offset }, out);
             search_start = end + 1;
         }
         Ok(())
@@ -78,11 +78,11 @@ impl Mapper for Lines {
 /// A partitioner that assigns contiguous ranges of map tasks to reduce tasks, so that the
 /// concatenated output is in input order.
 #[derive(Debug, Clone, Copy)]
-pub struct InOrder {
+pub struct InputOrderPartition {
     maps: u32,
 }
 
-impl Partition for InOrder {
+impl Partition for InputOrderPartition {
     fn reduce_of(&self, key: &[u8], reduces: u32) -> u32 {
         let task = key.first_chunk().map_or(0, |bytes| u32::from_be_bytes(*bytes));
         let reduce = u64::from(task) * u64::from(reduces) / u64::from(self.maps.max(1));
@@ -92,9 +92,9 @@ impl Partition for InOrder {
 
 /// A reducer that writes the matching lines.
 #[derive(Debug, Clone, Copy)]
-pub struct Found;
+pub struct GrepReducer;
 
-impl Reducer for Found {
+impl Reducer for GrepReducer {
     fn reduce(
         &mut self,
         _key: &[u8],
@@ -109,24 +109,24 @@ impl Reducer for Found {
 }
 
 impl Job for Grep {
-    type Mapper = Lines;
+    type Mapper = GrepMapper;
     type Combiner = NoCombiner;
-    type Reducer = Found;
-    type Partition = InOrder;
+    type Reducer = GrepReducer;
+    type Partition = InputOrderPartition;
 
-    fn mapper(&self) -> Lines {
-        Lines { finder: Finder::new(&self.pattern).into_owned() }
+    fn mapper(&self) -> GrepMapper {
+        GrepMapper { finder: Finder::new(&self.pattern).into_owned() }
     }
 
     fn combiner(&self) -> Option<NoCombiner> {
         None
     }
 
-    fn reducer(&self) -> Found {
-        Found
+    fn reducer(&self) -> GrepReducer {
+        GrepReducer
     }
 
-    fn partition(&self) -> InOrder {
-        InOrder { maps: self.maps }
+    fn partition(&self) -> InputOrderPartition {
+        InputOrderPartition { maps: self.maps }
     }
 }

@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use crate::api::{
-    Batch, Combiner, Emit, HashPartition, Held, Job, Mapper, Output, Record, Reducer, Source,
-    Values,
+    Accumulator, Batch, Combiner, Emit, HashPartition, Job, Mapper, Output, Record, Reducer,
+    Source, Values,
 };
 use crate::error::{TaskError, UserError};
 use crate::text::tokenizer::words;
@@ -18,17 +18,17 @@ pub struct Indexer;
 ///
 /// A value is a list of names, each prefixed with its length (four bytes, little-endian).
 #[derive(Debug, Clone, Default)]
-pub struct Occurrences {
+pub struct IndexMapper {
     /// The cached single-element list for the current file.
     list: Vec<u8>,
 }
 
 /// A combiner and reducer that computes the union of name lists.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Names;
+pub struct NameUnion;
 
-impl Occurrences {
-    fn of(&mut self, source: &Source<'_>) -> &[u8] {
+impl IndexMapper {
+    fn name_list(&mut self, source: &Source<'_>) -> &[u8] {
         if self.list.get(4..) != Some(source.name) {
             self.list.clear();
             self.list.extend_from_slice(&(source.name.len() as u32).to_le_bytes());
@@ -38,22 +38,22 @@ impl Occurrences {
     }
 }
 
-impl Mapper for Occurrences {
+impl Mapper for IndexMapper {
     fn map<E: Emit>(&mut self, record: Record<'_>, out: &mut E) -> Result<(), UserError> {
-        let list = self.of(&record.source);
+        let list = self.name_list(&record.source);
         words(record.bytes, |window, length| out.emit_within(window, length, list));
         Ok(())
     }
 
     fn map_batch<E: Emit>(&mut self, batch: Batch<'_>, out: &mut E) -> Result<(), UserError> {
-        let list = self.of(&batch.source);
+        let list = self.name_list(&batch.source);
         words(batch.bytes, |window, length| out.emit_within(window, length, list));
         Ok(())
     }
 }
 
 /// Decodes a list of length-prefixed names.
-fn names(list: &[u8]) -> impl Iterator<Item = &[u8]> {
+fn decode_names(list: &[u8]) -> impl Iterator<Item = &[u8]> {
     let mut rest = list;
     std::iter::from_fn(move || {
         let (length, after) = rest.split_first_chunk()?;
@@ -63,9 +63,9 @@ fn names(list: &[u8]) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-impl Combiner for Names {
+impl Combiner for NameUnion {
     #[inline(always)]
-    fn fold(&mut self, _key: &[u8], accumulator: &mut Held<'_>, value: &[u8]) {
+    fn fold(&mut self, _key: &[u8], accumulator: &mut Accumulator<'_>, value: &[u8]) {
         // A task reads its files in sequence, so it is enough to compare with the last name. Any
         // remaining duplicates are harmless, because the reducer removes them.
         if !accumulator.bytes().ends_with(value) {
@@ -74,7 +74,7 @@ impl Combiner for Names {
     }
 }
 
-impl Reducer for Names {
+impl Reducer for NameUnion {
     fn reduce(
         &mut self,
         key: &[u8],
@@ -83,7 +83,7 @@ impl Reducer for Names {
     ) -> Result<(), TaskError> {
         let mut file_names: BTreeSet<Vec<u8>> = BTreeSet::new();
         while let Some(list) = values.next()? {
-            for name in names(list) {
+            for name in decode_names(list) {
                 if !file_names.contains(name) {
                     file_names.insert(name.to_vec());
                 }
@@ -102,21 +102,21 @@ impl Reducer for Names {
 }
 
 impl Job for Indexer {
-    type Mapper = Occurrences;
-    type Combiner = Names;
-    type Reducer = Names;
+    type Mapper = IndexMapper;
+    type Combiner = NameUnion;
+    type Reducer = NameUnion;
     type Partition = HashPartition;
 
-    fn mapper(&self) -> Occurrences {
-        Occurrences::default()
+    fn mapper(&self) -> IndexMapper {
+        IndexMapper::default()
     }
 
-    fn combiner(&self) -> Option<Names> {
-        Some(Names)
+    fn combiner(&self) -> Option<NameUnion> {
+        Some(NameUnion)
     }
 
-    fn reducer(&self) -> Names {
-        Names
+    fn reducer(&self) -> NameUnion {
+        NameUnion
     }
 
     fn partition(&self) -> HashPartition {

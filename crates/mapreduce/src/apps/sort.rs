@@ -13,22 +13,22 @@ use crate::storage::store::sample_lines;
 /// The `sort` job.
 #[derive(Debug, Clone)]
 pub struct Sort {
-    borders: Vec<Vec<u8>>,
+    boundaries: Vec<Vec<u8>>,
 }
 
 impl Sort {
     /// Creates a job with the given ascending partition boundaries: the first key of every range
     /// except the first.
     pub fn new(boundaries: Vec<Vec<u8>>) -> Sort {
-        Sort { borders: boundaries }
+        Sort { boundaries }
     }
 }
 
 /// A mapper that emits each line as a key.
 #[derive(Debug, Clone, Copy)]
-pub struct Keys;
+pub struct SortMapper;
 
-impl Mapper for Keys {
+impl Mapper for SortMapper {
     fn keeps_bytes(&self) -> bool {
         true
     }
@@ -43,21 +43,21 @@ impl Mapper for Keys {
 /// A range partitioner.
 #[derive(Debug, Clone)]
 pub struct RangePartition {
-    borders: Vec<Vec<u8>>,
+    boundaries: Vec<Vec<u8>>,
 }
 
 impl Partition for RangePartition {
     fn reduce_of(&self, key: &[u8], reduces: u32) -> u32 {
-        let range = self.borders.partition_point(|boundary| boundary.as_slice() <= key);
+        let range = self.boundaries.partition_point(|boundary| boundary.as_slice() <= key);
         u32::try_from(range).unwrap_or(u32::MAX).min(reduces.saturating_sub(1))
     }
 }
 
 /// A reducer that writes each line once per occurrence.
 #[derive(Debug, Clone, Copy)]
-pub struct Lines;
+pub struct SortReducer;
 
-impl Reducer for Lines {
+impl Reducer for SortReducer {
     #[inline]
     fn reduce(
         &mut self,
@@ -73,25 +73,25 @@ impl Reducer for Lines {
 }
 
 impl Job for Sort {
-    type Mapper = Keys;
+    type Mapper = SortMapper;
     type Combiner = NoCombiner;
-    type Reducer = Lines;
+    type Reducer = SortReducer;
     type Partition = RangePartition;
 
-    fn mapper(&self) -> Keys {
-        Keys
+    fn mapper(&self) -> SortMapper {
+        SortMapper
     }
 
     fn combiner(&self) -> Option<NoCombiner> {
         None
     }
 
-    fn reducer(&self) -> Lines {
-        Lines
+    fn reducer(&self) -> SortReducer {
+        SortReducer
     }
 
     fn partition(&self) -> RangePartition {
-        RangePartition { borders: self.borders.clone() }
+        RangePartition { boundaries: self.boundaries.clone() }
     }
 }
 
@@ -105,7 +105,7 @@ const SAMPLE_POINTS: u64 = 256;
 const SAMPLE_BYTES: usize = 8 * 1024;
 
 /// The length to which sampled lines are truncated. A prefix is enough for a boundary.
-const BORDER_BYTES_MAX: usize = 1024;
+const BOUNDARY_BYTES_MAX: usize = 1024;
 
 /// Computes partition boundaries for `reduces` ranges by sampling lines at evenly spaced input
 /// positions. The result is deterministic.
@@ -121,7 +121,7 @@ pub fn sample(files: &[InputFile], reduces: u32) -> Result<Vec<Vec<u8>>, TaskErr
             let samples = sample_lines(&file.name, keys, SAMPLE_POINTS, per_point);
             let path = || String::from_utf8_lossy(&file.name).into_owned();
             let samples = samples.map_err(|source| TaskError::Input { path: path(), source })?;
-            samples.iter().for_each(|line| add(line, &mut lines));
+            samples.iter().for_each(|line| add_sample(line, &mut lines));
         } else if file.codec == Codec::Plain {
             sample_plain(file, (total / SAMPLE_POINTS).max(SAMPLE_BYTES as u64), &mut lines)?;
         } else {
@@ -136,9 +136,9 @@ pub fn sample(files: &[InputFile], reduces: u32) -> Result<Vec<Vec<u8>>, TaskErr
     Ok(boundaries)
 }
 
-fn add(line: &[u8], lines: &mut Vec<Vec<u8>>) {
+fn add_sample(line: &[u8], lines: &mut Vec<Vec<u8>>) {
     if lines.len() < SAMPLES_MAX {
-        lines.push(line.get(..BORDER_BYTES_MAX).unwrap_or(line).to_vec());
+        lines.push(line.get(..BOUNDARY_BYTES_MAX).unwrap_or(line).to_vec());
     }
 }
 
@@ -148,7 +148,8 @@ fn sample_plain(file: &InputFile, step: u64, lines: &mut Vec<Vec<u8>>) -> Result
         path: String::from_utf8_lossy(&file.name).into_owned(),
         source,
     };
-    let (input, _) = InputSource::open_for(&file.name, SAMPLE_BYTES as u64).map_err(failed)?;
+    let (input, _) =
+        InputSource::open_with_chunk_size(&file.name, SAMPLE_BYTES as u64).map_err(failed)?;
     let mut buffer = vec![0; SAMPLE_BYTES];
     let mut offset = 0;
     while offset < file.bytes {
@@ -161,7 +162,7 @@ fn sample_plain(file: &InputFile, step: u64, lines: &mut Vec<Vec<u8>>) -> Result
         let per_point = SAMPLES_MAX / SAMPLE_POINTS as usize;
         whole_lines
             .take(count.saturating_sub(skip).min(per_point))
-            .for_each(|line| add(line, lines));
+            .for_each(|line| add_sample(line, lines));
         offset += step;
     }
     Ok(())
@@ -174,7 +175,10 @@ fn sample_start(file: &InputFile, lines: &mut Vec<Vec<u8>>) -> Result<(), TaskEr
             let mut reader = BatchReader::open(part, 0, 1 << 24)?;
             if let Some(batch) = reader.next_batch()? {
                 let step = (batch.raw_records().count() / 1000).max(1);
-                batch.raw_records().step_by(step).for_each(|record| add(record.bytes, lines));
+                batch
+                    .raw_records()
+                    .step_by(step)
+                    .for_each(|record| add_sample(record.bytes, lines));
             }
         }
     }

@@ -4,31 +4,31 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-use super::word_count::{Sum, Words, sum};
+use super::word_count::{Sum, WordMapper, sum};
 use crate::api::{HashPartition, Job, Output, Reducer, Values};
 use crate::error::TaskError;
 
 /// The top-N word count job.
 #[derive(Debug, Clone, Copy)]
 pub struct Top {
-    most: usize,
+    limit: usize,
 }
 
 impl Top {
     /// Creates a job that finds the `limit` most frequent words. Ties are broken by byte order.
     pub fn new(limit: usize) -> Top {
-        Top { most: limit }
+        Top { limit }
     }
 }
 
 /// A reducer that keeps the top words in a bounded heap, with the next one to evict at the root.
 #[derive(Debug, Clone)]
-pub struct Best {
-    most: usize,
+pub struct TopReducer {
+    limit: usize,
     heap: BinaryHeap<(Reverse<u64>, Vec<u8>)>,
 }
 
-impl Reducer for Best {
+impl Reducer for TopReducer {
     fn reduce(
         &mut self,
         key: &[u8],
@@ -39,9 +39,9 @@ impl Reducer for Best {
         let is_better = self.heap.peek().is_none_or(|(Reverse(min_count), word)| {
             (Reverse(total), key) < (Reverse(*min_count), word)
         });
-        if self.heap.len() < self.most || is_better {
+        if self.heap.len() < self.limit || is_better {
             self.heap.push((Reverse(total), key.to_vec()));
-            if self.heap.len() > self.most {
+            if self.heap.len() > self.limit {
                 self.heap.pop();
             }
         }
@@ -57,21 +57,21 @@ impl Reducer for Best {
 }
 
 impl Job for Top {
-    type Mapper = Words;
+    type Mapper = WordMapper;
     type Combiner = Sum;
-    type Reducer = Best;
+    type Reducer = TopReducer;
     type Partition = HashPartition;
 
-    fn mapper(&self) -> Words {
-        Words
+    fn mapper(&self) -> WordMapper {
+        WordMapper
     }
 
     fn combiner(&self) -> Option<Sum> {
         Some(Sum)
     }
 
-    fn reducer(&self) -> Best {
-        Best { most: self.most, heap: BinaryHeap::new() }
+    fn reducer(&self) -> TopReducer {
+        TopReducer { limit: self.limit, heap: BinaryHeap::new() }
     }
 
     fn partition(&self) -> HashPartition {

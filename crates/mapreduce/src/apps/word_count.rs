@@ -1,7 +1,7 @@
 //! The `wc` job: counts word occurrences. Output lines are `word count`.
 
 use crate::api::{
-    Batch, Combiner, Emit, HashPartition, Held, Job, Mapper, Output, Record, Reducer, Values,
+    Accumulator, Batch, Combiner, Emit, HashPartition, Job, Mapper, Output, Record, Reducer, Values,
 };
 use crate::error::{TaskError, UserError};
 use crate::text::tokenizer::words;
@@ -12,7 +12,7 @@ pub struct WordCount;
 
 /// A mapper that emits each word with a count of 1.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Words;
+pub struct WordMapper;
 
 /// A combiner and reducer that sums little-endian `u64` values.
 #[derive(Debug, Clone, Copy, Default)]
@@ -20,7 +20,7 @@ pub struct Sum;
 
 const ONE: [u8; 8] = 1_u64.to_le_bytes();
 
-impl Mapper for Words {
+impl Mapper for WordMapper {
     fn map<E: Emit>(&mut self, record: Record<'_>, out: &mut E) -> Result<(), UserError> {
         words(record.bytes, |window, length| out.emit_within(window, length, &ONE));
         Ok(())
@@ -35,7 +35,7 @@ impl Mapper for Words {
 
 impl Combiner for Sum {
     #[inline(always)]
-    fn fold(&mut self, _key: &[u8], accumulator: &mut Held<'_>, value: &[u8]) {
+    fn fold(&mut self, _key: &[u8], accumulator: &mut Accumulator<'_>, value: &[u8]) {
         let (Some(sum), Some(addend)) =
             (accumulator.bytes_mut().first_chunk_mut::<8>(), value.first_chunk::<8>())
         else {
@@ -71,13 +71,13 @@ impl Reducer for Sum {
 }
 
 impl Job for WordCount {
-    type Mapper = Words;
+    type Mapper = WordMapper;
     type Combiner = Sum;
     type Reducer = Sum;
     type Partition = HashPartition;
 
-    fn mapper(&self) -> Words {
-        Words
+    fn mapper(&self) -> WordMapper {
+        WordMapper
     }
 
     fn combiner(&self) -> Option<Sum> {

@@ -21,9 +21,9 @@ use crate::runtime::clock::now;
 use crate::runtime::spawn_thread;
 
 /// The capacity of the call queue. When it is full, calls are rejected and the caller retries.
-const QUEUE: usize = 16 << 10;
+const QUEUE_CAPACITY: usize = 16 << 10;
 /// The maximum number of queued calls to batch into one journal write.
-const BATCH: usize = 1024;
+const BATCH_CALLS_MAX: usize = 1024;
 
 type Call = Box<dyn FnOnce(&mut Core, Instant) + Send>;
 
@@ -48,7 +48,7 @@ pub(super) struct CoreHandle(SyncSender<Call>);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CallError {
     Busy,
-    Ended,
+    Stopped,
 }
 
 impl CoreHandle {
@@ -62,7 +62,7 @@ impl CoreHandle {
             // The caller may have been cancelled.
             let _ = sender.send(call(core, now));
         })?;
-        receiver.await.map_err(|_| CallError::Ended)
+        receiver.await.map_err(|_| CallError::Stopped)
     }
 
     /// Queues `call` on the scheduler thread without waiting.
@@ -72,7 +72,7 @@ impl CoreHandle {
     ) -> Result<(), CallError> {
         self.0.try_send(Box::new(call)).map_err(|error| match error {
             TrySendError::Full(_) => CallError::Busy,
-            TrySendError::Disconnected(_) => CallError::Ended,
+            TrySendError::Disconnected(_) => CallError::Stopped,
         })
     }
 }
@@ -84,7 +84,7 @@ pub(super) fn start(
     journal: AnyJournal,
     history: Option<PathBuf>,
 ) -> std::io::Result<(CoreHandle, oneshot::Receiver<JournalError>)> {
-    let (sender, calls) = sync_channel(QUEUE);
+    let (sender, calls) = sync_channel(QUEUE_CAPACITY);
     let (failure_sender, failure) = oneshot::channel();
     let core = Core {
         scheduler,
@@ -116,15 +116,15 @@ impl Core {
             }
             // Sleep until the next call, scheduler deadline or journal ownership check.
             let wait = self.scheduler.next_deadline().since(now());
-            let wait = wait.min(self.journal.confirm_within().unwrap_or(wait));
+            let wait = wait.min(self.journal.confirm_interval().unwrap_or(wait));
             match calls.recv_timeout(wait.max(Duration::from_micros(100))) {
-                Ok(call) => self.take(call)?,
+                Ok(call) => self.execute(call)?,
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return Ok(()),
             }
             // Group commit: drain the queue, so that these calls share a journal write.
-            for call in calls.try_iter().take(BATCH) {
-                self.take(call)?;
+            for call in calls.try_iter().take(BATCH_CALLS_MAX) {
+                self.execute(call)?;
             }
             self.journal.confirm(now())?;
             self.scheduler.tick(now());
@@ -133,7 +133,7 @@ impl Core {
 
     /// Executes a call. Calls send replies, so this first confirms that the coordinator still owns
     /// the journal.
-    fn take(&mut self, call: Call) -> Result<(), JournalError> {
+    fn execute(&mut self, call: Call) -> Result<(), JournalError> {
         self.journal.confirm(now())?;
         call(self, now());
         Ok(())
@@ -154,7 +154,7 @@ impl Core {
                     }
                 }
                 Output::Assign { worker, pull, assignments } => {
-                    self.timeline.began(worker, &assignments, at);
+                    self.timeline.record_start(worker, &assignments, at);
                     // If the pull has timed out, the worker gets the assignments with its next
                     // pull.
                     if self.pulls.get(&worker).is_some_and(|(_, latest, _)| *latest == pull)
@@ -169,9 +169,9 @@ impl Core {
                     }
                 }
                 // The worker learns of the cancellation from its next heartbeat reply.
-                Output::Cancel { attempt, .. } => self.timeline.cancelled(attempt, at),
+                Output::Cancel { attempt, .. } => self.timeline.record_cancel(attempt, at),
                 Output::Ended { job, .. } => {
-                    self.timeline.job_ended(job, at);
+                    self.timeline.record_job_end(job, at);
                     self.write_history(job, at);
                     for waiter in self.waits.remove(&job).unwrap_or_default() {
                         let _ = waiter.send(());
@@ -183,15 +183,15 @@ impl Core {
     }
 
     /// Returns a job's status, including its attempts.
-    pub(super) fn job(&self, job: JobId, now: Instant) -> Option<Value> {
-        let mut status = status::job(&self.scheduler.job(job, now)?);
-        status["attempts"] = self.timeline.of(job, now);
+    pub(super) fn job_status(&self, job: JobId, now: Instant) -> Option<Value> {
+        let mut status = status::job_json(&self.scheduler.job(job, now)?);
+        status["attempts"] = self.timeline.to_json(job, now);
         Some(status)
     }
 
     /// Writes the final status of an ended job to the history directory.
     fn write_history(&self, job: JobId, now: Instant) {
-        let Some((dir, status)) = self.history.as_ref().zip(self.job(job, now)) else {
+        let Some((dir, status)) = self.history.as_ref().zip(self.job_status(job, now)) else {
             return;
         };
         let name = format!("{job}.json");
@@ -211,7 +211,7 @@ impl Core {
     }
 
     /// Registers `waiter` to receive the assignments for `pull`.
-    pub(super) fn await_work(
+    pub(super) fn await_assignments(
         &mut self,
         worker: WorkerId,
         epoch: WorkerEpoch,

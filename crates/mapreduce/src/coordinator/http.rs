@@ -17,20 +17,20 @@ use super::{pages, status};
 use crate::runtime::run_blocking;
 
 #[derive(Clone)]
-struct Pages {
+struct HttpState {
     core: CoreHandle,
     history: Option<Arc<PathBuf>>,
 }
 
 /// Serves HTTP until the future is dropped.
 pub(super) async fn serve(listener: TcpListener, core: CoreHandle, history: Option<PathBuf>) {
-    let pages = Pages { core, history: history.map(Arc::new) };
+    let pages = HttpState { core, history: history.map(Arc::new) };
     let routes = Router::new()
-        .route("/", get(page))
-        .route("/status.json", get(json))
+        .route("/", get(overview_page))
+        .route("/status.json", get(status_json))
         .route("/metrics", get(metrics))
-        .route("/jobs/{job}", get(job))
-        .route("/history/{job}", get(past))
+        .route("/jobs/{job}", get(job_page))
+        .route("/history/{job}", get(history_json))
         .route("/healthz", get(|| async { "ok\n" }))
         .with_state(pages);
     if let Err(error) = axum::serve(listener, routes).await {
@@ -38,27 +38,27 @@ pub(super) async fn serve(listener: TcpListener, core: CoreHandle, history: Opti
     }
 }
 
-async fn fetch_status(pages: &Pages) -> Result<Value, Response> {
-    let status = pages.core.call(|core, now| status::all(&core.scheduler, now)).await;
+async fn fetch_status(pages: &HttpState) -> Result<Value, Response> {
+    let status = pages.core.call(|core, now| status::cluster_json(&core.scheduler, now)).await;
     status.map_err(|_| StatusCode::SERVICE_UNAVAILABLE.into_response())
 }
 
-async fn page(State(pages): State<Pages>) -> Response {
+async fn overview_page(State(pages): State<HttpState>) -> Response {
     match fetch_status(&pages).await {
-        Ok(status) => Html(pages::all(&status)).into_response(),
+        Ok(status) => Html(pages::render_overview(&status)).into_response(),
         Err(response) => response,
     }
 }
 
-async fn json(State(pages): State<Pages>) -> Response {
+async fn status_json(State(pages): State<HttpState>) -> Response {
     match fetch_status(&pages).await {
         Ok(status) => axum::Json(status).into_response(),
         Err(response) => response,
     }
 }
 
-async fn metrics(State(pages): State<Pages>) -> Response {
-    let text = pages.core.call(|core, now| status::metrics(&core.scheduler, now)).await;
+async fn metrics(State(pages): State<HttpState>) -> Response {
+    let text = pages.core.call(|core, now| status::render_metrics(&core.scheduler, now)).await;
     let content_type = "application/openmetrics-text; version=1.0.0; charset=utf-8";
     match text {
         Ok(text) => ([(header::CONTENT_TYPE, content_type)], text).into_response(),
@@ -67,9 +67,9 @@ async fn metrics(State(pages): State<Pages>) -> Response {
 }
 
 /// Serves a job's page, falling back to the history file if the scheduler no longer has the job.
-async fn job(State(pages): State<Pages>, Path(job): Path<String>) -> Response {
+async fn job_page(State(pages): State<HttpState>, Path(job): Path<String>) -> Response {
     let Ok(id) = job.parse::<JobId>() else { return StatusCode::NOT_FOUND.into_response() };
-    let live_status = match pages.core.call(move |core, now| core.job(id, now)).await {
+    let live_status = match pages.core.call(move |core, now| core.job_status(id, now)).await {
         Ok(live_status) => live_status,
         Err(_) => return StatusCode::SERVICE_UNAVAILABLE.into_response(),
     };
@@ -79,13 +79,13 @@ async fn job(State(pages): State<Pages>, Path(job): Path<String>) -> Response {
         None => from_history().await,
     };
     match job {
-        Some(job) => Html(pages::job(&job)).into_response(),
+        Some(job) => Html(pages::render_job(&job)).into_response(),
         None => StatusCode::NOT_FOUND.into_response(),
     }
 }
 
 /// Serves the history of an ended job as JSON, including jobs from before a restart.
-async fn past(State(pages): State<Pages>, Path(job): Path<String>) -> Response {
+async fn history_json(State(pages): State<HttpState>, Path(job): Path<String>) -> Response {
     match read_history(&pages, &job).await {
         Some(text) => ([(header::CONTENT_TYPE, "application/json")], text).into_response(),
         None => StatusCode::NOT_FOUND.into_response(),
@@ -93,7 +93,7 @@ async fn past(State(pages): State<Pages>, Path(job): Path<String>) -> Response {
 }
 
 /// Reads the history file of an ended job.
-async fn read_history(pages: &Pages, job: &str) -> Option<Vec<u8>> {
+async fn read_history(pages: &HttpState, job: &str) -> Option<Vec<u8>> {
     let job = job.trim_end_matches(".json").parse::<JobId>().ok()?;
     let path = pages.history.as_ref()?.join(format!("{job}.json"));
     run_blocking(move || std::fs::read(path)).await.ok()?.ok()

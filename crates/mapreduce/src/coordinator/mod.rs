@@ -132,7 +132,7 @@ impl Coordinator {
         let address = listeners.address;
         let on_leader = |leader: &str| on_standby(address, leader);
         let mut journal =
-            StoreJournal::take(url, &address.to_string(), takeover, on_leader).await?;
+            StoreJournal::acquire(url, &address.to_string(), takeover, on_leader).await?;
         let records = journal.records().await?;
         let scheduler = recover(schedule, records, &String::from_utf8_lossy(url))?;
         journal.replace(&scheduler.checkpoint()).await?;

@@ -15,7 +15,7 @@ const STYLE: &str = "body{font:15px/1.45 system-ui,sans-serif;margin:2em auto;ma
      pre{background:#f6f8fa;padding:.8em;overflow:auto;white-space:pre-wrap}\
      .error{border-left:.3em solid #cf222e}";
 
-const PHASE: [&str; 10] = [
+const PHASE_COLUMNS: [&str; 10] = [
     "total",
     "waiting",
     "running",
@@ -29,40 +29,42 @@ const PHASE: [&str; 10] = [
 ];
 
 /// Renders the overview of all jobs and workers.
-pub(super) fn all(status: &Value) -> String {
+pub(super) fn render_overview(status: &Value) -> String {
     let mut body = "<h1>Kontiki MapReduce</h1>".to_owned();
-    let jobs = list(&status["jobs"]);
+    let jobs = as_list(&status["jobs"]);
     if jobs.is_empty() {
         body += "<p>No jobs yet.</p>";
     }
     for job in jobs.iter().rev() {
-        let link = format!("<a href=\"/jobs/{}\">{}</a>", text(&job["job"]), text(&job["name"]));
-        body += &format!("<h2>{link} {}</h2>{}", title(job), phases(job));
-        body += &error(job);
+        let link =
+            format!("<a href=\"/jobs/{}\">{}</a>", to_html(&job["job"]), to_html(&job["name"]));
+        body += &format!("<h2>{link} {}</h2>{}", render_title(job), render_phases(job));
+        body += &render_error(job);
         let columns = ["task", "attempt", "worker", "seconds", "permille", "backup", "status"];
-        body += &section("Running", list(&job["running"]), &columns);
+        body += &render_section("Running", as_list(&job["running"]), &columns);
     }
     let columns = ["worker", "address", "slots", "running", "done", "failed"];
-    body += &section("Workers", list(&status["workers"]), &columns);
-    page("Kontiki MapReduce", &body, Some(2))
+    body += &render_section("Workers", as_list(&status["workers"]), &columns);
+    render_page("Kontiki MapReduce", &body, Some(2))
 }
 
 /// Renders one job with all its attempts.
-pub(super) fn job(job: &Value) -> String {
-    let name = text(&job["name"]);
-    let mut body = format!("<p><a href=\"/\">All jobs</a></p><h1>{name} {}</h1>", title(job));
-    body += &error(job);
-    body += &phases(job);
-    body += &timeline(list(&job["attempts"]));
+pub(super) fn render_job(job: &Value) -> String {
+    let name = to_html(&job["name"]);
+    let mut body =
+        format!("<p><a href=\"/\">All jobs</a></p><h1>{name} {}</h1>", render_title(job));
+    body += &render_error(job);
+    body += &render_phases(job);
+    body += &render_timeline(as_list(&job["attempts"]));
     let columns = ["task", "attempt", "worker", "error"];
-    body += &section("Errors", list(&job["errors"]), &columns);
-    body += &stderr(list(&job["attempts"]));
-    body += &section("Counters", list(&job["counters"]), &["group", "name", "sum"]);
+    body += &render_section("Errors", as_list(&job["errors"]), &columns);
+    body += &render_stderr(as_list(&job["attempts"]));
+    body += &render_section("Counters", as_list(&job["counters"]), &["group", "name", "sum"]);
     let is_running = job["state"] == "running";
-    page(&format!("{name} - Kontiki MapReduce"), &body, is_running.then_some(5))
+    render_page(&format!("{name} - Kontiki MapReduce"), &body, is_running.then_some(5))
 }
 
-fn page(title: &str, body: &str, refresh_seconds: Option<u32>) -> String {
+fn render_page(title: &str, body: &str, refresh_seconds: Option<u32>) -> String {
     let refresh = refresh_seconds.map_or(String::new(), |seconds| {
         format!("<meta http-equiv=\"refresh\" content=\"{seconds}\">")
     });
@@ -73,35 +75,39 @@ fn page(title: &str, body: &str, refresh_seconds: Option<u32>) -> String {
     )
 }
 
-fn title(job: &Value) -> String {
+fn render_title(job: &Value) -> String {
     let seconds = job["seconds"].as_f64().unwrap_or_default();
-    format!("{} <small>{}, {seconds:.1} s</small>", state(&job["state"]), text(&job["job"]))
+    format!(
+        "{} <small>{}, {seconds:.1} s</small>",
+        render_state(&job["state"]),
+        to_html(&job["job"])
+    )
 }
 
-fn state(state: &Value) -> String {
-    let state = text(state);
+fn render_state(state: &Value) -> String {
+    let state = to_html(state);
     format!("<span class=\"state {state}\">{state}</span>")
 }
 
-fn error(job: &Value) -> String {
+fn render_error(job: &Value) -> String {
     match &job["error"] {
-        Value::String(_) => format!("<pre class=\"error\">{}</pre>", text(&job["error"])),
+        Value::String(_) => format!("<pre class=\"error\">{}</pre>", to_html(&job["error"])),
         _ => String::new(),
     }
 }
 
-fn phases(job: &Value) -> String {
+fn render_phases(job: &Value) -> String {
     let header: Vec<String> =
-        ["phase"].iter().chain(&PHASE).map(|name| name.replace('_', " ")).collect();
+        ["phase"].iter().chain(&PHASE_COLUMNS).map(|name| name.replace('_', " ")).collect();
     let row = |phase: &&str| {
-        let cells = PHASE.iter().map(|name| text(&job[*phase][*name]));
+        let cells = PHASE_COLUMNS.iter().map(|name| to_html(&job[*phase][*name]));
         std::iter::once((*phase).to_owned()).chain(cells).collect()
     };
-    table(&header, ["maps", "reduces"].iter().map(row))
+    render_table(&header, ["maps", "reduces"].iter().map(row))
 }
 
 /// Renders a Gantt chart with one bar per attempt.
-fn timeline(attempts: &[Value]) -> String {
+fn render_timeline(attempts: &[Value]) -> String {
     if attempts.is_empty() {
         return String::new();
     }
@@ -113,51 +119,51 @@ fn timeline(attempts: &[Value]) -> String {
         let search = if attempt["search"] == true { " (bad record probe)" } else { "" };
         let bar = format!(
             "</td><td class=\"line\"><i class=\"{}\" style=\"left:{:.2}%;width:{:.2}%\"></i>",
-            text(&attempt["state"]),
+            to_html(&attempt["state"]),
             from / end * 100.0,
             (to - from) / end * 100.0
         );
         vec![
-            text(&attempt["task"]) + search,
-            text(&attempt["worker"]),
-            state(&attempt["state"]),
+            to_html(&attempt["task"]) + search,
+            to_html(&attempt["worker"]),
+            render_state(&attempt["state"]),
             // `table` cannot set a class on a cell, so `bar` closes this cell and opens its own.
             format!("{:.2}{bar}", to - from),
         ]
     });
-    format!("<h3>Attempts</h3>{}", table(&header.map(str::to_owned), rows))
+    format!("<h3>Attempts</h3>{}", render_table(&header.map(str::to_owned), rows))
 }
 
 /// Renders the stderr of each attempt's commands.
-fn stderr(attempts: &[Value]) -> String {
+fn render_stderr(attempts: &[Value]) -> String {
     let with_stderr = attempts.iter().filter(|attempt| attempt["stderr"] != "");
     let sections = with_stderr.map(|attempt| {
         format!(
             "<p>{} <small>attempt {}, {}</small></p><pre>{}</pre>",
-            text(&attempt["task"]),
-            text(&attempt["attempt"]),
-            text(&attempt["state"]),
-            text(&attempt["stderr"])
+            to_html(&attempt["task"]),
+            to_html(&attempt["attempt"]),
+            to_html(&attempt["state"]),
+            to_html(&attempt["stderr"])
         )
     });
     let sections: String = sections.collect();
     if sections.is_empty() { sections } else { format!("<h3>Standard error</h3>{sections}") }
 }
 
-fn list(value: &Value) -> &[Value] {
+fn as_list(value: &Value) -> &[Value] {
     value.as_array().map_or(&[], Vec::as_slice)
 }
 
-fn section(title: &str, rows: &[Value], columns: &[&str]) -> String {
+fn render_section(title: &str, rows: &[Value], columns: &[&str]) -> String {
     if rows.is_empty() {
         return String::new();
     }
     let header: Vec<String> = columns.iter().map(|name| (*name).to_owned()).collect();
-    let cells = |row: &Value| columns.iter().map(|name| text(&row[*name])).collect();
-    format!("<h3>{title}</h3>{}", table(&header, rows.iter().map(cells)))
+    let cells = |row: &Value| columns.iter().map(|name| to_html(&row[*name])).collect();
+    format!("<h3>{title}</h3>{}", render_table(&header, rows.iter().map(cells)))
 }
 
-fn table(header: &[String], rows: impl Iterator<Item = Vec<String>>) -> String {
+fn render_table(header: &[String], rows: impl Iterator<Item = Vec<String>>) -> String {
     let row = |cells: &[String], tag: &str| {
         let cells = cells.iter().map(|cell| format!("<{tag}>{cell}</{tag}>"));
         format!("<tr>{}</tr>", cells.collect::<String>())
@@ -167,7 +173,7 @@ fn table(header: &[String], rows: impl Iterator<Item = Vec<String>>) -> String {
 }
 
 /// Formats a JSON value as escaped HTML that is also safe inside a quoted attribute.
-fn text(value: &Value) -> String {
+fn to_html(value: &Value) -> String {
     let plain = match value {
         Value::String(text) => text.clone(),
         Value::Number(number) => match number.as_f64() {
@@ -201,13 +207,16 @@ mod tests {
             "errors": [{"task": "map 0", "attempt": "1", "worker": "w", "error": markup}],
             "running": [{"task": "map 0", "status": markup}],
         });
-        let pages = [job(&status), all(&json!({"jobs": [status.clone()], "workers": []}))];
+        let pages = [
+            render_job(&status),
+            render_overview(&json!({"jobs": [status.clone()], "workers": []})),
+        ];
         for page in &pages {
             assert!(!page.contains("<script") && page.contains("&lt;script&gt;"), "{page}");
             assert!(!page.contains("alert(\""), "{page}");
         }
         assert!(pages[0].contains("left:50.00%;width:50.00%") && !pages[0].contains("refresh"));
         status["state"] = "running".into();
-        assert!(job(&status).contains("refresh"));
+        assert!(render_job(&status).contains("refresh"));
     }
 }

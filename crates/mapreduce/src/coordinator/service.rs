@@ -14,8 +14,9 @@ use crate::rpc::proto::coordinator_server::Coordinator;
 use crate::rpc::proto::{
     self, Heard, JobDescription, JobStatus, MapOutputsReply, MapOutputsRequest, PullReply,
     PullRequest, RegisterRequest, ReportReply, ReportRequest, Sign, StatusReply, StatusRequest,
-    SubmitRequest, WaitRequest, assignment_to, attempt_from, attempt_to, held_from, report_from,
-    sign_from, status_to, verdict_to,
+    SubmitRequest, WaitRequest, assignment_to_proto, attempt_from_proto, attempt_to_proto,
+    heartbeat_from_proto, held_output_from_proto, report_from_proto, status_to_proto,
+    verdict_to_proto,
 };
 
 /// The maximum duration of a long poll.
@@ -32,19 +33,19 @@ type RpcResult<T> = Result<Response<T>, Status>;
 fn call_failed(error: CallError) -> Status {
     match error {
         CallError::Busy => Status::resource_exhausted("the coordinator is overloaded"),
-        CallError::Ended => Status::unavailable("the coordinator is shutting down"),
+        CallError::Stopped => Status::unavailable("the coordinator is shutting down"),
     }
 }
 
-fn unknown(_: UnknownWorker) -> Status {
+fn unknown_worker(_: UnknownWorker) -> Status {
     Status::failed_precondition("the worker is not registered")
 }
 
-fn incomplete() -> Status {
+fn missing_field() -> Status {
     Status::invalid_argument("a required field is missing")
 }
 
-fn no_job() -> Status {
+fn job_not_found() -> Status {
     Status::not_found("there is no such job")
 }
 
@@ -54,8 +55,8 @@ impl Service {
         self.core.get().ok_or_else(standby_error)
     }
 
-    fn heard(&self, reply: &kontiki_schedule::Heard) -> Heard {
-        let cancel = reply.cancel.iter().map(attempt_to).collect();
+    fn heartbeat_reply(&self, reply: &kontiki_schedule::HeartbeatReply) -> Heard {
+        let cancel = reply.cancel.iter().map(attempt_to_proto).collect();
         Heard { cancel, lease_milliseconds: self.lease.as_millis() as u64 }
     }
 }
@@ -81,7 +82,7 @@ impl Coordinator for Service {
         });
         let result = result.await.map_err(call_failed)?;
         result.map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let job = submitted.await.map_err(|_| call_failed(CallError::Ended))?;
+        let job = submitted.await.map_err(|_| call_failed(CallError::Stopped))?;
         Ok(Response::new(proto::JobId { job: job.0 }))
     }
 
@@ -96,16 +97,16 @@ impl Coordinator for Service {
             }
             Some(status)
         });
-        let status = initial.await.map_err(call_failed)?.ok_or_else(no_job)?;
+        let status = initial.await.map_err(call_failed)?.ok_or_else(job_not_found)?;
         if status.outcome.is_some() {
-            return Ok(Response::new(status_to(&status)));
+            return Ok(Response::new(status_to_proto(&status)));
         }
         let wait_limit = Duration::from_millis(u64::from(request.milliseconds)).min(WAIT_MAX);
         // The status shows whether the job ended or the wait timed out.
         let _ = timeout(wait_limit, ended).await;
         let status =
-            self.core()?.call(job_status).await.map_err(call_failed)?.ok_or_else(no_job)?;
-        Ok(Response::new(status_to(&status)))
+            self.core()?.call(job_status).await.map_err(call_failed)?.ok_or_else(job_not_found)?;
+        Ok(Response::new(status_to_proto(&status)))
     }
 
     async fn cancel(&self, request: Request<proto::JobId>) -> RpcResult<JobStatus> {
@@ -114,17 +115,17 @@ impl Coordinator for Service {
             core.scheduler.cancel(job, now);
             core.scheduler.job(job, now)
         });
-        let status = status.await.map_err(call_failed)?.ok_or_else(no_job)?;
-        Ok(Response::new(status_to(&status)))
+        let status = status.await.map_err(call_failed)?.ok_or_else(job_not_found)?;
+        Ok(Response::new(status_to_proto(&status)))
     }
 
     async fn status(&self, request: Request<StatusRequest>) -> RpcResult<StatusReply> {
         let job = request.into_inner().job;
         let status = self.core()?.call(move |core, now| match job {
-            0 => Some(status::all(&core.scheduler, now)),
-            job => core.job(JobId(job), now),
+            0 => Some(status::cluster_json(&core.scheduler, now)),
+            job => core.job_status(JobId(job), now),
         });
-        let status = status.await.map_err(call_failed)?.ok_or_else(no_job)?;
+        let status = status.await.map_err(call_failed)?.ok_or_else(job_not_found)?;
         Ok(Response::new(StatusReply { json: status.to_string() }))
     }
 
@@ -137,39 +138,41 @@ impl Coordinator for Service {
                 proto::VERSION
             )));
         }
-        let heartbeat = request.sign.as_ref().and_then(sign_from).ok_or_else(incomplete)?;
-        let held: Option<Vec<_>> = request.held.iter().map(held_from).collect();
+        let heartbeat =
+            request.sign.as_ref().and_then(heartbeat_from_proto).ok_or_else(missing_field)?;
+        let held: Option<Vec<_>> = request.held.iter().map(held_output_from_proto).collect();
         let registration = Registration {
             sign: heartbeat,
             address: request.address,
             slots: request.slots,
-            held: held.ok_or_else(incomplete)?,
+            held: held.ok_or_else(missing_field)?,
         };
         let reply = self.core()?.call(move |core, now| core.scheduler.register(registration, now));
         let reply = reply.await.map_err(call_failed)?;
         // A delayed registration from an earlier worker epoch, whose process is gone.
         let reply = reply.map_err(|_| Status::aborted("a newer worker epoch is registered"))?;
-        Ok(Response::new(self.heard(&reply)))
+        Ok(Response::new(self.heartbeat_reply(&reply)))
     }
 
     async fn heartbeat(&self, request: Request<Sign>) -> RpcResult<Heard> {
-        let heartbeat = sign_from(request.get_ref()).ok_or_else(incomplete)?;
+        let heartbeat = heartbeat_from_proto(request.get_ref()).ok_or_else(missing_field)?;
         let reply = self.core()?.call(move |core, now| core.scheduler.heartbeat(&heartbeat, now));
-        let reply = reply.await.map_err(call_failed)?.map_err(unknown)?;
-        Ok(Response::new(self.heard(&reply)))
+        let reply = reply.await.map_err(call_failed)?.map_err(unknown_worker)?;
+        Ok(Response::new(self.heartbeat_reply(&reply)))
     }
 
     async fn pull(&self, request: Request<PullRequest>) -> RpcResult<PullReply> {
         let request = request.into_inner();
-        let heartbeat = request.sign.as_ref().and_then(sign_from).ok_or_else(incomplete)?;
+        let heartbeat =
+            request.sign.as_ref().and_then(heartbeat_from_proto).ok_or_else(missing_field)?;
         let (worker, epoch, pull) = (heartbeat.worker, heartbeat.life, heartbeat.sequence);
         let (sender, receiver) = oneshot::channel();
         let result = self.core()?.call(move |core, now| {
             core.scheduler.pull(&heartbeat, request.free, now)?;
-            core.await_work(worker, epoch, pull, sender);
+            core.await_assignments(worker, epoch, pull, sender);
             Ok(())
         });
-        result.await.map_err(call_failed)?.map_err(unknown)?;
+        result.await.map_err(call_failed)?.map_err(unknown_worker)?;
         let mut receiver = receiver;
         let assignments = match timeout(WAIT_MAX, &mut receiver).await {
             Ok(assignments) => assignments.unwrap_or_default(),
@@ -181,28 +184,28 @@ impl Coordinator for Service {
                 receiver.try_recv().unwrap_or_default()
             }
         };
-        let assignments = assignments.iter().map(assignment_to).collect();
+        let assignments = assignments.iter().map(assignment_to_proto).collect();
         Ok(Response::new(PullReply { assignments }))
     }
 
     async fn report(&self, request: Request<ReportRequest>) -> RpcResult<ReportReply> {
         let request = request.into_inner();
-        let attempt = attempt_from(request.attempt.as_ref().ok_or_else(incomplete)?);
-        let report = request.report.and_then(report_from).ok_or_else(incomplete)?;
+        let attempt = attempt_from_proto(request.attempt.as_ref().ok_or_else(missing_field)?);
+        let report = request.report.and_then(report_from_proto).ok_or_else(missing_field)?;
         let stderr = request.stderr;
         let (worker, epoch) = (WorkerId(request.worker), WorkerEpoch(request.life));
         let (sender, verdict) = oneshot::channel();
         let result = self.core()?.send(move |core, now| {
             core.await_verdict(worker, attempt, sender);
-            core.timeline.reported(attempt, &report, stderr, now);
+            core.timeline.record_report(attempt, &report, stderr, now);
             core.scheduler.report(worker, epoch, attempt, report, now);
         });
         result.map_err(call_failed)?;
         let verdict = match timeout(WAIT_MAX, verdict).await {
-            Ok(verdict) => Some(verdict.map_err(|_| call_failed(CallError::Ended))?),
+            Ok(verdict) => Some(verdict.map_err(|_| call_failed(CallError::Stopped))?),
             Err(_) => None,
         };
-        Ok(Response::new(ReportReply { verdict: verdict_to(verdict) }))
+        Ok(Response::new(ReportReply { verdict: verdict_to_proto(verdict) }))
     }
 
     async fn describe(&self, request: Request<proto::JobId>) -> RpcResult<JobDescription> {
@@ -214,7 +217,7 @@ impl Coordinator for Service {
             Some(JobDescription { maps, reduces, payload: payload.into() })
         });
         let description = description.await.map_err(call_failed)?;
-        Ok(Response::new(description.ok_or_else(no_job)?))
+        Ok(Response::new(description.ok_or_else(job_not_found)?))
     }
 
     async fn map_outputs(&self, request: Request<MapOutputsRequest>) -> RpcResult<MapOutputsReply> {
@@ -229,7 +232,7 @@ impl Coordinator for Service {
             });
             Some(MapOutputsReply { outputs: outputs.collect(), next })
         });
-        Ok(Response::new(reply.await.map_err(call_failed)?.ok_or_else(no_job)?))
+        Ok(Response::new(reply.await.map_err(call_failed)?.ok_or_else(job_not_found)?))
     }
 
     async fn leave(&self, request: Request<Sign>) -> RpcResult<proto::Left> {

@@ -7,7 +7,7 @@ use kontiki_types::Instant;
 use serde_json::{Value, json};
 
 /// Returns the status of all jobs and workers.
-pub(crate) fn all(scheduler: &Scheduler, now: Instant) -> Value {
+pub(crate) fn cluster_json(scheduler: &Scheduler, now: Instant) -> Value {
     let workers: Vec<Value> = scheduler
         .workers(now)
         .map(|worker| {
@@ -23,12 +23,12 @@ pub(crate) fn all(scheduler: &Scheduler, now: Instant) -> Value {
             })
         })
         .collect();
-    let jobs: Vec<Value> = scheduler.jobs(now).map(|status| job(&status)).collect();
+    let jobs: Vec<Value> = scheduler.jobs(now).map(|status| job_json(&status)).collect();
     json!({"jobs": jobs, "workers": workers})
 }
 
 /// Returns the status of one job.
-pub(crate) fn job(job: &JobStatus) -> Value {
+pub(crate) fn job_json(job: &JobStatus) -> Value {
     let (state, error) = match &job.outcome {
         None => ("running", None),
         Some(Outcome::Done) => ("done", None),
@@ -73,15 +73,15 @@ pub(crate) fn job(job: &JobStatus) -> Value {
         "state": state,
         "error": error,
         "seconds": job.age.as_secs_f64(),
-        "maps": phase(&job.maps),
-        "reduces": phase(&job.reduces),
+        "maps": phase_json(&job.maps),
+        "reduces": phase_json(&job.reduces),
         "counters": counters,
         "running": running,
         "errors": errors,
     })
 }
 
-fn phase(phase: &PhaseStatus) -> Value {
+fn phase_json(phase: &PhaseStatus) -> Value {
     json!({
         "total": phase.total,
         "waiting": phase.waiting,
@@ -99,7 +99,7 @@ fn phase(phase: &PhaseStatus) -> Value {
 }
 
 /// Renders metrics in the Prometheus text format. Counters are summed over the retained jobs.
-pub(crate) fn metrics(scheduler: &Scheduler, now: Instant) -> String {
+pub(crate) fn render_metrics(scheduler: &Scheduler, now: Instant) -> String {
     let mut text = String::new();
     let mut line = |name: &str, phase: &str, value: u64| {
         // Writing to a `String` cannot fail.
@@ -135,13 +135,13 @@ mod tests {
         let mut scheduler = Scheduler::new(Config::default(), 1, Instant(0));
         let spec = JobSpec::new("wc", 3, 2);
         scheduler.submit(spec, Instant(0)).expect("valid spec");
-        let status = all(&scheduler, Instant(5_000_000));
+        let status = cluster_json(&scheduler, Instant(5_000_000));
         assert_eq!(status["jobs"][0]["maps"]["waiting"], 3);
         assert_eq!(
             (&status["jobs"][0]["name"], &status["jobs"][0]["seconds"]),
             (&json!("wc"), &json!(5.0))
         );
-        let metrics = metrics(&scheduler, Instant(0));
+        let metrics = render_metrics(&scheduler, Instant(0));
         assert!(metrics.contains("kontiki_mapreduce_tasks_waiting{phase=\"reduce\"} 2\n"));
     }
 }

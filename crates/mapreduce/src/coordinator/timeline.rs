@@ -19,17 +19,22 @@ pub(super) struct Timeline(BTreeMap<JobId, BTreeMap<AttemptId, Entry>>);
 
 #[derive(Debug)]
 struct Entry {
-    of: AttemptRef,
+    id: AttemptRef,
     worker: WorkerId,
     is_probe: bool,
-    began: Instant,
+    started_at: Instant,
     ended: Option<(Instant, &'static str)>,
     stderr: String,
 }
 
 impl Timeline {
     /// Records the start of the attempts assigned to a worker.
-    pub(super) fn began(&mut self, worker: WorkerId, assignments: &[Assignment], now: Instant) {
+    pub(super) fn record_start(
+        &mut self,
+        worker: WorkerId,
+        assignments: &[Assignment],
+        now: Instant,
+    ) {
         for assignment in assignments {
             let id = assignment.attempt;
             let job = self.0.entry(id.job).or_default();
@@ -38,10 +43,10 @@ impl Timeline {
                 let (ended, stderr) = (None, String::new());
                 // An assignment is resent if the worker missed the reply, so keep the first entry.
                 job.entry(id.attempt).or_insert(Entry {
-                    of: id,
+                    id,
                     worker,
                     is_probe,
-                    began: now,
+                    started_at: now,
                     ended,
                     stderr,
                 });
@@ -53,7 +58,7 @@ impl Timeline {
     }
 
     /// Records a worker's report on an attempt.
-    pub(super) fn reported(
+    pub(super) fn record_report(
         &mut self,
         id: AttemptRef,
         report: &Report,
@@ -73,12 +78,12 @@ impl Timeline {
     }
 
     /// Records that an attempt was cancelled.
-    pub(super) fn cancelled(&mut self, id: AttemptRef, now: Instant) {
+    pub(super) fn record_cancel(&mut self, id: AttemptRef, now: Instant) {
         self.end(id, "cancelled", now);
     }
 
     /// Marks the running attempts of an ended job as cancelled.
-    pub(super) fn job_ended(&mut self, job: JobId, now: Instant) {
+    pub(super) fn record_job_end(&mut self, job: JobId, now: Instant) {
         let entries = self.0.get_mut(&job).into_iter().flat_map(BTreeMap::values_mut);
         for entry in entries {
             entry.ended.get_or_insert((now, "cancelled"));
@@ -97,18 +102,18 @@ impl Timeline {
     }
 
     /// Returns a job's attempts as JSON, in start order. Times are relative to the first attempt.
-    pub(super) fn of(&self, job: JobId, now: Instant) -> Value {
+    pub(super) fn to_json(&self, job: JobId, now: Instant) -> Value {
         let entries = || self.0.get(&job).into_iter().flat_map(BTreeMap::values);
-        let first = entries().map(|entry| entry.began).min().unwrap_or(now);
+        let first = entries().map(|entry| entry.started_at).min().unwrap_or(now);
         let row = |entry: &Entry| {
             let (end, state) = entry.ended.unwrap_or((now, "running"));
             json!({
-                "task": entry.of.task.to_string(),
-                "attempt": entry.of.attempt.to_string(),
+                "task": entry.id.task.to_string(),
+                "attempt": entry.id.attempt.to_string(),
                 "worker": entry.worker.to_string(),
                 "state": state,
                 "search": entry.is_probe,
-                "from_seconds": entry.began.since(first).as_secs_f64(),
+                "from_seconds": entry.started_at.since(first).as_secs_f64(),
                 "to_seconds": end.since(first).as_secs_f64(),
                 "stderr": entry.stderr,
             })

@@ -7,7 +7,7 @@ use flate2::Crc;
 use flate2::read::DeflateDecoder;
 
 use super::Stream;
-use super::format::document;
+use super::format::office_document_error;
 use super::source::{InputSource, RangeReader};
 
 /// A sequential reader of archive members.
@@ -18,37 +18,42 @@ pub(super) trait Archive: Send {
 }
 
 /// The concatenation of an archive's members, each decoded by `unpack` and newline-terminated.
-pub(super) struct Files {
+pub(super) struct ConcatenatedMembers {
     archive: Box<dyn Archive>,
     unpack: Box<dyn FnMut(Stream) -> io::Result<Stream> + Send>,
     file: Option<Stream>,
-    last: u8,
+    last_byte: u8,
 }
 
-impl Files {
+impl ConcatenatedMembers {
     pub(super) fn new(
         archive: impl Archive + 'static,
         unpack: impl FnMut(Stream) -> io::Result<Stream> + Send + 'static,
     ) -> Self {
-        Files { archive: Box::new(archive), unpack: Box::new(unpack), file: None, last: b'\n' }
+        ConcatenatedMembers {
+            archive: Box::new(archive),
+            unpack: Box::new(unpack),
+            file: None,
+            last_byte: b'\n',
+        }
     }
 }
 
-impl Read for Files {
+impl Read for ConcatenatedMembers {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         loop {
             if let Some(file) = &mut self.file {
                 let read = file.read(buf)?;
                 if let Some(last) = read.checked_sub(1).and_then(|last| buf.get(last)) {
-                    self.last = *last;
+                    self.last_byte = *last;
                 }
                 if read > 0 || buf.is_empty() {
                     return Ok(read);
                 }
                 self.file = None;
             }
-            if let Some(newline) = buf.first_mut().filter(|_| self.last != b'\n') {
-                (*newline, self.last) = (b'\n', b'\n');
+            if let Some(newline) = buf.first_mut().filter(|_| self.last_byte != b'\n') {
+                (*newline, self.last_byte) = (b'\n', b'\n');
                 return Ok(1);
             }
             let Some(file) = self.archive.next()? else { return Ok(0) };
@@ -74,13 +79,13 @@ fn is_input(name: &[u8]) -> bool {
 
 /// A tar archive, read in a single sequential pass.
 pub(super) struct Tar {
-    from: Arc<Mutex<Member>>,
+    member: Arc<Mutex<Member>>,
 }
 
 /// The unread part of the current tar member.
 struct Member {
     archive: Stream,
-    rest: u64,
+    remaining: u64,
     /// The number of zero bytes that pad the member to a block boundary.
     padding: u64,
 }
@@ -88,43 +93,43 @@ struct Member {
 const TAR_BLOCK: u64 = 512;
 
 /// The size limit for pax and GNU extended headers, which hold long names and large sizes.
-const RECORDS_BYTES_MAX: u64 = 1 << 20;
+const EXTENDED_HEADER_BYTES_MAX: u64 = 1 << 20;
 
 impl Tar {
     pub(super) fn new(archive: Stream) -> Tar {
-        Tar { from: Arc::new(Mutex::new(Member { archive, rest: 0, padding: 0 })) }
+        Tar { member: Arc::new(Mutex::new(Member { archive, remaining: 0, padding: 0 })) }
     }
 }
 
 impl Read for Member {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
-        let read = (&mut self.archive).take(self.rest).read(buf)?;
-        if read == 0 && self.rest > 0 && !buf.is_empty() {
+        let read = (&mut self.archive).take(self.remaining).read(buf)?;
+        if read == 0 && self.remaining > 0 && !buf.is_empty() {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        self.rest -= read as u64;
+        self.remaining -= read as u64;
         Ok(read)
     }
 }
 
 impl Member {
     fn begin(&mut self, bytes: u64) {
-        (self.rest, self.padding) = (bytes, bytes.next_multiple_of(TAR_BLOCK) - bytes);
+        (self.remaining, self.padding) = (bytes, bytes.next_multiple_of(TAR_BLOCK) - bytes);
     }
 
     fn skip(&mut self) -> io::Result<()> {
         io::copy(self, &mut io::sink())?;
-        self.begin_padding()
+        self.skip_padding()
     }
 
-    fn begin_padding(&mut self) -> io::Result<()> {
+    fn skip_padding(&mut self) -> io::Result<()> {
         let padding = std::mem::take(&mut self.padding);
         io::copy(&mut (&mut self.archive).take(padding), &mut io::sink()).map(|_| ())
     }
 }
 
 /// Parses a numeric header field: octal, or base-256 if the high bit is set.
-fn tar_number(field: &[u8]) -> Option<u64> {
+fn parse_tar_number(field: &[u8]) -> Option<u64> {
     if let Some((first, rest)) = field.split_first()
         && first & 0x80 != 0
     {
@@ -137,7 +142,7 @@ fn tar_number(field: &[u8]) -> Option<u64> {
 }
 
 /// Returns the value of the last pax record `LENGTH KEY=VALUE` with the given key.
-fn tar_record<'a>(records: &'a [u8], key: &str) -> Option<&'a [u8]> {
+fn pax_record<'a>(records: &'a [u8], key: &str) -> Option<&'a [u8]> {
     let lines = records.split(|byte| *byte == b'\n');
     lines
         .filter_map(|line| {
@@ -150,7 +155,7 @@ fn tar_record<'a>(records: &'a [u8], key: &str) -> Option<&'a [u8]> {
 impl Archive for Tar {
     fn next(&mut self) -> io::Result<Option<Stream>> {
         let corrupt = || io::Error::new(io::ErrorKind::InvalidData, "corrupt tar archive");
-        let mut member = self.from.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut member = self.member.lock().unwrap_or_else(PoisonError::into_inner);
         member.skip()?;
         let (mut long_name, mut long_size) = (None, None);
         loop {
@@ -162,22 +167,22 @@ impl Archive for Tar {
             if header.iter().all(|byte| *byte == 0) {
                 return Ok(None);
             }
-            let size = tar_number(&header[124..136]).ok_or_else(corrupt)?;
+            let size = parse_tar_number(&header[124..136]).ok_or_else(corrupt)?;
             let kind = header[156];
             // A pax (`x`) or GNU long name (`L`) header overrides fields of the next header.
             if matches!(kind, b'x' | b'L') {
-                if size > RECORDS_BYTES_MAX {
+                if size > EXTENDED_HEADER_BYTES_MAX {
                     return Err(corrupt());
                 }
                 member.begin(size);
                 let mut records = Vec::new();
                 member.read_to_end(&mut records)?;
-                member.begin_padding()?;
+                member.skip_padding()?;
                 if kind == b'L' {
                     long_name = Some(records);
                 } else {
-                    long_name = tar_record(&records, "path").map(<[u8]>::to_vec).or(long_name);
-                    let size = tar_record(&records, "size");
+                    long_name = pax_record(&records, "path").map(<[u8]>::to_vec).or(long_name);
+                    let size = pax_record(&records, "size");
                     long_size = size.and_then(|size| std::str::from_utf8(size).ok()?.parse().ok());
                 }
                 continue;
@@ -187,7 +192,7 @@ impl Archive for Tar {
             member.begin(long_size.take().unwrap_or(size));
             // Only regular files are input.
             if matches!(kind, 0 | b'0' | b'7') && is_input(&name) {
-                return Ok(Some(Box::new(SharedMember(Arc::clone(&self.from)))));
+                return Ok(Some(Box::new(SharedMember(Arc::clone(&self.member)))));
             }
             member.skip()?;
         }
@@ -213,22 +218,22 @@ pub(super) struct Zip {
 #[derive(Debug)]
 struct ZipFile {
     header: u64,
-    packed: u64,
+    compressed_bytes: u64,
     method: u16,
     crc: u32,
 }
 
 const ZIP_END: &[u8] = b"PK\x05\x06";
 const ZIP_END_BYTES: u64 = 22;
-const ZIP_LIST_BYTES_MAX: u64 = 256 << 20;
+const ZIP_DIRECTORY_BYTES_MAX: u64 = 256 << 20;
 
-fn zip_damaged() -> io::Error {
+fn zip_corrupt() -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, "the zip archive is damaged or cut")
 }
 
 /// Reads an `N`-byte little-endian integer at offset `offset`.
-fn number<const N: usize>(bytes: &[u8], offset: usize) -> io::Result<u64> {
-    let field = bytes.get(offset..).and_then(<[u8]>::first_chunk::<N>).ok_or_else(zip_damaged)?;
+fn read_le<const N: usize>(bytes: &[u8], offset: usize) -> io::Result<u64> {
+    let field = bytes.get(offset..).and_then(<[u8]>::first_chunk::<N>).ok_or_else(zip_corrupt)?;
     Ok(field.iter().rev().fold(0, |sum, byte| sum << 8 | u64::from(*byte)))
 }
 
@@ -239,7 +244,7 @@ fn read_range(source: &InputSource, start: u64, bytes: u64) -> io::Result<Vec<u8
     while position < start + bytes {
         let limit = usize::try_from(start + bytes - position).unwrap_or(buf.len()).min(buf.len());
         match source.read_at(buf.get_mut(..limit).unwrap_or_default(), position)? {
-            0 => return Err(zip_damaged()),
+            0 => return Err(zip_corrupt()),
             read => {
                 data.extend_from_slice(buf.get(..read).unwrap_or_default());
                 position += read as u64;
@@ -259,36 +264,36 @@ impl Zip {
         // The end-of-central-directory record may be followed by a comment of up to 64 KiB.
         let tail_bytes = bytes.min(ZIP_END_BYTES + 0xffff);
         let tail = read_range(&archive, bytes - tail_bytes, tail_bytes)?;
-        let end = memchr::memmem::rfind(&tail, ZIP_END).ok_or_else(zip_damaged)?;
+        let end = memchr::memmem::rfind(&tail, ZIP_END).ok_or_else(zip_corrupt)?;
         let record = tail.get(end..).unwrap_or_default();
-        let mut size = number::<4>(record, 12)?;
-        let mut start = number::<4>(record, 16)?;
+        let mut size = read_le::<4>(record, 12)?;
+        let mut start = read_le::<4>(record, 16)?;
         if size == 0xffff_ffff || start == 0xffff_ffff {
             // ZIP64: the directory's size and offset are in a separate record, found via the
             // locator.
             let locator = tail.get(end.saturating_sub(20)..end).unwrap_or_default();
-            let record = read_range(&archive, number::<8>(locator, 8)?, 56)?;
-            (size, start) = (number::<8>(&record, 40)?, number::<8>(&record, 48)?);
+            let record = read_range(&archive, read_le::<8>(locator, 8)?, 56)?;
+            (size, start) = (read_le::<8>(&record, 40)?, read_le::<8>(&record, 48)?);
         }
-        if size > ZIP_LIST_BYTES_MAX || start.checked_add(size).is_none_or(|end| end > bytes) {
-            return Err(zip_damaged());
+        if size > ZIP_DIRECTORY_BYTES_MAX || start.checked_add(size).is_none_or(|end| end > bytes) {
+            return Err(zip_corrupt());
         }
         let directory = read_range(&archive, start, size)?;
         let mut rest = directory.as_slice();
         let mut files = Vec::new();
         while rest.starts_with(b"PK\x01\x02") {
-            let [name, extra, comment] = [28, 30, 32].map(|offset| number::<2>(rest, offset));
+            let [name, extra, comment] = [28, 30, 32].map(|offset| read_le::<2>(rest, offset));
             let (name, extra, comment) = (name? as usize, extra? as usize, comment? as usize);
-            let file_name = rest.get(46..46 + name).ok_or_else(zip_damaged)?;
-            let extra_field = rest.get(46 + name..46 + name + extra).ok_or_else(zip_damaged)?;
+            let file_name = rest.get(46..46 + name).ok_or_else(zip_corrupt)?;
+            let extra_field = rest.get(46 + name..46 + name + extra).ok_or_else(zip_corrupt)?;
             if file_name == b"[Content_Types].xml" {
-                return Err(document());
+                return Err(office_document_error());
             }
             if !file_name.ends_with(b"/") && is_input(file_name) {
-                if number::<2>(rest, 8)? & 1 == 1 {
+                if read_le::<2>(rest, 8)? & 1 == 1 {
                     return Err(io::Error::other("encrypted zip archives are not supported"));
                 }
-                files.push(ZipFile::listed(rest, extra_field)?);
+                files.push(ZipFile::parse(rest, extra_field)?);
             }
             rest = rest.get(46 + name + extra + comment..).unwrap_or_default();
         }
@@ -297,19 +302,19 @@ impl Zip {
 }
 
 impl ZipFile {
-    fn listed(entry: &[u8], mut extra: &[u8]) -> io::Result<ZipFile> {
-        let method = number::<2>(entry, 10)? as u16;
-        let crc = number::<4>(entry, 16)? as u32;
+    fn parse(entry: &[u8], mut extra: &[u8]) -> io::Result<ZipFile> {
+        let method = read_le::<2>(entry, 10)? as u16;
+        let crc = read_le::<4>(entry, 16)? as u32;
         // The uncompressed size, the compressed size and the local header's offset.
-        let mut fields = [24, 20, 42].map(|offset| number::<4>(entry, offset).unwrap_or(0));
+        let mut fields = [24, 20, 42].map(|offset| read_le::<4>(entry, offset).unwrap_or(0));
         while extra.len() >= 4 {
-            let (id, length) = (number::<2>(extra, 0)?, number::<2>(extra, 2)? as usize);
-            let (field, rest) = extra.split_at_checked(4 + length).ok_or_else(zip_damaged)?;
+            let (id, length) = (read_le::<2>(extra, 0)?, read_le::<2>(extra, 2)? as usize);
+            let (field, rest) = extra.split_at_checked(4 + length).ok_or_else(zip_corrupt)?;
             if id == 1 {
                 // The ZIP64 extra field holds those of the three values that overflowed, in order.
                 let mut offset = 4;
                 for value in fields.iter_mut().filter(|value_ref| **value_ref == 0xffff_ffff) {
-                    *value = number::<8>(field, offset)?;
+                    *value = read_le::<8>(field, offset)?;
                     offset += 8;
                 }
             }
@@ -321,7 +326,7 @@ impl ZipFile {
                 "unsupported zip compression method\nhint: extract the archive with `unzip`";
             return Err(io::Error::new(io::ErrorKind::Unsupported, message));
         }
-        Ok(ZipFile { header, packed: compressed, method, crc })
+        Ok(ZipFile { header, compressed_bytes: compressed, method, crc })
     }
 }
 
@@ -329,10 +334,10 @@ impl Archive for Zip {
     fn next(&mut self) -> io::Result<Option<Stream>> {
         let Some(file) = self.files.next() else { return Ok(None) };
         let header = read_range(&self.archive, file.header, 30)?;
-        let header_bytes = number::<2>(&header, 26)? + number::<2>(&header, 28)? + 30;
-        let start = file.header.checked_add(header_bytes).ok_or_else(zip_damaged)?;
-        let end = start.checked_add(file.packed).filter(|end| *end <= self.bytes);
-        let end = end.ok_or_else(zip_damaged)?;
+        let header_bytes = read_le::<2>(&header, 26)? + read_le::<2>(&header, 28)? + 30;
+        let start = file.header.checked_add(header_bytes).ok_or_else(zip_corrupt)?;
+        let end = start.checked_add(file.compressed_bytes).filter(|end| *end <= self.bytes);
+        let end = end.ok_or_else(zip_corrupt)?;
         let compressed = RangeReader::range(Arc::clone(&self.archive), start, end);
         let text: Stream = match file.method {
             0 => Box::new(compressed),
@@ -354,7 +359,7 @@ impl Read for CrcReader {
         let read = self.text.read(buf)?;
         self.crc.update(buf.get(..read).unwrap_or_default());
         if read == 0 && !buf.is_empty() && self.crc.sum() != self.expected {
-            return Err(zip_damaged());
+            return Err(zip_corrupt());
         }
         Ok(read)
     }

@@ -7,8 +7,8 @@ use flate2::bufread::GzDecoder;
 use lz4_flex::frame::FrameDecoder;
 
 use super::Stream;
-use super::archive::{Files, Tar};
-use super::format::{ByteOrder, FileFormat, HEAD_BYTES, recognise, utf16};
+use super::archive::{ConcatenatedMembers, Tar};
+use super::format::{ByteOrder, FileFormat, HEAD_BYTES, detect_format, detect_utf16};
 
 /// The maximum number of nested encodings. A compressed file may be compressed again, for example a
 /// log that was served with `Content-Encoding`.
@@ -19,20 +19,25 @@ const LAYERS_MAX: usize = 3;
 ///
 /// # Errors
 /// Fails if the content is not line-oriented or cannot be read.
-pub(super) fn unpack(name: &[u8], stream: Stream, window: u32) -> io::Result<Stream> {
-    layer(name, stream, window, LAYERS_MAX)
+pub(super) fn decode(name: &[u8], stream: Stream, window: u32) -> io::Result<Stream> {
+    decode_layers(name, stream, window, LAYERS_MAX)
 }
 
-fn layer(name: &[u8], mut stream: Stream, window: u32, layers: usize) -> io::Result<Stream> {
-    let head = beginning(&mut stream)?;
-    let format = recognise(name, &head)?;
+fn decode_layers(
+    name: &[u8],
+    mut stream: Stream,
+    window: u32,
+    layers: usize,
+) -> io::Result<Stream> {
+    let head = read_head(&mut stream)?;
+    let format = detect_format(name, &head)?;
     let stream: Stream = Box::new(Cursor::new(head).chain(stream));
     if layers == 0 && format != FileFormat::Plain {
         return Err(io::Error::other("too many nested compression layers"));
     }
     let decoded: Stream = match format {
         FileFormat::Plain => return Ok(stream),
-        FileFormat::Utf16 => return Utf16::new(stream).map(|text| Box::new(text) as Stream),
+        FileFormat::Utf16 => return Utf16Reader::new(stream).map(|text| Box::new(text) as Stream),
         FileFormat::Gzip => Box::new(GzipMembers::new(BufReader::new(stream))),
         FileFormat::Zstd => {
             let mut decoder = zstd::stream::read::Decoder::new(stream)?;
@@ -50,8 +55,8 @@ fn layer(name: &[u8], mut stream: Stream, window: u32, layers: usize) -> io::Res
         FileFormat::HadoopSnappy => Box::new(HadoopSnappyReader::new(stream)),
         FileFormat::Tar => {
             let files = Tar::new(stream);
-            return Ok(Box::new(Files::new(files, move |file| {
-                layer(b"", file, window, layers - 1)
+            return Ok(Box::new(ConcatenatedMembers::new(files, move |file| {
+                decode_layers(b"", file, window, layers - 1)
             })));
         }
         FileFormat::Zip => {
@@ -60,10 +65,10 @@ fn layer(name: &[u8], mut stream: Stream, window: u32, layers: usize) -> io::Res
             return Err(io::Error::new(io::ErrorKind::Unsupported, message));
         }
     };
-    layer(b"", decoded, window, layers - 1)
+    decode_layers(b"", decoded, window, layers - 1)
 }
 
-pub(super) fn beginning(stream: &mut Stream) -> io::Result<Vec<u8>> {
+pub(super) fn read_head(stream: &mut Stream) -> io::Result<Vec<u8>> {
     let mut head = Vec::with_capacity(HEAD_BYTES);
     stream.take(HEAD_BYTES as u64).read_to_end(&mut head)?;
     Ok(head)
@@ -81,7 +86,7 @@ impl<R: BufRead> GzipMembers<R> {
     }
 
     /// Advances to the next member, if there is one.
-    fn next(&mut self) -> io::Result<()> {
+    fn next_member(&mut self) -> io::Result<()> {
         let Some(decoder) = self.decoder.take() else { return Ok(()) };
         let mut rest = decoder.into_inner();
         loop {
@@ -106,7 +111,7 @@ impl<R: BufRead> Read for GzipMembers<R> {
             if read > 0 || buf.is_empty() {
                 return Ok(read);
             }
-            self.next()?;
+            self.next_member()?;
         }
         Ok(0)
     }
@@ -129,11 +134,11 @@ impl Read for Lz4Frames {
 /// A decoder for Hadoop's snappy format. Each block is its uncompressed length followed by
 /// length-prefixed compressed chunks.
 struct HadoopSnappyReader {
-    from: Stream,
+    inner: Stream,
     /// The uncompressed bytes remaining in the current block.
-    rest: usize,
+    block_remaining: usize,
     text: Vec<u8>,
-    taken: usize,
+    consumed: usize,
 }
 
 /// The size limit for a block. Hadoop's default block size is 256 KiB.
@@ -141,17 +146,17 @@ const BLOCK_BYTES_MAX: usize = 64 << 20;
 
 impl HadoopSnappyReader {
     fn new(inner: Stream) -> Self {
-        Self { from: inner, rest: 0, text: Vec::new(), taken: 0 }
+        Self { inner, block_remaining: 0, text: Vec::new(), consumed: 0 }
     }
 
     /// Reads a big-endian length, or returns `None` at EOF.
-    fn length(&mut self) -> io::Result<Option<usize>> {
+    fn read_length(&mut self) -> io::Result<Option<usize>> {
         let mut length = [0; 4];
-        let read = (&mut self.from).take(4).read(&mut length)?;
+        let read = (&mut self.inner).take(4).read(&mut length)?;
         if read == 0 {
             return Ok(None);
         }
-        self.from.read_exact(length.get_mut(read..).unwrap_or_default())?;
+        self.inner.read_exact(length.get_mut(read..).unwrap_or_default())?;
         let length = u32::from_be_bytes(length) as usize;
         if length > BLOCK_BYTES_MAX {
             return Err(io::Error::other(
@@ -163,69 +168,70 @@ impl HadoopSnappyReader {
 
     /// Decompresses the next chunk. Returns false at EOF.
     fn fill(&mut self) -> io::Result<bool> {
-        while self.rest == 0 {
-            match self.length()? {
-                Some(length) => self.rest = length,
+        while self.block_remaining == 0 {
+            match self.read_length()? {
+                Some(length) => self.block_remaining = length,
                 None => return Ok(false),
             }
         }
-        let length = self.length()?.ok_or(io::ErrorKind::UnexpectedEof)?;
+        let length = self.read_length()?.ok_or(io::ErrorKind::UnexpectedEof)?;
         let mut compressed = Vec::new();
-        if (&mut self.from).take(length as u64).read_to_end(&mut compressed)? < length {
+        if (&mut self.inner).take(length as u64).read_to_end(&mut compressed)? < length {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        if snap::raw::decompress_len(&compressed).map_err(io::Error::other)? > self.rest {
+        if snap::raw::decompress_len(&compressed).map_err(io::Error::other)? > self.block_remaining
+        {
             return Err(io::Error::other("snappy chunk exceeds its block length"));
         }
         self.text =
             snap::raw::Decoder::new().decompress_vec(&compressed).map_err(io::Error::other)?;
-        self.rest -= self.text.len();
-        self.taken = 0;
+        self.block_remaining -= self.text.len();
+        self.consumed = 0;
         Ok(true)
     }
 }
 
 impl Read for HadoopSnappyReader {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
-        while self.taken == self.text.len() {
+        while self.consumed == self.text.len() {
             if !self.fill()? {
                 return Ok(0);
             }
         }
-        let read = self.text.get(self.taken..).unwrap_or_default().read(buf)?;
-        self.taken += read;
+        let read = self.text.get(self.consumed..).unwrap_or_default().read(buf)?;
+        self.consumed += read;
         Ok(read)
     }
 }
 
 /// A UTF-16 to UTF-8 transcoder. Unpaired surrogates become U+FFFD.
-struct Utf16 {
-    from: Stream,
+struct Utf16Reader {
+    inner: Stream,
     order: ByteOrder,
     /// Input bytes that are not yet decoded.
-    rest: Vec<u8>,
+    pending: Vec<u8>,
     /// Decoded text, of which the first `taken` bytes are consumed.
     text: String,
-    taken: usize,
+    consumed: usize,
 }
 
-impl Utf16 {
+impl Utf16Reader {
     fn new(mut inner: Stream) -> io::Result<Self> {
-        let head = beginning(&mut inner)?;
-        let order = utf16(&head).unwrap_or(ByteOrder::LowFirst);
-        Ok(Self { from: inner, order, rest: head, text: String::new(), taken: 0 })
+        let head = read_head(&mut inner)?;
+        let order = detect_utf16(&head).unwrap_or(ByteOrder::LittleEndian);
+        Ok(Self { inner, order, pending: head, text: String::new(), consumed: 0 })
     }
 
     /// Reads and decodes more input. Returns false at the end of the text.
     fn fill(&mut self) -> io::Result<bool> {
         const BYTES: u64 = 64 << 10;
-        let before = self.rest.len();
-        (&mut self.from).take(BYTES).read_to_end(&mut self.rest)?;
-        let is_end = self.rest.len() == before;
-        let (pairs, odd) = self.rest.as_chunks::<2>();
+        let before = self.pending.len();
+        (&mut self.inner).take(BYTES).read_to_end(&mut self.pending)?;
+        let is_end = self.pending.len() == before;
+        let (pairs, odd) = self.pending.as_chunks::<2>();
         let unit = |pair: &[u8; 2]| match self.order {
-            ByteOrder::LowFirst => u16::from_le_bytes(*pair),
-            ByteOrder::HighFirst => u16::from_be_bytes(*pair),
+            ByteOrder::LittleEndian => u16::from_le_bytes(*pair),
+            ByteOrder::BigEndian => u16::from_be_bytes(*pair),
         };
         // Hold back a trailing high surrogate until its low surrogate arrives.
         let is_high_surrogate = |pair: &[u8; 2]| (0xd800..0xdc00).contains(&unit(pair));
@@ -237,25 +243,25 @@ impl Utf16 {
         if is_end && !odd.is_empty() {
             self.text.push(char::REPLACEMENT_CHARACTER);
         }
-        self.taken = 0;
-        self.rest.drain(..if is_end { self.rest.len() } else { 2 * whole });
+        self.consumed = 0;
+        self.pending.drain(..if is_end { self.pending.len() } else { 2 * whole });
         Ok(!is_end || !self.text.is_empty())
     }
 }
 
-impl Read for Utf16 {
+impl Read for Utf16Reader {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
-        while self.taken == self.text.len() {
+        while self.consumed == self.text.len() {
             if !self.fill()? {
                 return Ok(0);
             }
         }
-        let ready = self.text.as_bytes().get(self.taken..).unwrap_or_default();
+        let ready = self.text.as_bytes().get(self.consumed..).unwrap_or_default();
         let count = ready.len().min(buf.len());
         if let (Some(to), Some(from)) = (buf.get_mut(..count), ready.get(..count)) {
             to.copy_from_slice(from);
         }
-        self.taken += count;
+        self.consumed += count;
         Ok(count)
     }
 }
@@ -274,7 +280,7 @@ mod tests {
 
     fn text(bytes: Vec<u8>) -> io::Result<Vec<u8>> {
         let mut text = Vec::new();
-        unpack(b"", Box::new(Cursor::new(bytes)), 23)?.read_to_end(&mut text)?;
+        decode(b"", Box::new(Cursor::new(bytes)), 23)?.read_to_end(&mut text)?;
         Ok(text)
     }
 
@@ -335,7 +341,7 @@ mod tests {
         let read = |file: &[u8]| -> io::Result<String> {
             let mut text = String::new();
             let file: Stream = Box::new(Cursor::new(file.to_vec()));
-            unpack(b"x.snappy", file, 23)?.read_to_string(&mut text)?;
+            decode(b"x.snappy", file, 23)?.read_to_string(&mut text)?;
             Ok(text)
         };
         assert_eq!(read(&file).expect("text"), "one\ntwo\nthree\n");

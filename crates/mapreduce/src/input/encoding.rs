@@ -5,33 +5,33 @@ use std::io::{self, Read};
 use super::Stream;
 
 /// The Windows-1252 characters for bytes 0x80 to 0x9f. Unassigned bytes map to control characters.
-const WINDOWS: [char; 32] = [
+const WINDOWS_1252: [char; 32] = [
     '€', '\u{81}', '‚', 'ƒ', '„', '…', '†', '‡', 'ˆ', '‰', 'Š', '‹', 'Œ', '\u{8d}', 'Ž', '\u{8f}',
     '\u{90}', '‘', '’', '“', '”', '•', '–', '—', '˜', '™', 'š', '›', 'œ', '\u{9d}', 'ž', 'Ÿ',
 ];
 
 /// A Windows-1252 to UTF-8 transcoder. Valid UTF-8 passes through, so a job can mix both encodings.
-pub(super) struct Latin1 {
-    from: Stream,
+pub(super) struct Latin1Reader {
+    inner: Stream,
     /// Undecoded bytes that may be the start of a UTF-8 sequence.
-    rest: Vec<u8>,
+    pending: Vec<u8>,
     text: String,
-    taken: usize,
+    consumed: usize,
 }
 
-impl Latin1 {
+impl Latin1Reader {
     pub(super) fn new(inner: Stream) -> Self {
-        Self { from: inner, rest: Vec::new(), text: String::new(), taken: 0 }
+        Self { inner, pending: Vec::new(), text: String::new(), consumed: 0 }
     }
 
     /// Reads and decodes more input. Returns false at the end of the text.
     fn fill(&mut self) -> io::Result<bool> {
         const BYTES: u64 = 64 << 10;
-        let is_end = (&mut self.from).take(BYTES).read_to_end(&mut self.rest)? == 0;
+        let is_end = (&mut self.inner).take(BYTES).read_to_end(&mut self.pending)? == 0;
         self.text.clear();
-        self.taken = 0;
+        self.consumed = 0;
         let mut pending_bytes = 0;
-        let mut chunks = self.rest.utf8_chunks().peekable();
+        let mut chunks = self.pending.utf8_chunks().peekable();
         while let Some(chunk) = chunks.next() {
             self.text.push_str(chunk.valid());
             if !is_end && chunks.peek().is_none() {
@@ -41,35 +41,35 @@ impl Latin1 {
             }
             let character = |byte: &u8| match byte.checked_sub(0x80) {
                 Some(index) => {
-                    WINDOWS.get(usize::from(index)).copied().unwrap_or(char::from(*byte))
+                    WINDOWS_1252.get(usize::from(index)).copied().unwrap_or(char::from(*byte))
                 }
                 None => char::from(*byte),
             };
             self.text.extend(chunk.invalid().iter().map(character));
         }
-        self.rest.drain(..self.rest.len() - pending_bytes);
+        self.pending.drain(..self.pending.len() - pending_bytes);
         Ok(!is_end || !self.text.is_empty())
     }
 }
 
-impl Read for Latin1 {
+impl Read for Latin1Reader {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
-        while self.taken == self.text.len() {
+        while self.consumed == self.text.len() {
             if !self.fill()? {
                 return Ok(0);
             }
         }
-        let read = self.text.as_bytes().get(self.taken..).unwrap_or_default().read(buf)?;
-        self.taken += read;
+        let read = self.text.as_bytes().get(self.consumed..).unwrap_or_default().read(buf)?;
+        self.consumed += read;
         Ok(read)
     }
 }
 
 /// The number of leading bytes that are inspected to detect the line ending.
-pub(super) const RETURNS_BYTES: u64 = 64 << 10;
+pub(super) const LINE_ENDING_SAMPLE_BYTES: u64 = 64 << 10;
 
 /// Returns whether the start of a text uses bare CR line endings.
-pub(super) fn has_only_returns(head: &[u8]) -> bool {
+pub(super) fn has_cr_line_endings(head: &[u8]) -> bool {
     memchr::memchr(b'\r', head).is_some() && memchr::memchr2(b'\n', 0, head).is_none()
 }
 
@@ -100,7 +100,9 @@ mod tests {
             bytes.extend_from_slice("Köln €".as_bytes());
             bytes.push(0xe4);
             let mut text = String::new();
-            Latin1::new(Box::new(Cursor::new(bytes))).read_to_string(&mut text).expect("text");
+            Latin1Reader::new(Box::new(Cursor::new(bytes)))
+                .read_to_string(&mut text)
+                .expect("text");
             assert_eq!(text, format!("{before}Köln € 5 \u{81}Köln €ä"));
         }
     }

@@ -11,8 +11,8 @@ pub(crate) const HEAD_BYTES: usize = 512;
 /// The byte order of UTF-16 text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ByteOrder {
-    LowFirst,
-    HighFirst,
+    LittleEndian,
+    BigEndian,
 }
 
 /// A detected file format.
@@ -49,7 +49,7 @@ impl FileFormat {
 }
 
 /// The supported formats: offset, magic number and format.
-const READ: [(usize, &[u8], FileFormat); 9] = [
+const SUPPORTED: [(usize, &[u8], FileFormat); 9] = [
     (0, b"\x1f\x8b", FileFormat::Gzip),
     (0, b"\x28\xb5\x2f\xfd", FileFormat::Zstd),
     (0, b"BZh", FileFormat::Bzip2),
@@ -62,7 +62,7 @@ const READ: [(usize, &[u8], FileFormat); 9] = [
 ];
 
 /// The unsupported formats: magic number, description, and a command that converts them to text.
-const REFUSED: [(&[u8], &str, &str); 7] = [
+const UNSUPPORTED: [(&[u8], &str, &str); 7] = [
     (b"\x1f\x9d", "a compress (.Z) file", "uncompress"),
     (b"7z\xbc\xaf\x27\x1c", "a 7z archive", "7z x"),
     (b"Rar!\x1a\x07", "a rar archive", "unrar x"),
@@ -76,8 +76,8 @@ const REFUSED: [(&[u8], &str, &str); 7] = [
 ///
 /// # Errors
 /// Fails if the format is unsupported. The error names the format and suggests a conversion.
-pub(crate) fn recognise(name: &[u8], head: &[u8]) -> io::Result<FileFormat> {
-    for (magic, description, command) in REFUSED {
+pub(crate) fn detect_format(name: &[u8], head: &[u8]) -> io::Result<FileFormat> {
+    for (magic, description, command) in UNSUPPORTED {
         if head.starts_with(magic) && confirms_magic(magic, head) {
             let message = format!(
                 "unsupported format: {description}\nhint: convert it first with `{command}`"
@@ -85,11 +85,11 @@ pub(crate) fn recognise(name: &[u8], head: &[u8]) -> io::Result<FileFormat> {
             return Err(io::Error::new(io::ErrorKind::Unsupported, message));
         }
     }
-    for (offset, magic, format) in READ {
+    for (offset, magic, format) in SUPPORTED {
         if head.get(offset..).is_some_and(|rest| rest.starts_with(magic))
             && confirms_magic(magic, head)
         {
-            return if format == FileFormat::Zip { zip(head) } else { Ok(format) };
+            return if format == FileFormat::Zip { check_zip(head) } else { Ok(format) };
         }
     }
     // A Zstandard skippable frame, which pzstd writes before the data.
@@ -99,23 +99,23 @@ pub(crate) fn recognise(name: &[u8], head: &[u8]) -> io::Result<FileFormat> {
     if name.ends_with(b".snappy") && !head.is_empty() {
         return Ok(FileFormat::HadoopSnappy);
     }
-    Ok(if utf16(head).is_some() { FileFormat::Utf16 } else { FileFormat::Plain })
+    Ok(if detect_utf16(head).is_some() { FileFormat::Utf16 } else { FileFormat::Plain })
 }
 
 /// Accepts a zip archive unless its first member identifies it as an office document.
-fn zip(head: &[u8]) -> io::Result<FileFormat> {
+fn check_zip(head: &[u8]) -> io::Result<FileFormat> {
     const FIRST: [&[u8]; 6] =
         [b"[Content_Types].xml", b"_rels/", b"docProps/", b"xl/", b"mimetype", b"META-INF/"];
     let name = head.get(30..).unwrap_or_default();
     if FIRST.iter().any(|first| name.starts_with(first)) {
-        Err(document())
+        Err(office_document_error())
     } else {
         Ok(FileFormat::Zip)
     }
 }
 
 /// Returns the error for a spreadsheet or other office document.
-pub(super) fn document() -> io::Error {
+pub(super) fn office_document_error() -> io::Error {
     let message =
         "unsupported format: an office document, such as .xlsx\nhint: save its sheet as CSV";
     io::Error::new(io::ErrorKind::Unsupported, message)
@@ -135,10 +135,10 @@ fn confirms_magic(magic: &[u8], head: &[u8]) -> bool {
 
 /// Detects UTF-16 and its byte order, from a byte-order mark or from the zero bytes of ASCII
 /// characters.
-pub(crate) fn utf16(head: &[u8]) -> Option<ByteOrder> {
+pub(crate) fn detect_utf16(head: &[u8]) -> Option<ByteOrder> {
     match head {
-        [0xff, 0xfe, ..] => return Some(ByteOrder::LowFirst),
-        [0xfe, 0xff, ..] => return Some(ByteOrder::HighFirst),
+        [0xff, 0xfe, ..] => return Some(ByteOrder::LittleEndian),
+        [0xfe, 0xff, ..] => return Some(ByteOrder::BigEndian),
         _ => {}
     }
     let (pairs, _) = head.as_chunks::<2>();
@@ -147,8 +147,8 @@ pub(crate) fn utf16(head: &[u8]) -> Option<ByteOrder> {
     // With a short sample or fewer zeros, the pattern could be a coincidence.
     let is_majority = |count: usize| pairs.len() >= 16 && count > pairs.len() / 4 * 3;
     match (first, second) {
-        (0, count) if is_majority(count) => Some(ByteOrder::LowFirst),
-        (count, 0) if is_majority(count) => Some(ByteOrder::HighFirst),
+        (0, count) if is_majority(count) => Some(ByteOrder::LittleEndian),
+        (count, 0) if is_majority(count) => Some(ByteOrder::BigEndian),
         _ => None,
     }
 }
@@ -159,7 +159,7 @@ mod tests {
 
     #[test]
     fn detects_format_from_magic() {
-        let detect_ok = |head: &[u8]| recognise(b"f", head).ok();
+        let detect_ok = |head: &[u8]| detect_format(b"f", head).ok();
         assert_eq!(detect_ok(b"\x1f\x8b\x08\0"), Some(FileFormat::Gzip));
         assert_eq!(detect_ok(b"\x28\xb5\x2f\xfd\0"), Some(FileFormat::Zstd));
         assert_eq!(detect_ok(b"BZh91AY&SY"), Some(FileFormat::Bzip2));
@@ -189,7 +189,7 @@ mod tests {
         ] {
             assert_eq!(detect_ok(head), Some(format));
         }
-        assert_eq!(recognise(b"x.snappy", b"\0\0\x01").ok(), Some(FileFormat::HadoopSnappy));
+        assert_eq!(detect_format(b"x.snappy", b"\0\0\x01").ok(), Some(FileFormat::HadoopSnappy));
     }
 
     #[test]
@@ -200,7 +200,7 @@ mod tests {
             (b"7z\xbc\xaf\x27\x1c", "7z x"),
             (&sheet, "save its sheet as CSV"),
         ] {
-            let message = recognise(b"f", head).expect_err(expected).to_string();
+            let message = detect_format(b"f", head).expect_err(expected).to_string();
             assert!(message.contains(expected), "{message}");
         }
     }

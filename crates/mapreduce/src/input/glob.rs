@@ -41,8 +41,8 @@ fn descend(prefix: Vec<u8>, parts: &[&[u8]], paths: &mut Vec<Vec<u8>>) -> io::Re
     if *part == b"**" {
         // Match zero directories, then recurse into each subdirectory with the same pattern.
         descend(prefix.clone(), rest, paths)?;
-        for name in names(&prefix)?.into_iter().filter(|name| !name.starts_with(b".")) {
-            let child = joined(&prefix, &name);
+        for name in list_names(&prefix)?.into_iter().filter(|name| !name.starts_with(b".")) {
+            let child = join_path(&prefix, &name);
             if fs::symlink_metadata(path_of(&child)).is_ok_and(|metadata| metadata.is_dir()) {
                 descend(child, parts, paths)?;
             }
@@ -50,16 +50,17 @@ fn descend(prefix: Vec<u8>, parts: &[&[u8]], paths: &mut Vec<Vec<u8>>) -> io::Re
         return Ok(());
     }
     if !is_pattern(part) {
-        let child = if part.is_empty() && rest.is_empty() { prefix } else { joined(&prefix, part) };
+        let child =
+            if part.is_empty() && rest.is_empty() { prefix } else { join_path(&prefix, part) };
         return descend(child, rest, paths);
     }
-    for name in names(&prefix)?.into_iter().filter(|name| matches(part, name)) {
-        descend(joined(&prefix, &name), rest, paths)?;
+    for name in list_names(&prefix)?.into_iter().filter(|name| matches(part, name)) {
+        descend(join_path(&prefix, &name), rest, paths)?;
     }
     Ok(())
 }
 
-fn joined(prefix: &[u8], name: &[u8]) -> Vec<u8> {
+fn join_path(prefix: &[u8], name: &[u8]) -> Vec<u8> {
     let mut path = prefix.to_vec();
     if !path.is_empty() && !path.ends_with(b"/") {
         path.push(b'/');
@@ -68,7 +69,7 @@ fn joined(prefix: &[u8], name: &[u8]) -> Vec<u8> {
     path
 }
 
-fn names(dir: &[u8]) -> io::Result<Vec<Vec<u8>>> {
+fn list_names(dir: &[u8]) -> io::Result<Vec<Vec<u8>>> {
     let dir = if dir.is_empty() { b"." } else { dir };
     let entries = match fs::read_dir(path_of(dir)) {
         Ok(entries) => entries,
@@ -117,7 +118,7 @@ fn matches(pattern: &[u8], name: &[u8]) -> bool {
             pattern_pos += 1;
             continue;
         }
-        if let Some(length) = next.and_then(|byte| one(rest, byte)) {
+        if let Some(length) = next.and_then(|byte| match_element(rest, byte)) {
             pattern_pos += length;
             name_pos += 1;
             continue;
@@ -136,10 +137,10 @@ fn matches(pattern: &[u8], name: &[u8]) -> bool {
 }
 
 /// Returns the length of the pattern's first element if it matches `byte`. Does not handle stars.
-fn one(pattern: &[u8], byte: u8) -> Option<usize> {
+fn match_element(pattern: &[u8], byte: u8) -> Option<usize> {
     match pattern.first()? {
         b'?' => Some(1),
-        b'[' => match set(pattern) {
+        b'[' => match parse_set(pattern) {
             Some((inner, length)) => in_set(inner, byte).then_some(length),
             // An unclosed bracket is a literal.
             None => (byte == b'[').then_some(1),
@@ -150,7 +151,7 @@ fn one(pattern: &[u8], byte: u8) -> Option<usize> {
 
 /// Parses a bracket expression into its content and its length including the brackets. The content
 /// may start with `]`.
-fn set(pattern: &[u8]) -> Option<(&[u8], usize)> {
+fn parse_set(pattern: &[u8]) -> Option<(&[u8], usize)> {
     let skip = if pattern.get(1) == Some(&b'!') { 3 } else { 2 };
     let end = skip + pattern.get(skip..)?.iter().position(|byte| *byte == b']')?;
     Some((pattern.get(1..end)?, end + 1))

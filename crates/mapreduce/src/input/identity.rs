@@ -43,7 +43,7 @@ pub(crate) struct InputIdentity {
 
 impl InputIdentity {
     /// Uses the current directory as the base directory, and takes no samples.
-    pub(crate) fn here() -> Self {
+    pub(crate) fn in_current_dir() -> Self {
         let dir = logical_current_dir().map(PathBuf::into_os_string).unwrap_or_default();
         Self { base_dir: dir.into_vec(), samples: BTreeMap::new() }
     }
@@ -53,14 +53,14 @@ impl InputIdentity {
     ///
     /// # Errors
     /// Fails if a file can no longer be read.
-    pub(crate) fn sampled(&self, maps: &[MapTask]) -> io::Result<Self> {
+    pub(crate) fn with_samples(&self, maps: &[MapTask]) -> io::Result<Self> {
         let mut samples = BTreeMap::new();
         for part in maps.iter().flat_map(|map| &map.parts) {
             let is_object = is_url(&part.name) && !part.name.starts_with(b"file:");
             if part.keys.is_some() || is_object || samples.contains_key(&part.file) {
                 continue;
             }
-            let (source, bytes) = InputSource::open(&self.find(&part.name))?;
+            let (source, bytes) = InputSource::open(&self.resolve(&part.name))?;
             if source.is_file() {
                 samples.insert(part.file, (crc32c::crc32c(&part.name), sample(&source, bytes)?));
             }
@@ -69,7 +69,7 @@ impl InputIdentity {
     }
 
     /// Resolves `name` against the base directory.
-    fn find(&self, name: &[u8]) -> Vec<u8> {
+    fn resolve(&self, name: &[u8]) -> Vec<u8> {
         if self.base_dir.is_empty() || is_url(name) || name.starts_with(b"/") {
             return name.to_vec();
         }
@@ -114,20 +114,20 @@ fn sample(source: &InputSource, bytes: u64) -> io::Result<u32> {
 /// One process's access to a job's input files, with change detection.
 #[derive(Debug, Default)]
 pub struct InputFiles {
-    originals: InputIdentity,
+    identity: InputIdentity,
     /// The version of each file that was opened, by name.
-    seen: Mutex<BTreeMap<Vec<u8>, Version>>,
+    versions: Mutex<BTreeMap<Vec<u8>, Version>>,
 }
 
 impl InputFiles {
     /// Samples the input files of a job that runs in this process.
-    pub(crate) fn sampled(maps: &[MapTask]) -> Self {
+    pub(crate) fn from_maps(maps: &[MapTask]) -> Self {
         // Ignore errors: a missing file will fail the task that reads it.
-        Self::of(InputIdentity::default().sampled(maps).unwrap_or_default())
+        Self::new(InputIdentity::default().with_samples(maps).unwrap_or_default())
     }
 
-    pub(crate) fn of(identity: InputIdentity) -> Self {
-        Self { originals: identity, seen: Mutex::default() }
+    pub(crate) fn new(identity: InputIdentity) -> Self {
+        Self { identity, versions: Mutex::default() }
     }
 
     /// Opens a part's file and returns it with its length. If the file has only grown, returns the
@@ -136,7 +136,7 @@ impl InputFiles {
     /// # Errors
     /// Fails if the file is missing, or was modified or replaced.
     pub(super) fn open(&self, part: &Part) -> io::Result<(InputSource, u64)> {
-        let name = self.originals.find(&part.name);
+        let name = self.identity.resolve(&part.name);
         let (source, bytes) = InputSource::open(&name).map_err(|error| {
             let is_same_name = name == part.name;
             let message = || format!("{}: {error}", String::from_utf8_lossy(&name));
@@ -144,7 +144,7 @@ impl InputFiles {
         })?;
         let version = source.version()?;
         let previous = {
-            let seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+            let seen = self.versions.lock().unwrap_or_else(PoisonError::into_inner);
             seen.get(&part.name).cloned()
         };
         // A log may grow during the job. It is read up to its planned length.
@@ -158,7 +158,7 @@ impl InputFiles {
             }
             _ => {}
         }
-        let expected = self.originals.samples.get(&part.file);
+        let expected = self.identity.samples.get(&part.file);
         let expected = expected.filter(|(name, _)| *name == crc32c::crc32c(&part.name));
         // If the file cannot be verified, return its actual length. The reader rejects a mismatch.
         let is_verified = match expected.filter(|_| bytes >= part.file_bytes) {
@@ -174,7 +174,7 @@ impl InputFiles {
             }
             None => false,
         };
-        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen = self.versions.lock().unwrap_or_else(PoisonError::into_inner);
         seen.insert(part.name.clone(), version);
         Ok((source, if is_verified { part.file_bytes } else { bytes }))
     }
@@ -200,9 +200,10 @@ mod tests {
             let text: Vec<u8> = (0..bytes).map(|index| b'a' + (index % 23) as u8).collect();
             fs::write(&path, &text).expect("written");
             let task = task(&path);
-            let identity =
-                InputIdentity::here().sampled(std::slice::from_ref(&task)).expect("read");
-            let open = || InputFiles::of(identity.clone()).open(&task.parts[0]).map(drop);
+            let identity = InputIdentity::in_current_dir()
+                .with_samples(std::slice::from_ref(&task))
+                .expect("read");
+            let open = || InputFiles::new(identity.clone()).open(&task.parts[0]).map(drop);
             open().expect("the file itself");
             fs::remove_file(&path).expect("removed");
             fs::write(&path, &text).expect("written");
@@ -227,7 +228,7 @@ mod tests {
             ("file:///a", "file:///a"),
             ("s3://b/a", "s3://b/a"),
         ] {
-            assert_eq!(identity.find(name.as_bytes()), resolved.as_bytes());
+            assert_eq!(identity.resolve(name.as_bytes()), resolved.as_bytes());
         }
     }
 
@@ -237,10 +238,11 @@ mod tests {
         let path = dir.path().join("log");
         fs::write(&path, "one\ntwo\n").expect("written");
         let task = task(&path);
-        let identity = InputIdentity::default().sampled(std::slice::from_ref(&task)).expect("read");
-        let files = InputFiles::of(identity);
+        let identity =
+            InputIdentity::default().with_samples(std::slice::from_ref(&task)).expect("read");
+        let files = InputFiles::new(identity);
         let lines = || -> Result<Vec<u8>, String> {
-            let mut reader = BatchReader::open_of(&files, &task.parts[0], 0, 1000)
+            let mut reader = BatchReader::open_in(&files, &task.parts[0], 0, 1000)
                 .map_err(|error| format!("{error:?}"))?;
             let batch = reader.next_batch().map_err(|error| error.to_string())?;
             Ok(batch.expect("lines").bytes.to_vec())

@@ -5,11 +5,11 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileExt;
 
-use super::encoding::{RETURNS_BYTES, has_only_returns};
-use super::format::{HEAD_BYTES, recognise};
+use super::encoding::{LINE_ENDING_SAMPLE_BYTES, has_cr_line_endings};
+use super::format::{HEAD_BYTES, detect_format};
 use super::{glob, path_of};
 use crate::input_plan::{Codec, InputError, InputFile};
-use crate::storage::objects::{Place, is_url};
+use crate::storage::objects::{ObjectUrl, is_url};
 use crate::storage::store::{self, is_store};
 
 fn display_name(name: &[u8]) -> String {
@@ -46,14 +46,14 @@ fn add_input(input: &[u8], files: &mut Vec<InputFile>) -> Result<(), InputError>
     }
     let is_literal = fs::symlink_metadata(path_of(input)).is_ok();
     if is_literal || !glob::is_pattern(input) {
-        return add(input, files);
+        return add_path(input, files);
     }
     let unreadable = |source| InputError::Unreadable { name: display_name(input), source };
     let names = glob::expand(input).map_err(unreadable)?;
     if names.is_empty() {
         return Err(InputError::NoMatch(display_name(input)));
     }
-    names.iter().try_for_each(|name| add(name, files))
+    names.iter().try_for_each(|name| add_path(name, files))
 }
 
 /// Adds a single object, the objects under a prefix, or the objects that match a pattern.
@@ -64,7 +64,7 @@ fn add_objects(url: &[u8], files: &mut Vec<InputFile>) -> Result<(), InputError>
         }
         objects => objects,
     };
-    files.extend(objects?.into_iter().map(|(name, bytes)| InputFile::named(name, bytes)));
+    files.extend(objects?.into_iter().map(|(name, bytes)| InputFile::from_name(name, bytes)));
     Ok(())
 }
 
@@ -89,7 +89,7 @@ fn find_objects(url: &[u8]) -> Result<Vec<(Vec<u8>, u64)>, InputError> {
     let is_pattern = glob::is_pattern(url);
     if !url.ends_with(b"/") {
         // As with files, an exact match wins even if the name looks like a pattern.
-        match Place::exactly(url).and_then(|location| location.length()) {
+        match ObjectUrl::parse_verbatim(url).and_then(|location| location.length()) {
             Ok(Some(bytes)) => return Ok(vec![(url.to_vec(), bytes)]),
             Err(error) if !is_pattern => return Err(failed(error)),
             _ => {}
@@ -97,7 +97,7 @@ fn find_objects(url: &[u8]) -> Result<Vec<(Vec<u8>, u64)>, InputError> {
     }
     let list = |dir: &[u8]| {
         let dir = dir.strip_suffix(b"/").unwrap_or(dir);
-        Place::exactly(dir).and_then(|location| location.list()).map_err(failed)
+        ObjectUrl::parse_verbatim(dir).and_then(|location| location.list()).map_err(failed)
     };
     if !is_pattern {
         let mut prefix = url.strip_suffix(b"/").unwrap_or(url).to_vec();
@@ -132,7 +132,7 @@ fn find_objects(url: &[u8]) -> Result<Vec<(Vec<u8>, u64)>, InputError> {
 }
 
 /// Adds a file, or all files under a directory.
-fn add(name: &[u8], files: &mut Vec<InputFile>) -> Result<(), InputError> {
+fn add_path(name: &[u8], files: &mut Vec<InputFile>) -> Result<(), InputError> {
     let unreadable = |source: io::Error| match source.kind() {
         io::ErrorKind::NotFound => InputError::Absent(display_name(name)),
         _ => InputError::Unreadable { name: display_name(name), source },
@@ -151,8 +151,8 @@ fn add(name: &[u8], files: &mut Vec<InputFile>) -> Result<(), InputError> {
     }
     // Read the header now, so that an unreadable or unsupported file fails the job before it
     // starts.
-    let head = head(name, HEAD_BYTES).map_err(unreadable)?;
-    let codec = recognise(name, &head).map_err(unreadable)?.codec();
+    let head = read_head(name, HEAD_BYTES).map_err(unreadable)?;
+    let codec = detect_format(name, &head).map_err(unreadable)?.codec();
     files.push(InputFile { codec, ..InputFile::plain(name.to_vec(), metadata.len()) });
     Ok(())
 }
@@ -162,14 +162,14 @@ fn add(name: &[u8], files: &mut Vec<InputFile>) -> Result<(), InputError> {
 ///
 /// # Errors
 /// Fails if a file can no longer be read.
-pub fn read_old_text(files: &mut [InputFile], is_latin1: bool) -> io::Result<()> {
+pub fn enable_legacy_text(files: &mut [InputFile], is_latin1: bool) -> io::Result<()> {
     for file in files.iter_mut().filter(|file| file.keys.is_none()) {
         if is_latin1 {
             file.codec = Codec::Latin1;
         } else if file.codec == Codec::Plain
             && !is_url(&file.name)
-            && has_only_returns(&head(&file.name, HEAD_BYTES)?)
-            && has_only_returns(&head(&file.name, RETURNS_BYTES as usize)?)
+            && has_cr_line_endings(&read_head(&file.name, HEAD_BYTES)?)
+            && has_cr_line_endings(&read_head(&file.name, LINE_ENDING_SAMPLE_BYTES as usize)?)
         {
             file.codec = Codec::Returns;
         }
@@ -177,7 +177,7 @@ pub fn read_old_text(files: &mut [InputFile], is_latin1: bool) -> io::Result<()>
     Ok(())
 }
 
-fn head(name: &[u8], bytes: usize) -> io::Result<Vec<u8>> {
+fn read_head(name: &[u8], bytes: usize) -> io::Result<Vec<u8>> {
     let mut head = vec![0; bytes];
     let read = fs::File::open(path_of(name))?.read_at(&mut head, 0)?;
     head.truncate(read);
@@ -191,7 +191,7 @@ pub fn first_without_utf8(files: &[InputFile]) -> Option<&InputFile> {
     let is_file = |file: &&InputFile| file.codec == Codec::Plain && !is_url(&file.name);
     let mut local = files.iter().filter(|file| file.keys.is_none()).filter(is_file).take(FILES);
     local.find(|file| {
-        let head = head(&file.name, INSPECTED_BYTES).unwrap_or_default();
+        let head = read_head(&file.name, INSPECTED_BYTES).unwrap_or_default();
         // A character that is truncated by the end of the sample is not an error.
         std::str::from_utf8(&head).is_err_and(|error| error.error_len().is_some())
     })
@@ -218,7 +218,7 @@ fn add_directory(dir: &[u8], files: &mut Vec<InputFile>) -> Result<(), InputErro
             // Skip special files, such as sockets, and dangling symlinks.
             Ok(metadata) if !metadata.is_file() => {}
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            _ => add(&path, files)?,
+            _ => add_path(&path, files)?,
         }
     }
     Ok(())

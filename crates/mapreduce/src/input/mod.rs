@@ -27,10 +27,13 @@ pub use crate::input_plan::{Codec, InputError, InputFile, MapTask, Part};
 pub use glob::expand;
 pub use identity::InputFiles;
 pub(crate) use identity::{InputIdentity, logical_current_dir};
-pub use listing::{first_without_utf8, list, read_old_text};
+pub use listing::{enable_legacy_text, first_without_utf8, list};
 pub use reader::BatchReader;
 pub(crate) use source::InputSource;
 pub use split::{SPLIT_BYTES, plan};
+
+#[doc(hidden)]
+pub use crate::compat::renamed::input::*;
 
 /// A byte stream. It is boxed so that decoders can be stacked and each is compiled once.
 type Stream = Box<dyn Read + Send>;

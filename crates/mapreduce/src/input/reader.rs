@@ -5,21 +5,21 @@ use std::mem;
 
 use memchr::{memchr, memrchr};
 
-use super::archive::{Files, Zip};
-use super::decompress::unpack;
-use super::encoding::{CrToLf, Latin1, RETURNS_BYTES, has_only_returns};
-use super::format::{FileFormat, HEAD_BYTES, recognise};
+use super::archive::{ConcatenatedMembers, Zip};
+use super::decompress::decode;
+use super::encoding::{CrToLf, LINE_ENDING_SAMPLE_BYTES, Latin1Reader, has_cr_line_endings};
+use super::format::{FileFormat, HEAD_BYTES, detect_format};
 use super::identity::InputFiles;
 use super::source::{InputSource, RangeReader};
 use crate::api::{Batch, Source};
-use crate::error::{RecordPlace, TaskError};
+use crate::error::{RecordLocation, TaskError};
 use crate::input_plan::{Codec, Part};
 use crate::storage::store::KeysReader;
 
 /// The read size, chosen to fit in a core's cache along with the working set of user code.
 const CHUNK_BYTES: usize = 256 * 1024;
 
-enum Stream {
+enum PartStream {
     /// A plain file, read only up to `end` because it may grow.
     Plain {
         file: InputSource,
@@ -29,15 +29,15 @@ enum Stream {
     Decoded(Box<dyn Read + Send>),
 }
 
-impl Stream {
+impl PartStream {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         loop {
             let read = match self {
-                Stream::Plain { file, position, end } => {
+                PartStream::Plain { file, position, end } => {
                     let read = file.read_before(*end, buf, *position);
                     read.inspect(|read| *position += *read as u64)
                 }
-                Stream::Decoded(reader) => reader.read(buf),
+                PartStream::Decoded(reader) => reader.read(buf),
             };
             match read {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -51,18 +51,18 @@ impl Stream {
 pub struct BatchReader<'a> {
     part: &'a Part,
     task: u32,
-    stream: Stream,
+    stream: PartStream,
     /// The input from `offset` on. The first `filled` bytes are valid.
     buffer: Vec<u8>,
     filled: usize,
     /// The length of the last batch, which the next call drops from the buffer.
-    given: usize,
+    last_batch_bytes: usize,
     offset: u64,
     /// The part's end offset, or `u64::MAX` for a decoded stream.
     end: u64,
     /// Whether the current line started before the part and must be skipped.
     skipping: bool,
-    at_end_of_file: bool,
+    at_eof: bool,
     finished: bool,
     record_bytes_max: usize,
 }
@@ -77,14 +77,14 @@ impl<'a> BatchReader<'a> {
         task: u32,
         record_bytes_max: usize,
     ) -> Result<BatchReader<'a>, TaskError> {
-        Self::open_of(&InputFiles::default(), part, task, record_bytes_max)
+        Self::open_in(&InputFiles::default(), part, task, record_bytes_max)
     }
 
     /// Like [`BatchReader::open`], but resolves and verifies the file through `files`.
     ///
     /// # Errors
     /// Same as [`BatchReader::open`].
-    pub(crate) fn open_of(
+    pub(crate) fn open_in(
         files: &InputFiles,
         part: &'a Part,
         task: u32,
@@ -97,17 +97,17 @@ impl<'a> BatchReader<'a> {
             stream,
             buffer: vec![0; CHUNK_BYTES.min(record_bytes_max + 1)],
             filled: 0,
-            given: 0,
+            last_batch_bytes: 0,
             offset: 0,
             end: u64::MAX,
             skipping: false,
-            at_end_of_file: false,
+            at_eof: false,
             finished: false,
             record_bytes_max,
         };
         if let Some(range) = &part.keys {
             let reader = KeysReader::open(&part.name, range.clone()).map_err(failed)?;
-            return Ok(unsplit_reader(Stream::Decoded(Box::new(reader))));
+            return Ok(unsplit_reader(PartStream::Decoded(Box::new(reader))));
         }
         let (file, bytes) = files.open(part).map_err(failed)?;
         if bytes != part.file_bytes {
@@ -117,22 +117,22 @@ impl<'a> BatchReader<'a> {
             return Err(failed(io::Error::other(message)));
         }
         if part.codec != Codec::Plain {
-            let stream = decoded(part, file, record_bytes_max).map_err(failed)?;
+            let stream = open_decoder(part, file, record_bytes_max).map_err(failed)?;
             return Ok(unsplit_reader(stream));
         }
         // Start one byte early, to see whether the part begins at the start of a line.
         let position = part.start.saturating_sub(1);
-        let stream = Stream::Plain { file, position, end: bytes };
+        let stream = PartStream::Plain { file, position, end: bytes };
         let (offset, end, skipping) = (position, part.end, part.start > 0);
         Ok(BatchReader { offset, end, skipping, ..unsplit_reader(stream) })
     }
 
     /// Detects the format after the first read, and switches to a decoder if necessary. Objects are
     /// not inspected during planning, so one that was planned as plain text may be compressed.
-    fn detect_format(&mut self) -> Result<(), TaskError> {
+    fn sniff_format(&mut self) -> Result<(), TaskError> {
         let failed = |source| input_error(self.part, source);
         let head = self.buffer.get(..self.filled).unwrap_or_default();
-        let format = recognise(&self.part.name, head).map_err(failed)?;
+        let format = detect_format(&self.part.name, head).map_err(failed)?;
         if format == FileFormat::Plain {
             return Ok(());
         }
@@ -143,9 +143,9 @@ impl<'a> BatchReader<'a> {
             );
             return Err(failed(io::Error::other(message)));
         }
-        let empty = Stream::Decoded(Box::new(io::empty()));
-        if let Stream::Plain { file, .. } = mem::replace(&mut self.stream, empty) {
-            self.stream = decoded(self.part, file, self.record_bytes_max).map_err(failed)?;
+        let empty = PartStream::Decoded(Box::new(io::empty()));
+        if let PartStream::Plain { file, .. } = mem::replace(&mut self.stream, empty) {
+            self.stream = open_decoder(self.part, file, self.record_bytes_max).map_err(failed)?;
         }
         (self.filled, self.end) = (0, u64::MAX);
         self.read_more()
@@ -156,8 +156,8 @@ impl<'a> BatchReader<'a> {
     /// # Errors
     /// Fails if the file cannot be read or decompressed, or a line is too long.
     pub fn next_batch(&mut self) -> Result<Option<Batch<'_>>, TaskError> {
-        self.forget(self.given);
-        self.given = 0;
+        self.consume(self.last_batch_bytes);
+        self.last_batch_bytes = 0;
         if self.skipping {
             self.skip_line()?;
         }
@@ -165,13 +165,13 @@ impl<'a> BatchReader<'a> {
             if self.filled > 0
                 && let Some(length) = self.whole_lines()
             {
-                self.given = length;
+                self.last_batch_bytes = length;
                 let bytes = self.buffer.get(..length).unwrap_or_default();
                 let source =
                     Source { name: &self.part.name, number: self.part.file, task: self.task };
                 return Ok(Some(Batch { bytes, source, offset: self.offset }));
             }
-            if self.at_end_of_file {
+            if self.at_eof {
                 break;
             }
             self.read_more()?;
@@ -183,10 +183,10 @@ impl<'a> BatchReader<'a> {
     /// Returns the number of stored bytes read so far, for progress reporting.
     pub fn bytes_read(&self) -> u64 {
         match &self.stream {
-            Stream::Plain { position, .. } => {
+            PartStream::Plain { position, .. } => {
                 position.saturating_sub(self.part.start).min(self.part.bytes())
             }
-            Stream::Decoded(_) => 0,
+            PartStream::Decoded(_) => 0,
         }
     }
 
@@ -202,7 +202,7 @@ impl<'a> BatchReader<'a> {
             self.finished = true;
             return Some(last_byte + newline + 1);
         }
-        if self.at_end_of_file {
+        if self.at_eof {
             self.finished = true;
             return Some(self.filled);
         }
@@ -218,13 +218,13 @@ impl<'a> BatchReader<'a> {
         loop {
             let filled = self.buffer.get(..self.filled).unwrap_or_default();
             if let Some(newline) = memchr(b'\n', filled) {
-                self.forget(newline + 1);
+                self.consume(newline + 1);
                 self.skipping = false;
                 return Ok(());
             }
-            self.forget(self.filled);
+            self.consume(self.filled);
             // If the line extends past the part's end, the part owns no lines.
-            if self.at_end_of_file || self.offset >= self.end {
+            if self.at_eof || self.offset >= self.end {
                 self.finished = true;
                 return Ok(());
             }
@@ -233,7 +233,7 @@ impl<'a> BatchReader<'a> {
     }
 
     /// Discards the first `bytes` bytes of the buffer.
-    fn forget(&mut self, bytes: usize) {
+    fn consume(&mut self, bytes: usize) {
         if bytes == 0 {
             return;
         }
@@ -254,9 +254,9 @@ impl<'a> BatchReader<'a> {
         let read = self.stream.read(buf).map_err(|source| input_error(self.part, source))?;
         let is_first_read = self.offset == 0 && self.filled == 0;
         self.filled += read;
-        self.at_end_of_file = read == 0;
+        self.at_eof = read == 0;
         match self.stream {
-            Stream::Plain { .. } if is_first_read => self.detect_format(),
+            PartStream::Plain { .. } if is_first_read => self.sniff_format(),
             _ => Ok(()),
         }
     }
@@ -268,7 +268,7 @@ impl<'a> BatchReader<'a> {
         let length = self.buffer.len();
         if length >= capacity_max {
             let file = String::from_utf8_lossy(&self.part.name).into_owned();
-            let place = RecordPlace { file, offset: self.offset };
+            let place = RecordLocation { file, offset: self.offset };
             let limit = self.record_bytes_max as u64;
             return Err(TaskError::RecordTooLarge { place, limit });
         }
@@ -280,33 +280,33 @@ impl<'a> BatchReader<'a> {
 }
 
 /// Returns a decoding stream for a file that is not plain text.
-fn decoded(part: &Part, file: InputSource, record_bytes_max: usize) -> io::Result<Stream> {
+fn open_decoder(part: &Part, file: InputSource, record_bytes_max: usize) -> io::Result<PartStream> {
     // Limit the decoder's window to the maximum record size, but allow the 8 MiB that every decoder
     // must support.
     let window = record_bytes_max.max(8 << 20).ilog2().min(27);
     let mut head = vec![0; HEAD_BYTES];
     let read = file.read_at(&mut head, 0)?;
     // An object's planned codec is only based on its name, so detect the format here.
-    let format = recognise(&part.name, head.get(..read).unwrap_or_default())?;
+    let format = detect_format(&part.name, head.get(..read).unwrap_or_default())?;
     let mut text: Box<dyn Read + Send> = if format == FileFormat::Zip {
         let archive = Zip::open(file, part.file_bytes)?;
-        Box::new(Files::new(archive, move |file| unpack(b"", file, window)))
+        Box::new(ConcatenatedMembers::new(archive, move |file| decode(b"", file, window)))
     } else {
-        unpack(&part.name, Box::new(RangeReader::new(file, part.file_bytes)), window)?
+        decode(&part.name, Box::new(RangeReader::new(file, part.file_bytes)), window)?
     };
     if part.codec == Codec::Latin1 {
-        text = Box::new(Latin1::new(text));
+        text = Box::new(Latin1Reader::new(text));
     }
     if matches!(part.codec, Codec::Latin1 | Codec::Returns) {
         let mut head = Vec::new();
-        (&mut text).take(RETURNS_BYTES).read_to_end(&mut head)?;
-        let has_cr = has_only_returns(&head);
+        (&mut text).take(LINE_ENDING_SAMPLE_BYTES).read_to_end(&mut head)?;
+        let has_cr = has_cr_line_endings(&head);
         text = Box::new(io::Cursor::new(head).chain(text));
         if has_cr {
             text = Box::new(CrToLf(text));
         }
     }
-    Ok(Stream::Decoded(text))
+    Ok(PartStream::Decoded(text))
 }
 
 fn input_error(part: &Part, source: io::Error) -> TaskError {
@@ -347,7 +347,7 @@ mod tests {
         lines
     }
 
-    fn stored(dir: &tempfile::TempDir, name: &str, bytes: &[u8]) -> String {
+    fn write_file(dir: &tempfile::TempDir, name: &str, bytes: &[u8]) -> String {
         let path = dir.path().join(name);
         std::fs::write(&path, bytes).unwrap();
         path.to_str().unwrap().to_owned()
@@ -360,7 +360,7 @@ mod tests {
             split_bytes in 1_u64..320,
         ) {
             let dir = tempfile::tempdir().unwrap();
-            let path = stored(&dir, "f", &bytes);
+            let path = write_file(&dir, "f", &bytes);
             prop_assert_eq!(read(&path, split_bytes, 1000), expected(&bytes));
         }
     }
@@ -371,7 +371,7 @@ mod tests {
         let mut bytes = vec![b'x'; 3 * CHUNK_BYTES];
         bytes.extend_from_slice(b"\nshort\n");
         bytes.extend(vec![b'y'; CHUNK_BYTES + 1]);
-        let path = stored(&dir, "f", &bytes);
+        let path = write_file(&dir, "f", &bytes);
         for split_bytes in [CHUNK_BYTES as u64 - 1, 1 << 20, 1 << 30] {
             assert_eq!(read(&path, split_bytes, 4 * CHUNK_BYTES), expected(&bytes));
         }
@@ -383,7 +383,7 @@ mod tests {
         let mut bytes = b"ok\n".to_vec();
         bytes.extend(vec![b'x'; 100]);
         bytes.push(b'\n');
-        let path = stored(&dir, "f", &bytes);
+        let path = write_file(&dir, "f", &bytes);
         assert_eq!(read(&path, 1000, 100), expected(&bytes));
         let task = plan(&list(&[&path]).unwrap(), 1000).remove(0);
         let mut reader = BatchReader::open(&task.parts[0], 0, 99).unwrap();
@@ -411,10 +411,10 @@ mod tests {
             encoder.write_all(bytes).unwrap();
             encoder.finish().unwrap()
         };
-        let path = stored(&dir, "f.gz", &[gzip(first), gzip(second)].concat());
+        let path = write_file(&dir, "f.gz", &[gzip(first), gzip(second)].concat());
         assert_eq!(read(&path, 1000, 1000), expected(&text));
         let zstd = |bytes: &[u8]| zstd::encode_all(bytes, 3).unwrap();
-        let path = stored(&dir, "f.zst", &[zstd(first), zstd(second)].concat());
+        let path = write_file(&dir, "f.zst", &[zstd(first), zstd(second)].concat());
         assert_eq!(read(&path, 1000, 1000), expected(&text));
     }
 
@@ -427,7 +427,7 @@ mod tests {
         let gzip = encoder.finish().unwrap();
         let zstd = zstd::encode_all(&text[..], 3).unwrap();
         for (name, bytes) in [("f.gz", gzip), ("f.zst", zstd)] {
-            let path = stored(&dir, name, &bytes[..bytes.len() - 5]);
+            let path = write_file(&dir, name, &bytes[..bytes.len() - 5]);
             let task = plan(&list(&[&path]).unwrap(), 1000).remove(0);
             let read = || -> Result<(), TaskError> {
                 let mut reader = BatchReader::open(&task.parts[0], 0, 1000)?;
@@ -441,9 +441,9 @@ mod tests {
     #[test]
     fn rejects_file_changed_since_plan() {
         let dir = tempfile::tempdir().unwrap();
-        let path = stored(&dir, "f", b"a\n");
+        let path = write_file(&dir, "f", b"a\n");
         let task = plan(&list(&[&path]).unwrap(), 1000).remove(0);
-        stored(&dir, "f", b"a\nb\n");
+        write_file(&dir, "f", b"a\nb\n");
         assert!(BatchReader::open(&task.parts[0], 0, 1000).is_err());
     }
 }

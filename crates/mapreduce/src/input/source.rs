@@ -7,12 +7,12 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::path_of;
-use crate::storage::objects::{CHUNK_BYTES, ObjectReader, Place, is_url};
+use crate::storage::objects::{CHUNK_BYTES, ObjectReader, ObjectUrl, is_url};
 
 /// An open input file or object, which supports positional reads.
 pub(crate) enum InputSource {
     File(File),
-    Object { reader: ObjectReader, tag: Option<String> },
+    Object { reader: ObjectReader, etag: Option<String> },
 }
 
 /// The metadata that changes when a file is modified or replaced.
@@ -33,20 +33,20 @@ impl Version {
 impl InputSource {
     /// Opens `name` for sequential reading, and returns it with its length.
     pub(crate) fn open(name: &[u8]) -> io::Result<(Self, u64)> {
-        Self::open_for(name, CHUNK_BYTES)
+        Self::open_with_chunk_size(name, CHUNK_BYTES)
     }
 
     /// Opens `name` for random reads of about `bytes` each, and returns it with its length.
-    pub(crate) fn open_for(name: &[u8], bytes: u64) -> io::Result<(Self, u64)> {
+    pub(crate) fn open_with_chunk_size(name: &[u8], bytes: u64) -> io::Result<(Self, u64)> {
         if !is_url(name) {
             return Self::open_file(path_of(name));
         }
-        let location = Place::exactly(name)?;
+        let location = ObjectUrl::parse_verbatim(name)?;
         if let Some(path) = location.file() {
             return Self::open_file(path);
         }
         let (length, tag) = location.stat()?.ok_or(io::ErrorKind::NotFound)?;
-        Ok((Self::Object { reader: ObjectReader::new(location, length, bytes), tag }, length))
+        Ok((Self::Object { reader: ObjectReader::new(location, length, bytes), etag: tag }, length))
     }
 
     fn open_file(path: &Path) -> io::Result<(Self, u64)> {
@@ -65,7 +65,7 @@ impl InputSource {
                 let metadata = file.metadata()?;
                 Version::File(metadata.ino(), metadata.mtime(), metadata.mtime_nsec())
             }
-            Self::Object { tag, .. } => Version::Object(tag.clone()),
+            Self::Object { etag: tag, .. } => Version::Object(tag.clone()),
         })
     }
 

@@ -14,7 +14,7 @@ pub fn plan(files: &[InputFile], split_bytes: u64) -> Vec<MapTask> {
     let split_bytes = split_bytes.max(1);
     let mut parts = Vec::new();
     for (number, file) in files.iter().enumerate() {
-        cut(number as u32, file, split_bytes, &mut parts);
+        split_file(number as u32, file, split_bytes, &mut parts);
     }
     let packed = if parts.len() <= TASKS_UNPACKED_MAX {
         parts.into_iter().map(|part| vec![part]).collect()
@@ -25,7 +25,7 @@ pub fn plan(files: &[InputFile], split_bytes: u64) -> Vec<MapTask> {
     numbered.map(|(number, parts)| MapTask { number: number as u32, parts }).collect()
 }
 
-fn cut(number: u32, file: &InputFile, split_bytes: u64, parts: &mut Vec<Part>) {
+fn split_file(number: u32, file: &InputFile, split_bytes: u64, parts: &mut Vec<Part>) {
     if let Some(keys) = &file.keys {
         let ranges = keys.ranges(file.bytes.div_ceil(split_bytes));
         let count = ranges.len() as u64;
@@ -92,7 +92,12 @@ mod tests {
     use super::*;
 
     fn file(name: &str, bytes: u64) -> InputFile {
-        InputFile { name: name.into(), bytes, codec: Codec::of(name.as_bytes()), keys: None }
+        InputFile {
+            name: name.into(),
+            bytes,
+            codec: Codec::from_extension(name.as_bytes()),
+            keys: None,
+        }
     }
 
     fn ranges(files: &[InputFile], split_bytes: u64) -> Vec<Vec<(u32, u64, u64)>> {

@@ -48,7 +48,7 @@ impl Description {
             _ => output.to_path_buf(),
         };
         let output = output.into_os_string().into_vec();
-        let identity = InputIdentity::here();
+        let identity = InputIdentity::in_current_dir();
         Self {
             application,
             maps,
@@ -63,7 +63,7 @@ impl Description {
 
     /// Sets the naming scheme for output files.
     #[must_use]
-    pub fn named(self, names: Names) -> Self {
+    pub fn with_names(self, names: Names) -> Self {
         Self { names, ..self }
     }
 
@@ -82,7 +82,7 @@ impl Description {
     /// # Errors
     /// Fails if the URL does not name a supported store.
     pub fn destination(&self) -> std::io::Result<Destination> {
-        Destination::behind(self.output(), self.fence.clone())
+        Destination::parse_fenced(self.output(), self.fence.clone())
     }
 
     /// Returns a copy that is ready for submission: it has a fence, if the output needs one, and
@@ -90,19 +90,19 @@ impl Description {
     ///
     /// # Errors
     /// Fails if the output store is unreachable or an input file cannot be read.
-    pub fn fenced(&self) -> std::io::Result<Self> {
-        let identity = self.identity.sampled(&self.maps)?;
+    pub fn prepare(&self) -> std::io::Result<Self> {
+        let identity = self.identity.with_samples(&self.maps)?;
         Ok(Self { fence: self.destination()?.begin()?, identity, ..self.clone() })
     }
 
     /// Returns the input file resolver for a worker.
     pub(crate) fn input_files(&self) -> InputFiles {
-        InputFiles::of(self.identity.clone())
+        InputFiles::new(self.identity.clone())
     }
 
     /// Creates `dir`, a directory for uncommitted output under [`Description::work`]. Fails if
     /// the driver's output directory is not visible on this machine.
-    pub(crate) fn make_work(&self, dir: &Path) -> std::io::Result<()> {
+    pub(crate) fn create_work_dir(&self, dir: &Path) -> std::io::Result<()> {
         if self.has_output_dir && dir.starts_with(self.output()) && !self.output().is_dir() {
             // Another machine may have just created it, and a network file system may have cached
             // its absence. Trying to create it asks the server.

@@ -11,12 +11,12 @@ use crate::error::{TaskError, UserError};
 use crate::job::spec::Application;
 use crate::task::{Compiled, Program};
 
-type Make = Box<dyn Fn(&[u8]) -> Result<Arc<dyn Program>, UserError> + Send + Sync>;
+type Constructor = Box<dyn Fn(&[u8]) -> Result<Arc<dyn Program>, UserError> + Send + Sync>;
 
 /// Job constructors by name. With an empty registry, a worker runs only built-in and streaming
 /// jobs.
 #[derive(Default)]
-pub struct Jobs(BTreeMap<String, Make>);
+pub struct Jobs(BTreeMap<String, Constructor>);
 
 impl Jobs {
     /// Creates a registry with no custom jobs.
@@ -32,7 +32,7 @@ impl Jobs {
         name: &str,
         constructor: impl Fn(&[u8]) -> Result<J, UserError> + Send + Sync + 'static,
     ) -> Self {
-        let constructor: Make =
+        let constructor: Constructor =
             Box::new(move |parameters| Ok(Arc::new(Compiled(constructor(parameters)?))));
         self.0.insert(name.to_owned(), constructor);
         self

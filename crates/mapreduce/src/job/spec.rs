@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::apps::{Grep, Indexer, Sort, Top, WordCount};
 use crate::streaming::{Commands, Streaming};
-use crate::table::Answer;
+use crate::table::QueryJob;
 use crate::task::{Compiled, Program};
 
 /// The default number of reduce tasks, as in the course lab.
@@ -40,7 +40,7 @@ pub enum Application {
         most: u64,
     },
     /// An aggregate query over tabular data.
-    Table(Box<Answer>),
+    Table(Box<QueryJob>),
     /// A streaming job, whose commands read and write lines.
     Streaming(Commands),
     /// A custom job. See [`Jobs`](crate::job::registry::Jobs).

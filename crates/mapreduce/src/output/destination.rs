@@ -10,8 +10,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use crate::output::names::Names;
-use crate::storage::directories::{put_in_place, sync_directory};
-use crate::storage::objects::{Place, Upload, is_url};
+use crate::storage::directories::{rename_output, sync_directory};
+use crate::storage::objects::{ObjectUrl, Upload, is_url};
 use crate::storage::store::{Fence, KeysOutput, PreparedKeys, is_store};
 
 /// The destination of a job's output.
@@ -20,7 +20,7 @@ pub enum Destination {
     /// A directory.
     Folder(PathBuf),
     /// A prefix in an object store.
-    Objects(Place),
+    Objects(ObjectUrl),
     /// A key prefix in a Kontiki store.
     Keys(KeysOutput),
 }
@@ -40,19 +40,19 @@ impl Destination {
     ///
     /// # Errors
     /// Fails if the URL does not name a supported store.
-    pub fn of(output: &Path) -> io::Result<Self> {
-        Self::behind(output, None)
+    pub fn parse(output: &Path) -> io::Result<Self> {
+        Self::parse_fenced(output, None)
     }
 
-    /// Like [`Destination::of`], but guards writes to a Kontiki store with `fence`. Used by
+    /// Like [`Destination::parse`], but guards writes to a Kontiki store with `fence`. Used by
     /// workers.
-    pub(crate) fn behind(output: &Path, fence: Option<Fence>) -> io::Result<Self> {
+    pub(crate) fn parse_fenced(output: &Path, fence: Option<Fence>) -> io::Result<Self> {
         let bytes = output.as_os_str().as_bytes();
         if is_store(bytes) {
-            return KeysOutput::of(bytes, fence).map(Self::Keys);
+            return KeysOutput::parse(bytes, fence).map(Self::Keys);
         }
         if is_url(bytes) {
-            return Place::of(bytes).map(Self::Objects);
+            return ObjectUrl::parse(bytes).map(Self::Objects);
         }
         Ok(Self::Folder(output.to_path_buf()))
     }
@@ -99,7 +99,7 @@ impl Destination {
 
     /// Prepares the synced `file` as output `number`.
     pub(crate) fn prepare(&self, file: &Path, number: u32, names: Names) -> io::Result<Prepared> {
-        let name = names.of(number);
+        let name = names.file_name(number);
         match self {
             Self::Folder(dir) => {
                 let (file, dir) = (file.to_path_buf(), dir.clone());
@@ -122,7 +122,7 @@ impl Destination {
     pub fn add(&self, file: &Path, name: &str) -> io::Result<()> {
         match self {
             Self::Folder(dir) => {
-                copy(file, &dir.join(name))?;
+                copy_synced(file, &dir.join(name))?;
                 sync_directory(dir)
             }
             Self::Objects(prefix) => prefix.child(name).upload(file)?.finish(),
@@ -143,7 +143,7 @@ impl Destination {
             let _ = keys.remove_all();
             return;
         }
-        for name in (0..outputs).map(|number| names.of(number)) {
+        for name in (0..outputs).map(|number| names.file_name(number)) {
             // Ignore errors: leftovers are complete files, and the job is reported as failed.
             let _ = match self {
                 Self::Folder(dir) => fs::remove_file(dir.join(name)),
@@ -163,20 +163,20 @@ impl Destination {
 }
 
 /// Copies a file and syncs the copy, but not its directory entry.
-fn copy(file: &Path, to: &Path) -> io::Result<()> {
+fn copy_synced(file: &Path, to: &Path) -> io::Result<()> {
     fs::copy(file, to)?;
     fs::File::open(to)?.sync_all()
 }
 
 impl Prepared {
     /// Commits the output without syncing the directory. For callers with no competing attempts.
-    pub(crate) fn put_in_place(self) -> io::Result<()> {
+    pub(crate) fn commit_unsynced(self) -> io::Result<()> {
         match self {
             Self::Keys(keys) => match keys.write()? {
                 None => Ok(()),
                 Some(_) => Err(io::Error::other("another attempt is writing the same keys")),
             },
-            Self::File { file, dir, name } => put_in_place(&file, &dir, &name).map(drop),
+            Self::File { file, dir, name } => rename_output(&file, &dir, &name).map(drop),
             Self::Upload(upload) => upload.finish(),
         }
     }
@@ -186,7 +186,7 @@ impl Prepared {
     pub(crate) fn commit(self) -> io::Result<Option<Self>> {
         match self {
             Self::File { file, dir, name } => {
-                put_in_place(&file, &dir, &name)?;
+                rename_output(&file, &dir, &name)?;
                 sync_directory(&dir).map(|()| None)
             }
             Self::Upload(upload) => upload.finish().map(|()| None),

@@ -16,7 +16,7 @@ pub enum Names {
 
 impl Names {
     /// Returns the name of output `number`.
-    pub fn of(self, number: u32) -> String {
+    pub fn file_name(self, number: u32) -> String {
         match self {
             Self::Plain => format!("mr-out-{number}"),
             Self::Padded => format!("mr-out-{number:03}"),

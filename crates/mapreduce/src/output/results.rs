@@ -7,7 +7,7 @@ use std::path::Path;
 
 use crate::input::InputSource;
 use crate::output::names::Names;
-use crate::storage::objects::{CHUNK_BYTES, Place, is_url};
+use crate::storage::objects::{CHUNK_BYTES, ObjectUrl, is_url};
 
 /// Lists the output files in a directory or under a URL prefix, ordered by output number.
 ///
@@ -16,7 +16,7 @@ use crate::storage::objects::{CHUNK_BYTES, Place, is_url};
 pub fn outputs(output: &Path) -> io::Result<Vec<Vec<u8>>> {
     let dir = output.as_os_str().as_bytes();
     let paths: Vec<Vec<u8>> = if is_url(dir) {
-        let listed = Place::of(dir)?.list()?.into_iter().map(|(url, _)| url);
+        let listed = ObjectUrl::parse(dir)?.list()?.into_iter().map(|(url, _)| url);
         let depth = |url: &[u8]| url.iter().filter(|byte| **byte == b'/').count();
         let direct_depth = depth(dir.trim_ascii_end().strip_suffix(b"/").unwrap_or(dir)) + 1;
         listed.filter(|url| depth(url) == direct_depth).collect()
@@ -63,7 +63,8 @@ mod tests {
             let output = dir.path().join(format!("{names:?}"));
             fs::create_dir_all(output.join("mr-out-1.d")).expect("created");
             for number in [10, 9, 1000, 0] {
-                fs::write(output.join(names.of(number)), format!("{number} ")).expect("written");
+                fs::write(output.join(names.file_name(number)), format!("{number} "))
+                    .expect("written");
             }
             for other in ["skipped-3", "mr-out-", "mr-out-+1", "part-x", "_SUCCESS"] {
                 fs::write(output.join(other), "no output").expect("written");

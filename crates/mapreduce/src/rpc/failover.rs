@@ -13,7 +13,7 @@ use crate::rpc::proto::coordinator_client::CoordinatorClient;
 #[derive(Clone, Debug)]
 pub(crate) struct Coordinators {
     clients: Arc<[CoordinatorClient<Authenticated>]>,
-    asked: Arc<AtomicUsize>,
+    current: Arc<AtomicUsize>,
 }
 
 impl Coordinators {
@@ -21,7 +21,7 @@ impl Coordinators {
     ///
     /// # Errors
     /// Returns a human-readable message if an address or the settings are invalid.
-    pub(crate) fn at(
+    pub(crate) fn connect(
         urls: &str,
         token: Option<&Secret>,
         tls: Option<&Tls>,
@@ -33,7 +33,7 @@ impl Coordinators {
                 .max_encoding_message_size(MESSAGE_BYTES_MAX))
         };
         let clients: Result<Vec<_>, String> = urls.split(',').map(client).collect();
-        Ok(Self { clients: clients?.into(), asked: Arc::default() })
+        Ok(Self { clients: clients?.into(), current: Arc::default() })
     }
 
     /// Returns the number of coordinators.
@@ -43,7 +43,7 @@ impl Coordinators {
 
     /// Returns the index of the current coordinator.
     pub(crate) fn current_index(&self) -> usize {
-        self.asked.load(Ordering::Relaxed) % self.clients.len()
+        self.current.load(Ordering::Relaxed) % self.clients.len()
     }
 
     /// Returns a client for the current coordinator.
@@ -64,7 +64,7 @@ impl Coordinators {
         );
         if should_fail_over {
             let next = (current_index + 1) % self.clients.len();
-            let _ = self.asked.compare_exchange(
+            let _ = self.current.compare_exchange(
                 current_index,
                 next,
                 Ordering::Relaxed,

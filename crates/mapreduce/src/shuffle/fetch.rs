@@ -22,7 +22,7 @@ pub trait Fetch: Send + Sync {
 }
 
 /// The maximum number of open files, well below the usual per-process limit of 1024.
-const OPEN_MAX: usize = 128;
+const OPEN_FILES_MAX: usize = 128;
 
 /// Map output in local files, indexed by map task number.
 pub struct LocalFetch {
@@ -44,7 +44,7 @@ impl LocalFetch {
         let path = self.paths.get(map as usize);
         let lost = || ShuffleError::Lost { map, reason: "no known location".into() };
         let file = Arc::new(ShuffleFile::open(path.ok_or_else(lost)?, map)?);
-        if open.len() == OPEN_MAX {
+        if open.len() == OPEN_FILES_MAX {
             open.pop_front();
         }
         open.push_back((map, Arc::clone(&file)));

@@ -43,11 +43,11 @@ impl FileIdentity {
             &bucket.to_le_bytes(),
             &run.to_le_bytes(),
         ];
-        put(&mut bytes, &fields);
+        put_fields(&mut bytes, &fields);
         crc32c(&bytes)
     }
 
-    pub(super) fn header(&self) -> [u8; HEADER_BYTES as usize] {
+    pub(super) fn encode_header(&self) -> [u8; HEADER_BYTES as usize] {
         let mut bytes = [0; HEADER_BYTES as usize];
         let fields: [&[u8]; 7] = [
             &MAGIC,
@@ -58,15 +58,15 @@ impl FileIdentity {
             &self.map.to_le_bytes(),
             &self.buckets.to_le_bytes(),
         ];
-        put(&mut bytes, &fields);
+        put_fields(&mut bytes, &fields);
         let crc = crc32c(&bytes);
-        put(bytes.get_mut(12..16).unwrap_or_default(), &[&crc.to_le_bytes()]);
+        put_fields(bytes.get_mut(12..16).unwrap_or_default(), &[&crc.to_le_bytes()]);
         bytes
     }
 }
 
 /// Concatenates `fields` at the start of `bytes`.
-fn put(bytes: &mut [u8], fields: &[&[u8]]) {
+fn put_fields(bytes: &mut [u8], fields: &[&[u8]]) {
     let mut rest = bytes;
     for field in fields {
         let Some((target, after)) = rest.split_at_mut_checked(field.len()) else { return };
@@ -103,7 +103,7 @@ impl Run {
             &self.largest_block.to_le_bytes(),
             &self.blocks.to_le_bytes(),
         ];
-        put(&mut bytes, &fields);
+        put_fields(&mut bytes, &fields);
         bytes
     }
 
@@ -151,7 +151,7 @@ pub(super) fn u64_at(bytes: &[u8], offset: usize) -> Option<u64> {
 }
 
 /// Encodes the bucket index row for `bucket`: the offset, count and CRC of its run entries.
-pub(super) fn row(
+pub(super) fn encode_row(
     identity: &FileIdentity,
     bucket: u32,
     offset: u64,
@@ -162,21 +162,21 @@ pub(super) fn row(
     let seed = identity.block_seed(bucket, u64::MAX);
     let fields: [&[u8]; 3] =
         [&offset.to_le_bytes(), &count.to_le_bytes(), &crc32c_append(seed, entries).to_le_bytes()];
-    put(&mut bytes, &fields);
+    put_fields(&mut bytes, &fields);
     let crc = crc32c_append(seed, bytes.get(..16).unwrap_or_default());
     // The last four bytes stay zero, which the reader verifies.
-    put(bytes.get_mut(16..20).unwrap_or_default(), &[&crc.to_le_bytes()]);
+    put_fields(bytes.get_mut(16..20).unwrap_or_default(), &[&crc.to_le_bytes()]);
     bytes
 }
 
 /// Encodes the footer of a file of `total` bytes whose bucket index starts at `rows_offset`.
-pub(super) fn footer(identity: &FileIdentity, rows_offset: u64, total: u64) -> [u8; 32] {
+pub(super) fn encode_footer(identity: &FileIdentity, rows_offset: u64, total: u64) -> [u8; 32] {
     let mut bytes = [0; FOOTER_BYTES as usize];
     let fields: [&[u8]; 3] = [&rows_offset.to_le_bytes(), &total.to_le_bytes(), &MAGIC];
-    put(&mut bytes, &fields);
+    put_fields(&mut bytes, &fields);
     let seed = identity.block_seed(u32::MAX, u64::MAX);
     let crc = crc32c_append(seed, bytes.get(..28).unwrap_or_default());
-    put(bytes.get_mut(28..32).unwrap_or_default(), &[&crc.to_le_bytes()]);
+    put_fields(bytes.get_mut(28..32).unwrap_or_default(), &[&crc.to_le_bytes()]);
     bytes
 }
 
@@ -185,7 +185,7 @@ pub(super) fn footer(identity: &FileIdentity, rows_offset: u64, total: u64) -> [
 pub struct ShuffleFile {
     file: File,
     identity: FileIdentity,
-    rows: u64,
+    rows_offset: u64,
 }
 
 impl ShuffleFile {
@@ -220,7 +220,7 @@ impl ShuffleFile {
         let mut stored_footer = [0; FOOTER_BYTES as usize];
         file.read_exact_at(&mut stored_footer, footer_offset).map_err(lost)?;
         let rows_offset = u64_at(&stored_footer, 0).unwrap_or_default();
-        if stored_footer != footer(&identity, rows_offset, length) {
+        if stored_footer != encode_footer(&identity, rows_offset, length) {
             return Err(corrupt(footer_offset, "invalid footer"));
         }
         let rows_bytes = u64::from(identity.buckets) * ROW_BYTES as u64;
@@ -228,7 +228,7 @@ impl ShuffleFile {
         {
             return Err(corrupt(footer_offset, "invalid index offset"));
         }
-        Ok(ShuffleFile { file, identity, rows: rows_offset })
+        Ok(ShuffleFile { file, identity, rows_offset })
     }
 
     /// Returns the file's identity.
@@ -242,9 +242,9 @@ impl ShuffleFile {
     /// Returns a [`ShuffleError`] if the index is unreadable or corrupt. An out-of-range bucket
     /// number counts as corruption.
     pub fn bucket(&self, bucket: u32) -> Result<Bucket, ShuffleError> {
-        let row_offset = self.rows + u64::from(bucket) * ROW_BYTES as u64;
+        let row_offset = self.rows_offset + u64::from(bucket) * ROW_BYTES as u64;
         if bucket >= self.identity.buckets {
-            return Err(self.damaged(row_offset, format!("there is no bucket {bucket}")));
+            return Err(self.corruption(row_offset, format!("there is no bucket {bucket}")));
         }
         let mut stored_row = [0; ROW_BYTES];
         self.read(row_offset, &mut stored_row)?;
@@ -252,13 +252,13 @@ impl ShuffleFile {
         let count = u32_at(&stored_row, 8).unwrap_or_default();
         let length = u64::from(count) * ENTRY_BYTES as u64;
         // The row is not verified yet, so bound it by the file's size before allocating.
-        if offset.checked_add(length).is_none_or(|end| end > self.rows) {
-            return Err(self.damaged(row_offset, "invalid index row".into()));
+        if offset.checked_add(length).is_none_or(|end| end > self.rows_offset) {
+            return Err(self.corruption(row_offset, "invalid index row".into()));
         }
         let mut entries = vec![0; length as usize];
         self.read(offset, &mut entries)?;
-        if stored_row != row(&self.identity, bucket, offset, &entries) {
-            return Err(self.damaged(row_offset, "invalid index row".into()));
+        if stored_row != encode_row(&self.identity, bucket, offset, &entries) {
+            return Err(self.corruption(row_offset, "invalid index row".into()));
         }
         let runs = entries.chunks_exact(ENTRY_BYTES).filter_map(Run::decode).collect();
         Ok(Bucket { file: self.identity, bucket, runs })
@@ -271,12 +271,14 @@ impl ShuffleFile {
     pub fn read(&self, offset: u64, buf: &mut [u8]) -> Result<(), ShuffleError> {
         let map = self.identity.map;
         self.file.read_exact_at(buf, offset).map_err(|error| match error.kind() {
-            io::ErrorKind::UnexpectedEof => self.damaged(offset, "unexpected end of file".into()),
+            io::ErrorKind::UnexpectedEof => {
+                self.corruption(offset, "unexpected end of file".into())
+            }
             _ => ShuffleError::Lost { map, reason: error.to_string() },
         })
     }
 
-    fn damaged(&self, offset: u64, reason: String) -> ShuffleError {
+    fn corruption(&self, offset: u64, reason: String) -> ShuffleError {
         ShuffleError::Damaged { map: self.identity.map, offset, what: reason }
     }
 }
@@ -295,7 +297,7 @@ fn decode_header(bytes: &[u8]) -> Result<FileIdentity, String> {
     };
     let crc = u32_at(bytes, 12).ok_or_else(truncated)?;
     let mut cleared = bytes.to_vec();
-    put(cleared.get_mut(12..16).unwrap_or_default(), &[&[0; 4]]);
+    put_fields(cleared.get_mut(12..16).unwrap_or_default(), &[&[0; 4]]);
     // The magic number, version and CRC have fixed offsets in all versions, so an unknown version
     // can be distinguished from corruption.
     if crc != crc32c(&cleared) {

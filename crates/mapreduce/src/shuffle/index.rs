@@ -18,7 +18,7 @@ pub(super) struct Index {
 #[derive(Debug, Default)]
 struct List {
     /// The file offset of the first run.
-    begin: u64,
+    start: u64,
     /// The bucket of the last run, which ends at `end`.
     bucket: u32,
     end: u64,
@@ -33,7 +33,7 @@ impl Index {
             if let Some(previous) = self.lists.last_mut() {
                 previous.encoded.shrink_to_fit();
             }
-            self.lists.push(List { begin: run.offset, ..List::default() });
+            self.lists.push(List { start: run.offset, ..List::default() });
         }
         let Some(list) = self.lists.last_mut() else { return };
         let bucket_delta = u64::from(bucket - list.bucket);
@@ -50,7 +50,7 @@ impl Index {
     pub(super) fn cursors(&self) -> Vec<Cursor<'_>> {
         let cursors = self.lists.iter().map(|list| {
             let reader = ByteReader::new(&list.encoded);
-            let mut cursor = Cursor { reader, bucket: 0, offset: list.begin, next: None };
+            let mut cursor = Cursor { reader, bucket: 0, offset: list.start, next: None };
             cursor.advance();
             cursor
         });
@@ -68,7 +68,7 @@ pub(super) struct Cursor<'a> {
 
 impl Cursor<'_> {
     /// Returns the next run if it belongs to `bucket`.
-    pub(super) fn next_of(&mut self, bucket: u32) -> Option<Run> {
+    pub(super) fn next_in_bucket(&mut self, bucket: u32) -> Option<Run> {
         if self.bucket != bucket {
             return None;
         }
@@ -125,7 +125,7 @@ mod tests {
         let mut actual = Vec::new();
         for bucket in [0, 1, 3, 7, u32::MAX] {
             for cursor in &mut cursors {
-                while let Some(run) = cursor.next_of(bucket) {
+                while let Some(run) = cursor.next_in_bucket(bucket) {
                     actual.push((bucket, run));
                 }
             }

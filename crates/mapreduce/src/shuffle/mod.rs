@@ -17,9 +17,12 @@ mod writer;
 pub use fetch::{Fetch, LocalFetch};
 pub use format::{Bucket, FileIdentity, Run, ShuffleFile};
 pub use reader::RunReader;
-pub(crate) use reader::lengths;
+pub(crate) use reader::decode_lengths;
 pub(crate) use writer::put_varint;
-pub use writer::{BLOCK_BYTES, Section, ShuffleWriter};
+pub use writer::{BLOCK_BYTES, ShuffleTotals, ShuffleWriter};
+
+#[doc(hidden)]
+pub use crate::compat::renamed::shuffle::*;
 
 /// An error reading a bucket. The map task that it names must be re-executed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

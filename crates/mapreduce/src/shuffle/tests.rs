@@ -136,7 +136,7 @@ fn small_file(dir: &Path) -> (PathBuf, Vec<Vec<Pair>>) {
 }
 
 /// Checks that a corrupted file yields either an error or exactly the original data.
-fn check_damaged(dir: &Path, bytes: &[u8], original: &[Vec<Pair>], case: &str) -> bool {
+fn check_corrupted(dir: &Path, bytes: &[u8], original: &[Vec<Pair>], case: &str) -> bool {
     let path = dir.join("damaged");
     fs::write(&path, bytes).unwrap();
     match read(&path, 0) {
@@ -162,7 +162,7 @@ fn detects_every_bit_flip() {
             let mut corrupted = bytes.clone();
             corrupted[at] ^= 1 << bit;
             let case = format!("bit {bit} of byte {at}");
-            assert!(check_damaged(dir.path(), &corrupted, &original, &case), "{case} not found");
+            assert!(check_corrupted(dir.path(), &corrupted, &original, &case), "{case} not found");
         }
     }
 }
@@ -175,16 +175,16 @@ fn detects_truncated_and_zeroed_tails() {
     let original = expected(&runs);
     for length in 0..bytes.len() {
         let case = format!("cut to {length}");
-        assert!(check_damaged(dir.path(), &bytes[..length], &original, &case), "{case}");
+        assert!(check_corrupted(dir.path(), &bytes[..length], &original, &case), "{case}");
         let mut zeroed = bytes[..length].to_vec();
         zeroed.resize(bytes.len(), 0);
         if zeroed != bytes {
             let case = format!("zeroed from {length}");
-            assert!(check_damaged(dir.path(), &zeroed, &original, &case), "{case}");
+            assert!(check_corrupted(dir.path(), &zeroed, &original, &case), "{case}");
         }
     }
     let longer = [&bytes[..], b"x"].concat();
-    assert!(check_damaged(dir.path(), &longer, &original, "longer"));
+    assert!(check_corrupted(dir.path(), &longer, &original, "longer"));
 }
 
 #[test]
@@ -200,7 +200,7 @@ fn detects_zeroed_ranges() {
             corrupted[start..end].fill(0);
             if corrupted != bytes {
                 let case = format!("zeros from {start} to {end}");
-                assert!(check_damaged(dir.path(), &corrupted, &original, &case), "{case}");
+                assert!(check_corrupted(dir.path(), &corrupted, &original, &case), "{case}");
             }
         }
     }
@@ -220,7 +220,7 @@ fn detects_misplaced_block() {
     assert_eq!(runs[0].stored_bytes, runs[1].stored_bytes);
     let block = bytes[first..first + length].to_vec();
     bytes[second..second + length].copy_from_slice(&block);
-    assert!(check_damaged(dir.path(), &bytes, &[], "a block of another bucket"));
+    assert!(check_corrupted(dir.path(), &bytes, &[], "a block of another bucket"));
 }
 
 #[test]
@@ -241,12 +241,12 @@ proptest! {
     #[test]
     fn arbitrary_bytes_do_not_panic(bytes: Vec<u8>, at in 0_usize..2000, byte: u8) {
         let dir = tempfile::tempdir().unwrap();
-        prop_assert!(check_damaged(dir.path(), &bytes, &[], "any bytes"));
+        prop_assert!(check_corrupted(dir.path(), &bytes, &[], "any bytes"));
         // A nearly valid file exercises more of the reader than random bytes.
         let (path, runs) = small_file(dir.path());
         let mut nearly = fs::read(path).unwrap();
         let at = at % nearly.len();
         nearly.splice(at..at, bytes.iter().copied().chain([byte]));
-        check_damaged(dir.path(), &nearly, &expected(&runs), "more bytes");
+        check_corrupted(dir.path(), &nearly, &expected(&runs), "more bytes");
     }
 }

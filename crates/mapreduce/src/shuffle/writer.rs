@@ -6,7 +6,9 @@ use std::path::{Path, PathBuf};
 
 use crc32c::crc32c_append;
 
-use super::format::{BLOCK_HEADER_BYTES, FileIdentity, HEADER_BYTES, Run, footer, row};
+use super::format::{
+    BLOCK_HEADER_BYTES, FileIdentity, HEADER_BYTES, Run, encode_footer, encode_row,
+};
 use super::index::Index;
 
 /// The target size of a block, which is the unit of compression.
@@ -16,7 +18,7 @@ pub const BLOCK_BYTES: usize = 64 * 1024;
 const LARGE_BYTES: usize = 256 * 1024;
 
 /// The number of blocks stored without trying compression after a block fails to shrink to 7/8.
-const BLOCKS_NOT_TRIED: u32 = 15;
+const COMPRESSION_BACKOFF_BLOCKS: u32 = 15;
 
 /// The size of the write buffer.
 const BUFFER_BYTES: usize = 512 * 1024;
@@ -48,13 +50,13 @@ pub struct ShuffleWriter {
     block: Vec<u8>,
     block_records: u32,
     compressed: Vec<u8>,
-    untried: u32,
+    compression_backoff: u32,
     finished: bool,
 }
 
 /// The totals of a finished shuffle file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Section {
+pub struct ShuffleTotals {
     /// The number of records.
     pub records: u64,
     /// The uncompressed size of the records.
@@ -87,10 +89,10 @@ impl ShuffleWriter {
             block: Vec::with_capacity(BLOCK_BYTES + 4096),
             block_records: 0,
             compressed: Vec::new(),
-            untried: 0,
+            compression_backoff: 0,
             finished: false,
         };
-        writer.write(&identity.header())?;
+        writer.write(&identity.encode_header())?;
         Ok(writer)
     }
 
@@ -100,7 +102,7 @@ impl ShuffleWriter {
     /// Fails if the file cannot be written.
     #[inline]
     pub fn push(&mut self, bucket: u32, key: &[u8], value: &[u8]) -> io::Result<()> {
-        self.enter(bucket)?;
+        self.enter_bucket(bucket)?;
         let length = key.len() + value.len();
         if length >= LARGE_BYTES {
             return self.push_large(key, value);
@@ -109,15 +111,15 @@ impl ShuffleWriter {
         put_varint(&mut self.block, value.len() as u32);
         self.block.extend_from_slice(key);
         self.block.extend_from_slice(value);
-        self.pushed()
+        self.end_record()
     }
 
     /// Appends a record that is already encoded as varint lengths, key and value.
     #[inline]
     pub(crate) fn push_encoded(&mut self, bucket: u32, record: &[u8]) -> io::Result<()> {
-        self.enter(bucket)?;
+        self.enter_bucket(bucket)?;
         self.block.extend_from_slice(record);
-        self.pushed()
+        self.end_record()
     }
 
     /// Returns whether a record of this size must be written with [`ShuffleWriter::push`].
@@ -126,13 +128,13 @@ impl ShuffleWriter {
     }
 
     #[inline]
-    fn pushed(&mut self) -> io::Result<()> {
+    fn end_record(&mut self) -> io::Result<()> {
         self.block_records += 1;
         if self.block.len() >= BLOCK_BYTES { self.end_block() } else { Ok(()) }
     }
 
     #[inline]
-    fn enter(&mut self, bucket: u32) -> io::Result<()> {
+    fn enter_bucket(&mut self, bucket: u32) -> io::Result<()> {
         match &self.current {
             Some((current, _)) if *current == bucket => Ok(()),
             _ => self.begin_bucket(bucket),
@@ -178,8 +180,8 @@ impl ShuffleWriter {
         let mut compressed = std::mem::take(&mut self.compressed);
         let mut method = STORED;
         let mut stored: &[u8] = &block;
-        if self.untried > 0 {
-            self.untried -= 1;
+        if self.compression_backoff > 0 {
+            self.compression_backoff -= 1;
         } else {
             compressed.resize(lz4_flex::block::get_maximum_output_size(block.len()), 0);
             let length = lz4_flex::block::compress_into(&block, &mut compressed);
@@ -188,7 +190,7 @@ impl ShuffleWriter {
                 method = LZ4;
                 stored = compressed.get(..length).unwrap_or_default();
             } else {
-                self.untried = BLOCKS_NOT_TRIED;
+                self.compression_backoff = COMPRESSION_BACKOFF_BLOCKS;
             }
         }
         let result = self.write_block(method, block.len(), self.block_records, &[stored]);
@@ -262,15 +264,15 @@ impl ShuffleWriter {
     ///
     /// # Errors
     /// Fails if the file cannot be written or renamed.
-    pub fn finish(self) -> io::Result<Section> {
+    pub fn finish(self) -> io::Result<ShuffleTotals> {
         let path = self.path.clone();
         self.finish_as(&path)
     }
 
     /// Like [`ShuffleWriter::finish`], but renames the file to `path`.
-    pub(crate) fn finish_as(mut self, path: &Path) -> io::Result<Section> {
+    pub(crate) fn finish_as(mut self, path: &Path) -> io::Result<ShuffleTotals> {
         self.end_bucket()?;
-        let mut totals = Section::default();
+        let mut totals = ShuffleTotals::default();
         let index = std::mem::take(&mut self.index);
         // Write each bucket's run entries, then the bucket rows that point to them, then the
         // footer.
@@ -280,19 +282,19 @@ impl ShuffleWriter {
         for bucket in 0..self.identity.buckets {
             entries.clear();
             for cursor in &mut cursors {
-                while let Some(run) = cursor.next_of(bucket) {
+                while let Some(run) = cursor.next_in_bucket(bucket) {
                     entries.extend_from_slice(&run.encode());
                     totals.records += run.records;
                     totals.decoded_bytes += run.decoded_bytes;
                 }
             }
-            rows.extend_from_slice(&row(&self.identity, bucket, self.position, &entries));
+            rows.extend_from_slice(&encode_row(&self.identity, bucket, self.position, &entries));
             self.write(&entries)?;
         }
         let rows_offset = self.position;
         self.write(&rows)?;
         let total = self.position + super::format::FOOTER_BYTES;
-        self.write(&footer(&self.identity, rows_offset, total))?;
+        self.write(&encode_footer(&self.identity, rows_offset, total))?;
         totals.stored_bytes = total;
         self.file.write_all(&self.buffer)?;
         fs::rename(&self.temporary, path)?;

@@ -13,7 +13,7 @@ pub(crate) fn sync_directory(dir: &Path) -> io::Result<()> {
 ///
 /// # Errors
 /// Fails if a directory cannot be created or synced.
-pub fn make_folder(dir: &Path) -> io::Result<()> {
+pub fn create_dir_synced(dir: &Path) -> io::Result<()> {
     let is_missing = |dir: &&Path| !dir.as_os_str().is_empty() && !dir.is_dir();
     let missing: Vec<&Path> = dir.ancestors().take_while(is_missing).collect();
     fs::create_dir_all(dir)?;
@@ -25,7 +25,7 @@ pub fn make_folder(dir: &Path) -> io::Result<()> {
 }
 
 /// Renames an output file to `name` in `dir`. The caller must sync the directory.
-pub(crate) fn put_in_place(temporary: &Path, dir: &Path, name: &str) -> io::Result<PathBuf> {
+pub(crate) fn rename_output(temporary: &Path, dir: &Path, name: &str) -> io::Result<PathBuf> {
     let path = dir.join(name);
     fs::rename(temporary, &path)?;
     Ok(path)

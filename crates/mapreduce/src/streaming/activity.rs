@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 
 /// The time of a command's last read or write.
 pub(super) struct ActivityTimer {
-    begun: Instant,
+    start: Instant,
     /// The last activity, in milliseconds since `begun`.
-    last: AtomicU64,
+    last_activity_ms: AtomicU64,
     /// Whether the command is waiting for input.
     is_waiting: AtomicBool,
     limit: Option<Duration>,
@@ -23,63 +23,63 @@ impl ActivityTimer {
     /// Starts the timer for a command that may be inactive for up to `limit`.
     pub(super) fn new(limit: Option<Duration>) -> Self {
         let (last, is_waiting) = (AtomicU64::new(0), AtomicBool::new(true));
-        Self { begun: Instant::now(), last, is_waiting, limit }
+        Self { start: Instant::now(), last_activity_ms: last, is_waiting, limit }
     }
 
-    fn beat(&self) {
+    fn record_activity(&self) {
         if self.limit.is_some() {
-            self.last.store(self.begun.elapsed().as_millis() as u64, Relaxed);
+            self.last_activity_ms.store(self.start.elapsed().as_millis() as u64, Relaxed);
         }
     }
 
-    fn wait(&self, is_waiting: bool) {
-        self.beat();
+    fn set_waiting(&self, is_waiting: bool) {
+        self.record_activity();
         self.is_waiting.store(is_waiting, Relaxed);
     }
 
     /// Returns whether the command has timed out.
-    pub(super) fn is_over(&self) -> bool {
-        let last = Duration::from_millis(self.last.load(Relaxed));
-        let has_expired = |limit| self.begun.elapsed() > last + limit;
+    pub(super) fn has_timed_out(&self) -> bool {
+        let last = Duration::from_millis(self.last_activity_ms.load(Relaxed));
+        let has_expired = |limit| self.start.elapsed() > last + limit;
         !self.is_waiting.load(Relaxed) && self.limit.is_some_and(has_expired)
     }
 }
 
 /// A reader of command output that records activity.
 pub(super) struct TimedReader<'a, T> {
-    pub(super) from: T,
+    pub(super) inner: T,
     pub(super) timer: &'a ActivityTimer,
 }
 
 impl<T: Read> Read for TimedReader<'_, T> {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
-        self.from.read(buf).inspect(|_| self.timer.beat())
+        self.inner.read(buf).inspect(|_| self.timer.record_activity())
     }
 }
 
 /// A command's stdin, which records activity.
 pub(super) struct Stdin<'a> {
-    pub(super) to: ChildStdin,
+    pub(super) inner: ChildStdin,
     pub(super) timer: &'a ActivityTimer,
 }
 
 impl Write for Stdin<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.timer.wait(false);
-        let written = self.to.write(bytes);
-        self.timer.wait(true);
+        self.timer.set_waiting(false);
+        let written = self.inner.write(bytes);
+        self.timer.set_waiting(true);
         written
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.to.flush()
+        self.inner.flush()
     }
 }
 
 impl Drop for Stdin<'_> {
     /// Resumes the timer, since the command now has all its input.
     fn drop(&mut self) {
-        self.timer.wait(false);
+        self.timer.set_waiting(false);
     }
 }
 
@@ -94,10 +94,10 @@ mod tests {
         let limit = Duration::from_millis(20);
         let timer = ActivityTimer::new(Some(limit));
         sleep(2 * limit);
-        assert!(!timer.is_over());
-        timer.wait(false);
+        assert!(!timer.has_timed_out());
+        timer.set_waiting(false);
         sleep(2 * limit);
-        assert!(timer.is_over());
-        assert!(!ActivityTimer::new(None).is_over());
+        assert!(timer.has_timed_out());
+        assert!(!ActivityTimer::new(None).has_timed_out());
     }
 }

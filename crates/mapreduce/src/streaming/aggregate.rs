@@ -3,19 +3,19 @@
 
 use std::collections::BTreeMap;
 
-use super::settings::Rules;
+use super::settings::Settings;
 use crate::api::Output;
 use crate::error::TaskError;
 use crate::task::merge::Merge;
 
 /// The accumulator of one key.
-enum Sum {
+enum Aggregate {
     Longs(i64),
     Doubles(f64),
     /// The maximum or minimum.
-    Most {
+    Extreme {
         by_number: bool,
-        smallest: bool,
+        is_min: bool,
         value: Option<Vec<u8>>,
     },
     /// The number of occurrences of each distinct value.
@@ -25,9 +25,9 @@ enum Sum {
     },
 }
 
-impl Sum {
-    fn of(function: &[u8]) -> Option<Self> {
-        let extreme = |by_number, is_min| Self::Most { by_number, smallest: is_min, value: None };
+impl Aggregate {
+    fn from_name(function: &[u8]) -> Option<Self> {
+        let extreme = |by_number, is_min| Self::Extreme { by_number, is_min, value: None };
         let counts = |is_histogram| Self::Counts { is_histogram, counts: BTreeMap::new() };
         Some(match function {
             b"LongValueSum" => Self::Longs(0),
@@ -44,13 +44,13 @@ impl Sum {
 
     fn add(&mut self, value: &[u8]) -> Result<(), TaskError> {
         match self {
-            Self::Longs(sum) => *sum = sum.wrapping_add(number(value)?),
-            Self::Doubles(sum) => *sum += number::<f64>(value)?,
-            Self::Most { by_number, smallest: is_min, value: extreme } => {
+            Self::Longs(sum) => *sum = sum.wrapping_add(parse_number(value)?),
+            Self::Doubles(sum) => *sum += parse_number::<f64>(value)?,
+            Self::Extreme { by_number, is_min, value: extreme } => {
                 let order = match extreme {
                     None => None,
                     Some(extreme) if *by_number => {
-                        Some(number::<i64>(value)?.cmp(&number(extreme)?))
+                        Some(parse_number::<i64>(value)?.cmp(&parse_number(extreme)?))
                     }
                     Some(extreme) => Some(value.cmp(extreme)),
                 };
@@ -62,7 +62,9 @@ impl Sum {
                 // A histogram value may carry its own count after a tab.
                 let tab = value.iter().rposition(|byte| *byte == b'\t').filter(|_| *is_histogram);
                 let (value, occurrences) = match tab {
-                    Some(tab) => (value.get(..tab), number(value.get(tab + 1..).unwrap_or(b""))?),
+                    Some(tab) => {
+                        (value.get(..tab), parse_number(value.get(tab + 1..).unwrap_or(b""))?)
+                    }
                     None => (Some(value), 1),
                 };
                 *counts.entry(value.unwrap_or_default().to_vec()).or_default() += occurrences;
@@ -71,21 +73,23 @@ impl Sum {
         Ok(())
     }
 
-    fn text(self) -> Vec<u8> {
+    fn into_text(self) -> Vec<u8> {
         match self {
             Self::Longs(sum) => sum.to_string().into_bytes(),
             // The debug format keeps the trailing `.0`, as Java does.
             Self::Doubles(sum) => format!("{sum:?}").into_bytes(),
-            Self::Most { value, .. } => value.unwrap_or_default(),
+            Self::Extreme { value, .. } => value.unwrap_or_default(),
             Self::Counts { is_histogram: false, counts } => counts.len().to_string().into_bytes(),
-            Self::Counts { counts, .. } => histogram(counts.into_values().collect()).into_bytes(),
+            Self::Counts { counts, .. } => {
+                format_histogram(counts.into_values().collect()).into_bytes()
+            }
         }
     }
 }
 
 /// Formats a histogram: the number of distinct values, then the minimum, median, maximum, mean and
 /// standard deviation of their counts.
-fn histogram(mut occurrences: Vec<u64>) -> String {
+fn format_histogram(mut occurrences: Vec<u64>) -> String {
     occurrences.sort_unstable();
     let count = occurrences.len() as f64;
     let mean = occurrences.iter().sum::<u64>() as f64 / count;
@@ -97,7 +101,7 @@ fn histogram(mut occurrences: Vec<u64>) -> String {
     format!("{}\t{}\t{median}\t{last}\t{mean:?}\t{deviation:?}", occurrences.len(), nth(0))
 }
 
-fn number<T: std::str::FromStr>(text: &[u8]) -> Result<T, TaskError> {
+fn parse_number<T: std::str::FromStr>(text: &[u8]) -> Result<T, TaskError> {
     let number = std::str::from_utf8(text).ok().and_then(|text| text.trim().parse().ok());
     number.ok_or_else(|| {
         TaskError::user(format!("`{}` is not a valid number", String::from_utf8_lossy(text)))
@@ -106,25 +110,25 @@ fn number<T: std::str::FromStr>(text: &[u8]) -> Result<T, TaskError> {
 
 /// Writes one line per key, and returns the number of keys.
 pub(super) fn reduce(
-    rules: &Rules,
+    rules: &Settings,
     separator: &[u8],
     merge: &mut Merge<'_>,
     output: &mut Output<'_>,
 ) -> Result<u64, TaskError> {
     let mut keys = 0;
-    let mut accumulator: Option<(Vec<u8>, Sum)> = None;
-    let mut write = |(key, aggregate): (Vec<u8>, Sum)| {
+    let mut accumulator: Option<(Vec<u8>, Aggregate)> = None;
+    let mut write = |(key, aggregate): (Vec<u8>, Aggregate)| {
         let name = key.iter().position(|byte| *byte == b':').map_or(0, |colon| colon + 1);
         output.write(key.get(name..).unwrap_or_default())?;
         output.write(b"\t")?;
-        output.line(&aggregate.text())
+        output.line(&aggregate.into_text())
     };
     while let Some((key, value)) = merge.current() {
-        let key = rules.key(key);
+        let key = rules.decode_key(key);
         if accumulator.as_ref().is_none_or(|(last, _)| last != key) {
             accumulator.take().map_or(Ok(()), &mut write)?;
             let function = key.split(|byte| *byte == b':').next().unwrap_or_default();
-            let aggregate = Sum::of(function).ok_or_else(|| {
+            let aggregate = Aggregate::from_name(function).ok_or_else(|| {
                 let key = String::from_utf8_lossy(key);
                 TaskError::user(format!(
                     "the reducer `aggregate` has no function for the key `{key}`: use LongValueSum:{key} for a sum"

@@ -30,20 +30,20 @@ pub const LOGS: &str = "kontiki_logs";
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A command's environment: the task's variables and its working directory.
-pub(super) struct Variables {
-    all: Vec<(String, String)>,
+pub(super) struct TaskEnv {
+    variables: Vec<(String, String)>,
     /// The number of leading variables that are the same for all runs within the task.
-    of_task: usize,
-    folder: Option<WorkingDirectory>,
+    task_variable_count: usize,
+    working_dir: Option<WorkingDirectory>,
 }
 
-impl Variables {
-    fn of(
+impl TaskEnv {
+    fn new(
         attempt: &Attempt,
         kind: char,
         number: u32,
         commands: &Commands,
-    ) -> Result<Variables, TaskError> {
+    ) -> Result<TaskEnv, TaskError> {
         // The submitter may have set the job id.
         let configured_id =
             commands.environment.iter().rfind(|(name, _)| name == "mapreduce_job_id");
@@ -64,58 +64,62 @@ impl Variables {
             (["mapreduce_task_ismap", "mapred_task_is_map"], (kind == 'm').to_string()),
             (["mapreduce_job_reduces", "mapred_reduce_tasks"], attempt.reduces.to_string()),
         ];
-        let dir = WorkingDirectory::make(&commands.files, attempt, &format!("{kind}-{number}"));
+        let dir = WorkingDirectory::create(&commands.files, attempt, &format!("{kind}-{number}"));
         let dir = dir.map_err(|source| TaskError::files("write", &attempt.folder, source))?;
-        let mut env = Variables { all: commands.environment.clone(), of_task: 0, folder: dir };
+        let mut env = TaskEnv {
+            variables: commands.environment.clone(),
+            task_variable_count: 0,
+            working_dir: dir,
+        };
         task_variables.into_iter().for_each(|(names, value)| env.set(names, &value));
-        env.of_task = env.all.len();
+        env.task_variable_count = env.variables.len();
         Ok(env)
     }
 
     fn set(&mut self, names: [&str; 2], value: &str) {
-        self.all.extend(names.map(|name| (name.to_owned(), value.to_owned())));
+        self.variables.extend(names.map(|name| (name.to_owned(), value.to_owned())));
     }
 
     /// Builds the environment of a map task's commands. The input file variables are only set if
-    /// the task has a single part: see [`Variables::read`].
-    pub(super) fn of_map(
+    /// the task has a single part: see [`TaskEnv::start_part`].
+    pub(super) fn for_map(
         task: &MapTask,
         attempt: &Attempt,
         commands: &Commands,
-    ) -> Result<Variables, TaskError> {
-        let mut env = Variables::of(attempt, 'm', task.number, commands)?;
+    ) -> Result<TaskEnv, TaskError> {
+        let mut env = TaskEnv::new(attempt, 'm', task.number, commands)?;
         if let [part] = task.parts.as_slice() {
-            env.name(part);
+            env.set_input_file(part);
         }
         Ok(env)
     }
 
     /// Prepares for a run over `part`: sets the input file variables and resets the working
     /// directory.
-    pub(super) fn read(&mut self, part: &Part) -> Result<(), TaskError> {
-        self.all.truncate(self.of_task);
-        self.name(part);
-        let Some(dir) = &mut self.folder else { return Ok(()) };
-        dir.refresh().map_err(|source| TaskError::files("write", dir.path(), source))
+    pub(super) fn start_part(&mut self, part: &Part) -> Result<(), TaskError> {
+        self.variables.truncate(self.task_variable_count);
+        self.set_input_file(part);
+        let Some(dir) = &mut self.working_dir else { return Ok(()) };
+        dir.reset().map_err(|source| TaskError::files("write", dir.path(), source))
     }
 
-    fn name(&mut self, part: &Part) {
+    fn set_input_file(&mut self, part: &Part) {
         let name = String::from_utf8_lossy(&part.name).into_owned();
         self.set(["mapreduce_map_input_file", "map_input_file"], &name);
         self.set(["mapreduce_map_input_start", "map_input_start"], &part.start.to_string());
         self.set(["mapreduce_map_input_length", "map_input_length"], &part.bytes().to_string());
     }
 
-    pub(super) fn of_reduce(
+    pub(super) fn for_reduce(
         task: ReduceTask,
         attempt: &Attempt,
         commands: &Commands,
-    ) -> Result<Variables, TaskError> {
-        Variables::of(attempt, 'r', task.number, commands)
+    ) -> Result<TaskEnv, TaskError> {
+        TaskEnv::new(attempt, 'r', task.number, commands)
     }
 
     fn get(&self, name: &str) -> Option<&str> {
-        let entry = self.all.iter().rfind(|(other, _)| other == name);
+        let entry = self.variables.iter().rfind(|(other, _)| other == name);
         entry.map(|(_, value)| value.as_str()).filter(|value| !value.is_empty())
     }
 
@@ -126,7 +130,7 @@ impl Variables {
     }
 
     /// Opens the attempt's stderr log, if logging is enabled.
-    fn log(&self) -> Option<File> {
+    fn open_log(&self) -> Option<File> {
         let dir = Path::new(self.get(LOGS)?);
         let name = self.get("mapreduce_task_attempt_id")?;
         // A log that cannot be opened does not fail the job.
@@ -136,19 +140,19 @@ impl Variables {
     }
 
     /// Returns whether `command` or a shipped text file contains `word`.
-    fn mention(&self, word: &str, command: &str) -> bool {
-        command.contains(word) || self.folder.as_ref().is_some_and(|dir| dir.mentions(word))
+    fn mentions(&self, word: &str, command: &str) -> bool {
+        command.contains(word) || self.working_dir.as_ref().is_some_and(|dir| dir.mentions(word))
     }
 
     /// Builds a shell with these variables. If files are shipped, it runs in their directory, which
     /// is prepended to `PATH`.
     fn shell(&self) -> Command {
         let mut shell = Command::new("/bin/sh");
-        shell.envs(self.all.iter().map(|(name, value)| (name, value)));
-        if let Some(dir) = &self.folder {
+        shell.envs(self.variables.iter().map(|(name, value)| (name, value)));
+        if let Some(dir) = &self.working_dir {
             let mut path = dir.path().as_os_str().to_owned();
             path.push(":");
-            let job_path = self.all.iter().rfind(|(name, _)| name == "PATH");
+            let job_path = self.variables.iter().rfind(|(name, _)| name == "PATH");
             let job_path = job_path.map(|(_, path)| path.into());
             path.push(job_path.or_else(|| std::env::var_os("PATH")).unwrap_or_default());
             shell.current_dir(dir.path()).env("PATH", path);
@@ -158,9 +162,9 @@ impl Variables {
 }
 
 /// The command runner.
-pub(super) struct Child;
+pub(super) struct CommandRunner;
 
-impl Child {
+impl CommandRunner {
     /// Runs `command`, with `feed` writing its stdin and `consume` reading its stdout concurrently.
     /// Returns the counters that it reported.
     ///
@@ -168,7 +172,7 @@ impl Child {
     /// Fails if `feed` or `consume` fails, or if the command cannot be started or fails.
     pub(super) fn run(
         command: &str,
-        env: &Variables,
+        env: &TaskEnv,
         monitor: &dyn Monitor,
         feed: &mut (dyn FnMut(Stdin<'_>) -> Result<(), TaskError> + Send),
         consume: &mut dyn FnMut(&mut dyn Read) -> Result<(), TaskError>,
@@ -177,7 +181,7 @@ impl Child {
             return Err(TaskError::Cancelled);
         }
         let failed = |message: String| TaskError::user(message);
-        watchdog::prepare();
+        watchdog::start();
         let mut child = env
             .shell()
             .arg("-c")
@@ -189,7 +193,7 @@ impl Child {
             .process_group(0)
             .spawn()
             .map_err(|error| failed(format!("cannot start `{command}`: {error}")))?;
-        let group = ProcessGroup::of(&child);
+        let group = ProcessGroup::register(&child);
         let (Some(stdin), Some(stdout), Some(stderr)) =
             (child.stdin.take(), child.stdout.take(), child.stderr.take())
         else {
@@ -197,14 +201,14 @@ impl Child {
         };
         let (done_sender, done_receiver) = mpsc::channel::<()>();
         let timer = &ActivityTimer::new(env.time_limit());
-        let mut stdout = TimedReader { from: stdout, timer };
-        let log = env.log();
+        let mut stdout = TimedReader { inner: stdout, timer };
+        let log = env.open_log();
         // Serve stdin, stdout and stderr on separate threads, so that no full pipe blocks the
         // command.
         let (feed_result, consume_result, summary, kill_reason) = thread::scope(|scope| {
-            let stdin_thread = scope.spawn(move || feed(Stdin { to: stdin, timer }));
+            let stdin_thread = scope.spawn(move || feed(Stdin { inner: stdin, timer }));
             let stderr_thread = scope.spawn(move || {
-                StderrSummary::read(TimedReader { from: stderr, timer }, log, |status| {
+                StderrSummary::read(TimedReader { inner: stderr, timer }, log, |status| {
                     monitor.said(status)
                 })
             });
@@ -218,7 +222,7 @@ impl Child {
             (feed_result, consume_result, summary, watch_thread.join())
         });
         // Unregister the group before reaping the child, after which its id may be reused.
-        watchdog::end(group.0);
+        watchdog::unregister(group.0);
         let status = child.wait();
         let panicked = |_| failed("a command's I/O thread panicked".into());
         let (feed_result, summary) = (feed_result.map_err(panicked)?, summary.map_err(panicked)?);
@@ -226,7 +230,7 @@ impl Child {
         match kill_reason.map_err(panicked)? {
             None => {}
             Some(KillReason::Cancelled) => return Err(TaskError::Cancelled),
-            Some(KillReason::Silent) => {
+            Some(KillReason::TimedOut) => {
                 let seconds = env.time_limit().unwrap_or_default().as_secs_f64();
                 let message = format!(
                     "`{command}` neither read nor wrote anything for {seconds} s (--task-timeout): {}",
@@ -246,7 +250,7 @@ impl Child {
             return Ok(summary.counters);
         }
         let mut text = format!("`{command}` ended with {status}: {}", summary.text());
-        if status.code() == Some(1) && summary.text().is_empty() && env.mention("grep", command) {
+        if status.code() == Some(1) && summary.text().is_empty() && env.mentions("grep", command) {
             text += "\nhint: `grep` exits with 1 if no line matches: use `grep ... || true`";
         }
         Err(failed(text))
@@ -256,7 +260,7 @@ impl Child {
 /// The reason that a command was killed.
 enum KillReason {
     Cancelled,
-    Silent,
+    TimedOut,
 }
 
 /// A command's process group. It is safe to signal until the command has been reaped.
@@ -264,9 +268,9 @@ enum KillReason {
 struct ProcessGroup(Pid);
 
 impl ProcessGroup {
-    fn of(child: &process::Child) -> Self {
+    fn register(child: &process::Child) -> Self {
         let group = Pid::from_child(child);
-        watchdog::begin(group);
+        watchdog::register(group);
         Self(group)
     }
 
@@ -282,7 +286,7 @@ impl ProcessGroup {
         while done_receiver.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
             let reason = match monitor.is_cancelled() {
                 true => Some(KillReason::Cancelled),
-                false => timer.is_over().then_some(KillReason::Silent),
+                false => timer.has_timed_out().then_some(KillReason::TimedOut),
             };
             if reason.is_some()
                 || self.status(WaitIdOptions::NOHANG).is_some_and(|status| status != 0)

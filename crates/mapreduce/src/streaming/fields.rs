@@ -24,7 +24,11 @@ impl Fields {
     /// Splits a line of mapper output into its key and its value. The value includes the reduce
     /// input separator as a prefix. A line with too few fields is all key. `scratch` may be used
     /// to hold the value.
-    pub(super) fn cut<'a>(&self, line: &'a [u8], scratch: &'a mut Vec<u8>) -> (&'a [u8], &'a [u8]) {
+    pub(super) fn split<'a>(
+        &self,
+        line: &'a [u8],
+        scratch: &'a mut Vec<u8>,
+    ) -> (&'a [u8], &'a [u8]) {
         let Some(end) = self.key_end(line) else { return (line, b"") };
         let (key, rest) = line.split_at_checked(end).unwrap_or((line, b""));
         if self.map_output == self.reduce_input {
@@ -39,7 +43,7 @@ impl Fields {
     /// Splits a line of combiner output, which has the format of reducer input, at the first reduce
     /// input separator. If that equals the map output separator, the key has as many fields as the
     /// mapper's.
-    pub(super) fn cut_combined<'a>(&self, line: &'a [u8]) -> (&'a [u8], &'a [u8]) {
+    pub(super) fn split_combined<'a>(&self, line: &'a [u8]) -> (&'a [u8], &'a [u8]) {
         let end = if self.map_output == self.reduce_input {
             self.key_end(line)
         } else {
@@ -75,7 +79,7 @@ mod tests {
 
     fn cut(fields: &Fields, line: &str) -> (String, String) {
         let mut scratch = Vec::new();
-        let (key, value) = fields.cut(line.as_bytes(), &mut scratch);
+        let (key, value) = fields.split(line.as_bytes(), &mut scratch);
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         (text(key), text(value))
     }
@@ -114,7 +118,7 @@ mod tests {
             (tabs, "a\tb\t7", "a\tb", "\t7"),
             (arrows, "a.b => c.d", "a.b", " => c.d"),
         ] {
-            let (actual_key, rest) = fields.cut_combined(line.as_bytes());
+            let (actual_key, rest) = fields.split_combined(line.as_bytes());
             assert_eq!((actual_key, rest), (key.as_bytes(), value.as_bytes()), "{fields:?} {line}");
         }
     }

@@ -78,7 +78,7 @@ impl ShippedFile {
             // Scripts often lose their executable bit when they are copied or extracted.
             let is_program = content.starts_with(b"#!") || content.starts_with(b"\x7fELF");
             let executable = is_program || metadata.permissions().mode() & 0o111 != 0;
-            files.push(Self { name, executable, content: Content::of(content) });
+            files.push(Self { name, executable, content: Content::from_bytes(content) });
         }
         Ok(files)
     }
@@ -90,13 +90,13 @@ impl ShippedFile {
     }
 
     /// Returns whether a command whose first word is `word` runs this file.
-    pub fn is_meant_by(&self, word: &str) -> bool {
+    pub fn is_run_by(&self, word: &str) -> bool {
         self.executable && word.strip_prefix("./").unwrap_or(word) == self.name
     }
 }
 
 impl Content {
-    fn of(bytes: Vec<u8>) -> Self {
+    fn from_bytes(bytes: Vec<u8>) -> Self {
         match String::from_utf8(bytes) {
             Ok(text) => Self::Text(text),
             Err(error) => {
@@ -126,16 +126,16 @@ pub(super) struct WorkingDirectory {
     path: PathBuf,
     files: Vec<ShippedFile>,
     /// The directory's entries before any command ran.
-    fresh: BTreeMap<OsString, Entry>,
+    initial_entries: BTreeMap<OsString, FileVersion>,
 }
 
 /// A file's inode, modification time, length and mode. At least one of them changes when a command
 /// modifies or replaces the file.
-type Entry = (u64, i64, i64, u64, u32);
+type FileVersion = (u64, i64, i64, u64, u32);
 
 impl WorkingDirectory {
     /// Creates a directory that contains `files`. Returns `None` if there are no files.
-    pub(super) fn make(
+    pub(super) fn create(
         files: &[ShippedFile],
         attempt: &Attempt,
         task: &str,
@@ -157,12 +157,13 @@ impl WorkingDirectory {
         RealDisk.create_dir(&path)?;
         // The path must be absolute, because commands run inside the directory.
         let path = fs::canonicalize(path)?;
-        let mut working_dir = Self { path, files: files.to_vec(), fresh: BTreeMap::new() };
-        working_dir.fill()?;
+        let mut working_dir =
+            Self { path, files: files.to_vec(), initial_entries: BTreeMap::new() };
+        working_dir.write_files()?;
         Ok(Some(working_dir))
     }
 
-    fn fill(&mut self) -> io::Result<()> {
+    fn write_files(&mut self) -> io::Result<()> {
         for file in &self.files {
             let mode = if file.executable { 0o755 } else { 0o644 };
             let mut options = fs::OpenOptions::new();
@@ -170,11 +171,11 @@ impl WorkingDirectory {
             let mut out = options.open(self.path.join(&file.name))?;
             io::Write::write_all(&mut out, &file.content.bytes()?)?;
         }
-        self.fresh = self.entries()?;
+        self.initial_entries = self.entries()?;
         Ok(())
     }
 
-    fn entries(&self) -> io::Result<BTreeMap<OsString, Entry>> {
+    fn entries(&self) -> io::Result<BTreeMap<OsString, FileVersion>> {
         let entry = |entry: io::Result<fs::DirEntry>| {
             let entry = entry?;
             let metadata = entry.metadata()?;
@@ -194,15 +195,15 @@ impl WorkingDirectory {
 
     /// Restores the directory to its initial state. Writes nothing in the common case that it is
     /// unchanged.
-    pub(super) fn refresh(&mut self) -> io::Result<()> {
-        if self.entries().is_ok_and(|entries| entries == self.fresh) {
+    pub(super) fn reset(&mut self) -> io::Result<()> {
+        if self.entries().is_ok_and(|entries| entries == self.initial_entries) {
             return Ok(());
         }
         match fs::remove_dir_all(&self.path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => fs::create_dir_all(&self.path)?,
         }
-        self.fill()
+        self.write_files()
     }
 
     /// Returns whether a shipped text file contains `word`.
@@ -247,11 +248,11 @@ mod tests {
         let files = ShippedFile::read(&paths).expect("read");
         let json = serde_json::to_string(&files).expect("JSON");
         assert_eq!(serde_json::from_str::<Vec<ShippedFile>>(&json).expect("JSON"), files);
-        assert!(files[0].is_meant_by("./run.sh") && files[0].is_meant_by("run.sh"));
-        assert!(!files[1].is_meant_by("./data"), "it cannot be run");
+        assert!(files[0].is_run_by("./run.sh") && files[0].is_run_by("run.sh"));
+        assert!(!files[1].is_run_by("./data"), "it cannot be run");
         let script =
             ShippedFile::read(&[write_file("in/map.py", b"#!/usr/bin/env python3\n", 0o644)]);
-        assert!(script.expect("read")[0].is_meant_by("map.py"), "a shebang makes it executable");
+        assert!(script.expect("read")[0].is_run_by("map.py"), "a shebang makes it executable");
         let attempt = Attempt {
             job: 1,
             attempt: 2,
@@ -261,7 +262,7 @@ mod tests {
             skip: Vec::new(),
         };
         let working_dir =
-            WorkingDirectory::make(&files, &attempt, "m-1").expect("created").expect("files");
+            WorkingDirectory::create(&files, &attempt, "m-1").expect("created").expect("files");
         let path = working_dir.path().to_path_buf();
         assert_eq!(fs::read(path.join("data")).expect("read"), all_bytes);
         let mode = fs::metadata(path.join("run.sh")).expect("present").permissions().mode();
@@ -269,21 +270,21 @@ mod tests {
         let mut working_dir = working_dir;
         let inode = || fs::metadata(path.join("data")).map(|file| file.ino()).expect("present");
         let before = inode();
-        working_dir.refresh().expect("nothing changed");
+        working_dir.reset().expect("nothing changed");
         assert_eq!(inode(), before, "nothing is written twice");
         for change in ["mine", "data"] {
             fs::write(path.join(change), "changed").expect("written");
-            working_dir.refresh().expect("reset");
+            working_dir.reset().expect("reset");
             assert!(!path.join("mine").exists());
             assert_eq!(fs::read(path.join("data")).expect("read"), all_bytes, "{change}");
         }
         // Create it again, as after a killed attempt.
         let recreated =
-            WorkingDirectory::make(&files, &attempt, "m-1").expect("created").expect("files");
+            WorkingDirectory::create(&files, &attempt, "m-1").expect("created").expect("files");
         drop(recreated);
         assert!(!path.exists());
         drop(working_dir);
-        assert!(WorkingDirectory::make(&[], &attempt, "m-1").expect("nothing").is_none());
+        assert!(WorkingDirectory::create(&[], &attempt, "m-1").expect("nothing").is_none());
     }
 
     #[test]

@@ -11,24 +11,24 @@ use crate::task::{Attempt, Monitor, open_part};
 pub const ROWS: &str = "kontiki_rows";
 
 /// The line source for one part.
-pub(super) enum Lines<'a> {
-    OfFile(Box<BatchReader<'a>>),
-    OfTable(Box<PartLines<'a>>),
+pub(super) enum LineSource<'a> {
+    File(Box<BatchReader<'a>>),
+    Table(Box<PartLines<'a>>),
 }
 
-impl Lines<'_> {
+impl LineSource<'_> {
     /// Returns the next batch of lines, or `None` at the end.
     pub(super) fn next_batch(&mut self) -> Result<Option<Batch<'_>>, TaskError> {
         match self {
-            Lines::OfFile(reader) => reader.next_batch(),
-            Lines::OfTable(rows) => rows.next_batch(),
+            LineSource::File(reader) => reader.next_batch(),
+            LineSource::Table(rows) => rows.next_batch(),
         }
     }
 }
 
 impl Streaming {
     /// Returns the row format, if mappers read table rows.
-    fn rows(&self) -> Result<Option<RowLines>, TaskError> {
+    fn row_format(&self) -> Result<Option<RowLines>, TaskError> {
         let variables = &self.commands.environment;
         let Some((_, value)) = variables.iter().find(|(name, _)| name == ROWS) else {
             return Ok(None);
@@ -43,13 +43,13 @@ impl Streaming {
         task: u32,
         attempt: &Attempt,
         monitor: &dyn Monitor,
-    ) -> Result<Lines<'a>, TaskError> {
-        let Some(rows) = self.rows()? else {
+    ) -> Result<LineSource<'a>, TaskError> {
+        let Some(rows) = self.row_format()? else {
             return open_part(part, task, attempt, monitor)
-                .map(|lines| Lines::OfFile(Box::new(lines)));
+                .map(|lines| LineSource::File(Box::new(lines)));
         };
         let (default_files, limit) = (InputFiles::default(), attempt.record_bytes_max());
         let files = monitor.input_files().unwrap_or(&default_files);
-        rows.open(files, part, task, limit).map(|rows| Lines::OfTable(Box::new(rows)))
+        rows.open(files, part, task, limit).map(|rows| LineSource::Table(Box::new(rows)))
     }
 }

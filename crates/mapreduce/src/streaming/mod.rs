@@ -43,17 +43,17 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use crate::api::{Batch, Output, Record, Records};
-use crate::error::{RecordPlace, TaskError};
+use crate::error::{RecordLocation, TaskError};
 use crate::input::{InputFile, MapTask, Part, plan};
 use crate::shuffle::{Fetch, LocalFetch, ShuffleFile};
 use crate::task::buffer::{SortBuffer, Spiller};
 use crate::task::merge::{MergeContext, SortedRuns};
 use crate::task::{
-    Attempt, Counters, MapFigures, MapOutput, Monitor, Program, ReduceOutput, ReduceTask,
-    Selection, Unwatched, finish_map, lines, map_spiller, reduce_with, selection, write_output,
+    Attempt, Counters, MapOutput, MapStats, Monitor, NoMonitor, Program, ReduceOutput, ReduceTask,
+    Selection, count_lines, finish_map, map_spiller, reduce_with, select_records, write_output,
 };
 use activity::Stdin;
-use command::{Child, Variables};
+use command::{CommandRunner, TaskEnv};
 pub use command::{LOGS, TIME_LIMIT, check_command};
 pub use fields::Fields;
 pub use files::{FILES_BYTES_MAX, ShippedFile};
@@ -61,17 +61,20 @@ pub use lines::ROWS;
 pub use order::Order;
 use partition::KeyPartition;
 pub use partition::Partitioning;
-use settings::Rules;
+use settings::Settings;
 pub use settings::{AGGREGATE, HADOOP, ORDER};
+
+#[doc(hidden)]
+pub use crate::compat::renamed::streaming::*;
 
 /// The variable that makes mappers receive raw input lines.
 pub const RAW_LINES: &str = "kontiki_raw_lines";
 
 /// The counter group reserved for the framework.
-pub const OURS: &str = "kontiki";
+pub const COUNTER_GROUP: &str = "kontiki";
 
 /// The counter of mapper output lines that look like a key and a number but lack the separator.
-pub const UNCUT: &str = "map_lines_uncut";
+pub const UNSPLIT_LINES_COUNTER: &str = "map_lines_uncut";
 
 /// The commands and settings of a streaming job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -113,12 +116,12 @@ impl Commands {
 #[derive(Debug, Clone)]
 pub struct Streaming {
     commands: Commands,
-    rules: Result<Rules, String>,
+    settings: Result<Settings, String>,
 }
 
 /// Returns the memory for a sort buffer. With a combiner, it is halved, because the merge that
 /// feeds the combiner runs while the buffer fills.
-fn gather_bytes(attempt: &Attempt, combined: bool) -> usize {
+fn sort_buffer_bytes(attempt: &Attempt, combined: bool) -> usize {
     let half = usize::try_from(attempt.memory_bytes / 2).unwrap_or(usize::MAX);
     if combined { half / 2 } else { half }
 }
@@ -126,15 +129,15 @@ fn gather_bytes(attempt: &Attempt, combined: bool) -> usize {
 impl Streaming {
     /// Creates the program for `commands`.
     pub fn new(commands: Commands) -> Streaming {
-        Streaming { rules: Rules::of(&commands), commands }
+        Streaming { settings: Settings::parse(&commands), commands }
     }
 
     fn keeps_bytes(&self) -> bool {
         self.commands.environment.iter().any(|(name, value)| name == RAW_LINES && value == "true")
     }
 
-    fn rules(&self) -> Result<&Rules, TaskError> {
-        self.rules.as_ref().map_err(|error| TaskError::user(error.as_str()))
+    fn settings(&self) -> Result<&Settings, TaskError> {
+        self.settings.as_ref().map_err(|error| TaskError::user(error.as_str()))
     }
 
     fn records<'a>(&self, batch: &Batch<'a>) -> Records<'a> {
@@ -149,24 +152,24 @@ impl Streaming {
         attempt: &Attempt,
         monitor: &dyn Monitor,
         selection: &mut Selection<'_>,
-        stats: &mut MapFigures,
+        stats: &mut MapStats,
         consume: &mut dyn FnMut(&mut dyn Read) -> Result<(), TaskError>,
     ) -> Result<Counters, TaskError> {
-        let mut env = Variables::of_map(task, attempt, &self.commands)?;
+        let mut env = TaskEnv::for_map(task, attempt, &self.commands)?;
         let mut counters = Counters::default();
         let (mut first, mut has_run) = (0, false);
         for (index, part) in task.parts.iter().enumerate() {
             let is_last = index + 1 == task.parts.len();
-            if selection.is_some_range() && (has_run || !is_last) {
+            if selection.is_range() && (has_run || !is_last) {
                 // A probe skips the parts that contain none of its records.
                 let end = first + self.count_lines(part, task, attempt, monitor)?;
-                if !selection.is_among(first..end) {
+                if !selection.overlaps(first..end) {
                     first = end;
                     continue;
                 }
             }
             has_run = true;
-            env.read(part)?;
+            env.start_part(part)?;
             let mut next_record = first;
             let mut selected = FedRecords::default();
             let mut feed = |stdin: Stdin<'_>| -> Result<(), TaskError> {
@@ -179,15 +182,15 @@ impl Streaming {
                     }
                     monitor.advanced(batch.bytes.len() as u64);
                     let before = next_record;
-                    next_record += lines(&batch);
+                    next_record += count_lines(&batch);
                     if is_reading {
-                        let written = if selection.is_everything() {
+                        let written = if selection.selects_all() {
                             write_batch(&mut stdin, &batch, self.keeps_bytes())
                         } else {
                             let records = self.records(&batch);
-                            feed_some(&mut stdin, records, before, selection, &mut selected)?
+                            write_selected(&mut stdin, records, before, selection, &mut selected)?
                         };
-                        is_reading = wants_more(written)?;
+                        is_reading = is_stdin_open(written)?;
                     }
                     // Even if the mapper has stopped reading, keep counting records unless this is
                     // the last part, because the next part's record numbers depend on it.
@@ -195,19 +198,20 @@ impl Streaming {
                         return Ok(());
                     }
                 }
-                wants_more(stdin.flush()).map(|_| ())
+                is_stdin_open(stdin.flush()).map(|_| ())
             };
-            let result = Child::run(&self.commands.mapper, &env, monitor, &mut feed, consume);
+            let result =
+                CommandRunner::run(&self.commands.mapper, &env, monitor, &mut feed, consume);
             stats.input_records = next_record;
             stats.skipped_records = selection.skipped;
-            let has_input = selection.is_everything() || selected.count > 0;
+            let has_input = selection.selects_all() || selected.count > 0;
             counters.add_all(&result.map_err(|error| match error {
                 // The suspects are the records written to the mapper, if there were any. An error
                 // that already rules out all records is kept as it is.
                 TaskError::User { suspects: Some(ref range), .. } if range.is_empty() => error,
                 TaskError::User { message, .. } => {
                     let suspects = has_input.then_some(first..next_record);
-                    TaskError::User { message, place: selected.only(), suspects }
+                    TaskError::User { message, place: selected.single_location(), suspects }
                 }
                 error => error,
             })?);
@@ -227,9 +231,9 @@ impl Streaming {
             task,
             attempt,
             Box::new(|output| {
-                let mut stats = MapFigures { input_bytes: task.bytes(), ..MapFigures::default() };
-                let mut selection = selection(task, attempt);
-                let fields = self.rules()?.output_of(false);
+                let mut stats = MapStats { input_bytes: task.bytes(), ..MapStats::default() };
+                let mut selection = select_records(task, attempt);
+                let fields = self.settings()?.output_fields(false);
                 let mut consume = |stdout: &mut dyn Read| match fields {
                     Some(fields) => fields.copy(stdout, output, attempt.record_bytes_max()),
                     None => copy_lines(stdout, output),
@@ -264,17 +268,21 @@ impl Streaming {
                 let mut feed = |stdin: Stdin<'_>| -> Result<(), TaskError> {
                     let mut stdin = io::BufWriter::new(stdin);
                     for part in &task.parts {
-                        let mut reader = self.open(part, task.number, &attempt, &Unwatched)?;
+                        let mut reader = self.open(part, task.number, &attempt, &NoMonitor)?;
                         while let Some(batch) = reader.next_batch()? {
-                            wants_more(write_batch(&mut stdin, &batch, self.keeps_bytes()))?;
+                            is_stdin_open(write_batch(&mut stdin, &batch, self.keeps_bytes()))?;
                         }
                     }
-                    wants_more(stdin.flush()).map(|_| ())
+                    is_stdin_open(stdin.flush()).map(|_| ())
                 };
-                let env = Variables::of_map(&task, &attempt, &self.commands)?;
-                Child::run(&self.commands.mapper, &env, &Unwatched, &mut feed, &mut |stdout| {
-                    consume(stdout).map_err(failed)
-                })?;
+                let env = TaskEnv::for_map(&task, &attempt, &self.commands)?;
+                CommandRunner::run(
+                    &self.commands.mapper,
+                    &env,
+                    &NoMonitor,
+                    &mut feed,
+                    &mut |stdout| consume(stdout).map_err(failed),
+                )?;
             }
         }
         Ok(())
@@ -294,7 +302,7 @@ impl Streaming {
             if monitor.is_cancelled() {
                 return Err(TaskError::Cancelled);
             }
-            count += lines(&batch);
+            count += count_lines(&batch);
         }
         Ok(count)
     }
@@ -309,8 +317,8 @@ impl Streaming {
         monitor: &dyn Monitor,
         buffer: &mut SortBuffer<KeyPartition>,
     ) -> Result<Counters, TaskError> {
-        let env = Variables::of_map(task, attempt, &self.commands)?;
-        let settings = self.rules()?;
+        let env = TaskEnv::for_map(task, attempt, &self.commands)?;
+        let settings = self.settings()?;
         let source = ShuffleFile::open(file, task.number)?;
         let mut paths = vec![PathBuf::new(); task.number as usize];
         paths.push(file.to_owned());
@@ -323,24 +331,24 @@ impl Streaming {
                     fetch: &fetch,
                     dir: &attempt.folder,
                     name: &name,
-                    memory_bytes: gather_bytes(attempt, true) as u64,
+                    memory_bytes: sort_buffer_bytes(attempt, true) as u64,
                     monitor,
                 };
                 let sorted = SortedRuns::prepare(&[source.bucket(bucket)?], context)?;
                 let mut merge = sorted.merge()?;
                 while let Some((key, value)) = merge.current() {
-                    if !wants_more(write_line(&mut stdin, settings.key(key), value))? {
+                    if !is_stdin_open(write_line(&mut stdin, settings.decode_key(key), value))? {
                         return Ok(());
                     }
                     merge.advance()?;
                 }
             }
-            wants_more(stdin.flush()).map(|_| ())
+            is_stdin_open(stdin.flush()).map(|_| ())
         };
         let record_bytes_max = attempt.record_bytes_max();
-        Child::run(combiner, &env, monitor, &mut feed, &mut |stdout| {
+        CommandRunner::run(combiner, &env, monitor, &mut feed, &mut |stdout| {
             let result = emit_lines(stdout, settings, buffer, record_bytes_max, |line, _| {
-                self.commands.fields.cut_combined(line)
+                self.commands.fields.split_combined(line)
             });
             result.map(drop)
         })
@@ -351,20 +359,20 @@ impl Streaming {
 #[derive(Default)]
 struct FedRecords {
     count: u64,
-    first: Option<RecordPlace>,
+    first: Option<RecordLocation>,
 }
 
 impl FedRecords {
     fn add(&mut self, record: &Record<'_>) {
         self.count += 1;
-        self.first.get_or_insert_with(|| RecordPlace {
+        self.first.get_or_insert_with(|| RecordLocation {
             file: String::from_utf8_lossy(record.source.name).into_owned(),
             offset: record.offset,
         });
     }
 
     /// Returns the record's location if exactly one record was fed.
-    fn only(self) -> Option<RecordPlace> {
+    fn single_location(self) -> Option<RecordLocation> {
         self.first.filter(|_| self.count == 1)
     }
 }
@@ -379,7 +387,7 @@ fn write_batch(out: &mut impl Write, batch: &Batch<'_>, keeps_bytes: bool) -> io
 }
 
 /// Writes the selected records, each with a newline.
-fn feed_some(
+fn write_selected(
     out: &mut impl Write,
     records: Records<'_>,
     first: u64,
@@ -387,7 +395,7 @@ fn feed_some(
     selected: &mut FedRecords,
 ) -> Result<io::Result<()>, TaskError> {
     for (number, record) in (first..).zip(records) {
-        if !selection.wants(number, &record)? {
+        if !selection.select(number, &record)? {
             continue;
         }
         selected.add(&record);
@@ -407,7 +415,7 @@ fn write_line(out: &mut impl Write, key: &[u8], value: &[u8]) -> io::Result<()> 
 
 /// Returns false if the command closed its stdin early, as `head` does. That is not an error: the
 /// exit code decides.
-fn wants_more(written: io::Result<()>) -> Result<bool, TaskError> {
+fn is_stdin_open(written: io::Result<()>) -> Result<bool, TaskError> {
     match written {
         Ok(()) => Ok(true),
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(false),
@@ -416,7 +424,7 @@ fn wants_more(written: io::Result<()>) -> Result<bool, TaskError> {
 }
 
 /// Reads and discards a command's output.
-fn read_all(stdout: &mut dyn Read) -> Result<(), TaskError> {
+fn discard_output(stdout: &mut dyn Read) -> Result<(), TaskError> {
     let failed = |source| TaskError::files("read from", Path::new("a command"), source);
     io::copy(stdout, &mut io::sink()).map(|_| ()).map_err(failed)
 }
@@ -439,7 +447,7 @@ fn copy_lines(stdout: &mut dyn Read, output: &mut Output<'_>) -> Result<(), Task
 /// have no separator but look like a key and a number.
 fn emit_lines(
     stdout: &mut dyn Read,
-    settings: &Rules,
+    settings: &Settings,
     buffer: &mut SortBuffer<KeyPartition>,
     record_bytes_max: usize,
     split: impl for<'a> Fn(&'a [u8], &'a mut Vec<u8>) -> (&'a [u8], &'a [u8]),
@@ -458,20 +466,20 @@ fn emit_lines(
         }
         let line = line.strip_suffix(b"\n").unwrap_or(&line);
         let (key, value) = split(line, &mut scratch);
-        unsplit += i64::from(value.is_empty() && is_like_a_pair(key));
+        unsplit += i64::from(value.is_empty() && looks_like_pair(key));
         settings.emit(key, value, &mut key_scratch, buffer)?;
     }
 }
 
 /// Returns whether a line is some text, then a space or a comma, then a number.
-fn is_like_a_pair(line: &[u8]) -> bool {
+fn looks_like_pair(line: &[u8]) -> bool {
     let digits = line.iter().rev().take_while(|byte| byte.is_ascii_digit()).count();
     let before = line.get(..line.len() - digits).unwrap_or_default();
     digits > 0 && before.len() > 1 && before.ends_with(b" ") | before.ends_with(b",")
 }
 
 /// Returns the buffer's pending error, if any.
-fn emitted(buffer: &mut SortBuffer<KeyPartition>) -> Result<(), TaskError> {
+fn check_buffer(buffer: &mut SortBuffer<KeyPartition>) -> Result<(), TaskError> {
     buffer.spiller.take_error().map_or(Ok(()), Err)
 }
 
@@ -486,13 +494,13 @@ impl Program for Streaming {
             return self.map_to_output(task, attempt, monitor);
         }
         let combiner = self.commands.combiner.as_deref();
-        let limit = gather_bytes(attempt, combiner.is_some());
-        let settings = self.rules()?;
+        let limit = sort_buffer_bytes(attempt, combiner.is_some());
+        let settings = self.settings()?;
         let partition = settings.partition(&self.commands);
         let new_buffer = |spiller: Spiller| SortBuffer::new(partition.clone(), spiller, limit);
-        let mut stats = MapFigures { input_bytes: task.bytes(), ..MapFigures::default() };
+        let mut stats = MapStats { input_bytes: task.bytes(), ..MapStats::default() };
         let mut buffer = new_buffer(map_spiller(task, attempt)?);
-        let mut selection = selection(task, attempt);
+        let mut selection = select_records(task, attempt);
         let mut unsplit = 0;
         let mut counters =
             self.run_mapper(task, attempt, monitor, &mut selection, &mut stats, &mut |stdout| {
@@ -502,12 +510,12 @@ impl Program for Streaming {
                     settings,
                     &mut buffer,
                     record_bytes_max,
-                    |line, scratch| self.commands.fields.cut(line, scratch),
+                    |line, scratch| self.commands.fields.split(line, scratch),
                 )?;
                 Ok(())
             })?;
         if unsplit > 0 {
-            counters.add(OURS, UNCUT, unsplit);
+            counters.add(COUNTER_GROUP, UNSPLIT_LINES_COUNTER, unsplit);
         }
         let skipped = selection.finish()?;
         let Some(combiner) = combiner else {
@@ -545,9 +553,9 @@ impl Program for Streaming {
         attempt: &Attempt,
         monitor: &dyn Monitor,
     ) -> Result<(), TaskError> {
-        let mut selection = Selection::only(records, &attempt.skip);
-        let mut stats = MapFigures::default();
-        self.run_mapper(task, attempt, monitor, &mut selection, &mut stats, &mut read_all)
+        let mut selection = Selection::range(records, &attempt.skip);
+        let mut stats = MapStats::default();
+        self.run_mapper(task, attempt, monitor, &mut selection, &mut stats, &mut discard_output)
             .map(|_| ())
     }
 
@@ -558,8 +566,8 @@ impl Program for Streaming {
         attempt: &Attempt,
         monitor: &dyn Monitor,
     ) -> Result<ReduceOutput, TaskError> {
-        let env = Variables::of_reduce(task, attempt, &self.commands)?;
-        let settings = self.rules()?;
+        let env = TaskEnv::for_reduce(task, attempt, &self.commands)?;
+        let settings = self.settings()?;
         let mut command_counters = Counters::default();
         let mut output = reduce_with(task, fetch, attempt, monitor, &mut |merge, output| {
             if settings.is_hadoop && self.commands.reducer == AGGREGATE {
@@ -582,22 +590,22 @@ impl Program for Streaming {
                         last.clear();
                         last.extend_from_slice(key);
                     }
-                    if !wants_more(write_line(&mut stdin, settings.key(key), value))? {
+                    if !is_stdin_open(write_line(&mut stdin, settings.decode_key(key), value))? {
                         return Ok(());
                     }
                     merge.advance()?;
                 }
-                wants_more(stdin.flush()).map(|_| ())
+                is_stdin_open(stdin.flush()).map(|_| ())
             };
-            let mut consume = |stdout: &mut dyn Read| match settings.output_of(true) {
+            let mut consume = |stdout: &mut dyn Read| match settings.output_fields(true) {
                 None => copy_lines(stdout, output),
                 Some(fields) if has_input => {
                     fields.copy(stdout, output, attempt.record_bytes_max())
                 }
-                Some(_) => read_all(stdout),
+                Some(_) => discard_output(stdout),
             };
             command_counters =
-                Child::run(&self.commands.reducer, &env, monitor, &mut feed, &mut consume)?;
+                CommandRunner::run(&self.commands.reducer, &env, monitor, &mut feed, &mut consume)?;
             Ok(keys)
         })?;
         output.counters.add_all(&command_counters);
@@ -606,13 +614,13 @@ impl Program for Streaming {
 
     fn sequential(&self, files: &[InputFile], output: &Path) -> Result<(), TaskError> {
         let failed = |source| TaskError::files("write", output, source);
-        let settings = self.rules()?;
+        let settings = self.settings()?;
         let mut pairs: Vec<(Vec<u8>, Vec<u8>)> = Vec::new();
         self.map_files(files, &mut |stdout| {
             let (mut bytes, mut scratch, mut key_scratch) = (Vec::new(), Vec::new(), Vec::new());
             stdout.read_to_end(&mut bytes)?;
             for line in bytes.strip_suffix(b"\n").unwrap_or(&bytes).split(|byte| *byte == b'\n') {
-                let (key, value) = self.commands.fields.cut(line, &mut scratch);
+                let (key, value) = self.commands.fields.split(line, &mut scratch);
                 pairs.push((settings.encode_key(key, &mut key_scratch).to_vec(), value.to_vec()));
             }
             if bytes.is_empty() {
@@ -622,15 +630,15 @@ impl Program for Streaming {
         })?;
         pairs.sort_by(|a, b| a.0.cmp(&b.0));
         let task = ReduceTask { number: 0, maps: 1 };
-        let env = Variables::of_reduce(task, &sequential_attempt(), &self.commands)?;
+        let env = TaskEnv::for_reduce(task, &sequential_attempt(), &self.commands)?;
         let mut feed = |stdin: Stdin<'_>| -> Result<(), TaskError> {
             let mut stdin = io::BufWriter::new(stdin);
             for (key, value) in &pairs {
-                wants_more(write_line(&mut stdin, settings.key(key), value))?;
+                is_stdin_open(write_line(&mut stdin, settings.decode_key(key), value))?;
             }
-            wants_more(stdin.flush()).map(|_| ())
+            is_stdin_open(stdin.flush()).map(|_| ())
         };
-        Child::run(&self.commands.reducer, &env, &Unwatched, &mut feed, &mut |stdout| {
+        CommandRunner::run(&self.commands.reducer, &env, &NoMonitor, &mut feed, &mut |stdout| {
             let mut file = fs::File::create(output).map_err(failed)?;
             io::copy(stdout, &mut file).map(|_| ()).map_err(failed)
         })?;

@@ -43,7 +43,7 @@ impl FromStr for Order {
             if let Some(part) = options.strip_prefix('k') {
                 let part = if part.is_empty() { words.next().unwrap_or_default() } else { part };
                 parts.push(KeyPart::parse(part).ok_or_else(invalid)?);
-            } else if options.is_empty() || !global.take_options(options) {
+            } else if options.is_empty() || !global.apply_options(options) {
                 return Err(invalid());
             }
         }
@@ -68,7 +68,7 @@ impl KeyPart {
                 None => (position_text, character),
             };
             let field = field.parse().ok().filter(|field| *field > 0)?;
-            part.take_options(options).then_some((field, character))
+            part.apply_options(options).then_some((field, character))
         };
         let (from, to) = match text.split_once(',') {
             Some((from, to)) => (position(from, 1)?, Some(position(to, 0)?)),
@@ -77,22 +77,22 @@ impl KeyPart {
         (from.1 > 0).then_some(Self { from, to, ..part })
     }
 
-    fn take_options(&mut self, options: &str) -> bool {
+    fn apply_options(&mut self, options: &str) -> bool {
         self.numeric |= options.contains('n');
         self.reverse |= options.contains('r');
         options.chars().all(|option| "nr".contains(option))
     }
 
     /// Returns the compared part of `key`, which is empty if the key has too few fields.
-    fn of<'a>(&self, key: &'a [u8], separator: &[u8]) -> &'a [u8] {
-        let Some(field) = start_of(key, separator, self.from.0) else { return b"" };
+    fn extract<'a>(&self, key: &'a [u8], separator: &[u8]) -> &'a [u8] {
+        let Some(field) = field_start(key, separator, self.from.0) else { return b"" };
         let begin_offset = field + self.from.1 - 1;
         let end = match self.to {
             Some((field, 0)) => {
-                start_of(key, separator, field + 1).map(|next| next - separator.len())
+                field_start(key, separator, field + 1).map(|next| next - separator.len())
             }
             Some((field, character)) => {
-                start_of(key, separator, field).map(|start| start + character)
+                field_start(key, separator, field).map(|start| start + character)
             }
             None => None,
         };
@@ -102,7 +102,7 @@ impl KeyPart {
 
     fn encode(&self, key: &[u8], separator: &[u8], out: &mut Vec<u8>) {
         let start = out.len();
-        let part = self.of(key, separator);
+        let part = self.extract(key, separator);
         if self.numeric {
             encode_number(part, out)
         } else {
@@ -115,7 +115,7 @@ impl KeyPart {
 }
 
 /// Returns the offset of the 1-based `field`.
-fn start_of(key: &[u8], separator: &[u8], field: usize) -> Option<usize> {
+fn field_start(key: &[u8], separator: &[u8], field: usize) -> Option<usize> {
     if field == 1 {
         return Some(0);
     }

@@ -60,7 +60,7 @@ impl fmt::Display for Partitioning {
 /// The partitioner of a streaming job.
 #[derive(Debug, Clone)]
 pub(super) struct KeyPartition {
-    pub(super) of: Partitioning,
+    pub(super) partitioning: Partitioning,
     /// The field separator within a key.
     pub(super) separator: Vec<u8>,
     /// Whether keys carry a sort prefix: see [`super::order`].
@@ -71,8 +71,8 @@ pub(super) struct KeyPartition {
 
 impl KeyPartition {
     /// Returns the part of the key to hash, which is empty if the key has too few fields.
-    fn deciding<'a>(&self, key: &'a [u8]) -> &'a [u8] {
-        let Partitioning::Fields { from, to } = self.of else { return key };
+    fn partition_key<'a>(&self, key: &'a [u8]) -> &'a [u8] {
+        let Partitioning::Fields { from, to } = self.partitioning else { return key };
         let length = self.separator.len();
         let (mut field, mut start, mut offset) = (1, None, 0);
         loop {
@@ -99,12 +99,12 @@ impl KeyPartition {
 
 impl Partition for KeyPartition {
     fn reduce_of(&self, key: &[u8], reduces: u32) -> u32 {
-        let key = self.deciding(if self.is_ordered { decode(key) } else { key });
+        let key = self.partition_key(if self.is_ordered { decode(key) } else { key });
         if !self.is_hadoop {
             return HashPartition.reduce_of(key, reduces);
         }
         // Hadoop's two partitioners use different initial hash values.
-        let seed = if self.of == Partitioning::Key { 1 } else { 0 };
+        let seed = if self.partitioning == Partitioning::Key { 1 } else { 0 };
         let add = |hash: i32, byte: &u8| hash.wrapping_mul(31).wrapping_add(i32::from(*byte as i8));
         (key.iter().fold(seed, add) & i32::MAX) as u32 % reduces.max(1)
     }
@@ -132,8 +132,8 @@ mod tests {
             let partitioning: Partitioning = spec.parse().expect(spec);
             let separator = separator.into();
             let partition =
-                KeyPartition { of: partitioning, separator, is_ordered: false, is_hadoop: false };
-            let actual = partition.deciding(key.as_bytes());
+                KeyPartition { partitioning, separator, is_ordered: false, is_hadoop: false };
+            let actual = partition.partition_key(key.as_bytes());
             assert_eq!(actual, expected.as_bytes(), "{spec} {key}");
             assert_eq!(partitioning.to_string().parse(), Ok(partitioning));
         }

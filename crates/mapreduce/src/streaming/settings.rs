@@ -10,7 +10,7 @@ use memchr::memmem;
 
 use super::order::{Order, decode};
 use super::partition::KeyPartition;
-use super::{Commands, emitted};
+use super::{Commands, check_buffer};
 use crate::api::{Emit, Output};
 use crate::error::TaskError;
 use crate::task::buffer::SortBuffer;
@@ -27,7 +27,7 @@ pub const ORDER: &str = "kontiki_order";
 pub const AGGREGATE: &str = "aggregate";
 
 #[derive(Debug, Clone)]
-pub(super) struct Rules {
+pub(super) struct Settings {
     pub(super) is_hadoop: bool,
     order: Option<Order>,
     /// The field separator within a key.
@@ -42,15 +42,15 @@ pub(super) struct Rules {
 pub(super) struct OutputFields {
     separator: Vec<u8>,
     key_fields: usize,
-    written: Vec<u8>,
+    output_separator: Vec<u8>,
 }
 
-impl Rules {
+impl Settings {
     /// Parses a job's settings.
     ///
     /// # Errors
     /// Returns a human-readable message if a variable is invalid.
-    pub(super) fn of(commands: &Commands) -> Result<Self, String> {
+    pub(super) fn parse(commands: &Commands) -> Result<Self, String> {
         let variable = |name: &str| {
             let entry = commands.environment.iter().rfind(|(other, _)| other == name);
             entry.map(|(_, value)| value.as_str()).filter(|value| !value.is_empty())
@@ -70,7 +70,7 @@ impl Rules {
         let mapper_output = OutputFields {
             separator: fields.map_output.clone(),
             key_fields: fields.key_fields as usize,
-            written: output_separator.clone(),
+            output_separator: output_separator.clone(),
         };
         let separator = bytes("stream_reduce_output_field_separator");
         Ok(Self {
@@ -78,16 +78,13 @@ impl Rules {
             order: variable(ORDER).map(str::parse).transpose()?,
             key_separator,
             reduce_input: fields.reduce_input.clone(),
-            output: [
-                mapper_output,
-                OutputFields { separator, key_fields, written: output_separator },
-            ],
+            output: [mapper_output, OutputFields { separator, key_fields, output_separator }],
         })
     }
 
     pub(super) fn partition(&self, commands: &Commands) -> KeyPartition {
         KeyPartition {
-            of: commands.partitioning,
+            partitioning: commands.partitioning,
             separator: self.key_separator.clone(),
             is_ordered: self.order.is_some(),
             is_hadoop: self.is_hadoop,
@@ -104,7 +101,7 @@ impl Rules {
     ) -> Result<(), TaskError> {
         let value = if self.is_hadoop && value.is_empty() { &self.reduce_input } else { value };
         buffer.emit(self.encode_key(key, scratch), value);
-        emitted(buffer)
+        check_buffer(buffer)
     }
 
     /// Returns the key as it is stored in the shuffle, using `scratch` if it needs a sort prefix.
@@ -115,12 +112,12 @@ impl Rules {
     }
 
     /// Strips the sort prefix from a shuffled key.
-    pub(super) fn key<'a>(&self, key: &'a [u8]) -> &'a [u8] {
+    pub(super) fn decode_key<'a>(&self, key: &'a [u8]) -> &'a [u8] {
         if self.order.is_some() { decode(key) } else { key }
     }
 
     /// Returns the output format of the mapper or reducer, or `None` if output is copied unchanged.
-    pub(super) fn output_of(&self, is_reducer: bool) -> Option<&OutputFields> {
+    pub(super) fn output_fields(&self, is_reducer: bool) -> Option<&OutputFields> {
         self.output.get(usize::from(is_reducer)).filter(|_| self.is_hadoop)
     }
 }
@@ -152,7 +149,7 @@ impl OutputFields {
             let end = memmem::find_iter(line, &self.separator).nth(self.key_fields.max(1) - 1);
             let (key, value) = line.split_at(end.unwrap_or(line.len()));
             output.write(key)?;
-            output.write(&self.written)?;
+            output.write(&self.output_separator)?;
             output.line(value.get(self.separator.len()..).unwrap_or_default())?;
         }
     }

@@ -7,7 +7,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use crate::task::Counters;
 
 /// The size of the retained tail, which excludes reporter lines.
-const KEPT_BYTES: usize = 4096;
+const TAIL_BYTES: usize = 4096;
 
 /// The length above which a line is processed in pieces.
 const LINE_BYTES_MAX: u64 = 64 * 1024;
@@ -16,7 +16,7 @@ const LINE_BYTES_MAX: u64 = 64 * 1024;
 #[derive(Debug, Default)]
 pub(super) struct StderrSummary {
     pub(super) counters: Counters,
-    kept: VecDeque<u8>,
+    tail: VecDeque<u8>,
 }
 
 impl StderrSummary {
@@ -37,35 +37,35 @@ impl StderrSummary {
                 Ok(_) => {
                     // A log write error, such as a full disk, does not fail the attempt.
                     let _ = log.as_mut().map(|log| log.write_all(&line));
-                    summary.line(&line, &status);
+                    summary.process_line(&line, &status);
                 }
             }
         }
     }
 
-    fn line(&mut self, line: &[u8], status: impl Fn(&str)) {
+    fn process_line(&mut self, line: &[u8], status: impl Fn(&str)) {
         if let Some(counter) = line.strip_prefix(b"reporter:counter:")
-            && let Some((group, name, amount)) = parsed(counter)
+            && let Some((group, name, amount)) = parse_counter(counter)
         {
             self.counters.add(&group, &name, amount);
         } else if let Some(text) = line.strip_prefix(b"reporter:status:") {
             status(String::from_utf8_lossy(text).trim());
         } else {
-            self.kept.extend(line);
-            let excess = self.kept.len().saturating_sub(KEPT_BYTES);
-            self.kept.drain(..excess);
+            self.tail.extend(line);
+            let excess = self.tail.len().saturating_sub(TAIL_BYTES);
+            self.tail.drain(..excess);
         }
     }
 
     /// Returns the tail as text.
     pub(super) fn text(&self) -> String {
-        let bytes: Vec<u8> = self.kept.iter().copied().collect();
+        let bytes: Vec<u8> = self.tail.iter().copied().collect();
         String::from_utf8_lossy(&bytes).trim_end().to_owned()
     }
 }
 
 /// Parses `GROUP,NAME,AMOUNT`. The name may contain commas.
-fn parsed(counter: &[u8]) -> Option<(String, String, i64)> {
+fn parse_counter(counter: &[u8]) -> Option<(String, String, i64)> {
     let text = String::from_utf8_lossy(counter);
     let (names, amount) = text.trim_end().rsplit_once(',')?;
     let (group, name) = names.split_once(',')?;
@@ -95,7 +95,7 @@ mod tests {
     fn keeps_only_tail() {
         let text = format!("{}end", "x".repeat(100_000));
         let summary = StderrSummary::read(text.as_bytes(), None, |_| {});
-        assert_eq!(summary.text().len(), KEPT_BYTES);
+        assert_eq!(summary.text().len(), TAIL_BYTES);
         assert!(summary.text().ends_with("xend"));
     }
 }

@@ -27,7 +27,7 @@ fn run(
     let mut counters = Counters::default();
     let mut paths = Vec::new();
     for task in &tasks {
-        let output = program.map(task, &attempt, &Unwatched)?;
+        let output = program.map(task, &attempt, &NoMonitor)?;
         counters.add_all(&output.counters);
         paths.push(output.file);
     }
@@ -35,7 +35,7 @@ fn run(
     let mut combined = Vec::new();
     for number in 0..reduces {
         let task = ReduceTask { number, maps: tasks.len() as u32 };
-        let output = program.reduce(task, &fetch, &attempt, &Unwatched)?;
+        let output = program.reduce(task, &fetch, &attempt, &NoMonitor)?;
         counters.add_all(&output.counters);
         let path = commit(&output.file, dir.path(), number).unwrap();
         combined.extend(fs::read(path).unwrap());
@@ -138,9 +138,9 @@ fn commands_get_task_variables() {
     );
 }
 
-struct Late(std::time::Instant);
+struct CancelAfterDelay(std::time::Instant);
 
-impl Monitor for Late {
+impl Monitor for CancelAfterDelay {
     fn advanced(&self, _amount: u64) {}
 
     fn is_cancelled(&self) -> bool {
@@ -156,7 +156,7 @@ fn cancellation_kills_hung_command() {
     let start = std::time::Instant::now();
     let program = commands("sleep 1000; true", None, "cat");
     let attempt = attempt(dir.path(), 1, 1 << 20);
-    let error = program.map(&tasks[0], &attempt, &Late(start)).unwrap_err();
+    let error = program.map(&tasks[0], &attempt, &CancelAfterDelay(start)).unwrap_err();
     assert!(matches!(error, TaskError::Cancelled), "{error}");
     assert!(start.elapsed().as_secs() < 60);
 }
@@ -179,13 +179,13 @@ fn probes_find_and_skip_bad_record() {
     let tasks = plan(&list(&[path.to_str().unwrap()]).unwrap(), 1000);
     let work = tempfile::tempdir().unwrap();
     let mut attempt = attempt(work.path(), 1, 1 << 20);
-    let error = program.map(&tasks[0], &attempt, &Unwatched).unwrap_err();
+    let error = program.map(&tasks[0], &attempt, &NoMonitor).unwrap_err();
     let TaskError::User { suspects: Some(suspects), .. } = &error else { panic!("{error}") };
     assert!(suspects.contains(&2), "{suspects:?}");
-    let probe = |records| program.probe(&tasks[0], records, &attempt, &Unwatched).is_ok();
+    let probe = |records| program.probe(&tasks[0], records, &attempt, &NoMonitor).is_ok();
     assert!(probe(0..2) && probe(3..4) && !probe(2..3));
     attempt.skip = vec![2];
-    let output = program.map(&tasks[0], &attempt, &Unwatched).unwrap();
+    let output = program.map(&tasks[0], &attempt, &NoMonitor).unwrap();
     assert_eq!(output.figures.records, 3);
     assert_eq!(fs::read(output.skipped.unwrap()).unwrap(), b"die\n");
 }
@@ -199,7 +199,7 @@ fn map_only_job_writes_mapper_output() {
     let tasks = plan(&list(&[path.to_str().unwrap()]).unwrap(), 100_000);
     let (mut combined, mut lines, mut counters) = (Vec::new(), 0, Counters::default());
     for task in &tasks {
-        let output = program.map(task, &attempt, &Unwatched).unwrap();
+        let output = program.map(task, &attempt, &NoMonitor).unwrap();
         lines += output.figures.output_records;
         counters.add_all(&output.counters);
         combined.extend(fs::read(output.file).unwrap());
@@ -213,7 +213,7 @@ fn map_only_job_writes_mapper_output() {
     assert!(fs::read(sequential_output).unwrap() == expected);
     attempt.attempt = 2;
     let failing = commands("cat; exit 1", None, "");
-    assert!(failing.map(&tasks[0], &attempt, &Unwatched).is_err());
+    assert!(failing.map(&tasks[0], &attempt, &NoMonitor).is_err());
     let leftovers = fs::read_dir(work.path()).unwrap().count();
     assert_eq!(leftovers, tasks.len() + 1, "a failed attempt leaves nothing");
 }
@@ -236,9 +236,9 @@ fn honours_separator_options() {
 }
 
 #[derive(Default)]
-struct Listener(std::sync::Mutex<Vec<String>>);
+struct StatusRecorder(std::sync::Mutex<Vec<String>>);
 
-impl Monitor for Listener {
+impl Monitor for StatusRecorder {
     fn advanced(&self, _amount: u64) {}
 
     fn said(&self, status: &str) {
@@ -256,7 +256,7 @@ fn status_reaches_monitor() {
     let tasks = plan(&list(&[path.to_str().unwrap()]).unwrap(), 1 << 30);
     let work = tempfile::tempdir().unwrap();
     let program = commands("cat >/dev/null; echo 'reporter:status:half done' >&2", None, "cat");
-    let listener = Listener::default();
+    let listener = StatusRecorder::default();
     program.map(&tasks[0], &attempt(work.path(), 1, 1 << 20), &listener).unwrap();
     assert_eq!(listener.0.into_inner().unwrap(), ["half done"]);
 }
@@ -279,19 +279,19 @@ fn mapper_runs_once_per_file() {
     program.commands.files = ShippedFile::read(&[script]).unwrap();
     let work = tempfile::tempdir().unwrap();
     let mut attempt = attempt(work.path(), 0, 1 << 20);
-    let output = program.map(task, &attempt, &Unwatched).unwrap();
+    let output = program.map(task, &attempt, &NoMonitor).unwrap();
     let text = fs::read_to_string(output.file).unwrap();
     assert_eq!(text.lines().count(), task.parts.len());
     assert!(text.lines().all(|line| line[..3] == line[4..]), "{text}");
     assert_eq!(output.figures.input_records, task.parts.len() as u64);
     // Record numbers span all files, even if the mapper does not read the first file to its end.
     attempt.skip = vec![1];
-    let output = program.map(task, &attempt, &Unwatched).unwrap();
+    let output = program.map(task, &attempt, &NoMonitor).unwrap();
     let skipped = fs::read_to_string(output.skipped.unwrap()).unwrap();
     assert_eq!(skipped, text.lines().nth(1).unwrap()[..3].to_owned() + "\n");
     let runs = work.path().join("runs");
     let probed = commands(&format!("echo run >>{}; cat", runs.display()), None, "");
-    probed.probe(task, 1..2, &attempt, &Unwatched).unwrap();
+    probed.probe(task, 1..2, &attempt, &NoMonitor).unwrap();
     assert_eq!(fs::read_to_string(runs).unwrap(), "run\n", "only the file with the record");
 }
 

@@ -52,16 +52,16 @@ fn notify(sign: char, group: Pid) {
 
 /// Starts the watchdog if it is not running. Call this before spawning a command, which would
 /// otherwise be unguarded while the watchdog starts.
-pub(super) fn prepare() {
+pub(super) fn start() {
     let _ = shell();
 }
 
 /// Registers a process group to be killed if this process dies.
-pub(super) fn begin(group: Pid) {
+pub(super) fn register(group: Pid) {
     notify('+', group);
 }
 
 /// Unregisters a process group. Must be called before its id can be reused.
-pub(super) fn end(group: Pid) {
+pub(super) fn unregister(group: Pid) {
     notify('-', group);
 }

@@ -1,8 +1,8 @@
-//! The aggregation job for a [`Question`].
+//! The aggregation job for a [`PendingRead`].
 //!
 //! The mapper builds a group key from each row's cells and a [`Tally`] from its number, and the
-//! combiner and the reducer merge the tallies. A key starts with a tag byte: [`GROUP`], or
-//! [`EVIDENCE`], which sorts first because the reducer needs it before any group.
+//! combiner and the reducer merge the tallies. A key starts with a tag byte: [`GROUP_TAG`], or
+//! [`EVIDENCE_TAG`], which sorts first because the reducer needs it before any group.
 
 use std::io;
 use std::ops::Range;
@@ -12,12 +12,12 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::evidence::Evidence;
-use super::groups::{CELL_END, EVIDENCE, GROUP, Groups};
+use super::groups::{CELL_END, EVIDENCE_TAG, GROUP_TAG, GroupMapper};
 use super::mapper::Rows;
 use super::tables::Tables;
 use super::tally::Tally;
-use super::{Function, Hints, Mark, Question};
-use crate::api::{Combiner, HashPartition, Held, Job, Output, Partition, Reducer, Values};
+use super::{DecimalMark, Function, Query, TableOptions};
+use crate::api::{Accumulator, Combiner, HashPartition, Job, Output, Partition, Reducer, Values};
 use crate::error::TaskError;
 use crate::input_plan::{InputError, InputFile, MapTask};
 use crate::shuffle::Fetch;
@@ -25,72 +25,72 @@ use crate::task::{Attempt, Compiled, MapOutput, Monitor, Program, ReduceOutput, 
 
 /// A planned aggregation job: the query and the layouts of its input files.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Answer {
-    question: Question,
+pub struct QueryJob {
+    question: Query,
     /// The number of reduce tasks.
     reduces: u32,
     tables: Tables,
 }
 
-impl Answer {
+impl QueryJob {
     /// Plans a job that runs `query` over `files` with `reduces` reduce tasks. Aligns the splits
     /// in `tasks` to row boundaries.
     ///
     /// # Errors
     /// Fails if a file cannot be read or lacks a requested column.
     pub fn plan(
-        query: &Question,
-        hints: &Hints,
+        query: &Query,
+        hints: &TableOptions,
         files: &[InputFile],
         tasks: &mut [MapTask],
         reduces: u32,
-    ) -> Result<Answer, InputError> {
-        let tables = Tables::of(Some(&query.columns()), hints, files, tasks)?;
-        Ok(Answer { question: query.clone(), reduces, tables })
+    ) -> Result<QueryJob, InputError> {
+        let tables = Tables::detect(Some(&query.columns()), hints, files, tasks)?;
+        Ok(QueryJob { question: query.clone(), reduces, tables })
     }
 }
 
 /// The `Job` implementation of an aggregation.
 #[derive(Debug, Clone)]
 struct AggregateJob {
-    question: Question,
+    query: Query,
     reduces: u32,
     tables: Arc<Tables>,
 }
 
 impl Job for AggregateJob {
-    type Mapper = Rows<Groups>;
+    type Mapper = Rows<GroupMapper>;
     type Combiner = TallyCombiner;
     type Reducer = ResultReducer;
-    type Partition = ByGroup;
+    type Partition = GroupPartition;
 
-    fn mapper(&self) -> Rows<Groups> {
-        let AggregateJob { question: query, reduces, tables } = self;
-        let groups = Groups::new(query.clone(), tables.hints.decimal, *reduces);
+    fn mapper(&self) -> Rows<GroupMapper> {
+        let AggregateJob { query, reduces, tables } = self;
+        let groups = GroupMapper::new(query.clone(), tables.hints.decimal, *reduces);
         Rows::new(Arc::clone(tables), groups)
     }
 
     fn combiner(&self) -> Option<TallyCombiner> {
-        Some(TallyCombiner(self.question.function))
+        Some(TallyCombiner(self.query.function))
     }
 
     fn reducer(&self) -> ResultReducer {
-        let (function, decimal) = (self.question.function, self.tables.hints.decimal);
+        let (function, decimal) = (self.query.function, self.tables.hints.decimal);
         ResultReducer { function, decimal, evidence: Evidence::default(), row: Vec::new() }
     }
 
-    fn partition(&self) -> ByGroup {
-        ByGroup
+    fn partition(&self) -> GroupPartition {
+        GroupPartition
     }
 }
 
 /// A partitioner that hashes group keys, and sends evidence to the reduce task that its key names.
-pub(super) struct ByGroup;
+pub(super) struct GroupPartition;
 
-impl Partition for ByGroup {
+impl Partition for GroupPartition {
     fn reduce_of(&self, key: &[u8], reduces: u32) -> u32 {
         match key.split_first() {
-            Some((&EVIDENCE, reduce)) => reduce
+            Some((&EVIDENCE_TAG, reduce)) => reduce
                 .first_chunk()
                 .map_or(0, |reduce| u32::from_be_bytes(*reduce) % reduces.max(1)),
             _ => HashPartition.reduce_of(key, reduces),
@@ -103,19 +103,19 @@ pub(super) struct TallyCombiner(Function);
 
 impl Combiner for TallyCombiner {
     #[inline]
-    fn fold(&mut self, key: &[u8], accumulator: &mut Held<'_>, value: &[u8]) {
-        if key.first() == Some(&EVIDENCE) {
+    fn fold(&mut self, key: &[u8], accumulator: &mut Accumulator<'_>, value: &[u8]) {
+        if key.first() == Some(&EVIDENCE_TAG) {
             if let (Some(mut total), Some(other)) =
-                (Evidence::load(accumulator.bytes()), Evidence::load(value))
+                (Evidence::decode(accumulator.bytes()), Evidence::decode(value))
             {
                 total.merge(other);
-                accumulator.replace(&total.store());
+                accumulator.replace(&total.encode());
             }
         } else if let (Some(mut total), Some(other)) =
-            (Tally::load(accumulator.bytes()), Tally::load(value))
+            (Tally::decode(accumulator.bytes()), Tally::decode(value))
         {
             total.add(&other, self.0);
-            accumulator.bytes_mut().copy_from_slice(&total.store());
+            accumulator.bytes_mut().copy_from_slice(&total.encode());
         }
     }
 }
@@ -123,7 +123,7 @@ impl Combiner for TallyCombiner {
 /// A reducer that writes one row per group.
 pub(super) struct ResultReducer {
     function: Function,
-    decimal: Option<Mark>,
+    decimal: Option<DecimalMark>,
     evidence: Evidence,
     row: Vec<u8>,
 }
@@ -136,19 +136,19 @@ impl Reducer for ResultReducer {
         out: &mut Output<'_>,
     ) -> Result<(), TaskError> {
         let corrupt = || TaskError::user("corrupt partial aggregate");
-        let Some((&GROUP, cells)) = key.split_first() else {
+        let Some((&GROUP_TAG, cells)) = key.split_first() else {
             while let Some(value) = values.next()? {
-                self.evidence.merge(Evidence::load(value).ok_or_else(corrupt)?);
+                self.evidence.merge(Evidence::decode(value).ok_or_else(corrupt)?);
             }
             return Ok(());
         };
         let separator = match self.decimal {
             Some(separator) => separator,
-            None => self.evidence.mark().map_err(TaskError::user)?,
+            None => self.evidence.infer_separator().map_err(TaskError::user)?,
         };
-        let mut tally = Tally::nothing();
+        let mut tally = Tally::empty();
         while let Some(value) = values.next()? {
-            tally.add(&Tally::load(value).ok_or_else(corrupt)?, self.function);
+            tally.add(&Tally::decode(value).ok_or_else(corrupt)?, self.function);
         }
         self.row.clear();
         write_cells(cells, &mut self.row);
@@ -196,13 +196,13 @@ fn as_input_error(error: TaskError, path: impl FnOnce() -> String) -> TaskError 
     }
 }
 
-impl Answer {
+impl QueryJob {
     fn program(&self) -> Compiled<AggregateJob> {
-        let Answer { question: query, reduces, tables } = self.clone();
-        Compiled(AggregateJob { question: query, reduces, tables: Arc::new(tables) })
+        let QueryJob { question: query, reduces, tables } = self.clone();
+        Compiled(AggregateJob { query, reduces, tables: Arc::new(tables) })
     }
 
-    fn column(&self) -> String {
+    fn column_label(&self) -> String {
         self.question.of.as_ref().map_or("the input".into(), |column| format!("column `{column}`"))
     }
 }
@@ -212,7 +212,7 @@ fn last_file(task: &MapTask) -> String {
     String::from_utf8_lossy(name).into_owned()
 }
 
-impl Program for Answer {
+impl Program for QueryJob {
     fn map(
         &self,
         task: &MapTask,
@@ -241,12 +241,12 @@ impl Program for Answer {
         monitor: &dyn Monitor,
     ) -> Result<ReduceOutput, TaskError> {
         let result = self.program().reduce(task, fetch, attempt, monitor);
-        result.map_err(|error| as_input_error(error, || self.column()))
+        result.map_err(|error| as_input_error(error, || self.column_label()))
     }
 
     fn sequential(&self, files: &[InputFile], output: &Path) -> Result<(), TaskError> {
         let result = self.program().sequential(files, output);
-        result.map_err(|error| as_input_error(error, || self.column()))
+        result.map_err(|error| as_input_error(error, || self.column_label()))
     }
 
     fn sequential_maps(&self, files: &[InputFile], output: &Path) -> Result<(), TaskError> {

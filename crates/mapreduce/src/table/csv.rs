@@ -10,7 +10,7 @@ pub(super) struct RowReader {
     ends: Vec<usize>,
     filled: usize,
     count: usize,
-    is_whole: bool,
+    is_complete: bool,
 }
 
 /// The cells of a row.
@@ -47,15 +47,15 @@ impl RowReader {
             ends: vec![0; 64],
             filled: 0,
             count: 0,
-            is_whole: true,
+            is_complete: true,
         }
     }
 
     /// Parses up to the end of the next row. Returns the number of bytes consumed, and the row if
     /// it is complete. Empty input signals EOF. Empty lines are skipped.
     pub(super) fn read(&mut self, bytes: &[u8]) -> (usize, Option<Row<'_>>) {
-        if self.is_whole {
-            (self.filled, self.count, self.is_whole) = (0, 0, false);
+        if self.is_complete {
+            (self.filled, self.count, self.is_complete) = (0, 0, false);
         }
         let mut read = 0;
         loop {
@@ -74,7 +74,7 @@ impl RowReader {
                 ReadRecordResult::Record => break,
             }
         }
-        self.is_whole = true;
+        self.is_complete = true;
         let ends = self.ends.get(..self.count).unwrap_or_default();
         (read, Some(Row { cells: &self.cells, ends }))
     }

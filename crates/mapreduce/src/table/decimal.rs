@@ -33,7 +33,7 @@ impl Decimal {
     }
 
     /// Rescales both numbers to a common scale. Returns `None` on overflow.
-    fn aligned(self, other: Decimal) -> Option<(i128, i128, u8)> {
+    fn align(self, other: Decimal) -> Option<(i128, i128, u8)> {
         let scale = self.scale.max(other.scale);
         let rescale = |a: Decimal| match scale - a.scale {
             0 => Some(a.digits),
@@ -44,18 +44,18 @@ impl Decimal {
 
     /// Returns the exact sum, or `None` if it needs more than 38 digits.
     #[inline]
-    pub(super) fn plus(self, other: Decimal) -> Option<Decimal> {
+    pub(super) fn checked_add(self, other: Decimal) -> Option<Decimal> {
         let (a, b, scale) = if self.scale == other.scale {
             (self.digits, other.digits, self.scale)
         } else {
-            self.aligned(other)?
+            self.align(other)?
         };
         Some(Decimal { digits: a.checked_add(b)?, scale })
     }
 
     /// Divides by `count` and formats the result, rounded half away from zero to twelve decimal
     /// places.
-    pub(super) fn over(self, count: u64) -> String {
+    pub(super) fn format_average(self, count: u64) -> String {
         let (count, digits) = (u128::from(count.max(1)), self.digits.unsigned_abs());
         let unit = 10_u128.pow(u32::from(self.scale));
         // `unit * count` may overflow, so divide by each separately.
@@ -65,7 +65,7 @@ impl Decimal {
         let mut rest = integer % count;
         let mut fraction = fraction;
         for _ in 0..=AVERAGE_DIGITS {
-            let (next, remainder) = ten_times(fraction, unit);
+            let (next, remainder) = next_digit(fraction, unit);
             fraction = remainder;
             rest = rest * 10 + next;
             text.push(b'0' + u8::try_from(rest / count).unwrap_or(9));
@@ -77,12 +77,12 @@ impl Decimal {
         }
         let (integer, fraction) = text.split_at(text.len() - AVERAGE_DIGITS);
         let text = |digits: &[u8]| String::from_utf8_lossy(digits).into_owned();
-        signed(self.digits < 0, text(integer), text(fraction))
+        format_signed(self.digits < 0, text(integer), text(fraction))
     }
 }
 
 /// Returns the first decimal digit of `fraction / unit`, and the remaining fraction.
-fn ten_times(fraction: u128, unit: u128) -> (u128, u128) {
+fn next_digit(fraction: u128, unit: u128) -> (u128, u128) {
     // The multiplication can overflow near 10^38.
     match fraction.checked_mul(10) {
         Some(product) => (product / unit, product % unit),
@@ -106,7 +106,7 @@ fn increment(digits: &mut Vec<u8>) {
 }
 
 /// Formats a number without trailing zeros or a negative zero.
-fn signed(is_negative: bool, integer: String, fraction: String) -> String {
+fn format_signed(is_negative: bool, integer: String, fraction: String) -> String {
     let fraction = fraction.trim_end_matches('0');
     let is_zero = fraction.is_empty() && integer.bytes().all(|digit| digit == b'0');
     let sign = if is_negative && !is_zero { "-" } else { "" };
@@ -123,13 +123,13 @@ impl fmt::Display for Decimal {
             0 => String::new(),
             scale => format!("{:0width$}", digits % unit, width = usize::from(scale)),
         };
-        f.write_str(&signed(self.digits < 0, (digits / unit).to_string(), fraction))
+        f.write_str(&format_signed(self.digits < 0, (digits / unit).to_string(), fraction))
     }
 }
 
 impl Ord for Decimal {
     fn cmp(&self, other: &Decimal) -> Ordering {
-        match self.aligned(*other) {
+        match self.align(*other) {
             Some((a, b, _)) => a.cmp(&b),
             // Only the number with the smaller scale can overflow when it is rescaled. It then has
             // the larger magnitude, so its sign decides.
@@ -158,14 +158,14 @@ pub(super) const DECIMAL_BYTES: usize = 17;
 
 impl Decimal {
     #[inline]
-    pub(super) fn store(self, out: &mut [u8; DECIMAL_BYTES]) {
+    pub(super) fn encode(self, out: &mut [u8; DECIMAL_BYTES]) {
         let [scale, digits @ ..] = out;
         *scale = self.scale;
         *digits = self.digits.to_le_bytes();
     }
 
     #[inline]
-    pub(super) fn load(bytes: &[u8; DECIMAL_BYTES]) -> Decimal {
+    pub(super) fn decode(bytes: &[u8; DECIMAL_BYTES]) -> Decimal {
         let [scale, digits @ ..] = bytes;
         Decimal { digits: i128::from_le_bytes(*digits), scale: (*scale).min(SCALE_MAX) }
     }
@@ -177,14 +177,14 @@ mod tests {
 
     use super::*;
 
-    fn of(digits: i128, scale: i64) -> Decimal {
+    fn decimal(digits: i128, scale: i64) -> Decimal {
         Decimal::new(digits, scale).expect("in range")
     }
 
     #[test]
     fn sums_are_exact_and_minimally_formatted() {
-        let tenth = of(1, 1);
-        let sum = (0..3).try_fold(Decimal::default(), |sum, _| sum.plus(tenth));
+        let tenth = decimal(1, 1);
+        let sum = (0..3).try_fold(Decimal::default(), |sum, _| sum.checked_add(tenth));
         assert_eq!(sum.expect("in range").to_string(), "0.3");
         for (digits, scale, text) in [
             (1500, 2, "15"),
@@ -194,11 +194,11 @@ mod tests {
             (12, -3, "12000"),
             (i128::MAX, 38, "1.70141183460469231731687303715884105727"),
         ] {
-            assert_eq!(of(digits, scale).to_string(), text);
+            assert_eq!(decimal(digits, scale).to_string(), text);
         }
         assert!(Decimal::new(1, 39).is_none());
         assert!(Decimal::new(1, -39).is_none());
-        assert!(of(i128::MAX, 0).plus(of(1, 1)).is_none());
+        assert!(decimal(i128::MAX, 0).checked_add(decimal(1, 1)).is_none());
     }
 
     #[test]
@@ -215,17 +215,21 @@ mod tests {
             (i128::MAX, 38, 1, "1.701411834605"),
             (0, 0, 7, "0"),
         ] {
-            assert_eq!(of(digits, scale).over(count), text, "{digits} {scale} {count}");
+            assert_eq!(
+                decimal(digits, scale).format_average(count),
+                text,
+                "{digits} {scale} {count}"
+            );
         }
     }
 
     #[test]
     fn compares_by_value() {
-        assert_eq!(of(150, 2), of(15, 1));
-        assert!(of(i128::MAX, 0) > of(1, 38));
-        assert!(of(1, 38) < of(i128::MAX, 0));
-        assert!(of(-i128::MAX, 0) < of(1, 38));
-        assert!(of(1, 38) > of(-i128::MAX, 0));
+        assert_eq!(decimal(150, 2), decimal(15, 1));
+        assert!(decimal(i128::MAX, 0) > decimal(1, 38));
+        assert!(decimal(1, 38) < decimal(i128::MAX, 0));
+        assert!(decimal(-i128::MAX, 0) < decimal(1, 38));
+        assert!(decimal(1, 38) > decimal(-i128::MAX, 0));
     }
 
     proptest! {
@@ -236,8 +240,8 @@ mod tests {
             let unit = 10_i128.pow(scale as u32) * i128::from(count);
             let shifted = i128::from(digits) * 10_i128.pow(12);
             let rounded = (2 * shifted.abs() + unit) / (2 * unit) * i128::from(digits.signum());
-            let expected = of(rounded, 12).to_string();
-            prop_assert_eq!(of(i128::from(digits), scale).over(count), expected);
+            let expected = decimal(rounded, 12).to_string();
+            prop_assert_eq!(decimal(i128::from(digits), scale).format_average(count), expected);
         }
     }
 }

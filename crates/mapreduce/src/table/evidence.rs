@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::Mark;
+use super::DecimalMark;
 use super::number::ImpliedMark;
 
 /// An example cell and its location.
@@ -66,11 +66,11 @@ impl Evidence {
         }
     }
 
-    pub(super) fn store(&self) -> Vec<u8> {
+    pub(super) fn encode(&self) -> Vec<u8> {
         serde_json::to_vec(self).unwrap_or_default()
     }
 
-    pub(super) fn load(bytes: &[u8]) -> Option<Evidence> {
+    pub(super) fn decode(bytes: &[u8]) -> Option<Evidence> {
         serde_json::from_slice(bytes).ok()
     }
 
@@ -78,19 +78,19 @@ impl Evidence {
     ///
     /// # Errors
     /// Fails if two cells contradict each other, or if there are only ambiguous ones.
-    pub(super) fn mark(&self) -> Result<Mark, String> {
+    pub(super) fn infer_separator(&self) -> Result<DecimalMark, String> {
         let first = |kind| self.0.get(&kind).map(|example: &ExampleCell| example.text.as_str());
         match (first(Kind::Point), first(Kind::Comma), first(Kind::Either)) {
             (Some(point), Some(comma), _) => Err(format!(
                 "{point} has a decimal point, but {comma} has a decimal comma\nhint: use one \
                  decimal separator, or query the files separately"
             )),
-            (None, Some(_), _) => Ok(Mark::Comma),
+            (None, Some(_), _) => Ok(DecimalMark::Comma),
             (None, None, Some(either)) => Err(format!(
                 "{either} has an ambiguous separator, and no other cell resolves it\nhint: pass \
                  `--decimal point` (1,234.5) or `--decimal comma` (1.234,5)"
             )),
-            _ => Ok(Mark::Point),
+            _ => Ok(DecimalMark::Point),
         }
     }
 }

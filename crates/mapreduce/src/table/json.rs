@@ -6,7 +6,7 @@ use std::fmt;
 use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
-use super::layout::is_same;
+use super::layout::names_match;
 
 /// An object's value for one column.
 #[derive(Debug, Clone, Default)]
@@ -17,7 +17,7 @@ pub(super) struct JsonField<'a> {
 
 /// Returns a value as text: the content of a string, or the raw JSON of any other value. Returns
 /// `None` for `null`.
-pub(super) fn text<'a>(field: &JsonField<'a>) -> Option<Cow<'a, str>> {
+pub(super) fn field_text<'a>(field: &JsonField<'a>) -> Option<Cow<'a, str>> {
     let raw = field.value?.get();
     match raw.as_bytes().first() {
         Some(b'"') => serde_json::from_str::<Text<'a>>(raw).ok().map(|text| text.0),
@@ -32,20 +32,20 @@ struct Text<'a>(#[serde(borrow)] Cow<'a, str>);
 /// A serde visitor that extracts the values of `columns` from an object.
 struct ColumnVisitor<'c, 'f, 'a> {
     columns: &'c [String],
-    found: &'f mut [JsonField<'a>],
+    fields: &'f mut [JsonField<'a>],
 }
 
 /// Extracts the values of `columns` from the object in `line`.
 ///
 /// # Errors
 /// Fails if the line is not a JSON object, or has a duplicate key for a column.
-pub(super) fn read<'a>(
+pub(super) fn extract_fields<'a>(
     line: &'a [u8],
     columns: &[String],
     fields: &mut [JsonField<'a>],
 ) -> Result<(), serde_json::Error> {
     let mut deserializer = serde_json::Deserializer::from_slice(line);
-    ColumnVisitor { columns, found: fields }.deserialize(&mut deserializer)?;
+    ColumnVisitor { columns, fields }.deserialize(&mut deserializer)?;
     deserializer.end()
 }
 
@@ -67,9 +67,9 @@ impl<'a> Visitor<'a> for ColumnVisitor<'_, '_, 'a> {
     fn visit_map<A: MapAccess<'a>>(self, mut map: A) -> Result<(), A::Error> {
         while let Some(Text(key)) = map.next_key::<Text<'a>>()? {
             let mut value = None;
-            for (column, field) in self.columns.iter().zip(self.found.iter_mut()) {
+            for (column, field) in self.columns.iter().zip(self.fields.iter_mut()) {
                 let is_exact = key == column.as_str();
-                if !is_exact && !is_same(&key, column) {
+                if !is_exact && !names_match(&key, column) {
                     continue;
                 }
                 let value = match value {

@@ -5,9 +5,9 @@ use std::io;
 use serde::{Deserialize, Serialize};
 
 use super::csv::RowReader;
-use super::number::{Cell, read};
+use super::number::{Cell, parse_cell};
 use super::splits::Quoting;
-use super::{Format, Hints, NOT_UTF8, composed, trimmed, unreadable};
+use super::{Format, NOT_UTF8, TableOptions, to_nfc, trim_cell, unreadable};
 use crate::input::{BatchReader, plan};
 use crate::input_plan::{InputError, InputFile};
 use crate::storage::store::is_store;
@@ -44,17 +44,17 @@ pub(super) struct Cells {
 const SEPARATORS: [u8; 4] = [b',', b';', b'\t', b'|'];
 
 /// The number of rows that are searched for a header.
-const ROWS: usize = 100;
+const HEADER_ROWS_MAX: usize = 100;
 
 /// The line length limit during detection.
 const LINE_BYTES_MAX: usize = 16 << 20;
 
 impl Layout {
     /// Returns the quoting rules that constrain splits, or `None` if any line boundary will do.
-    pub(super) fn quoting(&self, hints: &Hints) -> Option<Quoting> {
+    pub(super) fn quoting(&self, hints: &TableOptions) -> Option<Quoting> {
         match &self.shape {
             Shape::Cells(cells) if !hints.has_no_quotes => {
-                Some(Quoting { separator: Some(cells.separator), begin: self.begin })
+                Some(Quoting { separator: Some(cells.separator), data_start: self.begin })
             }
             _ => None,
         }
@@ -65,21 +65,21 @@ impl Layout {
 ///
 /// # Errors
 /// Fails if the file cannot be read or lacks a column.
-pub(super) fn of(
+pub(super) fn detect_file(
     file: &InputFile,
     columns: Option<&[String]>,
-    hints: &Hints,
+    hints: &TableOptions,
 ) -> Result<Layout, InputError> {
     let failed = |message: String| unreadable(&file.name, io::Error::other(message));
     if is_store(&file.name) {
         return Err(failed("a Kontiki store cannot be read as a table".into()));
     }
-    let head = head(file).map_err(|source| unreadable(&file.name, source))?;
-    find(&head, columns, hints).map_err(failed)
+    let head = read_head(file).map_err(|source| unreadable(&file.name, source))?;
+    detect(&head, columns, hints).map_err(failed)
 }
 
 /// Reads the first batch of a file's decoded lines.
-fn head(file: &InputFile) -> io::Result<Vec<u8>> {
+fn read_head(file: &InputFile) -> io::Result<Vec<u8>> {
     for task in plan(std::slice::from_ref(file), u64::MAX / 2) {
         for part in &task.parts {
             let mut reader =
@@ -96,10 +96,10 @@ fn head(file: &InputFile) -> io::Result<Vec<u8>> {
 ///
 /// # Errors
 /// Returns a human-readable message if detection fails.
-pub(super) fn find(
+pub(super) fn detect(
     head: &[u8],
     columns: Option<&[String]>,
-    hints: &Hints,
+    hints: &TableOptions,
 ) -> Result<Layout, String> {
     let bom_bytes = if head.starts_with(b"\xef\xbb\xbf") { 3 } else { 0 };
     let text = head.get(bom_bytes..).unwrap_or_default();
@@ -109,20 +109,21 @@ pub(super) fn find(
         return Err("the file is empty".into());
     }
     if hints.format == Some(Format::Jsonl) || hints.format.is_none() && is_json(first) {
-        return json(first, columns.unwrap_or_default(), bom_bytes as u64);
+        return json_layout(first, columns.unwrap_or_default(), bom_bytes as u64);
     }
-    let (separators, skipped) = match announced(first) {
+    let (separators, skipped) = match parse_sep_directive(first) {
         Some((separator, length)) => (vec![separator], blank + length),
         None if hints.format == Some(Format::Tsv) => (vec![b'\t'], 0),
         None => (SEPARATORS.to_vec(), 0),
     };
     let text = text.get(skipped..).unwrap_or_default();
     let data_start = (bom_bytes + skipped) as u64;
-    let candidates = separators.iter().map(|separator| Rows::of(text, *separator, hints));
-    let candidates: Vec<Rows> = candidates.collect();
+    let candidates =
+        separators.iter().map(|separator| SampleRows::detect_file(text, *separator, hints));
+    let candidates: Vec<SampleRows> = candidates.collect();
     let layouts = candidates
         .iter()
-        .filter_map(|rows| rows.by_names(columns, hints, data_start).ok().flatten());
+        .filter_map(|rows| rows.find_header(columns, hints, data_start).ok().flatten());
     // Prefer the separator that yields the most cells, and the first one on a tie.
     let best = layouts.rev().max_by_key(|layout| match &layout.shape {
         Shape::Cells(cells) => cells.width,
@@ -134,13 +135,13 @@ pub(super) fn find(
     if std::str::from_utf8(head).is_err() {
         return Err(NOT_UTF8.into());
     }
-    let likely = candidates.iter().rev().max_by_key(|rows| rows.likelihood());
+    let likely = candidates.iter().rev().max_by_key(|rows| rows.score());
     likely
         .map_or(Err("the table has no rows".into()), |rows| rows.layout(columns, hints, data_start))
 }
 
 /// Parses Excel's `sep=;` line, and returns the separator and the line's length.
-fn announced(text: &[u8]) -> Option<(u8, usize)> {
+fn parse_sep_directive(text: &[u8]) -> Option<(u8, usize)> {
     let line = text.split(|byte| matches!(byte, b'\n' | b'\r')).next()?;
     let line_ends = text.get(line.len()..)?.iter().take_while(|byte| matches!(byte, b'\n' | b'\r'));
     let directive = line.strip_prefix(b"\"").unwrap_or(line);
@@ -164,7 +165,7 @@ fn is_json(first: &[u8]) -> bool {
 }
 
 /// Checks that each column occurs in at least one of the first objects.
-fn json(text: &[u8], columns: &[String], data_start: u64) -> Result<Layout, String> {
+fn json_layout(text: &[u8], columns: &[String], data_start: u64) -> Result<Layout, String> {
     if text.starts_with(b"[") {
         return Err("expected one JSON object per line, found a JSON array\nhint: \
                     `jq -c '.[]'` converts it"
@@ -182,40 +183,40 @@ fn json(text: &[u8], columns: &[String], data_start: u64) -> Result<Layout, Stri
     }
     // If there are no objects, the error for the first line is more useful.
     for column in columns.iter().filter(|_| !keys.is_empty()) {
-        if !keys.iter().any(|key| is_same(key, column)) {
-            return Err(no_column(column, keys.iter().map(String::as_str)));
+        if !keys.iter().any(|key| names_match(key, column)) {
+            return Err(missing_column_error(column, keys.iter().map(String::as_str)));
         }
     }
     Ok(Layout { shape: Shape::Json, begin: data_start })
 }
 
 /// Compares column names, ignoring case, surrounding whitespace and Unicode normalization.
-pub(super) fn is_same(a: &str, b: &str) -> bool {
+pub(super) fn names_match(a: &str, b: &str) -> bool {
     let (a, b) = (a.trim(), b.trim());
-    a.eq_ignore_ascii_case(b) || composed(a).to_lowercase() == composed(b).to_lowercase()
+    a.eq_ignore_ascii_case(b) || to_nfc(a).to_lowercase() == to_nfc(b).to_lowercase()
 }
 
-fn no_column<'a>(column: &str, names: impl Iterator<Item = &'a str>) -> String {
-    const SHOWN: usize = 30;
-    let names: Vec<&str> = names.take(SHOWN + 1).collect();
-    let more = if names.len() > SHOWN { ", ..." } else { "" };
-    let names: Vec<String> = names.iter().take(SHOWN).map(|name| format!("`{name}`")).collect();
+fn missing_column_error<'a>(column: &str, names: impl Iterator<Item = &'a str>) -> String {
+    const NAMES_MAX: usize = 30;
+    let names: Vec<&str> = names.take(NAMES_MAX + 1).collect();
+    let more = if names.len() > NAMES_MAX { ", ..." } else { "" };
+    let names: Vec<String> = names.iter().take(NAMES_MAX).map(|name| format!("`{name}`")).collect();
     format!("the table has no column `{column}`\nhint: its columns are {}{more}", names.join(", "))
 }
 
 /// The first rows of a text, parsed with a candidate separator.
-struct Rows {
+struct SampleRows {
     separator: u8,
     /// Each row's cells, and the offset of the next row.
     rows: Vec<(Vec<String>, u64)>,
 }
 
-impl Rows {
-    fn of(text: &[u8], separator: u8, hints: &Hints) -> Rows {
+impl SampleRows {
+    fn detect_file(text: &[u8], separator: u8, hints: &TableOptions) -> SampleRows {
         let mut reader = RowReader::new(separator, !hints.has_no_quotes);
         let mut rows = Vec::new();
         let mut offset = 0;
-        while rows.len() < ROWS {
+        while rows.len() < HEADER_ROWS_MAX {
             // Empty input flushes a last row that has no newline.
             let rest = text.get(offset..).unwrap_or_default();
             let (read, row) = reader.read(rest);
@@ -231,10 +232,10 @@ impl Rows {
             offset += usize::from(newline);
             let cells = row
                 .iter()
-                .map(|cell| composed(&String::from_utf8_lossy(trimmed(cell))).into_owned());
+                .map(|cell| to_nfc(&String::from_utf8_lossy(trim_cell(cell))).into_owned());
             rows.push((cells.collect(), offset as u64));
         }
-        Rows { separator, rows }
+        SampleRows { separator, rows }
     }
 
     /// Returns the width of the widest row.
@@ -244,7 +245,7 @@ impl Rows {
 
     /// Scores the separator. Returns the number of rows with the most common width above 1, and
     /// that width.
-    fn likelihood(&self) -> (usize, usize) {
+    fn score(&self) -> (usize, usize) {
         let rows_with_width =
             |width: usize| self.rows.iter().filter(|(row, _)| row.len() == width).count();
         let widths = self.rows.iter().map(|(row, _)| row.len()).filter(|width| *width > 1);
@@ -256,10 +257,10 @@ impl Rows {
     ///
     /// # Errors
     /// Fails if a name is ambiguous.
-    fn by_names(
+    fn find_header(
         &self,
         columns: Option<&[String]>,
-        hints: &Hints,
+        hints: &TableOptions,
         data_start: u64,
     ) -> Result<Option<Layout>, String> {
         let columns = columns.unwrap_or_default();
@@ -268,8 +269,10 @@ impl Rows {
         let has_name = columns.iter().any(|column| column.trim().parse::<u64>().is_err());
         let mut ambiguity = None;
         for header in self.rows.iter().filter(|_| has_name && !hints.has_no_header) {
-            match columns.iter().map(|column| named(column, &header.0)).collect() {
-                Ok(indexes) => return Ok(Some(self.below(header, indexes, data_start))),
+            match columns.iter().map(|column| column_by_name(column, &header.0)).collect() {
+                Ok(indexes) => {
+                    return Ok(Some(self.layout_from_header(header, indexes, data_start)));
+                }
                 Err(NameError::Ambiguous(message)) => ambiguity = ambiguity.or(Some(message)),
                 Err(NameError::Absent) => {}
             }
@@ -280,7 +283,7 @@ impl Rows {
     fn layout(
         &self,
         columns: Option<&[String]>,
-        hints: &Hints,
+        hints: &TableOptions,
         data_start: u64,
     ) -> Result<Layout, String> {
         let named_columns = columns.unwrap_or_default();
@@ -290,7 +293,7 @@ impl Rows {
             let indexes = match columns {
                 Some(columns) => columns
                     .iter()
-                    .map(|column| numbered(column, width))
+                    .map(|column| column_by_number(column, width))
                     .collect::<Result<_, _>>()?,
                 None => (0..width).collect(),
             };
@@ -298,7 +301,7 @@ impl Rows {
                 Cells { separator: self.separator, width, places: indexes, names: Vec::new() };
             return Ok(Layout { shape: Shape::Cells(cells), begin: data_start });
         }
-        if let Some(layout) = self.by_names(columns, hints, data_start)? {
+        if let Some(layout) = self.find_header(columns, hints, data_start)? {
             return Ok(layout);
         }
         // Some columns are given by position, so take the first mostly filled row as the header.
@@ -308,15 +311,15 @@ impl Rows {
         let row = header.0.as_slice();
         let mut indexes = Vec::new();
         for column in named_columns {
-            indexes.push(match named(column, row) {
+            indexes.push(match column_by_name(column, row) {
                 Ok(index) => index,
                 Err(NameError::Ambiguous(message)) => return Err(message),
-                Err(NameError::Absent) => numbered(column, row.len())
-                    .map_err(|_| no_column(column, row.iter().map(String::as_str)))?,
+                Err(NameError::Absent) => column_by_number(column, row.len())
+                    .map_err(|_| missing_column_error(column, row.iter().map(String::as_str)))?,
             });
         }
         if let Some(number) =
-            row.iter().find(|cell| matches!(read(cell.as_bytes()), Cell::Number(_)))
+            row.iter().find(|cell| matches!(parse_cell(cell.as_bytes()), Cell::Number(_)))
         {
             return Err(format!(
                 "the first row contains the number `{number}` and may not be a header\nhint: pass \
@@ -326,16 +329,16 @@ impl Rows {
         if columns.is_none() {
             indexes = (0..width(row)).collect();
             for name in row.iter().filter(|name| !name.is_empty()) {
-                if let Err(NameError::Ambiguous(message)) = named(name, row) {
+                if let Err(NameError::Ambiguous(message)) = column_by_name(name, row) {
                     return Err(message);
                 }
             }
         }
-        Ok(self.below(header, indexes, data_start))
+        Ok(self.layout_from_header(header, indexes, data_start))
     }
 
     /// Returns the layout of a table with the given header row.
-    fn below(
+    fn layout_from_header(
         &self,
         (row, after): &(Vec<String>, u64),
         indexes: Vec<usize>,
@@ -358,13 +361,14 @@ enum NameError {
 }
 
 /// Finds a column by name, preferring an exact match to a case-insensitive one.
-fn named(column: &str, header: &[String]) -> Result<usize, NameError> {
+fn column_by_name(column: &str, header: &[String]) -> Result<usize, NameError> {
     let indexes = |predicate: &dyn Fn(&str) -> bool| -> Vec<usize> {
         let cells = header.iter().enumerate().filter(|(_, cell)| predicate(cell));
         cells.map(|(index, _)| index).collect()
     };
-    let exact = indexes(&|cell| cell == composed(column.trim()));
-    let matching = if exact.is_empty() { indexes(&|cell| is_same(cell, column)) } else { exact };
+    let exact = indexes(&|cell| cell == to_nfc(column.trim()));
+    let matching =
+        if exact.is_empty() { indexes(&|cell| names_match(cell, column)) } else { exact };
     match matching.as_slice() {
         [] => Err(NameError::Absent),
         [index] => Ok(*index),
@@ -377,7 +381,7 @@ fn named(column: &str, header: &[String]) -> Result<usize, NameError> {
 }
 
 /// Converts a 1-based column number to an index.
-fn numbered(column: &str, width: usize) -> Result<usize, String> {
+fn column_by_number(column: &str, width: usize) -> Result<usize, String> {
     match column.trim().parse::<usize>() {
         Ok(number) if number > 0 && number <= width => Ok(number - 1),
         Ok(number) => Err(format!("the table has no column {number}, only {width}")),

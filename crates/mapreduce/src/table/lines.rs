@@ -2,12 +2,12 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::layout::{Layout, Shape, find};
+use super::layout::{Layout, Shape, detect};
 use super::parser::PartParser;
 use super::rows::{TableRow, Values};
 use super::splits::FirstLines;
 use super::tables::Tables;
-use super::{Hints, composed};
+use super::{TableOptions, to_nfc};
 use crate::api::{Batch, Source};
 use crate::error::{TaskError, UserError};
 use crate::input::{BatchReader, InputFiles};
@@ -20,7 +20,7 @@ pub struct RowLines {
     /// columns.
     pub columns: Option<Vec<String>>,
     /// The format options for the input files.
-    pub hints: Hints,
+    pub hints: TableOptions,
 }
 
 impl RowLines {
@@ -29,7 +29,7 @@ impl RowLines {
     /// # Errors
     /// Fails if a file cannot be read or lacks a column.
     pub fn plan(&self, files: &[InputFile], tasks: &mut [MapTask]) -> Result<(), InputError> {
-        Tables::of(self.columns.as_deref(), &self.hints, files, tasks).map(|_| ())
+        Tables::detect(self.columns.as_deref(), &self.hints, files, tasks).map(|_| ())
     }
 
     /// Opens a part for reading its rows as lines.
@@ -44,19 +44,19 @@ impl RowLines {
         record_bytes_max: usize,
     ) -> Result<PartLines<'a>, TaskError> {
         let whole_file = Part { start: 0, end: part.file_bytes, ..part.clone() };
-        let mut head_reader = BatchReader::open_of(files, &whole_file, task, record_bytes_max)?;
+        let mut head_reader = BatchReader::open_in(files, &whole_file, task, record_bytes_max)?;
         let head = head_reader.next_batch()?.map(|batch| batch.bytes).unwrap_or_default();
-        let layout = find(head, self.columns.as_deref(), &self.hints)
+        let layout = detect(head, self.columns.as_deref(), &self.hints)
             .map_err(|message| unreadable(part, UserError(message)))?;
         let columns = self.columns.as_deref().unwrap_or_default();
         let parser =
             PartParser::new(part.file, &part.name, part.start, &layout, columns, &self.hints);
         Ok(PartLines {
-            reader: BatchReader::open_of(files, part, task, record_bytes_max)?,
+            reader: BatchReader::open_in(files, part, task, record_bytes_max)?,
             part,
             task,
             layout,
-            reading: Some(parser),
+            parser: Some(parser),
             is_json: self.columns.is_none(),
             lines: Vec::new(),
             offset: 0,
@@ -76,7 +76,7 @@ pub struct PartLines<'a> {
     task: u32,
     layout: Layout,
     /// The row parser, or `None` after the last row.
-    reading: Option<PartParser>,
+    parser: Option<PartParser>,
     is_json: bool,
     lines: Vec<u8>,
     offset: u64,
@@ -92,16 +92,16 @@ impl PartLines<'_> {
         self.lines.clear();
         let first_lines = FirstLines::default();
         while self.lines.is_empty() {
-            let Some(mut parser) = self.reading.take() else { return Ok(None) };
+            let Some(mut parser) = self.parser.take() else { return Ok(None) };
             let (lines, layout, is_json) = (&mut self.lines, &self.layout, self.is_json);
-            let on_row = |row: TableRow<'_>| write(&row, layout, is_json, lines);
+            let on_row = |row: TableRow<'_>| write_row(&row, layout, is_json, lines);
             let result = match self.reader.next_batch()? {
                 Some(batch) => {
                     let result = parser.feed(batch.bytes, layout, &first_lines, on_row);
-                    self.reading = Some(parser);
+                    self.parser = Some(parser);
                     result
                 }
-                None => parser.end(layout, &first_lines, on_row),
+                None => parser.finish(layout, &first_lines, on_row),
             };
             result.map_err(|error| unreadable(self.part, error))?;
         }
@@ -111,7 +111,7 @@ impl PartLines<'_> {
 }
 
 /// Writes a row as a line.
-fn write(
+fn write_row(
     row: &TableRow<'_>,
     layout: &Layout,
     is_json: bool,
@@ -130,7 +130,7 @@ fn write(
     for column in 0..count {
         let text =
             std::str::from_utf8(row.cell(column)?).map_err(|_| row.error(super::NOT_UTF8))?;
-        let text = composed(text);
+        let text = to_nfc(text);
         if is_json {
             out.push(if column == 0 { b'{' } else { b',' });
             let name = names.get(column).filter(|name| !name.is_empty());

@@ -28,39 +28,39 @@ pub trait MapRow: Send {
 /// An adapter that parses input into rows and passes them to `M`.
 pub struct Rows<M> {
     tables: Arc<Tables>,
-    reading: Option<PartParser>,
-    of: M,
+    parser: Option<PartParser>,
+    inner: M,
 }
 
 impl<M: MapRow> Rows<M> {
     /// Wraps the row mapper `inner` for the given tables.
     pub fn new(tables: Arc<Tables>, inner: M) -> Rows<M> {
-        Rows { tables, reading: None, of: inner }
+        Rows { tables, parser: None, inner }
     }
 
     /// Starts a new part unless `offset` continues the current one.
-    fn enter<E: Emit>(
+    fn start_part<E: Emit>(
         &mut self,
         source: Source<'_>,
         offset: u64,
         out: &mut E,
     ) -> Result<(), UserError> {
-        if self.reading.as_ref().is_some_and(|part| part.continues_at(source.number, offset)) {
+        if self.parser.as_ref().is_some_and(|part| part.continues_at(source.number, offset)) {
             return Ok(());
         }
-        self.leave(out)?;
+        self.finish_part(out)?;
         let Tables { columns, hints, .. } = &*self.tables;
         let layout = self.tables.layout(source.number);
         let layout = layout.ok_or_else(|| UserError("the file was not planned".into()))?;
-        self.reading =
+        self.parser =
             Some(PartParser::new(source.number, source.name, offset, layout, columns, hints));
         Ok(())
     }
 
-    fn leave<E: Emit>(&mut self, out: &mut E) -> Result<(), UserError> {
-        let Some(parser) = self.reading.take() else { return Ok(()) };
+    fn finish_part<E: Emit>(&mut self, out: &mut E) -> Result<(), UserError> {
+        let Some(parser) = self.parser.take() else { return Ok(()) };
         let Some(layout) = self.tables.layout(parser.file()) else { return Ok(()) };
-        parser.end(layout, &self.tables.lines, |row| self.of.map(&row, out))
+        parser.finish(layout, &self.tables.lines, |row| self.inner.map(&row, out))
     }
 
     fn feed<E: Emit>(
@@ -70,10 +70,10 @@ impl<M: MapRow> Rows<M> {
         offset: u64,
         out: &mut E,
     ) -> Result<(), UserError> {
-        self.enter(source, offset, out)?;
-        match (&mut self.reading, self.tables.layout(source.number)) {
+        self.start_part(source, offset, out)?;
+        match (&mut self.parser, self.tables.layout(source.number)) {
             (Some(parser), Some(layout)) => {
-                parser.feed(bytes, layout, &self.tables.lines, |row| self.of.map(&row, out))
+                parser.feed(bytes, layout, &self.tables.lines, |row| self.inner.map(&row, out))
             }
             _ => Ok(()),
         }
@@ -96,7 +96,7 @@ impl<M: MapRow> Mapper for Rows<M> {
     }
 
     fn finish<E: Emit>(&mut self, out: &mut E) -> Result<(), UserError> {
-        self.leave(out)?;
-        self.of.finish(out)
+        self.finish_part(out)?;
+        self.inner.finish(out)
     }
 }

@@ -1,7 +1,7 @@
 //! Tabular input (CSV, TSV and JSON Lines) and aggregate queries over it.
 //!
 //! - [`Tables`] detects the layout of each input file, and aligns splits to row boundaries.
-//! - [`Answer`] is the job that runs a [`Question`], such as a sum grouped by city.
+//! - [`ResponseFuture`] is the job that runs a [`PendingRead`], such as a sum grouped by city.
 //! - [`Rows`] adapts a row mapper to the mapper API, and [`RowLines`] passes rows to streaming
 //!   commands.
 //!
@@ -33,16 +33,19 @@ use std::io;
 
 use serde::{Deserialize, Serialize};
 
-pub use aggregate::Answer;
+pub use aggregate::QueryJob;
 pub use layout::Layout;
 pub use lines::{PartLines, RowLines};
 pub use mapper::{MapRow, Rows};
 pub use rows::TableRow;
-pub use splits::{FirstLines, keep_rows};
+pub use splits::{FirstLines, align_to_rows};
 pub use tables::Tables;
 
 use crate::input_plan::InputError;
-use crate::text::tokenizer::composed;
+use crate::text::tokenizer::to_nfc;
+
+#[doc(hidden)]
+pub use crate::compat::renamed::table::*;
 
 /// The file format of a table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -72,7 +75,7 @@ pub enum Function {
 
 /// A decimal separator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Mark {
+pub enum DecimalMark {
     /// As in 1,234.5.
     Point,
     /// As in 1.234,5.
@@ -81,13 +84,13 @@ pub enum Mark {
 
 /// Options that override format detection and row validation.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Hints {
+pub struct TableOptions {
     /// The file format, or `None` to detect it.
     pub format: Option<Format>,
     /// Whether the first row is data rather than a header.
     pub has_no_header: bool,
     /// The decimal separator, or `None` to infer it.
-    pub decimal: Option<Mark>,
+    pub decimal: Option<DecimalMark>,
     /// Whether quotes are literal characters.
     pub has_no_quotes: bool,
     /// Whether short rows are padded with empty cells.
@@ -98,7 +101,7 @@ pub struct Hints {
 
 /// An aggregate query.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Question {
+pub struct Query {
     /// The aggregate function.
     pub function: Function,
     /// The grouping columns, by name or 1-based position. If empty, all rows form one group.
@@ -107,7 +110,7 @@ pub struct Question {
     pub of: Option<String>,
 }
 
-impl Question {
+impl Query {
     /// Returns the columns that the query reads.
     fn columns(&self) -> Vec<String> {
         self.by.iter().chain(&self.of).cloned().collect()
@@ -123,7 +126,7 @@ const NOT_UTF8: &str =
     "the text is not UTF-8\nhint: pass `--encoding latin1` for Windows-1252 or Latin-1 input";
 
 /// Trims whitespace from a cell.
-fn trimmed(cell: &[u8]) -> &[u8] {
+fn trim_cell(cell: &[u8]) -> &[u8] {
     let is_plain = |byte: Option<&u8>| byte.is_none_or(|byte| byte.is_ascii_graphic());
     if is_plain(cell.first()) && is_plain(cell.last()) {
         return cell;

@@ -2,7 +2,7 @@
 //! `1.2345E+03`.
 //!
 //! Most numbers reveal whether the decimal separator is a point or a comma, but some, such as
-//! `1.234`, are ambiguous. [`read`] returns both interpretations, and the job picks one after it
+//! `1.234`, are ambiguous. [`parse_cell`] returns both interpretations, and the job picks one after it
 //! has seen all cells.
 
 use super::decimal::{Decimal, SCALE_MAX};
@@ -24,7 +24,7 @@ pub(super) struct Number {
     pub(super) point: Decimal,
     pub(super) comma: Decimal,
     /// The implied separator, or `None` if the cell has no bearing on it.
-    pub(super) tells: Option<ImpliedMark>,
+    pub(super) implied: Option<ImpliedMark>,
 }
 
 /// A parsed cell.
@@ -32,33 +32,34 @@ pub(super) struct Number {
 pub(super) enum Cell {
     Number(Number),
     /// A null value.
-    Nothing,
+    Null,
     /// Any other text, with the reason that it is not a number. The reason may be empty.
     Other(&'static str),
 }
 
 /// Common spellings of a null value, in lowercase.
-const NOTHING: [&[u8]; 9] = [b"", b"null", b"na", b"n/a", b"#n/a", b"none", b"nil", b"-", b"\\n"];
+const NULL_SPELLINGS: [&[u8]; 9] =
+    [b"", b"null", b"na", b"n/a", b"#n/a", b"none", b"nil", b"-", b"\\n"];
 
 /// The number of digits that always fits in an `i64`.
-const SHORT: usize = 18;
+const I64_DIGITS: usize = 18;
 
 /// Parses a trimmed cell.
-pub(super) fn read(cell: &[u8]) -> Cell {
-    match plain(cell) {
+pub(super) fn parse_cell(cell: &[u8]) -> Cell {
+    match parse_plain(cell) {
         Some(number) => Cell::Number(number),
-        None => written(cell),
+        None => parse_formatted(cell),
     }
 }
 
 /// Parses the common case quickly: digits with at most one unambiguous decimal point.
 #[inline]
-fn plain(cell: &[u8]) -> Option<Number> {
+fn parse_plain(cell: &[u8]) -> Option<Number> {
     let (is_negative, digits) = match cell {
         [b'-', digits @ ..] => (true, digits),
         digits => (false, digits),
     };
-    if digits.is_empty() || digits.len() > SHORT {
+    if digits.is_empty() || digits.len() > I64_DIGITS {
         return None;
     }
     let (mut sum, mut point) = (0_i64, None);
@@ -81,27 +82,28 @@ fn plain(cell: &[u8]) -> Option<Number> {
         }
     };
     let value = Decimal::new(i128::from(if is_negative { -sum } else { sum }), scale)?;
-    Some(Number { point: value, comma: value, tells: point.map(|_| ImpliedMark::Point) })
+    Some(Number { point: value, comma: value, implied: point.map(|_| ImpliedMark::Point) })
 }
 
 /// Parses null values and all other number formats.
-fn written(cell: &[u8]) -> Cell {
-    if cell.len() <= 4 && NOTHING.contains(&cell.to_ascii_lowercase().as_slice()) {
-        return Cell::Nothing;
+fn parse_formatted(cell: &[u8]) -> Cell {
+    if cell.len() <= 4 && NULL_SPELLINGS.contains(&cell.to_ascii_lowercase().as_slice()) {
+        return Cell::Null;
     }
     let Ok(text) = std::str::from_utf8(cell) else { return Cell::Other("") };
     let (is_negative, text) = match text.strip_prefix(['-', '\u{2212}']) {
         Some(text) => (true, text),
         None => (false, text.strip_prefix('+').unwrap_or(text)),
     };
-    let parse_with = |mark| value(text, mark).and_then(|value| value.signed(is_negative));
-    let number = |point, comma, implied| Cell::Number(Number { point, comma, tells: implied });
+    let parse_with =
+        |mark| parse_unsigned(text, mark).and_then(|value| value.with_sign(is_negative));
+    let number = |point, comma, implied| Cell::Number(Number { point, comma, implied });
     match (parse_with('.'), parse_with(',')) {
         (Some(point), Some(comma)) if point == comma => number(point, comma, None),
         (Some(point), Some(comma)) => number(point, comma, Some(ImpliedMark::Either)),
         (Some(point), None) => number(point, point, Some(ImpliedMark::Point)),
         (None, Some(comma)) => number(comma, comma, Some(ImpliedMark::Comma)),
-        (None, None) => Cell::Other(why(text)),
+        (None, None) => Cell::Other(rejection_reason(text)),
     }
 }
 
@@ -112,13 +114,13 @@ struct Digits {
 }
 
 impl Digits {
-    fn signed(&self, is_negative: bool) -> Option<Decimal> {
+    fn with_sign(&self, is_negative: bool) -> Option<Decimal> {
         Decimal::new(if is_negative { -self.digits } else { self.digits }, self.scale)
     }
 }
 
 /// Parses an unsigned number, assuming that `mark` is the decimal separator.
-fn value(text: &str, mark: char) -> Option<Digits> {
+fn parse_unsigned(text: &str, mark: char) -> Option<Digits> {
     let (text, exponent) = match text.split_once(['e', 'E']) {
         Some((text, exponent)) => (text, Some(exponent.parse::<i32>().ok()?)),
         None => (text, None),
@@ -163,7 +165,7 @@ fn is_separator(character: char, mark: char) -> bool {
 }
 
 /// Explains why `text` is not a number, or returns an empty string if there is no useful hint.
-fn why(text: &str) -> &'static str {
+fn rejection_reason(text: &str) -> &'static str {
     let has = |characters: &str| text.chars().any(|c| characters.contains(c));
     let digits = text.bytes().filter(u8::is_ascii_digit).count();
     if digits > usize::from(SCALE_MAX) {
@@ -182,9 +184,9 @@ mod tests {
     use super::*;
 
     fn check(text: &str, point: &str, comma: &str, implied: Option<ImpliedMark>) {
-        match read(text.as_bytes()) {
+        match parse_cell(text.as_bytes()) {
             Cell::Number(number) => {
-                let values = (number.point.to_string(), number.comma.to_string(), number.tells);
+                let values = (number.point.to_string(), number.comma.to_string(), number.implied);
                 assert_eq!(values, (point.to_owned(), comma.to_owned(), implied), "{text}");
             }
             other => panic!("{text}: {other:?}"),
@@ -227,7 +229,7 @@ mod tests {
     #[test]
     fn classifies_nulls_and_non_numbers() {
         for text in ["", "NULL", "n/a", "-", "#N/A"] {
-            assert_eq!(read(text.as_bytes()), Cell::Nothing, "{text}");
+            assert_eq!(parse_cell(text.as_bytes()), Cell::Null, "{text}");
         }
         for (text, reason) in [
             ("$5", "has a currency sign"),
@@ -245,7 +247,7 @@ mod tests {
             ("0x10", ""),
             ("1e99", ""),
         ] {
-            assert_eq!(read(text.as_bytes()), Cell::Other(reason), "{text}");
+            assert_eq!(parse_cell(text.as_bytes()), Cell::Other(reason), "{text}");
         }
     }
 }

@@ -3,12 +3,12 @@
 use super::csv::{Row, RowReader};
 use super::json::{self, JsonField};
 use super::layout::{Cells, Layout, Shape};
-use super::location::{RowLocation, newlines};
-use super::quotes::Quotes;
+use super::location::{RowLocation, count_newlines};
+use super::quotes::QuoteTracker;
 use super::rows::{TableRow, Values};
 use super::splits::FirstLines;
-use super::validation::Checks;
-use super::{Hints, NOT_UTF8};
+use super::validation::RowValidator;
+use super::{NOT_UTF8, TableOptions};
 use crate::error::UserError;
 
 /// The row parser for one part of a file.
@@ -22,10 +22,10 @@ pub(super) struct PartParser {
     /// The number of lines before `next`.
     lines: u64,
     /// The first line of the incomplete row at the end of the input so far, if any.
-    begun: Option<u64>,
+    partial_row_line: Option<u64>,
     reader: RowReader,
-    quotes: Option<Quotes>,
-    checks: Checks,
+    quotes: Option<QuoteTracker>,
+    validator: RowValidator,
     /// The columns to extract from JSON objects.
     columns: Vec<String>,
 }
@@ -38,9 +38,9 @@ impl PartParser {
         start: u64,
         layout: &Layout,
         columns: &[String],
-        hints: &Hints,
+        hints: &TableOptions,
     ) -> PartParser {
-        let validator = Checks::of(hints);
+        let validator = RowValidator::new(hints);
         let (separator, has_quotes) = match &layout.shape {
             Shape::Cells(cells) => (cells.separator, !validator.has_no_quotes),
             Shape::Json => (b',', false),
@@ -51,10 +51,10 @@ impl PartParser {
             start,
             next: start,
             lines: 0,
-            begun: None,
+            partial_row_line: None,
             reader: RowReader::new(separator, has_quotes),
-            quotes: has_quotes.then(|| Quotes::new(Some(separator))),
-            checks: validator,
+            quotes: has_quotes.then(|| QuoteTracker::new(Some(separator))),
+            validator,
             columns: columns.to_vec(),
         }
     }
@@ -81,13 +81,13 @@ impl PartParser {
         let preamble = usize::try_from(preamble).unwrap_or(usize::MAX).min(bytes.len());
         self.next += bytes.len() as u64;
         let (preamble, bytes) = bytes.split_at_checked(preamble).unwrap_or_default();
-        self.lines += newlines(preamble);
+        self.lines += count_newlines(preamble);
         let first = self.lines;
-        self.lines += newlines(bytes);
+        self.lines += count_newlines(bytes);
         let Shape::Cells(cells) = &layout.shape else {
             for (line, text) in (first..).zip(bytes.split(|byte| *byte == b'\n')) {
-                let location = self.place(lines, line, b"", 0);
-                object(text, &self.columns, &location, &mut on_row)?;
+                let location = self.location(lines, line, b"", 0);
+                parse_json_row(text, &self.columns, &location, &mut on_row)?;
             }
             return Ok(());
         };
@@ -100,18 +100,18 @@ impl PartParser {
                 file: self.file,
                 name: &self.name,
                 start: self.start,
-                line: self.begun.unwrap_or(first),
-                text: if self.begun.is_some() { b"" } else { bytes },
-                at: offset,
+                line: self.partial_row_line.unwrap_or(first),
+                text: if self.partial_row_line.is_some() { b"" } else { bytes },
+                offset,
             };
             match row {
                 Some(row) => {
-                    if self.checks.has_data(row, cells, &location)? {
-                        on_row(cells_of(row, cells, self.checks, &location))?;
+                    if self.validator.has_data(row, cells, &location)? {
+                        on_row(table_row(row, cells, self.validator, &location))?;
                     }
-                    self.begun = None;
+                    self.partial_row_line = None;
                 }
-                None => self.begun = Some(location.line()),
+                None => self.partial_row_line = Some(location.line()),
             }
             offset += read;
         }
@@ -119,7 +119,7 @@ impl PartParser {
     }
 
     /// Passes the last row to `on_row` if it has no trailing newline.
-    pub(super) fn end(
+    pub(super) fn finish(
         mut self,
         layout: &Layout,
         lines: &FirstLines,
@@ -132,17 +132,17 @@ impl PartParser {
             file: self.file,
             name: &self.name,
             start: self.start,
-            line: self.begun.unwrap_or(self.lines),
+            line: self.partial_row_line.unwrap_or(self.lines),
             text: b"",
-            at: 0,
+            offset: 0,
         };
-        if self.quotes.as_ref().is_some_and(Quotes::is_inside) {
+        if self.quotes.as_ref().is_some_and(QuoteTracker::is_inside) {
             return Err(location
                 .error("unterminated quoted cell\nhint: pass --no-quotes if quotes are literal"));
         }
         match row {
-            Some(row) if self.checks.has_data(row, cells, &location)? => {
-                on_row(cells_of(row, cells, self.checks, &location))
+            Some(row) if self.validator.has_data(row, cells, &location)? => {
+                on_row(table_row(row, cells, self.validator, &location))
             }
             _ => Ok(()),
         }
@@ -150,7 +150,7 @@ impl PartParser {
 
     /// Returns the location of the row at `offset` in `text`, which starts after `line` lines of
     /// the part.
-    fn place<'a>(
+    fn location<'a>(
         &'a self,
         lines: &'a FirstLines,
         line: u64,
@@ -158,7 +158,7 @@ impl PartParser {
         offset: usize,
     ) -> RowLocation<'a> {
         let (file, name, start) = (self.file, self.name.as_str(), self.start);
-        RowLocation { lines, file, name, start, line, text, at: offset }
+        RowLocation { lines, file, name, start, line, text, offset }
     }
 
     fn check_quotes(
@@ -168,31 +168,28 @@ impl PartParser {
         bytes: &[u8],
     ) -> Result<(), UserError> {
         let Some(quotes) = &mut self.quotes else { return Ok(()) };
-        let before = quotes.seen();
-        quotes.pass(bytes);
-        let Some(error_offset) = quotes.fault() else { return Ok(()) };
+        let before = quotes.position();
+        quotes.scan(bytes);
+        let Some(error_offset) = quotes.error_offset() else { return Ok(()) };
         let offset = usize::try_from(error_offset - before).unwrap_or(0);
-        Err(self.place(lines, first, bytes, offset).error(
+        Err(self.location(lines, first, bytes, offset).error(
             "text after a closing quote\nhint: double a quote inside a quoted cell, or pass \
              --no-quotes if quotes are literal",
         ))
     }
 }
 
-fn cells_of<'a>(
+fn table_row<'a>(
     row: Row<'a>,
     cells: &'a Cells,
-    validator: Checks,
+    validator: RowValidator,
     location: &'a RowLocation<'a>,
 ) -> TableRow<'a> {
-    TableRow {
-        values: Values::Cells { row, places: &cells.places, checks: validator },
-        place: location,
-    }
+    TableRow { values: Values::Cells { row, indexes: &cells.places, validator }, location }
 }
 
 /// Parses a line as a JSON object and passes it to `on_row`. Skips a blank line.
-fn object(
+fn parse_json_row(
     line: &[u8],
     columns: &[String],
     location: &RowLocation<'_>,
@@ -203,12 +200,12 @@ fn object(
         return Ok(());
     }
     let mut fields = vec![JsonField::default(); columns.len()];
-    if let Err(error) = json::read(line, columns, &mut fields) {
+    if let Err(error) = json::extract_fields(line, columns, &mut fields) {
         if std::str::from_utf8(line).is_err() {
             return Err(location.error(NOT_UTF8));
         }
         return Err(location.error(&format!("invalid JSON object: {error}")));
     }
-    let texts: Vec<_> = fields.iter().map(json::text).collect();
-    on_row(TableRow { values: Values::Object { line, texts: &texts }, place: location })
+    let texts: Vec<_> = fields.iter().map(json::field_text).collect();
+    on_row(TableRow { values: Values::Object { line, texts: &texts }, location })
 }

@@ -15,20 +15,26 @@ enum QuoteState {
 
 /// An incremental quote state machine.
 #[derive(Debug, Clone)]
-pub(super) struct Quotes {
+pub(super) struct QuoteTracker {
     /// The cell separator. With `None`, any common separator counts.
     separator: Option<u8>,
     state: QuoteState,
-    last: u8,
+    last_byte: u8,
     /// The number of bytes processed.
-    seen: u64,
-    fault: Option<u64>,
+    position: u64,
+    error_offset: Option<u64>,
 }
 
-impl Quotes {
+impl QuoteTracker {
     /// Creates a tracker at the start of a row.
-    pub(super) fn new(separator: Option<u8>) -> Quotes {
-        Quotes { separator, state: QuoteState::Outside, last: b'\n', seen: 0, fault: None }
+    pub(super) fn new(separator: Option<u8>) -> QuoteTracker {
+        QuoteTracker {
+            separator,
+            state: QuoteState::Outside,
+            last_byte: b'\n',
+            position: 0,
+            error_offset: None,
+        }
     }
 
     /// Returns whether the tracker is inside a quoted cell.
@@ -38,16 +44,16 @@ impl Quotes {
 
     /// Returns the offset of the first text that follows a closing quote within a cell, which
     /// indicates a missing or extra quote.
-    pub(super) fn fault(&self) -> Option<u64> {
-        self.fault
+    pub(super) fn error_offset(&self) -> Option<u64> {
+        self.error_offset
     }
 
     /// Returns the number of bytes processed.
-    pub(super) fn seen(&self) -> u64 {
-        self.seen
+    pub(super) fn position(&self) -> u64 {
+        self.position
     }
 
-    fn separates(&self, byte: u8) -> bool {
+    fn is_separator(&self, byte: u8) -> bool {
         match self.separator {
             Some(separator) => byte == separator || matches!(byte, b'\n' | b'\r'),
             None => matches!(byte, b'\n' | b'\r' | b',' | b';' | b'\t' | b'|'),
@@ -61,13 +67,13 @@ impl Quotes {
             return;
         }
         self.state = QuoteState::Outside;
-        if !self.separates(next) && next != b' ' {
-            self.fault.get_or_insert(self.seen + offset as u64);
+        if !self.is_separator(next) && next != b' ' {
+            self.error_offset.get_or_insert(self.position + offset as u64);
         }
     }
 
     /// Processes all of `bytes`.
-    pub(super) fn pass(&mut self, bytes: &[u8]) {
+    pub(super) fn scan(&mut self, bytes: &[u8]) {
         let mut from = 0;
         if self.state == QuoteState::Closing
             && let Some(next) = bytes.first()
@@ -79,8 +85,9 @@ impl Quotes {
             let offset = from + distance;
             from = offset + 1;
             if self.state == QuoteState::Outside {
-                let before = if offset == 0 { Some(&self.last) } else { bytes.get(offset - 1) };
-                if before.is_some_and(|before| self.separates(*before)) {
+                let before =
+                    if offset == 0 { Some(&self.last_byte) } else { bytes.get(offset - 1) };
+                if before.is_some_and(|before| self.is_separator(*before)) {
                     self.state = QuoteState::Inside;
                 }
                 continue;
@@ -93,24 +100,24 @@ impl Quotes {
                 }
             }
         }
-        self.last = bytes.last().copied().unwrap_or(self.last);
-        self.seen += bytes.len() as u64;
+        self.last_byte = bytes.last().copied().unwrap_or(self.last_byte);
+        self.position += bytes.len() as u64;
     }
 
     /// Processes `bytes` up to the end of a row. Returns the offset after it, or `None` if no row
     /// ends in `bytes`.
-    pub(super) fn pass_row(&mut self, bytes: &[u8]) -> Option<usize> {
+    pub(super) fn scan_row(&mut self, bytes: &[u8]) -> Option<usize> {
         let mut from = 0;
         for newline in memchr_iter(b'\n', bytes) {
-            self.pass(bytes.get(from..newline).unwrap_or_default());
+            self.scan(bytes.get(from..newline).unwrap_or_default());
             let is_end = !self.is_inside();
-            self.pass(b"\n");
+            self.scan(b"\n");
             from = newline + 1;
             if is_end {
                 return Some(from);
             }
         }
-        self.pass(bytes.get(from..).unwrap_or_default());
+        self.scan(bytes.get(from..).unwrap_or_default());
         None
     }
 }
@@ -121,19 +128,19 @@ mod tests {
 
     /// Returns the rows, checking that they are the same wherever the text is split in two.
     fn rows(text: &str) -> Vec<String> {
-        let expected = in_pieces(text, 0);
+        let expected = rows_split_at(text, 0);
         for split in 1..text.len() {
-            assert_eq!(in_pieces(text, split), expected, "cut at {split}");
+            assert_eq!(rows_split_at(text, split), expected, "cut at {split}");
         }
         expected
     }
 
-    fn in_pieces(text: &str, split: usize) -> Vec<String> {
-        let mut quotes = Quotes::new(Some(b','));
+    fn rows_split_at(text: &str, split: usize) -> Vec<String> {
+        let mut quotes = QuoteTracker::new(Some(b','));
         let mut rows = vec![String::new()];
         for piece in [&text[..split], &text[split..]] {
             let mut rest = piece;
-            while let Some(end) = quotes.pass_row(rest.as_bytes()) {
+            while let Some(end) = quotes.scan_row(rest.as_bytes()) {
                 rows.last_mut().unwrap().push_str(&rest[..end]);
                 rows.push(String::new());
                 rest = &rest[end..];
@@ -155,9 +162,9 @@ mod tests {
     #[test]
     fn text_after_closing_quote_is_error() {
         let fault = |text: &[u8]| {
-            let mut quotes = Quotes::new(Some(b','));
-            quotes.pass(text);
-            quotes.fault()
+            let mut quotes = QuoteTracker::new(Some(b','));
+            quotes.scan(text);
+            quotes.error_offset()
         };
         assert_eq!(fault(b"\"a\"b\n"), Some(3));
         assert_eq!(fault(b"\"a\" ,\"b\"\r\n\"c\"\n"), None);

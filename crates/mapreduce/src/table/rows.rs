@@ -4,19 +4,19 @@ use std::borrow::Cow;
 
 use super::csv::Row;
 use super::location::RowLocation;
-use super::trimmed;
-use super::validation::Checks;
+use super::trim_cell;
+use super::validation::RowValidator;
 use crate::error::UserError;
 
 /// A table row, as passed to a row mapper.
 pub struct TableRow<'a> {
     pub(super) values: Values<'a>,
-    pub(super) place: &'a RowLocation<'a>,
+    pub(super) location: &'a RowLocation<'a>,
 }
 
 /// The source of a row's column values.
 pub(super) enum Values<'a> {
-    Cells { row: Row<'a>, places: &'a [usize], checks: Checks },
+    Cells { row: Row<'a>, indexes: &'a [usize], validator: RowValidator },
     Object { line: &'a [u8], texts: &'a [Option<Cow<'a, str>>] },
 }
 
@@ -29,19 +29,19 @@ impl TableRow<'_> {
     #[inline]
     pub fn cell(&self, column: usize) -> Result<&[u8], UserError> {
         match &self.values {
-            Values::Cells { row, places, checks } => {
+            Values::Cells { row, indexes: places, validator: checks } => {
                 let index = places.get(column).copied().unwrap_or(usize::MAX);
-                checks.clean(row.cell(index), self.place)
+                checks.clean(row.cell(index), self.location)
             }
             Values::Object { texts, .. } => {
                 let text = texts.get(column).and_then(Option::as_deref).unwrap_or_default();
-                Ok(trimmed(text.as_bytes()))
+                Ok(trim_cell(text.as_bytes()))
             }
         }
     }
 
     /// Returns an error that names the row's line.
     pub fn error(&self, message: &str) -> UserError {
-        self.place.error(message)
+        self.location.error(message)
     }
 }

@@ -9,7 +9,7 @@ use std::io;
 use memchr::memchr_iter;
 use serde::{Deserialize, Serialize};
 
-use super::quotes::Quotes;
+use super::quotes::QuoteTracker;
 use crate::input::InputSource;
 use crate::input_plan::{Codec, MapTask, Part};
 use crate::storage::objects::is_url;
@@ -38,7 +38,7 @@ pub(super) struct Quoting {
     /// The cell separator, if known.
     pub(super) separator: Option<u8>,
     /// The offset of the first row.
-    pub(super) begin: u64,
+    pub(super) data_start: u64,
 }
 
 /// Moves split boundaries forward to the next row boundary, in the files for which `quoting`
@@ -82,13 +82,13 @@ pub(super) fn align(
 ///
 /// # Errors
 /// Fails if a file cannot be read.
-pub fn keep_rows(tasks: &mut [MapTask]) -> io::Result<()> {
+pub fn align_to_rows(tasks: &mut [MapTask]) -> io::Result<()> {
     const ENDINGS: [&[u8]; 3] = [b".csv", b".tsv", b".tab"];
     let is_table = |part: &Part| {
         let name = part.name.to_ascii_lowercase();
         ENDINGS.iter().any(|extension| name.ends_with(extension))
     };
-    let quoting = Quoting { separator: None, begin: 0 };
+    let quoting = Quoting { separator: None, data_start: 0 };
     align(tasks, &|part| is_table(part).then_some(quoting)).map(|_| ())
 }
 
@@ -100,7 +100,7 @@ fn row_starts(
     planned: &[u64],
 ) -> io::Result<Vec<(u64, u64)>> {
     let (file, _) = InputSource::open(name)?;
-    let mut quotes = Quotes::new(quoting.separator);
+    let mut quotes = QuoteTracker::new(quoting.separator);
     let mut buf = vec![0; CHUNK_BYTES];
     let (mut offset, mut line) = (0_u64, 1_u64);
     let mut starts = Vec::with_capacity(planned.len());
@@ -109,9 +109,9 @@ fn row_starts(
         && let Some(next) = targets.peek().copied()
     {
         // Stop one byte early, so that a row starting exactly at the planned offset is found.
-        let next = next.max(quoting.begin + 1) - 1;
-        let limit = if offset < quoting.begin {
-            quoting.begin
+        let next = next.max(quoting.data_start + 1) - 1;
+        let limit = if offset < quoting.data_start {
+            quoting.data_start
         } else if offset < next {
             next
         } else {
@@ -125,13 +125,13 @@ fn row_starts(
         }
         let mut consumed = read;
         let mut is_start = false;
-        if offset < quoting.begin {
+        if offset < quoting.data_start {
             // Title lines above the table may have unbalanced quotes, so ignore them.
         } else if offset < next {
             // A byte-order mark is not part of the first cell.
             let has_bom = offset == 0 && bytes.starts_with(b"\xef\xbb\xbf");
-            quotes.pass(bytes.get(if has_bom { 3 } else { 0 }..).unwrap_or_default());
-        } else if let Some(end) = quotes.pass_row(bytes) {
+            quotes.scan(bytes.get(if has_bom { 3 } else { 0 }..).unwrap_or_default());
+        } else if let Some(end) = quotes.scan_row(bytes) {
             (consumed, is_start) = (end, true);
         }
         line += memchr_iter(b'\n', bytes.get(..consumed).unwrap_or_default()).count() as u64;
@@ -161,7 +161,7 @@ mod tests {
         for split_bytes in [1, 7, 30, 100, 1000, 10_000] {
             let files = list(&[path.to_str().unwrap()]).unwrap();
             let mut tasks = plan(&files, split_bytes);
-            let quoting = Quoting { separator: Some(b','), begin };
+            let quoting = Quoting { separator: Some(b','), data_start: begin };
             let lines = align(&mut tasks, &|_| Some(quoting)).unwrap();
             let mut parts: Vec<&Part> = tasks.iter().flat_map(|task| &task.parts).collect();
             parts.sort_by_key(|part| (part.start, part.end));

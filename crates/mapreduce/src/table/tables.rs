@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::layout::{self, Layout};
 use super::splits::{FirstLines, align};
-use super::{Hints, unreadable};
+use super::{TableOptions, unreadable};
 use crate::input_plan::{InputError, InputFile, MapTask, Part};
 
 /// The layouts of a job's input files and the columns that it reads. It is part of the job
@@ -15,7 +15,7 @@ use crate::input_plan::{InputError, InputFile, MapTask, Part};
 pub struct Tables {
     /// The columns to read, or empty for all.
     pub(super) columns: Vec<String>,
-    pub(super) hints: Hints,
+    pub(super) hints: TableOptions,
     /// The distinct layouts.
     layouts: Vec<Layout>,
     /// The index into `layouts` for each file.
@@ -29,16 +29,16 @@ impl Tables {
     ///
     /// # Errors
     /// Fails if a file cannot be read or lacks a column.
-    pub fn of(
+    pub fn detect(
         columns: Option<&[String]>,
-        hints: &Hints,
+        hints: &TableOptions,
         files: &[InputFile],
         tasks: &mut [MapTask],
     ) -> Result<Tables, InputError> {
         let mut layouts: Vec<Layout> = Vec::new();
         let mut layout_indexes = Vec::with_capacity(files.len());
         for file in files {
-            let layout = layout::of(file, columns, hints)?;
+            let layout = layout::detect_file(file, columns, hints)?;
             let existing = layouts.iter().position(|existing| *existing == layout);
             layout_indexes.push(existing.unwrap_or(layouts.len()) as u32);
             if existing.is_none() {

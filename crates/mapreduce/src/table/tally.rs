@@ -2,7 +2,7 @@
 
 use super::decimal::{DECIMAL_BYTES, Decimal};
 use super::number::Number;
-use super::{Function, Mark};
+use super::{DecimalMark, Function};
 
 /// A group's count and aggregate value, under both decimal separators.
 #[derive(Debug, Clone, Copy, Default)]
@@ -11,18 +11,18 @@ pub(super) struct Tally {
     point: Decimal,
     comma: Decimal,
     /// Whether a sum has overflowed.
-    is_too_long: bool,
+    has_overflowed: bool,
 }
 
-const FLAG: usize = 8;
-const POINT: usize = FLAG + 1;
-const COMMA: usize = POINT + DECIMAL_BYTES;
+const FLAG_OFFSET: usize = 8;
+const POINT_OFFSET: usize = FLAG_OFFSET + 1;
+const COMMA_OFFSET: usize = POINT_OFFSET + DECIMAL_BYTES;
 /// The size of an encoded tally.
-pub(super) const TALLY_BYTES: usize = COMMA + DECIMAL_BYTES;
+pub(super) const TALLY_BYTES: usize = COMMA_OFFSET + DECIMAL_BYTES;
 
 impl Tally {
     /// Returns the tally of a row with a null value.
-    pub(super) fn nothing() -> Tally {
+    pub(super) fn empty() -> Tally {
         Tally::default()
     }
 
@@ -31,8 +31,8 @@ impl Tally {
         Tally { count: 1, ..Tally::default() }
     }
 
-    pub(super) fn of(number: Number) -> Tally {
-        Tally { count: 1, point: number.point, comma: number.comma, is_too_long: false }
+    pub(super) fn from_number(number: Number) -> Tally {
+        Tally { count: 1, point: number.point, comma: number.comma, has_overflowed: false }
     }
 
     /// Merges another tally of the same group.
@@ -40,49 +40,49 @@ impl Tally {
     pub(super) fn add(&mut self, other: &Tally, function: Function) {
         let combine = |a: Decimal, b: Decimal| match function {
             Function::Count => Some(a),
-            Function::Sum | Function::Average => a.plus(b),
+            Function::Sum | Function::Average => a.checked_add(b),
             Function::Minimum => Some(a.min(b)),
             Function::Maximum => Some(a.max(b)),
         };
         if self.count == 0 || other.count == 0 {
-            let has_overflowed = self.is_too_long || other.is_too_long;
+            let has_overflowed = self.has_overflowed || other.has_overflowed;
             let non_empty = if self.count == 0 { *other } else { *self };
-            *self = Tally { is_too_long: has_overflowed, ..non_empty };
+            *self = Tally { has_overflowed, ..non_empty };
             return;
         }
         self.count = self.count.saturating_add(other.count);
-        self.is_too_long |= other.is_too_long;
+        self.has_overflowed |= other.has_overflowed;
         match (combine(self.point, other.point), combine(self.comma, other.comma)) {
             (Some(point), Some(comma)) => (self.point, self.comma) = (point, comma),
-            _ => self.is_too_long = true,
+            _ => self.has_overflowed = true,
         }
     }
 
     #[inline]
-    pub(super) fn store(&self) -> [u8; TALLY_BYTES] {
+    pub(super) fn encode(&self) -> [u8; TALLY_BYTES] {
         let mut bytes = [0; TALLY_BYTES];
         if let Some(count) = bytes.first_chunk_mut() {
             *count = self.count.to_le_bytes();
         }
-        bytes[FLAG] = u8::from(self.is_too_long);
-        let (front, comma) = bytes.split_at_mut(COMMA);
+        bytes[FLAG_OFFSET] = u8::from(self.has_overflowed);
+        let (front, comma) = bytes.split_at_mut(COMMA_OFFSET);
         if let (Some(point), Some(comma)) = (front.last_chunk_mut(), comma.first_chunk_mut()) {
-            self.point.store(point);
-            self.comma.store(comma);
+            self.point.encode(point);
+            self.comma.encode(comma);
         }
         bytes
     }
 
     /// Decodes a tally, or returns `None` if the bytes are invalid.
     #[inline]
-    pub(super) fn load(bytes: &[u8]) -> Option<Tally> {
+    pub(super) fn decode(bytes: &[u8]) -> Option<Tally> {
         let bytes: &[u8; TALLY_BYTES] = bytes.try_into().ok()?;
-        let (front, comma) = bytes.split_at(COMMA);
+        let (front, comma) = bytes.split_at(COMMA_OFFSET);
         Some(Tally {
             count: u64::from_le_bytes(*bytes.first_chunk()?),
-            is_too_long: bytes[FLAG] != 0,
-            point: Decimal::load(front.last_chunk()?),
-            comma: Decimal::load(comma.first_chunk()?),
+            has_overflowed: bytes[FLAG_OFFSET] != 0,
+            point: Decimal::decode(front.last_chunk()?),
+            comma: Decimal::decode(comma.first_chunk()?),
         })
     }
 
@@ -90,13 +90,13 @@ impl Tally {
     ///
     /// # Errors
     /// Fails if the sum has overflowed.
-    pub(super) fn result(&self, function: Function, mark: Mark) -> Result<String, String> {
-        let value = if mark == Mark::Point { self.point } else { self.comma };
+    pub(super) fn result(&self, function: Function, mark: DecimalMark) -> Result<String, String> {
+        let value = if mark == DecimalMark::Point { self.point } else { self.comma };
         match function {
             Function::Count => Ok(self.count.to_string()),
-            _ if self.is_too_long => Err("a sum has more than 38 digits".into()),
+            _ if self.has_overflowed => Err("a sum has more than 38 digits".into()),
             _ if self.count == 0 => Ok(String::new()),
-            Function::Average => Ok(value.over(self.count)),
+            Function::Average => Ok(value.format_average(self.count)),
             _ => Ok(value.to_string()),
         }
     }

@@ -4,20 +4,20 @@
 use super::csv::Row;
 use super::layout::Cells;
 use super::location::RowLocation;
-use super::number::{Cell, read};
-use super::{Hints, trimmed};
+use super::number::{Cell, parse_cell};
+use super::{TableOptions, trim_cell};
 use crate::error::UserError;
 
 /// The row validation options.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Checks {
+pub(super) struct RowValidator {
     pub(super) has_no_quotes: bool,
     fills_rows: bool,
     keeps_totals: bool,
 }
 
 /// Labels that mark a totals row in its first cell, in lowercase and without a colon.
-const TOTALS: [&str; 14] = [
+const TOTALS_LABELS: [&str; 14] = [
     "total",
     "totals",
     "grand total",
@@ -34,10 +34,10 @@ const TOTALS: [&str; 14] = [
     "合計",
 ];
 
-impl Checks {
-    pub(super) fn of(hints: &Hints) -> Checks {
-        let Hints { has_no_quotes, fills_rows, keeps_totals, .. } = *hints;
-        Checks { has_no_quotes, fills_rows, keeps_totals }
+impl RowValidator {
+    pub(super) fn new(hints: &TableOptions) -> RowValidator {
+        let TableOptions { has_no_quotes, fills_rows, keeps_totals, .. } = *hints;
+        RowValidator { has_no_quotes, fills_rows, keeps_totals }
     }
 
     /// Returns whether the row contains data.
@@ -51,8 +51,8 @@ impl Checks {
         cells: &Cells,
         location: &RowLocation<'_>,
     ) -> Result<bool, UserError> {
-        let first = trimmed(row.cell(0));
-        if first.is_empty() && row.iter().all(|cell| trimmed(cell).is_empty()) {
+        let first = trim_cell(row.cell(0));
+        if first.is_empty() && row.iter().all(|cell| trim_cell(cell).is_empty()) {
             return Ok(false);
         }
         if row.len() != cells.width {
@@ -77,7 +77,7 @@ impl Checks {
         location: &RowLocation<'_>,
     ) -> Result<(), UserError> {
         let (count, width) = (row.len(), cells.width);
-        if count > width && row.iter().skip(width).any(|cell| !trimmed(cell).is_empty()) {
+        if count > width && row.iter().skip(width).any(|cell| !trim_cell(cell).is_empty()) {
             return Err(location.error(&format!(
                 "the row has {count} cells, but the table has {width} columns\nhint: quote cells \
                  that contain a separator"
@@ -98,14 +98,14 @@ impl Checks {
         cell: &'r [u8],
         location: &RowLocation<'_>,
     ) -> Result<&'r [u8], UserError> {
-        let text = trimmed(cell);
+        let text = trim_cell(cell);
         if text.len() == cell.len() || self.has_no_quotes || !text.starts_with(b"\"") {
             return Ok(text);
         }
         // The CSV parser treats a quote after whitespace as a literal character.
         let inner = text.get(1..text.len().max(2) - 1).unwrap_or_default();
         if text.len() > 1 && text.ends_with(b"\"") && !inner.contains(&b'"') {
-            return Ok(trimmed(inner));
+            return Ok(trim_cell(inner));
         }
         Err(location.error(
             "whitespace before a quote\nhint: remove whitespace between separators and quotes, or \
@@ -117,7 +117,7 @@ impl Checks {
 /// Returns whether the row repeats the header, as in concatenated files.
 #[inline]
 fn is_header(row: Row<'_>, cells: &Cells) -> bool {
-    let is_name = |(index, name): (&usize, &String)| trimmed(row.cell(*index)) == name.as_bytes();
+    let is_name = |(index, name): (&usize, &String)| trim_cell(row.cell(*index)) == name.as_bytes();
     let mut columns = cells.places.iter().zip(&cells.names);
     columns.next().is_some_and(is_name) && columns.all(is_name)
 }
@@ -126,8 +126,8 @@ fn is_header(row: Row<'_>, cells: &Cells) -> bool {
 /// except for one number.
 fn is_totals(row: Row<'_>, first: &[u8], width: usize) -> bool {
     if first.is_empty() {
-        let mut filled = row.iter().map(trimmed).filter(|cell| !cell.is_empty());
-        let number = filled.next().is_some_and(|cell| matches!(read(cell), Cell::Number(_)));
+        let mut filled = row.iter().map(trim_cell).filter(|cell| !cell.is_empty());
+        let number = filled.next().is_some_and(|cell| matches!(parse_cell(cell), Cell::Number(_)));
         return width > 2 && number && filled.next().is_none();
     }
     let may_be_label =
@@ -136,5 +136,5 @@ fn is_totals(row: Row<'_>, first: &[u8], width: usize) -> bool {
         return false;
     }
     let label = String::from_utf8_lossy(first).to_lowercase();
-    TOTALS.contains(&label.trim_end_matches(':').trim_end())
+    TOTALS_LABELS.contains(&label.trim_end_matches(':').trim_end())
 }

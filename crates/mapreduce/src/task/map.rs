@@ -14,7 +14,7 @@ use super::merge::{MergeContext, SortedRuns};
 use super::output::OutputFile;
 use super::{Attempt, Counters, Monitor, Selection, open_part};
 use crate::api::{Batch, Emit, Job, Mapper, Output, Record, records};
-use crate::error::{RecordPlace, TaskError, UserError};
+use crate::error::{RecordLocation, TaskError, UserError};
 use crate::input::MapTask;
 use crate::shuffle::{FileIdentity, LocalFetch, ShuffleFile, ShuffleWriter};
 
@@ -26,7 +26,7 @@ const RANGE_BYTES_MIN: u64 = 32 * 1024;
 
 /// The statistics of a map attempt.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct MapFigures {
+pub struct MapStats {
     /// Bytes of input, before decompression.
     pub input_bytes: u64,
     /// Lines of input.
@@ -53,9 +53,9 @@ pub struct MapFigures {
     pub output_bytes: u64,
 }
 
-impl MapFigures {
+impl MapStats {
     /// Adds another task's statistics.
-    pub fn add(&mut self, other: &MapFigures) {
+    pub fn add(&mut self, other: &MapStats) {
         self.input_bytes += other.input_bytes;
         self.input_records += other.input_records;
         self.skipped_records += other.skipped_records;
@@ -78,7 +78,7 @@ pub struct MapOutput {
     /// [`commit`](super::commit).
     pub file: PathBuf,
     /// The attempt's statistics.
-    pub figures: MapFigures,
+    pub figures: MapStats,
     /// The user counters.
     pub counters: Counters,
     /// The file of skipped records, if there were any.
@@ -92,7 +92,7 @@ pub(super) fn run<J: Job>(
     attempt: &Attempt,
     monitor: &dyn Monitor,
 ) -> Result<MapOutput, TaskError> {
-    let mut records = Records::of(task, attempt, selection(task, attempt), monitor);
+    let mut records = MapLoop::new(task, attempt, select_records(task, attempt), monitor);
     if attempt.reduces == 0 {
         return write_output(
             task,
@@ -100,36 +100,36 @@ pub(super) fn run<J: Job>(
             Box::new(|output| {
                 let mut sink = LineSink::new(output);
                 records.map(job, &mut sink, LineSink::take_error)?;
-                let mut stats = records.figures;
+                let mut stats = records.stats;
                 (stats.emitted, stats.emitted_bytes) = (sink.emitted, sink.emitted_bytes);
-                Ok((stats, records.selection.finish()?))
+                Ok((stats, records.select_records.finish()?))
             }),
         );
     }
-    let limit = usize::try_from(attempt.gather_bytes()).unwrap_or(usize::MAX);
-    let spiller = begin(task, attempt)?;
+    let limit = usize::try_from(attempt.buffer_bytes()).unwrap_or(usize::MAX);
+    let spiller = map_spiller(task, attempt)?;
     let spiller = match job.combiner() {
         Some(combiner) => {
             let mut buffer = CombineBuffer::new(combiner, job.partition(), spiller, limit);
             records.map(job, &mut buffer, |buffer| buffer.spiller.take_error())?;
-            guarded(|| Ok(buffer.finish()))?
+            catch_panic(|| Ok(buffer.finish()))?
         }
         None => {
             let mut buffer = SortBuffer::new(job.partition(), spiller, limit);
             records.map(job, &mut buffer, |buffer| buffer.spiller.take_error())?;
-            guarded(|| Ok(buffer.finish()))?
+            catch_panic(|| Ok(buffer.finish()))?
         }
     };
     let (writer, spill_stats, counters) = spiller.into_parts()?;
-    let (stats, selection) = (records.figures, records.selection);
-    let mut output = finish(writer, spill_stats, counters, stats, task, attempt, monitor)?;
+    let (stats, selection) = (records.stats, records.select_records);
+    let mut output = finish_map(writer, spill_stats, counters, stats, task, attempt, monitor)?;
     output.skipped = selection.finish()?;
     Ok(output)
 }
 
 /// Produces a map-only task's output, and returns its statistics and its file of skipped records.
 type Fill<'a> =
-    Box<dyn FnOnce(&mut Output<'_>) -> Result<(MapFigures, Option<PathBuf>), TaskError> + 'a>;
+    Box<dyn FnOnce(&mut Output<'_>) -> Result<(MapStats, Option<PathBuf>), TaskError> + 'a>;
 
 /// Writes a map-only task's output file with `fill`.
 pub(crate) fn write_output(
@@ -137,7 +137,7 @@ pub(crate) fn write_output(
     attempt: &Attempt,
     fill: Fill<'_>,
 ) -> Result<MapOutput, TaskError> {
-    let mut file = OutputFile::create(path(task, attempt))?;
+    let mut file = OutputFile::create(output_path(task, attempt))?;
     let mut counters = Counters::default();
     let mut sink = |bytes: &[u8]| file.write(bytes);
     let mut output = Output::new(&mut sink, &mut counters);
@@ -156,12 +156,12 @@ pub(super) fn probe<J: Job>(
     attempt: &Attempt,
     monitor: &dyn Monitor,
 ) -> Result<(), TaskError> {
-    let selection = Selection::only(only, &attempt.skip);
-    Records::of(task, attempt, selection, monitor).map(job, &mut DiscardSink, |_| None)
+    let selection = Selection::range(only, &attempt.skip);
+    MapLoop::new(task, attempt, selection, monitor).map(job, &mut DiscardSink, |_| None)
 }
 
 /// Selects all records except those that the attempt must skip.
-pub(crate) fn selection<'a>(task: &MapTask, attempt: &'a Attempt) -> Selection<'a> {
+pub(crate) fn select_records<'a>(task: &MapTask, attempt: &'a Attempt) -> Selection<'a> {
     let name = format!("skipped-{}-{:016x}", task.number, attempt.attempt);
     Selection::all_but(&attempt.skip, attempt.folder.join(name))
 }
@@ -172,33 +172,33 @@ fn identity(task: &MapTask, attempt: &Attempt) -> FileIdentity {
 }
 
 /// Returns the path of the attempt's output file.
-fn path(task: &MapTask, attempt: &Attempt) -> PathBuf {
+fn output_path(task: &MapTask, attempt: &Attempt) -> PathBuf {
     attempt.folder.join(format!("map-{}-{:016x}", task.number, attempt.attempt))
 }
 
 /// Creates the attempt's shuffle file.
-pub(crate) fn begin(task: &MapTask, attempt: &Attempt) -> Result<Spiller, TaskError> {
-    Spiller::create(path(task, attempt), identity(task, attempt), attempt.record_bytes_max())
+pub(crate) fn map_spiller(task: &MapTask, attempt: &Attempt) -> Result<Spiller, TaskError> {
+    Spiller::create(output_path(task, attempt), identity(task, attempt), attempt.record_bytes_max())
 }
 
 /// The loop that feeds a task's records to the mapper.
-struct Records<'a> {
+struct MapLoop<'a> {
     task: &'a MapTask,
     attempt: &'a Attempt,
-    selection: Selection<'a>,
+    select_records: Selection<'a>,
     monitor: &'a dyn Monitor,
-    figures: MapFigures,
+    stats: MapStats,
 }
 
-impl<'a> Records<'a> {
-    fn of(
+impl<'a> MapLoop<'a> {
+    fn new(
         task: &'a MapTask,
         attempt: &'a Attempt,
         selection: Selection<'a>,
         monitor: &'a dyn Monitor,
-    ) -> Records<'a> {
-        let stats = MapFigures { input_bytes: task.bytes(), ..MapFigures::default() };
-        Records { task, attempt, selection, monitor, figures: stats }
+    ) -> MapLoop<'a> {
+        let stats = MapStats { input_bytes: task.bytes(), ..MapStats::default() };
+        MapLoop { task, attempt, select_records: selection, monitor, stats }
     }
 
     /// Maps all selected records into `buffer`. `take_error` polls the buffer for a pending error.
@@ -213,7 +213,7 @@ impl<'a> Records<'a> {
             this.map_batch(job, &mut mapper, batch, buffer)?;
             take_error(buffer).map_or(Ok(()), Err)
         })?;
-        guarded(|| Ok(mapper.finish(buffer)?))?;
+        catch_panic(|| Ok(mapper.finish(buffer)?))?;
         take_error(buffer).map_or(Ok(()), Err)
     }
 
@@ -248,31 +248,31 @@ impl<'a> Records<'a> {
         batch: Batch<'_>,
         buffer: &mut E,
     ) -> Result<(), TaskError> {
-        let first = self.figures.input_records;
-        if self.selection.is_everything() {
-            self.figures.input_records += lines(&batch);
-            let result = guarded(|| Ok(mapper.map_batch(batch, buffer)?));
-            return result.map_err(|error| located(job, &batch, first, error));
+        let first = self.stats.input_records;
+        if self.select_records.selects_all() {
+            self.stats.input_records += count_lines(&batch);
+            let result = catch_panic(|| Ok(mapper.map_batch(batch, buffer)?));
+            return result.map_err(|error| locate_failure(job, &batch, first, error));
         }
         for (number, record) in (first..).zip(records(mapper, &batch)) {
-            self.figures.input_records += 1;
-            if self.selection.wants(number, &record)? {
-                let result = guarded(|| Ok(mapper.map(record, buffer)?));
-                result.map_err(|error| blamed(&record, Some(number..number + 1), error))?;
+            self.stats.input_records += 1;
+            if self.select_records.select(number, &record)? {
+                let result = catch_panic(|| Ok(mapper.map(record, buffer)?));
+                result.map_err(|error| blame_record(&record, Some(number..number + 1), error))?;
             }
         }
-        self.figures.skipped_records = self.selection.skipped;
+        self.stats.skipped_records = self.select_records.skipped;
         Ok(())
     }
 }
 
-pub(crate) fn lines(batch: &Batch<'_>) -> u64 {
+pub(crate) fn count_lines(batch: &Batch<'_>) -> u64 {
     let newlines = memchr_iter(b'\n', batch.bytes).count() as u64;
     newlines + u64::from(!batch.bytes.ends_with(b"\n"))
 }
 
 /// Runs user code, converting a panic into a task error.
-pub(super) fn guarded<T>(run: impl FnOnce() -> Result<T, TaskError>) -> Result<T, TaskError> {
+pub(super) fn catch_panic<T>(run: impl FnOnce() -> Result<T, TaskError>) -> Result<T, TaskError> {
     catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|panic| Err(panic_error(panic)))
 }
 
@@ -298,38 +298,38 @@ impl Emit for DiscardSink {
 /// Attributes a batch's failure to a record by re-running the records individually on a fresh
 /// mapper. If none fails, the whole batch is suspect. `first` is the number of the batch's first
 /// record.
-fn located<J: Job>(job: &J, batch: &Batch<'_>, first: u64, error: TaskError) -> TaskError {
+fn locate_failure<J: Job>(job: &J, batch: &Batch<'_>, first: u64, error: TaskError) -> TaskError {
     let mut mapper = job.mapper();
     let failing = (first..).zip(records(&mapper, batch)).find(|(_, record)| {
         let result: Result<Result<(), UserError>, TaskError> =
-            guarded(|| Ok(mapper.map(*record, &mut DiscardSink)));
+            catch_panic(|| Ok(mapper.map(*record, &mut DiscardSink)));
         !matches!(result, Ok(Ok(())))
     });
     if let Some((number, record)) = failing {
-        return blamed(&record, Some(number..number + 1), error);
+        return blame_record(&record, Some(number..number + 1), error);
     }
     let batch_record = Record { bytes: batch.bytes, source: batch.source, offset: batch.offset };
-    blamed(&batch_record, Some(first..first + lines(batch)), error)
+    blame_record(&batch_record, Some(first..first + count_lines(batch)), error)
 }
 
-fn blamed(record: &Record<'_>, suspects: Option<Range<u64>>, error: TaskError) -> TaskError {
+fn blame_record(record: &Record<'_>, suspects: Option<Range<u64>>, error: TaskError) -> TaskError {
     let TaskError::User { message, .. } = error else { return error };
     let file = String::from_utf8_lossy(record.source.name).into_owned();
-    let place = Some(RecordPlace { file, offset: record.offset });
+    let place = Some(RecordLocation { file, offset: record.offset });
     TaskError::User { message, place, suspects }
 }
 
 /// Finishes the shuffle file, after merging its runs if there are many or they are small.
-pub(crate) fn finish(
+pub(crate) fn finish_map(
     writer: ShuffleWriter,
     spill_stats: SpillStats,
     counters: Counters,
-    mut stats: MapFigures,
+    mut stats: MapStats,
     task: &MapTask,
     attempt: &Attempt,
     monitor: &dyn Monitor,
 ) -> Result<MapOutput, TaskError> {
-    let file = path(task, attempt);
+    let file = output_path(task, attempt);
     let runs = writer.runs();
     let ranges = u64::from(runs) * u64::from(attempt.reduces.max(1));
     let has_small_runs = runs > 1 && writer.stored_bytes() / ranges.max(1) < RANGE_BYTES_MIN;
@@ -360,7 +360,7 @@ fn merge_runs(
     task: &MapTask,
     attempt: &Attempt,
     monitor: &dyn Monitor,
-) -> Result<crate::shuffle::Section, TaskError> {
+) -> Result<crate::shuffle::ShuffleTotals, TaskError> {
     let failed = |source| TaskError::files("write", file, source);
     let source = ShuffleFile::open(file, task.number)?;
     let mut paths = vec![PathBuf::new(); task.number as usize];
@@ -375,7 +375,7 @@ fn merge_runs(
             fetch: &fetch,
             dir: &attempt.folder,
             name: &name,
-            memory_bytes: attempt.gather_bytes(),
+            memory_bytes: attempt.buffer_bytes(),
             monitor,
         };
         let sorted = SortedRuns::prepare(&[runs], context)?;

@@ -22,17 +22,20 @@ use crate::error::TaskError;
 use crate::input::{BatchReader, Part};
 
 pub use crate::api::counters::Counters;
-pub use crate::storage::directories::make_folder;
+pub use crate::storage::directories::create_dir_synced;
 
-pub use map::{MapFigures, MapOutput};
-pub(crate) use map::{begin as map_spiller, finish as finish_map, lines, selection, write_output};
-pub use monitor::{Monitor, Unwatched};
+pub use map::{MapOutput, MapStats};
+pub(crate) use map::{count_lines, finish_map, map_spiller, select_records, write_output};
+pub use monitor::{Monitor, NoMonitor};
 
 pub use output::{commit, output_name};
 pub use program::{Compiled, Program};
-pub(crate) use reduce::run_with as reduce_with;
-pub use reduce::{ReduceFigures, ReduceOutput, ReduceTask};
+pub(crate) use reduce::reduce_with;
+pub use reduce::{ReduceOutput, ReduceStats, ReduceTask};
 pub(crate) use selection::Selection;
+
+#[doc(hidden)]
+pub use crate::compat::renamed::task::*;
 
 /// Opens a part of a map task's input.
 pub(crate) fn open_part<'a>(
@@ -43,7 +46,7 @@ pub(crate) fn open_part<'a>(
 ) -> Result<BatchReader<'a>, TaskError> {
     let limit = attempt.record_bytes_max();
     match monitor.input_files() {
-        Some(files) => BatchReader::open_of(files, part, task, limit),
+        Some(files) => BatchReader::open_in(files, part, task, limit),
         None => BatchReader::open(part, task, limit),
     }
 }
@@ -83,7 +86,7 @@ impl Attempt {
 
     /// Returns the memory for buffering or merging, which is half the budget. The rest is for one
     /// incoming record, one outgoing record and file buffers.
-    fn gather_bytes(&self) -> u64 {
+    fn buffer_bytes(&self) -> u64 {
         self.memory_bytes / 2
     }
 }

@@ -27,9 +27,9 @@ pub trait Monitor: Send + Sync {
 
 /// A monitor that ignores progress and never cancels.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Unwatched;
+pub struct NoMonitor;
 
-impl Monitor for Unwatched {
+impl Monitor for NoMonitor {
     fn advanced(&self, _amount: u64) {}
 
     fn is_cancelled(&self) -> bool {

@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 
 use crate::error::TaskError;
 use crate::output::names::Names;
-use crate::storage::directories::{put_in_place, sync_directory};
+use crate::storage::directories::{rename_output, sync_directory};
 
 /// Returns the default name of the output file of reduce task `reduce`.
 pub fn output_name(reduce: u32) -> String {
-    Names::Plain.of(reduce)
+    Names::Plain.file_name(reduce)
 }
 
 /// An uncommitted output file, which is removed on drop unless it was finished.
@@ -18,14 +18,14 @@ pub(super) struct OutputFile {
     path: PathBuf,
     file: File,
     pub(super) bytes: u64,
-    kept: bool,
+    finished: bool,
 }
 
 impl OutputFile {
     pub(super) fn create(path: PathBuf) -> Result<OutputFile, TaskError> {
         let file =
             File::create(&path).map_err(|source| TaskError::files("write", &path, source))?;
-        Ok(OutputFile { path, file, bytes: 0, kept: false })
+        Ok(OutputFile { path, file, bytes: 0, finished: false })
     }
 
     pub(super) fn write(&mut self, bytes: &[u8]) -> Result<(), TaskError> {
@@ -37,14 +37,14 @@ impl OutputFile {
     /// Syncs the file and keeps it.
     pub(super) fn finish(mut self) -> Result<PathBuf, TaskError> {
         self.file.sync_data().map_err(|source| TaskError::files("sync", &self.path, source))?;
-        self.kept = true;
+        self.finished = true;
         Ok(self.path.clone())
     }
 }
 
 impl Drop for OutputFile {
     fn drop(&mut self) {
-        if !self.kept {
+        if !self.finished {
             // Best effort: its temporary name keeps a leftover from being mistaken for output.
             let _ = fs::remove_file(&self.path);
         }
@@ -57,7 +57,7 @@ impl Drop for OutputFile {
 /// # Errors
 /// Fails if the rename or the directory sync fails.
 pub fn commit(temporary: &Path, dir: &Path, reduce: u32) -> io::Result<PathBuf> {
-    let path = put_in_place(temporary, dir, &output_name(reduce))?;
+    let path = rename_output(temporary, dir, &output_name(reduce))?;
     sync_directory(dir)?;
     Ok(path)
 }

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use super::map::guarded;
+use super::map::catch_panic;
 use super::merge::{Merge, MergeContext, SortedRuns};
 use super::output::OutputFile;
 use super::{Attempt, Counters, Monitor};
@@ -21,7 +21,7 @@ pub struct ReduceTask {
 
 /// The statistics of a reduce attempt.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct ReduceFigures {
+pub struct ReduceStats {
     /// Runs that were merged.
     pub runs: u64,
     /// Bytes fetched, before decompression.
@@ -38,9 +38,9 @@ pub struct ReduceFigures {
     pub output_bytes: u64,
 }
 
-impl ReduceFigures {
+impl ReduceStats {
     /// Adds another task's statistics.
-    pub fn add(&mut self, other: &ReduceFigures) {
+    pub fn add(&mut self, other: &ReduceStats) {
         self.runs += other.runs;
         self.fetched_bytes += other.fetched_bytes;
         self.records += other.records;
@@ -57,7 +57,7 @@ pub struct ReduceOutput {
     /// The synced output, under a temporary name: see [`commit`](super::commit).
     pub file: PathBuf,
     /// The attempt's statistics.
-    pub figures: ReduceFigures,
+    pub figures: ReduceStats,
     /// The user counters.
     pub counters: Counters,
 }
@@ -85,7 +85,7 @@ impl ValueSource for KeyValues<'_, '_> {
 
 /// Merges this task's bucket from every map output, and lets `consume` write the output file.
 /// `consume` returns the number of keys.
-pub(crate) fn run_with(
+pub(crate) fn reduce_with(
     task: ReduceTask,
     fetch: &dyn Fetch,
     attempt: &Attempt,
@@ -102,17 +102,17 @@ pub(crate) fn run_with(
             buckets.push(bucket);
         }
     }
-    let mut stats = ReduceFigures {
+    let mut stats = ReduceStats {
         runs: buckets.iter().map(|bucket| bucket.runs.len() as u64).sum(),
         fetched_bytes: buckets.iter().map(Bucket::stored_bytes).sum(),
-        ..ReduceFigures::default()
+        ..ReduceStats::default()
     };
     let name = format!("reduce-{}-{:016x}", task.number, attempt.attempt);
     let context = MergeContext {
         fetch,
         dir: &attempt.folder,
         name: &name,
-        memory_bytes: attempt.gather_bytes(),
+        memory_bytes: attempt.buffer_bytes(),
         monitor,
     };
     let sorted = SortedRuns::prepare(&buckets, context)?;
@@ -140,8 +140,8 @@ pub(super) fn run<J: Job>(
     attempt: &Attempt,
     monitor: &dyn Monitor,
 ) -> Result<ReduceOutput, TaskError> {
-    run_with(task, fetch, attempt, monitor, &mut |merge, output| {
-        guarded(|| {
+    reduce_with(task, fetch, attempt, monitor, &mut |merge, output| {
+        catch_panic(|| {
             let mut reducer = job.reducer();
             let mut keys = 0;
             let mut key = Vec::new();

@@ -11,7 +11,7 @@ use crate::error::TaskError;
 /// The records to map: all or a range of them, minus the skipped ones.
 pub(crate) struct Selection<'a> {
     skip: &'a [u64],
-    only: Option<Range<u64>>,
+    range: Option<Range<u64>>,
     /// The file that receives skipped records.
     path: PathBuf,
     file: Option<BufWriter<File>>,
@@ -21,41 +21,41 @@ pub(crate) struct Selection<'a> {
 impl<'a> Selection<'a> {
     /// Selects all records except `skip`, which are written to the file `path`.
     pub(crate) fn all_but(skip: &'a [u64], path: PathBuf) -> Selection<'a> {
-        Selection { skip, only: None, path, file: None, skipped: 0 }
+        Selection { skip, range: None, path, file: None, skipped: 0 }
     }
 
     /// Selects the range `range`, except `skip`.
-    pub(crate) fn only(range: Range<u64>, skip: &'a [u64]) -> Selection<'a> {
-        Selection { skip, only: Some(range), path: PathBuf::new(), file: None, skipped: 0 }
+    pub(crate) fn range(range: Range<u64>, skip: &'a [u64]) -> Selection<'a> {
+        Selection { skip, range: Some(range), path: PathBuf::new(), file: None, skipped: 0 }
     }
 
     /// Returns whether every record is selected, in which case no per-record check is needed.
-    pub(crate) fn is_everything(&self) -> bool {
-        self.skip.is_empty() && self.only.is_none()
+    pub(crate) fn selects_all(&self) -> bool {
+        self.skip.is_empty() && self.range.is_none()
     }
 
     /// Returns whether the selection is limited to a range.
-    pub(crate) fn is_some_range(&self) -> bool {
-        self.only.is_some()
+    pub(crate) fn is_range(&self) -> bool {
+        self.range.is_some()
     }
 
     /// Returns whether any of `records` may be selected.
-    pub(crate) fn is_among(&self, records: Range<u64>) -> bool {
-        self.only
+    pub(crate) fn overlaps(&self, records: Range<u64>) -> bool {
+        self.range
             .as_ref()
             .is_none_or(|range| range.start < records.end && records.start < range.end)
     }
 
     /// Returns whether to map record `number`. Outside a probe, a skipped record is counted and
     /// saved.
-    pub(crate) fn wants(&mut self, number: u64, record: &Record<'_>) -> Result<bool, TaskError> {
-        if self.only.as_ref().is_some_and(|range| !range.contains(&number)) {
+    pub(crate) fn select(&mut self, number: u64, record: &Record<'_>) -> Result<bool, TaskError> {
+        if self.range.as_ref().is_some_and(|range| !range.contains(&number)) {
             return Ok(false);
         }
         if self.skip.binary_search(&number).is_err() {
             return Ok(true);
         }
-        if self.only.is_none() {
+        if self.range.is_none() {
             self.skipped += 1;
             self.write(record).map_err(|source| TaskError::files("write", &self.path, source))?;
         }

@@ -32,9 +32,9 @@ impl Emit for AllPairs {
     fn count(&mut self, _group: &str, _name: &str, _amount: i64) {}
 }
 
-struct Stored<'a>(&'a [u8]);
+struct EncodedValues<'a>(&'a [u8]);
 
-impl ValueSource for Stored<'_> {
+impl ValueSource for EncodedValues<'_> {
     fn next_value(&mut self) -> Result<Option<&[u8]>, TaskError> {
         let Some((length, rest)) = self.0.split_first_chunk() else { return Ok(None) };
         let (value, rest) =
@@ -89,7 +89,7 @@ pub(super) fn run<J: Job>(job: &J, files: &[InputFile], output: &Path) -> Result
     let mut out = Output::new(&mut sink, &mut counters);
     let mut reducer = job.reducer();
     for (key, values) in &pairs.values {
-        reducer.reduce(key, &mut Values::new(&mut Stored(values)), &mut out)?;
+        reducer.reduce(key, &mut Values::new(&mut EncodedValues(values)), &mut out)?;
     }
     reducer.finish(&mut out)?;
     out.flush()?;

@@ -8,7 +8,8 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::*;
 use crate::api::{
-    Combiner, Emit, HashPartition, Held, Job, Mapper, NoCombiner, Output, Record, Reducer, Values,
+    Accumulator, Combiner, Emit, HashPartition, Job, Mapper, NoCombiner, Output, Record, Reducer,
+    Values,
 };
 use crate::apps::{Grep, Indexer, Sort, Top, WordCount, sample};
 use crate::error::{TaskError, UserError};
@@ -16,11 +17,11 @@ use crate::input::{MapTask, list, plan};
 use crate::shuffle::LocalFetch;
 
 /// The output and statistics of a job's tasks.
-struct Done {
+struct JobResult {
     /// The output files' contents, in order.
     outputs: Vec<Vec<u8>>,
-    maps: Vec<MapFigures>,
-    reduces: Vec<ReduceFigures>,
+    maps: Vec<MapStats>,
+    reduces: Vec<ReduceStats>,
     counters: Counters,
 }
 
@@ -30,10 +31,10 @@ fn run(
     split_bytes: u64,
     reduces: u32,
     memory_bytes: u64,
-) -> Result<Done, TaskError> {
+) -> Result<JobResult, TaskError> {
     let dir = tempfile::tempdir().unwrap();
     let files = list(&[input.to_str().unwrap()]).unwrap();
-    let mut result = Done {
+    let mut result = JobResult {
         outputs: Vec::new(),
         maps: Vec::new(),
         reduces: Vec::new(),
@@ -50,7 +51,7 @@ fn run(
     let tasks = plan(&files, split_bytes);
     let mut paths = Vec::new();
     for task in &tasks {
-        let output = program.map(task, &attempt(u64::from(task.number)), &Unwatched)?;
+        let output = program.map(task, &attempt(u64::from(task.number)), &NoMonitor)?;
         paths.push(output.file);
         result.maps.push(output.figures);
         result.counters.add_all(&output.counters);
@@ -58,7 +59,7 @@ fn run(
     let fetch = LocalFetch::new(paths);
     for number in 0..reduces {
         let task = ReduceTask { number, maps: tasks.len() as u32 };
-        let output = program.reduce(task, &fetch, &attempt(1000), &Unwatched)?;
+        let output = program.reduce(task, &fetch, &attempt(1000), &NoMonitor)?;
         let path = commit(&output.file, dir.path(), number).unwrap();
         result.outputs.push(fs::read(path).unwrap());
         result.reduces.push(output.figures);
@@ -80,7 +81,13 @@ fn sorted_lines(outputs: &[u8]) -> Vec<&[u8]> {
     lines
 }
 
-fn check(program: &dyn Program, input: &Path, split_bytes: u64, reduces: u32, memory: u64) -> Done {
+fn check(
+    program: &dyn Program,
+    input: &Path,
+    split_bytes: u64,
+    reduces: u32,
+    memory: u64,
+) -> JobResult {
     let result = run(program, input, split_bytes, reduces, memory).unwrap();
     let expected = sequential(program, input);
     assert!(
@@ -114,7 +121,7 @@ fn text(words: u64, lines: usize, seed: u64) -> Vec<u8> {
     text
 }
 
-fn folder_of(files: &[(&str, &[u8])]) -> tempfile::TempDir {
+fn dir_with(files: &[(&str, &[u8])]) -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
     for (name, bytes) in files {
         fs::write(dir.path().join(name), bytes).unwrap();
@@ -125,7 +132,7 @@ fn folder_of(files: &[(&str, &[u8])]) -> tempfile::TempDir {
 #[test]
 fn built_in_jobs_match_sequential_run() {
     let (first, second) = (text(2000, 3000, 1), text(50, 2000, 2));
-    let dir = folder_of(&[("one", &first), ("two", &second), ("empty", b"")]);
+    let dir = dir_with(&[("one", &first), ("two", &second), ("empty", b"")]);
     let files = list(&[dir.path().to_str().unwrap()]).unwrap();
     for (split_bytes, reduces) in [(1 << 20, 10), (10_000, 3), (999, 1)] {
         let maps = plan(&files, split_bytes).len() as u32;
@@ -145,7 +152,7 @@ fn built_in_jobs_match_sequential_run() {
 #[test]
 fn small_buffers_spill_and_merge() {
     let bytes = text(1 << 40, 40_000, 3);
-    let dir = folder_of(&[("one", &bytes)]);
+    let dir = dir_with(&[("one", &bytes)]);
     let result = check(&Compiled(WordCount), dir.path(), 1 << 30, 4, 1 << 19);
     assert!(result.maps[0].spills > 16, "{:?}", result.maps);
     assert!(result.maps[0].spilled_bytes > 0, "{:?}", result.maps);
@@ -158,7 +165,7 @@ fn small_buffers_spill_and_merge() {
 
 #[test]
 fn stats_match_input() {
-    let dir = folder_of(&[("one", b"a b a\nb a\n\nlast")]);
+    let dir = dir_with(&[("one", b"a b a\nb a\n\nlast")]);
     let result = check(&Compiled(WordCount), dir.path(), 1 << 20, 1, 1 << 20);
     let map = result.maps[0];
     assert_eq!((map.input_bytes, map.input_records, map.emitted, map.records), (15, 4, 6, 3));
@@ -238,7 +245,7 @@ impl Job for Collect {
 fn values_arrive_in_input_order() {
     let lines: String =
         (0..20_000).map(|n| format!("{}{n}\n", ["a", "b", "!", "c"][n % 4])).collect();
-    let dir = folder_of(&[("one", lines.as_bytes())]);
+    let dir = dir_with(&[("one", lines.as_bytes())]);
     let result = check(&Compiled(Collect), dir.path(), 7001, 2, 1 << 16);
     assert_eq!(result.counters.get("lines", "all"), 20_000);
     assert_eq!(result.counters.get("keys", "all"), 4);
@@ -249,7 +256,7 @@ fn handles_skewed_key() {
     let lines: String = (0..60_000)
         .map(|n| if n % 2 == 0 { format!("k{n}\n") } else { format!("{n}\n") })
         .collect();
-    let dir = folder_of(&[("one", lines.as_bytes())]);
+    let dir = dir_with(&[("one", lines.as_bytes())]);
     let result = check(&Compiled(Collect), dir.path(), 100_000, 3, 1 << 16);
     assert!(result.maps.iter().all(|figures| figures.spills > 0));
 }
@@ -263,12 +270,12 @@ fn record_limit_is_quarter_of_memory() {
         lines.extend(vec![b'y'; length]);
         lines
     };
-    let dir = folder_of(&[("one", &long(memory / 4)), ("two", &long(memory / 4))]);
+    let dir = dir_with(&[("one", &long(memory / 4)), ("two", &long(memory / 4))]);
     let sort = Compiled(Sort::new(vec![b"x".to_vec()]));
     check(&sort, dir.path(), 1 << 30, 2, memory as u64);
     check(&Compiled(Collect), dir.path(), 1 << 30, 2, memory as u64);
     check(&Compiled(WordCount), dir.path(), 1 << 30, 2, memory as u64 * 2);
-    let dir = folder_of(&[("one", &long(memory / 4 + 1))]);
+    let dir = dir_with(&[("one", &long(memory / 4 + 1))]);
     let error = run(&sort, dir.path(), 1 << 30, 2, memory as u64).err().unwrap();
     assert!(matches!(error, TaskError::RecordTooLarge { .. }), "{error}");
 }
@@ -277,7 +284,7 @@ fn record_limit_is_quarter_of_memory() {
 fn user_error_names_record() {
     for (word, message) in [("refuse", "refused"), ("panic", "test panic")] {
         let bytes = format!("fine\nfine too\n{word}\nfine\n");
-        let dir = folder_of(&[("one", bytes.as_bytes())]);
+        let dir = dir_with(&[("one", bytes.as_bytes())]);
         let error = run(&Compiled(Collect), dir.path(), 1 << 30, 2, 1 << 20).err().unwrap();
         let TaskError::User { message: actual, place: Some(place), suspects: Some(suspects) } =
             &error
@@ -305,7 +312,7 @@ impl Mapper for JoinMapper {
 struct Joiner;
 
 impl Combiner for Joiner {
-    fn fold(&mut self, _key: &[u8], accumulator: &mut Held<'_>, value: &[u8]) {
+    fn fold(&mut self, _key: &[u8], accumulator: &mut Accumulator<'_>, value: &[u8]) {
         accumulator.append(value);
     }
 }
@@ -351,7 +358,7 @@ impl Job for Join {
 
 #[test]
 fn growing_accumulators_are_counted_once() {
-    let dir = folder_of(&[("one", &text(100, 200_000, 4))]);
+    let dir = dir_with(&[("one", &text(100, 200_000, 4))]);
     let result = check(&Compiled(Join), dir.path(), 1 << 30, 2, 300_000);
     assert!(result.maps[0].spills > 0, "{:?}", result.maps);
 }
@@ -369,7 +376,7 @@ impl Monitor for Cancelled {
 
 #[test]
 fn cancelled_attempt_leaves_no_files() {
-    let dir = folder_of(&[("one", b"a b\n")]);
+    let dir = dir_with(&[("one", b"a b\n")]);
     let work = tempfile::tempdir().unwrap();
     let tasks = plan(&list(&[dir.path().to_str().unwrap()]).unwrap(), 1000);
     let attempt = Attempt {
@@ -411,7 +418,7 @@ impl Monitor for ProgressRecorder {
 #[test]
 fn reduce_reports_progress() {
     let lines: String = (0..30_000).map(|n| format!("{}{n}\n", ["a", "b", "c"][n % 3])).collect();
-    let dir = folder_of(&[("one", lines.as_bytes())]);
+    let dir = dir_with(&[("one", lines.as_bytes())]);
     let work = tempfile::tempdir().unwrap();
     let tasks = plan(&list(&[dir.path().to_str().unwrap()]).unwrap(), 20_000);
     let attempt = Attempt {
@@ -423,7 +430,7 @@ fn reduce_reports_progress() {
         skip: Vec::new(),
     };
     let program = Compiled(Collect);
-    let map = |task: &MapTask| program.map(task, &attempt, &Unwatched).unwrap().file;
+    let map = |task: &MapTask| program.map(task, &attempt, &NoMonitor).unwrap().file;
     let fetch = LocalFetch::new(tasks.iter().map(map).collect());
     let task = ReduceTask { number: 0, maps: tasks.len() as u32 };
     let recorder = ProgressRecorder::default();
@@ -436,7 +443,7 @@ fn reduce_reports_progress() {
 
 #[test]
 fn corrupt_output_is_blamed_on_its_map() {
-    let dir = folder_of(&[("one", &text(500, 500, 5))]);
+    let dir = dir_with(&[("one", &text(500, 500, 5))]);
     let work = tempfile::tempdir().unwrap();
     let tasks = plan(&list(&[dir.path().to_str().unwrap()]).unwrap(), 2000);
     let attempt = Attempt {
@@ -449,12 +456,12 @@ fn corrupt_output_is_blamed_on_its_map() {
     };
     let program = Compiled(WordCount);
     let paths: Vec<_> =
-        tasks.iter().map(|task| program.map(task, &attempt, &Unwatched).unwrap().file).collect();
+        tasks.iter().map(|task| program.map(task, &attempt, &NoMonitor).unwrap().file).collect();
     let mut bytes = fs::read(&paths[2]).unwrap();
     bytes[100] ^= 4;
     fs::write(&paths[2], bytes).unwrap();
     let task = ReduceTask { number: 0, maps: tasks.len() as u32 };
-    let error = program.reduce(task, &LocalFetch::new(paths), &attempt, &Unwatched).unwrap_err();
+    let error = program.reduce(task, &LocalFetch::new(paths), &attempt, &NoMonitor).unwrap_err();
     assert_eq!(error.lost_map(), Some(2), "{error}");
     let leftovers: BTreeMap<String, ()> = fs::read_dir(work.path())
         .unwrap()
@@ -466,7 +473,7 @@ fn corrupt_output_is_blamed_on_its_map() {
 
 #[test]
 fn bad_records_are_skipped_and_saved() {
-    let dir = folder_of(&[("one", b"apple\nrefuse\nbanana\npanic\n"), ("two", b"avocado\n")]);
+    let dir = dir_with(&[("one", b"apple\nrefuse\nbanana\npanic\n"), ("two", b"avocado\n")]);
     let work = tempfile::tempdir().unwrap();
     let tasks = plan(&list(&[dir.path().to_str().unwrap()]).unwrap(), 1000);
     let program = Compiled(Collect);
@@ -478,23 +485,23 @@ fn bad_records_are_skipped_and_saved() {
         folder: work.path().to_owned(),
         skip: vec![1],
     };
-    let error = program.map(&tasks[0], &attempt, &Unwatched).unwrap_err();
+    let error = program.map(&tasks[0], &attempt, &NoMonitor).unwrap_err();
     assert!(
         matches!(&error, TaskError::User { suspects: Some(suspects), .. } if *suspects == (3..4))
     );
     let probe =
-        |records, attempt: &Attempt| program.probe(&tasks[0], records, attempt, &Unwatched).is_ok();
+        |records, attempt: &Attempt| program.probe(&tasks[0], records, attempt, &NoMonitor).is_ok();
     assert!(probe(0..3, &attempt) && probe(4..9, &attempt) && !probe(2..4, &attempt));
     attempt.skip = vec![1, 3];
     assert!(probe(0..4, &attempt));
-    let output = program.map(&tasks[0], &attempt, &Unwatched).unwrap();
+    let output = program.map(&tasks[0], &attempt, &NoMonitor).unwrap();
     assert_eq!((output.figures.input_records, output.figures.skipped_records), (4, 2));
     assert_eq!(fs::read(output.skipped.unwrap()).unwrap(), b"refuse\npanic\n");
     attempt.skip = Vec::new();
-    let other = program.map(&tasks[1], &attempt, &Unwatched).unwrap();
+    let other = program.map(&tasks[1], &attempt, &NoMonitor).unwrap();
     assert!(other.skipped.is_none());
     let fetch = LocalFetch::new(vec![output.file, other.file]);
     let task = ReduceTask { number: 0, maps: 2 };
-    let reduced = program.reduce(task, &fetch, &attempt, &Unwatched).unwrap();
+    let reduced = program.reduce(task, &fetch, &attempt, &NoMonitor).unwrap();
     assert_eq!(fs::read(reduced.file).unwrap(), b"a pple vocado\nb anana\n");
 }

@@ -23,7 +23,11 @@ impl Random {
 const WORDS: usize = 20_000;
 
 /// Writes as many lines as fit in `bytes`. Each call to `line` appends one line with its newline.
-fn lines(bytes: u64, out: &mut dyn Write, mut line: impl FnMut(&mut Vec<u8>)) -> io::Result<u64> {
+fn write_lines(
+    bytes: u64,
+    out: &mut dyn Write,
+    mut line: impl FnMut(&mut Vec<u8>),
+) -> io::Result<u64> {
     let mut buffer = Vec::with_capacity(300 * 1024);
     let mut written = 0;
     loop {
@@ -49,7 +53,7 @@ fn lines(bytes: u64, out: &mut dyn Write, mut line: impl FnMut(&mut Vec<u8>)) ->
 /// Propagates errors from `out`.
 pub fn text(bytes: u64, seed: u64, out: &mut dyn Write) -> io::Result<u64> {
     let mut random = Random(SplitMix64::new(seed));
-    let words: Vec<Vec<u8>> = (0..WORDS).map(|rank| word(rank, &mut random)).collect();
+    let words: Vec<Vec<u8>> = (0..WORDS).map(|rank| generate_word(rank, &mut random)).collect();
     let mut total = 0.0;
     let cumulative: Vec<f64> = (0..WORDS)
         .map(|rank| {
@@ -57,7 +61,7 @@ pub fn text(bytes: u64, seed: u64, out: &mut dyn Write) -> io::Result<u64> {
             total
         })
         .collect();
-    lines(bytes, out, |line| {
+    write_lines(bytes, out, |line| {
         for index in 0..6 + random.below(9) {
             if index > 0 {
                 line.extend_from_slice(if random.below(12) == 0 { b", " } else { b" " });
@@ -71,7 +75,7 @@ pub fn text(bytes: u64, seed: u64, out: &mut dyn Write) -> io::Result<u64> {
 }
 
 /// Generates the word with the given rank. Frequent words are short.
-fn word(rank: usize, random: &mut Random) -> Vec<u8> {
+fn generate_word(rank: usize, random: &mut Random) -> Vec<u8> {
     let length = 1 + (rank + 2).ilog2() as usize / 2 + random.below(5);
     let mut word: Vec<u8> = (0..length).map(|_| b'a' + random.below(26) as u8).collect();
     if random.below(10) == 0
@@ -93,7 +97,7 @@ pub fn text_of_lines(bytes: u64, seed: u64, source: &[u8], out: &mut dyn Write) 
         return Ok(0);
     }
     let mut random = Random(SplitMix64::new(seed));
-    lines(bytes, out, |line| {
+    write_lines(bytes, out, |line| {
         line.extend_from_slice(
             source_lines.get(random.below(source_lines.len())).copied().unwrap_or_default(),
         );
@@ -115,7 +119,7 @@ pub fn records(bytes: u64, seed: u64, out: &mut dyn Write) -> io::Result<u64> {
     const ALPHABET: &[u8; 64] = b"+0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZ_abcdefghijklmnopqrstuvwxyz";
     let mut random = Random(SplitMix64::new(seed));
     let mut number = 0_u64;
-    lines(bytes, out, |line| {
+    write_lines(bytes, out, |line| {
         let key = random.next();
         line.extend((0..10).map(|index| ALPHABET[(key >> (6 * index)) as usize % 64]));
         // Writing to a `Vec` cannot fail.

@@ -25,11 +25,11 @@ pub fn words(text: &[u8], mut on_word: impl FnMut(&[u8], usize)) {
     let mut offset = 0;
     // The start of a word that continues from the previous block.
     let mut word_start: Option<usize> = None;
-    while let Some(block) = text.get(offset..).and_then(|rest| rest.first_chunk::<BLOCK>()) {
+    while let Some(block) = text.get(offset..).and_then(|rest| rest.first_chunk::<BLOCK_BYTES>()) {
         let (letters, ascii) = classify(block);
         if !ascii {
             let from = word_start.take().unwrap_or(offset);
-            offset = scan_unicode(text, from, offset + BLOCK, &mut on_word);
+            offset = scan_unicode(text, from, offset + BLOCK_BYTES, &mut on_word);
             continue;
         }
         // Bit `i` of `before` is set if byte `i - 1` is a letter. Words start and end where the two
@@ -40,7 +40,7 @@ pub fn words(text: &[u8], mut on_word: impl FnMut(&[u8], usize)) {
         if let Some(start) = word_start {
             if ends == 0 {
                 // The word spans the entire block.
-                offset += BLOCK;
+                offset += BLOCK_BYTES;
                 continue;
             }
             emit_word(text, start, offset + ends.trailing_zeros() as usize, &mut on_word);
@@ -53,7 +53,7 @@ pub fn words(text: &[u8], mut on_word: impl FnMut(&[u8], usize)) {
             ends &= ends - 1;
         }
         word_start = (starts != 0).then(|| offset + starts.trailing_zeros() as usize);
-        offset += BLOCK;
+        offset += BLOCK_BYTES;
     }
     scan_unicode(text, word_start.unwrap_or(offset), text.len(), &mut on_word);
 }
@@ -63,14 +63,14 @@ fn emit_word(text: &[u8], start: usize, end: usize, on_word: &mut impl FnMut(&[u
     on_word(text.get(start..).unwrap_or_default(), end - start);
 }
 
-const BLOCK: usize = 64;
+const BLOCK_BYTES: usize = 64;
 
 /// Returns a bitmask of the block's ASCII letters, and whether the whole block is ASCII.
 ///
 /// Uses SWAR on eight bytes at a time. For bytes below 0x80, the additions do not carry between
 /// bytes.
 #[inline(always)]
-fn classify(block: &[u8; BLOCK]) -> (u64, bool) {
+fn classify(block: &[u8; BLOCK_BYTES]) -> (u64, bool) {
     const EACH: u64 = 0x0101_0101_0101_0101;
     const HIGH: u64 = 0x80 * EACH;
     /// A multiplier that gathers the low bit of each byte into the top byte.
@@ -103,7 +103,7 @@ fn scan_unicode(
     let mut end = |start: usize, end: usize, needs_nfc: bool| {
         let word_text =
             text.get(start..end).and_then(|word_text| std::str::from_utf8(word_text).ok());
-        match word_text.filter(|_| needs_nfc).map(composed) {
+        match word_text.filter(|_| needs_nfc).map(to_nfc) {
             Some(Cow::Owned(composed)) => on_word(composed.as_bytes(), composed.len()),
             _ => emit_word(text, start, end, on_word),
         }
@@ -112,13 +112,13 @@ fn scan_unicode(
         if start.is_none() && offset >= until {
             return offset;
         }
-        let (class, length) = first(rest);
+        let (class, length) = classify_first_char(rest);
         match class {
             CharClass::Letter => {
                 start.get_or_insert(offset);
             }
             CharClass::Mark if start.is_some() => needs_nfc = true,
-            CharClass::Rare => {
+            CharClass::NormalizableLetter => {
                 start.get_or_insert(offset);
                 needs_nfc = true;
             }
@@ -137,7 +137,7 @@ fn scan_unicode(
 }
 
 /// Normalizes `text` to NFC.
-pub(crate) fn composed(text: &str) -> Cow<'_, str> {
+pub(crate) fn to_nfc(text: &str) -> Cow<'_, str> {
     if text.is_ascii() {
         return Cow::Borrowed(text);
     }
@@ -151,13 +151,13 @@ enum CharClass {
     /// A combining mark, which belongs to the preceding letter.
     Mark,
     /// A letter that normalization may change, such as a Hangul jamo.
-    Rare,
+    NormalizableLetter,
     Other,
 }
 
 /// Returns the class and byte length of the first character. An invalid byte is a separator.
 #[inline]
-fn first(text: &[u8]) -> (CharClass, usize) {
+fn classify_first_char(text: &[u8]) -> (CharClass, usize) {
     let Some(lead) = text.first() else { return (CharClass::Other, 1) };
     if lead.is_ascii() {
         return (if lead.is_ascii_alphabetic() { CharClass::Letter } else { CharClass::Other }, 1);
@@ -171,7 +171,7 @@ fn first(text: &[u8]) -> (CharClass, usize) {
     let decoded = text.get(..length).and_then(|bytes| std::str::from_utf8(bytes).ok());
     let class = match decoded.and_then(|text| text.chars().next()) {
         Some(character) if is_letter(character) => match character {
-            '\u{374}' | '\u{900}'..='\u{2fff}' | '\u{f900}'.. => CharClass::Rare,
+            '\u{374}' | '\u{900}'..='\u{2fff}' | '\u{f900}'.. => CharClass::NormalizableLetter,
             _ => CharClass::Letter,
         },
         Some(character) if is_mark(character) => CharClass::Mark,
@@ -222,7 +222,7 @@ mod tests {
 
     use super::*;
 
-    fn found(text: &[u8]) -> Vec<Vec<u8>> {
+    fn tokenize(text: &[u8]) -> Vec<Vec<u8>> {
         let mut tokens = Vec::new();
         words(text, |window, length| tokens.push(window[..length].to_vec()));
         tokens
@@ -230,7 +230,7 @@ mod tests {
 
     /// A reference tokenizer, built on the standard library's UTF-8 validation and the Unicode
     /// tables.
-    fn expected(text: &[u8]) -> Vec<Vec<u8>> {
+    fn reference_tokenize(text: &[u8]) -> Vec<Vec<u8>> {
         let is_inside = |c: char| in_letter_table(c) || is_mark(c);
         let chunks = text.utf8_chunks().flat_map(|chunk| {
             let runs = chunk.valid().split(|c| !is_inside(c));
@@ -238,11 +238,11 @@ mod tests {
             runs.map(|run| run.trim_start_matches(is_mark).to_owned()).collect::<Vec<_>>()
         });
         let words = chunks.filter(|word| !word.is_empty());
-        words.map(|word| composed(&word).as_bytes().to_vec()).collect()
+        words.map(|word| to_nfc(&word).as_bytes().to_vec()).collect()
     }
 
     fn check(text: &[u8], expected: &[&str]) {
-        let tokens = found(text);
+        let tokens = tokenize(text);
         let tokens: Vec<String> =
             tokens.into_iter().map(|word| String::from_utf8(word).unwrap()).collect();
         assert_eq!(tokens, expected);
@@ -301,12 +301,12 @@ mod tests {
             ),
         ) {
             let text = pieces.concat();
-            prop_assert_eq!(found(&text), expected(&text));
+            prop_assert_eq!(tokenize(&text), reference_tokenize(&text));
         }
 
         #[test]
         fn arbitrary_bytes_match_reference_tokenizer(text: Vec<u8>) {
-            prop_assert_eq!(found(&text), expected(&text));
+            prop_assert_eq!(tokenize(&text), reference_tokenize(&text));
         }
     }
 }

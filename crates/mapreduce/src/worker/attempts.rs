@@ -13,7 +13,7 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-use super::fetch::{OutputLocations, Outputs};
+use super::fetch::{OutputLocations, WorkerFetch};
 use super::state::AttemptMonitor;
 use super::{Shared, WorkerJob};
 use crate::error::TaskError;
@@ -21,34 +21,34 @@ use crate::input::InputFiles;
 use crate::runtime::clock::now;
 use crate::runtime::{run_blocking, spawn_thread};
 use crate::shuffle::ShuffleError;
-use crate::task::{self, Attempt, MapFigures, MapOutput, Monitor, ReduceFigures, ReduceTask};
+use crate::task::{self, Attempt, MapOutput, MapStats, Monitor, ReduceStats, ReduceTask};
 
 /// The counter group of the built-in counters.
-const GROUP: &str = "kontiki";
+const COUNTER_GROUP: &str = "kontiki";
 /// The delay between retries.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Runs an attempt, reports its result and frees its slot.
 pub(super) async fn run(shared: Arc<Shared>, assignment: Assignment, monitor: Arc<AttemptMonitor>) {
     let id = assignment.attempt;
-    let result = attempt(&shared, &assignment, &monitor).await;
+    let result = run_attempt(&shared, &assignment, &monitor).await;
     match result {
         Ok(()) => {}
         // The coordinator no longer needs a report.
         Err(TaskError::Cancelled) => shared.drop_output(&id),
         Err(error) => {
             let locations = shared.locations(id.job);
-            let report = Report::Failed(failure(&error, &locations));
-            let (attempt, task, error) = (id.attempt, id.task, chain(&error));
+            let report = Report::Failed(to_failure(&error, &locations));
+            let (attempt, task, error) = (id.attempt, id.task, error_chain(&error));
             tracing::warn!(%attempt, %task, %error, "attempt failed");
-            verdict(&shared, id, &report, &monitor).await;
+            report_until_verdict(&shared, id, &report, &monitor).await;
         }
     }
     shared.tracker.end(&id);
     shared.slot_freed.notify_one();
 }
 
-async fn attempt(
+async fn run_attempt(
     shared: &Arc<Shared>,
     assignment: &Assignment,
     monitor: &Arc<AttemptMonitor>,
@@ -56,15 +56,20 @@ async fn attempt(
     let id = assignment.attempt;
     let job = shared.job(id.job).await?;
     match (id.task.phase, &assignment.work) {
-        (Phase::Map, Work::Run) => map(shared, &job, assignment, monitor).await,
+        (Phase::Map, Work::Run) => map_to_shuffle(shared, &job, assignment, monitor).await,
         (Phase::Map, Work::Probe(records)) => {
-            probe(shared, &job, assignment, records.clone(), monitor).await
+            run_probe(shared, &job, assignment, records.clone(), monitor).await
         }
-        (Phase::Reduce, _) => reduce(shared, &job, assignment, monitor).await,
+        (Phase::Reduce, _) => run_reduce(shared, &job, assignment, monitor).await,
     }
 }
 
-fn attempt_of(shared: &Shared, job: &WorkerJob, assignment: &Assignment, dir: &Path) -> Attempt {
+fn attempt_context(
+    shared: &Shared,
+    job: &WorkerJob,
+    assignment: &Assignment,
+    dir: &Path,
+) -> Attempt {
     Attempt {
         job: assignment.attempt.job.0,
         attempt: assignment.attempt.attempt.0,
@@ -77,17 +82,17 @@ fn attempt_of(shared: &Shared, job: &WorkerJob, assignment: &Assignment, dir: &P
 
 /// A monitor that adds the job's input files to an attempt's monitor.
 struct InputMonitor<'a> {
-    watch: &'a AttemptMonitor,
+    inner: &'a AttemptMonitor,
     files: &'a InputFiles,
 }
 
 impl Monitor for InputMonitor<'_> {
     fn advanced(&self, amount: u64) {
-        self.watch.advanced(amount);
+        self.inner.advanced(amount);
     }
 
     fn expect(&self, remaining: u64) {
-        self.watch.expect(remaining);
+        self.inner.expect(remaining);
     }
 
     fn input_files(&self) -> Option<&InputFiles> {
@@ -95,19 +100,19 @@ impl Monitor for InputMonitor<'_> {
     }
 
     fn said(&self, status: &str) {
-        self.watch.said(status);
+        self.inner.said(status);
     }
 
     fn wrote(&self, stderr: &str) {
-        self.watch.wrote(stderr);
+        self.inner.wrote(stderr);
     }
 
     fn is_cancelled(&self) -> bool {
-        self.watch.is_cancelled()
+        self.inner.is_cancelled()
     }
 }
 
-async fn probe(
+async fn run_probe(
     shared: &Arc<Shared>,
     job: &Arc<WorkerJob>,
     assignment: &Assignment,
@@ -115,23 +120,23 @@ async fn probe(
     monitor: &Arc<AttemptMonitor>,
 ) -> Result<(), TaskError> {
     let id = assignment.attempt;
-    let dir = shared.folder.job(id.job);
-    let attempt = attempt_of(shared, job, assignment, &dir);
+    let dir = shared.dir.job_dir(id.job);
+    let attempt = attempt_context(shared, job, assignment, &dir);
     let (thread_monitor, job) = (Arc::clone(monitor), Arc::clone(job));
-    let result = on_thread(id, move || {
+    let result = run_on_thread(id, move || {
         let failed = |source| TaskError::files("create", &dir, source);
         std::fs::create_dir_all(&dir).map_err(failed)?;
         let task = job.description.maps.get(id.task.number as usize);
         let task = task.ok_or(TaskError::Cancelled)?;
-        let input_monitor = InputMonitor { watch: &thread_monitor, files: &job.files };
+        let input_monitor = InputMonitor { inner: &thread_monitor, files: &job.files };
         job.program.probe(task, records, &attempt, &input_monitor)
     });
     result.await?;
-    verdict(shared, id, &Report::ProbePassed, monitor).await;
+    report_until_verdict(shared, id, &Report::ProbePassed, monitor).await;
     Ok(())
 }
 
-async fn map(
+async fn map_to_shuffle(
     shared: &Arc<Shared>,
     job: &Arc<WorkerJob>,
     assignment: &Assignment,
@@ -142,12 +147,12 @@ async fn map(
         return map_to_output(shared, job, assignment, monitor).await;
     }
     let (output, counters) =
-        run_map(shared, job, assignment, monitor, shared.folder.job(id.job)).await?;
+        run_map(shared, job, assignment, monitor, shared.dir.job_dir(id.job)).await?;
     let (worker, final_counters) = (Arc::clone(shared), counters.clone());
-    let result = blocking(move || worker.folder.finish(&id, &final_counters)).await;
+    let result = blocking_io(move || worker.dir.finish(&id, &final_counters)).await;
     result.map_err(|source| TaskError::files("write", &output.file, source))?;
-    shared.tracker.hold(id, counters.clone());
-    match verdict(shared, id, &Report::MapDone(counters), monitor).await {
+    shared.tracker.add_output(id, counters.clone());
+    match report_until_verdict(shared, id, &Report::MapDone(counters), monitor).await {
         Some(Verdict::Accepted) => {
             if let Some(skipped) = output.skipped {
                 publish_skipped(job, skipped, id.task.number).await;
@@ -185,19 +190,19 @@ async fn run_map(
     dir: PathBuf,
 ) -> Result<(MapOutput, Counters), TaskError> {
     let id = assignment.attempt;
-    let attempt = attempt_of(shared, job, assignment, &dir);
+    let attempt = attempt_context(shared, job, assignment, &dir);
     let (thread_monitor, thread_job) = (Arc::clone(monitor), Arc::clone(job));
-    let output = on_thread(id, move || {
+    let output = run_on_thread(id, move || {
         let failed = |source| TaskError::files("create", &dir, source);
-        thread_job.description.make_work(&dir).map_err(failed)?;
+        thread_job.description.create_work_dir(&dir).map_err(failed)?;
         let task = thread_job.description.maps.get(id.task.number as usize);
         let task = task.ok_or(TaskError::Cancelled)?;
         thread_monitor.expect(task.bytes());
-        let input_monitor = InputMonitor { watch: &thread_monitor, files: &thread_job.files };
+        let input_monitor = InputMonitor { inner: &thread_monitor, files: &thread_job.files };
         thread_job.program.map(task, &attempt, &input_monitor)
     });
     let output = output.await?;
-    let counters = counted(&output.counters, &map_figures(&output.figures));
+    let counters = merge_counters(&output.counters, &map_counters(&output.figures));
     Ok((output, counters))
 }
 
@@ -215,11 +220,11 @@ async fn publish_skipped(job: &Arc<WorkerJob>, file: PathBuf, map: u32) {
 fn staging_directory(shared: &Shared, job: &WorkerJob, id: &AttemptRef) -> PathBuf {
     match job.description.work() {
         Some(work) => work.join(shared.tracker.worker.to_string()),
-        None => shared.folder.job(id.job),
+        None => shared.dir.job_dir(id.job),
     }
 }
 
-async fn reduce(
+async fn run_reduce(
     shared: &Arc<Shared>,
     job: &Arc<WorkerJob>,
     assignment: &Assignment,
@@ -230,16 +235,16 @@ async fn reduce(
     let maps = job.description.maps.len() as u32;
     let task = ReduceTask { number: id.task.number, maps };
     let dir = staging_directory(shared, job, &id);
-    let attempt = attempt_of(shared, job, assignment, &dir);
-    let fetch = Outputs::new(Arc::clone(shared), id.job, maps, locations, Handle::current());
+    let attempt = attempt_context(shared, job, assignment, &dir);
+    let fetch = WorkerFetch::new(Arc::clone(shared), id.job, maps, locations, Handle::current());
     let (thread_monitor, thread_job) = (Arc::clone(monitor), Arc::clone(job));
-    let output = on_thread(id, move || {
+    let output = run_on_thread(id, move || {
         let failed = |source| TaskError::files("create", &dir, source);
-        thread_job.description.make_work(&dir).map_err(failed)?;
+        thread_job.description.create_work_dir(&dir).map_err(failed)?;
         thread_job.program.reduce(task, &fetch, &attempt, &*thread_monitor)
     });
     let output = output.await?;
-    let counters = counted(&output.counters, &reduce_figures(&output.figures));
+    let counters = merge_counters(&output.counters, &reduce_counters(&output.figures));
     commit_output(shared, job, id, &output.file, counters, monitor).await
 }
 
@@ -256,7 +261,7 @@ async fn commit_output(
     if result.is_err() {
         let file = file.to_path_buf();
         // Best effort: a file with a temporary name is never mistaken for output.
-        let _ = blocking(move || std::fs::remove_file(file)).await;
+        let _ = blocking_io(move || std::fs::remove_file(file)).await;
     }
     result
 }
@@ -273,14 +278,14 @@ async fn commit_with_grant(
 ) -> Result<(), TaskError> {
     let failed = |source| TaskError::Files { action: "commit", path: output.to_path_buf(), source };
     let (thread_job, file) = (Arc::clone(job), output.to_path_buf());
-    let prepared = blocking(move || {
+    let prepared = blocking_io(move || {
         let description = &thread_job.description;
         description.destination()?.prepare(&file, id.task.number, description.names())
     });
     let mut prepared = prepared.await.map_err(failed)?;
     loop {
         let registration = shared.registrations.load(SeqCst);
-        match verdict(shared, id, &Report::Ready, monitor).await {
+        match report_until_verdict(shared, id, &Report::Ready, monitor).await {
             Some(Verdict::Granted) => {}
             _ => return Err(TaskError::Cancelled),
         }
@@ -290,7 +295,7 @@ async fn commit_with_grant(
         if shared.registrations.load(SeqCst) != registration {
             continue;
         }
-        let result = blocking(move || {
+        let result = blocking_io(move || {
             // The grant is only valid during the lease, so check as late as possible.
             if now() < lease_until { prepared.commit() } else { Ok(Some(prepared)) }
         });
@@ -302,13 +307,13 @@ async fn commit_with_grant(
     }
     // Ignore the verdict. If it is `Superseded`, a later attempt was granted and will replace this
     // output.
-    verdict(shared, id, &Report::Committed(counters), monitor).await;
+    report_until_verdict(shared, id, &Report::Committed(counters), monitor).await;
     Ok(())
 }
 
 /// Retries a report until it gets a verdict. Returns `None` if the attempt is cancelled or the
 /// worker is stopping.
-async fn verdict(
+async fn report_until_verdict(
     shared: &Arc<Shared>,
     id: AttemptRef,
     report: &Report,
@@ -316,7 +321,7 @@ async fn verdict(
 ) -> Option<Verdict> {
     loop {
         match shared.report(id, report).await {
-            Some(Verdict::Unknown) => shared.register_again().await,
+            Some(Verdict::Unknown) => shared.register().await,
             Some(verdict) => return Some(verdict),
             None => sleep(RETRY_DELAY).await,
         }
@@ -327,14 +332,14 @@ async fn verdict(
 }
 
 /// Runs blocking disk or store I/O on tokio's blocking pool.
-async fn blocking<T: Send + 'static>(
+async fn blocking_io<T: Send + 'static>(
     run: impl FnOnce() -> std::io::Result<T> + Send + 'static,
 ) -> std::io::Result<T> {
     run_blocking(run).await.map_err(std::io::Error::other)?
 }
 
 /// Runs a task's blocking work, including user code, on a dedicated thread.
-async fn on_thread<T: Send + 'static>(
+async fn run_on_thread<T: Send + 'static>(
     id: AttemptRef,
     run: impl FnOnce() -> Result<T, TaskError> + Send + 'static,
 ) -> Result<T, TaskError> {
@@ -346,7 +351,7 @@ async fn on_thread<T: Send + 'static>(
     receiver.await.map_err(|_| TaskError::user("the task thread panicked"))?
 }
 
-fn failure(error: &TaskError, locations: &OutputLocations) -> Failure {
+fn to_failure(error: &TaskError, locations: &OutputLocations) -> Failure {
     let cause = match error {
         TaskError::Shuffle(shuffle) => Cause::Fetch {
             map: shuffle.map(),
@@ -357,11 +362,11 @@ fn failure(error: &TaskError, locations: &OutputLocations) -> Failure {
         TaskError::User { suspects, .. } => Cause::User { suspects: suspects.clone() },
         _ => Cause::User { suspects: None },
     };
-    Failure { error: chain(error), cause }
+    Failure { error: error_chain(error), cause }
 }
 
 /// Formats an error with its chain of sources.
-fn chain(error: &TaskError) -> String {
+fn error_chain(error: &TaskError) -> String {
     let mut text = error.to_string();
     let mut cause = std::error::Error::source(error);
     while let Some(error) = cause {
@@ -372,10 +377,10 @@ fn chain(error: &TaskError) -> String {
     text
 }
 
-fn counted(user: &task::Counters, stats: &[(&str, u64)]) -> Counters {
+fn merge_counters(user: &task::Counters, stats: &[(&str, u64)]) -> Counters {
     let mut counters = Counters::new();
     for (name, value) in stats {
-        counters.add(GROUP, name, i64::try_from(*value).unwrap_or(i64::MAX));
+        counters.add(COUNTER_GROUP, name, i64::try_from(*value).unwrap_or(i64::MAX));
     }
     for (group, name, sum) in user.iter() {
         counters.add(group, name, sum);
@@ -383,7 +388,7 @@ fn counted(user: &task::Counters, stats: &[(&str, u64)]) -> Counters {
     counters
 }
 
-fn map_figures(stats: &MapFigures) -> [(&'static str, u64); 11] {
+fn map_counters(stats: &MapStats) -> [(&'static str, u64); 11] {
     [
         ("map_input_bytes", stats.input_bytes),
         ("map_input_records", stats.input_records),
@@ -399,7 +404,7 @@ fn map_figures(stats: &MapFigures) -> [(&'static str, u64); 11] {
     ]
 }
 
-fn reduce_figures(stats: &ReduceFigures) -> [(&'static str, u64); 7] {
+fn reduce_counters(stats: &ReduceStats) -> [(&'static str, u64); 7] {
     [
         ("reduce_runs", stats.runs),
         ("reduce_fetched_bytes", stats.fetched_bytes),

@@ -22,7 +22,7 @@ use crate::runtime::spawn_blocking;
 pub(super) struct WorkerDirectory {
     path: PathBuf,
     pub(super) worker: WorkerId,
-    pub(super) life: WorkerEpoch,
+    pub(super) epoch: WorkerEpoch,
     _lock: RealLock,
 }
 
@@ -33,7 +33,7 @@ impl WorkerDirectory {
         RealDisk.create_dir(&path.join("jobs"))?;
         let Some(lock) = RealDisk.lock(&path.join("lock"))? else { return Ok(None) };
         let (worker, epoch) = match fs::read_to_string(path.join("worker")) {
-            Ok(text) => parse(&text).ok_or_else(|| {
+            Ok(text) => parse_identity(&text).ok_or_else(|| {
                 io::Error::new(io::ErrorKind::InvalidData, "the file `worker` is corrupt")
             })?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => (random_u64()?, 0),
@@ -43,26 +43,26 @@ impl WorkerDirectory {
         let text = format!("{worker:016x} {epoch}\n");
         replace_file(&RealDisk, path, "worker", text.as_bytes())?;
         let path = path.to_path_buf();
-        Ok(Some(Self { path, worker: WorkerId(worker), life: WorkerEpoch(epoch), _lock: lock }))
+        Ok(Some(Self { path, worker: WorkerId(worker), epoch: WorkerEpoch(epoch), _lock: lock }))
     }
 
-    pub(super) fn job(&self, job: JobId) -> PathBuf {
+    pub(super) fn job_dir(&self, job: JobId) -> PathBuf {
         self.path.join("jobs").join(job.to_string())
     }
 
     /// Returns the path of a map attempt's shuffle file.
-    pub(super) fn output(&self, id: &AttemptRef) -> PathBuf {
-        self.job(id.job).join(format!("map-{}-{:016x}", id.task.number, id.attempt.0))
+    pub(super) fn output_path(&self, id: &AttemptRef) -> PathBuf {
+        self.job_dir(id.job).join(format!("map-{}-{:016x}", id.task.number, id.attempt.0))
     }
 
-    fn counters(&self, id: &AttemptRef) -> PathBuf {
-        self.output(id).with_extension("counters")
+    fn counters_path(&self, id: &AttemptRef) -> PathBuf {
+        self.output_path(id).with_extension("counters")
     }
 
     /// Marks an output as complete by writing its counters file.
     pub(super) fn finish(&self, id: &AttemptRef, counters: &Counters) -> io::Result<()> {
         let list: Vec<_> = counters.iter().collect();
-        let path = self.counters(id);
+        let path = self.counters_path(id);
         let unfinished = path.with_extension("unfinished");
         fs::write(&unfinished, serde_json::to_vec(&list)?)?;
         fs::rename(unfinished, path)
@@ -70,7 +70,7 @@ impl WorkerDirectory {
 
     /// Removes an output in the background, since deleting a large file can be slow.
     pub(super) fn remove(&self, id: &AttemptRef) {
-        let files = [self.counters(id), self.output(id)];
+        let files = [self.counters_path(id), self.output_path(id)];
         spawn_blocking(move || {
             // Best effort: leftovers are removed with their job.
             files.into_iter().for_each(|file| drop(fs::remove_file(file)));
@@ -79,21 +79,24 @@ impl WorkerDirectory {
 
     /// Removes a job's files in the background.
     pub(super) fn remove_job(&self, job: JobId) {
-        let dir = self.job(job);
+        let dir = self.job_dir(job);
         // Best effort: leftovers are found again on the next start.
         spawn_blocking(move || drop(fs::remove_dir_all(dir)));
     }
 
     /// Returns the complete outputs from earlier worker epochs, and removes incomplete ones.
-    pub(super) fn held(&self) -> io::Result<BTreeMap<AttemptRef, Counters>> {
+    pub(super) fn recover_outputs(&self) -> io::Result<BTreeMap<AttemptRef, Counters>> {
         let mut outputs = BTreeMap::new();
         for dir in fs::read_dir(self.path.join("jobs"))? {
             let dir = dir?;
             let Ok(job) = dir.file_name().to_string_lossy().parse::<JobId>() else { continue };
             for file in fs::read_dir(dir.path())? {
                 let path = file?.path();
-                let id = path.file_name().and_then(|name| attempt(job, &name.to_string_lossy()));
-                let finished = id.and_then(|id| Some((id, read_counters(&self.counters(&id))?)));
+                let id = path
+                    .file_name()
+                    .and_then(|name| parse_output_name(job, &name.to_string_lossy()));
+                let finished =
+                    id.and_then(|id| Some((id, read_counters(&self.counters_path(&id))?)));
                 match finished {
                     Some((id, counters)) => {
                         outputs.insert(id, counters);
@@ -109,13 +112,13 @@ impl WorkerDirectory {
     }
 }
 
-fn parse(text: &str) -> Option<(u64, u64)> {
+fn parse_identity(text: &str) -> Option<(u64, u64)> {
     let (worker, epoch) = text.trim_end().split_once(' ')?;
     Some((u64::from_str_radix(worker, 16).ok()?, epoch.parse().ok()?))
 }
 
 /// Parses a shuffle file's name into its attempt.
-fn attempt(job: JobId, name: &str) -> Option<AttemptRef> {
+fn parse_output_name(job: JobId, name: &str) -> Option<AttemptRef> {
     let (map, attempt) = name.strip_prefix("map-")?.split_once('-')?;
     let attempt = AttemptId(u64::from_str_radix(attempt, 16).ok()?);
     Some(AttemptRef { job, task: TaskId::map(map.parse().ok()?), attempt })
@@ -144,18 +147,18 @@ mod tests {
         };
         let first = WorkerDirectory::open(root.path()).expect("opened").expect("not locked");
         assert!(WorkerDirectory::open(root.path()).expect("opened").is_none());
-        fs::create_dir_all(first.job(id(1).job)).expect("created");
+        fs::create_dir_all(first.job_dir(id(1).job)).expect("created");
         for attempt in [1, 2] {
-            fs::write(first.output(&id(attempt)), "x").expect("written");
+            fs::write(first.output_path(&id(attempt)), "x").expect("written");
         }
         let mut counters = Counters::new();
         counters.add("g", "n", 5);
         first.finish(&id(1), &counters).expect("written");
-        let (worker, epoch) = (first.worker, first.life);
+        let (worker, epoch) = (first.worker, first.epoch);
         drop(first);
         let second = WorkerDirectory::open(root.path()).expect("opened").expect("not locked");
-        assert_eq!((second.worker, second.life), (worker, WorkerEpoch(epoch.0 + 1)));
-        assert_eq!(second.held().expect("read"), BTreeMap::from([(id(1), counters)]));
-        assert!(!second.output(&id(2)).exists());
+        assert_eq!((second.worker, second.epoch), (worker, WorkerEpoch(epoch.0 + 1)));
+        assert_eq!(second.recover_outputs().expect("read"), BTreeMap::from([(id(1), counters)]));
+        assert!(!second.output_path(&id(2)).exists());
     }
 }

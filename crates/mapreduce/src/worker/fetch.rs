@@ -10,14 +10,14 @@ use tokio::runtime::Handle;
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 
-use super::shuffle_service::{READ_BYTES_MAX, crc_of};
+use super::shuffle_service::{READ_BYTES_MAX, reply_checksum};
 use super::{PeerConnections, Shared};
 use crate::rpc::proto::{BucketRequest, MapOutputsReply, ReadRequest};
 use crate::runtime::block_on;
 use crate::shuffle::{Bucket, Fetch, FileIdentity, LocalFetch, Run, ShuffleError};
 
 /// The number of tries before an unresponsive worker's output is reported as lost.
-const TRIES: u32 = 3;
+const TRIES_MAX: u32 = 3;
 /// The timeout of one fetch request.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -38,7 +38,7 @@ pub(super) struct OutputLocations {
 }
 
 impl OutputLocations {
-    pub(super) fn learn(&mut self, reply: crate::rpc::proto::MapOutputsReply) {
+    pub(super) fn update(&mut self, reply: crate::rpc::proto::MapOutputsReply) {
         self.next = reply.next;
         for output in reply.outputs {
             let (attempt, worker) = (AttemptId(output.attempt), WorkerId(output.worker));
@@ -53,14 +53,14 @@ impl OutputLocations {
 }
 
 /// A blocking reader of other workers' map output. It must not be used on its runtime's threads.
-struct Remote {
+struct RemoteFetcher {
     job: JobId,
     runtime: Handle,
 }
 
-impl Remote {
+impl RemoteFetcher {
     /// Calls a worker, retrying with exponential backoff.
-    fn ask<T, F: Future<Output = Result<T, Status>>>(
+    fn call_with_retries<T, F: Future<Output = Result<T, Status>>>(
         &self,
         map: u32,
         location: &OutputLocation,
@@ -82,7 +82,7 @@ impl Remote {
                         let reason = status.message().to_owned();
                         return Err(ShuffleError::Damaged { map, offset: 0, what: reason });
                     }
-                    _ if tries == TRIES => return Err(lost(map, location, status.message())),
+                    _ if tries == TRIES_MAX => return Err(lost(map, location, status.message())),
                     _ => sleep(Duration::from_millis(100 << tries)).await,
                 }
             }
@@ -98,11 +98,11 @@ impl Remote {
         bucket: u32,
     ) -> Result<Bucket, ShuffleError> {
         let request = BucketRequest { job: self.job.0, map, attempt: location.attempt.0, bucket };
-        let reply = self.ask(map, location, || async {
+        let reply = self.call_with_retries(map, location, || async {
             let mut worker = peers.client(&location.address)?;
             worker.bucket(request).await.map(tonic::Response::into_inner)
         })?;
-        if crc_of(reply.buckets, &reply.runs) != reply.crc {
+        if reply_checksum(reply.buckets, &reply.runs) != reply.crc {
             let reason = "run list CRC mismatch".to_owned();
             return Err(ShuffleError::Damaged { map, offset: 0, what: reason });
         }
@@ -136,7 +136,7 @@ impl Remote {
                 offset: position,
                 length: part.len() as u64,
             };
-            let reply = self.ask(map, location, || async {
+            let reply = self.call_with_retries(map, location, || async {
                 let mut worker = peers.client(&location.address)?;
                 worker.read(request).await.map(tonic::Response::into_inner)
             })?;
@@ -163,14 +163,14 @@ fn location_of(locations: &OutputLocations, map: u32) -> Result<&OutputLocation,
 }
 
 /// A worker's access to all map outputs of a job, local or remote.
-pub(super) struct Outputs {
+pub(super) struct WorkerFetch {
     shared: Arc<Shared>,
-    remote: Remote,
+    remote: RemoteFetcher,
     locations: Arc<OutputLocations>,
     local: LocalFetch,
 }
 
-impl Outputs {
+impl WorkerFetch {
     /// Creates a fetcher whose remote calls run on `runtime`. It must not be used on that runtime's
     /// threads.
     pub(super) fn new(
@@ -181,13 +181,17 @@ impl Outputs {
         runtime: Handle,
     ) -> Self {
         let path = |map| match locations.by_map.get(&map) {
-            Some(location) if location.worker == shared.tracker.worker => shared
-                .folder
-                .output(&AttemptRef { job, task: TaskId::map(map), attempt: location.attempt }),
+            Some(location) if location.worker == shared.tracker.worker => {
+                shared.dir.output_path(&AttemptRef {
+                    job,
+                    task: TaskId::map(map),
+                    attempt: location.attempt,
+                })
+            }
             _ => PathBuf::new(),
         };
         let local = LocalFetch::new((0..maps).map(path).collect());
-        Self { local, shared, remote: Remote { job, runtime }, locations }
+        Self { local, shared, remote: RemoteFetcher { job, runtime }, locations }
     }
 
     fn is_local(&self, location: &OutputLocation) -> bool {
@@ -195,7 +199,7 @@ impl Outputs {
     }
 }
 
-impl Fetch for Outputs {
+impl Fetch for WorkerFetch {
     fn bucket(&self, map: u32, bucket: u32) -> Result<Bucket, ShuffleError> {
         let location = location_of(&self.locations, map)?;
         if self.is_local(location) {
@@ -217,15 +221,19 @@ impl Fetch for Outputs {
 /// the threads of the runtime that created it.
 pub struct MapOutputs {
     peers: PeerConnections,
-    remote: Remote,
+    remote: RemoteFetcher,
     locations: OutputLocations,
 }
 
 impl MapOutputs {
     pub(crate) fn new(peers: PeerConnections, job: u64, reply: MapOutputsReply) -> Self {
         let mut locations = OutputLocations::default();
-        locations.learn(reply);
-        Self { peers, remote: Remote { job: JobId(job), runtime: Handle::current() }, locations }
+        locations.update(reply);
+        Self {
+            peers,
+            remote: RemoteFetcher { job: JobId(job), runtime: Handle::current() },
+            locations,
+        }
     }
 }
 

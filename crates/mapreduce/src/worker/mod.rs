@@ -34,11 +34,12 @@ use crate::rpc::proto::shuffle_client::ShuffleClient;
 use crate::rpc::proto::shuffle_server::ShuffleServer;
 use crate::rpc::proto::{
     self, Heard, MESSAGE_BYTES_MAX, MapOutputsRequest, PullRequest, RegisterRequest, ReportRequest,
-    assignment_from, attempt_from, attempt_to, held_to, report_to, sign_to, verdict_from,
+    assignment_from_proto, attempt_from_proto, attempt_to_proto, heartbeat_to_proto,
+    held_output_to_proto, report_to_proto, verdict_from_proto,
 };
 use crate::runtime::clock::now;
 use crate::runtime::spawn;
-use crate::storage::store::{self, KeptViews};
+use crate::storage::store::{self, ViewKeepAlive};
 use crate::task::{MEMORY_BYTES_MIN, Program};
 use directory::WorkerDirectory;
 pub use fetch::MapOutputs;
@@ -121,7 +122,7 @@ pub enum WorkerError {
 /// The state shared by all of a worker's tasks.
 struct Shared {
     tracker: AttemptTracker,
-    folder: WorkerDirectory,
+    dir: WorkerDirectory,
     peers: PeerConnections,
     coordinators: Coordinators,
     address: String,
@@ -129,7 +130,7 @@ struct Shared {
     /// The memory budget of each attempt.
     memory_bytes: u64,
     slot_freed: Notify,
-    programs: Jobs,
+    registry: Jobs,
     jobs: Mutex<BTreeMap<JobId, Arc<OnceCell<Arc<WorkerJob>>>>>,
     locations: Mutex<BTreeMap<JobId, Arc<OutputLocations>>>,
     /// The number of successful registrations.
@@ -146,7 +147,7 @@ struct WorkerJob {
     program: Arc<dyn Program>,
     files: InputFiles,
     /// A guard that keeps the job's input views alive, since map tasks may be re-executed.
-    _views: KeptViews,
+    _views: ViewKeepAlive,
 }
 
 /// A pool of connections to other workers.
@@ -183,7 +184,7 @@ pub struct Worker {
     security: Security,
     refused: watch::Receiver<Option<String>>,
     url: String,
-    patience: Option<Duration>,
+    unreachable_timeout: Option<Duration>,
 }
 
 impl Worker {
@@ -206,8 +207,8 @@ impl Worker {
         let failed = |source| WorkerError::Folder { directory: directory.clone(), source };
         let dir = WorkerDirectory::open(&config.directory).map_err(failed)?;
         let dir = dir.ok_or_else(|| WorkerError::Locked(config.directory.clone()))?;
-        let outputs = dir.held().map_err(failed)?;
-        let tracker = AttemptTracker::new(dir.worker, dir.life, outputs);
+        let outputs = dir.recover_outputs().map_err(failed)?;
+        let tracker = AttemptTracker::new(dir.worker, dir.epoch, outputs);
         let failed = |source| WorkerError::Listen { address: config.listen, source };
         let listener = std::net::TcpListener::bind(config.listen).map_err(failed)?;
         let local = listener.local_addr().map_err(failed)?;
@@ -216,19 +217,20 @@ impl Worker {
             let text = "a worker with TLS needs a certificate and its key".to_owned();
             return Err(WorkerError::Setting(text));
         }
-        let coordinators = Coordinators::at(&config.coordinator, secret.as_ref(), tls.as_ref())
-            .map_err(WorkerError::Setting)?;
+        let coordinators =
+            Coordinators::connect(&config.coordinator, secret.as_ref(), tls.as_ref())
+                .map_err(WorkerError::Setting)?;
         let (refused, receiver) = watch::channel(None);
         let shared = Arc::new(Shared {
             tracker,
-            folder: dir,
+            dir,
             peers: PeerConnections::new(config.security.clone()),
             coordinators,
             address: config.advertise.unwrap_or_else(|| local.to_string()),
             slots: config.slots,
             memory_bytes,
             slot_freed: Notify::new(),
-            programs: jobs,
+            registry: jobs,
             jobs: Mutex::default(),
             locations: Mutex::default(),
             registrations: AtomicU64::new(0),
@@ -239,7 +241,7 @@ impl Worker {
         });
         let (url, limit) = (config.coordinator, config.patience);
         let security = config.security;
-        Ok(Self { shared, listener, security, refused: receiver, url, patience: limit })
+        Ok(Self { shared, listener, security, refused: receiver, url, unreachable_timeout: limit })
     }
 
     /// Returns the advertised address for fetching map output.
@@ -257,7 +259,7 @@ impl Worker {
     /// threads of running attempts continue.
     pub async fn run(mut self, stop: impl Future<Output = ()>) -> Result<(), WorkerError> {
         let shared = Arc::clone(&self.shared);
-        let service = ShuffleServer::new(shuffle_service::Outputs(Arc::clone(&shared)))
+        let service = ShuffleServer::new(shuffle_service::ShuffleService(Arc::clone(&shared)))
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
         let (listener, security) = (self.listener, self.security);
         let server = spawn(async move {
@@ -271,7 +273,7 @@ impl Worker {
         });
         let heartbeat_task = spawn(Arc::clone(&shared).send_heartbeats());
         let pull_task = spawn(Arc::clone(&shared).pull());
-        let cleanup_task = spawn(Arc::clone(&shared).clean());
+        let cleanup_task = spawn(Arc::clone(&shared).remove_ended_jobs());
         let refused = async {
             loop {
                 let reason = self.refused.borrow_and_update().clone();
@@ -283,7 +285,7 @@ impl Worker {
                 }
             }
         };
-        let (url, limit) = (self.url, self.patience);
+        let (url, limit) = (self.url, self.unreachable_timeout);
         let outcome = tokio::select! {
             () = stop => Ok(()),
             reason = refused => Err(WorkerError::Refused(reason)),
@@ -296,9 +298,10 @@ impl Worker {
             task.abort();
         }
         server.abort();
-        shared.end_attempts().await;
+        shared.cancel_attempts().await;
         outcome?;
-        let heartbeat = proto::Sign { running: Vec::new(), ..sign_to(&shared.tracker.sign()) };
+        let heartbeat =
+            proto::Sign { running: Vec::new(), ..heartbeat_to_proto(&shared.tracker.heartbeat()) };
         // Best effort: otherwise the lease expires, with the same effect.
         let _ =
             timeout(Duration::from_secs(1), shared.coordinators.current().leave(heartbeat)).await;
@@ -317,16 +320,19 @@ impl Shared {
 
     /// Sends a heartbeat every tenth of a lease.
     async fn send_heartbeats(self: Arc<Self>) {
-        self.register_again().await;
+        self.register().await;
         loop {
             sleep(self.lease() / 10).await;
             let sent_at = now();
-            let heartbeat = sign_to(&self.tracker.sign());
+            let heartbeat = heartbeat_to_proto(&self.tracker.heartbeat());
             let mut coordinator = self.coordinators.current();
-            match self.call_within(self.short_timeout(), coordinator.heartbeat(heartbeat)).await {
-                Ok(reply) => self.heard(&reply, sent_at),
+            match self
+                .call_with_timeout(self.short_timeout(), coordinator.heartbeat(heartbeat))
+                .await
+            {
+                Ok(reply) => self.apply_heartbeat_reply(&reply, sent_at),
                 Err(status) if status.code() == Code::FailedPrecondition => {
-                    self.register_again().await;
+                    self.register().await;
                 }
                 // The coordinator may be down. The next heartbeat is the retry.
                 Err(_) => {}
@@ -336,7 +342,7 @@ impl Shared {
 
     /// Cancels all attempts and waits briefly, so that their commands do not outlive the worker.
     /// Any that remain end with the process.
-    async fn end_attempts(&self) {
+    async fn cancel_attempts(&self) {
         self.tracker.cancel_all();
         let result = async {
             while self.tracker.running() > 0 {
@@ -362,18 +368,18 @@ impl Shared {
 
     /// Long-polls the coordinator for assignments whenever a slot is free.
     async fn pull(self: Arc<Self>) {
-        self.registered().await;
+        self.ensure_registered().await;
         loop {
             let free = (self.slots as usize).saturating_sub(self.tracker.running());
             if free == 0 {
                 self.slot_freed.notified().await;
                 continue;
             }
-            let heartbeat = sign_to(&self.tracker.sign());
+            let heartbeat = heartbeat_to_proto(&self.tracker.heartbeat());
             let request = PullRequest { sign: Some(heartbeat), free: free as u32 };
             match self.call(self.coordinators.current().pull(request)).await {
                 Ok(reply) => {
-                    for assignment in reply.assignments.iter().filter_map(assignment_from) {
+                    for assignment in reply.assignments.iter().filter_map(assignment_from_proto) {
                         let is_probe = assignment.work != kontiki_schedule::Work::Run;
                         let monitor = AttemptMonitor::new(is_probe);
                         if let Some(monitor) = self.tracker.begin(assignment.attempt, monitor) {
@@ -382,7 +388,7 @@ impl Shared {
                     }
                 }
                 Err(status) if status.code() == Code::FailedPrecondition => {
-                    self.register_again().await;
+                    self.register().await;
                 }
                 Err(_) => sleep(RETRY_DELAY).await,
             }
@@ -390,7 +396,7 @@ impl Shared {
     }
 
     /// Periodically drops ended jobs and removes their files.
-    async fn clean(self: Arc<Self>) {
+    async fn remove_ended_jobs(self: Arc<Self>) {
         loop {
             sleep(CLEANUP_INTERVAL).await;
             let job_ids: Vec<JobId> = {
@@ -402,7 +408,7 @@ impl Shared {
                 let reply = self.call(self.coordinators.current().map_outputs(request)).await;
                 if reply.is_err_and(|status| status.code() == Code::NotFound) {
                     self.tracker.drop_job(job);
-                    self.folder.remove_job(job);
+                    self.dir.remove_job(job);
                     self.jobs.lock().unwrap_or_else(PoisonError::into_inner).remove(&job);
                     self.locations.lock().unwrap_or_else(PoisonError::into_inner).remove(&job);
                 }
@@ -414,10 +420,10 @@ impl Shared {
         &self,
         call: impl Future<Output = Result<tonic::Response<T>, Status>>,
     ) -> Result<T, Status> {
-        self.call_within(CALL_TIMEOUT, call).await
+        self.call_with_timeout(CALL_TIMEOUT, call).await
     }
 
-    async fn call_within<T>(
+    async fn call_with_timeout<T>(
         &self,
         limit: Duration,
         call: impl Future<Output = Result<tonic::Response<T>, Status>>,
@@ -438,11 +444,11 @@ impl Shared {
         (self.lease() / 3).clamp(Duration::from_millis(500), CALL_TIMEOUT)
     }
 
-    fn heard(&self, reply: &Heard, sent_at: kontiki_types::Instant) {
+    fn apply_heartbeat_reply(&self, reply: &Heard, sent_at: kontiki_types::Instant) {
         let lease = Duration::from_millis(reply.lease_milliseconds.clamp(100, 3_600_000));
         self.lease_micros.store(lease.as_micros() as u64, SeqCst);
-        self.tracker.heard(sent_at, lease);
-        for id in reply.cancel.iter().map(attempt_from) {
+        self.tracker.renew_lease(sent_at, lease);
+        for id in reply.cancel.iter().map(attempt_from_proto) {
             // A running attempt cleans up its own output.
             if !self.tracker.cancel(&id) {
                 self.drop_output(&id);
@@ -453,40 +459,40 @@ impl Shared {
     fn drop_output(&self, id: &AttemptRef) {
         // Keep completed output during shutdown, so that a restarted worker can offer it again.
         if !self.is_stopping() && self.tracker.drop_output(id) {
-            self.folder.remove(id);
+            self.dir.remove(id);
         }
     }
 
-    async fn registered(&self) {
+    async fn ensure_registered(&self) {
         while self.registrations.load(SeqCst) == 0 {
-            self.register_again().await;
+            self.register().await;
         }
     }
 
     /// Registers with the coordinator, unless a concurrent call already has. Retries until it
     /// succeeds. If the coordinator rejects the worker, this signals `run` to exit and never
     /// returns.
-    async fn register_again(&self) {
+    async fn register(&self) {
         let before = self.registrations.load(SeqCst);
         let _guard = self.registering.lock().await;
         while self.registrations.load(SeqCst) == before {
             let sent_at = now();
             let request = RegisterRequest {
-                sign: Some(sign_to(&self.tracker.sign())),
+                sign: Some(heartbeat_to_proto(&self.tracker.heartbeat())),
                 address: self.address.clone(),
                 slots: self.slots,
-                held: self.tracker.held().iter().map(held_to).collect(),
+                held: self.tracker.held_outputs().iter().map(held_output_to_proto).collect(),
                 version: proto::VERSION.to_owned(),
             };
             let mut coordinator = self.coordinators.current();
             // A registration may list many outputs, so allow more time.
             let limit = self.short_timeout().max(REGISTER_TIMEOUT);
-            match self.call_within(limit, coordinator.register(request)).await {
+            match self.call_with_timeout(limit, coordinator.register(request)).await {
                 Ok(reply) => {
                     // Increment before renewing the lease, so that an earlier grant is never used
                     // under the new lease.
                     self.registrations.fetch_add(1, SeqCst);
-                    self.heard(&reply, sent_at);
+                    self.apply_heartbeat_reply(&reply, sent_at);
                 }
                 Err(status)
                     if matches!(
@@ -506,13 +512,13 @@ impl Shared {
     async fn report(&self, id: AttemptRef, report: &Report) -> Option<Verdict> {
         let request = ReportRequest {
             worker: self.tracker.worker.0,
-            life: self.tracker.life.0,
-            attempt: Some(attempt_to(&id)),
-            report: Some(report_to(report)),
+            life: self.tracker.epoch.0,
+            attempt: Some(attempt_to_proto(&id)),
+            report: Some(report_to_proto(report)),
             stderr: self.tracker.stderr(&id),
         };
         let reply = self.call(self.coordinators.current().report(request)).await.ok()?;
-        verdict_from(reply.verdict)
+        verdict_from_proto(reply.verdict)
     }
 
     /// Returns a job's state, fetching its description on first use.
@@ -535,8 +541,8 @@ impl Shared {
             let description = Description::decode(&description.payload).map_err(|error| {
                 TaskError::user(format!("cannot decode the job description: {error}"))
             })?;
-            let program = self.programs.program(&description.application)?;
-            let _views = store::keep(&description.maps, false);
+            let program = self.registry.program(&description.application)?;
+            let _views = store::keep_views_alive(&description.maps, false);
             let files = description.input_files();
             Ok(Arc::new(WorkerJob { description, program, files, _views }))
         };
@@ -572,7 +578,7 @@ impl Shared {
                         self.locations.lock().unwrap_or_else(PoisonError::into_inner);
                     let current = locations.entry(job).or_default();
                     if current.next == known.next {
-                        Arc::make_mut(current).learn(reply);
+                        Arc::make_mut(current).update(reply);
                     }
                 }
                 Err(status) if status.code() == Code::NotFound => return Err(TaskError::Cancelled),

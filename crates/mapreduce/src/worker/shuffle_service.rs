@@ -14,9 +14,9 @@ use crate::shuffle::{self, ShuffleError, ShuffleFile};
 /// The maximum length of one read, in bytes.
 pub(super) const READ_BYTES_MAX: u64 = 4 << 20;
 
-pub(super) struct Outputs(pub(super) Arc<Shared>);
+pub(super) struct ShuffleService(pub(super) Arc<Shared>);
 
-impl Outputs {
+impl ShuffleService {
     /// Opens a map output and runs `read` on it, on the blocking pool.
     async fn read_file<T: Send + 'static>(
         &self,
@@ -26,7 +26,7 @@ impl Outputs {
         if !self.0.tracker.holds(&id) {
             return Err(Status::not_found("map output not found"));
         }
-        let path = self.0.folder.output(&id);
+        let path = self.0.dir.output_path(&id);
         let read = move || ShuffleFile::open(&path, id.task.number).and_then(|file| read(&file));
         let result = run_blocking(read).await;
         let result = result.map_err(|error| Status::internal(error.to_string()))?;
@@ -37,13 +37,13 @@ impl Outputs {
     }
 }
 
-fn attempt(job: u64, map: u32, attempt: u64) -> AttemptRef {
+fn map_attempt(job: u64, map: u32, attempt: u64) -> AttemptRef {
     AttemptRef { job: JobId(job), task: TaskId::map(map), attempt: AttemptId(attempt) }
 }
 
 /// Computes the checksum of a bucket reply: a CRC32C over the bucket count and each run's six
 /// fields, all as little-endian `u64` values.
-pub(super) fn crc_of(buckets: u32, runs: &[proto::Run]) -> u32 {
+pub(super) fn reply_checksum(buckets: u32, runs: &[proto::Run]) -> u32 {
     let mut crc = crc32c::crc32c(&u64::from(buckets).to_le_bytes());
     for run in runs {
         let numbers = [run.offset, run.stored_bytes, run.decoded_bytes, run.records]
@@ -56,7 +56,7 @@ pub(super) fn crc_of(buckets: u32, runs: &[proto::Run]) -> u32 {
     crc
 }
 
-fn run_to(run: &shuffle::Run) -> proto::Run {
+fn run_to_proto(run: &shuffle::Run) -> proto::Run {
     proto::Run {
         offset: run.offset,
         stored_bytes: run.stored_bytes,
@@ -68,17 +68,17 @@ fn run_to(run: &shuffle::Run) -> proto::Run {
 }
 
 #[tonic::async_trait]
-impl Shuffle for Outputs {
+impl Shuffle for ShuffleService {
     async fn bucket(
         &self,
         request: Request<BucketRequest>,
     ) -> Result<Response<BucketReply>, Status> {
         let BucketRequest { job, map, attempt: number, bucket } = request.into_inner();
-        let id = attempt(job, map, number);
+        let id = map_attempt(job, map, number);
         let reply = self.read_file(id, move |file| {
-            let runs: Vec<_> = file.bucket(bucket)?.runs.iter().map(run_to).collect();
+            let runs: Vec<_> = file.bucket(bucket)?.runs.iter().map(run_to_proto).collect();
             let buckets = file.identity().buckets;
-            Ok(BucketReply { buckets, crc: crc_of(buckets, &runs), runs })
+            Ok(BucketReply { buckets, crc: reply_checksum(buckets, &runs), runs })
         });
         Ok(Response::new(reply.await?))
     }
@@ -88,7 +88,7 @@ impl Shuffle for Outputs {
         if length > READ_BYTES_MAX {
             return Err(Status::invalid_argument("read length exceeds the limit"));
         }
-        let id = attempt(job, map, number);
+        let id = map_attempt(job, map, number);
         let bytes = self.read_file(id, move |file| {
             let mut buf = vec![0; length as usize];
             file.read(offset, &mut buf)?;

@@ -7,7 +7,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kontiki_schedule::{
-    AttemptRef, Counters, Held, JobId, Running, STATUS_BYTES_MAX, Sign, WorkerEpoch, WorkerId, cut,
+    AttemptRef, Counters, Heartbeat, HeldOutput, JobId, Running, STATUS_BYTES_MAX, WorkerEpoch,
+    WorkerId, truncate,
 };
 use kontiki_types::Instant;
 
@@ -20,7 +21,7 @@ pub(super) struct AttemptMonitor {
     cancelled: AtomicBool,
     /// The progress value when the attempt announced its remaining work, `total`. Both are 0 until
     /// then.
-    from: AtomicU64,
+    baseline: AtomicU64,
     total: AtomicU64,
     is_probe: bool,
     status: Mutex<String>,
@@ -37,7 +38,7 @@ impl AttemptMonitor {
 
     /// Returns the completed fraction of the work, in thousandths.
     fn permille(&self, progress: u64) -> u16 {
-        let done = progress.saturating_sub(self.from.load(Relaxed)).saturating_mul(1000);
+        let done = progress.saturating_sub(self.baseline.load(Relaxed)).saturating_mul(1000);
         let done = done.checked_div(self.total.load(Relaxed)).unwrap_or(0);
         done.min(1000) as u16
     }
@@ -45,7 +46,7 @@ impl AttemptMonitor {
 
 impl Monitor for AttemptMonitor {
     fn expect(&self, remaining: u64) {
-        self.from.store(self.progress.load(Relaxed), Relaxed);
+        self.baseline.store(self.progress.load(Relaxed), Relaxed);
         self.total.store(remaining, Relaxed);
     }
 
@@ -56,7 +57,7 @@ impl Monitor for AttemptMonitor {
     fn said(&self, status: &str) {
         let mut current = self.status.lock().unwrap_or_else(PoisonError::into_inner);
         current.clear();
-        current.push_str(cut(status, STATUS_BYTES_MAX));
+        current.push_str(truncate(status, STATUS_BYTES_MAX));
     }
 
     fn wrote(&self, stderr: &str) {
@@ -80,7 +81,7 @@ impl Monitor for AttemptMonitor {
 /// The worker state that is reported to the coordinator.
 pub(super) struct AttemptTracker {
     pub(super) worker: WorkerId,
-    pub(super) life: WorkerEpoch,
+    pub(super) epoch: WorkerEpoch,
     inner: Mutex<Inner>,
 }
 
@@ -99,7 +100,7 @@ impl AttemptTracker {
         epoch: WorkerEpoch,
         held: BTreeMap<AttemptRef, Counters>,
     ) -> Self {
-        Self { worker, life: epoch, inner: Mutex::new(Inner { held, ..Inner::default() }) }
+        Self { worker, epoch, inner: Mutex::new(Inner { held, ..Inner::default() }) }
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
@@ -107,7 +108,7 @@ impl AttemptTracker {
     }
 
     /// Builds a heartbeat with the running attempts and the next sequence number.
-    pub(super) fn sign(&self) -> Sign {
+    pub(super) fn heartbeat(&self) -> Heartbeat {
         let mut inner = self.lock();
         inner.sequence += 1;
         let running = inner.running.iter().map(|(attempt, monitor)| {
@@ -120,26 +121,28 @@ impl AttemptTracker {
                 status: monitor.status.lock().unwrap_or_else(PoisonError::into_inner).clone(),
             }
         });
-        Sign {
+        Heartbeat {
             worker: self.worker,
-            life: self.life,
+            life: self.epoch,
             running: running.collect(),
             sequence: inner.sequence,
         }
     }
 
     /// Returns the held map outputs whose attempts have received their verdict.
-    pub(super) fn held(&self) -> Vec<Held> {
+    pub(super) fn held_outputs(&self) -> Vec<HeldOutput> {
         let inner = self.lock();
         let accepted = inner.held.iter().filter(|(id, _)| !inner.running.contains_key(id));
-        accepted.map(|(id, counters)| Held { attempt: *id, counters: counters.clone() }).collect()
+        accepted
+            .map(|(id, counters)| HeldOutput { attempt: *id, counters: counters.clone() })
+            .collect()
     }
 
     pub(super) fn holds(&self, id: &AttemptRef) -> bool {
         self.lock().held.contains_key(id)
     }
 
-    pub(super) fn hold(&self, id: AttemptRef, counters: Counters) {
+    pub(super) fn add_output(&self, id: AttemptRef, counters: Counters) {
         self.lock().held.insert(id, counters);
     }
 
@@ -212,7 +215,7 @@ impl AttemptTracker {
 
     /// Extends the lease after the coordinator has acknowledged a message that was sent at
     /// `sent_at`.
-    pub(super) fn heard(&self, sent_at: Instant, lease: Duration) {
+    pub(super) fn renew_lease(&self, sent_at: Instant, lease: Duration) {
         let mut inner = self.lock();
         inner.lease_until = inner.lease_until.max(sent_at + lease);
         inner.last_ack_at = inner.last_ack_at.max(sent_at);
@@ -235,32 +238,33 @@ mod tests {
 
     use super::*;
 
-    fn of(attempt: u64) -> AttemptRef {
+    fn attempt_id(attempt: u64) -> AttemptRef {
         AttemptRef { job: JobId(1), task: TaskId::map(0), attempt: AttemptId(attempt) }
     }
 
     #[test]
     fn tracks_attempt_lifecycle() {
         let tracker = AttemptTracker::new(WorkerId(1), WorkerEpoch(1), BTreeMap::new());
-        let monitor = tracker.begin(of(1), AttemptMonitor::new(false)).expect("not yet running");
-        assert!(tracker.begin(of(1), AttemptMonitor::new(false)).is_none());
+        let monitor =
+            tracker.begin(attempt_id(1), AttemptMonitor::new(false)).expect("not yet running");
+        assert!(tracker.begin(attempt_id(1), AttemptMonitor::new(false)).is_none());
         // The amount of work in intermediate merges is unknown, so they show no progress.
         monitor.advanced(1000);
-        assert_eq!(tracker.sign().running[0].permille, 0);
+        assert_eq!(tracker.heartbeat().running[0].permille, 0);
         monitor.expect(200);
         monitor.advanced(50);
         monitor.said(&"\u{e9}".repeat(200));
-        let heartbeat = tracker.sign();
+        let heartbeat = tracker.heartbeat();
         assert_eq!(
             (heartbeat.sequence, heartbeat.running.len(), heartbeat.running[0].permille),
             (2, 1, 250)
         );
         assert_eq!(heartbeat.running[0].status, "\u{e9}".repeat(128), "cut between characters");
-        tracker.hold(of(1), Counters::new());
-        assert_eq!(tracker.held(), [], "the verdict is pending");
-        tracker.end(&of(1));
-        assert_eq!(tracker.held().len(), 1);
-        assert_eq!(tracker.sign().running, []);
+        tracker.add_output(attempt_id(1), Counters::new());
+        assert_eq!(tracker.held_outputs(), [], "the verdict is pending");
+        tracker.end(&attempt_id(1));
+        assert_eq!(tracker.held_outputs().len(), 1);
+        assert_eq!(tracker.heartbeat().running, []);
         assert_eq!(tracker.idle_jobs([JobId(0), JobId(1)]), [JobId(0), JobId(1)]);
     }
 }

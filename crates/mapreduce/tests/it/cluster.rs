@@ -32,12 +32,16 @@ pub(crate) struct TestCluster {
     expected: Vec<u8>,
 }
 
-pub(crate) fn coordinator(dir: &Path, listen: std::net::SocketAddr) -> Coordinator {
-    secured(dir, listen, Security::default())
+pub(crate) fn start_coordinator(dir: &Path, listen: std::net::SocketAddr) -> Coordinator {
+    start_secured_coordinator(dir, listen, Security::default())
 }
 
 /// Starts a coordinator that requires the credentials in `security`.
-pub(crate) fn secured(dir: &Path, listen: std::net::SocketAddr, security: Security) -> Coordinator {
+pub(crate) fn start_secured_coordinator(
+    dir: &Path,
+    listen: std::net::SocketAddr,
+    security: Security,
+) -> Coordinator {
     let schedule = Config { lease: Duration::from_secs(2), ..Config::default() };
     let directory = Some(dir.to_path_buf());
     let config = CoordinatorConfig { directory, listen, http: None, schedule, security };
@@ -45,7 +49,7 @@ pub(crate) fn secured(dir: &Path, listen: std::net::SocketAddr, security: Securi
 }
 
 /// Starts a worker, which shuts down gracefully when the returned sender is used.
-pub(crate) fn worker(dir: &Path, url: &str) -> oneshot::Sender<()> {
+pub(crate) fn start_worker(dir: &Path, url: &str) -> oneshot::Sender<()> {
     let worker = Worker::open(worker_config(dir, url), Jobs::new()).unwrap();
     let (sender, stop) = oneshot::channel::<()>();
     tokio::spawn(worker.run(async {
@@ -82,7 +86,7 @@ impl TestCluster {
         Self { root, output, description, expected }
     }
 
-    pub(crate) fn folder(&self, name: &str) -> PathBuf {
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.root.path().join(name)
     }
 
@@ -103,7 +107,7 @@ impl TestCluster {
     }
 }
 
-pub(crate) async fn ended(client: &Client, job: u64) -> JobStatus {
+pub(crate) async fn wait_for_end(client: &Client, job: u64) -> JobStatus {
     let wait = async {
         loop {
             match client.wait(job, Duration::from_secs(1)).await {
@@ -122,12 +126,13 @@ pub(crate) fn any_port() -> std::net::SocketAddr {
 #[tokio::test(flavor = "multi_thread")]
 async fn two_workers_match_sequential_run() {
     let cluster = TestCluster::new(Application::WordCount, 2000);
-    let coordinator = coordinator(&cluster.folder("coordinator"), any_port());
+    let coordinator = start_coordinator(&cluster.path("coordinator"), any_port());
     let url = format!("http://{}", coordinator.address());
     let client = Client::new(&url).unwrap();
     let job = cluster.submit(&client).await;
-    let _workers = [worker(&cluster.folder("w1"), &url), worker(&cluster.folder("w2"), &url)];
-    let status = ended(&client, job).await;
+    let _workers =
+        [start_worker(&cluster.path("w1"), &url), start_worker(&cluster.path("w2"), &url)];
+    let status = wait_for_end(&client, job).await;
     assert_eq!((status.state, status.error.as_str()), (1, ""));
     cluster.check_output();
     let (maps, reduces) = (status.maps.unwrap(), status.reduces.unwrap());
@@ -146,13 +151,14 @@ async fn restarted_coordinator_keeps_finished_maps() {
     // Slow down each map task.
     let commands = Commands::new("sleep 0.3; cat", "sort");
     let cluster = TestCluster::new(Application::Streaming(commands), 2500);
-    let dir = cluster.folder("coordinator");
-    let first = coordinator(&dir, any_port());
+    let dir = cluster.path("coordinator");
+    let first = start_coordinator(&dir, any_port());
     let address = first.address();
     let url = format!("http://{address}");
     let client = Client::new(&url).unwrap();
     let job = cluster.submit(&client).await;
-    let _workers = [worker(&cluster.folder("w1"), &url), worker(&cluster.folder("w2"), &url)];
+    let _workers =
+        [start_worker(&cluster.path("w1"), &url), start_worker(&cluster.path("w2"), &url)];
     let some_done = async {
         loop {
             let status = client.wait(job, Duration::from_millis(20)).await.unwrap();
@@ -186,7 +192,7 @@ async fn restarted_coordinator_keeps_finished_maps() {
         }
     };
     let _second = timeout(TIMEOUT, restart).await.expect("coordinator restarts");
-    let status = ended(&client, job).await;
+    let status = wait_for_end(&client, job).await;
     assert_eq!((status.state, status.error.as_str()), (1, ""));
     cluster.check_output();
     let maps = status.maps.unwrap();
@@ -198,11 +204,11 @@ async fn restarted_coordinator_keeps_finished_maps() {
 async fn maps_of_departed_worker_are_rerun() {
     let commands = Commands::new("sleep 0.2; cat", "sleep 1; sort");
     let cluster = TestCluster::new(Application::Streaming(commands), 4000);
-    let coordinator = coordinator(&cluster.folder("coordinator"), any_port());
+    let coordinator = start_coordinator(&cluster.path("coordinator"), any_port());
     let url = format!("http://{}", coordinator.address());
     let client = Client::new(&url).unwrap();
     let job = cluster.submit(&client).await;
-    let first = worker(&cluster.folder("w1"), &url);
+    let first = start_worker(&cluster.path("w1"), &url);
     let half_done = async {
         loop {
             let maps = client.wait(job, Duration::from_millis(20)).await.unwrap().maps.unwrap();
@@ -212,9 +218,9 @@ async fn maps_of_departed_worker_are_rerun() {
         }
     };
     timeout(TIMEOUT, half_done).await.expect("maps are done");
-    let _second = worker(&cluster.folder("w2"), &url);
+    let _second = start_worker(&cluster.path("w2"), &url);
     first.send(()).unwrap();
-    let status = ended(&client, job).await;
+    let status = wait_for_end(&client, job).await;
     assert_eq!((status.state, status.error.as_str()), (1, ""));
     cluster.check_output();
     assert!(status.maps.unwrap().reruns > 0);

@@ -12,7 +12,7 @@ use kontiki_mapreduce::task::{
     Attempt, Compiled, MapOutput, Monitor, Program, ReduceOutput, ReduceTask,
 };
 
-use super::{folder_with, run_tasks, sequential, sorted, tasks};
+use super::{input_file, run_tasks, sequential, sorted, tasks};
 
 fn try_run(
     program: &dyn Program,
@@ -38,7 +38,7 @@ fn try_run(
     Ok((parts.concat(), summary))
 }
 
-fn dies_of(word: &str) -> Streaming {
+fn failing_on(word: &str) -> Streaming {
     let mapper =
         format!("while read line; do [ \"$line\" != {word} ] || exit 9; echo \"$line\"; done");
     Streaming::new(Commands::new(mapper, "cat"))
@@ -46,8 +46,8 @@ fn dies_of(word: &str) -> Streaming {
 
 #[test]
 fn failed_job_names_record() {
-    let (_dir, files) = folder_with(b"one\ntwo\nbad\nthree\n");
-    let error = try_run(&dies_of("bad"), &tasks(&files, 1000), false).unwrap_err();
+    let (_dir, files) = input_file(b"one\ntwo\nbad\nthree\n");
+    let error = try_run(&failing_on("bad"), &tasks(&files, 1000), false).unwrap_err();
     let JobError::Failed(message) = error else { panic!("{error}") };
     assert!(message.contains("record 2"), "{message}");
     assert!(message.contains("in.txt at offset 8"), "{message}");
@@ -59,8 +59,8 @@ fn bad_records_are_skipped_and_saved() {
     let lines: String = (0..200)
         .map(|n| if n % 90 == 70 { "bad\n".to_owned() } else { format!("{n:03}\n") })
         .collect();
-    let (_dir, files) = folder_with(lines.as_bytes());
-    let (actual, summary) = try_run(&dies_of("bad"), &tasks(&files, 300), true).unwrap();
+    let (_dir, files) = input_file(lines.as_bytes());
+    let (actual, summary) = try_run(&failing_on("bad"), &tasks(&files, 300), true).unwrap();
     let good: String =
         lines.lines().filter(|line| *line != "bad").map(|l| l.to_owned() + "\n").collect();
     assert_eq!(String::from_utf8(actual).unwrap(), format!("{good}--\nbad\nbad\n"));
@@ -69,12 +69,12 @@ fn bad_records_are_skipped_and_saved() {
 }
 
 /// A program that corrupts its first map output after writing it.
-struct Damaging<'a> {
+struct CorruptingProgram<'a> {
     program: &'a dyn Program,
     maps_run: AtomicU32,
 }
 
-impl Program for Damaging<'_> {
+impl Program for CorruptingProgram<'_> {
     fn map(
         &self,
         task: &MapTask,
@@ -126,9 +126,9 @@ impl Program for Damaging<'_> {
 #[test]
 fn map_with_corrupt_output_is_rerun() {
     let text: String = (0..2000).map(|n| format!("word{} and more\n", n % 50)).collect();
-    let (_dir, files) = folder_with(text.as_bytes());
+    let (_dir, files) = input_file(text.as_bytes());
     let program = Compiled(kontiki_mapreduce::apps::WordCount);
-    let corrupting = Damaging { program: &program, maps_run: AtomicU32::new(0) };
+    let corrupting = CorruptingProgram { program: &program, maps_run: AtomicU32::new(0) };
     let maps = tasks(&files, 8000);
     let (outputs, summary) = run_tasks(&corrupting, &maps, 3);
     assert_eq!(sorted(&outputs), sorted(&[sequential(&program, &files)]));

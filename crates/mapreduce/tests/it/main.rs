@@ -22,7 +22,7 @@ use kontiki_mapreduce::task::{Program, output_name};
 const FIXTURE: &[u8] = include_bytes!("fixture.txt");
 
 /// Creates a directory with a single file, `in.txt`.
-fn folder_with(bytes: &[u8]) -> (tempfile::TempDir, Vec<InputFile>) {
+fn input_file(bytes: &[u8]) -> (tempfile::TempDir, Vec<InputFile>) {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("in.txt");
     fs::write(&path, bytes).unwrap();

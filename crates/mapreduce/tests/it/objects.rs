@@ -7,20 +7,20 @@ use kontiki_mapreduce::job::description::Description;
 use kontiki_mapreduce::job::spec::Application;
 use kontiki_mapreduce::local::{LocalJob, Progress, run};
 use kontiki_mapreduce::output::destination::Destination;
-use kontiki_mapreduce::storage::objects::Place;
+use kontiki_mapreduce::storage::objects::ObjectUrl;
 use kontiki_mapreduce::streaming::{Commands, Streaming};
 use kontiki_mapreduce::task::{Compiled, Program, output_name};
 
-use crate::cluster::{any_port, coordinator, ended, worker};
+use crate::cluster::{any_port, start_coordinator, start_worker, wait_for_end};
 use crate::{FIXTURE, sequential, sorted};
 
-fn place(url: &str) -> Place {
-    Place::of(url.as_bytes()).unwrap()
+fn object(url: &str) -> ObjectUrl {
+    ObjectUrl::parse(url.as_bytes()).unwrap()
 }
 
 fn read(url: &str, outputs: u32) -> Vec<Vec<u8>> {
     (0..outputs)
-        .map(|number| place(&format!("{url}/{}", output_name(number))).read().unwrap().to_vec())
+        .map(|number| object(&format!("{url}/{}", output_name(number))).read().unwrap().to_vec())
         .collect()
 }
 
@@ -28,7 +28,7 @@ fn read(url: &str, outputs: u32) -> Vec<Vec<u8>> {
 fn lists_objects_by_prefix_and_pattern() {
     let root = "memory:///found";
     for name in ["a.txt", "b/c.txt", "b/.hidden", "b/d.gz", "_log/e.txt", "z"] {
-        place(&format!("{root}/in/{name}")).write(name.as_bytes().to_vec()).unwrap();
+        object(&format!("{root}/in/{name}")).write(name.as_bytes().to_vec()).unwrap();
     }
     let names = |input: &str| -> Result<Vec<String>, String> {
         let files = list(&[format!("{root}/{input}")]).map_err(|error| error.to_string())?;
@@ -53,7 +53,7 @@ fn lists_objects_by_prefix_and_pattern() {
 fn job_reads_and_writes_objects() {
     let url = "memory:///words";
     let text = FIXTURE.repeat(50);
-    place(&format!("{url}/in/text")).write(text.clone()).unwrap();
+    object(&format!("{url}/in/text")).write(text.clone()).unwrap();
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("text");
     std::fs::write(&path, &text).unwrap();
@@ -76,7 +76,7 @@ fn job_reads_and_writes_objects() {
             output: output.as_ref(),
             work: work.path(),
         };
-        let destination = Destination::of(output.as_ref()).unwrap();
+        let destination = Destination::parse(output.as_ref()).unwrap();
         assert!(maps.len() > 3 && destination.is_empty().unwrap());
         let result = run(&job, &Progress::default());
         if name == "failing" {
@@ -106,15 +106,15 @@ async fn workers_read_and_upload_objects() {
         let output = format!("{url}/out-{name}");
         let maps = plan(&files, split_bytes);
         let description = Description::new(application.clone(), maps, 3, output.as_ref());
-        let coordinator = coordinator(&root.path().join(format!("c-{name}")), any_port());
+        let coordinator = start_coordinator(&root.path().join(format!("c-{name}")), any_port());
         let address = format!("http://{}", coordinator.address());
         let client = Client::new(&address).unwrap();
         let options = SubmitOptions::default();
         let job = client.submit(&description, &options).await.unwrap();
         let _workers = ["w1", "w2"].map(|worker_name| {
-            worker(&root.path().join(format!("{worker_name}-{name}")), &address)
+            start_worker(&root.path().join(format!("{worker_name}-{name}")), &address)
         });
-        let status = ended(&client, job).await;
+        let status = wait_for_end(&client, job).await;
         assert_eq!((status.state, status.error.as_str()), (1, ""));
         let program = kontiki_mapreduce::job::registry::Jobs::new().program(&application).unwrap();
         let files = files.clone();

@@ -9,11 +9,11 @@ mod example;
 
 use kontiki_mapreduce::task::Compiled;
 
-use super::{folder_with, run_tasks, sequential, tasks};
+use super::{input_file, run_tasks, sequential, tasks};
 
 #[test]
 fn example_finds_longest_lines() {
-    let (_dir, files) = folder_with(b"b one\na x\nb three\n\na xyz\nb seven\na");
+    let (_dir, files) = input_file(b"b one\na x\nb three\n\na xyz\nb seven\na");
     let program = Compiled(example::LongestLine);
     let expected = "a 5 a xyz\nb 7 b seven\n";
     assert_eq!(String::from_utf8(sequential(&program, &files)).unwrap(), expected);
@@ -27,7 +27,7 @@ fn example_finds_longest_lines() {
 ///
 /// To reuse the dependencies that are already built, this uses the whole workspace's features, and
 /// hides the test's environment variables from build scripts that read them, such as ring's.
-fn program() -> PathBuf {
+fn build_example() -> PathBuf {
     let test_exe = std::env::current_exe().unwrap();
     let profile = test_exe.parent().and_then(Path::parent).unwrap();
     let name = match profile.file_name().and_then(|name| name.to_str()) {
@@ -57,7 +57,7 @@ fn example_runs_in_threads_and_processes() {
     let dir = tempfile::tempdir().unwrap();
     let input = dir.path().join("in.txt");
     std::fs::write(&input, "b one\na x\nb three\n\na xyz\nb seven\na").unwrap();
-    let program = program();
+    let program = build_example();
     for (name, args) in [("threads", &[][..]), ("processes", &["--processes", "2"])] {
         let output = dir.path().join(name);
         let run = Command::new(&program).args(args).arg(&output).arg(&input).output().unwrap();

@@ -4,10 +4,10 @@ use kontiki_mapreduce::apps::{Grep, Indexer, Sort, WordCount};
 use kontiki_mapreduce::input::{InputFile, MapTask, Part};
 use kontiki_mapreduce::task::{Compiled, Program};
 
-use super::{FIXTURE, folder_with, run_tasks, sequential, sorted, tasks};
+use super::{FIXTURE, input_file, run_tasks, sequential, sorted, tasks};
 
 /// Splits a file into two tasks at offset `offset`.
-fn cut_at(file: &InputFile, offset: u64) -> Vec<MapTask> {
+fn split_at(file: &InputFile, offset: u64) -> Vec<MapTask> {
     let part = |start, end| Part {
         keys: None,
         file: 0,
@@ -31,13 +31,13 @@ fn check(program: &dyn Program, maps: &[MapTask], expected: &[u8], case: &str) {
 
 #[test]
 fn split_at_any_byte_gives_same_output() {
-    let (_dir, files) = folder_with(FIXTURE);
+    let (_dir, files) = input_file(FIXTURE);
     let count = Compiled(WordCount);
     let sort = Compiled(Sort::new(Vec::new()));
     let expected_count = sorted(&[sequential(&count, &files)]);
     let expected_sort = sorted(&[sequential(&sort, &files)]);
     for offset in 0..=FIXTURE.len() as u64 {
-        let maps = cut_at(&files[0], offset);
+        let maps = split_at(&files[0], offset);
         check(&count, &maps, &expected_count, &format!("words, cut at {offset}"));
         // Every output file is synced, so save time by sorting for only every third boundary.
         if offset % 3 == 0 {
@@ -48,7 +48,7 @@ fn split_at_any_byte_gives_same_output() {
 
 #[test]
 fn any_split_size_gives_same_output() {
-    let (_dir, files) = folder_with(FIXTURE);
+    let (_dir, files) = input_file(FIXTURE);
     let index = Compiled(Indexer);
     let expected = sorted(&[sequential(&index, &files)]);
     for split_bytes in (1..64).chain((64..=FIXTURE.len() as u64).step_by(31)) {
@@ -60,7 +60,7 @@ fn any_split_size_gives_same_output() {
 #[test]
 fn grep_keeps_input_order_for_any_split() {
     let text: String = (0..300).map(|n| format!("line {n} {}\n", ["yes", "no"][n % 2])).collect();
-    let (_dir, files) = folder_with(text.as_bytes());
+    let (_dir, files) = input_file(text.as_bytes());
     let expected: String =
         text.lines().filter(|line| line.contains("yes")).map(|line| format!("{line}\n")).collect();
     for split_bytes in [7, 100, 1001, 1 << 20] {

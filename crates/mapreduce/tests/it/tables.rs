@@ -5,7 +5,7 @@ use std::fs;
 
 use kontiki_mapreduce::input::{list, plan};
 use kontiki_mapreduce::local::{LocalJob, Progress, run};
-use kontiki_mapreduce::table::{Answer, Function, Hints, Mark, Question};
+use kontiki_mapreduce::table::{DecimalMark, Function, Query, QueryJob, TableOptions};
 use kontiki_mapreduce::task::output_name;
 
 const CLEAN: &str = "\
@@ -21,18 +21,18 @@ lines\"
 
 const RESULT: &str = "Bergen,13\nKöln,1448.5\n\"Lyon, FR\",2029.5\n";
 
-fn sum() -> Question {
-    Question { function: Function::Sum, by: vec!["city".into()], of: Some("amount".into()) }
+fn sum() -> Query {
+    Query { function: Function::Sum, by: vec!["city".into()], of: Some("amount".into()) }
 }
 
-fn ask(query: &Question, files: &[&[u8]], split_bytes: u64) -> Result<String, String> {
-    ask_with(&Hints::default(), query, files, split_bytes)
+fn run_query(query: &Query, files: &[&[u8]], split_bytes: u64) -> Result<String, String> {
+    run_query_with(&TableOptions::default(), query, files, split_bytes)
 }
 
 /// Runs a query over `files`, split into parts of `split_bytes`.
-fn ask_with(
-    hints: &Hints,
-    query: &Question,
+fn run_query_with(
+    hints: &TableOptions,
+    query: &Query,
     files: &[&[u8]],
     split_bytes: u64,
 ) -> Result<String, String> {
@@ -49,7 +49,7 @@ fn ask_with(
     let files = list(&names).map_err(|error| error_chain(&error))?;
     let mut maps = plan(&files, split_bytes);
     let answer =
-        Answer::plan(query, hints, &files, &mut maps, 2).map_err(|error| error_chain(&error))?;
+        QueryJob::plan(query, hints, &files, &mut maps, 2).map_err(|error| error_chain(&error))?;
     let work = dir.path().join("_work");
     fs::create_dir(&work).unwrap();
     let job = LocalJob {
@@ -111,7 +111,7 @@ fn result_is_independent_of_export_format() {
     ];
     for (form, bytes) in forms {
         for split_bytes in [1 << 20, 60, 17] {
-            let actual = ask(&sum(), &[bytes], split_bytes);
+            let actual = run_query(&sum(), &[bytes], split_bytes);
             assert_eq!(actual.as_deref(), Ok(RESULT), "{form}, parts of {split_bytes}");
         }
     }
@@ -143,7 +143,7 @@ fn ambiguous_input_is_rejected_with_location() {
         (b"".into(), &["empty"]),
     ];
     for (bytes, expected) in forms {
-        let actual = ask(&sum(), &[bytes], 1 << 20);
+        let actual = run_query(&sum(), &[bytes], 1 << 20);
         let Err(message) = &actual else {
             assert_eq!((actual.as_deref(), expected.len()), (Ok(RESULT), 0));
             continue;
@@ -157,12 +157,12 @@ fn combines_files_with_different_layouts() {
     let jsonl = "{\"amount\": 0.25, \"x\": {\"city\": 1}, \"city\": \"K\\u00f6ln\"}\n\
                  {\"city\": \"Bergen\", \"amount\": \"1e1\"}\n{\"city\": null}\n";
     let reordered = "amount;city\n1,5;Bergen\n";
-    let actual = ask(&sum(), &[CLEAN.as_bytes(), jsonl.as_bytes()], 50);
+    let actual = run_query(&sum(), &[CLEAN.as_bytes(), jsonl.as_bytes()], 50);
     let expected = ",\nBergen,23\nKöln,1448.75\n\"Lyon, FR\",2029.5\n";
     assert_eq!(actual.as_deref(), Ok(expected));
-    let message = ask(&sum(), &[CLEAN.as_bytes(), reordered.as_bytes()], 50).unwrap_err();
+    let message = run_query(&sum(), &[CLEAN.as_bytes(), reordered.as_bytes()], 50).unwrap_err();
     assert!(message.contains("in-0.csv") && message.contains("in-1.csv, line 2"), "{message}");
-    let actual = ask(&sum(), &[reordered.as_bytes(), b"city;amount\nBergen;1.000\n"], 50);
+    let actual = run_query(&sum(), &[reordered.as_bytes(), b"city;amount\nBergen;1.000\n"], 50);
     assert_eq!(actual.as_deref(), Ok("Bergen,1001.5\n"));
 }
 
@@ -170,8 +170,8 @@ fn combines_files_with_different_layouts() {
 fn computes_each_aggregate() {
     let result_of = |function, by: &[&str], of: Option<&str>| {
         let by = by.iter().map(|column| (*column).to_owned()).collect();
-        let query = Question { function, by, of: of.map(str::to_owned) };
-        ask(&query, &[CLEAN.as_bytes()], 40).unwrap()
+        let query = Query { function, by, of: of.map(str::to_owned) };
+        run_query(&query, &[CLEAN.as_bytes()], 40).unwrap()
     };
     assert_eq!(result_of(Function::Count, &["city"], None), "Bergen,3\nKöln,2\n\"Lyon, FR\",1\n");
     assert_eq!(result_of(Function::Count, &[], None), "6\n");
@@ -182,15 +182,19 @@ fn computes_each_aggregate() {
     );
     let greatest = result_of(Function::Maximum, &["city", "2"], Some("id"));
     assert_eq!(greatest, "Bergen,Bergen,6\nKöln,Köln,3\n\"Lyon, FR\",\"Lyon, FR\",4\n");
-    let numbered = Question { by: vec!["1".into()], of: Some("2".into()), ..sum() };
-    let hints = Hints { decimal: Some(Mark::Comma), has_no_header: true, ..Hints::default() };
-    let actual = ask_with(&hints, &numbered, &[b"a;1.234\na;0,5\n"], 5);
+    let numbered = Query { by: vec!["1".into()], of: Some("2".into()), ..sum() };
+    let hints = TableOptions {
+        decimal: Some(DecimalMark::Comma),
+        has_no_header: true,
+        ..TableOptions::default()
+    };
+    let actual = run_query_with(&hints, &numbered, &[b"a;1.234\na;0,5\n"], 5);
     assert_eq!(actual.as_deref(), Ok("a,1234.5\n"));
 }
 
 #[test]
 fn numeric_first_row_is_not_a_header() {
-    let count_by = |by: &[&str]| Question {
+    let count_by = |by: &[&str]| Query {
         function: Function::Count,
         by: by.iter().map(|column| (*column).to_owned()).collect(),
         of: None,
@@ -201,9 +205,9 @@ fn numeric_first_row_is_not_a_header() {
         // The column numbers also occur as values in the second row.
         (count_by(&["1", "2"]), "name,2019,2020\na,1,2\n"),
     ] {
-        let message = ask(&query, &[file.as_bytes()], 1000).expect_err(file);
+        let message = run_query(&query, &[file.as_bytes()], 1000).expect_err(file);
         assert!(message.contains("--no-header"), "{message}");
     }
     let table = "name,what\na;b;c;d;e;f,x\nb,x\n";
-    assert_eq!(ask(&count_by(&["2"]), &[table.as_bytes()], 1000).as_deref(), Ok("x,2\n"));
+    assert_eq!(run_query(&count_by(&["2"]), &[table.as_bytes()], 1000).as_deref(), Ok("x,2\n"));
 }

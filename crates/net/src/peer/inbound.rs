@@ -31,8 +31,8 @@ impl PeerService {
     }
 
     /// Returns whether the peer was removed from this cluster.
-    fn is_gone(&self, hello: &PeerHello) -> bool {
-        let removed = self.0.gone.read().unwrap_or_else(std::sync::PoisonError::into_inner);
+    fn is_removed(&self, hello: &PeerHello) -> bool {
+        let removed = self.0.removed.read().unwrap_or_else(std::sync::PoisonError::into_inner);
         hello.cluster_id == self.0.local.cluster.0
             && removed.contains(&(NodeId(hello.node), Incarnation(hello.incarnation)))
     }
@@ -104,7 +104,7 @@ impl Peer for PeerService {
             return Err(Status::invalid_argument("the first frame must be a handshake"));
         };
         let from = NodeId(hello.node);
-        if self.is_gone(&hello) {
+        if self.is_removed(&hello) {
             let reason = format!("node {from} was removed from the cluster");
             self.report_refusal(from, &reason);
             return Err(Status::permission_denied(reason));

@@ -58,7 +58,7 @@ impl Link {
         })
     }
 
-    pub(super) fn leads_to(&self, incarnation: Incarnation, address: &str) -> bool {
+    pub(super) fn has_target(&self, incarnation: Incarnation, address: &str) -> bool {
         self.incarnation == incarnation && self.address == address
     }
 
@@ -114,7 +114,7 @@ impl Outgoing {
                     reported = false;
                     self.queue.connected();
                     self.report(PeerEvent::Connected(self.peer));
-                    ended(welcomes).await
+                    wait_for_close(welcomes).await
                 }
                 Err(down) => down,
             };
@@ -164,12 +164,12 @@ impl Outgoing {
         let channel = InterceptedService::new(channel, Token::new(security.secret.as_ref()));
         let mut client = PeerClient::new(channel).max_encoding_message_size(config.frame_bytes_max);
         let frames = self.queue.connection(self.hello(&self.shared.local));
-        let response = client.exchange(frames).await.map_err(|status| lost(&status))?;
+        let response = client.exchange(frames).await.map_err(|status| classify_status(&status))?;
         let mut welcomes = response.into_inner();
         match welcomes.message().await {
             Ok(Some(_)) => Ok(welcomes),
             Ok(None) => Err(LinkDown::Broken("closed by the peer".to_owned())),
-            Err(status) => Err(lost(&status)),
+            Err(status) => Err(classify_status(&status)),
         }
     }
 
@@ -191,17 +191,17 @@ impl Outgoing {
 }
 
 /// Waits for the connection to close. The peer sends nothing after the welcome.
-async fn ended(mut welcomes: Streaming<PeerWelcome>) -> LinkDown {
+async fn wait_for_close(mut welcomes: Streaming<PeerWelcome>) -> LinkDown {
     loop {
         match welcomes.message().await {
             Ok(Some(_)) => {}
             Ok(None) => return LinkDown::Broken("closed by the peer".to_owned()),
-            Err(status) => return lost(&status),
+            Err(status) => return classify_status(&status),
         }
     }
 }
 
-fn lost(status: &tonic::Status) -> LinkDown {
+fn classify_status(status: &tonic::Status) -> LinkDown {
     match status.code() {
         Code::FailedPrecondition | Code::Unauthenticated | Code::Unimplemented => {
             LinkDown::Refused(status.message().to_owned())

@@ -140,7 +140,7 @@ struct Shared {
     /// The sequence number of each node's newest inbound connection.
     inbound: Mutex<BTreeMap<NodeId, Arc<std::sync::atomic::AtomicU64>>>,
     /// Nodes that were removed from the cluster.
-    gone: RwLock<BTreeSet<(NodeId, Incarnation)>>,
+    removed: RwLock<BTreeSet<(NodeId, Incarnation)>>,
     /// Recently reported rejections.
     refusals: Mutex<refusals::Refusals>,
     on_frame: Box<OnFrame>,
@@ -174,7 +174,7 @@ impl PeerTransport {
             runtime,
             links: RwLock::default(),
             inbound: Mutex::default(),
-            gone: RwLock::default(),
+            removed: RwLock::default(),
             refusals: Mutex::default(),
             on_frame: Box::new(on_frame),
             on_event: Box::new(on_event),
@@ -185,7 +185,7 @@ impl PeerTransport {
     /// link, unless both are unchanged.
     pub fn set_peer(&self, node: NodeId, incarnation: Incarnation, address: &str) {
         let mut links = self.0.links.write().unwrap_or_else(PoisonError::into_inner);
-        if links.get(&node).is_some_and(|link| link.leads_to(incarnation, address)) {
+        if links.get(&node).is_some_and(|link| link.has_target(incarnation, address)) {
             return;
         }
         let link = Link::start(&self.0, node, incarnation, address);
@@ -198,7 +198,7 @@ impl PeerTransport {
     /// stay open.
     pub fn refuse(&self, removed: impl IntoIterator<Item = (NodeId, Incarnation)>) {
         let removed = removed.into_iter().collect();
-        *self.0.gone.write().unwrap_or_else(PoisonError::into_inner) = removed;
+        *self.0.removed.write().unwrap_or_else(PoisonError::into_inner) = removed;
     }
 
     /// Removes a peer and drops its queued frames.

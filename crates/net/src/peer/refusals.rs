@@ -12,7 +12,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The maximum number of tracked rejections. Further ones are not reported, so that a caller using
 /// many node ids cannot flood the log.
-const KEPT_MAX: usize = 64;
+const TRACKED_MAX: usize = 64;
 
 /// Recent rejections, with the time at which each was reported.
 #[derive(Debug, Default)]
@@ -23,7 +23,7 @@ impl Refusals {
     pub(super) fn should_report(&mut self, node: NodeId, reason: &str, now: Instant) -> bool {
         self.0.retain(|_, reported_at| now.duration_since(*reported_at) < REPORT_INTERVAL);
         let refusal = (node, reason.to_owned());
-        if self.0.len() >= KEPT_MAX || self.0.contains_key(&refusal) {
+        if self.0.len() >= TRACKED_MAX || self.0.contains_key(&refusal) {
             return false;
         }
         self.0.insert(refusal, now);
@@ -67,7 +67,7 @@ mod tests {
         let (mut refusals, now) = (Refusals::default(), Instant::now());
         let reported =
             (0..1000).filter(|node| refusals.should_report(NodeId(*node), "unknown", now)).count();
-        assert_eq!((reported, refusals.0.len()), (KEPT_MAX, KEPT_MAX));
+        assert_eq!((reported, refusals.0.len()), (TRACKED_MAX, TRACKED_MAX));
         assert!(refusals.should_report(ONE, "unknown", now + REPORT_INTERVAL));
     }
 }

@@ -17,7 +17,7 @@ use tokio::time::timeout;
 use crate::services::OneKey;
 
 /// A timeout that is generous even on a busy machine.
-pub const PATIENCE: Duration = Duration::from_secs(20);
+pub const TIMEOUT: Duration = Duration::from_secs(20);
 
 pub const CLUSTER: ClusterId = ClusterId(0xc0ffee);
 
@@ -93,7 +93,7 @@ impl Node {
     }
 
     pub async fn frame(&mut self) -> (NodeId, Bytes) {
-        timeout(PATIENCE, self.frames.recv()).await.expect("a frame in time").expect("open")
+        timeout(TIMEOUT, self.frames.recv()).await.expect("a frame in time").expect("open")
     }
 
     /// Waits for the first event for which `pick` returns `Some`.
@@ -106,7 +106,7 @@ impl Node {
                 }
             }
         };
-        timeout(PATIENCE, search).await.expect("the event in time")
+        timeout(TIMEOUT, search).await.expect("the event in time")
     }
 
     pub async fn connected_to(&mut self, node: u64) {
@@ -116,6 +116,6 @@ impl Node {
     pub async fn stop(mut self) {
         self.transport.shutdown();
         drop(self.stop.take());
-        timeout(PATIENCE, self.serving).await.expect("stops in time").expect("no panic");
+        timeout(TIMEOUT, self.serving).await.expect("stops in time").expect("no panic");
     }
 }

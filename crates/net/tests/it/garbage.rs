@@ -9,10 +9,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::cluster::{Node, PATIENCE, Setup};
+use crate::cluster::{Node, Setup, TIMEOUT};
 
-async fn still_serves(node: &Node) {
-    let channel = connect(&node.address, None, None, PATIENCE).await.expect("reachable");
+async fn assert_serving(node: &Node) {
+    let channel = connect(&node.address, None, None, TIMEOUT).await.expect("reachable");
     let response = KvClient::new(channel).get(GetRequest { key: "k".into() }).await;
     assert_eq!(response.expect("served").into_inner().value, "v");
 }
@@ -24,10 +24,10 @@ async fn closes_silent_connection() {
     for opening in [&b""[..], b"PRI * HTTP/2.0"] {
         let mut stream = TcpStream::connect(&node.address).await.expect("reachable");
         stream.write_all(opening).await.expect("open");
-        let read = timeout(PATIENCE, stream.read_to_end(&mut Vec::new())).await;
+        let read = timeout(TIMEOUT, stream.read_to_end(&mut Vec::new())).await;
         assert!(read.is_ok(), "closed by the node");
     }
-    still_serves(&node).await;
+    assert_serving(&node).await;
 }
 
 #[tokio::test]
@@ -43,7 +43,7 @@ async fn closes_connection_that_ignores_pings() {
     let opening = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
     stream.write_all(opening).await.expect("open");
     let start = Instant::now();
-    let read = timeout(PATIENCE, stream.read_to_end(&mut Vec::new())).await;
+    let read = timeout(TIMEOUT, stream.read_to_end(&mut Vec::new())).await;
     assert!(read.is_ok(), "closed by the node");
     assert!(start.elapsed() >= Duration::from_millis(100));
 }
@@ -53,19 +53,19 @@ async fn enforces_connection_limit() {
     let limits = Limits { connections_max: 2, ..Limits::default() };
     let node = Node::with(1, Setup { limits, ..Setup::default() });
     let call = async || -> Option<KvClient<_>> {
-        let channel = connect(&node.address, None, None, PATIENCE).await.ok()?;
+        let channel = connect(&node.address, None, None, TIMEOUT).await.ok()?;
         let mut client = KvClient::new(channel);
         client.get(GetRequest { key: "k".into() }).await.ok()?;
         Some(client)
     };
     let clients = [call().await.expect("below the limit"), call().await.expect("below the limit")];
     let mut third = TcpStream::connect(&node.address).await.expect("reachable");
-    let read = timeout(PATIENCE, third.read_to_end(&mut Vec::new())).await.expect("closed");
+    let read = timeout(TIMEOUT, third.read_to_end(&mut Vec::new())).await.expect("closed");
     assert_eq!(read.unwrap_or(0), 0);
     drop(clients);
     let start = Instant::now();
     while call().await.is_none() {
-        assert!(start.elapsed() < PATIENCE, "permits were not released");
+        assert!(start.elapsed() < TIMEOUT, "permits were not released");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
@@ -78,11 +78,11 @@ async fn silent_connections_do_not_block_clients() {
     for _ in 0..20 {
         silent.push(TcpStream::connect(&node.address).await.expect("reachable"));
     }
-    let channel = connect(&node.address, None, None, PATIENCE).await.expect("below the limit");
+    let channel = connect(&node.address, None, None, TIMEOUT).await.expect("below the limit");
     let get = KvClient::new(channel).get(GetRequest { key: "k".into() }).await;
     assert!(get.is_ok(), "{get:?}");
     // The server may have sent its preface before closing.
-    let read = timeout(PATIENCE, silent[0].read_to_end(&mut Vec::new())).await;
+    let read = timeout(TIMEOUT, silent[0].read_to_end(&mut Vec::new())).await;
     assert!(read.is_ok(), "the oldest silent one is closed");
 }
 
@@ -107,5 +107,5 @@ async fn survives_garbage_input() {
         let _ = stream.write_all(&bytes).await;
         let _ = stream.shutdown().await;
     }
-    still_serves(&node).await;
+    assert_serving(&node).await;
 }

@@ -9,7 +9,7 @@ use kontiki_net::{
 use kontiki_types::{Incarnation, NodeId};
 use tonic::{Code, Status};
 
-use crate::cluster::{CLUSTER, Node, PATIENCE, Setup};
+use crate::cluster::{CLUSTER, Node, Setup, TIMEOUT};
 
 /// Starts two connected nodes.
 async fn pair() -> (Node, Node) {
@@ -86,7 +86,7 @@ async fn reconnects_to_restarted_peer() {
     let mut second = Node::with(2, Setup { address, ..Setup::default() });
     first.connected_to(2).await;
     // The backoff is at most 50 ms; the rest is slack for a busy machine.
-    assert!(start.elapsed() < PATIENCE / 2, "{:?}", start.elapsed());
+    assert!(start.elapsed() < TIMEOUT / 2, "{:?}", start.elapsed());
     first.transport.send(NodeId(2), Bytes::from_static(b"again")).expect("queue has space");
     assert_eq!(second.frame().await, (NodeId(1), Bytes::from_static(b"again")));
 }
@@ -97,7 +97,7 @@ async fn shutdown_does_not_wait_for_peers() {
     let start = Instant::now();
     // `second` keeps its connection to `first` open.
     first.stop().await;
-    assert!(start.elapsed() < PATIENCE / 2);
+    assert!(start.elapsed() < TIMEOUT / 2);
     second.stop().await;
 }
 
@@ -174,14 +174,14 @@ fn hello() -> PeerHello {
     }
 }
 
-type Answers = tonic::Streaming<kontiki_net::proto::PeerWelcome>;
+type Welcomes = tonic::Streaming<kontiki_net::proto::PeerWelcome>;
 
 /// Opens a raw peer stream and completes the handshake.
-async fn open(node: &Node) -> (tokio::sync::mpsc::Sender<Frame>, Answers) {
+async fn open(node: &Node) -> (tokio::sync::mpsc::Sender<Frame>, Welcomes) {
     let (sender, receiver) = tokio::sync::mpsc::channel(4);
     let first = Frame { hello: Some(hello()), ..Frame::default() };
     sender.send(first).await.expect("open");
-    let channel = connect(&node.address, None, None, PATIENCE).await.expect("reachable");
+    let channel = connect(&node.address, None, None, TIMEOUT).await.expect("reachable");
     let frames = tokio_stream::wrappers::ReceiverStream::new(receiver);
     let response = PeerClient::new(channel).exchange(frames).await.expect("admitted");
     let mut welcomes = response.into_inner();
@@ -192,7 +192,7 @@ async fn open(node: &Node) -> (tokio::sync::mpsc::Sender<Frame>, Answers) {
 
 /// Sends `frames` and returns the expected rejection.
 async fn exchange(node: &Node, frames: Vec<Frame>) -> Status {
-    let channel = connect(&node.address, None, None, PATIENCE).await.expect("reachable");
+    let channel = connect(&node.address, None, None, TIMEOUT).await.expect("reachable");
     let response = PeerClient::new(channel).exchange(tokio_stream::iter(frames)).await;
     response.expect_err("rejected")
 }

@@ -10,9 +10,9 @@ use kontiki_net::{
 use kontiki_types::{Incarnation, NodeId};
 use tonic::Code;
 
-use crate::cluster::{Node, PATIENCE, Setup};
+use crate::cluster::{Node, Setup, TIMEOUT};
 
-fn guarded() -> Setup {
+fn authenticated_setup() -> Setup {
     let security = Security {
         secret: Some(Secret::new("inner \u{fffd}\n")),
         password: Some(Secret::new("outer")),
@@ -23,12 +23,12 @@ fn guarded() -> Setup {
 
 async fn caller(node: &Node, token: Option<&str>) -> Authenticated {
     let token = token.map(Secret::new);
-    connect(&node.address, token.as_ref(), None, PATIENCE).await.expect("reachable")
+    connect(&node.address, token.as_ref(), None, TIMEOUT).await.expect("reachable")
 }
 
 #[tokio::test]
 async fn each_service_requires_its_token() {
-    let node = Node::with(1, guarded());
+    let node = Node::with(1, authenticated_setup());
     let (secret, password) = (Some("inner \u{fffd}\n"), Some("outer"));
     for (token, allows_kv, allows_admin, allows_peer) in [
         (None, false, false, false),
@@ -55,8 +55,8 @@ async fn each_service_requires_its_token() {
 
 #[tokio::test]
 async fn peers_require_same_secret() {
-    let mut second = Node::with(2, guarded());
-    let mut same = Node::with(1, guarded());
+    let mut second = Node::with(2, authenticated_setup());
+    let mut same = Node::with(1, authenticated_setup());
     let mut none = Node::start(3);
     for node in [&same, &none] {
         node.transport.set_peer(NodeId(2), Incarnation(2), &second.address);

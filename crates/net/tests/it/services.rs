@@ -9,83 +9,83 @@ use tonic::{Request, Response, Status};
 
 pub struct OneKey;
 
-type Answer<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 
-fn no<T>() -> Answer<T> {
+fn unsupported<T>() -> RpcResult<T> {
     Err(Failure::not_applied(FailureCode::Invalid, "only reads here").into())
 }
 
 #[tonic::async_trait]
 impl Kv for OneKey {
-    async fn get(&self, request: Request<GetRequest>) -> Answer<GetResponse> {
+    async fn get(&self, request: Request<GetRequest>) -> RpcResult<GetResponse> {
         let found = request.into_inner().key == "k";
         let value = if found { Bytes::from_static(b"v") } else { Bytes::new() };
         Ok(Response::new(GetResponse { found, value, version: 1, log_time_ms: 5 }))
     }
 
-    async fn open_session(&self, _: Request<OpenSessionRequest>) -> Answer<OpenSessionResponse> {
-        no()
+    async fn open_session(&self, _: Request<OpenSessionRequest>) -> RpcResult<OpenSessionResponse> {
+        unsupported()
     }
 
-    async fn set(&self, request: Request<SetRequest>) -> Answer<SetResponse> {
+    async fn set(&self, request: Request<SetRequest>) -> RpcResult<SetResponse> {
         let version = request.into_inner().value.len() as u64;
         Ok(Response::new(SetResponse { version, log_time_ms: 5 }))
     }
 
-    async fn put_if_version(&self, _: Request<PutIfVersionRequest>) -> Answer<SetResponse> {
+    async fn put_if_version(&self, _: Request<PutIfVersionRequest>) -> RpcResult<SetResponse> {
         Err(Failure::version_mismatch(3).into())
     }
 
-    async fn append(&self, _: Request<AppendRequest>) -> Answer<AppendResponse> {
-        no()
+    async fn append(&self, _: Request<AppendRequest>) -> RpcResult<AppendResponse> {
+        unsupported()
     }
 
-    async fn delete(&self, _: Request<DeleteRequest>) -> Answer<DeleteResponse> {
-        no()
+    async fn delete(&self, _: Request<DeleteRequest>) -> RpcResult<DeleteResponse> {
+        unsupported()
     }
 
-    async fn batch(&self, _: Request<BatchRequest>) -> Answer<BatchResponse> {
-        no()
+    async fn batch(&self, _: Request<BatchRequest>) -> RpcResult<BatchResponse> {
+        unsupported()
     }
 
-    async fn transaction(&self, _: Request<TransactionRequest>) -> Answer<TransactionResponse> {
-        no()
+    async fn transaction(&self, _: Request<TransactionRequest>) -> RpcResult<TransactionResponse> {
+        unsupported()
     }
 
-    async fn command(&self, _: Request<CommandRequest>) -> Answer<CommandResponse> {
-        no()
+    async fn command(&self, _: Request<CommandRequest>) -> RpcResult<CommandResponse> {
+        unsupported()
     }
 
-    async fn status(&self, _: Request<StatusRequest>) -> Answer<StatusResponse> {
+    async fn status(&self, _: Request<StatusRequest>) -> RpcResult<StatusResponse> {
         Ok(Response::new(StatusResponse::default()))
     }
 
-    async fn open_view(&self, _: Request<OpenViewRequest>) -> Answer<OpenViewResponse> {
-        no()
+    async fn open_view(&self, _: Request<OpenViewRequest>) -> RpcResult<OpenViewResponse> {
+        unsupported()
     }
 
-    async fn rest(&self, _: Request<RestRequest>) -> Answer<Resting> {
-        no()
+    async fn rest(&self, _: Request<RestRequest>) -> RpcResult<Resting> {
+        unsupported()
     }
 
-    async fn end_rest(&self, _: Request<Resting>) -> Answer<EndRestResponse> {
-        no()
+    async fn end_rest(&self, _: Request<Resting>) -> RpcResult<EndRestResponse> {
+        unsupported()
     }
 
-    async fn read_view(&self, _: Request<ReadViewRequest>) -> Answer<ReadViewResponse> {
-        no()
+    async fn read_view(&self, _: Request<ReadViewRequest>) -> RpcResult<ReadViewResponse> {
+        unsupported()
     }
 
-    async fn cut_view(&self, _: Request<CutViewRequest>) -> Answer<CutViewResponse> {
-        no()
+    async fn cut_view(&self, _: Request<CutViewRequest>) -> RpcResult<CutViewResponse> {
+        unsupported()
     }
 
-    async fn keep_view(&self, _: Request<KeepViewRequest>) -> Answer<KeepViewResponse> {
-        no()
+    async fn keep_view(&self, _: Request<KeepViewRequest>) -> RpcResult<KeepViewResponse> {
+        unsupported()
     }
 
-    async fn close_view(&self, _: Request<CloseViewRequest>) -> Answer<CloseViewResponse> {
-        no()
+    async fn close_view(&self, _: Request<CloseViewRequest>) -> RpcResult<CloseViewResponse> {
+        unsupported()
     }
 }
 
@@ -94,35 +94,35 @@ impl Admin for OneKey {
     async fn cluster_status(
         &self,
         _: Request<ClusterStatusRequest>,
-    ) -> Answer<ClusterStatusResponse> {
+    ) -> RpcResult<ClusterStatusResponse> {
         Ok(Response::new(ClusterStatusResponse::default()))
     }
 
-    async fn transfer(&self, _: Request<TransferRequest>) -> Answer<TransferResponse> {
-        no()
+    async fn transfer(&self, _: Request<TransferRequest>) -> RpcResult<TransferResponse> {
+        unsupported()
     }
 
-    async fn add_replica(&self, _: Request<AddReplicaRequest>) -> Answer<ChangeResponse> {
-        no()
+    async fn add_replica(&self, _: Request<AddReplicaRequest>) -> RpcResult<ChangeResponse> {
+        unsupported()
     }
 
-    async fn remove_replica(&self, _: Request<RemoveReplicaRequest>) -> Answer<ChangeResponse> {
-        no()
+    async fn remove_replica(&self, _: Request<RemoveReplicaRequest>) -> RpcResult<ChangeResponse> {
+        unsupported()
     }
 
-    async fn slots(&self, _: Request<SlotsRequest>) -> Answer<SlotsResponse> {
-        no()
+    async fn slots(&self, _: Request<SlotsRequest>) -> RpcResult<SlotsResponse> {
+        unsupported()
     }
 
-    async fn reshape(&self, _: Request<ReshapeRequest>) -> Answer<ReshapeResponse> {
-        no()
+    async fn reshape(&self, _: Request<ReshapeRequest>) -> RpcResult<ReshapeResponse> {
+        unsupported()
     }
 
-    async fn read_state(&self, _: Request<ReadStateRequest>) -> Answer<ReadStateResponse> {
-        no()
+    async fn read_state(&self, _: Request<ReadStateRequest>) -> RpcResult<ReadStateResponse> {
+        unsupported()
     }
 
-    async fn hello(&self, _: Request<HelloRequest>) -> Answer<HelloResponse> {
+    async fn hello(&self, _: Request<HelloRequest>) -> RpcResult<HelloResponse> {
         Ok(Response::new(HelloResponse::default()))
     }
 }

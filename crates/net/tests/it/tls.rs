@@ -8,7 +8,7 @@ use kontiki_types::{Incarnation, NodeId};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use tonic::Code;
 
-use crate::cluster::{Node, PATIENCE, Setup};
+use crate::cluster::{Node, Setup, TIMEOUT};
 
 /// A test CA that signs certificates for loopback.
 struct Authority(CertifiedIssuer<'static, KeyPair>);
@@ -45,7 +45,7 @@ impl Authority {
 }
 
 async fn dial(node: &Node, tls: &Tls) -> Result<Authenticated, ConnectError> {
-    connect(&node.address, None, Some(tls), PATIENCE).await
+    connect(&node.address, None, Some(tls), TIMEOUT).await
 }
 
 #[tokio::test]
@@ -99,7 +99,7 @@ async fn client_rejects_untrusted_server() {
     let Err(error) = dial(&node, &tls).await else { panic!("accepted an untrusted certificate") };
     assert!(error.to_string().contains("certificate"), "{error}");
     // Plaintext is rejected too.
-    let channel = connect(&node.address, None, None, PATIENCE).await;
+    let channel = connect(&node.address, None, None, TIMEOUT).await;
     if let Ok(channel) = channel {
         let get = KvClient::new(channel).get(GetRequest { key: "k".into() }).await;
         get.expect_err("no plain text");

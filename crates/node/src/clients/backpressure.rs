@@ -26,7 +26,7 @@ const FREE_BYTES: usize = 16 << 10;
 const WRITES_BYTES_MIN: usize = 256 << 10;
 
 /// The latency target. Slower writes shrink the pool, and writes under half of it grow the pool.
-const SLOW: Duration = Duration::from_millis(200);
+const LATENCY_TARGET: Duration = Duration::from_millis(200);
 
 /// The unread reply bytes at which a connection stops being read, unless it holds a large-output
 /// permit.
@@ -40,7 +40,7 @@ pub(crate) struct FlowControl {
     /// The pool of in-flight write bytes.
     writes: Arc<Pool>,
     writes_max: usize,
-    pace: Mutex<PoolSize>,
+    pool_size: Mutex<PoolSize>,
     /// One permit for each connection that may exceed [`FlowControl::output_pause`] unread bytes.
     large_outputs: Arc<Pool>,
     output_max: usize,
@@ -54,7 +54,7 @@ pub(crate) struct FlowControl {
 struct PoolSize {
     limit: usize,
     /// The time of the last decrease. Writes that started earlier do not trigger another one.
-    slowed: Instant,
+    decreased_at: Instant,
 }
 
 impl FlowControl {
@@ -67,7 +67,7 @@ impl FlowControl {
         Self {
             writes: Pool::new(limit),
             writes_max,
-            pace: Mutex::new(PoolSize { limit, slowed: Instant(0) }),
+            pool_size: Mutex::new(PoolSize { limit, decreased_at: Instant(0) }),
             large_outputs: Pool::new((outputs / output_max.max(1)).max(1)),
             output_max,
             unread: AtomicUsize::new(0),
@@ -77,12 +77,12 @@ impl FlowControl {
 
     /// Resizes the write pool, given that `bytes` of writes started at `start` and completed at
     /// `now`.
-    fn took(&self, bytes: usize, start: Instant, now: Instant) {
-        let mut size = self.pace.lock().unwrap_or_else(PoisonError::into_inner);
+    fn record_latency(&self, bytes: usize, start: Instant, now: Instant) {
+        let mut size = self.pool_size.lock().unwrap_or_else(PoisonError::into_inner);
         let (latency, before) = (now.since(start), size.limit);
-        if latency > SLOW && start >= size.slowed {
-            (size.limit, size.slowed) = ((before / 2).max(WRITES_BYTES_MIN), now);
-        } else if latency < SLOW / 2 {
+        if latency > LATENCY_TARGET && start >= size.decreased_at {
+            (size.limit, size.decreased_at) = ((before / 2).max(WRITES_BYTES_MIN), now);
+        } else if latency < LATENCY_TARGET / 2 {
             size.limit = before.saturating_add(bytes);
         }
         size.limit = size.limit.min(self.writes_max);
@@ -117,15 +117,15 @@ impl FlowControl {
 
 /// One connection's in-flight and pending writes.
 #[derive(Default)]
-pub(crate) struct Writes {
+pub(crate) struct WriteTracker {
     /// The writes, in ascending ticket order.
-    all: VecDeque<InFlightWrite>,
+    writes: VecDeque<InFlightWrite>,
     /// The bytes submitted to the event loop. `pending_bytes` still need a reservation.
-    begun: usize,
-    waiting: usize,
-    /// The earliest start time of the writes completed since the last [`Writes::ended`].
-    began: Option<Instant>,
-    pub(crate) room: Reservation,
+    submitted_bytes: usize,
+    pending_bytes: usize,
+    /// The earliest start time of the writes completed since the last [`WriteTracker::finish_batch`].
+    earliest_start: Option<Instant>,
+    pub(crate) reservation: Reservation,
 }
 
 struct InFlightWrite {
@@ -133,70 +133,71 @@ struct InFlightWrite {
     /// The write's size, or 0 once it is answered.
     bytes: usize,
     /// The time of submission to the event loop.
-    began: Option<Instant>,
+    submitted_at: Option<Instant>,
 }
 
-fn beyond_free(bytes: usize) -> usize {
+fn pooled_bytes(bytes: usize) -> usize {
     bytes.saturating_sub(FREE_BYTES)
 }
 
-impl Writes {
+impl WriteTracker {
     /// Registers the writes among `requests`, which are about to be submitted.
     pub(crate) fn add(&mut self, requests: &[Request]) {
         for request in requests {
             let Ask::Write(write) = &request.ask else { continue };
             let bytes = write.proposal.len();
             let ticket = request.ticket;
-            let index = match self.all.back() {
+            let index = match self.writes.back() {
                 Some(last) if last.ticket >= ticket => {
-                    self.all.partition_point(|write| write.ticket < ticket)
+                    self.writes.partition_point(|write| write.ticket < ticket)
                 }
-                _ => self.all.len(),
+                _ => self.writes.len(),
             };
-            self.all.insert(index, InFlightWrite { ticket, bytes, began: None });
-            self.waiting += bytes;
+            self.writes.insert(index, InFlightWrite { ticket, bytes, submitted_at: None });
+            self.pending_bytes += bytes;
         }
     }
 
     /// Completes a request. If it was a write, frees its bytes.
-    pub(crate) fn end(&mut self, ticket: u64) {
-        if let Ok(index) = self.all.binary_search_by_key(&ticket, |write| write.ticket) {
-            let write = &mut self.all[index];
-            self.begun -= std::mem::take(&mut write.bytes);
-            self.began = self.began.into_iter().chain(write.began).min();
+    pub(crate) fn complete(&mut self, ticket: u64) {
+        if let Ok(index) = self.writes.binary_search_by_key(&ticket, |write| write.ticket) {
+            let write = &mut self.writes[index];
+            self.submitted_bytes -= std::mem::take(&mut write.bytes);
+            self.earliest_start = self.earliest_start.into_iter().chain(write.submitted_at).min();
         }
-        while self.all.front().is_some_and(|write| write.bytes == 0) {
-            self.all.pop_front();
+        while self.writes.front().is_some_and(|write| write.bytes == 0) {
+            self.writes.pop_front();
         }
     }
 
     /// Finishes a batch of answers: reports their latency and returns the surplus reservation to
     /// the pool.
-    pub(crate) fn ended(&mut self, flow: &FlowControl, now: Instant) {
-        let (before, after) = (self.room.amount(), beyond_free(self.begun));
-        let start = self.began.take();
+    pub(crate) fn finish_batch(&mut self, flow: &FlowControl, now: Instant) {
+        let (before, after) = (self.reservation.amount(), pooled_bytes(self.submitted_bytes));
+        let start = self.earliest_start.take();
         if before > after {
             if let Some(start) = start {
-                flow.took(before - after, start, now);
+                flow.record_latency(before - after, start, now);
             }
-            self.room.shrink(after);
+            self.reservation.shrink(after);
         }
     }
 
     /// Tries to reserve pool space for the pending writes, and marks them as submitted on success.
     /// Otherwise returns false, and the caller awaits [`Reservation::granted`].
-    pub(crate) fn begin(&mut self, flow: &FlowControl, now: Instant) -> bool {
-        let needed = beyond_free(self.begun + self.waiting);
-        let held = self.room.amount();
+    pub(crate) fn try_submit(&mut self, flow: &FlowControl, now: Instant) -> bool {
+        let needed = pooled_bytes(self.submitted_bytes + self.pending_bytes);
+        let held = self.reservation.amount();
         if needed > held
-            && (self.room.is_waited_for() || !self.room.take(&flow.writes, needed - held))
+            && (self.reservation.is_pending()
+                || !self.reservation.try_acquire(&flow.writes, needed - held))
         {
             return false;
         }
-        self.room.give_up();
-        self.begun += std::mem::take(&mut self.waiting);
-        let new = self.all.iter_mut().rev().take_while(|write| write.began.is_none());
-        new.for_each(|write| write.began = Some(now));
+        self.reservation.cancel();
+        self.submitted_bytes += std::mem::take(&mut self.pending_bytes);
+        let new = self.writes.iter_mut().rev().take_while(|write| write.submitted_at.is_none());
+        new.for_each(|write| write.submitted_at = Some(now));
         true
     }
 }
@@ -222,45 +223,45 @@ mod tests {
     async fn large_writes_queue_and_small_writes_bypass() {
         let flow = FlowControl::new(1 << 20, 1 << 20, 1 << 20);
         let now = Instant(1_000_000);
-        let (mut first, mut second) = (Writes::default(), Writes::default());
+        let (mut first, mut second) = (WriteTracker::default(), WriteTracker::default());
         for ticket in 0..3 {
             first.add(&[write(ticket, 500 << 10)]);
         }
         // A write larger than the pool gets the whole pool.
-        assert!(first.begin(&flow, now));
+        assert!(first.try_submit(&flow, now));
         second.add(&[write(0, 10 << 10)]);
-        assert!(second.begin(&flow, now), "a small write bypasses the pool");
+        assert!(second.try_submit(&flow, now), "a small write bypasses the pool");
         second.add(&[write(1, 500 << 10)]);
-        assert!(!second.begin(&flow, now));
+        assert!(!second.try_submit(&flow, now));
         for ticket in [1, 0, 2] {
-            first.end(ticket);
+            first.complete(ticket);
         }
-        first.ended(&flow, now);
+        first.finish_batch(&flow, now);
         first.add(&[write(3, 900 << 10)]);
-        assert!(!first.begin(&flow, now), "the second connection is queued ahead");
-        second.room.granted().await;
-        assert!(second.begin(&flow, now));
-        second.end(0);
-        second.end(1);
-        second.ended(&flow, now);
-        first.room.granted().await;
-        assert!(first.begin(&flow, now));
+        assert!(!first.try_submit(&flow, now), "the second connection is queued ahead");
+        second.reservation.granted().await;
+        assert!(second.try_submit(&flow, now));
+        second.complete(0);
+        second.complete(1);
+        second.finish_batch(&flow, now);
+        first.reservation.granted().await;
+        assert!(first.try_submit(&flow, now));
     }
 
     #[test]
     fn write_pool_adapts_to_latency() {
         let flow = FlowControl::new(8 << 20, 1 << 20, 1 << 20);
-        let limit = || flow.pace.lock().expect("no panic").limit;
+        let limit = || flow.pool_size.lock().expect("no panic").limit;
         let at = |millis: u64| Instant(millis * 1000);
         for step in 0..100 {
-            flow.took(limit(), at(step), at(step + 10));
+            flow.record_latency(limit(), at(step), at(step + 10));
         }
         assert_eq!(limit(), 8 << 20);
-        flow.took(1 << 20, at(1000), at(1500));
-        flow.took(1 << 20, at(1100), at(1600));
+        flow.record_latency(1 << 20, at(1000), at(1500));
+        flow.record_latency(1 << 20, at(1100), at(1600));
         assert_eq!(limit(), 4 << 20, "writes started before a decrease are ignored");
         for step in 2..20 {
-            flow.took(1 << 20, at(step * 1000), at(step * 1000 + 900));
+            flow.record_latency(1 << 20, at(step * 1000), at(step * 1000 + 900));
         }
         assert_eq!(limit(), WRITES_BYTES_MIN);
     }

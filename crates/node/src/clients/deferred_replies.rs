@@ -69,7 +69,7 @@ impl DeferredReplies {
     }
 
     /// Forgets a request whose answer goes to the connection.
-    pub(crate) fn answered(&mut self, ticket: u64) {
+    pub(crate) fn complete(&mut self, ticket: u64) {
         self.requests.remove(&ticket);
         self.fetching.remove(&ticket);
     }
@@ -135,11 +135,11 @@ mod tests {
         }
         assert!(deferred.fetch(3 * MIB).is_empty());
         assert_eq!(tickets(&deferred.fetch(40 * MIB)), [1, 2]);
-        deferred.answered(1);
+        deferred.complete(1);
         assert!(deferred.fetch(40 * MIB).is_empty());
-        deferred.answered(2);
+        deferred.complete(2);
         assert_eq!(tickets(&deferred.fetch(40 * MIB)), [3]);
-        deferred.answered(3);
+        deferred.complete(3);
         assert!(deferred.is_empty());
     }
 }

@@ -12,7 +12,7 @@ use kontiki_replica::{Connection, Description};
 use kontiki_types::Instant;
 
 /// The retention period of the peak output size.
-const PEAK_LIFE: Duration = Duration::from_secs(5);
+const PEAK_RETENTION: Duration = Duration::from_secs(5);
 
 /// The approximate size of a connection without its buffers.
 const CONNECTION_BYTES: usize = size_of::<Connection>() + 1024;
@@ -34,12 +34,12 @@ pub(crate) struct Gauges {
     /// The size of the current command, which has been removed from `input`.
     request_bytes: AtomicUsize,
     input: AtomicUsize,
-    input_room: AtomicUsize,
+    input_free: AtomicUsize,
     output: AtomicUsize,
-    output_room: AtomicUsize,
+    output_capacity: AtomicUsize,
     output_peak: AtomicUsize,
     peak_at: AtomicU64,
-    is_read: AtomicBool,
+    is_reading: AtomicBool,
     is_blocked: AtomicBool,
     is_paused: AtomicBool,
 }
@@ -55,7 +55,7 @@ fn get(gauge: &AtomicUsize) -> usize {
 impl Gauges {
     /// Publishes the connection's state between two events. `unread` is the reply bytes not yet
     /// written, and `is_reading` is whether the connection accepts more input.
-    pub(crate) fn show(
+    pub(crate) fn update(
         &self,
         connection: &mut Connection,
         input: &BytesMut,
@@ -65,14 +65,14 @@ impl Gauges {
         let command = connection.last_command().map_or(0, |command| command.place() + 1);
         set(&self.command, command);
         self.active_at.store(connection.clock().0, Ordering::Relaxed);
-        self.show_transaction(connection.description());
+        self.update_from_description(connection.description());
         set(&self.input, input.len());
-        set(&self.input_room, input.capacity() - input.len());
+        set(&self.input_free, input.capacity() - input.len());
         let output = connection.output();
         let older = unread.saturating_sub(output.len());
         set(&self.output, unread);
-        set(&self.output_room, older + output.capacity());
-        self.is_read.store(is_reading, Ordering::Relaxed);
+        set(&self.output_capacity, older + output.capacity());
+        self.is_reading.store(is_reading, Ordering::Relaxed);
         self.is_blocked.store(connection.is_blocked(), Ordering::Relaxed);
         self.is_paused.store(connection.is_paused(), Ordering::Relaxed);
     }
@@ -83,14 +83,14 @@ impl Gauges {
     }
 
     /// Returns whether the connection is blocked on keys.
-    pub(crate) fn waits_for_keys(&self) -> bool {
+    pub(crate) fn is_blocked_on_keys(&self) -> bool {
         self.is_blocked() && !self.is_paused.load(Ordering::Relaxed)
     }
 
     /// Updates the peak output size before `bytes` are written.
-    pub(crate) fn writes(&self, bytes: usize, now: Instant) {
+    pub(crate) fn record_output_peak(&self, bytes: usize, now: Instant) {
         let since = now.since(Instant(self.peak_at.load(Ordering::Relaxed)));
-        if bytes >= get(&self.output_peak) || since > PEAK_LIFE {
+        if bytes >= get(&self.output_peak) || since > PEAK_RETENTION {
             set(&self.output_peak, bytes);
             self.peak_at.store(now.0, Ordering::Relaxed);
         }
@@ -102,10 +102,10 @@ impl Gauges {
         if let Some((id, _)) = commands.find(|(_, entry)| entry.name == description.last_command) {
             set(&self.command, id.place() + 1);
         }
-        self.show_transaction(description);
+        self.update_from_description(description);
     }
 
-    fn show_transaction(&self, description: &Description) {
+    fn update_from_description(&self, description: &Description) {
         self.queued.store(description.queued, Ordering::Relaxed);
         set(&self.queued_bytes, description.queued_bytes);
         set(&self.watched, description.watched);
@@ -123,14 +123,14 @@ impl Gauges {
 
     /// Returns the connection's approximate memory usage, excluding answers in its outbox.
     pub(crate) fn bytes(&self) -> usize {
-        let buffers = [&self.input, &self.input_room, &self.output_room];
+        let buffers = [&self.input, &self.input_free, &self.output_capacity];
         let arguments = [&self.queued_bytes, &self.argument_bytes];
         CONNECTION_BYTES + buffers.into_iter().chain(arguments).map(get).sum::<usize>()
     }
 
     /// Formats the `CLIENT LIST` fields from `fd` on. `waiting` is the count and size of the
     /// answers in the outbox.
-    pub(crate) fn shown(
+    pub(crate) fn format(
         &self,
         description: &Description,
         age: u64,
@@ -155,7 +155,7 @@ impl Gauges {
             flags.push('N');
         }
         let output = get(&self.output);
-        let is_read = self.is_read.load(Ordering::Relaxed);
+        let is_read = self.is_reading.load(Ordering::Relaxed);
         let events = [(is_read, 'r'), (output > 0, 'w')];
         let events: String =
             events.iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag).collect();
@@ -172,10 +172,10 @@ impl Gauges {
             now.since(Instant(self.active_at.load(Ordering::Relaxed))).as_secs().min(age),
             description.database,
             get(&self.input) + get(&self.request_bytes),
-            get(&self.input_room),
+            get(&self.input_free),
             get(&self.argument_bytes),
             get(&self.queued_bytes),
-            get(&self.output_room),
+            get(&self.output_capacity),
             get(&self.output_peak),
             waiting.0,
             waiting.1,

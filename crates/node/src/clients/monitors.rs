@@ -22,7 +22,7 @@ const RENEW_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 pub(crate) struct Monitors {
-    are_any: AtomicBool,
+    is_active: AtomicBool,
     connections: Mutex<BTreeSet<u64>>,
     /// The earliest time of this node's next renewal.
     renew_at: AtomicU64,
@@ -32,13 +32,13 @@ pub(crate) struct Monitors {
 
 impl Monitors {
     /// Returns whether any local client is monitoring.
-    pub(crate) fn are_any(&self) -> bool {
-        self.are_any.load(Ordering::Relaxed)
+    pub(crate) fn is_active(&self) -> bool {
+        self.is_active.load(Ordering::Relaxed)
     }
 
     /// Turns monitoring on or off for a connection.
     pub(crate) fn set(&self, id: u64, enabled: bool) {
-        if !enabled && !self.are_any() {
+        if !enabled && !self.is_active() {
             return;
         }
         let mut connections = self.lock();
@@ -46,12 +46,12 @@ impl Monitors {
             true => connections.insert(id),
             false => connections.remove(&id),
         };
-        self.are_any.store(!connections.is_empty(), Ordering::Relaxed);
+        self.is_active.store(!connections.is_empty(), Ordering::Relaxed);
     }
 
     /// Returns whether to renew the subscription to script commands now, and schedules the next
     /// renewal if so.
-    pub(crate) fn must_ask(&self, now: Instant) -> bool {
+    pub(crate) fn should_renew(&self, now: Instant) -> bool {
         let is_due = self.renew_at.load(Ordering::Relaxed) <= now.0;
         if is_due {
             self.renew_at.store((now + RENEW_INTERVAL).0, Ordering::Relaxed);
@@ -65,13 +65,13 @@ impl Monitors {
     }
 
     /// Returns whether a peer is subscribed to this node's script commands.
-    pub(crate) fn are_elsewhere(&self, now: Instant) -> bool {
+    pub(crate) fn has_remote_subscriber(&self, now: Instant) -> bool {
         now.0 < self.subscribed_until.load(Ordering::Relaxed)
     }
 
     /// Formats a monitor line from the command's origin, database and quoted arguments, and passes
     /// it to `send` with the ids of the monitors.
-    pub(crate) fn show(
+    pub(crate) fn emit(
         &self,
         (from, database): (&str, u8),
         args: &[u8],

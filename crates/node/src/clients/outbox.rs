@@ -2,14 +2,14 @@
 //!
 //! The size of a reply is unknown until the read has been executed, so a read runs only while its
 //! connection has buffer space. Otherwise it is deferred, and resubmitted once the client has
-//! caught up; see [`Outbox::put_off`]. This preserves ordering, because a connection's later writes
+//! caught up; see [`Outbox::defer_if_full`]. This preserves ordering, because a connection's later writes
 //! wait for its earlier reads.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use kontiki_replica::{Answer, Heard, Question, reply_bytes};
+use kontiki_replica::{Answer, PendingRead, Push, reply_bytes};
 use kontiki_types::Instant;
 use tokio::sync::Notify;
 
@@ -19,14 +19,14 @@ use crate::runtime::clock;
 
 /// The maximum number of deferred reads resubmitted at once. It is small, because the first of them
 /// may fill the buffer again.
-const AGAIN_MAX: usize = 32;
+const RESUBMIT_MAX: usize = 32;
 
 /// The queue of answers and messages for one connection's task.
 pub(crate) struct Outbox {
     state: Mutex<OutboxState>,
     arrived: Notify,
     /// The node-wide count of full outboxes.
-    full: Arc<AtomicUsize>,
+    full_count: Arc<AtomicUsize>,
     /// The connection's `CLIENT LIST` statistics.
     pub(crate) gauges: Gauges,
 }
@@ -41,17 +41,17 @@ pub(crate) enum Delivery {
 struct OutboxState {
     answers: Vec<(u64, Delivery)>,
     /// Pub/sub messages.
-    heard: Vec<Heard>,
+    messages: Vec<Push>,
     /// `MONITOR` output.
-    told: Vec<u8>,
+    monitor_output: Vec<u8>,
     /// The total size of the messages and the `MONITOR` output.
-    heard_bytes: usize,
+    message_bytes: usize,
     /// The time at which unread output first exceeded the soft limit.
-    beyond_since: Option<Instant>,
+    over_soft_limit_since: Option<Instant>,
     /// The total size of `answers`.
     bytes: usize,
     /// The time at which the oldest answer was queued.
-    since: Option<Instant>,
+    oldest_at: Option<Instant>,
     killed: bool,
     /// A pending `CLIENT UNBLOCK`; true if it replies with an error.
     unblocked: Option<bool>,
@@ -59,7 +59,7 @@ struct OutboxState {
     unread: usize,
     allowance: usize,
     /// Deferred reads, by ticket.
-    put_off: BTreeMap<u64, Question>,
+    deferred: BTreeMap<u64, PendingRead>,
     /// Whether this outbox is included in the count of full outboxes.
     is_full: bool,
 }
@@ -67,15 +67,15 @@ struct OutboxState {
 /// The results of [`Outbox::take`] other than answers and messages.
 pub(crate) struct Drained {
     /// False if the connection must close.
-    pub(crate) goes_on: bool,
+    pub(crate) is_open: bool,
     /// The time at which the oldest answer was queued.
-    pub(crate) since: Option<Instant>,
-    /// Whether any reads are deferred. [`Outbox::make_room`] returns those to resubmit.
-    pub(crate) has_put_off: bool,
+    pub(crate) oldest_at: Option<Instant>,
+    /// Whether any reads are deferred. [`Outbox::report_unread`] returns those to resubmit.
+    pub(crate) has_deferred: bool,
     /// A pending `CLIENT UNBLOCK`; true if it replies with an error.
     pub(crate) unblocked: Option<bool>,
     /// `MONITOR` output.
-    pub(crate) told: Vec<u8>,
+    pub(crate) monitor_output: Vec<u8>,
 }
 
 impl OutboxState {
@@ -89,24 +89,24 @@ impl Outbox {
     pub(crate) fn new(full_count: Arc<AtomicUsize>) -> Self {
         let state = OutboxState {
             answers: Vec::new(),
-            heard: Vec::new(),
-            told: Vec::new(),
-            heard_bytes: 0,
-            beyond_since: None,
+            messages: Vec::new(),
+            monitor_output: Vec::new(),
+            message_bytes: 0,
+            over_soft_limit_since: None,
             bytes: 0,
-            since: None,
+            oldest_at: None,
             killed: false,
             unblocked: None,
             unread: 0,
             // A default until the task reports its allowance.
             allowance: 1 << 20,
-            put_off: BTreeMap::new(),
+            deferred: BTreeMap::new(),
             is_full: false,
         };
         Self {
             state: Mutex::new(state),
             arrived: Notify::new(),
-            full: full_count,
+            full_count,
             gauges: Gauges::default(),
         }
     }
@@ -116,30 +116,30 @@ impl Outbox {
     }
 
     /// Updates the count of full outboxes after a change.
-    fn count(&self, state: &mut OutboxState) {
-        let is_full = !state.has_room() || !state.put_off.is_empty();
+    fn update_full_count(&self, state: &mut OutboxState) {
+        let is_full = !state.has_room() || !state.deferred.is_empty();
         if is_full != std::mem::replace(&mut state.is_full, is_full) {
             match is_full {
-                true => self.full.fetch_add(1, Ordering::Relaxed),
-                false => self.full.fetch_sub(1, Ordering::Relaxed),
+                true => self.full_count.fetch_add(1, Ordering::Relaxed),
+                false => self.full_count.fetch_sub(1, Ordering::Relaxed),
             };
         }
     }
 
     /// Returns the size of the queued answers and messages.
     pub(crate) fn bytes(&self) -> usize {
-        self.waiting().1
+        self.queued().1
     }
 
     /// Returns the count and size of the queued answers and messages.
-    pub(crate) fn waiting(&self) -> (usize, usize) {
+    pub(crate) fn queued(&self) -> (usize, usize) {
         let state = self.lock();
-        (state.answers.len() + state.heard.len(), state.bytes + state.heard_bytes)
+        (state.answers.len() + state.messages.len(), state.bytes + state.message_bytes)
     }
 
     /// Adds an answer, or discards it if the answers would exceed `bytes_max` together.
-    pub(crate) fn put(&self, ticket: u64, answer: Answer, bytes_max: usize) {
-        let bytes = weight(&answer);
+    pub(crate) fn push_answer(&self, ticket: u64, answer: Answer, bytes_max: usize) {
+        let bytes = answer_bytes(&answer);
         let mut state = self.lock();
         if state.killed {
             return;
@@ -153,9 +153,9 @@ impl Outbox {
         let was_empty = state.answers.is_empty();
         state.answers.push((ticket, delivery));
         if was_empty {
-            state.since = Some(clock::now());
+            state.oldest_at = Some(clock::now());
         }
-        self.count(&mut state);
+        self.update_full_count(&mut state);
         drop(state);
         if was_empty {
             self.arrived.notify_one();
@@ -164,28 +164,33 @@ impl Outbox {
 
     /// Queues a pub/sub message. Returns `false` if this exceeds the output limit, which closes the
     /// connection.
-    pub(crate) fn hear(&self, message: Heard, limit: &OutputLimit) -> bool {
-        self.add(message.bytes(), limit, |state| state.heard.push(message))
+    pub(crate) fn push_message(&self, message: Push, limit: &OutputLimit) -> bool {
+        self.push_limited(message.bytes(), limit, |state| state.messages.push(message))
     }
 
-    /// Queues a `MONITOR` line. Returns the same as [`Outbox::hear`].
-    pub(crate) fn tell(&self, line: &[u8], limit: &OutputLimit) -> bool {
-        self.add(line.len(), limit, |state| state.told.extend_from_slice(line))
+    /// Queues a `MONITOR` line. Returns the same as [`Outbox::push_message`].
+    pub(crate) fn push_monitor_line(&self, line: &[u8], limit: &OutputLimit) -> bool {
+        self.push_limited(line.len(), limit, |state| state.monitor_output.extend_from_slice(line))
     }
 
-    fn add(&self, bytes: usize, limit: &OutputLimit, add: impl FnOnce(&mut OutboxState)) -> bool {
+    fn push_limited(
+        &self,
+        bytes: usize,
+        limit: &OutputLimit,
+        add: impl FnOnce(&mut OutboxState),
+    ) -> bool {
         let mut state = self.lock();
         if state.killed {
             return true;
         }
-        let was_empty = state.heard_bytes == 0;
-        state.heard_bytes += bytes;
+        let was_empty = state.message_bytes == 0;
+        state.message_bytes += bytes;
         add(&mut state);
-        let unread = state.heard_bytes + state.unread;
-        state.killed = limit.is_exceeded(unread, &mut state.beyond_since, clock::now());
+        let unread = state.message_bytes + state.unread;
+        state.killed = limit.is_exceeded(unread, &mut state.over_soft_limit_since, clock::now());
         let is_open = !state.killed;
         if !is_open {
-            (state.heard, state.told) = (Vec::new(), Vec::new());
+            (state.messages, state.monitor_output) = (Vec::new(), Vec::new());
         }
         drop(state);
         if was_empty || !is_open {
@@ -218,52 +223,52 @@ impl Outbox {
     pub(crate) fn take(
         &self,
         answers: &mut Vec<(u64, Delivery)>,
-        messages: &mut Vec<Heard>,
+        messages: &mut Vec<Push>,
     ) -> Drained {
         let mut state = self.lock();
         answers.append(&mut state.answers);
-        messages.append(&mut state.heard);
+        messages.append(&mut state.messages);
         // These messages count as unread until the connection's task reports a new number.
-        state.unread += std::mem::take(&mut state.heard_bytes);
+        state.unread += std::mem::take(&mut state.message_bytes);
         state.bytes = 0;
         if state.is_full {
-            self.count(&mut state);
+            self.update_full_count(&mut state);
         }
         Drained {
-            goes_on: !state.killed,
-            since: state.since.take(),
-            has_put_off: !state.put_off.is_empty(),
+            is_open: !state.killed,
+            oldest_at: state.oldest_at.take(),
+            has_deferred: !state.deferred.is_empty(),
             unblocked: state.unblocked.take(),
-            told: std::mem::take(&mut state.told),
+            monitor_output: std::mem::take(&mut state.monitor_output),
         }
     }
 
     /// Defers a read if there is no space for its reply, or if an earlier read is deferred.
     /// Otherwise returns the read for execution.
-    pub(crate) fn put_off(&self, read: Question) -> Option<Question> {
+    pub(crate) fn defer_if_full(&self, read: PendingRead) -> Option<PendingRead> {
         let mut state = self.lock();
         let ticket = read.caller.ticket;
-        let is_next = state.put_off.first_key_value().is_none_or(|(first, _)| ticket < *first);
+        let is_next = state.deferred.first_key_value().is_none_or(|(first, _)| ticket < *first);
         if state.killed || is_next && state.has_room() {
             return Some(read);
         }
-        state.put_off.insert(ticket, read);
-        self.count(&mut state);
+        state.deferred.insert(ticket, read);
+        self.update_full_count(&mut state);
         None
     }
 
     /// Records the client's unread bytes and allowance, and returns the deferred reads to resubmit.
-    pub(crate) fn make_room(&self, unread: usize, allowance: usize) -> Vec<Question> {
+    pub(crate) fn report_unread(&self, unread: usize, allowance: usize) -> Vec<PendingRead> {
         let mut state = self.lock();
         (state.unread, state.allowance) = (unread, allowance);
         let mut resumed = Vec::new();
         while state.has_room()
-            && resumed.len() < AGAIN_MAX
-            && let Some((_, read)) = state.put_off.pop_first()
+            && resumed.len() < RESUBMIT_MAX
+            && let Some((_, read)) = state.deferred.pop_first()
         {
             resumed.push(read);
         }
-        self.count(&mut state);
+        self.update_full_count(&mut state);
         resumed
     }
 }
@@ -271,13 +276,13 @@ impl Outbox {
 impl Drop for Outbox {
     fn drop(&mut self) {
         if self.lock().is_full {
-            self.full.fetch_sub(1, Ordering::Relaxed);
+            self.full_count.fetch_sub(1, Ordering::Relaxed);
         }
     }
 }
 
 /// Returns an answer's approximate size in memory.
-pub(crate) fn weight(answer: &Answer) -> usize {
+pub(crate) fn answer_bytes(answer: &Answer) -> usize {
     match answer {
         Answer::Reply(reply) => reply_bytes(reply),
         Answer::Failed(_) => 0,
@@ -298,13 +303,13 @@ mod tests {
     #[test]
     fn oversized_reply_is_discarded() {
         let (outbox, mut answers) = (Outbox::new(Arc::default()), Vec::new());
-        outbox.put(1, bulk(600), 1000);
-        outbox.put(2, bulk(2000), 1000);
-        outbox.put(3, bulk(400), 1000);
-        assert!(outbox.take(&mut answers, &mut Vec::new()).goes_on);
+        outbox.push_answer(1, bulk(600), 1000);
+        outbox.push_answer(2, bulk(2000), 1000);
+        outbox.push_answer(3, bulk(400), 1000);
+        assert!(outbox.take(&mut answers, &mut Vec::new()).is_open);
         let sizes = answers.iter().map(|(ticket, answer)| match answer {
             Delivery::Discarded(bytes) => (*ticket, Err(*bytes)),
-            Delivery::Answer(answer) => (*ticket, Ok(weight(answer))),
+            Delivery::Answer(answer) => (*ticket, Ok(answer_bytes(answer))),
         });
         assert_eq!(sizes.collect::<Vec<_>>(), [(1, Ok(600)), (2, Err(2000)), (3, Ok(400))]);
     }
@@ -314,16 +319,16 @@ mod tests {
         let full_count = Arc::new(AtomicUsize::new(0));
         let (first, second) =
             (Outbox::new(Arc::clone(&full_count)), Outbox::new(Arc::clone(&full_count)));
-        first.put(1, bulk(2 << 20), 8 << 20);
-        second.put(1, bulk(2 << 20), 8 << 20);
+        first.push_answer(1, bulk(2 << 20), 8 << 20);
+        second.push_answer(1, bulk(2 << 20), 8 << 20);
         assert_eq!(full_count.load(Ordering::Relaxed), 2);
         first.take(&mut Vec::new(), &mut Vec::new());
         assert_eq!(full_count.load(Ordering::Relaxed), 1);
         drop(second);
         assert_eq!(full_count.load(Ordering::Relaxed), 0);
-        first.make_room(10, 10);
+        first.report_unread(10, 10);
         assert_eq!(full_count.load(Ordering::Relaxed), 1);
-        first.make_room(0, 10);
+        first.report_unread(0, 10);
         assert_eq!(full_count.load(Ordering::Relaxed), 0);
     }
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use kontiki_types::Instant;
 
-use crate::config::byte_size::memory;
+use crate::config::byte_size::parse_byte_size;
 
 /// The limits of one client class, in bytes; 0 means unlimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -46,7 +46,7 @@ impl OutputLimit {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct OutputLimits([OutputLimit; 3]);
 
-const KINDS: [&str; 3] = ["normal", "slave", "pubsub"];
+const CLASSES: [&str; 3] = ["normal", "slave", "pubsub"];
 
 impl Default for OutputLimits {
     fn default() -> Self {
@@ -73,21 +73,21 @@ impl OutputLimits {
     ///
     /// # Errors
     /// Returns the same error messages as Redis.
-    pub(crate) fn changed(mut self, text: &str) -> Result<Self, String> {
+    pub(crate) fn updated(mut self, text: &str) -> Result<Self, String> {
         let words: Vec<&str> = text.split_whitespace().collect();
         if !words.len().is_multiple_of(4) {
             return Err("Wrong number of arguments in buffer limit configuration.".to_owned());
         }
         for fields in words.chunks_exact(4) {
             let class = if fields[0].eq_ignore_ascii_case("replica") { "slave" } else { fields[0] };
-            let index = KINDS.iter().position(|known| known.eq_ignore_ascii_case(class));
+            let index = CLASSES.iter().position(|known| known.eq_ignore_ascii_case(class));
             let index =
                 index.ok_or("Invalid client class specified in buffer limit configuration.")?;
             let limit = || {
                 let soft_seconds = fields[3].parse().ok()?;
                 Some(OutputLimit {
-                    hard: memory(fields[1])?,
-                    soft: memory(fields[2])?,
+                    hard: parse_byte_size(fields[1])?,
+                    soft: parse_byte_size(fields[2])?,
                     soft_seconds,
                 })
             };
@@ -101,7 +101,7 @@ impl OutputLimits {
 
 impl fmt::Display for OutputLimits {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (index, (class, limit)) in KINDS.iter().zip(self.0).enumerate() {
+        for (index, (class, limit)) in CLASSES.iter().zip(self.0).enumerate() {
             let separator = if index > 0 { " " } else { "" };
             let OutputLimit { hard, soft, soft_seconds } = limit;
             write!(f, "{separator}{class} {hard} {soft} {soft_seconds}")?;
@@ -120,7 +120,7 @@ mod tests {
         let text = "normal 0 0 0 slave 268435456 67108864 60 pubsub 33554432 8388608 60";
         assert_eq!(limits.to_string(), text);
         let changed =
-            limits.changed("PUBSUB 1gb 2k 3 replica 1 2 3").map(|updated| updated.to_string());
+            limits.updated("PUBSUB 1gb 2k 3 replica 1 2 3").map(|updated| updated.to_string());
         assert_eq!(changed, Ok("normal 0 0 0 slave 1 2 3 pubsub 1073741824 2000 3".to_owned()));
         for (text, expected) in [
             ("pubsub 1 2", "Wrong number"),
@@ -128,7 +128,7 @@ mod tests {
             ("pubsub x 2 3", "Error in hard"),
             ("pubsub 1 2 -3", "Error in hard"),
         ] {
-            assert!(limits.changed(text).is_err_and(|error| error.starts_with(expected)), "{text}");
+            assert!(limits.updated(text).is_err_and(|error| error.starts_with(expected)), "{text}");
         }
     }
 

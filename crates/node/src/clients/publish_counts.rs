@@ -18,7 +18,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use kontiki_types::NodeId;
 
-const NAME: &str = "publish-counts";
+const FILE_NAME: &str = "publish-counts";
 const CLEAN: &str = "clean";
 const DIRTY: &str = "dirty";
 
@@ -48,7 +48,7 @@ impl PublishCounts {
     /// Starts the checkpoint of `boot` in `dir`. Returns the previous boot's counts if they are
     /// reliable.
     pub(crate) fn open(&self, dir: &Path, boot: u32) -> Counts {
-        let path = dir.join(NAME);
+        let path = dir.join(FILE_NAME);
         let kernel_boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok();
         let kernel_boot = kernel_boot.map(|id| id.trim().to_owned());
         let text = std::fs::read_to_string(&path).unwrap_or_default();
@@ -145,7 +145,7 @@ mod tests {
     }
 
     /// Runs `first_boot` as boot 1, and returns the counts that boot `next` reads.
-    fn after(next: u32, first_boot: impl FnOnce(&PublishCounts)) -> Counts {
+    fn counts_after_restart(next: u32, first_boot: impl FnOnce(&PublishCounts)) -> Counts {
         let dir = tempfile::tempdir().expect("a directory");
         let checkpoint = PublishCounts::default();
         assert_eq!(checkpoint.open(dir.path(), 1), []);
@@ -156,18 +156,21 @@ mod tests {
 
     #[test]
     fn counts_are_valid_only_for_next_boot() {
-        assert_eq!(after(2, |checkpoint| checkpoint.save_final(1, counts())), counts());
-        assert_eq!(after(3, |checkpoint| checkpoint.save_final(1, counts())), []);
+        assert_eq!(
+            counts_after_restart(2, |checkpoint| checkpoint.save_final(1, counts())),
+            counts()
+        );
+        assert_eq!(counts_after_restart(3, |checkpoint| checkpoint.save_final(1, counts())), []);
     }
 
     #[test]
     fn incomplete_counts_are_ignored() {
-        assert_eq!(after(2, |checkpoint| checkpoint.save_final(0, counts())), []);
+        assert_eq!(counts_after_restart(2, |checkpoint| checkpoint.save_final(0, counts())), []);
         let publishes_later = |checkpoint: &PublishCounts| {
             checkpoint.save_final(1, counts());
             checkpoint.count_publish();
         };
-        assert_eq!(after(2, publishes_later), []);
+        assert_eq!(counts_after_restart(2, publishes_later), []);
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use kontiki_kv::EventFlags;
-use kontiki_replica::{Subscriptions, Tracking, TrackingNews};
+use kontiki_replica::{Invalidations, Subscriptions, Tracking};
 use kontiki_types::LogTime;
 
 use crate::clients::output_limits::OutputLimits;
@@ -47,8 +47,8 @@ impl PubSub {
     }
 
     /// Updates the limits from a `client-output-buffer-limit` value.
-    pub(crate) fn change_limits(&self, text: &str) -> Result<(), String> {
-        let updated = self.limits().changed(text)?;
+    pub(crate) fn update_limits(&self, text: &str) -> Result<(), String> {
+        let updated = self.limits().updated(text)?;
         *self.limits.lock().unwrap_or_else(PoisonError::into_inner) = updated;
         Ok(())
     }
@@ -69,8 +69,8 @@ impl PubSub {
 
     /// Removes a closed connection. Returns the resulting tracking updates for other connections
     /// and nodes.
-    pub(crate) fn leave(&self, connection: u64) -> TrackingNews {
-        self.lock().leave(connection);
-        self.tracking().leave(connection)
+    pub(crate) fn remove_connection(&self, connection: u64) -> Invalidations {
+        self.lock().unsubscribe_all(connection);
+        self.tracking().remove_connection(connection)
     }
 }

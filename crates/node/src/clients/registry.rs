@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use kontiki_replica::{Answer, Caller, Description, Heard, KillFilter, Question};
+use kontiki_replica::{Answer, Caller, Description, KillFilter, PendingRead, Push};
 use kontiki_types::Instant;
 use tokio::sync::{Notify, oneshot};
 use tracing::warn;
@@ -19,7 +19,7 @@ struct Entry {
     outbox: Arc<Outbox>,
     peer: SocketAddr,
     local: SocketAddr,
-    since: Instant,
+    connected_at: Instant,
     description: Description,
 }
 
@@ -29,13 +29,13 @@ pub(crate) struct Registry {
     output_bytes_max: usize,
     entries: Mutex<BTreeMap<u64, Entry>>,
     /// The number of connections with a full outbox.
-    full: Arc<AtomicUsize>,
+    full_outboxes: Arc<AtomicUsize>,
     /// Pending native calls, by ticket.
     calls: Mutex<BTreeMap<u64, oneshot::Sender<Answer>>>,
-    next: AtomicU64,
+    last_id: AtomicU64,
     open: AtomicUsize,
     accepted: AtomicU64,
-    refused: AtomicU64,
+    rejected: AtomicU64,
     /// Whether the node is draining, so that connections close once idle.
     closing: AtomicBool,
     /// Notified when a connection or call ends.
@@ -47,12 +47,12 @@ impl Registry {
         Self {
             output_bytes_max,
             entries: Mutex::default(),
-            full: Arc::default(),
+            full_outboxes: Arc::default(),
             calls: Mutex::default(),
-            next: AtomicU64::new(0),
+            last_id: AtomicU64::new(0),
             open: AtomicUsize::new(0),
             accepted: AtomicU64::new(0),
-            refused: AtomicU64::new(0),
+            rejected: AtomicU64::new(0),
             closing: AtomicBool::new(false),
             ended: Notify::new(),
         }
@@ -71,18 +71,18 @@ impl Registry {
     ) -> Option<(u64, Arc<Outbox>)> {
         let mut entries = self.lock();
         if entries.len() >= max {
-            self.refused.fetch_add(1, Ordering::Relaxed);
+            self.rejected.fetch_add(1, Ordering::Relaxed);
             return None;
         }
-        let id = self.number();
-        let outbox = Arc::new(Outbox::new(Arc::clone(&self.full)));
+        let id = self.next_id();
+        let outbox = Arc::new(Outbox::new(Arc::clone(&self.full_outboxes)));
         entries.insert(
             id,
             Entry {
                 outbox: Arc::clone(&outbox),
                 peer,
                 local,
-                since: clock::now(),
+                connected_at: clock::now(),
                 description: Description { queued: -1, protocol: 2, ..Description::default() },
             },
         );
@@ -92,13 +92,13 @@ impl Registry {
     }
 
     /// Allocates a unique id for a connection or call.
-    pub(crate) fn number(&self) -> u64 {
-        self.next.fetch_add(1, Ordering::Relaxed) + 1
+    pub(crate) fn next_id(&self) -> u64 {
+        self.last_id.fetch_add(1, Ordering::Relaxed) + 1
     }
 
     /// Registers a native call and returns its ticket. Native calls use connection id 0.
-    pub(crate) fn call(&self, answer: oneshot::Sender<Answer>) -> u64 {
-        let ticket = self.number();
+    pub(crate) fn register_call(&self, answer: oneshot::Sender<Answer>) -> u64 {
+        let ticket = self.next_id();
         self.calls.lock().unwrap_or_else(PoisonError::into_inner).insert(ticket, answer);
         ticket
     }
@@ -127,7 +127,7 @@ impl Registry {
     }
 
     /// Waits until all connections are closed and all calls are answered.
-    pub(crate) async fn all_ended(&self) {
+    pub(crate) async fn wait_drained(&self) {
         loop {
             let ended = self.ended.notified();
             let calls = self.calls.lock().unwrap_or_else(PoisonError::into_inner).len();
@@ -151,36 +151,36 @@ impl Registry {
                     self.ended.notify_waiters();
                 }
             } else if let Some(entry) = entries.get(&caller.connection) {
-                entry.outbox.put(caller.ticket, answer, self.output_bytes_max);
+                entry.outbox.push_answer(caller.ticket, answer, self.output_bytes_max);
             }
         }
     }
 
     /// Caps the hard limit at `output_bytes_max`.
-    fn bounded(&self, limit: OutputLimit) -> OutputLimit {
+    fn cap_limit(&self, limit: OutputLimit) -> OutputLimit {
         let max = self.output_bytes_max as u64;
         let hard = if limit.hard == 0 { max } else { limit.hard.min(max) };
         OutputLimit { hard, ..limit }
     }
 
     /// Sends a `MONITOR` line to the given connections, independently of their replies.
-    pub(crate) fn tell(&self, ids: &BTreeSet<u64>, line: &[u8], limit: OutputLimit) {
-        let limit = self.bounded(limit);
+    pub(crate) fn send_monitor_line(&self, ids: &BTreeSet<u64>, line: &[u8], limit: OutputLimit) {
+        let limit = self.cap_limit(limit);
         let entries = self.lock();
         for (id, entry) in ids.iter().filter_map(|id| Some((id, entries.get(id)?))) {
-            if !entry.outbox.tell(line, &limit) {
+            if !entry.outbox.push_monitor_line(line, &limit) {
                 warn!(id, client = %entry.peer, "monitor disconnected: output limit exceeded");
             }
         }
     }
 
     /// Delivers pub/sub messages to their subscribers.
-    pub(crate) fn hear(&self, messages: Vec<(u64, Heard)>, limit: OutputLimit) {
-        let limit = self.bounded(limit);
+    pub(crate) fn deliver_messages(&self, messages: Vec<(u64, Push)>, limit: OutputLimit) {
+        let limit = self.cap_limit(limit);
         let entries = self.lock();
         for (id, message) in messages {
             if let Some(entry) = entries.get(&id)
-                && !entry.outbox.hear(message, &limit)
+                && !entry.outbox.push_message(message, &limit)
             {
                 warn!(id, client = %entry.peer, "subscriber disconnected: output limit exceeded");
             }
@@ -188,24 +188,24 @@ impl Registry {
     }
 
     /// Closes the given connections.
-    pub(crate) fn kill_these(&self, ids: &[u64]) {
+    pub(crate) fn kill_ids(&self, ids: &[u64]) {
         let entries = self.lock();
         ids.iter().filter_map(|id| entries.get(id)).for_each(|entry| entry.outbox.kill());
     }
 
     /// Returns whether any connection has a full outbox.
     fn is_any_full(&self) -> bool {
-        self.full.load(Ordering::Relaxed) > 0
+        self.full_outboxes.load(Ordering::Relaxed) > 0
     }
 
     /// Defers a read whose connection has a full outbox; it is resubmitted as
-    /// [`Input::Again`](crate::input::Input::Again). Returns any other read.
-    pub(crate) fn put_off(&self, read: Question) -> Option<Question> {
-        if !self.is_any_full() || read.caller.is_inward() {
+    /// [`Input::DeferredReads`](crate::input::Input::Again). Returns any other read.
+    pub(crate) fn defer_if_full(&self, read: PendingRead) -> Option<PendingRead> {
+        if !self.is_any_full() || read.caller.is_internal() {
             return Some(read);
         }
         match self.lock().get(&read.caller.connection) {
-            Some(entry) => entry.outbox.put_off(read),
+            Some(entry) => entry.outbox.defer_if_full(read),
             None => Some(read),
         }
     }
@@ -221,12 +221,12 @@ impl Registry {
     /// blocked.
     pub(crate) fn unblock(&self, id: u64, with_error: bool) -> bool {
         let entries = self.lock();
-        let blocked = entries.get(&id).filter(|entry| entry.outbox.gauges.waits_for_keys());
+        let blocked = entries.get(&id).filter(|entry| entry.outbox.gauges.is_blocked_on_keys());
         blocked.inspect(|entry| entry.outbox.unblock(with_error)).is_some()
     }
 
     /// Returns the number of connections blocked on keys or by `CLIENT PAUSE`.
-    pub(crate) fn blocked(&self) -> usize {
+    pub(crate) fn blocked_count(&self) -> usize {
         self.lock().values().filter(|entry| entry.outbox.gauges.is_blocked()).count()
     }
 
@@ -273,12 +273,12 @@ impl Registry {
                 && kind.is_none_or(|kind| kind == entry.outbox.gauges.kind())
         });
         let mut text = String::new();
-        for (id, Entry { outbox, peer, local, since, description }) in matching {
+        for (id, Entry { outbox, peer, local, connected_at: since, description }) in matching {
             let age = now.since(*since).as_secs();
             let _ = writeln!(
                 text,
                 "id={id} addr={peer} laddr={local} {}",
-                outbox.gauges.shown(description, age, now, outbox.waiting())
+                outbox.gauges.format(description, age, now, outbox.queued())
             );
         }
         text
@@ -297,11 +297,11 @@ impl Registry {
     /// Resets the counts of accepted and rejected connections.
     pub(crate) fn reset_counts(&self) {
         self.accepted.store(0, Ordering::Relaxed);
-        self.refused.store(0, Ordering::Relaxed);
+        self.rejected.store(0, Ordering::Relaxed);
     }
 
     /// Returns the bytes queued in all outboxes.
-    pub(crate) fn waiting_bytes(&self) -> usize {
+    pub(crate) fn queued_bytes(&self) -> usize {
         self.lock().values().map(|entry| entry.outbox.bytes()).sum()
     }
 
@@ -310,7 +310,7 @@ impl Registry {
         (
             self.open.load(Ordering::Relaxed),
             self.accepted.load(Ordering::Relaxed),
-            self.refused.load(Ordering::Relaxed),
+            self.rejected.load(Ordering::Relaxed),
         )
     }
 }

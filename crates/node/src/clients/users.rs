@@ -8,44 +8,44 @@ use std::time::Duration;
 use bytes::Bytes;
 use kontiki_kv::Reply;
 use kontiki_kv::command::users::Users;
-use kontiki_replica::Refused;
+use kontiki_replica::AclDenial;
 use kontiki_types::Instant;
 
 use crate::runtime::clock;
 
 /// The maximum number of `ACL LOG` entries, as in Redis.
-const REFUSALS_MAX: usize = 128;
+const LOG_ENTRIES_MAX: usize = 128;
 
 /// The window in which identical denials are merged into one entry.
-const SAME_FOR: Duration = Duration::from_secs(60);
+const MERGE_WINDOW: Duration = Duration::from_secs(60);
 
 /// The length to which a denied key, channel or user name is truncated. Clients choose these names,
 /// so they can be megabytes long.
 const NAME_BYTES_MAX: usize = 1024;
 
 /// The default number of entries that `ACL LOG` returns.
-const SHOWN: usize = 10;
+const DEFAULT_LOG_COUNT: usize = 10;
 
 #[derive(Default)]
-pub(crate) struct KnownUsers {
-    all: Mutex<Arc<Users>>,
+pub(crate) struct UserCache {
+    users: Mutex<Arc<Users>>,
     /// A counter incremented on each change of `users`.
     version: AtomicU64,
     /// The `ACL LOG` entries, newest first.
-    refusals: Mutex<VecDeque<Entry>>,
+    acl_log: Mutex<VecDeque<Entry>>,
 }
 
 struct Entry {
-    refused: Refused,
+    denial: AclDenial,
     /// The client's `CLIENT LIST` line.
     client: String,
     count: i64,
     at: Instant,
 }
 
-impl KnownUsers {
-    pub(crate) fn all(&self) -> Arc<Users> {
-        Arc::clone(&self.all.lock().unwrap_or_else(PoisonError::into_inner))
+impl UserCache {
+    pub(crate) fn users(&self) -> Arc<Users> {
+        Arc::clone(&self.users.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     pub(crate) fn version(&self) -> u64 {
@@ -54,8 +54,8 @@ impl KnownUsers {
 
     /// Caches `users` if they are newer, or if the cache is still at version `replaces`. Returns
     /// the previous users if they were replaced.
-    pub(crate) fn keep(&self, users: Arc<Users>, replaces: Option<u64>) -> Option<Arc<Users>> {
-        let mut cached = self.all.lock().unwrap_or_else(PoisonError::into_inner);
+    pub(crate) fn update(&self, users: Arc<Users>, replaces: Option<u64>) -> Option<Arc<Users>> {
+        let mut cached = self.users.lock().unwrap_or_else(PoisonError::into_inner);
         (users.version > cached.version || replaces == Some(self.version())).then(|| {
             let before = std::mem::replace(&mut *cached, users);
             self.version.fetch_add(1, Ordering::Release);
@@ -64,33 +64,33 @@ impl KnownUsers {
     }
 
     /// Adds a denial to the `ACL LOG`. `client` is the client's `CLIENT LIST` line.
-    pub(crate) fn note(&self, denial: Refused, client: String) {
+    pub(crate) fn log_denial(&self, denial: AclDenial, client: String) {
         // A copy, since a slice would keep the whole request in memory.
         let truncate =
             |name: &Bytes| Bytes::copy_from_slice(&name[..name.len().min(NAME_BYTES_MAX)]);
         let denial =
-            Refused { object: truncate(&denial.object), user: truncate(&denial.user), ..denial };
+            AclDenial { object: truncate(&denial.object), user: truncate(&denial.user), ..denial };
         let now = clock::now();
-        let mut log = self.refusals();
+        let mut log = self.acl_log();
         let is_same = |entry: &Entry| {
-            let logged = &entry.refused;
+            let logged = &entry.denial;
             (logged.reason, logged.context, &logged.object, &logged.user)
                 == (denial.reason, denial.context, &denial.object, &denial.user)
-                && now.since(entry.at) < SAME_FOR
+                && now.since(entry.at) < MERGE_WINDOW
         };
         let same = log.iter().position(is_same).and_then(|index| log.remove(index));
         let count = same.map_or(0, |entry| entry.count) + 1;
-        log.push_front(Entry { refused: denial, client, count, at: now });
-        log.truncate(REFUSALS_MAX);
+        log.push_front(Entry { denial, client, count, at: now });
+        log.truncate(LOG_ENTRIES_MAX);
     }
 
     /// Executes `ACL LOG`.
-    pub(crate) fn show(&self, args: &[Bytes]) -> Reply {
+    pub(crate) fn execute_acl_log(&self, args: &[Bytes]) -> Reply {
         let error = |line: &'static str| Reply::Error(Bytes::from_static(line.as_bytes()));
         let count = match args.get(2) {
-            None => SHOWN,
+            None => DEFAULT_LOG_COUNT,
             Some(arg) if arg.eq_ignore_ascii_case(b"reset") => {
-                self.refusals().clear();
+                self.acl_log().clear();
                 return Reply::Ok;
             }
             Some(arg) => {
@@ -102,7 +102,7 @@ impl KnownUsers {
         };
         let now = clock::now();
         let text = |text: &str| Reply::Bulk(Bytes::copy_from_slice(text.as_bytes()));
-        let to_reply = |Entry { refused: denial, client, count, at }: &Entry| {
+        let to_reply = |Entry { denial, client, count, at }: &Entry| {
             Reply::Map(vec![
                 (text("count"), Reply::Integer(*count)),
                 (text("reason"), text(denial.reason)),
@@ -113,10 +113,10 @@ impl KnownUsers {
                 (text("client-info"), text(client)),
             ])
         };
-        Reply::Array(self.refusals().iter().take(count).map(to_reply).collect())
+        Reply::Array(self.acl_log().iter().take(count).map(to_reply).collect())
     }
 
-    fn refusals(&self) -> MutexGuard<'_, VecDeque<Entry>> {
-        self.refusals.lock().unwrap_or_else(PoisonError::into_inner)
+    fn acl_log(&self) -> MutexGuard<'_, VecDeque<Entry>> {
+        self.acl_log.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -13,14 +13,14 @@ use kontiki_types::{GroupId, NodeId};
 use tokio::sync::oneshot;
 use tonic::{Request, Response, Status};
 
-use crate::cluster::handshake::{channel, check_hello, from_proto, node_info};
+use crate::cluster::handshake::{channel, check_hello, from_proto, to_proto};
 use crate::cluster::reshard;
 use crate::cluster::state_recovery::SnapshotServer;
 use crate::input::{Input, StatusReport};
 use crate::shared::Shared;
 
 /// The metadata key that marks a forwarded call, which must not be forwarded again.
-const PASSED_ON: &str = "kontiki-passed-on";
+const FORWARDED_KEY: &str = "kontiki-passed-on";
 
 /// The `Admin` service of a running node.
 pub(crate) struct AdminService {
@@ -31,10 +31,10 @@ pub(crate) struct AdminService {
     pub(crate) snapshot_server: SnapshotServer,
 }
 
-type Answered<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 
 impl AdminService {
-    async fn report(&self) -> Result<StatusReport, Status> {
+    async fn status_report(&self) -> Result<StatusReport, Status> {
         let (sender, receiver) = oneshot::channel();
         self.node.events.send(Input::Status(sender));
         receiver.await.map_err(|_| Status::unavailable("the node is stopping"))
@@ -42,12 +42,12 @@ impl AdminService {
 
     /// Submits a membership change or leadership transfer to the core. Returns `Ok(Some(leader))`
     /// if the request must be forwarded to that node.
-    async fn change(
+    async fn submit_change(
         &self,
         group: u32,
         kind: impl FnOnce(&StatusReport) -> Result<ChangeKind, Status>,
     ) -> Result<Option<NodeInfo>, Status> {
-        let report = self.report().await?;
+        let report = self.status_report().await?;
         let group = GroupId(group);
         let Some(status) = report.groups.iter().find(|status| status.group == group) else {
             let message = format!("this node has no replica of group {group}; ask a node that has");
@@ -67,7 +67,7 @@ impl AdminService {
         match result.await.map_err(|_| Status::unavailable("the node is stopping"))? {
             Ok(()) => Ok(None),
             Err(ChangeFailure::NotLeader(Some(leader))) if leader != me => Ok(leader_info(leader)),
-            Err(failure) => Err(refused(failure)),
+            Err(failure) => Err(change_failure_status(failure)),
         }
     }
 
@@ -77,8 +77,8 @@ impl AdminService {
             .map_err(|error| Status::unavailable(error.to_string()))
     }
 
-    async fn members(&self, group: u32) -> Answered<proto::ChangeResponse> {
-        let report = self.report().await?;
+    async fn members(&self, group: u32) -> RpcResult<proto::ChangeResponse> {
+        let report = self.status_report().await?;
         let status = report.groups.iter().find(|status| status.group.0 == group);
         let members = status.map(membership).unwrap_or_default();
         Ok(Response::new(proto::ChangeResponse { voters: members.0, learners: members.1 }))
@@ -86,13 +86,15 @@ impl AdminService {
 }
 
 /// Marks a request for forwarding to the leader. Fails if it was already forwarded once.
-fn pass_on<T>(request: Request<T>) -> Result<Request<T>, Status> {
-    if request.metadata().contains_key(PASSED_ON) {
+fn mark_forwarded<T>(request: Request<T>) -> Result<Request<T>, Status> {
+    if request.metadata().contains_key(FORWARDED_KEY) {
         let message = "leadership is changing; try again";
         return Err(Failure::may_retry(FailureCode::NoLeader, message).into());
     }
     let mut forwarded = Request::new(request.into_inner());
-    forwarded.metadata_mut().insert(PASSED_ON, tonic::metadata::MetadataValue::from_static("1"));
+    forwarded
+        .metadata_mut()
+        .insert(FORWARDED_KEY, tonic::metadata::MetadataValue::from_static("1"));
     Ok(forwarded)
 }
 
@@ -101,8 +103,8 @@ impl Admin for AdminService {
     async fn cluster_status(
         &self,
         _request: Request<proto::ClusterStatusRequest>,
-    ) -> Answered<proto::ClusterStatusResponse> {
-        let report = self.report().await?;
+    ) -> RpcResult<proto::ClusterStatusResponse> {
+        let report = self.status_report().await?;
         let nodes = report.nodes.into_iter().map(|(info, alive)| proto::NodeStatus {
             id: info.id.0,
             incarnation: info.incarnation.0,
@@ -119,22 +121,22 @@ impl Admin for AdminService {
             node: self.node.id.0,
             nodes: nodes.collect(),
             groups: report.groups.iter().map(group_status).collect(),
-            without_state: report.withheld.iter().map(|group| group.0).collect(),
+            without_state: report.without_state.iter().map(|group| group.0).collect(),
         }))
     }
 
     async fn transfer(
         &self,
         request: Request<proto::TransferRequest>,
-    ) -> Answered<proto::TransferResponse> {
+    ) -> RpcResult<proto::TransferResponse> {
         let proto::TransferRequest { group, to } = *request.get_ref();
         let kind = |_: &StatusReport| Ok(ChangeKind::Transfer(NodeId(to)));
-        if let Some(leader) = self.change(group, kind).await?
+        if let Some(leader) = self.submit_change(group, kind).await?
             && leader.id.0 != to
         {
-            return self.leader_client(&leader)?.transfer(pass_on(request)?).await;
+            return self.leader_client(&leader)?.transfer(mark_forwarded(request)?).await;
         }
-        let report = self.report().await?;
+        let report = self.status_report().await?;
         let status = report.groups.iter().find(|status| status.group.0 == group);
         let term = status.map_or(0, |status| status.raft.term.0);
         Ok(Response::new(proto::TransferResponse { leader: to, term }))
@@ -143,7 +145,7 @@ impl Admin for AdminService {
     async fn add_replica(
         &self,
         request: Request<proto::AddReplicaRequest>,
-    ) -> Answered<proto::ChangeResponse> {
+    ) -> RpcResult<proto::ChangeResponse> {
         let proto::AddReplicaRequest { group, node } = *request.get_ref();
         let kind = |report: &StatusReport| {
             let known = report.nodes.iter().find(|(info, _)| info.id.0 == node);
@@ -161,8 +163,10 @@ impl Admin for AdminService {
                 }
             }
         };
-        match self.change(group, kind).await? {
-            Some(leader) => self.leader_client(&leader)?.add_replica(pass_on(request)?).await,
+        match self.submit_change(group, kind).await? {
+            Some(leader) => {
+                self.leader_client(&leader)?.add_replica(mark_forwarded(request)?).await
+            }
             None => self.members(group).await,
         }
     }
@@ -170,23 +174,28 @@ impl Admin for AdminService {
     async fn remove_replica(
         &self,
         request: Request<proto::RemoveReplicaRequest>,
-    ) -> Answered<proto::ChangeResponse> {
+    ) -> RpcResult<proto::ChangeResponse> {
         let proto::RemoveReplicaRequest { group, node } = *request.get_ref();
         let kind = |_: &StatusReport| Ok(ChangeKind::Remove(NodeId(node)));
-        match self.change(group, kind).await? {
-            Some(leader) => self.leader_client(&leader)?.remove_replica(pass_on(request)?).await,
+        match self.submit_change(group, kind).await? {
+            Some(leader) => {
+                self.leader_client(&leader)?.remove_replica(mark_forwarded(request)?).await
+            }
             None => self.members(group).await,
         }
     }
 
-    async fn slots(&self, request: Request<proto::SlotsRequest>) -> Answered<proto::SlotsResponse> {
+    async fn slots(
+        &self,
+        request: Request<proto::SlotsRequest>,
+    ) -> RpcResult<proto::SlotsResponse> {
         reshard::slots(&self.node, request.get_ref()).await.map(Response::new)
     }
 
     async fn reshape(
         &self,
         request: Request<proto::ReshapeRequest>,
-    ) -> Answered<proto::ReshapeResponse> {
+    ) -> RpcResult<proto::ReshapeResponse> {
         let Some(change) = request.into_inner().change else {
             let message = "the request specifies no change";
             return Err(Failure::not_applied(FailureCode::Invalid, message).into());
@@ -197,25 +206,28 @@ impl Admin for AdminService {
     async fn read_state(
         &self,
         request: Request<proto::ReadStateRequest>,
-    ) -> Answered<proto::ReadStateResponse> {
+    ) -> RpcResult<proto::ReadStateResponse> {
         let chunk = self.snapshot_server.read(&self.node, &self.dir, request.into_inner()).await?;
         Ok(Response::new(chunk))
     }
 
-    async fn hello(&self, request: Request<proto::HelloRequest>) -> Answered<proto::HelloResponse> {
+    async fn hello(
+        &self,
+        request: Request<proto::HelloRequest>,
+    ) -> RpcResult<proto::HelloResponse> {
         let caller = request.into_inner();
         check_hello(&caller, self.node.cluster)?;
         if let Some(caller) = &caller.caller {
-            self.node.events.send(Input::Introduced(from_proto(caller)));
+            self.node.events.send(Input::PeerHello(from_proto(caller)));
         }
-        let report = self.report().await?;
+        let report = self.status_report().await?;
         let me = report.nodes.iter().find(|(info, _)| info.id == self.node.id);
         Ok(Response::new(proto::HelloResponse {
             protocol_version: PROTOCOL_VERSION,
             cluster_id: self.node.cluster,
             phase: proto::Phase::Member.into(),
-            node: me.map(|(info, _)| node_info(info)),
-            members: report.nodes.iter().map(|(info, _)| node_info(info)).collect(),
+            node: me.map(|(info, _)| to_proto(info)),
+            members: report.nodes.iter().map(|(info, _)| to_proto(info)).collect(),
         }))
     }
 }
@@ -252,7 +264,7 @@ fn group_status(status: &GroupStatus) -> proto::GroupStatus {
     }
 }
 
-fn refused(failure: ChangeFailure) -> Status {
+fn change_failure_status(failure: ChangeFailure) -> Status {
     match failure {
         ChangeFailure::NotLeader(_) => {
             Failure::may_retry(FailureCode::NoLeader, "the group has no known leader").into()

@@ -14,7 +14,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use kontiki_apply::notes::{self, FOUNDING_REPLICA};
+use kontiki_apply::notes::{self, INITIAL_REPLICA};
 use kontiki_net::proto::admin_server::Admin;
 use kontiki_net::proto::kv_server::Kv;
 use kontiki_net::{
@@ -30,7 +30,7 @@ use tokio::sync::oneshot;
 use tonic::{Request, Response, Status};
 use tracing::info;
 
-use crate::cluster::handshake::{check_hello, from_proto, hello, node_info};
+use crate::cluster::handshake::{check_hello, from_proto, hello, to_proto};
 use crate::cluster::peers_file;
 use crate::config::advertise::Advertised;
 use crate::config::listeners::Addresses;
@@ -39,17 +39,17 @@ use crate::error::StartError;
 use crate::runtime::backoff::retry_while_in_use;
 
 /// The interval at which an initial member polls the others.
-const ASK_INTERVAL: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The replication factor of a store that is created sharded.
 const SHARDED_REPLICAS: usize = 3;
 
 /// The file that holds the incarnation until the directory is formatted.
-const FOUNDING_FILE: &str = "founding";
+const BOOTSTRAP_FILE: &str = "founding";
 
 /// Opens the data directory. An unformatted directory is first bootstrapped or joined, if the
 /// settings allow it.
-pub(crate) async fn directory(
+pub(crate) async fn open_directory(
     settings: &Settings,
     listener: &std::net::TcpListener,
     addresses: &Addresses,
@@ -59,7 +59,7 @@ pub(crate) async fn directory(
         match &settings.membership {
             Membership::Formatted => return Err(StartError::NotFormatted(dir.clone())),
             Membership::Join(address) => join(settings, address, addresses).await?,
-            Membership::Found => found(settings, listener, addresses).await?,
+            Membership::Found => bootstrap(settings, listener, addresses).await?,
         }
     }
     let expected = Expected { node: Some(settings.id), cluster: None };
@@ -68,20 +68,20 @@ pub(crate) async fn directory(
     let opened =
         retry_while_in_use(&resource, is_locked, || Directory::open(RealDisk, dir, expected)).await;
     let mut directory = opened?;
-    if directory.initials().next().is_none() && !notes::has_begun_log(&directory) {
+    if directory.initials().next().is_none() && !notes::has_created_log(&directory) {
         // The node has just joined, so the directory holds nothing that an older release would need
         // to read.
-        directory.raise_level(settings.level_max)?;
+        directory.raise_cluster_version(settings.level_max)?;
     }
     Ok(directory)
 }
 
-fn own_info(
+fn local_node_info(
     settings: &Settings,
     addresses: &Addresses,
     (incarnation, version): (Incarnation, ClusterVersion),
 ) -> NodeInfo {
-    let Advertised { resp, resp_tls, grpc, http } = Advertised::of(settings, addresses);
+    let Advertised { resp, resp_tls, grpc, http } = Advertised::new(settings, addresses);
     NodeInfo {
         id: settings.id,
         incarnation,
@@ -101,7 +101,7 @@ fn own_info(
 /// Formats the directory as a member of the cluster at `address`. The node starts without replicas.
 async fn join(settings: &Settings, address: &str, addresses: &Addresses) -> Result<(), StartError> {
     let incarnation = Incarnation(random()?);
-    let me = own_info(settings, addresses, (incarnation, settings.level_max));
+    let me = local_node_info(settings, addresses, (incarnation, settings.level_max));
     let response = hello(settings, address, &me).await.map_err(|status| {
         StartError::Refused(format!(
             "cannot join the cluster at {address}: {}\nhint: --join takes the gRPC address of a \
@@ -116,19 +116,19 @@ async fn join(settings: &Settings, address: &str, addresses: &Addresses) -> Resu
     }
     let format = Format { cluster: response.cluster_id, node: settings.id, incarnation };
     Directory::format(&RealDisk, &settings.dir, format)?;
-    remember(&settings.dir, &response.members, settings.id)?;
+    save_peers(&settings.dir, &response.members, settings.id)?;
     info!(cluster = format!("{:016x}", response.cluster_id), "joined the cluster");
     Ok(())
 }
 
 /// Bootstraps a cluster with the peers, and formats the directory for it.
-async fn found(
+async fn bootstrap(
     settings: &Settings,
     listener: &std::net::TcpListener,
     addresses: &Addresses,
 ) -> Result<(), StartError> {
-    let (incarnation, version) = own_incarnation(settings)?;
-    let me = own_info(settings, addresses, (incarnation, version));
+    let (incarnation, version) = load_or_create_incarnation(settings)?;
+    let me = local_node_info(settings, addresses, (incarnation, version));
     let known = Arc::new(Mutex::new(BTreeMap::from([(me.id, me.clone())])));
     // Serve `Hello` on a temporary server while polling the other members.
     let (done, stop) = oneshot::channel::<()>();
@@ -149,7 +149,7 @@ async fn found(
             serve(listener, service.clone(), service, &peers, &security, &limits, stop).await
         })
     };
-    let outcome = gather(settings, &me, &known).await;
+    let outcome = gather_members(settings, &me, &known).await;
     let _ = done.send(());
     let _ = server.await;
     let (cluster, members) = outcome?;
@@ -158,15 +158,15 @@ async fn found(
     let mut directory = Directory::open(RealDisk, &settings.dir, Expected::default())?;
     let initial_members: Vec<Member> = members
         .values()
-        .map(|info| Member::new(info.id, info.incarnation, FOUNDING_REPLICA))
+        .map(|info| Member::new(info.id, info.incarnation, INITIAL_REPLICA))
         .collect();
-    directory.raise_level(version)?;
+    directory.raise_cluster_version(version)?;
     let bootstrap_version = members.values().map(|info| info.level).min().unwrap_or_default();
-    notes::set_founders_level(&mut directory, bootstrap_version)?;
+    notes::set_bootstrap_version(&mut directory, bootstrap_version)?;
     let replicas = if settings.groups > 1 { SHARDED_REPLICAS } else { initial_members.len() };
     notes::set_initials(&mut directory, &initial_members, replicas, settings.groups)?;
-    let infos: Vec<_> = members.values().map(node_info).collect();
-    remember(&settings.dir, &infos, me.id)?;
+    let infos: Vec<_> = members.values().map(to_proto).collect();
+    save_peers(&settings.dir, &infos, me.id)?;
     info!(cluster = format!("{cluster:016x}"), "cluster bootstrapped");
     Ok(())
 }
@@ -175,7 +175,7 @@ type InitialMembers = BTreeMap<NodeId, NodeInfo>;
 
 /// Polls the other initial members until all are known, or until one has already finished. Returns
 /// the cluster id and the members.
-async fn gather(
+async fn gather_members(
     settings: &Settings,
     me: &NodeInfo,
     known: &Arc<Mutex<InitialMembers>>,
@@ -189,7 +189,7 @@ async fn gather(
                 )));
             };
             if response.phase() == proto::Phase::Member {
-                return adopt(me, &response, settings);
+                return adopt_members(me, &response, settings);
             }
             let mut known = known.lock().unwrap_or_else(PoisonError::into_inner);
             known.insert(*id, from_proto(node));
@@ -198,12 +198,12 @@ async fn gather(
         if settings.peers.iter().all(|(id, _)| members.contains_key(id)) {
             return Ok((cluster_id(&members, settings.groups), members));
         }
-        tokio::time::sleep(ASK_INTERVAL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Validates and adopts the member list of a peer that has finished bootstrapping.
-fn adopt(
+fn adopt_members(
     me: &NodeInfo,
     response: &proto::HelloResponse,
     settings: &Settings,
@@ -246,17 +246,19 @@ fn cluster_id(initial_members: &InitialMembers, groups: usize) -> u64 {
 /// Returns the incarnation and version of a directory being bootstrapped. They are generated once
 /// and persisted, because the other members rely on both. A release that lacks the version cannot
 /// parse the file, and generates a new incarnation.
-fn own_incarnation(settings: &Settings) -> Result<(Incarnation, ClusterVersion), StartError> {
+fn load_or_create_incarnation(
+    settings: &Settings,
+) -> Result<(Incarnation, ClusterVersion), StartError> {
     let dir = &settings.dir;
-    let stored = match std::fs::read_to_string(dir.join(FOUNDING_FILE)) {
+    let stored = match std::fs::read_to_string(dir.join(BOOTSTRAP_FILE)) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
         // Don't generate a new incarnation: other members may already know the one in the file.
         Err(source) => {
-            return Err(StartError::Unreadable { path: dir.join(FOUNDING_FILE), source });
+            return Err(StartError::Unreadable { path: dir.join(BOOTSTRAP_FILE), source });
         }
         Ok(stored) => Some(stored),
     };
-    if let Some(stored) = stored.and_then(|text| read_founding(text.trim())) {
+    if let Some(stored) = stored.and_then(|text| parse_bootstrap_file(text.trim())) {
         return Ok(stored);
     }
     let (number, version) = (random()?, settings.level_max);
@@ -265,11 +267,11 @@ fn own_incarnation(settings: &Settings) -> Result<(Incarnation, ClusterVersion),
         ClusterVersion::FIRST => format!("{number:016x}\n"),
         version => format!("{number:016x} level {version}\n"),
     };
-    replace_file(&RealDisk, dir, FOUNDING_FILE, text.as_bytes()).map_err(StartError::Listener)?;
+    replace_file(&RealDisk, dir, BOOTSTRAP_FILE, text.as_bytes()).map_err(StartError::Listener)?;
     Ok((Incarnation(number), version))
 }
 
-fn read_founding(text: &str) -> Option<(Incarnation, ClusterVersion)> {
+fn parse_bootstrap_file(text: &str) -> Option<(Incarnation, ClusterVersion)> {
     let (number, version) = match text.split_once(" level ") {
         Some((number, version)) => (number, ClusterVersion::known(version.parse().ok()?)?),
         None => (text, ClusterVersion::FIRST),
@@ -281,7 +283,7 @@ fn random() -> Result<u64, StartError> {
     kontiki_storage::random_u64().map_err(StartError::Listener)
 }
 
-fn remember(dir: &Path, nodes: &[proto::NodeInfo], me: NodeId) -> Result<(), StartError> {
+fn save_peers(dir: &Path, nodes: &[proto::NodeInfo], me: NodeId) -> Result<(), StartError> {
     let infos: Vec<_> = nodes.iter().map(from_proto).filter(|info| info.id != me).collect();
     peers_file::write(dir, infos.iter()).map_err(StartError::Listener)
 }
@@ -293,7 +295,7 @@ struct BootstrapService {
     known: Arc<Mutex<InitialMembers>>,
 }
 
-fn not_yet() -> Status {
+fn bootstrapping_error() -> Status {
     let message = "the cluster is bootstrapping: not all initial members have responded";
     Failure::may_retry(FailureCode::NoLeader, message).into()
 }
@@ -308,7 +310,7 @@ macro_rules! impl_bootstrapping_kv {
                 &self,
                 _request: Request<proto::$request>,
             ) -> Result<Response<proto::$response>, Status> {
-                Err(not_yet())
+                Err(bootstrapping_error())
             })*
         }
     };
@@ -327,8 +329,8 @@ impl Admin for BootstrapService {
             protocol_version: PROTOCOL_VERSION,
             cluster_id: 0,
             phase: proto::Phase::Founding.into(),
-            node: Some(node_info(&self.me)),
-            members: known.values().map(node_info).collect(),
+            node: Some(to_proto(&self.me)),
+            members: known.values().map(to_proto).collect(),
         }))
     }
 
@@ -336,49 +338,49 @@ impl Admin for BootstrapService {
         &self,
         _request: Request<proto::ClusterStatusRequest>,
     ) -> Result<Response<proto::ClusterStatusResponse>, Status> {
-        Err(not_yet())
+        Err(bootstrapping_error())
     }
 
     async fn transfer(
         &self,
         _request: Request<proto::TransferRequest>,
     ) -> Result<Response<proto::TransferResponse>, Status> {
-        Err(not_yet())
+        Err(bootstrapping_error())
     }
 
     async fn add_replica(
         &self,
         _request: Request<proto::AddReplicaRequest>,
     ) -> Result<Response<proto::ChangeResponse>, Status> {
-        Err(not_yet())
+        Err(bootstrapping_error())
     }
 
     async fn remove_replica(
         &self,
         _request: Request<proto::RemoveReplicaRequest>,
     ) -> Result<Response<proto::ChangeResponse>, Status> {
-        Err(not_yet())
+        Err(bootstrapping_error())
     }
 
     async fn slots(
         &self,
         _request: Request<proto::SlotsRequest>,
     ) -> Result<Response<proto::SlotsResponse>, Status> {
-        Err(not_yet())
+        Err(bootstrapping_error())
     }
 
     async fn read_state(
         &self,
         _request: Request<proto::ReadStateRequest>,
     ) -> Result<Response<proto::ReadStateResponse>, Status> {
-        Err(not_yet())
+        Err(bootstrapping_error())
     }
 
     async fn reshape(
         &self,
         _request: Request<proto::ReshapeRequest>,
     ) -> Result<Response<proto::ReshapeResponse>, Status> {
-        Err(not_yet())
+        Err(bootstrapping_error())
     }
 }
 

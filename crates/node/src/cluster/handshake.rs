@@ -33,7 +33,7 @@ pub(crate) async fn hello(
     let request = proto::HelloRequest {
         protocol_version: PROTOCOL_VERSION,
         cluster_id: 0,
-        caller: Some(node_info(me)),
+        caller: Some(to_proto(me)),
     };
     Ok(AdminClient::new(channel).hello(request).await?.into_inner())
 }
@@ -55,7 +55,7 @@ pub(crate) fn check_hello(caller: &proto::HelloRequest, cluster: u64) -> Result<
     Ok(())
 }
 
-pub(crate) fn node_info(info: &NodeInfo) -> proto::NodeInfo {
+pub(crate) fn to_proto(info: &NodeInfo) -> proto::NodeInfo {
     proto::NodeInfo {
         id: info.id.0,
         incarnation: info.incarnation.0,

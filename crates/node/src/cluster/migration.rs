@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use kontiki_replica::host::Clock;
 use kontiki_replica::{
-    Answer, Caller, Failure, Found, Migrator, MigratorLimits, MigratorOutput, Report, Target,
+    Answer, Caller, Failure, InspectionResult, Migrator, MigratorLimits, MigratorOutput, Report,
+    Target,
 };
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
@@ -25,7 +26,7 @@ use crate::shared::Shared;
 use failpoints::Failpoints;
 
 /// The migrator's connection number in its client id. Real connections count up from 1.
-const SESSION: u64 = u64::MAX;
+const CONNECTION_ID: u64 = u64::MAX;
 
 /// The maximum time between two polls of the migrator.
 const SLEEP_MAX: Duration = Duration::from_secs(60);
@@ -33,13 +34,13 @@ const SLEEP_MAX: Duration = Duration::from_secs(60);
 /// The result of a request or a state read, with its ticket.
 enum Completion {
     Answer(u64, Answer),
-    Found(u64, Option<Box<Found>>),
+    StateRead(u64, Option<Box<InspectionResult>>),
 }
 
 /// Drives the migrator until the node stops.
 pub(crate) async fn run(node: Arc<Shared>, mut stop: watch::Receiver<bool>) {
-    let mut migrator = Migrator::new(node.client_id(SESSION), MigratorLimits::default());
-    let failpoints = Failpoints::new(node.settings.move_stops.clone(), node.id);
+    let mut migrator = Migrator::new(node.client_id(CONNECTION_ID), MigratorLimits::default());
+    let failpoints = Failpoints::new(node.settings.failpoint_dir.clone(), node.id);
     let mut pending = JoinSet::new();
     loop {
         let now = clock::now();
@@ -50,7 +51,7 @@ pub(crate) async fn run(node: Arc<Shared>, mut stop: watch::Receiver<bool>) {
             {
                 tokio::select! {
                     _ = stop.changed() => return,
-                    () = failpoints.pass(*side, *stage) => {}
+                    () = failpoints.wait_if_set(*side, *stage) => {}
                 }
             }
             dispatch(&node, output, &mut pending);
@@ -58,22 +59,22 @@ pub(crate) async fn run(node: Arc<Shared>, mut stop: watch::Receiver<bool>) {
         let wait = migrator.next_deadline().since(now).min(SLEEP_MAX);
         tokio::select! {
             _ = stop.changed() => return,
-            () = node.moving.arrived() => {}
+            () = node.migration_wakeups.arrived() => {}
             Some(Ok(completion)) = pending.join_next(), if !pending.is_empty() => {
                 complete(&mut migrator, completion);
             }
             () = tokio::time::sleep(wait) => {}
         }
         migrator.set_time(clock::now(), node.log_time());
-        for wakeup in node.moving.take() {
+        for wakeup in node.migration_wakeups.take() {
             match wakeup {
                 Wakeup::Role(group, term) => migrator.role(group, term),
                 Wakeup::Controller => {
-                    migrator.set_hears_controller(true);
+                    migrator.set_has_controller_replica(true);
                     migrator.controller_changed();
                 }
                 Wakeup::Epoch => migrator.controller_changed(),
-                Wakeup::NoController => migrator.set_hears_controller(false),
+                Wakeup::NoController => migrator.set_has_controller_replica(false),
             }
         }
         while let Some(Ok(completion)) = pending.try_join_next() {
@@ -85,7 +86,9 @@ pub(crate) async fn run(node: Arc<Shared>, mut stop: watch::Receiver<bool>) {
 fn complete(migrator: &mut Migrator, completion: Completion) {
     match completion {
         Completion::Answer(ticket, answer) => migrator.answer(ticket, answer),
-        Completion::Found(ticket, found) => migrator.looked(ticket, found.map(|found| *found)),
+        Completion::StateRead(ticket, found) => {
+            migrator.inspected(ticket, found.map(|found| *found))
+        }
     }
 }
 
@@ -93,7 +96,7 @@ fn dispatch(node: &Arc<Shared>, output: MigratorOutput, pending: &mut JoinSet<Co
     match output {
         MigratorOutput::Ask { ticket, to, ask } => {
             let (sender, answer) = oneshot::channel();
-            let caller = Caller { connection: 0, ticket: node.registry.call(sender) };
+            let caller = Caller { connection: 0, ticket: node.registry.register_call(sender) };
             node.events.send(Input::Ask { to: Target::Group(to), caller, ask });
             pending.spawn(async move {
                 // The sender is dropped only when the node shuts down.
@@ -103,46 +106,48 @@ fn dispatch(node: &Arc<Shared>, output: MigratorOutput, pending: &mut JoinSet<Co
         }
         MigratorOutput::Look { ticket, group, look } => {
             let (sender, found) = oneshot::channel();
-            node.events.send(Input::Look { group, look, taken: sender });
+            node.events.send(Input::ReadState { group, look, reply: sender });
             pending.spawn(async move {
-                Completion::Found(ticket, found.await.unwrap_or_default().map(Box::new))
+                Completion::StateRead(ticket, found.await.unwrap_or_default().map(Box::new))
             });
         }
-        MigratorOutput::Hush => node.events.send(Input::Hush),
-        MigratorOutput::Slow { group, slots } => node.events.send(Input::Slow { group, slots }),
-        MigratorOutput::Report(report) => show(node, report),
+        MigratorOutput::Hush => node.events.send(Input::PauseIo),
+        MigratorOutput::Slow { group, slots } => {
+            node.events.send(Input::ThrottleSlots { group, slots })
+        }
+        MigratorOutput::Report(report) => record_report(node, report),
     }
 }
 
-fn show(node: &Shared, report: Report) {
-    let metrics = &node.metrics.moves;
+fn record_report(node: &Shared, report: Report) {
+    let metrics = &node.metrics.migrations;
     match report {
         Report::Stage { id, attempt, side, stage } => {
             debug!(%id, attempt, side = side_name(side), %stage, "migration stage changed");
-            metrics.side_is_at(id, side, Some(stage));
+            metrics.set_stage(id, side, Some(stage));
         }
-        Report::Left { id, side } => metrics.side_is_at(id, side, None),
+        Report::Left { id, side } => metrics.set_stage(id, side, None),
         Report::Began { id, attempt } => {
             info!(%id, attempt, "migration attempt started");
             metrics.attempts.inc();
         }
         Report::Sent { id, bytes } => {
             debug!(%id, bytes, "migration data sent");
-            metrics.sent(id, bytes);
+            metrics.record_sent(id, bytes);
         }
         Report::Freezing { id } => info!(%id, "migration cutover: freezing slots"),
         Report::Committed { id } => info!(%id, "migration committed"),
         Report::Done { id, bytes, freeze } => {
             let freeze_ms = freeze.map(|freeze| freeze.as_secs_f64() * 1000.0);
             info!(%id, bytes, freeze_ms, "migration completed");
-            metrics.done.inc();
+            metrics.completed.inc();
             if let Some(freeze) = freeze {
-                metrics.froze(id, freeze);
+                metrics.record_cutover(id, freeze);
             }
         }
         Report::GivenUp { id, why } => {
             info!(%id, reason = ?why, "migration attempt aborted");
-            metrics.given_up.inc();
+            metrics.aborted.inc();
         }
     }
 }

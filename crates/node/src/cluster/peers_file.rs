@@ -12,10 +12,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::StartError;
 
-const NAME: &str = "peers.json";
+const FILE_NAME: &str = "peers.json";
 
 #[derive(Serialize, Deserialize)]
-struct Line {
+struct PeerRecord {
     id: u64,
     incarnation: u64,
     boot: u32,
@@ -45,21 +45,21 @@ impl Peers {
     }
 
     /// Records a peer's latest addresses.
-    pub(crate) fn remember(&mut self, peer: NodeInfo) -> io::Result<()> {
+    pub(crate) fn insert(&mut self, peer: NodeInfo) -> io::Result<()> {
         self.known.insert(peer.id, peer);
         write(&self.dir, self.known.values())
     }
 
     /// Forgets a removed node.
-    pub(crate) fn forget(&mut self, peer: NodeId) -> io::Result<()> {
+    pub(crate) fn remove(&mut self, peer: NodeId) -> io::Result<()> {
         self.known.remove(&peer);
         write(&self.dir, self.known.values())
     }
 }
 
 pub(crate) fn write<'a>(dir: &Path, peers: impl Iterator<Item = &'a NodeInfo>) -> io::Result<()> {
-    let records: Vec<Line> = peers
-        .map(|peer| Line {
+    let records: Vec<PeerRecord> = peers
+        .map(|peer| PeerRecord {
             id: peer.id.0,
             incarnation: peer.incarnation.0,
             boot: peer.boot,
@@ -73,7 +73,7 @@ pub(crate) fn write<'a>(dir: &Path, peers: impl Iterator<Item = &'a NodeInfo>) -
         })
         .collect();
     let bytes = serde_json::to_vec_pretty(&records).map_err(io::Error::other)?;
-    replace_file(&RealDisk, dir, NAME, &bytes)
+    replace_file(&RealDisk, dir, FILE_NAME, &bytes)
 }
 
 /// Reads the peers. Returns none if the file is missing or malformed.
@@ -81,12 +81,12 @@ pub(crate) fn write<'a>(dir: &Path, peers: impl Iterator<Item = &'a NodeInfo>) -
 /// # Errors
 /// Fails on any other I/O error. Treating the file as empty would later overwrite its entries.
 pub(crate) fn read(dir: &Path) -> Result<Vec<NodeInfo>, StartError> {
-    let path = dir.join(NAME);
+    let path = dir.join(FILE_NAME);
     let bytes = match std::fs::read(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
         read => read.map_err(|source| StartError::Unreadable { path, source })?,
     };
-    let records: Vec<Line> = serde_json::from_slice(&bytes).unwrap_or_default();
+    let records: Vec<PeerRecord> = serde_json::from_slice(&bytes).unwrap_or_default();
     let infos = records.into_iter().map(|record| NodeInfo {
         id: NodeId(record.id),
         incarnation: Incarnation(record.incarnation),

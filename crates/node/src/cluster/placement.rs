@@ -20,12 +20,12 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use kontiki_apply::notes::FOUNDING_REPLICA;
+use kontiki_apply::notes::INITIAL_REPLICA;
 use kontiki_raft::Role;
 use kontiki_replica::host::Topology;
-use kontiki_replica::ownership::{BEGINS_AFTER, Beginning, CONTROLLER};
+use kontiki_replica::ownership::{BEGINS_AFTER, CONTROLLER, InitialOwnership};
 use kontiki_replica::placement::{
-    Pace, Placing, controller_nodes, first_replica, leaders, life_of, place,
+    Pace, Placing, controller_nodes, first_replica, generation_of, leaders, place,
 };
 use kontiki_replica::{ChangeKind, FIRST_GROUP, GroupStatus};
 use kontiki_shard::{Call, Configuration, GroupEntry, GroupRef, Observed, Op, Told};
@@ -85,7 +85,7 @@ pub(crate) async fn run(
     loop {
         tokio::select! {
             _ = stop.changed() => return,
-            () = node.placing.woken() => {
+            () = node.placement_waker.woken() => {
                 tokio::time::sleep(DEBOUNCE).await;
                 backoff = RETRY_MIN;
             }
@@ -95,7 +95,7 @@ pub(crate) async fn run(
             }
             () = tokio::time::sleep(wait) => {}
         }
-        let pass = reconciler.turn();
+        let pass = reconciler.reconcile();
         let has_converged = tokio::select! {
             has_converged = pass => has_converged,
             _ = stop.changed() => return,
@@ -107,43 +107,47 @@ pub(crate) async fn run(
 
 impl Reconciler {
     /// Runs one reconciliation pass. Returns whether placement has converged.
-    async fn turn(&mut self) -> bool {
+    async fn reconcile(&mut self) -> bool {
         if self.node.stopping.load(Ordering::Acquire) {
             // A stopping node only transfers its leaderships.
             return true;
         }
         let Some(configuration) = self.node.routing_table().configuration.clone() else {
-            return self.adopt().await;
+            return self.bootstrap_controller().await;
         };
         let (sender, report) = oneshot::channel();
         self.node.events.send(Input::Status(sender));
         let Ok(report) = report.await else { return true };
-        let mut has_converged = self.place_led(&configuration, &report).await;
+        let mut has_converged = self.reconcile_led_groups(&configuration, &report).await;
         let local: BTreeMap<GroupId, Member> =
             report.groups.iter().map(|status| (status.group, status.raft.me)).collect();
         for (id, entry) in configuration.groups() {
             if !local.contains_key(&id) && self.should_bootstrap(id, entry) {
                 let group = GroupRef { id, joined: entry.joined };
-                self.begin(group).await;
+                self.claim_and_bootstrap(group).await;
                 has_converged = false;
             }
         }
-        has_converged & self.remove_gone(&configuration, &local).await
+        has_converged & self.remove_departed(&configuration, &local).await
     }
 
-    async fn place_led(&mut self, configuration: &Configuration, report: &StatusReport) -> bool {
+    async fn reconcile_led_groups(
+        &mut self,
+        configuration: &Configuration,
+        report: &StatusReport,
+    ) -> bool {
         let mut has_converged = true;
         let leads = |status: &&GroupStatus| status.raft.role == Role::Leader;
         let led: BTreeSet<GroupId> =
             report.groups.iter().filter(leads).map(|status| status.group).collect();
         self.led.retain(|group, _| led.contains(group));
         let controller = report.groups.iter().find(|status| status.group == CONTROLLER);
-        let controller = controller.map(members).unwrap_or_default();
+        let controller = controller.map(voter_nodes).unwrap_or_default();
         let preferred_leaders = leaders(configuration, &controller, &report.nodes);
         let now = clock::now();
         for status in report.groups.iter().filter(leads) {
             let group = status.group;
-            let members = members(status);
+            let members = voter_nodes(status);
             let desired = match configuration.group(group) {
                 _ if group == CONTROLLER => controller_nodes(configuration, &members),
                 Some(entry) => entry.nodes.clone(),
@@ -171,16 +175,16 @@ impl Reconciler {
                         if is_transfer {
                             self.pace.note(group, now);
                         }
-                        self.change(group, kind);
+                        self.start_change(group, kind);
                     }
                 }
             }
-            has_converged &= self.observe(configuration, status, members).await;
+            has_converged &= self.report_membership(configuration, status, members).await;
         }
         has_converged
     }
 
-    fn change(&mut self, group: GroupId, kind: ChangeKind) {
+    fn start_change(&mut self, group: GroupId, kind: ChangeKind) {
         info!(%group, ?kind, "changing the group to match its desired placement");
         self.changing.insert(group);
         let (done, result) = oneshot::channel();
@@ -195,7 +199,7 @@ impl Reconciler {
 
     /// Reports a group's committed membership to the controller. Returns whether the controller is
     /// up to date.
-    async fn observe(
+    async fn report_membership(
         &mut self,
         configuration: &Configuration,
         status: &GroupStatus,
@@ -218,7 +222,7 @@ impl Reconciler {
             return true;
         }
         let op = Op::Observe { group, at, nodes: nodes.clone() };
-        let is_recorded = reshard::decide(&self.node, op).await.is_ok();
+        let is_recorded = reshard::submit_op(&self.node, op).await.is_ok();
         if is_recorded {
             self.observed.insert(group.id, Observed { at, nodes });
         }
@@ -227,7 +231,7 @@ impl Reconciler {
 
     /// Reads the controller's recorded memberships, and returns its configuration.
     async fn read_observed(&mut self) -> Option<Configuration> {
-        let overview = reshard::overview(&self.node).await.ok()?;
+        let overview = reshard::read_overview(&self.node).await.ok()?;
         self.observed = overview.observed;
         Some(overview.configuration)
     }
@@ -247,13 +251,13 @@ impl Reconciler {
     }
 
     /// Claims a group, and bootstraps it if the claim wins.
-    async fn begin(&mut self, group: GroupRef) {
+    async fn claim_and_bootstrap(&mut self, group: GroupRef) {
         if let Err(error) = self.lock().set_note(&claim_note(group.id), &group.joined.to_string()) {
             warn!(%error, group = %group.id, "cannot record the claim to bootstrap a group");
             return;
         }
         let op = Op::Observe { group, at: BEGINS_AFTER, nodes: vec![self.node.id] };
-        if reshard::decide(&self.node, op).await.is_err() {
+        if reshard::submit_op(&self.node, op).await.is_err() {
             return;
         }
         let Some(configuration) = self.read_observed().await else { return };
@@ -263,33 +267,29 @@ impl Reconciler {
             let member =
                 Member::new(self.node.id, self.node.incarnation, first_replica(group.joined));
             info!(group = %group.id, %member, "bootstrapping group");
-            let initial_state = Beginning::Joined(group);
-            self.node.events.send(Input::Begin {
-                group: group.id,
-                member,
-                beginning: initial_state,
-            });
+            let initial_state = InitialOwnership::Joined(group);
+            self.node.events.send(Input::Bootstrap { group: group.id, member, initial_state });
         }
     }
 
     /// Bootstraps the controller of a single-group store, if sharding was requested. The group's
     /// log designates the node that does so, which has recorded its claim in its directory. Returns
     /// whether nothing is left to do.
-    async fn adopt(&mut self) -> bool {
+    async fn bootstrap_controller(&mut self) -> bool {
         let note = claim_note(CONTROLLER);
-        if self.node.placing.wants_sharding()
+        if self.node.placement_waker.wants_sharding()
             && let Err(error) = self.lock().set_note(&note, "0")
         {
             warn!(%error, "cannot record the claim to bootstrap the controller");
             return false;
         }
         let has_claimed = self.lock().note(&note).is_some();
-        if !has_claimed || self.lock().is_removed(CONTROLLER, FOUNDING_REPLICA) {
+        if !has_claimed || self.lock().is_removed(CONTROLLER, INITIAL_REPLICA) {
             return true;
         }
         let group = GroupRef { id: FIRST_GROUP, joined: 0 };
         let call = Call::Share { group, controller: self.node.id };
-        let reply = reshard::tell(&self.node, FIRST_GROUP, &call).await;
+        let reply = reshard::submit_call(&self.node, FIRST_GROUP, &call).await;
         if !matches!(reply, Ok(Told::Shares { controller: Some(node), .. }) if node == self.node.id)
         {
             // Another node was designated, or the group is unavailable.
@@ -299,31 +299,27 @@ impl Reconciler {
         self.node.events.send(Input::Status(sender));
         let Ok(report) = report.await else { return true };
         let is_group = |group| move |status: &&GroupStatus| status.group == group;
-        let nodes = report.groups.iter().find(is_group(FIRST_GROUP)).map(members);
+        let nodes = report.groups.iter().find(is_group(FIRST_GROUP)).map(voter_nodes);
         if let Some(nodes) = nodes
             && !report.groups.iter().any(|status| status.group == CONTROLLER)
         {
-            let member = Member::new(self.node.id, self.node.incarnation, FOUNDING_REPLICA);
+            let member = Member::new(self.node.id, self.node.incarnation, INITIAL_REPLICA);
             info!(%member, "bootstrapping the controller");
-            let initial_state = Beginning::AdoptingController { group: FIRST_GROUP, nodes };
-            self.node.events.send(Input::Begin {
-                group: CONTROLLER,
-                member,
-                beginning: initial_state,
-            });
+            let initial_state = InitialOwnership::AdoptingController { group: FIRST_GROUP, nodes };
+            self.node.events.send(Input::Bootstrap { group: CONTROLLER, member, initial_state });
         }
         false
     }
 
     /// Removes the local replicas of departed groups.
-    async fn remove_gone(
+    async fn remove_departed(
         &mut self,
         configuration: &Configuration,
         local: &BTreeMap<GroupId, Member>,
     ) -> bool {
         let has_departed = |configuration: &Configuration, group: GroupId, member: Member| {
             let joined = configuration.group(group).map(|entry| entry.joined);
-            group != CONTROLLER && joined != Some(life_of(member.replica))
+            group != CONTROLLER && joined != Some(generation_of(member.replica))
         };
         let departed = |configuration: &Configuration| -> Vec<(GroupId, Member)> {
             let local = local.iter().map(|(group, member)| (*group, *member));
@@ -349,6 +345,6 @@ fn claim_note(group: GroupId) -> String {
 }
 
 /// Returns the nodes of the group's voters.
-fn members(status: &GroupStatus) -> Vec<NodeId> {
+fn voter_nodes(status: &GroupStatus) -> Vec<NodeId> {
     status.raft.membership.voters.iter().map(|voter| voter.node).collect()
 }

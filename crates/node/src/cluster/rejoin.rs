@@ -20,28 +20,28 @@ use crate::input::Input;
 use crate::shared::Shared;
 
 /// The interval between rounds of calls.
-const ROUND: Duration = Duration::from_millis(500);
+const ROUND_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Announces this incarnation until all peers know it or the node stops.
 pub(crate) async fn run(node: Arc<Shared>, settings: Settings, mut stop: watch::Receiver<bool>) {
     let mut informed = BTreeSet::new();
     loop {
         let done = tokio::select! {
-            done = round(&node, &settings, &mut informed) => done,
+            done = announce(&node, &settings, &mut informed) => done,
             _ = stop.changed() => return,
         };
         if done {
             return;
         }
         tokio::select! {
-            () = tokio::time::sleep(ROUND) => {}
+            () = tokio::time::sleep(ROUND_INTERVAL) => {}
             _ = stop.changed() => return,
         }
     }
 }
 
 /// Calls each peer that is not in `informed`. Returns whether all peers now know this incarnation.
-async fn round(node: &Shared, settings: &Settings, informed: &mut BTreeSet<NodeId>) -> bool {
+async fn announce(node: &Shared, settings: &Settings, informed: &mut BTreeSet<NodeId>) -> bool {
     let (sender, report) = oneshot::channel();
     node.events.send(Input::Status(sender));
     let Ok(report) = report.await else { return true };
@@ -53,7 +53,7 @@ async fn round(node: &Shared, settings: &Settings, informed: &mut BTreeSet<NodeI
     for (peer, _) in others.filter(|(info, _)| !info.grpc.is_empty()) {
         if !informed.contains(&peer.id) {
             match hello(settings, &peer.grpc, me).await {
-                Ok(response) if knows(&response, me) => {
+                Ok(response) if lists_incarnation(&response, me) => {
                     informed.insert(peer.id);
                 }
                 _ => is_done = false,
@@ -63,6 +63,6 @@ async fn round(node: &Shared, settings: &Settings, informed: &mut BTreeSet<NodeI
     is_done
 }
 
-fn knows(response: &proto::HelloResponse, me: &NodeInfo) -> bool {
+fn lists_incarnation(response: &proto::HelloResponse, me: &NodeInfo) -> bool {
     response.members.iter().any(|node| (node.id, node.incarnation) == (me.id.0, me.incarnation.0))
 }

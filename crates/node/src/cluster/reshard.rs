@@ -15,7 +15,7 @@ use kontiki_replica::ownership::{self, CONTROLLER, OwnershipError};
 use kontiki_replica::{
     Answer as CoreAnswer, Ask, Caller, RETENTION_MILLIS, RoutingTable, SessionWrite, Target,
 };
-use kontiki_shard::balance::{self, Cut, Loads, Wishes};
+use kontiki_shard::balance::{self, BatchLimits, Loads, Placements};
 use kontiki_shard::{
     Answer, Call, Configuration, GroupRef, Move, Observed, Op, Phase, Query, Refusal, Reply,
     SlotSet, Then, Told, Why,
@@ -24,7 +24,7 @@ use kontiki_types::{Epoch, GroupId, LogTime, NodeId, Seq, Slot};
 use tokio::sync::oneshot;
 use tonic::Status;
 
-use crate::grpc::service::told;
+use crate::grpc::service::to_net_failure;
 use crate::input::Input;
 use crate::shared::Shared;
 
@@ -40,16 +40,16 @@ const ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 const ALIVE_POLL: Duration = Duration::from_millis(20);
 
 /// The maximum number of planning attempts when the epoch changes concurrently.
-const DECISIONS_MAX: usize = 8;
+const PLAN_ATTEMPTS_MAX: usize = 8;
 
 /// A consistent snapshot of the controller's state.
 pub(crate) struct Overview {
     pub(crate) configuration: Configuration,
-    moves: Vec<Move>,
+    migrations: Vec<Move>,
     pub(crate) observed: BTreeMap<GroupId, Observed>,
 }
 
-fn refused(reason: impl Into<String>) -> Status {
+fn conflict(reason: impl Into<String>) -> Status {
     Failure::not_applied(FailureCode::Conflict, reason.into()).into()
 }
 
@@ -62,7 +62,7 @@ fn unexpected() -> Status {
 }
 
 fn not_sharded() -> Status {
-    refused(
+    conflict(
         "the store is not sharded: a single group owns all keys\n\
          hint: use `kontiki cluster add-replica --node N` and `remove-replica` to change its \
          members, or `enable-sharding` to allow more groups",
@@ -71,11 +71,11 @@ fn not_sharded() -> Status {
 
 async fn request(node: &Shared, to: GroupId, ask: Ask) -> Result<KvReply, Status> {
     let (sender, receiver) = oneshot::channel();
-    let caller = Caller { connection: 0, ticket: node.registry.call(sender) };
+    let caller = Caller { connection: 0, ticket: node.registry.register_call(sender) };
     node.events.send(Input::Ask { to: Target::Group(to), caller, ask });
     match receiver.await {
         Ok(CoreAnswer::Reply(reply)) => Ok(reply),
-        Ok(CoreAnswer::Failed(failure)) => Err(told(failure).into()),
+        Ok(CoreAnswer::Failed(failure)) => Err(to_net_failure(failure).into()),
         Err(_) => {
             let message = "the node is shutting down";
             Err(Failure::unknown(FailureCode::ShuttingDown, message).into())
@@ -83,34 +83,34 @@ async fn request(node: &Shared, to: GroupId, ask: Ask) -> Result<KvReply, Status
     }
 }
 
-fn no_answer(error: &OwnershipError) -> Status {
+fn ownership_error_status(error: &OwnershipError) -> Status {
     match error {
-        OwnershipError::Refused(line) => refused(line.clone()),
+        OwnershipError::Refused(line) => conflict(line.clone()),
         OwnershipError::Unreadable(_) => {
             Failure::unknown(FailureCode::Internal, error.to_string()).into()
         }
     }
 }
 
-async fn ask(node: &Shared, query: &Query) -> Result<Answer, Status> {
-    let reply = request(node, CONTROLLER, Ask::Read(ownership::ask(query))).await?;
-    ownership::answered(&reply).map_err(|error| no_answer(&error))
+async fn query_controller(node: &Shared, query: &Query) -> Result<Answer, Status> {
+    let reply = request(node, CONTROLLER, Ask::Read(ownership::encode_query(query))).await?;
+    ownership::decode_query_reply(&reply).map_err(|error| ownership_error_status(&error))
 }
 
 /// Submits an operation to the controller.
-pub(crate) async fn decide(node: &Shared, op: Op) -> Result<Reply, Status> {
-    match tell(node, CONTROLLER, &Call::Decide { op }).await? {
+pub(crate) async fn submit_op(node: &Shared, op: Op) -> Result<Reply, Status> {
+    match submit_call(node, CONTROLLER, &Call::Decide { op }).await? {
         Told::Decided { reply, .. } => Ok(reply),
         _ => Err(unexpected()),
     }
 }
 
 /// Submits a slot ownership command to a group, as an exactly-once write.
-pub(crate) async fn tell(node: &Shared, to: GroupId, call: &Call) -> Result<Told, Status> {
+pub(crate) async fn submit_call(node: &Shared, to: GroupId, call: &Call) -> Result<Told, Status> {
     let mut command = Vec::new();
-    ownership::tell(call).encode(&mut command);
+    ownership::encode_command(call).encode(&mut command);
     // Use a one-shot session.
-    let (client, seq) = (node.client_id(node.registry.number()), Seq(1));
+    let (client, seq) = (node.client_id(node.registry.next_id()), Seq(1));
     let write = WriteRequest {
         client,
         seq,
@@ -122,17 +122,17 @@ pub(crate) async fn tell(node: &Shared, to: GroupId, call: &Call) -> Result<Told
     };
     let proposal = Proposal::write(LogTime(0), write).to_bytes();
     let reply = request(node, to, Ask::Write(SessionWrite { client, seq, proposal })).await?;
-    ownership::told(&reply).map_err(|error| no_answer(&error))
+    ownership::decode_command_reply(&reply).map_err(|error| ownership_error_status(&error))
 }
 
-pub(crate) async fn overview(node: &Shared) -> Result<Overview, Status> {
-    node.await_topology().await.map_err(told)?;
+pub(crate) async fn read_overview(node: &Shared) -> Result<Overview, Status> {
+    node.await_topology().await.map_err(to_net_failure)?;
     if !node.routing_table().is_sharded() {
         return Err(not_sharded());
     }
-    match ask(node, &Query::Overview).await? {
+    match query_controller(node, &Query::Overview).await? {
         Answer::Overview { configuration, moves, observed, .. } => {
-            Ok(Overview { configuration, moves, observed })
+            Ok(Overview { configuration, migrations: moves, observed })
         }
         _ => Err(unexpected()),
     }
@@ -143,9 +143,10 @@ pub(crate) async fn slots(
     node: &Shared,
     request: &proto::SlotsRequest,
 ) -> Result<proto::SlotsResponse, Status> {
-    let state = overview(node).await?;
+    let state = read_overview(node).await?;
     let at = request.epoch.map(Epoch);
-    let Answer::Configuration { found, oldest } = ask(node, &Query::Configuration { at }).await?
+    let Answer::Configuration { found, oldest } =
+        query_controller(node, &Query::Configuration { at }).await?
     else {
         return Err(unexpected());
     };
@@ -180,7 +181,7 @@ pub(crate) async fn slots(
         current_epoch: current.0,
         groups: groups.collect(),
         ranges: ranges.collect(),
-        moves: state.moves.iter().map(slot_move).collect(),
+        moves: state.migrations.iter().map(migration_to_proto).collect(),
         controller_nodes: controller_nodes(node),
     })
 }
@@ -196,11 +197,11 @@ fn range((first, last): (Slot, Slot), group: GroupId) -> proto::SlotRange {
     proto::SlotRange { first: first.get().into(), last: last.get().into(), group: group.0 }
 }
 
-fn slot_move(migration: &Move) -> proto::SlotMove {
+fn migration_to_proto(migration: &Move) -> proto::SlotMove {
     let (phase, why) = match migration.phase {
         Phase::Planned => (proto::MovePhase::Planned, String::new()),
         Phase::Committed => (proto::MovePhase::Committed, String::new()),
-        Phase::Cancelled { why } => (proto::MovePhase::Cancelled, why_text(why)),
+        Phase::Cancelled { why } => (proto::MovePhase::Cancelled, cancel_reason(why)),
     };
     let from = migration.from.map_or(GroupId(0), |from| from.id);
     proto::SlotMove {
@@ -215,7 +216,7 @@ fn slot_move(migration: &Move) -> proto::SlotMove {
     }
 }
 
-fn why_text(why: Why) -> String {
+fn cancel_reason(why: Why) -> String {
     match why {
         Why::Asked => "cancelled on request".to_owned(),
         Why::Late => "timed out".to_owned(),
@@ -235,29 +236,31 @@ pub(crate) async fn reshape(
 ) -> Result<proto::ReshapeResponse, Status> {
     match change {
         Change::Join(join) => {
-            let state = overview(node).await?;
+            let state = read_overview(node).await?;
             let nodes = match join.nodes.is_empty() {
-                true => {
-                    balance::choose(&state.configuration, &alive(&node.routing_table()), REPLICAS)
-                }
-                false => known(node, &join.nodes).await?,
+                true => balance::choose(
+                    &state.configuration,
+                    &live_nodes(&node.routing_table()),
+                    REPLICAS,
+                ),
+                false => wait_until_live(node, &join.nodes).await?,
             };
             let op = Op::Join { groups: vec![(GroupId(join.group), nodes)] };
-            let epoch = done(decide(node, op).await?)?;
-            Ok(changed(epoch, [], [GroupId(join.group)]))
+            let epoch = epoch_or_error(submit_op(node, op).await?)?;
+            Ok(reshape_response(epoch, [], [GroupId(join.group)]))
         }
         Change::Leave(leave) => {
             let group = GroupId(leave.group);
-            done(decide(node, Op::Leave { groups: vec![group] }).await?)?;
-            even_out(node, &loads(node).await).await
+            epoch_or_error(submit_op(node, Op::Leave { groups: vec![group] }).await?)?;
+            balance_slots(node, &read_loads(node).await).await
         }
         Change::Move(target) => move_slots(node, &target).await,
         Change::Rebalance(_) => rebalance(node).await,
         Change::EnableSharding(_) => enable_sharding(node).await,
-        Change::Cancel(cancel) => cancel_moves(node, &cancel.ids).await,
-        Change::Forget(forgotten) => forget(node, NodeId(forgotten.node)).await,
+        Change::Cancel(cancel) => cancel_migrations(node, &cancel.ids).await,
+        Change::Forget(forgotten) => remove_node(node, NodeId(forgotten.node)).await,
         Change::AddNode(add) => {
-            known(node, &[add.node]).await?;
+            wait_until_live(node, &[add.node]).await?;
             let plan = |state: &Overview, nodes: &[NodeId]| {
                 Ok(balance::spread(&state.configuration, nodes))
             };
@@ -267,7 +270,7 @@ pub(crate) async fn reshape(
             let drained = NodeId(drain.node);
             set_placement(node, |state, nodes| {
                 balance::drain(&state.configuration, drained, nodes).map_err(|group| {
-                    refused(format!(
+                    conflict(format!(
                         "no other node can take the replica of group {group}: each has one\n\
                          hint: start another node with --join first"
                     ))
@@ -279,12 +282,12 @@ pub(crate) async fn reshape(
 }
 
 /// Removes a drained node from the cluster.
-async fn forget(node: &Shared, id: NodeId) -> Result<proto::ReshapeResponse, Status> {
+async fn remove_node(node: &Shared, id: NodeId) -> Result<proto::ReshapeResponse, Status> {
     let routing = node.routing_table();
     let Some((info, _)) = routing.nodes.get(&id) else {
-        let state = overview(node).await?.configuration;
+        let state = read_overview(node).await?.configuration;
         if state.gone().iter().any(|(gone, _)| *gone == id) {
-            return Ok(changed(state.epoch(), [], []));
+            return Ok(reshape_response(state.epoch(), [], []));
         }
         let message = format!("there is no node {id}");
         return Err(Failure::not_applied(FailureCode::NotFound, message).into());
@@ -294,13 +297,13 @@ async fn forget(node: &Shared, id: NodeId) -> Result<proto::ReshapeResponse, Sta
         return Err(Failure::may_retry(FailureCode::Conflict, message).into());
     }
     let op = Op::Forget { node: id, incarnation: info.incarnation };
-    Ok(changed(done(decide(node, op).await?)?, [], []))
+    Ok(reshape_response(epoch_or_error(submit_op(node, op).await?)?, [], []))
 }
 
 /// Bootstraps a controller on this node unless one exists, and waits for its first configuration.
 async fn enable_sharding(node: &Shared) -> Result<proto::ReshapeResponse, Status> {
-    node.await_topology().await.map_err(told)?;
-    node.placing.enable_sharding();
+    node.await_topology().await.map_err(to_net_failure)?;
+    node.placement_waker.enable_sharding();
     let deadline = tokio::time::Instant::now() + SHARDING_TIMEOUT;
     while !node.routing_table().is_sharded() {
         if tokio::time::Instant::now() >= deadline {
@@ -309,20 +312,20 @@ async fn enable_sharding(node: &Shared) -> Result<proto::ReshapeResponse, Status
         }
         tokio::time::sleep(SHARDING_POLL).await;
     }
-    Ok(changed(overview(node).await?.configuration.epoch(), [], []))
+    Ok(reshape_response(read_overview(node).await?.configuration.epoch(), [], []))
 }
 
 /// Returns the live nodes in id order.
-fn alive(routing: &RoutingTable) -> Vec<NodeId> {
+fn live_nodes(routing: &RoutingTable) -> Vec<NodeId> {
     routing.nodes.iter().filter(|(_, (_, alive))| *alive).map(|(id, _)| *id).collect()
 }
 
 /// Returns the given nodes once all are live, waiting briefly for any that has just started.
-async fn known(node: &Shared, requested: &[u64]) -> Result<Vec<NodeId>, Status> {
+async fn wait_until_live(node: &Shared, requested: &[u64]) -> Result<Vec<NodeId>, Status> {
     let deadline = tokio::time::Instant::now() + ALIVE_TIMEOUT;
     let requested: Vec<NodeId> = requested.iter().copied().map(NodeId).collect();
     let missing = || {
-        let alive = alive(&node.routing_table());
+        let alive = live_nodes(&node.routing_table());
         requested.iter().copied().find(|node| !alive.contains(node))
     };
     while missing().is_some() && tokio::time::Instant::now() < deadline {
@@ -341,7 +344,7 @@ async fn known(node: &Shared, requested: &[u64]) -> Result<Vec<NodeId>, Status> 
     }
 }
 
-fn changed(
+fn reshape_response(
     epoch: Epoch,
     moves: impl IntoIterator<Item = u64>,
     groups: impl IntoIterator<Item = GroupId>,
@@ -354,10 +357,10 @@ fn changed(
 }
 
 /// Returns the epoch after an operation, or converts its rejection to an error.
-fn done(reply: Reply) -> Result<Epoch, Status> {
+fn epoch_or_error(reply: Reply) -> Result<Epoch, Status> {
     match reply {
         Reply::Done { epoch } | Reply::Planned { epoch, .. } => Ok(epoch),
-        Reply::Refused { why } => Err(refused(why.to_string())),
+        Reply::Refused { why } => Err(conflict(why.to_string())),
         Reply::Busy => {
             let message = "the controller has too many client sessions; try again later";
             Err(Failure::may_retry(FailureCode::Overloaded, message).into())
@@ -379,7 +382,7 @@ async fn move_slots(
         slots.extend(SlotSet::range(slot(range.first)?, slot(range.last)?).iter());
     }
     let slots: SlotSet = slots.into_iter().collect();
-    let state = overview(node).await?;
+    let state = read_overview(node).await?;
     // Skip the slots that the target already owns. The rest need one migration per current owner.
     let configuration = &state.configuration;
     let owners = configuration.groups().map(|(id, _)| Some(id)).chain([None]);
@@ -390,63 +393,68 @@ async fn move_slots(
         .filter(|part| !part.is_empty())
         .map(|part| (part, to))
         .collect();
-    open_moves(node, configuration.epoch(), &parts).await
+    start_migrations(node, configuration.epoch(), &parts).await
 }
 
 /// Splits a plan made at epoch `at` into batches, and opens a migration for each.
-async fn open_moves(
+async fn start_migrations(
     node: &Shared,
     at: Epoch,
     parts: &[(SlotSet, GroupId)],
 ) -> Result<proto::ReshapeResponse, Status> {
-    let parts = balance::cut(parts, &Loads::new(), Cut::default());
+    let parts = balance::split_into_batches(parts, &Loads::new(), BatchLimits::default());
     if parts.is_empty() {
-        return Ok(changed(at, [], []));
+        return Ok(reshape_response(at, [], []));
     }
     let count = parts.len() as u64;
-    let reply = decide(node, Op::Plan { at: Some(at), parts }).await?;
-    let Reply::Planned { first, epoch } = reply else { return Err(again(reply)) };
-    Ok(changed(epoch, first.0..first.0 + count, []))
+    let reply = submit_op(node, Op::Plan { at: Some(at), parts }).await?;
+    let Reply::Planned { first, epoch } = reply else { return Err(rejection_status(reply)) };
+    Ok(reshape_response(epoch, first.0..first.0 + count, []))
 }
 
 /// Converts a rejection to an error, which is retryable if the epoch has changed.
-fn again(reply: Reply) -> Status {
+fn rejection_status(reply: Reply) -> Status {
     match reply {
         Reply::Refused { why: why @ Refusal::OtherEpoch { .. } } => {
             Failure::may_retry(FailureCode::Conflict, why.to_string()).into()
         }
-        other => done(other).err().unwrap_or_else(unexpected),
+        other => epoch_or_error(other).err().unwrap_or_else(unexpected),
     }
 }
 
 /// Rebalances slots, and then leaders. Both choices take the load into account.
 async fn rebalance(node: &Shared) -> Result<proto::ReshapeResponse, Status> {
-    let loads = loads(node).await;
-    let opened = even_out(node, &loads).await?;
+    let loads = read_loads(node).await;
+    let opened = balance_slots(node, &loads).await?;
     set_placement(node, |state, nodes| {
         let live = nodes.iter().copied().collect();
-        Ok(balance::lead_by_work(&state.configuration, state.moves.iter(), &live, &loads))
+        Ok(balance::balance_leaders_by_load(
+            &state.configuration,
+            state.migrations.iter(),
+            &live,
+            &loads,
+        ))
     })
     .await?;
     Ok(opened)
 }
 
 /// Returns the known per-slot load, which is empty if the node is stopping.
-async fn loads(node: &Shared) -> Loads {
+async fn read_loads(node: &Shared) -> Loads {
     let (sender, loads) = oneshot::channel();
     node.events.send(Input::Loads(sender));
     loads.await.unwrap_or_default()
 }
 
-async fn even_out(node: &Shared, loads: &Loads) -> Result<proto::ReshapeResponse, Status> {
+async fn balance_slots(node: &Shared, loads: &Loads) -> Result<proto::ReshapeResponse, Status> {
     let mut attempts = 0;
     loop {
-        let state = overview(node).await?;
-        let plan = balance::plan(&state.configuration, state.moves.iter(), loads);
-        let opened = open_moves(node, state.configuration.epoch(), &plan).await;
+        let state = read_overview(node).await?;
+        let plan = balance::plan(&state.configuration, state.migrations.iter(), loads);
+        let opened = start_migrations(node, state.configuration.epoch(), &plan).await;
         attempts += 1;
         match opened {
-            Err(status) if attempts < DECISIONS_MAX && may_retry(&status) => {}
+            Err(status) if attempts < PLAN_ATTEMPTS_MAX && may_retry(&status) => {}
             opened => return opened,
         }
     }
@@ -459,37 +467,37 @@ fn may_retry(status: &Status) -> bool {
 }
 
 /// Cancels the given migrations, except for parts that have already committed.
-async fn cancel_moves(node: &Shared, ids: &[u64]) -> Result<proto::ReshapeResponse, Status> {
-    let state = overview(node).await?;
-    let open = state.moves.iter().filter(|migration| ids.contains(&migration.part_of.0));
+async fn cancel_migrations(node: &Shared, ids: &[u64]) -> Result<proto::ReshapeResponse, Status> {
+    let state = read_overview(node).await?;
+    let open = state.migrations.iter().filter(|migration| ids.contains(&migration.part_of.0));
     let mut cancelled = Vec::new();
     let mut epoch = state.configuration.epoch();
     for migration in open.filter(|migration| migration.phase == Phase::Planned) {
         let (tag, then, why) = (migration.tag, Then::Cancel, Why::Asked);
         // If the move was committed meanwhile, the controller refuses the abort, as it should.
-        if let Reply::Done { epoch: after } = decide(node, Op::Abort { tag, then, why }).await? {
+        if let Reply::Done { epoch: after } = submit_op(node, Op::Abort { tag, then, why }).await? {
             epoch = after;
             cancelled.push(tag.id.0);
         }
     }
-    Ok(changed(epoch, cancelled, []))
+    Ok(reshape_response(epoch, cancelled, []))
 }
 
 /// Sets the groups' desired placements to those returned by `plan`.
 async fn set_placement(
     node: &Shared,
-    plan: impl Fn(&Overview, &[NodeId]) -> Result<Wishes, Status>,
+    plan: impl Fn(&Overview, &[NodeId]) -> Result<Placements, Status>,
 ) -> Result<proto::ReshapeResponse, Status> {
-    let state = overview(node).await?;
-    let placements = plan(&state, &alive(&node.routing_table()))?;
+    let state = read_overview(node).await?;
+    let placements = plan(&state, &live_nodes(&node.routing_table()))?;
     let mut epoch = state.configuration.epoch();
     let mut groups = Vec::new();
     for (id, nodes) in placements {
         let Some(entry) = state.configuration.group(id) else { continue };
         let group = GroupRef { id, joined: entry.joined };
         let instead_of = entry.nodes.clone();
-        epoch = done(decide(node, Op::Want { group, instead_of, nodes }).await?)?;
+        epoch = epoch_or_error(submit_op(node, Op::Want { group, instead_of, nodes }).await?)?;
         groups.push(id);
     }
-    Ok(changed(epoch, [], groups))
+    Ok(reshape_response(epoch, [], groups))
 }

@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_apply::{Adopted, Lost};
+use kontiki_apply::{FetchedSnapshot, LostReplica};
 use kontiki_net::proto::admin_client::AdminClient;
 use kontiki_net::proto::{ReadStateRequest, ReadStateResponse, StateMember};
 use kontiki_net::{Authenticated, Failure, FailureCode, LiveSecurity};
@@ -32,22 +32,22 @@ use crate::input::Input;
 use crate::shared::Shared;
 
 /// The interval between rounds of requests to all peers.
-const ROUND: Duration = Duration::from_millis(500);
+const ROUND_INTERVAL: Duration = Duration::from_millis(500);
 /// The interval between log messages about states that are still missing.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// The chunk size, in bytes.
-const PART: u32 = 1 << 20;
+const CHUNK_BYTES: u32 = 1 << 20;
 /// The timeout for one chunk.
-const PART_TIMEOUT: Duration = Duration::from_secs(30);
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 /// The minimum interval between snapshot builds for one group.
-const BUILD_EVERY: Duration = Duration::from_secs(5);
+const BUILD_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Fetches the lost states, until all are recovered or the node stops.
 pub(crate) async fn run(
     node: Arc<Shared>,
     security: LiveSecurity,
     dir: PathBuf,
-    mut lost: Vec<Lost>,
+    mut lost: Vec<LostReplica>,
     mut stop: watch::Receiver<bool>,
 ) {
     let mut log_at = Instant::now() + LOG_INTERVAL;
@@ -62,7 +62,10 @@ pub(crate) async fn run(
             match fetched {
                 Ok(meta) => {
                     info!(group = %replica.group, id = %meta.id, "lost state fetched from peer");
-                    node.events.send(Input::Adopt(Box::new(Adopted { lost: replica, meta })));
+                    node.events.send(Input::RestoreState(Box::new(FetchedSnapshot {
+                        lost: replica,
+                        meta,
+                    })));
                 }
                 Err(reason) => {
                     last_error = format!("group {}: {reason}", replica.group);
@@ -81,7 +84,7 @@ pub(crate) async fn run(
             );
         }
         tokio::select! {
-            () = tokio::time::sleep(ROUND), if !lost.is_empty() => {}
+            () = tokio::time::sleep(ROUND_INTERVAL), if !lost.is_empty() => {}
             _ = stop.changed() => return,
         }
     }
@@ -92,7 +95,7 @@ async fn fetch(
     node: &Shared,
     security: &LiveSecurity,
     dir: &Path,
-    lost: &Lost,
+    lost: &LostReplica,
 ) -> Result<SnapshotMeta, String> {
     let (sender, report) = oneshot::channel();
     node.events.send(Input::Status(sender));
@@ -110,25 +113,25 @@ async fn fetch(
 async fn fetch_from(
     security: &LiveSecurity,
     dir: &Path,
-    lost: &Lost,
+    lost: &LostReplica,
     peer: &NodeInfo,
 ) -> Result<SnapshotMeta, String> {
     let channel =
         channel(security, &peer.grpc, Duration::from_secs(2)).map_err(|error| error.to_string())?;
-    let mut client = AdminClient::new(channel).max_decoding_message_size(2 * PART as usize);
+    let mut client = AdminClient::new(channel).max_decoding_message_size(2 * CHUNK_BYTES as usize);
     let mut request = ReadStateRequest {
         group: lost.group.0,
         index_min: lost.base().0,
         term: 0,
         index: 0,
         offset: 0,
-        bytes_max: PART,
+        bytes_max: CHUNK_BYTES,
     };
     let mut staged: Option<SnapshotReceiver<RealDisk>> = None;
     loop {
         let response = read(&mut client, request).await?;
-        let meta = meta_of(&response).ok_or("malformed response")?;
-        if !lost.takes(&meta) {
+        let meta = parse_meta(&response).ok_or("malformed response")?;
+        if !lost.accepts(&meta) {
             return Err(
                 "its snapshot is too old, or from another generation of the group".to_owned()
             );
@@ -170,14 +173,14 @@ async fn read(
     client: &mut AdminClient<Authenticated>,
     request: ReadStateRequest,
 ) -> Result<ReadStateResponse, String> {
-    match tokio::time::timeout(PART_TIMEOUT, client.read_state(request)).await {
+    match tokio::time::timeout(CHUNK_TIMEOUT, client.read_state(request)).await {
         Ok(Ok(response)) => Ok(response.into_inner()),
         Ok(Err(status)) => Err(status.message().to_owned()),
         Err(_) => Err("request timed out".to_owned()),
     }
 }
 
-fn meta_of(response: &ReadStateResponse) -> Option<SnapshotMeta> {
+fn parse_meta(response: &ReadStateResponse) -> Option<SnapshotMeta> {
     let members = |list: &[StateMember]| {
         let convert = |member: &StateMember| {
             Member::new(
@@ -217,11 +220,12 @@ impl SnapshotServer {
     ) -> Result<ReadStateResponse, Status> {
         let group = GroupId(request.group);
         let (dir, chunk_request) = (dir.join("snapshots"), request);
-        let result = tokio::task::spawn_blocking(move || part(&dir, group, &chunk_request)).await;
+        let result =
+            tokio::task::spawn_blocking(move || read_chunk(&dir, group, &chunk_request)).await;
         match result.map_err(|error| Status::internal(error.to_string()))? {
             Ok(Some(response)) => Ok(response),
             Ok(None) => {
-                self.ask_for_snapshot(node, group);
+                self.request_snapshot(node, group);
                 let message = "a snapshot is being built; try again";
                 Err(Failure::may_retry(FailureCode::Overloaded, message).into())
             }
@@ -232,10 +236,10 @@ impl SnapshotServer {
         }
     }
 
-    fn ask_for_snapshot(&self, node: &Shared, group: GroupId) {
+    fn request_snapshot(&self, node: &Shared, group: GroupId) {
         let mut last_build = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
-        if last_build.get(&group).is_none_or(|at| now.duration_since(*at) >= BUILD_EVERY) {
+        if last_build.get(&group).is_none_or(|at| now.duration_since(*at) >= BUILD_INTERVAL) {
             last_build.insert(group, now);
             node.events.send(Input::BuildSnapshot { group });
         }
@@ -243,7 +247,7 @@ impl SnapshotServer {
 }
 
 /// Reads a chunk of the requested snapshot. Returns `None` if no snapshot is recent enough.
-fn part(
+fn read_chunk(
     dir: &Path,
     group: GroupId,
     request: &ReadStateRequest,
@@ -256,7 +260,7 @@ fn part(
     };
     let Some(id) = id.filter(|id| id.index.0 >= request.index_min) else { return Ok(None) };
     let mut reader = snapshots.read(group, id).map_err(|error| error.to_string())?;
-    let max = request.bytes_max.min(PART) as usize;
+    let max = request.bytes_max.min(CHUNK_BYTES) as usize;
     let data = reader.read_chunk(request.offset, max).map_err(|error| error.to_string())?;
     let meta = reader.meta();
     let members = |list: &[Member]| {

@@ -25,7 +25,7 @@ pub(crate) async fn discover(node: Arc<Shared>, mut stop: watch::Receiver<bool>)
         while !first_group_serves_all(&node).await {
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
-        node.learn_topology();
+        node.mark_topology_known();
     };
     tokio::select! {
         biased;

@@ -20,10 +20,11 @@ pub(crate) struct Advertised {
 
 impl Advertised {
     /// Computes the advertised addresses of a node that listens on `addresses`.
-    pub(crate) fn of(settings: &Settings, addresses: &Addresses) -> Self {
+    pub(crate) fn new(settings: &Settings, addresses: &Addresses) -> Self {
         let resp = Some(addresses.resp).filter(|resp| resp.port() != 0);
-        let advertise =
-            |port_override, address| advertised(settings, addresses, port_override, address);
+        let advertise = |port_override, address| {
+            advertised_address(settings, addresses, port_override, address)
+        };
         Self {
             resp: resp.map(|resp| advertise(None, resp)).unwrap_or_default(),
             resp_tls: addresses.resp_tls.map(|tls| advertise(None, tls)).unwrap_or_default(),
@@ -35,7 +36,7 @@ impl Advertised {
 
 /// Returns the advertised address of the listener on `address`. `port_override` is that port's
 /// override setting.
-pub(crate) fn advertised(
+pub(crate) fn advertised_address(
     settings: &Settings,
     addresses: &Addresses,
     port_override: Option<&String>,
@@ -44,8 +45,8 @@ pub(crate) fn advertised(
     let resp = Some(addresses.resp).filter(|resp| resp.port() != 0);
     let first = resp.or(addresses.resp_tls).map_or(0, |first| first.port());
     let (host, port) = match (
-        port_override.map(|port_override| parts(port_override)),
-        settings.advertise.as_deref().map(parts),
+        port_override.map(|port_override| split_host_port(port_override)),
+        settings.advertise.as_deref().map(split_host_port),
     ) {
         (Some(port_override), _) => port_override,
         // Ports that are mapped as a block keep their relative offsets.
@@ -64,7 +65,7 @@ pub(crate) fn advertised(
 }
 
 /// Splits `HOST`, `HOST:PORT`, `[V6]:PORT` or a bare IPv6 address into host and port.
-pub(crate) fn parts(text: &str) -> (&str, Option<u16>) {
+pub(crate) fn split_host_port(text: &str) -> (&str, Option<u16>) {
     let is_bare_ip = |host: &str| host.parse::<IpAddr>().is_ok();
     let (host, port) = match text.rsplit_once(':') {
         Some((host, port)) if !is_bare_ip(text) => (host, port.parse().ok()),
@@ -86,7 +87,7 @@ mod tests {
         settings
     }
 
-    fn told(settings: &Settings) -> [String; 3] {
+    fn advertised_addresses(settings: &Settings) -> [String; 3] {
         let address = |text: &str| text.parse().expect("an address");
         let addresses = Addresses {
             resp: address("0.0.0.0:7001"),
@@ -94,29 +95,38 @@ mod tests {
             grpc: address("0.0.0.0:7101"),
             http: address("0.0.0.0:7201"),
         };
-        let Advertised { resp, resp_tls, grpc, http } = Advertised::of(settings, &addresses);
+        let Advertised { resp, resp_tls, grpc, http } = Advertised::new(settings, &addresses);
         assert!(!resp_tls.is_empty());
         [resp, grpc, http]
     }
 
     #[test]
     fn advertise_overrides_listen_addresses() {
-        assert_eq!(told(&settings(None)), ["0.0.0.0:7001", "0.0.0.0:7101", "0.0.0.0:7201"]);
         assert_eq!(
-            told(&settings(Some("a.example"))),
+            advertised_addresses(&settings(None)),
+            ["0.0.0.0:7001", "0.0.0.0:7101", "0.0.0.0:7201"]
+        );
+        assert_eq!(
+            advertised_addresses(&settings(Some("a.example"))),
             ["a.example:7001", "a.example:7101", "a.example:7201"]
         );
-        assert_eq!(told(&settings(Some("::1")))[0], "[::1]:7001");
-        assert_eq!(told(&settings(Some("[::1]:9")))[0], "[::1]:9");
+        assert_eq!(advertised_addresses(&settings(Some("::1")))[0], "[::1]:7001");
+        assert_eq!(advertised_addresses(&settings(Some("[::1]:9")))[0], "[::1]:9");
     }
 
     #[test]
     fn mapped_ports_keep_relative_offsets() {
         let mut settings = settings(Some("10.0.0.9:17001"));
-        assert_eq!(told(&settings), ["10.0.0.9:17001", "10.0.0.9:17101", "10.0.0.9:17201"]);
+        assert_eq!(
+            advertised_addresses(&settings),
+            ["10.0.0.9:17001", "10.0.0.9:17101", "10.0.0.9:17201"]
+        );
         settings.advertise_grpc = Some("10.0.0.9:4000".to_owned());
         settings.advertise_http = Some("inside.example".to_owned());
-        assert_eq!(told(&settings), ["10.0.0.9:17001", "10.0.0.9:4000", "inside.example:7201"]);
+        assert_eq!(
+            advertised_addresses(&settings),
+            ["10.0.0.9:17001", "10.0.0.9:4000", "inside.example:7201"]
+        );
     }
 
     #[test]
@@ -128,7 +138,7 @@ mod tests {
             grpc: address("10.0.0.1:7501"),
             http: address("10.0.0.1:7601"),
         };
-        let advertised_addresses = Advertised::of(&settings(Some("a:1000")), &addresses);
+        let advertised_addresses = Advertised::new(&settings(Some("a:1000")), &addresses);
         assert_eq!(
             (
                 &*advertised_addresses.resp,
@@ -138,6 +148,6 @@ mod tests {
             ("", "a:1000", "a:1100")
         );
         addresses.resp_tls = None;
-        assert_eq!(Advertised::of(&settings(None), &addresses).resp_tls, "");
+        assert_eq!(Advertised::new(&settings(None), &addresses).resp_tls, "");
     }
 }

@@ -11,7 +11,7 @@ use crate::config::settings::Settings;
 
 /// The share of descriptors reserved for files and internal use, as a divisor, followed by its
 /// bounds. A compaction may read 130 tables at once, and each peer takes about four sockets.
-const FILES_PART: usize = 4;
+const FILES_DIVISOR: usize = 4;
 const FILES_MIN: usize = 96;
 const FILES_MAX: usize = 640;
 /// The HTTP connection limit, which is plenty for health checks and a few scrapers.
@@ -34,8 +34,8 @@ pub(crate) struct Descriptors {
 impl Descriptors {
     /// Divides `limit` descriptors, given the configured limits for Redis (`resp`) and gRPC
     /// (`grpc`) connections.
-    fn of(limit: usize, resp: usize, grpc: usize) -> Self {
-        let files = (limit / FILES_PART).clamp(FILES_MIN, FILES_MAX);
+    fn allocate(limit: usize, resp: usize, grpc: usize) -> Self {
+        let files = (limit / FILES_DIVISOR).clamp(FILES_MIN, FILES_MAX);
         let tables = files * 2 / 5;
         let remaining = limit.saturating_sub(files);
         let http = HTTP_CONNECTIONS_MAX;
@@ -51,10 +51,10 @@ impl Descriptors {
 
     /// Raises the process's descriptor limit as far as possible, and lowers the connection limits
     /// to fit beside the files. Logs a warning if it lowers any.
-    pub(crate) fn bound(settings: &mut Settings) -> Self {
-        let limit = raise();
+    pub(crate) fn apply(settings: &mut Settings) -> Self {
+        let limit = raise_file_limit();
         let (resp, grpc) = (settings.maxclients, settings.grpc_limits.connections_max);
-        let shares = Self::of(limit, resp, grpc);
+        let shares = Self::allocate(limit, resp, grpc);
         if shares.resp < resp || shares.grpc < grpc {
             warn!(
                 limit,
@@ -74,7 +74,7 @@ impl Descriptors {
 }
 
 /// Raises the soft descriptor limit to the hard limit, and returns the effective limit.
-fn raise() -> usize {
+fn raise_file_limit() -> usize {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let size = |limit: Option<u64>| {
         limit.map_or(usize::MAX, |limit| usize::try_from(limit).unwrap_or(usize::MAX))
@@ -97,31 +97,31 @@ mod tests {
 
     #[test]
     fn high_limit_keeps_configured_values() {
-        let shares = Descriptors::of(1 << 20, 10_000, 4096);
+        let shares = Descriptors::allocate(1 << 20, 10_000, 4096);
         assert_eq!(
             (shares.resp, shares.grpc, shares.http, shares.tables),
             (10_000, 4096, 256, 256)
         );
         assert!(shares.resp_max > 1_000_000);
-        assert_eq!(Descriptors::of(usize::MAX, 10_000, 4096).resp, 10_000);
+        assert_eq!(Descriptors::allocate(usize::MAX, 10_000, 4096).resp, 10_000);
     }
 
     #[test]
     fn connections_get_remaining_descriptors() {
         for limit in [256, 300, 1024, 4096, 10_000, 14_000, 16_000] {
-            let shares = Descriptors::of(limit, 10_000, 4096);
+            let shares = Descriptors::allocate(limit, 10_000, 4096);
             let Descriptors { tables, resp, grpc, http, .. } = shares;
-            let files = (limit / FILES_PART).clamp(FILES_MIN, FILES_MAX);
+            let files = (limit / FILES_DIVISOR).clamp(FILES_MIN, FILES_MAX);
             assert!(resp + grpc + http + files <= limit, "{limit}: {shares:?}");
             assert!(tables < files && resp > grpc && grpc > http && http >= CONNECTIONS_MIN);
         }
-        let few = Descriptors::of(1024, 100, 50);
+        let few = Descriptors::allocate(1024, 100, 50);
         assert_eq!((few.resp, few.grpc, few.http), (100, 50, 256));
     }
 
     #[test]
     fn low_limit_keeps_minimum_per_port() {
-        let shares = Descriptors::of(16, 10_000, 4096);
+        let shares = Descriptors::allocate(16, 10_000, 4096);
         assert_eq!((shares.resp, shares.grpc, shares.http), (8, 8, 8));
     }
 }

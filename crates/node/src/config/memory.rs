@@ -42,7 +42,7 @@ pub(crate) struct Budgets {
 }
 
 impl Budgets {
-    pub(crate) fn of(memory: u64) -> Self {
+    pub(crate) fn new(memory: u64) -> Self {
         let available = memory.max(MEMORY_MIN) - PROGRAM_BYTES;
         let parts = |count: u64| available / PARTS * count;
         Self {
@@ -71,7 +71,7 @@ impl Budgets {
 
     /// Lowers the configured limits to their shares, but never below what a maximum-size entry
     /// needs.
-    pub(crate) fn bound(&self, settings: &mut Settings) {
+    pub(crate) fn clamp_settings(&self, settings: &mut Settings) {
         let size = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
         let entry = settings.entry_bytes_max.saturating_mul(2);
         let raft = &mut settings.raft;
@@ -115,11 +115,11 @@ impl Governor {
     }
 
     /// Resizes the caches given the resident size. Call this about once a second.
-    pub(crate) fn look(&mut self, resident: u64) {
+    pub(crate) fn adjust(&mut self, resident: u64) {
         let percent = next_percent(self.percent, resident, self.memory);
         if percent != self.percent {
             self.percent = percent;
-            self.engine.squeeze(percent);
+            self.engine.set_memory_scale(percent);
         }
     }
 }
@@ -141,7 +141,7 @@ mod tests {
     #[test]
     fn shares_fit_within_limit() {
         for memory in [72 << 20, 100 << 20, 512 << 20, 4 << 30, 1 << 40] {
-            let budgets = Budgets::of(memory);
+            let budgets = Budgets::new(memory);
             let Budgets { overlay, rows, blocks, log_cache, uncommitted, .. } = budgets;
             let Budgets { unapplied, peers, connections, snapshots, .. } = budgets;
             let state = overlay + rows + blocks;
@@ -155,9 +155,9 @@ mod tests {
     fn lowered_limits_still_fit_one_entry() {
         let mut settings = Settings::new(kontiki_types::NodeId(1), "dir".into(), 0);
         let original = settings.clone();
-        Budgets::of(64 << 30).bound(&mut settings);
+        Budgets::new(64 << 30).clamp_settings(&mut settings);
         assert_eq!(settings.raft.unapplied_bytes_max, original.raft.unapplied_bytes_max);
-        Budgets::of(16 << 20).bound(&mut settings);
+        Budgets::new(16 << 20).clamp_settings(&mut settings);
         let entry = settings.entry_bytes_max;
         assert_eq!(settings.raft.unapplied_bytes_max, 2 * entry);
         assert!(settings.raft.snapshot_chunk_bytes >= 64 << 10);

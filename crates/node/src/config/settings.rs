@@ -281,7 +281,7 @@ pub(crate) struct LiveSettings {
     pub(crate) cross_slot: CrossSlot,
     pub(crate) client_certificates: ClientCertificates,
     pub(crate) allocator: Option<&'static str>,
-    pub(crate) move_stops: Option<PathBuf>,
+    pub(crate) failpoint_dir: Option<PathBuf>,
 }
 
 impl LiveSettings {
@@ -303,7 +303,7 @@ impl LiveSettings {
             cross_slot: settings.cross_slot,
             client_certificates: settings.client_certificates,
             allocator: settings.allocator,
-            move_stops: settings.move_stops.clone(),
+            failpoint_dir: settings.move_stops.clone(),
         }
     }
 

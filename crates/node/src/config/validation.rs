@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use kontiki_net::ClientCertificates;
 
-use crate::config::advertise::parts;
+use crate::config::advertise::split_host_port;
 use crate::config::settings::{Membership, Settings};
 
 impl Settings {
@@ -12,7 +12,7 @@ impl Settings {
     /// addresses require a password and a secret, and remote peers require a routable advertised
     /// address.
     pub fn refusal(&self) -> Option<String> {
-        if let Some(error) = unreachable(self) {
+        if let Some(error) = check_advertised_address(self) {
             return Some(error);
         }
         if self.insecure {
@@ -49,7 +49,7 @@ impl Settings {
 
 /// Returns an error message if the node has remote peers but would advertise a wildcard address
 /// such as `0.0.0.0`.
-fn unreachable(settings: &Settings) -> Option<String> {
+fn check_advertised_address(settings: &Settings) -> Option<String> {
     let is_advertised = settings.advertise.is_some() || settings.advertise_grpc.is_some();
     if is_advertised || !settings.grpc.ip().is_unspecified() {
         return None;
@@ -59,7 +59,7 @@ fn unreachable(settings: &Settings) -> Option<String> {
         Membership::Join(address) => Some(address),
         _ => None,
     };
-    let remote = peers.chain(joined).find(|address| !is_here(parts(address).0))?;
+    let remote = peers.chain(joined).find(|address| !is_local_host(split_host_port(address).0))?;
     Some(format!(
         "the node listens on the wildcard address {}, which {remote} cannot connect to\n\
          hint: set `advertise` to the name or address of this host",
@@ -68,7 +68,7 @@ fn unreachable(settings: &Settings) -> Option<String> {
 }
 
 /// Returns whether the host is certainly local.
-fn is_here(host: &str) -> bool {
+fn is_local_host(host: &str) -> bool {
     let is_local = |ip: IpAddr| ip.is_loopback() || ip.is_unspecified();
     host.eq_ignore_ascii_case("localhost") || host.parse().is_ok_and(is_local)
 }
@@ -98,7 +98,7 @@ mod tests {
         let with_peer = |advertise, peer: &str| {
             let mut settings = settings(advertise);
             settings.peers = vec![(NodeId(2), peer.to_owned())];
-            unreachable(&settings)
+            check_advertised_address(&settings)
         };
         assert!(with_peer(None, "10.0.0.2:7101").expect("refused").contains("`advertise`"));
         assert!(with_peer(None, "node2:7101").is_some());
@@ -108,6 +108,6 @@ mod tests {
         }
         let mut joining = settings(None);
         joining.membership = Membership::Join("10.0.0.2:7101".to_owned());
-        assert!(unreachable(&joining).is_some());
+        assert!(check_advertised_address(&joining).is_some());
     }
 }

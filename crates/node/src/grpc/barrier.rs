@@ -22,7 +22,7 @@ use tonic::Status;
 use crate::grpc::service::{KvService, invalid, unexpected};
 
 /// The polling interval while a group's transactions drain.
-const PAUSE: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The maximum number of polls. The barrier expires soon after that anyway.
 const POLLS_MAX: usize = 400;
@@ -42,11 +42,11 @@ impl KvService {
         if groups > GROUPS_MAX {
             return Err(invalid("too many groups for a snapshot barrier"));
         }
-        let client = self.0.client_id(1 << 63 | self.0.registry.number());
+        let client = self.0.client_id(1 << 63 | self.0.registry.next_id());
         let client_id = client.to_bytes().to_vec().into();
         let mut barrier = Resting { client_id, groups: Vec::new(), epoch: routing.epoch().0 };
         for (group, key) in routing.key_in_each_group(barrier_key) {
-            match self.rest(client, group, key).await {
+            match self.lock_group(client, group, key).await {
                 Ok(group) => barrier.groups.push(group),
                 Err(error) => {
                     self.release_barrier(barrier).await?;
@@ -58,13 +58,13 @@ impl KvService {
     }
 
     /// Locks a group's barrier key, and waits for its other transactions to finish.
-    async fn rest(
+    async fn lock_group(
         &self,
         client: ClientId,
         group: GroupId,
         key: Bytes,
     ) -> Result<RestingGroup, Status> {
-        let id = name(client, group);
+        let id = barrier_txn_id(client, group);
         let prepare = TxnStep::Hold {
             id,
             home: Slot::of(&key),
@@ -75,13 +75,13 @@ impl KvService {
             frees: true,
             stamp: None,
         };
-        self.step(id, group, prepare).await?;
+        self.propose_step(id, group, prepare).await?;
         for _ in 0..POLLS_MAX {
-            let locks = self.unsettled(group).await?.held;
+            let locks = self.unresolved_txns(group).await?.held;
             if locks.iter().all(|(other, _)| *other == id) {
                 return Ok(RestingGroup { group: group.0, key });
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         let message = "timed out waiting for cross-group transactions to finish";
         Err(Failure::may_retry(FailureCode::Conflict, message).into())
@@ -96,20 +96,24 @@ impl KvService {
         let client = client.map_err(|_| invalid("client_id must have 20 bytes"))?;
         let mut lasted = true;
         for RestingGroup { group, .. } in &groups {
-            let (group, locks) = (GroupId(*group), self.unsettled(GroupId(*group)).await?.held);
-            lasted &= locks.iter().any(|(id, _)| *id == name(client, group));
+            let (group, locks) =
+                (GroupId(*group), self.unresolved_txns(GroupId(*group)).await?.held);
+            lasted &= locks.iter().any(|(id, _)| *id == barrier_txn_id(client, group));
         }
-        let releaser = self.0.client_id(1 << 63 | self.0.registry.number());
+        let releaser = self.0.client_id(1 << 63 | self.0.registry.next_id());
         for RestingGroup { group, key } in groups {
-            let id = name(client, GroupId(group));
+            let id = barrier_txn_id(client, GroupId(group));
             let step = TxnStep::Release { id, keys: vec![(key, None)], record: None };
             // If this fails, the group releases the lock on its own.
-            drop(self.step(name(releaser, GroupId(group)), GroupId(group), step).await);
+            drop(
+                self.propose_step(barrier_txn_id(releaser, GroupId(group)), GroupId(group), step)
+                    .await,
+            );
         }
         Ok(EndRestResponse { lasted })
     }
 
-    async fn unsettled(&self, group: GroupId) -> Result<Unresolved, Status> {
+    async fn unresolved_txns(&self, group: GroupId) -> Result<Unresolved, Status> {
         let reply = self.ask(Target::Group(group), Ask::Read(Read::Unsettled {})).await?;
         Unresolved::read(&reply).map_err(|_| unexpected())
     }
@@ -119,7 +123,7 @@ impl KvService {
     }
 
     /// Proposes a transaction step to a group, under a one-time request id.
-    async fn step(
+    async fn propose_step(
         &self,
         request_id: TxnId,
         group: GroupId,
@@ -144,6 +148,6 @@ impl KvService {
 }
 
 /// Returns the id of the barrier's transaction in a group.
-fn name(client: ClientId, group: GroupId) -> TxnId {
+fn barrier_txn_id(client: ClientId, group: GroupId) -> TxnId {
     TxnId { client, seq: Seq(u64::from(group.0) + 1) }
 }

@@ -10,7 +10,7 @@ use kontiki_replica::host::Clock;
 use kontiki_replica::{native_command, reply_bytes};
 use tonic::Status;
 
-use crate::grpc::service::{KvService, invalid, refused, unexpected};
+use crate::grpc::service::{KvService, error_reply_status, invalid, unexpected};
 
 /// The maximum reply size, which must fit in one gRPC message.
 const REPLY_BYTES_MAX: usize = 8 << 20;
@@ -26,7 +26,7 @@ impl KvService {
         }
         let seed =
             session.as_ref().map_or(0, |request_id| hash64(request_id.seq, &request_id.client_id));
-        let command = native_command(seed, &args, &*self.0).map_err(refused)?;
+        let command = native_command(seed, &args, &*self.0).map_err(error_reply_status)?;
         let is_read = matches!(command, Parsed::Read(_));
         let reply = match command {
             Parsed::Write(write) => self.write(session, write).await?,
@@ -55,14 +55,15 @@ impl KvService {
             }
             .into());
         }
-        Ok(CommandResponse { reply: Some(wire(reply)), log_time_ms: self.0.log_time().0 })
+        Ok(CommandResponse { reply: Some(reply_to_proto(reply)), log_time_ms: self.0.log_time().0 })
     }
 }
 
-fn wire(reply: Reply) -> CommandReply {
+fn reply_to_proto(reply: Reply) -> CommandReply {
     use command_reply::Reply as Wire;
-    let to_list =
-        |replies: Vec<Reply>| CommandReplies { replies: replies.into_iter().map(wire).collect() };
+    let to_list = |replies: Vec<Reply>| CommandReplies {
+        replies: replies.into_iter().map(reply_to_proto).collect(),
+    };
     let interleave = |pairs: Vec<(Reply, Reply)>| {
         pairs.into_iter().flat_map(|(name, value)| [name, value]).collect()
     };

@@ -14,8 +14,8 @@ use kontiki_net::proto::{self, op};
 use kontiki_net::{Failure as NetFailure, FailureCode, KeyForm};
 use kontiki_replica::host::{Clock, Topology};
 use kontiki_replica::{
-    Answer, Ask, Caller, CrossSlot, FIRST_GROUP, Failure, RETENTION_MILLIS, Request, RoutingTable,
-    SessionWrite, StampedWrite, Target,
+    Answer, Ask, Caller, CrossSlot, FIRST_GROUP, Failure, NativeTxn, RETENTION_MILLIS, Request,
+    RoutingTable, SessionWrite, Target,
 };
 use kontiki_types::{ClientId, GroupId, LogTime, Seq, Slot};
 use tokio::sync::oneshot;
@@ -31,17 +31,17 @@ const CROSS_SLOT: &str = "CROSSSLOT the keys are in different slots, which may b
 /// The `Kv` service of a running node.
 pub(crate) struct KvService(pub(crate) Arc<Shared>);
 
-type Answered<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 
 impl KvService {
     pub(crate) async fn ask(&self, to: Target, ask: Ask) -> Result<Reply, Status> {
         let log_time = self.0.log_time().0;
-        reply_of(self.answer(to, ask).await?, log_time)
+        answer_to_reply(self.submit(to, ask).await?, log_time)
     }
 
-    async fn answer(&self, to: Target, ask: Ask) -> Result<Answer, Status> {
+    async fn submit(&self, to: Target, ask: Ask) -> Result<Answer, Status> {
         let (sender, receiver) = oneshot::channel();
-        let ticket = self.0.registry.call(sender);
+        let ticket = self.0.registry.register_call(sender);
         let caller = Caller { connection: 0, ticket };
         self.0.events.send(Input::Ask { to, caller, ask });
         receiver.await.map_err(|_| {
@@ -51,27 +51,31 @@ impl KvService {
     }
 
     /// Drives a cross-group transaction to completion.
-    async fn joint(self, write: Write, request_id: RequestId) -> Result<Reply, Status> {
+    async fn run_cross_group_txn(
+        self,
+        write: Write,
+        request_id: RequestId,
+    ) -> Result<Reply, Status> {
         let log_time = self.0.log_time().0;
-        let session = self.0.client_id(1 << 63 | self.0.registry.number());
+        let session = self.0.client_id(1 << 63 | self.0.registry.next_id());
         let limits = self.0.settings.connection_limits();
         let mut requests = Vec::new();
         let write = (write, request_id);
-        let mut txn = StampedWrite::begin(session, write, limits, &*self.0, &mut requests);
+        let mut txn = NativeTxn::begin(session, write, limits, &*self.0, &mut requests);
         loop {
             if let Some(answer) = txn.result() {
-                return reply_of(answer, log_time);
+                return answer_to_reply(answer, log_time);
             }
             let Some(Request { ticket, to, ask }) = requests.pop() else {
                 return Err(unexpected());
             };
-            let answer = self.answer(to, ask).await?;
+            let answer = self.submit(to, ask).await?;
             txn.answer(ticket, answer, &*self.0, &mut requests);
         }
     }
 
     pub(crate) async fn read(&self, read: Read) -> Result<Reply, Status> {
-        self.0.await_topology().await.map_err(told)?;
+        self.0.await_topology().await.map_err(to_net_failure)?;
         self.ask(self.route_read(&read)?, Ask::Read(read)).await
     }
 
@@ -116,9 +120,11 @@ impl KvService {
         if session.seq == 0 || session.low > session.seq {
             return Err(invalid("seq must be at least 1 and low at most seq"));
         }
-        self.0.await_topology().await.map_err(told)?;
+        self.0.await_topology().await.map_err(to_net_failure)?;
         let laggard = self.0.routing_table().laggard;
-        if let Some(error) = laggard.and_then(|laggard| laggard.refusal(write.level())) {
+        if let Some(error) =
+            laggard.and_then(|laggard| laggard.refusal(write.min_cluster_version()))
+        {
             return Err(invalid(&error));
         }
         let mut command = Vec::new();
@@ -132,7 +138,7 @@ impl KvService {
             return Err(NetFailure::not_applied(FailureCode::TooLarge, message).into());
         }
         let routing = self.0.routing_table();
-        let to = StampedWrite::target(&write, &routing);
+        let to = NativeTxn::target(&write, &routing);
         let spans_slots = routing.is_sharded() && !matches!(to, Some(Target::Slot(_)));
         if spans_slots && self.0.settings.cross_slot == CrossSlot::Refuse {
             return Err(invalid(CROSS_SLOT));
@@ -153,7 +159,7 @@ impl KvService {
             let (request_id, service) = (RequestId::of(&request), Self(Arc::clone(&self.0)));
             // Spawn a task, so that the transaction releases its locks even if the client
             // disconnects.
-            let task = tokio::spawn(service.joint(write, request_id));
+            let task = tokio::spawn(service.run_cross_group_txn(write, request_id));
             return task.await.unwrap_or_else(|_| Err(unexpected()));
         };
         let proposal = Proposal::write(LogTime(0), request).to_bytes();
@@ -170,7 +176,7 @@ impl Kv for KvService {
     async fn open_session(
         &self,
         _request: tonic::Request<proto::OpenSessionRequest>,
-    ) -> Answered<proto::OpenSessionResponse> {
+    ) -> RpcResult<proto::OpenSessionResponse> {
         // Do a linearizable read first, or a lagging node would return a stale log time.
         self.read(Exists { keys: Vec::new() }.into()).await?;
         Ok(Response::new(proto::OpenSessionResponse {
@@ -183,11 +189,11 @@ impl Kv for KvService {
     async fn get(
         &self,
         request: tonic::Request<proto::GetRequest>,
-    ) -> Answered<proto::GetResponse> {
+    ) -> RpcResult<proto::GetResponse> {
         let key = request.into_inner().key;
-        check_existing_key(&key).map_err(refused)?;
+        check_existing_key(&key).map_err(error_reply_status)?;
         let reply = self.read(Read::GetWithVersion { key }).await?;
-        let (value, version) = versioned(reply);
+        let (value, version) = parse_versioned(reply);
         Ok(Response::new(proto::GetResponse {
             found: value.is_some(),
             value: value.unwrap_or_default(),
@@ -199,22 +205,22 @@ impl Kv for KvService {
     async fn set(
         &self,
         request: tonic::Request<proto::SetRequest>,
-    ) -> Answered<proto::SetResponse> {
+    ) -> RpcResult<proto::SetResponse> {
         let proto::SetRequest { session, key, value } = request.into_inner();
-        check_client_key(&key).map_err(refused)?;
-        let commands = vec![Parsed::Write(set(key.clone(), value, 0)), version_of(key)];
+        check_client_key(&key).map_err(error_reply_status)?;
+        let commands = vec![Parsed::Write(set(key.clone(), value, 0)), read_version(key)];
         let mut replies =
             self.transaction(session, Vec::new(), commands).await?.unwrap_or_default();
-        let (_, version) = versioned(replies.pop().unwrap_or(Reply::Nil));
+        let (_, version) = parse_versioned(replies.pop().unwrap_or(Reply::Nil));
         Ok(Response::new(proto::SetResponse { version, log_time_ms: self.now() }))
     }
 
     async fn put_if_version(
         &self,
         request: tonic::Request<proto::PutIfVersionRequest>,
-    ) -> Answered<proto::SetResponse> {
+    ) -> RpcResult<proto::SetResponse> {
         let proto::PutIfVersionRequest { session, key, value, version } = request.into_inner();
-        check_client_key(&key).map_err(refused)?;
+        check_client_key(&key).map_err(error_reply_status)?;
         let reply = self.write(session, Write::PutIfVersion { key, value, version }).await?;
         let Reply::Array(parts) = reply else { return Err(unexpected()) };
         let [Reply::Integer(put), Reply::Integer(version)] = parts[..] else {
@@ -231,11 +237,11 @@ impl Kv for KvService {
     async fn append(
         &self,
         request: tonic::Request<proto::AppendRequest>,
-    ) -> Answered<proto::AppendResponse> {
+    ) -> RpcResult<proto::AppendResponse> {
         let proto::AppendRequest { session, key, value } = request.into_inner();
-        check_client_key(&key).map_err(refused)?;
+        check_client_key(&key).map_err(error_reply_status)?;
         let append = Append { key: key.clone(), value };
-        let commands = vec![append.into(), version_of(key)];
+        let commands = vec![append.into(), read_version(key)];
         let replies = self.transaction(session, Vec::new(), commands).await?.unwrap_or_default();
         let [length, version] = &replies[..] else { return Err(unexpected()) };
         let length = match length {
@@ -243,16 +249,16 @@ impl Kv for KvService {
             Reply::Error(line) => return Err(invalid(&String::from_utf8_lossy(line))),
             _ => return Err(unexpected()),
         };
-        let (_, version) = versioned(version.clone());
+        let (_, version) = parse_versioned(version.clone());
         Ok(Response::new(proto::AppendResponse { length, version, log_time_ms: self.now() }))
     }
 
     async fn delete(
         &self,
         request: tonic::Request<proto::DeleteRequest>,
-    ) -> Answered<proto::DeleteResponse> {
+    ) -> RpcResult<proto::DeleteResponse> {
         let proto::DeleteRequest { session, key } = request.into_inner();
-        check_existing_key(&key).map_err(refused)?;
+        check_existing_key(&key).map_err(error_reply_status)?;
         let reply = self.write(session, Del { keys: vec![key] }.into()).await?;
         let found = reply == Reply::Integer(1);
         Ok(Response::new(proto::DeleteResponse { found, log_time_ms: self.now() }))
@@ -261,31 +267,31 @@ impl Kv for KvService {
     async fn batch(
         &self,
         request: tonic::Request<proto::BatchRequest>,
-    ) -> Answered<proto::BatchResponse> {
+    ) -> RpcResult<proto::BatchResponse> {
         let form = KeyForm::of(&request);
         let proto::BatchRequest { session, ops } = request.into_inner();
         if form == KeyForm::Client {
             check_keys(&ops)?;
         }
-        let results = self.operations(session, Vec::new(), ops).await?.unwrap_or_default();
+        let results = self.execute_ops(session, Vec::new(), ops).await?.unwrap_or_default();
         Ok(Response::new(proto::BatchResponse { results, log_time_ms: self.now() }))
     }
 
     async fn transaction(
         &self,
         request: tonic::Request<proto::TransactionRequest>,
-    ) -> Answered<proto::TransactionResponse> {
+    ) -> RpcResult<proto::TransactionResponse> {
         let form = KeyForm::of(&request);
         let proto::TransactionRequest { session, compares, ops } = request.into_inner();
         if form == KeyForm::Client {
             compares
                 .iter()
                 .try_for_each(|compare| check_existing_key(&compare.key))
-                .map_err(refused)?;
+                .map_err(error_reply_status)?;
             check_keys(&ops)?;
         }
         let compare = compares.into_iter().map(|compare| (compare.key, compare.version)).collect();
-        let results = self.operations(session, compare, ops).await?;
+        let results = self.execute_ops(session, compare, ops).await?;
         Ok(Response::new(proto::TransactionResponse {
             succeeded: results.is_some(),
             results: results.unwrap_or_default(),
@@ -296,15 +302,15 @@ impl Kv for KvService {
     async fn command(
         &self,
         request: tonic::Request<proto::CommandRequest>,
-    ) -> Answered<proto::CommandResponse> {
-        self.0.await_topology().await.map_err(told)?;
+    ) -> RpcResult<proto::CommandResponse> {
+        self.0.await_topology().await.map_err(to_net_failure)?;
         self.execute_command(request.into_inner()).await.map(Response::new)
     }
 
     async fn status(
         &self,
         _request: tonic::Request<proto::StatusRequest>,
-    ) -> Answered<proto::StatusResponse> {
+    ) -> RpcResult<proto::StatusResponse> {
         let (sender, receiver) = oneshot::channel();
         self.0.events.send(Input::Status(sender));
         let report = receiver.await.map_err(|_| Status::unavailable("the node is stopping"))?;
@@ -313,7 +319,7 @@ impl Kv for KvService {
             .into_iter()
             .map(|(info, _)| proto::Endpoint { node: info.id.0, grpc: info.grpc });
         let routing = self.0.routing_table();
-        let leader = self.0.view.leader.load(std::sync::atomic::Ordering::Relaxed);
+        let leader = self.0.published.leader.load(std::sync::atomic::Ordering::Relaxed);
         Ok(Response::new(proto::StatusResponse {
             cluster_id: self.0.cluster,
             node: self.0.id.0,
@@ -329,41 +335,44 @@ impl Kv for KvService {
     async fn open_view(
         &self,
         request: tonic::Request<proto::OpenViewRequest>,
-    ) -> Answered<proto::OpenViewResponse> {
-        self.0.await_topology().await.map_err(told)?;
-        self.view_of(request.into_inner()).await.map(Response::new)
+    ) -> RpcResult<proto::OpenViewResponse> {
+        self.0.await_topology().await.map_err(to_net_failure)?;
+        self.handle_open_view(request.into_inner()).await.map(Response::new)
     }
 
-    async fn rest(&self, _request: tonic::Request<proto::RestRequest>) -> Answered<proto::Resting> {
-        self.0.await_topology().await.map_err(told)?;
+    async fn rest(
+        &self,
+        _request: tonic::Request<proto::RestRequest>,
+    ) -> RpcResult<proto::Resting> {
+        self.0.await_topology().await.map_err(to_net_failure)?;
         self.acquire_barrier().await.map(Response::new)
     }
 
     async fn end_rest(
         &self,
         request: tonic::Request<proto::Resting>,
-    ) -> Answered<proto::EndRestResponse> {
+    ) -> RpcResult<proto::EndRestResponse> {
         self.release_barrier(request.into_inner()).await.map(Response::new)
     }
 
     async fn read_view(
         &self,
         request: tonic::Request<proto::ReadViewRequest>,
-    ) -> Answered<proto::ReadViewResponse> {
-        self.page_of(request.into_inner()).await.map(Response::new)
+    ) -> RpcResult<proto::ReadViewResponse> {
+        self.handle_read_view(request.into_inner()).await.map(Response::new)
     }
 
     async fn cut_view(
         &self,
         request: tonic::Request<proto::CutViewRequest>,
-    ) -> Answered<proto::CutViewResponse> {
-        self.cuts_of(request.into_inner()).await.map(Response::new)
+    ) -> RpcResult<proto::CutViewResponse> {
+        self.handle_cut_view(request.into_inner()).await.map(Response::new)
     }
 
     async fn keep_view(
         &self,
         request: tonic::Request<proto::KeepViewRequest>,
-    ) -> Answered<proto::KeepViewResponse> {
+    ) -> RpcResult<proto::KeepViewResponse> {
         self.view(request.into_inner().view)?;
         Ok(Response::new(proto::KeepViewResponse {}))
     }
@@ -371,7 +380,7 @@ impl Kv for KvService {
     async fn close_view(
         &self,
         request: tonic::Request<proto::CloseViewRequest>,
-    ) -> Answered<proto::CloseViewResponse> {
+    ) -> RpcResult<proto::CloseViewResponse> {
         self.0.views.close(request.into_inner().view);
         Ok(Response::new(proto::CloseViewResponse {}))
     }
@@ -392,7 +401,7 @@ impl KvService {
         }
     }
 
-    async fn operations(
+    async fn execute_ops(
         &self,
         session: Option<proto::Session>,
         compare: Vec<(Bytes, u64)>,
@@ -404,17 +413,17 @@ impl KvService {
             .collect::<Result<_, _>>()?;
         // Follow each set or append with a read of the resulting version.
         let commands = ops.iter().flat_map(|op| match op {
-            op::Op::Get(get) => vec![version_of(get.key.clone())],
+            op::Op::Get(get) => vec![read_version(get.key.clone())],
             op::Op::Set(args) => {
                 let (key, expires) = (args.key.clone(), args.expires_at_ms);
                 let kind = u8::try_from(args.kind).unwrap_or_default();
                 let write = KeyRow::unpacked(&key, kind, &args.value, expires);
                 let write = write.unwrap_or_else(|| set(key, args.value.clone(), expires));
-                vec![Parsed::Write(write), version_of(args.key.clone())]
+                vec![Parsed::Write(write), read_version(args.key.clone())]
             }
             op::Op::Append(args) => vec![
                 Append { key: args.key.clone(), value: args.value.clone() }.into(),
-                version_of(args.key.clone()),
+                read_version(args.key.clone()),
             ],
             op::Op::Delete(args) => vec![Del { keys: vec![args.key.clone()] }.into()],
         });
@@ -437,13 +446,13 @@ impl KvService {
         let mut next = || replies.next().unwrap_or(Reply::Nil);
         let results = ops.iter().map(|op| match op {
             op::Op::Get(_) => {
-                let (value, version) = versioned(next());
+                let (value, version) = parse_versioned(next());
                 let found = value.is_some();
                 proto::OpResult { found, value: value.unwrap_or_default(), version, length: 0 }
             }
             op::Op::Set(_) => {
                 next();
-                let (_, version) = versioned(next());
+                let (_, version) = parse_versioned(next());
                 proto::OpResult { found: true, version, ..proto::OpResult::default() }
             }
             op::Op::Append(_) => {
@@ -451,7 +460,7 @@ impl KvService {
                     Reply::Integer(length) => length.cast_unsigned(),
                     _ => 0,
                 };
-                let (_, version) = versioned(next());
+                let (_, version) = parse_versioned(next());
                 proto::OpResult { found: true, version, length, ..proto::OpResult::default() }
             }
             op::Op::Delete(_) => {
@@ -492,11 +501,11 @@ fn set(key: Bytes, value: Bytes, expires_at_ms: u64) -> Write {
     Set { expiry, ..Set::new(key, value) }.into()
 }
 
-fn version_of(key: Bytes) -> Parsed {
+fn read_version(key: Bytes) -> Parsed {
     Parsed::Read(Read::GetWithVersion { key })
 }
 
-fn versioned(reply: Reply) -> (Option<Bytes>, u64) {
+fn parse_versioned(reply: Reply) -> (Option<Bytes>, u64) {
     let Reply::Array(parts) = reply else { return (None, 0) };
     match &parts[..] {
         [Reply::Bulk(value), Reply::Integer(version)] => {
@@ -507,18 +516,18 @@ fn versioned(reply: Reply) -> (Option<Bytes>, u64) {
     }
 }
 
-fn reply_of(answer: Answer, log_time: u64) -> Result<Reply, Status> {
+fn answer_to_reply(answer: Answer, log_time: u64) -> Result<Reply, Status> {
     match answer {
         Answer::Reply(Reply::Error(line)) => {
             let line = String::from_utf8_lossy(&line).into_owned();
             Err(NetFailure::not_applied(FailureCode::Invalid, line).at(log_time).into())
         }
         Answer::Reply(reply) => Ok(reply),
-        Answer::Failed(failure) => Err(told(failure).at(log_time).into()),
+        Answer::Failed(failure) => Err(to_net_failure(failure).at(log_time).into()),
     }
 }
 
-pub(crate) fn told(failure: Failure) -> NetFailure {
+pub(crate) fn to_net_failure(failure: Failure) -> NetFailure {
     let line = failure.line();
     // Strip the Redis error code.
     let message = line.split_once(' ').map_or(line, |(_, text)| text);
@@ -553,11 +562,11 @@ fn check_keys(ops: &[proto::Op]) -> Result<(), Status> {
         op::Op::Get(get) => check_existing_key(&get.key),
         op::Op::Delete(delete) => check_existing_key(&delete.key),
     };
-    ops.iter().filter_map(|op| op.op.as_ref()).try_for_each(check).map_err(refused)
+    ops.iter().filter_map(|op| op.op.as_ref()).try_for_each(check).map_err(error_reply_status)
 }
 
 /// Returns the status for the error reply to a request that was not executed.
-pub(crate) fn refused(error: Reply) -> Status {
+pub(crate) fn error_reply_status(error: Reply) -> Status {
     match error {
         Reply::Error(line) => invalid(&String::from_utf8_lossy(&line)),
         _ => unexpected(),

@@ -15,7 +15,7 @@ use tonic::Status;
 
 use crate::grpc::service::{KvService, invalid};
 use crate::input::Input;
-use crate::views::{IDLE, Keys, PendingView, VIEWS_MAX};
+use crate::views::{DynKeyView, IDLE_TIMEOUT, PendingView, VIEWS_MAX};
 
 /// The approximate maximum size of a page's keys and values.
 const PAGE_BYTES_MAX: u32 = 1 << 20;
@@ -29,7 +29,7 @@ const PARTS_MAX: u32 = 4096;
 
 impl KvService {
     /// Opens a view.
-    pub(crate) async fn view_of(
+    pub(crate) async fn handle_open_view(
         &self,
         request: proto::OpenViewRequest,
     ) -> Result<proto::OpenViewResponse, Status> {
@@ -48,19 +48,19 @@ impl KvService {
             );
         }
         if !self.0.views.has_room() {
-            return Err(too_many());
+            return Err(too_many_views());
         }
         let (pending, epoch) = self.take_view(GroupId(group)).await?;
         let keys = blocking(pending.open).await?;
         let (view, applied_index, count) = (self.0.random(), keys.applied(), keys.keys());
-        if !self.0.views.enter(view, keys) {
-            return Err(too_many());
+        if !self.0.views.insert(view, keys) {
+            return Err(too_many_views());
         }
         Ok(proto::OpenViewResponse {
             view,
             applied_index,
             keys: count,
-            idle_ms: IDLE.as_millis() as u64,
+            idle_ms: IDLE_TIMEOUT.as_millis() as u64,
             groups,
             epoch: epoch.0,
         })
@@ -74,7 +74,7 @@ impl KvService {
             // The view must include every write acknowledged before this call.
             self.catch_up(group).await?;
             let (sender, pending) = oneshot::channel();
-            self.0.events.send(Input::TakeView { group, taken: sender });
+            self.0.events.send(Input::TakeView { group, reply: sender });
             let pending: PendingView = pending.await.map_err(|_| {
                 let message = "the node has no replica of the group, or cannot take a view of it";
                 Status::from(Failure::may_retry(FailureCode::NoLeader, message))
@@ -97,7 +97,7 @@ impl KvService {
         Err(Failure::may_retry(FailureCode::Conflict, message).into())
     }
 
-    pub(crate) fn view(&self, id: u64) -> Result<Arc<dyn Keys>, Status> {
+    pub(crate) fn view(&self, id: u64) -> Result<Arc<dyn DynKeyView>, Status> {
         self.0.views.get(id).ok_or_else(|| {
             let message = "the view is gone: it was idle for a minute, or its node restarted";
             Failure::not_applied(FailureCode::NotFound, message).into()
@@ -105,7 +105,7 @@ impl KvService {
     }
 
     /// Reads a page of a view.
-    pub(crate) async fn page_of(
+    pub(crate) async fn handle_read_view(
         &self,
         request: proto::ReadViewRequest,
     ) -> Result<proto::ReadViewResponse, Status> {
@@ -119,8 +119,12 @@ impl KvService {
             // Only a backup reads rows in their stored form, and needs the users and functions.
             let is_backup = any_kind && !as_elements;
             let is_wanted = |row: &KeyRow| is_backup || split_key(&row.key).0 != SYSTEM_DATABASE;
-            let pairs: Result<Vec<_>, _> =
-                page.rows.into_iter().filter(is_wanted).map(|row| pair(row, as_elements)).collect();
+            let pairs: Result<Vec<_>, _> = page
+                .rows
+                .into_iter()
+                .filter(is_wanted)
+                .map(|row| row_to_proto(row, as_elements))
+                .collect();
             let (looked_at, last) = (page.looked_at, page.last);
             Ok(proto::ReadViewResponse { pairs: pairs?, looked_at, last })
         });
@@ -128,7 +132,7 @@ impl KvService {
     }
 
     /// Splits a view into parts.
-    pub(crate) async fn cuts_of(
+    pub(crate) async fn handle_cut_view(
         &self,
         request: proto::CutViewRequest,
     ) -> Result<proto::CutViewResponse, Status> {
@@ -140,7 +144,7 @@ impl KvService {
     }
 }
 
-fn pair(row: KeyRow, as_elements: bool) -> Result<KeyAndValue, kontiki_kv::MachineError> {
+fn row_to_proto(row: KeyRow, as_elements: bool) -> Result<KeyAndValue, kontiki_kv::MachineError> {
     let (kind, mut value) = row.packed();
     let expires_at_ms = row.expires.map_or(0, |at: LogTime| at.0);
     let mut elements = Vec::new();
@@ -151,7 +155,7 @@ fn pair(row: KeyRow, as_elements: bool) -> Result<KeyAndValue, kontiki_kv::Machi
     Ok(KeyAndValue { key: row.key, value, expires_at_ms, kind: kind.into(), elements })
 }
 
-fn too_many() -> Status {
+fn too_many_views() -> Status {
     let message = format!("this node has reached its limit of {VIEWS_MAX} open views");
     Failure::not_applied(FailureCode::Overloaded, message).into()
 }

@@ -20,7 +20,7 @@ const FREEZE_BUCKETS: [f64; 16] = [
 ];
 
 /// The number of finished migrations whose series are retained.
-const ENDED_SHOWN: usize = 32;
+const FINISHED_RETAINED: usize = 32;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct StageLabel {
@@ -30,7 +30,7 @@ struct StageLabel {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct MoveLabel {
+struct MigrationLabel {
     id: u64,
 }
 
@@ -39,22 +39,22 @@ struct MoveLabel {
 #[derive(Debug)]
 pub(crate) struct MigrationMetrics {
     pub(crate) attempts: Counter,
-    pub(crate) done: Counter,
-    pub(crate) given_up: Counter,
+    pub(crate) completed: Counter,
+    pub(crate) aborted: Counter,
     bytes: Counter,
     freeze_seconds: Histogram,
     stages: Family<StageLabel, Gauge>,
-    bytes_of: Family<MoveLabel, Gauge>,
-    freeze_of: Family<MoveLabel, Gauge>,
+    bytes_by_id: Family<MigrationLabel, Gauge>,
+    freeze_by_id: Family<MigrationLabel, Gauge>,
     sides: Mutex<Sides>,
 }
 
 #[derive(Debug, Default)]
 struct Sides {
     /// The current stage of each source or target that this node drives.
-    open: Vec<StageLabel>,
+    active: Vec<StageLabel>,
     /// Finished migrations that still have series, oldest first.
-    ended: VecDeque<MoveLabel>,
+    finished: VecDeque<MigrationLabel>,
 }
 
 pub(crate) fn side_name(side: Side) -> &'static str {
@@ -88,55 +88,55 @@ impl MigrationMetrics {
             "move_stage",
             "1 for the current stage of each slot migration that this node drives"
         );
-        let bytes_by_id: Family<MoveLabel, Gauge> =
+        let bytes_by_id: Family<MigrationLabel, Gauge> =
             metric!("move_sent_bytes", "Bytes sent by an active or recent slot migration");
-        let freeze_by_id: Family<MoveLabel, Gauge> =
+        let freeze_by_id: Family<MigrationLabel, Gauge> =
             metric!("move_freeze_microseconds", "Cutover time of a recent slot migration");
         let sides = Mutex::default();
         Self {
             attempts,
-            done: completed,
-            given_up: aborted,
+            completed,
+            aborted,
             bytes,
             freeze_seconds,
             stages,
-            bytes_of: bytes_by_id,
-            freeze_of: freeze_by_id,
+            bytes_by_id,
+            freeze_by_id,
             sides,
         }
     }
 
-    pub(crate) fn sent(&self, id: MoveId, bytes: u64) {
+    pub(crate) fn record_sent(&self, id: MoveId, bytes: u64) {
         self.bytes.inc_by(bytes);
-        let label = MoveLabel { id: id.0 };
-        self.bytes_of.get_or_create(&label).inc_by(bytes.cast_signed());
+        let label = MigrationLabel { id: id.0 };
+        self.bytes_by_id.get_or_create(&label).inc_by(bytes.cast_signed());
     }
 
     /// Records a migration's cutover time.
-    pub(crate) fn froze(&self, id: MoveId, duration: Duration) {
+    pub(crate) fn record_cutover(&self, id: MoveId, duration: Duration) {
         self.freeze_seconds.observe(duration.as_secs_f64());
         let micros = i64::try_from(duration.as_micros()).unwrap_or(i64::MAX);
-        self.freeze_of.get_or_create(&MoveLabel { id: id.0 }).set(micros);
+        self.freeze_by_id.get_or_create(&MigrationLabel { id: id.0 }).set(micros);
     }
 
     /// Records a side's new stage. `None` means that this node no longer drives the side.
-    pub(crate) fn side_is_at(&self, id: MoveId, side: Side, stage: Option<Stage>) {
+    pub(crate) fn set_stage(&self, id: MoveId, side: Side, stage: Option<Stage>) {
         let side = side_name(side);
         let mut sides = self.sides.lock().unwrap_or_else(PoisonError::into_inner);
-        for old in sides.open.extract_if(.., |old| old.id == id.0 && old.side == side) {
+        for old in sides.active.extract_if(.., |old| old.id == id.0 && old.side == side) {
             self.stages.remove(&old);
         }
         if let Some(stage) = stage {
             let label = StageLabel { id: id.0, side, stage: stage.name() };
             self.stages.get_or_create(&label).set(1);
-            sides.open.push(label);
+            sides.active.push(label);
         } else if side == side_name(Side::Source) {
-            sides.ended.retain(|ended| ended.id != id.0);
-            sides.ended.push_back(MoveLabel { id: id.0 });
-            let excess = sides.ended.len().saturating_sub(ENDED_SHOWN);
-            for old in sides.ended.drain(..excess) {
-                self.bytes_of.remove(&old);
-                self.freeze_of.remove(&old);
+            sides.finished.retain(|ended| ended.id != id.0);
+            sides.finished.push_back(MigrationLabel { id: id.0 });
+            let excess = sides.finished.len().saturating_sub(FINISHED_RETAINED);
+            for old in sides.finished.drain(..excess) {
+                self.bytes_by_id.remove(&old);
+                self.freeze_by_id.remove(&old);
             }
         }
     }
@@ -158,17 +158,17 @@ mod tests {
             page
         };
         for id in (1..=40).map(MoveId) {
-            metrics.side_is_at(id, Side::Source, Some(Stage::Copying));
-            metrics.side_is_at(id, Side::Target, Some(Stage::Committed));
-            metrics.sent(id, 7);
-            metrics.side_is_at(id, Side::Source, Some(Stage::Frozen));
-            metrics.froze(id, Duration::from_millis(3));
+            metrics.set_stage(id, Side::Source, Some(Stage::Copying));
+            metrics.set_stage(id, Side::Target, Some(Stage::Committed));
+            metrics.record_sent(id, 7);
+            metrics.set_stage(id, Side::Source, Some(Stage::Frozen));
+            metrics.record_cutover(id, Duration::from_millis(3));
         }
         let text = page();
         assert!(text.contains("move_stage{id=\"4\",side=\"source\",stage=\"frozen\"} 1"), "{text}");
         assert!(!text.contains("stage=\"copying\""), "{text}");
         for id in (1..=40).map(MoveId) {
-            metrics.side_is_at(id, Side::Source, None);
+            metrics.set_stage(id, Side::Source, None);
         }
         let text = page();
         assert!(!text.contains("stage=\"frozen\""), "{text}");

@@ -22,7 +22,7 @@ pub(crate) const SLOWLOG_LEN_MAX: i64 = 10_000;
 const SAMPLES_MAX: usize = 160;
 
 /// The event name for log syncs, borrowed from Redis.
-pub(crate) const SYNC: &str = "aof-fsync-always";
+pub(crate) const FSYNC_EVENT: &str = "aof-fsync-always";
 
 /// The slow log and the latency monitor, with their thresholds.
 pub(crate) struct SlowEvents {
@@ -32,18 +32,18 @@ pub(crate) struct SlowEvents {
     log: Mutex<SlowLog>,
     /// The latency monitor's threshold in milliseconds; 0 disables it.
     threshold: AtomicI64,
-    kinds: Mutex<BTreeMap<&'static str, Samples>>,
+    events: Mutex<BTreeMap<&'static str, Samples>>,
 }
 
 #[derive(Default)]
 struct SlowLog {
-    next: i64,
+    next_id: i64,
     /// The entries, newest first.
     entries: VecDeque<Entry>,
 }
 
 struct Entry {
-    number: i64,
+    id: i64,
     /// Seconds since the Unix epoch.
     at: u64,
     address: String,
@@ -56,7 +56,7 @@ struct Samples {
     /// Pairs of Unix time in seconds and that second's highest latency in milliseconds, oldest
     /// first.
     latest: VecDeque<(u64, u64)>,
-    longest: u64,
+    max: u64,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -78,7 +78,7 @@ impl SlowEvents {
             log_len_max: AtomicI64::new(128),
             log: Mutex::default(),
             threshold: AtomicI64::new(0),
-            kinds: Mutex::default(),
+            events: Mutex::default(),
         }
     }
 
@@ -108,12 +108,12 @@ impl SlowEvents {
     }
 
     /// Returns the slow log's length.
-    pub(crate) fn commands(&self) -> u64 {
+    pub(crate) fn log_len(&self) -> u64 {
         lock(&self.log).entries.len() as u64
     }
 
     /// Samples a command's latency, and returns whether the command belongs in the slow log.
-    pub(crate) fn was_called(&self, call: &Call<'_>) -> bool {
+    pub(crate) fn observe_call(&self, call: &Call<'_>) -> bool {
         let Some(command) = call.command.filter(|_| !call.is_rejected) else { return false };
         if self.threshold() > 0 {
             let is_fast = command.entry().is(Flag::Fast);
@@ -125,12 +125,17 @@ impl SlowEvents {
     }
 
     /// Adds a command from the client at `address` to the slow log.
-    pub(crate) fn keep(&self, call: SlowCall, address: String) {
+    pub(crate) fn push(&self, call: SlowCall, address: String) {
         let len_max = usize::try_from(self.log_len_max()).unwrap_or(0);
         let mut log = lock(&self.log);
-        let number = log.next;
-        log.next += 1;
-        log.entries.push_front(Entry { number, at: clock::wall_clock().as_secs(), address, call });
+        let number = log.next_id;
+        log.next_id += 1;
+        log.entries.push_front(Entry {
+            id: number,
+            at: clock::wall_clock().as_secs(),
+            address,
+            call,
+        });
         log.entries.truncate(len_max);
     }
 
@@ -142,9 +147,9 @@ impl SlowEvents {
             return;
         }
         let now = clock::wall_clock().as_secs();
-        let mut kinds = lock(&self.kinds);
+        let mut kinds = lock(&self.events);
         let samples = kinds.entry(kind).or_default();
-        samples.longest = samples.longest.max(millis);
+        samples.max = samples.max.max(millis);
         match samples.latest.back_mut() {
             Some((at, longest)) if *at == now => *longest = millis.max(*longest),
             _ => samples.latest.push_back((now, millis)),
@@ -155,12 +160,12 @@ impl SlowEvents {
     }
 
     /// Executes `SLOWLOG` or `LATENCY`. `args` must have passed the command table's arity check.
-    pub(crate) fn answer(&self, args: &[Bytes], statistics: &Statistics) -> Reply {
+    pub(crate) fn execute(&self, args: &[Bytes], statistics: &Statistics) -> Reply {
         let name = CommandId::of(args).map_or("", |id| id.entry().name);
         let event = || String::from_utf8_lossy(&args[2]);
         match name {
             "slowlog|get" => self.slow_commands(args),
-            "slowlog|len" => number(self.commands()),
+            "slowlog|len" => number(self.log_len()),
             "slowlog|reset" => {
                 lock(&self.log).entries.clear();
                 Reply::Ok
@@ -168,8 +173,8 @@ impl SlowEvents {
             "latency|latest" => self.latest(),
             "latency|history" => self.history(&event()),
             "latency|graph" => self.graph(&event()),
-            "latency|reset" => self.forget(&args[2..]),
-            "latency|doctor" => Reply::Verbatim(self.explain().into()),
+            "latency|reset" => self.reset_events(&args[2..]),
+            "latency|doctor" => Reply::Verbatim(self.doctor().into()),
             "latency|histogram" => histogram(&args[2..], statistics),
             _ => error("ERR syntax error".to_owned()),
         }
@@ -187,39 +192,38 @@ impl SlowEvents {
             _ => return error("ERR count should be greater than or equal to -1".to_owned()),
         };
         let log = lock(&self.log);
-        let replies =
-            log.entries.iter().take(count).map(|Entry { number: id, at, address, call }| {
-                Reply::Array(vec![
-                    Reply::Integer(*id),
-                    number(*at),
-                    number(call.micros),
-                    Reply::Array(call.args.iter().cloned().map(Reply::Bulk).collect()),
-                    Reply::Bulk(address.clone().into()),
-                    Reply::Bulk(call.name.clone().into()),
-                ])
-            });
+        let replies = log.entries.iter().take(count).map(|Entry { id, at, address, call }| {
+            Reply::Array(vec![
+                Reply::Integer(*id),
+                number(*at),
+                number(call.micros),
+                Reply::Array(call.args.iter().cloned().map(Reply::Bulk).collect()),
+                Reply::Bulk(address.clone().into()),
+                Reply::Bulk(call.name.clone().into()),
+            ])
+        });
         Reply::Array(replies.collect())
     }
 
     fn latest(&self) -> Reply {
-        let kinds = lock(&self.kinds);
+        let kinds = lock(&self.events);
         let replies = kinds.iter().filter_map(|(kind, samples)| {
             let (at, millis) = samples.latest.back()?;
             let kind = Reply::Bulk(Bytes::from_static(kind.as_bytes()));
-            Some(Reply::Array(vec![kind, number(*at), number(*millis), number(samples.longest)]))
+            Some(Reply::Array(vec![kind, number(*at), number(*millis), number(samples.max)]))
         });
         Reply::Array(replies.collect())
     }
 
     fn history(&self, event: &str) -> Reply {
-        let kinds = lock(&self.kinds);
+        let kinds = lock(&self.events);
         let samples = kinds.get(event).into_iter().flat_map(|samples| &samples.latest);
         let pair = |(at, millis): &(u64, u64)| Reply::Array(vec![number(*at), number(*millis)]);
         Reply::Array(samples.map(pair).collect())
     }
 
-    fn forget(&self, events: &[Bytes]) -> Reply {
-        let mut kinds = lock(&self.kinds);
+    fn reset_events(&self, events: &[Bytes]) -> Reply {
+        let mut kinds = lock(&self.events);
         let before = kinds.len();
         kinds.retain(|kind, _| {
             !events.is_empty() && events.iter().all(|event| *event != kind.as_bytes())
@@ -228,20 +232,20 @@ impl SlowEvents {
     }
 
     fn graph(&self, event: &str) -> Reply {
-        let kinds = lock(&self.kinds);
+        let kinds = lock(&self.events);
         match kinds.get(event) {
-            Some(samples) => Reply::Verbatim(samples.drawn(event).into()),
+            Some(samples) => Reply::Verbatim(samples.draw(event).into()),
             None => error(format!("ERR No samples available for event '{event}'")),
         }
     }
 
-    fn explain(&self) -> String {
+    fn doctor(&self) -> String {
         if self.threshold() == 0 {
             return "Slow events are not kept. CONFIG SET latency-monitor-threshold MILLISECONDS \
                     says from when on they are.\n"
                 .to_owned();
         }
-        let kinds = lock(&self.kinds);
+        let kinds = lock(&self.events);
         if kinds.is_empty() {
             return "No event was slow.\n".to_owned();
         }
@@ -249,14 +253,16 @@ impl SlowEvents {
         for (kind, samples) in &*kinds {
             let (count, sum) = (samples.latest.len() as u64, samples.sum());
             let advice = match *kind {
-                SYNC => "The disk takes long to write the log: see log_fdatasyncs in /metrics.",
+                FSYNC_EVENT => {
+                    "The disk takes long to write the log: see log_fdatasyncs in /metrics."
+                }
                 _ => "SLOWLOG GET names the commands. A write waits for the disks of a majority.",
             };
             let _ = writeln!(
                 text,
                 "{kind}: slow in {count} seconds, {} ms on average, {} ms at most. {advice}",
                 sum / count.max(1),
-                samples.longest
+                samples.max
             );
         }
         text
@@ -264,7 +270,7 @@ impl SlowEvents {
 }
 
 /// The height of a latency graph, in rows.
-const ROWS: u64 = 4;
+const GRAPH_ROWS: u64 = 4;
 
 impl Samples {
     fn sum(&self) -> u64 {
@@ -272,7 +278,7 @@ impl Samples {
     }
 
     /// Draws one column per recent sample, at a resolution of a third of a row.
-    fn drawn(&self, event: &str) -> String {
+    fn draw(&self, event: &str) -> String {
         const COLUMNS: usize = 80;
         let visible = self.latest.iter().skip(self.latest.len().saturating_sub(COLUMNS));
         let visible: Vec<u64> = visible.map(|(_, millis)| *millis).collect();
@@ -280,12 +286,12 @@ impl Samples {
         let low = visible.iter().copied().min().unwrap_or(0);
         let mut text = format!(
             "{event} - high {high} ms, low {low} ms (all time high {} ms)\n{}\n",
-            self.longest,
+            self.max,
             "-".repeat(COLUMNS)
         );
-        for row in (0..ROWS).rev() {
+        for row in (0..GRAPH_ROWS).rev() {
             let symbol = |millis: &u64| {
-                let thirds = (millis - low) * (ROWS * 3 - 1) / (high - low).max(1) + 1;
+                let thirds = (millis - low) * (GRAPH_ROWS * 3 - 1) / (high - low).max(1) + 1;
                 match thirds.saturating_sub(row * 3) {
                     0 => ' ',
                     1 => '_',
@@ -313,7 +319,7 @@ fn histogram(names: &[Bytes], statistics: &Statistics) -> Reply {
         .commands()
         .filter(|(entry, calls)| calls.calls() > 0 && is_wanted(entry.name, entry.command()));
     let replies = called.map(|(entry, calls)| {
-        let times = calls.times().cumulative().into_iter();
+        let times = calls.latencies().cumulative().into_iter();
         let times = times.map(|(micros, count)| (number(micros), number(count))).collect();
         let fields = vec![
             (bulk("calls"), number(calls.calls())),
@@ -339,15 +345,15 @@ mod tests {
     #[test]
     fn slow_log_keeps_newest_entries() {
         let (events, statistics) = (SlowEvents::new(), Statistics::new());
-        let answer = |line| events.answer(&args(line), &statistics);
-        assert!(!events.was_called(&call("get", 9_999)));
-        assert!(events.was_called(&call("get", 10_000)));
+        let answer = |line| events.execute(&args(line), &statistics);
+        assert!(!events.observe_call(&call("get", 9_999)));
+        assert!(events.observe_call(&call("get", 10_000)));
         events.set_slower_than(-1);
-        assert!(!events.was_called(&call("get", 10_000)));
+        assert!(!events.observe_call(&call("get", 10_000)));
         events.set_log_len_max(3);
         for micros in 0..5 {
             let (args, name) = (args("get k"), "n".to_owned());
-            events.keep(SlowCall { micros, args, connection: 1, name }, "host:1".to_owned());
+            events.push(SlowCall { micros, args, connection: 1, name }, "host:1".to_owned());
         }
         assert_eq!(answer("slowlog len"), Reply::Integer(3));
         let Reply::Array(replies) = answer("slowlog get 1") else { panic!("no array") };
@@ -363,13 +369,13 @@ mod tests {
     #[test]
     fn latency_events_respect_threshold() {
         let (events, statistics) = (SlowEvents::new(), Statistics::new());
-        let answer = |line| events.answer(&args(line), &statistics);
-        events.sample(SYNC, Duration::from_secs(1));
+        let answer = |line| events.execute(&args(line), &statistics);
+        events.sample(FSYNC_EVENT, Duration::from_secs(1));
         assert_eq!(answer("latency latest"), Reply::Array(Vec::new()));
         events.set_threshold(100);
-        events.was_called(&call("keys", 99_000));
-        events.was_called(&call("keys", 200_000));
-        events.was_called(&call("get", 100_000));
+        events.observe_call(&call("keys", 99_000));
+        events.observe_call(&call("keys", 200_000));
+        events.observe_call(&call("get", 100_000));
         let Reply::Array(kinds) = answer("latency latest") else { panic!("no array") };
         assert_eq!(kinds.len(), 2);
         let Reply::Array(samples) = answer("latency history command") else { panic!("no array") };

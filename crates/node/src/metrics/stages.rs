@@ -62,11 +62,11 @@ impl Stages {
 pub(crate) struct StageTimer(Option<(GroupId, Index, Instant)>);
 
 /// The time after which a timed batch is presumed abandoned.
-const BATCH_MAX: Duration = Duration::from_secs(30);
+const BATCH_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl StageTimer {
     pub(crate) fn begin(&mut self, group: GroupId, last: Index, now: Instant) {
-        if self.0.is_none_or(|(.., start)| now.since(start) > BATCH_MAX) {
+        if self.0.is_none_or(|(.., start)| now.since(start) > BATCH_TIMEOUT) {
             self.0 = Some((group, last, now));
         }
     }
@@ -81,7 +81,7 @@ impl StageTimer {
     }
 
     /// Abandons the timed batch if it belongs to `group`.
-    pub(crate) fn forget(&mut self, group: GroupId) {
+    pub(crate) fn cancel(&mut self, group: GroupId) {
         self.0.take_if(|(timed, ..)| *timed == group);
     }
 
@@ -113,13 +113,13 @@ mod tests {
         timer.end(group, Index(7), Instant(9_000), &stages.commit);
         assert_eq!(timer.group(), None);
         timer.begin(other, Index(2), Instant(4_000));
-        timer.forget(group);
+        timer.cancel(group);
         assert_eq!(timer.group(), Some(other));
-        timer.forget(other);
+        timer.cancel(other);
         timer.end(other, Index(9), Instant(9_000), &stages.commit);
         // A batch that never completes does not block sampling forever.
         timer.begin(group, Index(9), Instant(0));
-        timer.begin(other, Index(1), Instant(0) + BATCH_MAX * 2);
+        timer.begin(other, Index(1), Instant(0) + BATCH_TIMEOUT * 2);
         assert_eq!(timer.group(), Some(other));
         let mut registry = prometheus_client::registry::Registry::default();
         registry.register("stage", "Stages", family);

@@ -30,7 +30,7 @@ impl StartMetrics {
         Self(family)
     }
 
-    pub(crate) fn show(&self, stage: &'static str, duration: Duration) {
+    pub(crate) fn record(&self, stage: &'static str, duration: Duration) {
         self.0.get_or_create(&StageLabel { stage }).set(duration.as_secs_f64());
     }
 }

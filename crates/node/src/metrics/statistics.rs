@@ -17,7 +17,7 @@ use kontiki_types::Instant;
 const ERROR_KINDS_MAX: usize = 128;
 
 /// The minimum interval between rate samples, and the number of samples averaged. Both match Redis.
-const SAMPLE_EVERY: Duration = Duration::from_millis(100);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 const SAMPLES: usize = 16;
 
 /// The latency percentiles reported by `INFO`.
@@ -26,7 +26,7 @@ pub(crate) const PERCENTILES: [f64; 3] = [50.0, 99.0, 99.9];
 /// Counters since startup or the last reset.
 pub(crate) struct Statistics {
     /// Per-command counters, indexed by [`CommandId::place`] and allocated on first use.
-    commands: Vec<OnceLock<Box<Calls>>>,
+    commands: Vec<OnceLock<Box<CommandStats>>>,
     errors: Mutex<BTreeMap<String, u64>>,
     error_replies: AtomicU64,
     input_bytes: AtomicU64,
@@ -40,12 +40,12 @@ pub(crate) struct Statistics {
 
 /// The counters of one command.
 #[derive(Default)]
-pub(crate) struct Calls {
+pub(crate) struct CommandStats {
     calls: AtomicU64,
     micros: AtomicU64,
     rejected: AtomicU64,
     failed: AtomicU64,
-    times: LatencyHistogram,
+    latencies: LatencyHistogram,
 }
 
 /// A snapshot of the totals.
@@ -59,7 +59,7 @@ pub(crate) struct Totals {
 /// Per-second rates, as a moving average.
 #[derive(Default)]
 struct Rates {
-    before: Option<(Instant, Totals)>,
+    previous: Option<(Instant, Totals)>,
     /// A ring buffer of samples. `next` is the position to overwrite.
     samples: [Totals; SAMPLES],
     next: usize,
@@ -103,7 +103,7 @@ impl Statistics {
                 add(&calls.calls, 1);
                 add(&calls.micros, call.micros);
                 add(&calls.failed, u64::from(call.error.is_some()));
-                calls.times.count(call.micros);
+                calls.latencies.record(call.micros);
             }
         }
         if let Some(error) = call.error {
@@ -148,7 +148,7 @@ impl Statistics {
     }
 
     /// Counts expired and evicted keys.
-    pub(crate) fn count_gone(&self, (expired, evicted): (u64, u64)) {
+    pub(crate) fn count_removed_keys(&self, (expired, evicted): (u64, u64)) {
         add(&self.expired, expired);
         add(&self.evicted, evicted);
     }
@@ -176,7 +176,7 @@ impl Statistics {
     }
 
     /// Returns every command that was called or rejected, in command table order.
-    pub(crate) fn commands(&self) -> impl Iterator<Item = (&'static Entry, &Calls)> {
+    pub(crate) fn commands(&self) -> impl Iterator<Item = (&'static Entry, &CommandStats)> {
         CommandId::all().filter_map(|(id, entry)| {
             let calls = self.commands.get(id.place())?.get()?;
             (read(&calls.calls) + read(&calls.rejected) > 0).then_some((entry, &**calls))
@@ -195,12 +195,12 @@ impl Statistics {
     /// Samples the rates if a sample is due.
     pub(crate) fn sample(&self, now: Instant) {
         let mut rates = lock(&self.rates);
-        let Some((at, before)) = rates.before else {
-            rates.before = Some((now, self.totals()));
+        let Some((at, before)) = rates.previous else {
+            rates.previous = Some((now, self.totals()));
             return;
         };
         let elapsed = now.since(at);
-        if elapsed < SAMPLE_EVERY {
+        if elapsed < SAMPLE_INTERVAL {
             return;
         }
         let totals = self.totals();
@@ -215,7 +215,7 @@ impl Statistics {
             output_bytes: rate(before.output_bytes, totals.output_bytes),
         };
         rates.next = (index + 1) % SAMPLES;
-        rates.before = Some((now, totals));
+        rates.previous = Some((now, totals));
     }
 
     /// Returns the recent commands and bytes per second.
@@ -235,7 +235,7 @@ impl Statistics {
     pub(crate) fn reset(&self) {
         for calls in self.commands.iter().filter_map(OnceLock::get) {
             let numbers = [&calls.calls, &calls.micros, &calls.rejected, &calls.failed];
-            let counters = numbers.into_iter().chain(&calls.times.0);
+            let counters = numbers.into_iter().chain(&calls.latencies.0);
             counters.for_each(|number| number.store(0, Ordering::Relaxed));
         }
         let numbers = [
@@ -253,7 +253,7 @@ impl Statistics {
     }
 }
 
-impl Calls {
+impl CommandStats {
     /// Formats the value of the command's `INFO commandstats` line.
     pub(crate) fn line(&self) -> String {
         let (calls, micros) = (read(&self.calls), read(&self.micros));
@@ -269,46 +269,46 @@ impl Calls {
         read(&self.calls)
     }
 
-    pub(crate) fn times(&self) -> &LatencyHistogram {
-        &self.times
+    pub(crate) fn latencies(&self) -> &LatencyHistogram {
+        &self.latencies
     }
 }
 
 /// Latencies below this many microseconds get one bucket each. Above, each power of two is split
-/// into [`PARTS`] buckets.
-const EXACT: usize = 32;
-const PARTS: usize = 16;
+/// into [`SUB_BUCKETS`] buckets.
+const LINEAR_BUCKETS: usize = 32;
+const SUB_BUCKETS: usize = 16;
 
 /// A log-linear latency histogram, accurate to 6%. Latencies beyond several hours fall into the
 /// last bucket.
-pub(crate) struct LatencyHistogram([AtomicU64; EXACT + 30 * PARTS]);
+pub(crate) struct LatencyHistogram([AtomicU64; LINEAR_BUCKETS + 30 * SUB_BUCKETS]);
 
 impl Default for LatencyHistogram {
     fn default() -> Self {
-        Self([const { AtomicU64::new(0) }; EXACT + 30 * PARTS])
+        Self([const { AtomicU64::new(0) }; LINEAR_BUCKETS + 30 * SUB_BUCKETS])
     }
 }
 
 /// Returns the bucket of a latency.
-fn place(micros: u64) -> usize {
-    if micros < EXACT as u64 {
+fn bucket_index(micros: u64) -> usize {
+    if micros < LINEAR_BUCKETS as u64 {
         return micros as usize;
     }
     let exponent = micros.ilog2();
-    let sub_bucket = (micros >> (exponent - PARTS.ilog2())) as usize % PARTS;
-    EXACT + (exponent - EXACT.ilog2()) as usize * PARTS + sub_bucket
+    let sub_bucket = (micros >> (exponent - SUB_BUCKETS.ilog2())) as usize % SUB_BUCKETS;
+    LINEAR_BUCKETS + (exponent - LINEAR_BUCKETS.ilog2()) as usize * SUB_BUCKETS + sub_bucket
 }
 
 /// Returns the upper bound of a bucket.
-fn longest(index: usize) -> u64 {
-    let Some(above) = index.checked_sub(EXACT) else { return index as u64 };
-    let shift = above / PARTS + (EXACT / PARTS).ilog2() as usize;
-    (((PARTS + above % PARTS + 1) as u64) << shift) - 1
+fn bucket_upper_bound(index: usize) -> u64 {
+    let Some(above) = index.checked_sub(LINEAR_BUCKETS) else { return index as u64 };
+    let shift = above / SUB_BUCKETS + (LINEAR_BUCKETS / SUB_BUCKETS).ilog2() as usize;
+    (((SUB_BUCKETS + above % SUB_BUCKETS + 1) as u64) << shift) - 1
 }
 
 impl LatencyHistogram {
-    fn count(&self, micros: u64) {
-        if let Some(count) = self.0.get(place(micros)).or(self.0.last()) {
+    fn record(&self, micros: u64) {
+        if let Some(count) = self.0.get(bucket_index(micros)).or(self.0.last()) {
             add(count, 1);
         }
     }
@@ -322,7 +322,7 @@ impl LatencyHistogram {
             sum += read(count);
             sum >= rank
         });
-        bucket.map_or(0, longest)
+        bucket.map_or(0, bucket_upper_bound)
     }
 
     /// Returns the cumulative counts at powers of two of microseconds, omitting those where the
@@ -331,7 +331,7 @@ impl LatencyHistogram {
         let (mut counts, mut sum, mut next) = (Vec::new(), 0, 0);
         for power in 0..36 {
             let before = sum;
-            let end = (place(1 << power) + 1).min(self.0.len());
+            let end = (bucket_index(1 << power) + 1).min(self.0.len());
             sum += self.0[next..end].iter().map(read).sum::<u64>();
             next = end;
             if sum > before {
@@ -356,9 +356,13 @@ mod tests {
     #[test]
     fn histogram_buckets_are_accurate() {
         for micros in (0..5000).chain((0..30).map(|power| (1 << 33) >> power)) {
-            let bound = longest(place(micros));
+            let bound = bucket_upper_bound(bucket_index(micros));
             assert!(bound >= micros && bound - micros <= micros / 16, "{micros}: {bound}");
-            assert!((place(micros)..=place(micros) + 1).contains(&place(micros + 1)), "{micros}");
+            assert!(
+                (bucket_index(micros)..=bucket_index(micros) + 1)
+                    .contains(&bucket_index(micros + 1)),
+                "{micros}"
+            );
         }
     }
 
@@ -376,10 +380,10 @@ mod tests {
         assert_eq!(entry.name, "get");
         let line = "calls=101,usec=5100,usec_per_call=50.50,rejected_calls=1,failed_calls=1";
         assert_eq!(calls.line(), line);
-        assert_eq!(calls.times().percentile(50.0), 51);
-        assert_eq!(calls.times().percentile(100.0), 103);
+        assert_eq!(calls.latencies().percentile(50.0), 51);
+        assert_eq!(calls.latencies().percentile(100.0), 103);
         let times = [(1, 1), (2, 2), (4, 4), (8, 8), (16, 16), (32, 33), (64, 68), (128, 101)];
-        assert_eq!(calls.times().cumulative(), times);
+        assert_eq!(calls.latencies().cumulative(), times);
         assert_eq!(statistics.error_replies(), 3);
         let errors = [("ERR".to_owned(), 2), ("WRONGTYPE".to_owned(), 1)];
         assert_eq!(statistics.errors(), errors.into());
@@ -394,7 +398,7 @@ mod tests {
         let mut now = Instant(0);
         for _ in 0..=SAMPLES {
             statistics.sample(now);
-            now = now + SAMPLE_EVERY;
+            now = now + SAMPLE_INTERVAL;
             statistics.count(&call("ping", 0));
             statistics.count_input(100);
         }

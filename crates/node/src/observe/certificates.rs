@@ -24,7 +24,7 @@ pub(crate) async fn watch(
 ) {
     let mut changes = security.changes();
     loop {
-        look(&security, name.as_deref(), &metrics);
+        check_certificate(&security, name.as_deref(), &metrics);
         tokio::select! {
             () = tokio::time::sleep(DAY) => {}
             () = changes.next() => {}
@@ -34,18 +34,18 @@ pub(crate) async fn watch(
 }
 
 /// Returns the host name that peers use for this node, if known.
-pub(crate) fn called(settings: &Settings, addresses: &Addresses) -> Option<String> {
+pub(crate) fn peer_host_name(settings: &Settings, addresses: &Addresses) -> Option<String> {
     if let Some(name) = settings.security.tls.as_ref().and_then(|tls| tls.server_name.clone()) {
         return Some(name);
     }
-    let grpc = Advertised::of(settings, addresses).grpc;
+    let grpc = Advertised::new(settings, addresses).grpc;
     let (host, _) = grpc.rsplit_once(':')?;
     let host = host.trim_start_matches('[').trim_end_matches(']');
     let is_wildcard = host.parse::<IpAddr>().is_ok_and(|address| address.is_unspecified());
     (!is_wildcard).then(|| host.to_owned())
 }
 
-fn look(security: &LiveSecurity, name: Option<&str>, metrics: &Metrics) {
+fn check_certificate(security: &LiveSecurity, name: Option<&str>, metrics: &Metrics) {
     let current = security.now();
     let Some(tls) = &current.tls else { return };
     let report = match tls.examine(name, SystemTime::now()) {

@@ -32,24 +32,24 @@ const CLOCK_GRACE: Duration = Duration::from_secs(10);
 
 /// The clock skew that is reported, in milliseconds. Expiry does not use the local clock, but
 /// `TIME` and logs do.
-const CLOCK_MILLIS: u64 = 5_000;
+const SKEW_MILLIS_MIN: u64 = 5_000;
 
 /// The time without retries after which a rejected peer is presumed gone.
-const CALLER_GONE: Duration = Duration::from_secs(60);
+const REJECTION_EXPIRY: Duration = Duration::from_secs(60);
 
 /// The interval between reminders of an ongoing condition.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// The initial time for which a condition must stay clear to count as resolved. It backs off up to
 /// `HOLD_DOWN_MAX`.
-const CALM: Duration = Duration::from_secs(2);
-const CALM_MAX: Duration = Duration::from_secs(600);
+const HOLD_DOWN: Duration = Duration::from_secs(2);
+const HOLD_DOWN_MAX: Duration = Duration::from_secs(600);
 
 /// The time for which all groups must have had leaders before leader changes are reported.
 const SETTLED_AFTER: Duration = Duration::from_secs(10);
 
 /// The maximum number of rejected peers tracked, since a caller can claim any node id.
-const CALLERS_MAX: usize = 64;
+const REJECTED_PEERS_MAX: usize = 64;
 
 /// The subject of a condition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -59,33 +59,33 @@ enum Topic {
     /// This node's clock is skewed.
     Clock,
     /// A peer is unreachable.
-    Way(NodeId),
+    Unreachable(NodeId),
     /// A peer rejects this node's handshake.
-    RefusedBy(NodeId),
+    RejectedBy(NodeId),
     /// This node rejects a peer's handshake.
-    Refused(NodeId),
+    Rejected(NodeId),
 }
 
 impl Topic {
-    fn begins(self, reason: &str) -> String {
+    fn raised_message(self, reason: &str) -> String {
         match self {
             Self::Keys => format!("some keys are unavailable through this node: {reason}"),
             Self::Clock => format!("this node's clock is {reason} the clocks of most nodes"),
-            Self::Way(node) => format!("node {node} is unreachable: {reason}"),
-            Self::RefusedBy(node) => format!("node {node} rejects this node: {reason}"),
-            Self::Refused(node) => {
+            Self::Unreachable(node) => format!("node {node} is unreachable: {reason}"),
+            Self::RejectedBy(node) => format!("node {node} rejects this node: {reason}"),
+            Self::Rejected(node) => {
                 format!("rejecting a peer that claims to be node {node}: {reason}")
             }
         }
     }
 
-    fn ends(self) -> String {
+    fn cleared_message(self) -> String {
         match self {
             Self::Keys => "all keys are available through this node again".to_owned(),
             Self::Clock => "this node's clock agrees with those of most nodes again".to_owned(),
-            Self::Way(node) => format!("node {node} is reachable again"),
-            Self::RefusedBy(node) => format!("node {node} accepts this node again"),
-            Self::Refused(node) => {
+            Self::Unreachable(node) => format!("node {node} is reachable again"),
+            Self::RejectedBy(node) => format!("node {node} accepts this node again"),
+            Self::Rejected(node) => {
                 format!("no longer rejecting a peer that claims to be node {node}")
             }
         }
@@ -94,17 +94,17 @@ impl Topic {
 
 #[derive(Debug)]
 struct Condition {
-    why: String,
-    begun: Instant,
+    reason: String,
+    start: Instant,
     grace: Duration,
     /// The time of the last report.
     logged_at: Option<Instant>,
     /// The number of occurrences.
-    times: u64,
+    occurrences: u64,
     /// The time at which the condition cleared, unless it is active.
-    away: Option<Instant>,
+    cleared_at: Option<Instant>,
     /// The time for which it must stay clear to count as resolved.
-    calm: Duration,
+    hold_down: Duration,
 }
 
 /// The tracked conditions and leader changes.
@@ -112,41 +112,43 @@ struct Condition {
 pub(crate) struct EventLog {
     conditions: BTreeMap<Topic, Condition>,
     /// The time of each rejected peer's last rejection.
-    refused: BTreeMap<NodeId, Instant>,
+    rejected_at: BTreeMap<NodeId, Instant>,
     leaders: BTreeMap<GroupId, NodeId>,
     /// The time since which every group has had a leader.
     served_since: Option<Instant>,
     settled: bool,
     /// The groups whose leader changed since the last report, each with its previous leader.
-    elected: BTreeMap<GroupId, NodeId>,
+    previous_leaders: BTreeMap<GroupId, NodeId>,
     elections_not_before: Instant,
     elections_pause: Duration,
 }
 
 impl EventLog {
     /// Records a peer connection event.
-    pub(crate) fn peer(&mut self, event: PeerEvent, now: Instant) {
+    pub(crate) fn record_peer_event(&mut self, event: PeerEvent, now: Instant) {
         match event {
             PeerEvent::Connected(node) => {
-                self.ends(Topic::Way(node), now);
-                self.ends(Topic::RefusedBy(node), now);
+                self.clear(Topic::Unreachable(node), now);
+                self.clear(Topic::RejectedBy(node), now);
             }
             PeerEvent::Accepted(node) => {
-                self.refused.remove(&node);
-                self.ends(Topic::Refused(node), now);
+                self.rejected_at.remove(&node);
+                self.clear(Topic::Rejected(node), now);
             }
             PeerEvent::Disconnected(node, reason) => {
-                self.begins(Topic::Way(node), reason, PEER_GRACE, now);
+                self.raise(Topic::Unreachable(node), reason, PEER_GRACE, now);
             }
             PeerEvent::RemovedBy(..) => {}
             PeerEvent::RefusedBy(node, reason) => {
-                self.ends(Topic::Way(node), now);
-                self.begins(Topic::RefusedBy(node), reason, Duration::ZERO, now);
+                self.clear(Topic::Unreachable(node), now);
+                self.raise(Topic::RejectedBy(node), reason, Duration::ZERO, now);
             }
             PeerEvent::Refused(node, reason) => {
-                if self.refused.len() < CALLERS_MAX || self.refused.contains_key(&node) {
-                    self.refused.insert(node, now);
-                    self.begins(Topic::Refused(node), reason, Duration::ZERO, now);
+                if self.rejected_at.len() < REJECTED_PEERS_MAX
+                    || self.rejected_at.contains_key(&node)
+                {
+                    self.rejected_at.insert(node, now);
+                    self.raise(Topic::Rejected(node), reason, Duration::ZERO, now);
                 }
             }
         }
@@ -154,13 +156,13 @@ impl EventLog {
 
     /// Forgets the conditions of a removed node.
     pub(crate) fn forget(&mut self, node: NodeId) {
-        self.conditions.remove(&Topic::Way(node));
-        self.conditions.remove(&Topic::RefusedBy(node));
+        self.conditions.remove(&Topic::Unreachable(node));
+        self.conditions.remove(&Topic::RejectedBy(node));
     }
 
     /// Updates the conditions and returns the lines to log. Call this about once a second.
     /// `clock_ahead` is this node's clock offset from the majority in milliseconds, if known.
-    pub(crate) fn look(
+    pub(crate) fn poll(
         &mut self,
         routing: &RoutingTable,
         clock_ahead: Option<i64>,
@@ -169,69 +171,63 @@ impl EventLog {
         match routing.unserved() {
             None => {
                 self.served_since.get_or_insert(now);
-                self.ends(Topic::Keys, now);
+                self.clear(Topic::Keys, now);
             }
             Some(reason) => {
                 self.served_since = None;
                 let grace = if self.settled { UNSERVED_GRACE } else { START_GRACE };
-                self.begins(Topic::Keys, reason.to_string(), grace, now);
+                self.raise(Topic::Keys, reason.to_string(), grace, now);
             }
         }
-        match clock_ahead.filter(|ahead| ahead.unsigned_abs() >= CLOCK_MILLIS) {
-            None => self.ends(Topic::Clock, now),
+        match clock_ahead.filter(|ahead| ahead.unsigned_abs() >= SKEW_MILLIS_MIN) {
+            None => self.clear(Topic::Clock, now),
             Some(ahead) => {
                 let side = if ahead > 0 { "ahead of" } else { "behind" };
                 let reason = format!("{} s {side}", ahead.unsigned_abs() / 1000);
-                self.begins(Topic::Clock, reason, CLOCK_GRACE, now);
+                self.raise(Topic::Clock, reason, CLOCK_GRACE, now);
             }
         }
-        let stale = self.refused.iter().filter(|(_, last)| now.since(**last) >= CALLER_GONE);
+        let stale =
+            self.rejected_at.iter().filter(|(_, last)| now.since(**last) >= REJECTION_EXPIRY);
         for node in stale.map(|(node, _)| *node).collect::<Vec<_>>() {
-            self.refused.remove(&node);
-            self.ends(Topic::Refused(node), now);
+            self.rejected_at.remove(&node);
+            self.clear(Topic::Rejected(node), now);
         }
         let mut lines = self.condition_lines(now);
         lines.extend(self.leader_change_line(routing, now));
         lines
     }
 
-    fn begins(&mut self, topic: Topic, reason: String, grace: Duration, now: Instant) {
+    fn raise(&mut self, topic: Topic, reason: String, grace: Duration, now: Instant) {
         let condition = self.conditions.entry(topic).or_insert_with(|| Condition {
-            why: String::new(),
-            begun: now,
+            reason: String::new(),
+            start: now,
             grace,
             logged_at: None,
-            times: 0,
-            away: Some(now),
-            calm: CALM,
+            occurrences: 0,
+            cleared_at: Some(now),
+            hold_down: HOLD_DOWN,
         });
-        (condition.why, condition.grace) = (reason, grace);
-        if condition.away.take().is_some() {
-            condition.times += 1;
+        (condition.reason, condition.grace) = (reason, grace);
+        if condition.cleared_at.take().is_some() {
+            condition.occurrences += 1;
             if condition.logged_at.is_none() {
-                condition.begun = now;
+                condition.start = now;
             }
         }
     }
 
-    fn ends(&mut self, topic: Topic, now: Instant) {
+    fn clear(&mut self, topic: Topic, now: Instant) {
         if let Some(condition) = self.conditions.get_mut(&topic) {
-            condition.away.get_or_insert(now);
+            condition.cleared_at.get_or_insert(now);
         }
     }
 
     fn condition_lines(&mut self, now: Instant) -> Vec<String> {
         let mut lines = Vec::new();
         self.conditions.retain(|topic, condition| {
-            let Condition {
-                why: reason,
-                begun: start,
-                grace,
-                logged_at,
-                times: occurrences,
-                away: cleared_at,
-                calm: hold_down,
-            } = condition;
+            let Condition { reason, start, grace, logged_at, occurrences, cleared_at, hold_down } =
+                condition;
             let lasted = |end: Instant| end.since(*start).as_secs();
             if let Some(cleared_at) = *cleared_at {
                 if logged_at.is_some() && now.since(cleared_at) >= *hold_down {
@@ -239,17 +235,21 @@ impl EventLog {
                         1 => String::new(),
                         occurrences => format!("; it flapped {occurrences} times"),
                     };
-                    lines.push(format!("{}, after {} s{flaps}", topic.ends(), lasted(cleared_at)));
+                    lines.push(format!(
+                        "{}, after {} s{flaps}",
+                        topic.cleared_message(),
+                        lasted(cleared_at)
+                    ));
                     (*logged_at, *occurrences) = (None, 0);
-                    *hold_down = (*hold_down * 4).min(CALM_MAX);
+                    *hold_down = (*hold_down * 4).min(HOLD_DOWN_MAX);
                 }
                 // Keep the entry for a while, to remember its backoff.
-                return now.since(cleared_at) < CALM_MAX;
+                return now.since(cleared_at) < HOLD_DOWN_MAX;
             }
             match *logged_at {
-                None if now.since(*start) >= *grace => lines.push(topic.begins(reason)),
+                None if now.since(*start) >= *grace => lines.push(topic.raised_message(reason)),
                 Some(last) if now.since(last) >= REMINDER_INTERVAL => {
-                    lines.push(format!("{}, for {} s", topic.begins(reason), lasted(now)));
+                    lines.push(format!("{}, for {} s", topic.raised_message(reason), lasted(now)));
                 }
                 _ => return true,
             }
@@ -267,7 +267,7 @@ impl EventLog {
             let previous = self.leaders.insert(group, leader);
             if let Some(previous) = previous.filter(|previous| *previous != leader && self.settled)
             {
-                self.elected.entry(group).or_insert(previous);
+                self.previous_leaders.entry(group).or_insert(previous);
             }
         }
         if now < self.elections_not_before {
@@ -275,18 +275,18 @@ impl EventLog {
         }
         // Skip groups whose previous leader is back.
         let leaders = &self.leaders;
-        self.elected.retain(|group, previous| leaders.get(group) != Some(previous));
-        if self.elected.is_empty() {
+        self.previous_leaders.retain(|group, previous| leaders.get(group) != Some(previous));
+        if self.previous_leaders.is_empty() {
             return None;
         }
         // Back off while leaders keep changing.
-        let is_stable = now.since(self.elections_not_before) >= CALM_MAX;
+        let is_stable = now.since(self.elections_not_before) >= HOLD_DOWN_MAX;
         self.elections_pause = match is_stable {
-            true => CALM,
-            false => (self.elections_pause * 2).clamp(CALM, CALM_MAX),
+            true => HOLD_DOWN,
+            false => (self.elections_pause * 2).clamp(HOLD_DOWN, HOLD_DOWN_MAX),
         };
         self.elections_not_before = now + self.elections_pause;
-        let elected = std::mem::take(&mut self.elected);
+        let elected = std::mem::take(&mut self.previous_leaders);
         let leader = |group| self.leaders.get(group).copied().unwrap_or_default();
         if let [(group, previous)] = elected.iter().collect::<Vec<_>>()[..] {
             return Some(format!(
@@ -313,7 +313,7 @@ pub(crate) fn report_peer_events(node: Arc<Shared>) -> impl Fn(PeerEvent) + Send
             PeerEvent::RefusedBy(node, reason) => info!(%node, reason, "rejected by peer"),
             PeerEvent::RemovedBy(peer, reason) => {
                 warn!(%peer, reason, "this node was removed from the cluster");
-                node.dismiss();
+                node.signal_removed();
             }
             PeerEvent::Refused(node, reason) => info!(%node, reason, "peer rejected"),
         }

@@ -21,9 +21,9 @@ use crate::observe::storage_metrics;
 use crate::shared::Shared;
 
 /// An adapter from `HttpListener` to axum's listener trait.
-struct Callers(HttpListener);
+struct AxumListener(HttpListener);
 
-impl Listener for Callers {
+impl Listener for AxumListener {
     type Io = Connection;
     type Addr = SocketAddr;
 
@@ -52,7 +52,7 @@ pub(crate) async fn serve(
     let stopped = async move {
         let _ = stop.changed().await;
     };
-    let axum_listener = Callers(HttpListener::new(listener, connections_max));
+    let axum_listener = AxumListener(HttpListener::new(listener, connections_max));
     if let Err(error) = axum::serve(axum_listener, routes).with_graceful_shutdown(stopped).await {
         warn!(%error, "HTTP server failed");
     }
@@ -63,7 +63,7 @@ async fn metrics(State(node): State<Arc<Shared>>) -> impl IntoResponse {
     node.metrics.connections.set(open as i64);
     node.metrics.keys.set(node.keys().keys.cast_signed());
     let content_type = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-    ([(header::CONTENT_TYPE, content_type)], node.metrics.text(&storage_metrics::text(&node)))
+    ([(header::CONTENT_TYPE, content_type)], node.metrics.render(&storage_metrics::render(&node)))
 }
 
 /// Handles `/readyz`. The node is ready if it is not shutting down, and has recently been in

@@ -34,7 +34,7 @@ const SECTIONS: [(&str, &str, bool); 13] = [
 ];
 
 /// Renders the requested sections, given in lower case, or the default ones if there are none.
-pub(crate) fn text(node: &Shared, mode: RedisMode, sections: &[String]) -> String {
+pub(crate) fn render(node: &Shared, mode: RedisMode, sections: &[String]) -> String {
     let is_requested = |wanted: &str| sections.iter().any(|name| name == wanted);
     let all = is_requested("all") || is_requested("everything");
     let defaults = sections.is_empty() || is_requested("default");
@@ -73,8 +73,8 @@ fn section_lines(node: &Shared, mode: RedisMode, section: &str) -> Vec<String> {
         "clients" => vec![
             format!("connected_clients:{}", node.registry.counts().0),
             format!("maxclients:{}", node.settings.maxclients()),
-            format!("blocked_clients:{}", node.registry.blocked()),
-            format!("tracking_clients:{}", node.messages.tracking().counts()[0]),
+            format!("blocked_clients:{}", node.registry.blocked_count()),
+            format!("tracking_clients:{}", node.pubsub.tracking().counts()[0]),
         ],
         "memory" => memory(node, mode),
         "persistence" => persistence(node),
@@ -135,24 +135,24 @@ fn memory(node: &Shared, mode: RedisMode) -> Vec<String> {
     let used = if limit.bytes > 0 { visible_keys(node, mode).size } else { resident };
     let mut lines = vec![
         format!("used_memory:{used}"),
-        format!("used_memory_human:{}", human(used)),
+        format!("used_memory_human:{}", human_size(used)),
         format!("used_memory_rss:{resident}"),
-        format!("used_memory_rss_human:{}", human(resident)),
+        format!("used_memory_rss_human:{}", human_size(resident)),
     ];
     if let Some(peak) = metrics::resident_bytes_peak() {
         let peak = peak.max(used);
         lines.push(format!("used_memory_peak:{peak}"));
-        lines.push(format!("used_memory_peak_human:{}", human(peak)));
+        lines.push(format!("used_memory_peak_human:{}", human_size(peak)));
         let percent = used as f64 * 100.0 / peak.max(1) as f64;
         lines.push(format!("used_memory_peak_perc:{percent:.2}%"));
     }
     if let Some(total) = metrics::system_bytes() {
         lines.push(format!("total_system_memory:{total}"));
-        lines.push(format!("total_system_memory_human:{}", human(total)));
+        lines.push(format!("total_system_memory_human:{}", human_size(total)));
     }
     lines.extend([
         format!("maxmemory:{}", limit.bytes),
-        format!("maxmemory_human:{}", human(limit.bytes)),
+        format!("maxmemory_human:{}", human_size(limit.bytes)),
         format!("maxmemory_policy:{}", limit.policy.name()),
         // Fragmentation is not measured separately from the resident size.
         "mem_fragmentation_ratio:1.00".to_owned(),
@@ -167,7 +167,7 @@ fn memory(node: &Shared, mode: RedisMode) -> Vec<String> {
 /// Renders the persistence section. Writes are durable before they are acknowledged, so there are
 /// never unsaved changes.
 fn persistence(node: &Shared) -> Vec<String> {
-    let is_full = node.view.storage_full.load(Ordering::Relaxed);
+    let is_full = node.published.storage_full.load(Ordering::Relaxed);
     vec![
         "loading:0".to_owned(),
         "rdb_changes_since_last_save:0".to_owned(),
@@ -187,8 +187,8 @@ fn stats(node: &Shared) -> Vec<String> {
     let (totals, rates) = (statistics.totals(), statistics.rates());
     let kilobytes = |bytes: u64| bytes as f64 / 1024.0;
     let lookups = statistics.lookups();
-    let subscribed = |topic| node.messages.lock().all(topic).count();
-    let [_, tracked_keys, tracked_items, tracked_prefixes] = node.messages.tracking().counts();
+    let subscribed = |topic| node.pubsub.lock().all(topic).count();
+    let [_, tracked_keys, tracked_items, tracked_prefixes] = node.pubsub.tracking().counts();
     vec![
         format!("total_connections_received:{accepted}"),
         format!("total_commands_processed:{}", totals.commands),
@@ -217,7 +217,7 @@ fn stats(node: &Shared) -> Vec<String> {
 }
 
 fn replication(node: &Shared) -> Vec<String> {
-    let view = &node.view;
+    let view = &node.published;
     let leads =
         node.routing_table().data_groups().any(|(_, placement)| placement.leader == Some(node.id));
     vec![
@@ -235,11 +235,13 @@ fn replication(node: &Shared) -> Vec<String> {
 
 fn latencies(statistics: &Statistics) -> Vec<String> {
     let called = statistics.commands().filter(|(_, calls)| calls.calls() > 0);
-    let line = |(entry, calls): (&kontiki_kv::table::Entry, &crate::metrics::statistics::Calls)| {
-        let times = PERCENTILES
-            .map(|percent| format!("p{percent}={:.3}", calls.times().percentile(percent) as f64));
-        format!("latency_percentiles_usec_{}:{}", entry.name, times.join(","))
-    };
+    let line =
+        |(entry, calls): (&kontiki_kv::table::Entry, &crate::metrics::statistics::CommandStats)| {
+            let times = PERCENTILES.map(|percent| {
+                format!("p{percent}={:.3}", calls.latencies().percentile(percent) as f64)
+            });
+            format!("latency_percentiles_usec_{}:{}", entry.name, times.join(","))
+        };
     called.map(line).collect()
 }
 
@@ -265,7 +267,7 @@ fn keyspace(counts: KeyCounts, node: &Shared) -> Vec<String> {
 }
 
 /// Formats a size like Redis' `*_human` fields.
-fn human(bytes: u64) -> String {
+fn human_size(bytes: u64) -> String {
     let units = [(40, 'T'), (30, 'G'), (20, 'M'), (10, 'K')];
     match units.into_iter().find(|(power, _)| bytes >> power > 0) {
         Some((power, unit)) => format!("{:.2}{unit}", bytes as f64 / (1_u64 << power) as f64),
@@ -279,7 +281,7 @@ mod tests {
 
     #[test]
     fn human_size_uses_largest_unit() {
-        let formatted = [0, 1023, 1024, 984_304, 25_276_125_184].map(human);
+        let formatted = [0, 1023, 1024, 984_304, 25_276_125_184].map(human_size);
         assert_eq!(formatted, ["0B", "1023B", "1.00K", "961.23K", "23.54G"]);
     }
 }

@@ -17,19 +17,19 @@ use crate::shared::Shared;
 
 /// A timer for the sequential startup stages.
 pub(crate) struct StartClock {
-    begun: Instant,
+    started_at: Instant,
     last: Instant,
     stages: Vec<(&'static str, Duration)>,
 }
 
 impl StartClock {
-    pub(crate) fn begin() -> Self {
+    pub(crate) fn start() -> Self {
         let now = Instant::now();
-        Self { begun: now, last: now, stages: Vec::new() }
+        Self { started_at: now, last: now, stages: Vec::new() }
     }
 
     /// Records the end of a stage.
-    pub(crate) fn done(&mut self, stage: &'static str) {
+    pub(crate) fn end_stage(&mut self, stage: &'static str) {
         let now = Instant::now();
         self.stages.push((stage, now - self.last));
         self.last = now;
@@ -37,17 +37,28 @@ impl StartClock {
 
     /// Reports the stage durations once all threads are running, and returns the tracker of the
     /// remaining milestones.
-    pub(crate) fn runs(mut self, metrics: &StartMetrics, replay: Replicas) -> Starting {
-        self.done("threads");
+    pub(crate) fn finish(
+        mut self,
+        metrics: &StartMetrics,
+        replay: PendingReplay,
+    ) -> StartupMilestones {
+        self.end_stage("threads");
         for (stage, elapsed) in &self.stages {
-            metrics.show(stage, *elapsed);
+            metrics.record(stage, *elapsed);
             info!(stage, millis = millis(*elapsed), "startup stage completed");
         }
-        let elapsed = self.begun.elapsed();
-        metrics.show("listening", elapsed);
-        let Replicas { last, entries } = replay;
+        let elapsed = self.started_at.elapsed();
+        metrics.record("listening", elapsed);
+        let PendingReplay { last, entries } = replay;
         info!(millis = millis(elapsed), groups = last.len(), entries, "node started");
-        Starting { begun: self.begun, last, entries, led: false, applied: false, served: false }
+        StartupMilestones {
+            started_at: self.started_at,
+            last,
+            entries,
+            has_leaders: false,
+            applied: false,
+            served: false,
+        }
     }
 }
 
@@ -57,7 +68,7 @@ fn millis(duration: Duration) -> u64 {
 
 /// The log replay that a node faces at startup.
 #[derive(Default)]
-pub(crate) struct Replicas {
+pub(crate) struct PendingReplay {
     /// The last log index of each group.
     pub(crate) last: BTreeMap<GroupId, Index>,
     /// The total number of entries to replay.
@@ -65,23 +76,23 @@ pub(crate) struct Replicas {
 }
 
 /// A tracker of the startup milestones that follow the opening of the ports.
-pub(crate) struct Starting {
-    begun: Instant,
+pub(crate) struct StartupMilestones {
+    started_at: Instant,
     last: BTreeMap<GroupId, Index>,
     entries: u64,
-    led: bool,
+    has_leaders: bool,
     applied: bool,
     served: bool,
 }
 
-impl Starting {
+impl StartupMilestones {
     /// Reports newly reached milestones. Returns whether all have been reached.
-    pub(crate) fn look(&mut self, core: &Core, node: &Shared) -> bool {
+    pub(crate) fn poll(&mut self, core: &Core, node: &Shared) -> bool {
         let metrics = &node.metrics.start;
-        let elapsed = self.begun.elapsed();
-        if !self.led && node.view.serving.load(Ordering::Relaxed) == 1 {
-            self.led = true;
-            metrics.show("led", elapsed);
+        let elapsed = self.started_at.elapsed();
+        if !self.has_leaders && node.published.serving.load(Ordering::Relaxed) == 1 {
+            self.has_leaders = true;
+            metrics.record("led", elapsed);
             info!(millis = millis(elapsed), "all group leaders are known");
         }
         if !self.applied {
@@ -90,15 +101,15 @@ impl Starting {
             });
             if self.last.is_empty() {
                 self.applied = true;
-                metrics.show("applied", elapsed);
+                metrics.record("applied", elapsed);
                 info!(millis = millis(elapsed), entries = self.entries, "log replay completed");
             }
         }
         if !self.served && node.metrics.queries.get() > 0 {
             self.served = true;
-            metrics.show("served", elapsed);
+            metrics.record("served", elapsed);
             info!(millis = millis(elapsed), "first read served");
         }
-        self.served && self.led && self.applied
+        self.served && self.has_leaders && self.applied
     }
 }

@@ -6,10 +6,10 @@ use std::sync::atomic::Ordering;
 use crate::shared::Shared;
 
 /// Renders the metrics in the OpenMetrics text format.
-pub(crate) fn text(node: &Shared) -> String {
+pub(crate) fn render(node: &Shared) -> String {
     let (usage, counts, budgets) = (node.engine.usage(), node.engine.counts(), &node.budgets);
     let log = node.metrics.log_cached.load(Ordering::Relaxed);
-    let connections = (node.registry.waiting_bytes() + node.transactions.used()) as u64;
+    let connections = (node.registry.queued_bytes() + node.transactions.used()) as u64;
     let mut page = Page(String::new());
     page.metric("memory_limit_bytes", "gauge", "Effective memory limit of the process");
     page.line("memory_limit_bytes", "", budgets.memory);

@@ -33,7 +33,7 @@ use kontiki_types::{GroupId, LogId, SLOTS, Slot};
 use thiserror::Error;
 
 /// The number of entries applied per commit.
-const BATCH: usize = 1024;
+const BATCH_ENTRIES: usize = 1024;
 /// The size of a page of keys and values, in bytes.
 const PAGE_BYTES: u64 = 1 << 20;
 
@@ -99,7 +99,7 @@ pub struct SalvagedGroup {
 }
 
 /// A replica's state with its whole log applied.
-struct Copy {
+struct RecoveredReplica {
     path: PathBuf,
     machine: Machine<FjallStore>,
     /// The owned slots, or `None` if the store was unsharded and the group has every slot.
@@ -110,7 +110,7 @@ struct Copy {
 pub struct Salvage {
     cluster: u64,
     epoch: u64,
-    copies: BTreeMap<GroupId, Copy>,
+    replicas: BTreeMap<GroupId, RecoveredReplica>,
     owners: BTreeMap<Slot, GroupId>,
     notes: Vec<String>,
     /// Declared before `_locks`, so that the engines are dropped first.
@@ -118,7 +118,7 @@ pub struct Salvage {
     _locks: Vec<Option<fs::File>>,
 }
 
-impl Copy {
+impl RecoveredReplica {
     /// Returns the replica's rank within its group: the later generation wins, then the longer log.
     fn rank(&self) -> (u64, LogId) {
         let generation =
@@ -138,7 +138,7 @@ impl Salvage {
         let mut salvage = Self {
             cluster: 0,
             epoch: 0,
-            copies: BTreeMap::new(),
+            replicas: BTreeMap::new(),
             owners: BTreeMap::new(),
             notes: Vec::new(),
             _engines: Vec::new(),
@@ -146,7 +146,7 @@ impl Salvage {
         };
         for (number, path) in dirs.iter().enumerate() {
             let lock = lock(path)?;
-            let directory = Directory::look(path)?;
+            let directory = Directory::open_read_only(path)?;
             let found = directory.identity().cluster;
             if number > 0 && found != salvage.cluster {
                 let (path, expected) = (path.clone(), salvage.cluster);
@@ -155,10 +155,14 @@ impl Salvage {
             salvage.cluster = found;
             let links = scratch.join(number.to_string());
             link_states(&path.join("state"), &links)?;
-            salvage.take(path, &directory, FjallEngine::open(&links, FjallConfig::default())?)?;
+            salvage.open_replicas(
+                path,
+                &directory,
+                FjallEngine::open(&links, FjallConfig::default())?,
+            )?;
             salvage._locks.push(lock);
         }
-        salvage.choose();
+        salvage.assign_slots();
         Ok(salvage)
     }
 
@@ -178,7 +182,7 @@ impl Salvage {
             let owned = self.owners.iter().filter(move |(_, group)| **group == id);
             owned.map(|(slot, _)| *slot).collect()
         };
-        let data = self.copies.iter().filter(|(group, _)| **group != CONTROLLER);
+        let data = self.replicas.iter().filter(|(group, _)| **group != CONTROLLER);
         data.map(|(&group, replica)| SalvagedGroup {
             group,
             path: replica.path.clone(),
@@ -206,7 +210,7 @@ impl Salvage {
         &self,
         mut sink: impl FnMut(Vec<KeyRow>) -> io::Result<()>,
     ) -> Result<(), SalvageError> {
-        for (&group, replica) in self.copies.iter().filter(|(group, _)| **group != CONTROLLER) {
+        for (&group, replica) in self.replicas.iter().filter(|(group, _)| **group != CONTROLLER) {
             let failed =
                 |detail: String| SalvageError::State { group, path: replica.path.clone(), detail };
             let view = replica.machine.store().view().map_err(|error| failed(error.to_string()))?;
@@ -230,7 +234,7 @@ impl Salvage {
     }
 
     /// Opens each replica in a directory, and keeps those that outrank the ones found so far.
-    fn take(
+    fn open_replicas(
         &mut self,
         path: &Path,
         directory: &Directory<ReadOnlyDisk>,
@@ -256,7 +260,7 @@ impl Salvage {
         groups.sort_unstable();
         groups.dedup();
         for group in groups {
-            let opened = match notes::difference(directory, group) {
+            let opened = match notes::divergence(directory, group) {
                 Some(_) => Err("its state diverged from the leader's".to_owned()),
                 None => {
                     let is_suspect = notes::damage(directory, group).is_some();
@@ -264,7 +268,7 @@ impl Salvage {
                         engine.put_aside(group)?;
                     }
                     engine.take_back(group, |_| true)?;
-                    open_copy(&mut engine, directory, group, logs.remove(&group))
+                    open_replica(&mut engine, directory, group, logs.remove(&group))
                 }
             };
             match opened {
@@ -288,26 +292,26 @@ impl Salvage {
     ) -> Result<(), SalvageError> {
         let unreadable =
             |detail: String| SalvageError::State { group, path: path.to_path_buf(), detail };
-        let owned_slots = match machine.steward().filter(|_| group != CONTROLLER) {
+        let owned_slots = match machine.ownership().filter(|_| group != CONTROLLER) {
             Some(steward) => {
                 Some(owned_slots_of(steward).map_err(|error| unreadable(error.to_string()))?)
             }
             None => None,
         };
-        let replica = Copy { path: path.to_path_buf(), machine, owned_slots };
-        if self.copies.get(&group).is_none_or(|current| current.rank() < replica.rank()) {
+        let replica = RecoveredReplica { path: path.to_path_buf(), machine, owned_slots };
+        if self.replicas.get(&group).is_none_or(|current| current.rank() < replica.rank()) {
             if let Some(configuration) = kontiki_apply::configuration(group, &replica.machine) {
                 self.epoch = configuration.epoch().0;
             }
-            self.copies.insert(group, replica);
+            self.replicas.insert(group, replica);
         }
         Ok(())
     }
 
     /// Assigns each slot to the group that holds its latest incarnation.
-    fn choose(&mut self) {
+    fn assign_slots(&mut self) {
         for slot in all_slots() {
-            let data = self.copies.iter().filter(|(group, _)| **group != CONTROLLER);
+            let data = self.replicas.iter().filter(|(group, _)| **group != CONTROLLER);
             let holders = data.filter_map(|(group, replica)| match &replica.owned_slots {
                 Some(owned_slots) => {
                     owned_slots.incarnation(slot).map(|incarnation| (incarnation, *group))
@@ -326,7 +330,7 @@ fn all_slots() -> impl Iterator<Item = Slot> {
 }
 
 /// Opens a group's state and replays its log, or returns the reason why that is impossible.
-fn open_copy(
+fn open_replica(
     engine: &mut FjallEngine,
     directory: &Directory<ReadOnlyDisk>,
     group: GroupId,
@@ -344,9 +348,9 @@ fn open_copy(
     if log.base.is_none() {
         return Err("there is no state, and no log".to_owned());
     }
-    let store = match notes::beginning(directory, group) {
+    let store = match notes::initial_state(directory, group) {
         Some(initial_state) if base == BEGINS_AFTER => {
-            Machine::found(store, BEGINS_AFTER, &*initial_state.steward())
+            Machine::bootstrap(store, BEGINS_AFTER, &*initial_state.build())
                 .map_err(|error| error.to_string())?
         }
         _ if base == LogId::ZERO => store,
@@ -369,7 +373,7 @@ fn replay(
         })
         .collect();
     let mut outcomes = Vec::new();
-    for batch in entries.chunks(BATCH) {
+    for batch in entries.chunks(BATCH_ENTRIES) {
         outcomes.clear();
         machine.apply(batch, &mut outcomes).map_err(|error| error.to_string())?;
     }

@@ -12,12 +12,13 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kontiki_apply::{
-    BackgroundJob, Building, Done, Event, Filling, Offloaded, Stage, Task, Trouble,
+    BackgroundJob, Event, Offloaded, Outputs, SnapshotBuild, SnapshotImport, Stage, StageError,
+    Task,
 };
 use kontiki_kv::command::{Cost, Read};
 use kontiki_kv::{Access, KeyCounts, LookupCounts, Proposal, StoreView, TxnCounts};
 use kontiki_raft::{Entries, Entry, EntryData};
-use kontiki_replica::{Found, Look, NodeInfo, Question};
+use kontiki_replica::{Inspection, InspectionResult, NodeInfo, PendingRead};
 use kontiki_storage::disk::RealDisk;
 use kontiki_storage::engine::{Engine, GroupStore, Persist as _, TableFile};
 use kontiki_types::{GroupId, GroupMap, Index, LogId, LogTime, NodeId};
@@ -44,14 +45,14 @@ pub(crate) enum Work {
         entries: Entries<Bytes>,
     },
     /// Prefetches the rows of upcoming reads from disk.
-    Expect {
+    Prefetch {
         group: GroupId,
         reads: Vec<Read>,
     },
     Query {
         group: GroupId,
         log_time: LogTime,
-        reads: Vec<Question>,
+        reads: Vec<PendingRead>,
     },
     /// An operation on a replica or its snapshots.
     Task(Task),
@@ -70,12 +71,12 @@ pub(crate) enum Work {
     TableFiles(mpsc::Sender<Vec<(GroupId, TableFile)>>),
     TakeView {
         group: GroupId,
-        taken: oneshot::Sender<PendingView>,
+        reply: oneshot::Sender<PendingView>,
     },
-    Look {
+    ReadState {
         group: GroupId,
-        look: Box<Look>,
-        taken: oneshot::Sender<Option<Found>>,
+        look: Box<Inspection>,
+        reply: oneshot::Sender<Option<InspectionResult>>,
     },
 }
 
@@ -84,12 +85,12 @@ impl Work {
     fn group(&self) -> GroupId {
         match self {
             Self::Apply { group, .. }
-            | Self::Expect { group, .. }
+            | Self::Prefetch { group, .. }
             | Self::Query { group, .. }
             | Self::PersistEngine { group }
             | Self::Finished { group }
             | Self::TakeView { group, .. }
-            | Self::Look { group, .. } => *group,
+            | Self::ReadState { group, .. } => *group,
             Self::Task(task) => task.group(),
             Self::RememberPeer(_) | Self::ForgetPeer(_) | Self::TableFiles(_) => GroupId(u32::MAX),
         }
@@ -97,17 +98,17 @@ impl Work {
 
     /// Returns whether the request completes asynchronously, with [`Work::Finished`]. The group's
     /// other work waits until then.
-    fn is_begun_only(&self) -> bool {
-        matches!(self, Self::Task(task) if task.is_begun_only())
+    fn is_async(&self) -> bool {
+        matches!(self, Self::Task(task) if task.is_async())
     }
 
     /// Returns the scheduling cost, in bytes of commands.
     fn weight(&self) -> usize {
         match self {
             // Must be the last request in its slice.
-            _ if self.is_begun_only() => usize::MAX,
+            _ if self.is_async() => usize::MAX,
             Self::Apply { entries, .. } => entries.iter().map(weight).sum(),
-            Self::Expect { reads, .. } => reads.len().saturating_mul(ENTRY_WEIGHT),
+            Self::Prefetch { reads, .. } => reads.len().saturating_mul(ENTRY_WEIGHT),
             Self::Query { reads, .. } => reads.len().saturating_mul(ENTRY_WEIGHT),
             _ => SLICE,
         }
@@ -126,7 +127,7 @@ fn payload_bytes(batch: &[(LogId, Option<Bytes>)]) -> usize {
 type Piece = (Work, usize);
 
 /// Splits an apply request into pieces that each fit in a scheduling slice.
-fn cut(work: Work) -> impl Iterator<Item = Piece> {
+fn split_work(work: Work) -> impl Iterator<Item = Piece> {
     let mut rest = Some(work);
     std::iter::from_fn(move || {
         let work = rest.take()?;
@@ -161,7 +162,7 @@ const INLINE_READS_MAX: usize = 512;
 /// A group's scheduling slice: bytes of commands, plus [`ENTRY_WEIGHT`] for each.
 const SLICE: usize = 512 << 10;
 /// The slice if no other group is waiting.
-const SLICE_ALONE: usize = 8 << 20;
+const SLICE_UNCONTENDED: usize = 8 << 20;
 /// The fixed cost of an entry or a read.
 const ENTRY_WEIGHT: usize = 1 << 10;
 
@@ -174,43 +175,43 @@ pub(crate) struct ApplyStage<E: Engine> {
     pub(crate) node: Arc<Shared>,
     pub(crate) log: Sender<LogJob>,
     pub(crate) persist: Sender<PersistJob<<E::Store as GroupStore>::Persister>>,
-    pub(crate) installer: JobThread<Filling<E::Store, RealDisk>>,
+    pub(crate) installer: JobThread<SnapshotImport<E::Store, RealDisk>>,
     pub(crate) long_writes: JobThread<Offloaded<E::Store>>,
     /// The groups whose state machines are offloaded to `long_writes`, each with the batch to
     /// report afterwards.
-    pub(crate) lent: BTreeMap<GroupId, BatchStart>,
+    pub(crate) offloaded: BTreeMap<GroupId, BatchStart>,
     /// Notified when an offloaded state machine returns.
     pub(crate) returned: Arc<Condvar>,
     pub(crate) long_reads: LongReads,
     pub(crate) peers: Peers,
     /// The last published statistics of each group.
-    pub(crate) heard: GroupMap<PublishedStats>,
+    pub(crate) published: GroupMap<PublishedStats>,
     pub(crate) scratch: Vec<(LogId, Option<Bytes>)>,
     /// Whether the event loop is running the stage inline.
     pub(crate) is_inline: bool,
     /// Outputs that are yet to be dispatched.
-    pub(crate) done: Done<E, RealDisk>,
+    pub(crate) outputs: Outputs<E, RealDisk>,
     /// Pending inputs for the event loop.
-    pub(crate) out: Vec<Input>,
+    pub(crate) pending_inputs: Vec<Input>,
 }
 
 /// A batch being applied, for metrics.
 pub(crate) struct BatchStart {
-    at: Instant,
+    started_at: Instant,
     entries: usize,
     bytes: usize,
     /// The garbage counts before the batch.
-    litter: (usize, u64),
+    garbage: (usize, u64),
 }
 
 /// A group's last published statistics. Most entries leave them unchanged.
 #[derive(Debug, Default)]
 pub(crate) struct PublishedStats {
     /// The cross-group transaction counts.
-    joints: TxnCounts,
+    txns: TxnCounts,
     keys: Option<KeyCounts>,
     /// The counts of expired and evicted keys.
-    gone: (u64, u64),
+    removed_keys: (u64, u64),
     /// The lookup counts of queries and of entries.
     lookups: (LookupCounts, LookupCounts),
 }
@@ -224,47 +225,55 @@ pub(crate) struct ApplyHandle {
     stage: Arc<dyn Inline>,
     thread: Sender<Work>,
     /// The number of requests submitted to the thread and not yet completed.
-    given: Arc<AtomicUsize>,
+    in_flight: Arc<AtomicUsize>,
 }
 
 /// Inline execution, with the engine type erased.
 trait Inline: Send + Sync {
     /// Executes `work` and appends the results to `out`. Returns any work that the thread must do
     /// instead.
-    fn try_do(&self, work: Vec<Work>, out: &mut Vec<Input>) -> Result<(), Vec<Work>>;
+    fn try_execute(&self, work: Vec<Work>, out: &mut Vec<Input>) -> Result<(), Vec<Work>>;
 }
 
 /// Brief read access to the node's states from other threads.
-pub(crate) trait States: Send + Sync {
+pub(crate) trait StateAccess: Send + Sync {
     /// Returns whether the group's state is offloaded for a long write, so that access would block.
-    fn is_lent(&self, group: GroupId) -> bool;
+    fn is_offloaded(&self, group: GroupId) -> bool;
 
     /// Calls `look` with a group's state and applied index, and returns whether the state was
     /// available. If `waits` is set, first waits for an offloaded state to return.
-    fn look(&self, group: GroupId, waits: bool, look: &mut dyn FnMut(&dyn Access, Index)) -> bool;
+    fn read_state(
+        &self,
+        group: GroupId,
+        waits: bool,
+        look: &mut dyn FnMut(&dyn Access, Index),
+    ) -> bool;
 }
 
-impl<E: Engine> States for Mutex<ApplyStage<E>> {
-    fn is_lent(&self, group: GroupId) -> bool {
-        self.lock().unwrap_or_else(PoisonError::into_inner).lent.contains_key(&group)
+impl<E: Engine> StateAccess for Mutex<ApplyStage<E>> {
+    fn is_offloaded(&self, group: GroupId) -> bool {
+        self.lock().unwrap_or_else(PoisonError::into_inner).offloaded.contains_key(&group)
     }
 
-    fn look(
+    fn read_state(
         &self,
         group: GroupId,
         may_wait: bool,
         read: &mut dyn FnMut(&dyn Access, Index),
     ) -> bool {
         let mut stage = self.lock().unwrap_or_else(PoisonError::into_inner);
-        while may_wait && stage.lent.contains_key(&group) {
+        while may_wait && stage.offloaded.contains_key(&group) {
             let returned = Arc::clone(&stage.returned);
             stage = returned.wait(stage).unwrap_or_else(PoisonError::into_inner);
         }
         let Some(machine) = stage.stage.machines().get(group) else { return false };
-        match machine.look(read) {
+        match machine.inspect(read) {
             Ok(()) => true,
             Err(error) => {
-                stage.node.events.send(Input::Trouble(Trouble::of(group, &error)));
+                stage
+                    .node
+                    .events
+                    .send(Input::StageFailed(StageError::from_machine_error(group, &error)));
                 false
             }
         }
@@ -272,7 +281,7 @@ impl<E: Engine> States for Mutex<ApplyStage<E>> {
 }
 
 impl<E: Engine> Inline for Mutex<ApplyStage<E>> {
-    fn try_do(&self, work: Vec<Work>, out: &mut Vec<Input>) -> Result<(), Vec<Work>> {
+    fn try_execute(&self, work: Vec<Work>, out: &mut Vec<Input>) -> Result<(), Vec<Work>> {
         let Ok(mut stage) = self.try_lock() else { return Err(work) };
         if !stage.may_inline(&work) {
             return Err(work);
@@ -280,9 +289,9 @@ impl<E: Engine> Inline for Mutex<ApplyStage<E>> {
         stage.is_inline = true;
         // The work looks cheap, but small entries can have large effects and leave some of it
         // undone.
-        let remaining = stage.carry_out(work);
+        let remaining = stage.execute(work);
         stage.is_inline = false;
-        out.append(&mut stage.out);
+        out.append(&mut stage.pending_inputs);
         match remaining {
             Some((_, remaining)) => Err(remaining),
             None => Ok(()),
@@ -292,17 +301,17 @@ impl<E: Engine> Inline for Mutex<ApplyStage<E>> {
 
 impl ApplyHandle {
     /// Executes `work` inline, appending the results to `results`, or submits it to the thread.
-    pub(crate) fn give(&self, work: Vec<Work>, results: &mut Vec<Input>) {
+    pub(crate) fn submit(&self, work: Vec<Work>, results: &mut Vec<Input>) {
         // Only the event loop submits work, so the thread stays idle after this check.
-        let work = if self.given.load(Ordering::Acquire) == 0 {
-            match self.stage.try_do(work, results) {
+        let work = if self.in_flight.load(Ordering::Acquire) == 0 {
+            match self.stage.try_execute(work, results) {
                 Ok(()) => return,
                 Err(work) => work,
             }
         } else {
             work
         };
-        self.given.fetch_add(work.len(), Ordering::AcqRel);
+        self.in_flight.fetch_add(work.len(), Ordering::AcqRel);
         self.thread.send_all(work);
     }
 }
@@ -311,7 +320,7 @@ impl ApplyHandle {
 pub(crate) fn start<E: Engine>(
     stage: ApplyStage<E>,
     (thread, work): (Sender<Work>, Receiver<Work>),
-) -> std::io::Result<(ApplyHandle, Arc<dyn States>)>
+) -> std::io::Result<(ApplyHandle, Arc<dyn StateAccess>)>
 where
     <E::Store as GroupStore>::Persister: Send,
 {
@@ -320,7 +329,7 @@ where
     let stage = Arc::new(Mutex::new(stage));
     let states = Arc::clone(&stage) as _;
     let handle =
-        ApplyHandle { stage: Arc::clone(&stage) as _, thread, given: Arc::clone(&in_flight) };
+        ApplyHandle { stage: Arc::clone(&stage) as _, thread, in_flight: Arc::clone(&in_flight) };
     let run = move || {
         let _guard = FailOnPanic(node.events.clone(), "apply");
         let mut items = Vec::new();
@@ -342,30 +351,30 @@ where
                 match work {
                     Work::Finished { .. } => {
                         let completions = deferred_completions.remove(&group).unwrap_or_default();
-                        queue.release(group, (work, completions));
+                        queue.unblock(group, (work, completions));
                     }
-                    _ => cut(work).for_each(|piece| queue.push(group, piece)),
+                    _ => split_work(work).for_each(|piece| queue.push(group, piece)),
                 }
             }
             let mut stage = stage.lock().unwrap_or_else(PoisonError::into_inner);
             if queue.is_empty() {
-                has_garbage = stage.tidy();
+                has_garbage = stage.run_idle_work();
                 continue;
             }
             has_garbage = true;
             // Run one slice of the next group, round-robin.
-            let pieces = queue.next(SLICE, SLICE_ALONE, |(work, _)| work.weight());
+            let pieces = queue.next(SLICE, SLICE_UNCONTENDED, |(work, _)| work.weight());
             let completed = pieces.iter().map(|(_, completions)| completions).sum();
-            let blocked = pieces.last().filter(|(work, _)| work.is_begun_only());
+            let blocked = pieces.last().filter(|(work, _)| work.is_async());
             let blocked = blocked.map(|(work, _)| (work.group(), Vec::new()));
-            let offloaded = stage.carry_out(pieces.into_iter().map(|(work, _)| work).collect());
-            out.append(&mut stage.out);
+            let offloaded = stage.execute(pieces.into_iter().map(|(work, _)| work).collect());
+            out.append(&mut stage.pending_inputs);
             drop(stage);
             // If the group's work continues on another thread, block its queue until
             // `Work::Finished`.
             match offloaded.or(blocked) {
                 Some((group, remaining)) => {
-                    queue.hold(group);
+                    queue.block(group);
                     // Defer the completion count to the last piece, so that the event loop cannot
                     // overtake it inline.
                     let last = remaining.len().checked_sub(1);
@@ -373,13 +382,13 @@ where
                     let completions = |at| if Some(at) == last { completed } else { 0 };
                     let remaining =
                         remaining.into_iter().enumerate().map(|(at, work)| (work, completions(at)));
-                    queue.put_back(group, remaining);
+                    queue.requeue(group, remaining);
                 }
                 None => drop(in_flight.fetch_sub(completed, Ordering::AcqRel)),
             }
             let applied_only =
                 out.iter().all(|input| matches!(input, Input::Event(Event::Applied { .. })));
-            if applied_only && node.view.pending.load(Ordering::Acquire) == 0 {
+            if applied_only && node.published.pending.load(Ordering::Acquire) == 0 {
                 // No local client is waiting, so don't wake the event loop for this.
                 node.events.send_all_without_waking(out.drain(..));
             } else {
@@ -401,7 +410,10 @@ impl<E: Engine> ApplyStage<E> {
                     entries += items.len();
                     bytes += items.iter().map(command_bytes).sum::<usize>();
                     // Heartbeats must not wait behind disk reads.
-                    if items.iter().any(|entry| is_check(entry) || self.takes_long(*group, entry)) {
+                    if items
+                        .iter()
+                        .any(|entry| is_check(entry) || self.is_slow_entry(*group, entry))
+                    {
                         return false;
                     }
                     let machine = self.stage.machines().get(*group);
@@ -419,7 +431,7 @@ impl<E: Engine> ApplyStage<E> {
                         return false;
                     }
                 }
-                Work::Expect { reads: items, .. } => {
+                Work::Prefetch { reads: items, .. } => {
                     reads += items.len();
                     if !items.iter().all(is_quick) {
                         return false;
@@ -431,22 +443,22 @@ impl<E: Engine> ApplyStage<E> {
                         return false;
                     }
                 }
-                Work::Look { look, .. } if look.is_urgent() => {}
+                Work::ReadState { look, .. } if look.is_urgent() => {}
                 _ => return false,
             }
         }
         entries <= INLINE_ENTRIES_MAX && bytes <= INLINE_BYTES_MAX && reads <= INLINE_READS_MAX
     }
 
-    fn takes_long(&self, group: GroupId, entry: &Entry<Bytes>) -> bool {
+    fn is_slow_entry(&self, group: GroupId, entry: &Entry<Bytes>) -> bool {
         let EntryData::Command(command) = &entry.data else { return false };
-        self.stage.takes_long(group, entry.id, command)
+        self.stage.is_slow_entry(group, entry.id, command)
     }
 
     /// Executes `work` in order, and queues the results. Stops at a slow entry, or after a
     /// batch with large effects, and returns the remaining work. On the apply thread, the group's
     /// state machine is then offloaded so that other groups can proceed.
-    fn carry_out(&mut self, work: Vec<Work>) -> Option<(GroupId, Vec<Work>)> {
+    fn execute(&mut self, work: Vec<Work>) -> Option<(GroupId, Vec<Work>)> {
         let mut queue = work.into_iter().peekable();
         while let Some(work) = queue.next() {
             let group = work.group();
@@ -461,7 +473,7 @@ impl<E: Engine> ApplyStage<E> {
                     }
                     self.apply(group, batches)
                 }
-                other => self.other(other).map(|()| Vec::new()),
+                other => self.execute_other(other).map(|()| Vec::new()),
             };
             self.dispatch();
             let mut remaining = match remaining {
@@ -469,12 +481,12 @@ impl<E: Engine> ApplyStage<E> {
                 Ok(remaining) => remaining,
                 Err(error) => {
                     error!(%error, "apply stage failed");
-                    self.out.push(Input::Trouble(error));
+                    self.pending_inputs.push(Input::StageFailed(error));
                     return None;
                 }
             };
             if !self.is_inline {
-                if !self.lend(group, &remaining[0].take(1)) {
+                if !self.offload(group, &remaining[0].take(1)) {
                     continue;
                 }
                 remaining[0] = remaining[0].skip(1);
@@ -491,13 +503,13 @@ impl<E: Engine> ApplyStage<E> {
         &mut self,
         group: GroupId,
         mut batches: Vec<Entries<Bytes>>,
-    ) -> Result<Vec<Entries<Bytes>>, Trouble> {
+    ) -> Result<Vec<Entries<Bytes>>, StageError> {
         let mut batch = std::mem::take(&mut self.scratch);
         batch.clear();
         for entries in &batches {
             // Inline work was already checked by `may_inline`.
             let takes_long =
-                |entry: &Entry<Bytes>| !self.is_inline && self.takes_long(group, entry);
+                |entry: &Entry<Bytes>| !self.is_inline && self.is_slow_entry(group, entry);
             let slow_at = entries.iter().position(takes_long);
             self.stage.collect(group, &entries.take(slow_at.unwrap_or(entries.len())), &mut batch);
             if slow_at.is_some() {
@@ -520,37 +532,39 @@ impl<E: Engine> ApplyStage<E> {
     }
 
     /// Offloads an entry to the long-write thread. Returns whether it was offloaded.
-    fn lend(&mut self, group: GroupId, entry: &Entries<Bytes>) -> bool {
+    fn offload(&mut self, group: GroupId, entry: &Entries<Bytes>) -> bool {
         let mut batch = Vec::new();
         self.stage.collect(group, entry, &mut batch);
-        let start = self.begin(group, &batch);
-        let Some(offloaded) = batch.pop().and_then(|entry| self.stage.lend(group, entry)) else {
+        let start = self.begin_batch(group, &batch);
+        let Some(offloaded) = batch.pop().and_then(|entry| self.stage.offload(group, entry)) else {
             return false;
         };
-        self.lent.insert(group, start);
-        self.long_writes.give(offloaded);
+        self.offloaded.insert(group, start);
+        self.long_writes.submit(offloaded);
         true
     }
 
     /// Dispatches the stage's outputs to the event loop, the log and the helper threads.
     fn dispatch(&mut self) {
-        self.out.extend(self.done.events.drain(..).map(Input::Event));
-        if !self.done.log.is_empty() {
-            self.log.send_all(self.done.log.drain(..).map(LogJob::Work));
+        self.pending_inputs.extend(self.outputs.events.drain(..).map(Input::Event));
+        if !self.outputs.log.is_empty() {
+            self.log.send_all(self.outputs.log.drain(..).map(LogJob::Work));
         }
-        for job in self.done.errands.drain(..) {
+        for job in self.outputs.errands.drain(..) {
             match job {
-                BackgroundJob::Build(snapshot_build) => build(*snapshot_build, &self.node),
-                BackgroundJob::Fill(import) => self.installer.give(*import),
-                BackgroundJob::Answer(read) => self.long_reads.give(*read),
+                BackgroundJob::Build(snapshot_build) => {
+                    spawn_snapshot_build(*snapshot_build, &self.node)
+                }
+                BackgroundJob::Fill(import) => self.installer.submit(*import),
+                BackgroundJob::Answer(read) => self.long_reads.submit(*read),
             }
         }
     }
 
-    fn other(&mut self, work: Work) -> Result<(), Trouble> {
+    fn execute_other(&mut self, work: Work) -> Result<(), StageError> {
         match work {
             Work::Apply { .. } => Ok(()),
-            Work::Expect { group, reads } => {
+            Work::Prefetch { group, reads } => {
                 if let Some(machine) = self.stage.machines().get(group) {
                     reads.iter().for_each(|read| machine.prefetch(read));
                 }
@@ -558,31 +572,31 @@ impl<E: Engine> ApplyStage<E> {
             }
             Work::Query { group, log_time, reads } => self.query(group, log_time, reads),
             Work::PersistEngine { group } => {
-                self.persist_soon(group, FlushReason::Log);
+                self.request_flush(group, FlushReason::Log);
                 Ok(())
             }
             Work::Task(task) => self.execute_task(task),
-            Work::Finished { group } => match self.lent.remove(&group) {
+            Work::Finished { group } => match self.offloaded.remove(&group) {
                 Some(start) => {
                     self.returned.notify_all();
-                    let Some(offloaded) = self.long_writes.done() else { return Ok(()) };
-                    self.stage.take_back(offloaded, &mut self.done)?;
+                    let Some(offloaded) = self.long_writes.try_result() else { return Ok(()) };
+                    self.stage.finish_offload(offloaded, &mut self.outputs)?;
                     self.publish_stats(group, &start)
                 }
                 None => {
-                    let Some(import) = self.installer.done() else { return Ok(()) };
-                    self.heard.remove(import.group());
-                    self.stage.installed(import, &mut self.done)
+                    let Some(import) = self.installer.try_result() else { return Ok(()) };
+                    self.published.remove(import.group());
+                    self.stage.finish_install(import, &mut self.outputs)
                 }
             },
             Work::RememberPeer(peer) => {
-                if let Err(error) = self.peers.remember(peer) {
+                if let Err(error) = self.peers.insert(peer) {
                     warn!(%error, "cannot save a peer's address to peers.json");
                 }
                 Ok(())
             }
             Work::ForgetPeer(peer) => {
-                if let Err(error) = self.peers.forget(peer) {
+                if let Err(error) = self.peers.remove(peer) {
                     warn!(%error, "cannot remove a peer from peers.json");
                 }
                 Ok(())
@@ -592,9 +606,9 @@ impl<E: Engine> ApplyStage<E> {
                 drop(reply.send(self.stage.engine().table_files()));
                 Ok(())
             }
-            Work::Look { group, look, taken: reply } => {
+            Work::ReadState { group, look, reply } => {
                 let step = self.stage.machines_mut().get_mut(group);
-                let step = step.map(|machine| look.take(machine));
+                let step = step.map(|machine| look.run(machine));
                 match step.transpose() {
                     // The requester may be gone.
                     Ok(step) => drop(reply.send(step.flatten())),
@@ -604,7 +618,7 @@ impl<E: Engine> ApplyStage<E> {
                 }
                 Ok(())
             }
-            Work::TakeView { group, taken: reply } => {
+            Work::TakeView { group, reply } => {
                 match self.stage.machines().get(group).map(views::take) {
                     // The requester may be gone.
                     Some(Ok(view)) => drop(reply.send(view)),
@@ -616,17 +630,19 @@ impl<E: Engine> ApplyStage<E> {
         }
     }
 
-    fn execute_task(&mut self, task: Task) -> Result<(), Trouble> {
+    fn execute_task(&mut self, task: Task) -> Result<(), StageError> {
         if let Task::Remove { group, .. } = task {
-            self.heard.remove(group);
+            self.published.remove(group);
             self.node.set_keys(group, None);
-            self.node.miss_changes();
+            self.node.invalidate_all();
         }
         let is_limit = matches!(task, Task::Limit(_));
-        let result = self.stage.carry_out(task, &mut self.done);
+        let result = self.stage.execute(task, &mut self.outputs);
         if is_limit {
             for (group, machine) in self.stage.machines().iter() {
-                let keys = machine.key_counts().map_err(|error| Trouble::of(group, &error))?;
+                let keys = machine
+                    .key_counts()
+                    .map_err(|error| StageError::from_machine_error(group, &error))?;
                 self.node.set_keys(group, Some(keys));
             }
         }
@@ -644,12 +660,12 @@ impl<E: Engine> ApplyStage<E> {
         &mut self,
         group: GroupId,
         batch: &[(LogId, Option<Bytes>)],
-    ) -> Result<usize, Trouble> {
+    ) -> Result<usize, StageError> {
         if batch.is_empty() {
             return Ok(0);
         }
-        let mut start = self.begin(group, batch);
-        let count = self.stage.apply_prefix(group, batch, &mut self.done)?;
+        let mut start = self.begin_batch(group, batch);
+        let count = self.stage.apply_prefix(group, batch, &mut self.outputs)?;
         if count < batch.len() {
             (start.entries, start.bytes) = (count, payload_bytes(&batch[..count]));
         }
@@ -657,58 +673,59 @@ impl<E: Engine> ApplyStage<E> {
     }
 
     /// Prepares a state machine to apply a batch.
-    fn begin(&mut self, group: GroupId, batch: &[(LogId, Option<Bytes>)]) -> BatchStart {
+    fn begin_batch(&mut self, group: GroupId, batch: &[(LogId, Option<Bytes>)]) -> BatchStart {
         let at = Instant::now();
-        let messages = &self.node.messages;
+        let messages = &self.node.pubsub;
         self.stage.set_waits_for_disk(self.node.engine.waits_for_disk());
         self.stage.set_events(messages.events(), messages.events_since);
         let mut garbage = Default::default();
         if let Some(machine) = self.stage.machines_mut().get_mut(group) {
-            garbage = machine.litter();
+            garbage = machine.gc_stats();
             // When inline, leave garbage collection to the apply thread's idle time.
-            machine.leave_litter(self.is_inline);
-            machine.note_touched(!messages.tracking().is_off());
+            machine.defer_gc(self.is_inline);
+            machine.track_changed_keys(!messages.tracking().is_off());
         }
-        BatchStart { at, entries: batch.len(), bytes: payload_bytes(batch), litter: garbage }
+        BatchStart { started_at: at, entries: batch.len(), bytes: payload_bytes(batch), garbage }
     }
 
     /// Publishes a group's statistics after a batch, and schedules a flush if needed.
-    fn publish_stats(&mut self, group: GroupId, start: &BatchStart) -> Result<(), Trouble> {
+    fn publish_stats(&mut self, group: GroupId, start: &BatchStart) -> Result<(), StageError> {
         let Some(machine) = self.stage.machines_mut().get_mut(group) else { return Ok(()) };
-        let garbage_before = start.litter;
-        self.node.touch(machine.take_touched());
-        let keys = machine.key_counts().map_err(|error| Trouble::of(group, &error))?;
+        let garbage_before = start.garbage;
+        self.node.invalidate_keys(machine.take_changed_keys());
+        let keys =
+            machine.key_counts().map_err(|error| StageError::from_machine_error(group, &error))?;
         let (removed, (_, lookups)) = ((machine.expired(), machine.evicted()), machine.lookups());
-        let (due, garbage) = (machine.store().persister().is_due(), machine.litter());
-        let txns = machine.joint_counts();
+        let (due, garbage) = (machine.store().persister().is_due(), machine.gc_stats());
+        let txns = machine.txn_counts();
         let metrics = &self.node.metrics;
         metrics.entries_applied.inc_by(start.entries as u64);
         metrics.command_bytes_applied.inc_by(start.bytes as u64);
-        metrics.apply_seconds.observe(start.at.elapsed().as_secs_f64());
+        metrics.apply_seconds.observe(start.started_at.elapsed().as_secs_f64());
         if group == DATA_GROUP {
-            self.node.view.applied.store(machine.applied().index.0, Ordering::Relaxed);
+            self.node.published.applied.store(machine.applied().index.0, Ordering::Relaxed);
         }
-        let published = self.heard.of(group);
+        let published = self.published.get_or_default(group);
         if published.keys.replace(keys) != Some(keys) {
             self.node.set_keys(group, Some(keys));
         }
-        let before = std::mem::replace(&mut published.gone, removed);
+        let before = std::mem::replace(&mut published.removed_keys, removed);
         let removed = (removed.0.saturating_sub(before.0), removed.1.saturating_sub(before.1));
         let previous_lookups = std::mem::replace(&mut published.lookups.1, lookups);
         self.node.count_applied(group, removed, (previous_lookups, lookups));
-        if std::mem::replace(&mut published.joints, txns) != txns {
-            metrics.show_transactions(group, txns);
+        if std::mem::replace(&mut published.txns, txns) != txns {
+            metrics.update_transactions(group, txns);
         }
         if garbage != garbage_before {
-            metrics.show_garbage(group, garbage);
+            metrics.update_garbage(group, garbage);
         }
         // Deleted rows occupy disk space until the deletions are flushed.
         let has_cleaned = garbage.0 == 0 && garbage_before.0 > 0;
         if has_cleaned || self.node.engine.is_space_scarce() {
-            self.persist_soon(group, FlushReason::Deleted);
+            self.request_flush(group, FlushReason::Deleted);
         }
         if due {
-            self.persist_soon(group, FlushReason::Room);
+            self.request_flush(group, FlushReason::Memory);
         }
         Ok(())
     }
@@ -717,8 +734,8 @@ impl<E: Engine> ApplyStage<E> {
         &mut self,
         group: GroupId,
         log_time: LogTime,
-        reads: Vec<Question>,
-    ) -> Result<(), Trouble> {
+        reads: Vec<PendingRead>,
+    ) -> Result<(), StageError> {
         self.node.metrics.queries.inc_by(reads.len() as u64);
         if let Some(machine) = self.stage.machines_mut().get_mut(group) {
             machine.allow_read_replies(self.node.settings.output_bytes_max);
@@ -726,9 +743,9 @@ impl<E: Engine> ApplyStage<E> {
         let registry = &self.node.registry;
         let mut answers = Vec::with_capacity(reads.len());
         let mut bytes = 0;
-        let reads = reads.into_iter().filter_map(|question| registry.put_off(question));
+        let reads = reads.into_iter().filter_map(|question| registry.defer_if_full(question));
         let answer = |caller, answer| {
-            bytes += outbox::weight(&answer);
+            bytes += outbox::answer_bytes(&answer);
             answers.push((caller, answer));
             // Deliver large replies right away, so that full outboxes defer the remaining reads.
             if bytes > ANSWER_BYTES {
@@ -736,10 +753,11 @@ impl<E: Engine> ApplyStage<E> {
                 bytes = 0;
             }
         };
-        self.stage.query(group, log_time, reads, answer, &mut self.done)?;
+        self.stage.query(group, log_time, reads, answer, &mut self.outputs)?;
         if let Some(machine) = self.stage.machines().get(group) {
             let (lookups, _) = machine.lookups();
-            let before = std::mem::replace(&mut self.heard.of(group).lookups.0, lookups);
+            let before =
+                std::mem::replace(&mut self.published.get_or_default(group).lookups.0, lookups);
             self.node.metrics.statistics.count_lookups(before, lookups);
         }
         registry.deliver(answers);
@@ -748,25 +766,25 @@ impl<E: Engine> ApplyStage<E> {
 
     /// Runs one step of idle work: garbage collection after `FLUSHALL` and migrations, and counting
     /// expiring keys after startup. Returns whether more remains.
-    fn tidy(&mut self) -> bool {
-        if self.node.engine.is_hushed() {
+    fn run_idle_work(&mut self) -> bool {
+        if self.node.engine.is_background_io_paused() {
             return true;
         }
         let mut has_garbage = false;
         let mut cleaned = Vec::new();
         for (group, machine) in self.stage.machines_mut().iter_mut() {
-            let before = machine.litter();
-            match machine.tidy() {
+            let before = machine.gc_stats();
+            match machine.run_gc_step() {
                 Ok(more) => {
                     has_garbage |= more;
-                    if machine.litter() != before {
-                        self.node.metrics.show_garbage(group, machine.litter());
+                    if machine.gc_stats() != before {
+                        self.node.metrics.update_garbage(group, machine.gc_stats());
                         cleaned.extend((!more).then_some(group));
                     }
                 }
                 Err(error) => warn!(%group, %error, "garbage collection failed"),
             }
-            let published = self.heard.of(group);
+            let published = self.published.get_or_default(group);
             if machine.is_counted() {
                 continue;
             }
@@ -784,20 +802,23 @@ impl<E: Engine> ApplyStage<E> {
             }
         }
         // Deleted rows occupy disk space until the deletions are flushed.
-        cleaned.into_iter().for_each(|group| self.persist_soon(group, FlushReason::Deleted));
+        cleaned.into_iter().for_each(|group| self.request_flush(group, FlushReason::Deleted));
         has_garbage
     }
 
-    fn persist_soon(&mut self, group: GroupId, reason: FlushReason) {
+    fn request_flush(&mut self, group: GroupId, reason: FlushReason) {
         if let Some(machine) = self.stage.machines().get(group) {
             let persister = machine.store().persister();
-            self.persist.send(PersistJob { group, persister, why: reason });
+            self.persist.send(PersistJob { group, persister, reason });
         }
     }
 }
 
 /// Builds a snapshot on a new thread, and reports the result to the event loop.
-fn build<V: StoreView + 'static>(snapshot_build: Building<V, RealDisk>, node: &Arc<Shared>) {
+fn spawn_snapshot_build<V: StoreView + 'static>(
+    snapshot_build: SnapshotBuild<V, RealDisk>,
+    node: &Arc<Shared>,
+) {
     let (group, thread_node) = (snapshot_build.group(), Arc::clone(node));
     let run = move || {
         lower_priority();
@@ -805,7 +826,7 @@ fn build<V: StoreView + 'static>(snapshot_build: Building<V, RealDisk>, node: &A
         let built = snapshot_build.run(|bytes| {
             written.inc_by(bytes);
         });
-        thread_node.events.send(built.map_or_else(Input::Trouble, Input::Event));
+        thread_node.events.send(built.map_or_else(Input::StageFailed, Input::Event));
     };
     if let Err(error) = thread::Builder::new().name("snapshot".into()).spawn(run) {
         warn!(%group, %error, "cannot start a thread to build a snapshot");
@@ -835,7 +856,7 @@ mod tests {
 
     use super::*;
 
-    fn applies(lengths: &[usize]) -> Work {
+    fn apply_work(lengths: &[usize]) -> Work {
         let entries = lengths.iter().enumerate().map(|(index, &length)| Entry {
             id: LogId::new(Term(1), Index(index as u64 + 1)),
             data: EntryData::Command(vec![0; length].into()),
@@ -853,7 +874,7 @@ mod tests {
         let small = vec![10; 2_000];
         let large = [SLICE * 2, 1, SLICE, 1];
         for (lengths, pieces) in [(&small[..], 4), (&large[..], 4), (&[7][..], 1)] {
-            let cut: Vec<_> = cut(applies(lengths)).collect();
+            let cut: Vec<_> = split_work(apply_work(lengths)).collect();
             assert_eq!(cut.len(), pieces);
             let completions: Vec<_> = cut.iter().map(|(_, completions)| *completions).collect();
             assert!(

@@ -11,16 +11,16 @@ use kontiki_storage::reserve::Reserve;
 use tracing::warn;
 
 /// The free space below which the disk counts as full. The log uses the same threshold.
-pub(crate) const FREE_MIN: u64 = 64 << 20;
+pub(crate) const FREE_BYTES_MIN: u64 = 64 << 20;
 
 /// The reserve for the compaction that reclaims deleted rows, on top of the unflushed changes.
-const MERGE_BYTES: u64 = 64 << 20;
+const COMPACTION_BYTES: u64 = 64 << 20;
 
 /// Opens the data directory's reserve, and releases it if the disk is full, since startup needs
 /// some space. `overlay` is the budget for unflushed changes, all of which may need flushing.
-pub(crate) fn reserve(dir: &Path, overlay: u64) -> Reserve<RealDisk> {
-    let reserve = Reserve::open(RealDisk, dir, overlay.saturating_add(MERGE_BYTES));
-    if RealDisk.free_space(dir).is_ok_and(|free| free < FREE_MIN) {
+pub(crate) fn open_reserve(dir: &Path, overlay: u64) -> Reserve<RealDisk> {
+    let reserve = Reserve::open(RealDisk, dir, overlay.saturating_add(COMPACTION_BYTES));
+    if RealDisk.free_space(dir).is_ok_and(|free| free < FREE_BYTES_MIN) {
         release(&reserve);
     }
     reserve

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use kontiki_apply::{Event, LogWork, Task, Trouble, TroubleKind};
+use kontiki_apply::{Event, LogRequest, StageError, StageErrorKind, Task};
 use kontiki_net::PeerTransport;
 use kontiki_raft::{Role, StorageSpace};
 use kontiki_replica::host::{PubSub, Topology};
@@ -22,7 +22,7 @@ use crate::input::{DATA_GROUP, Input, StatusReport};
 use crate::metrics::resident_bytes;
 use crate::metrics::stages::{StageTimer, seconds};
 use crate::observe::event_log::EventLog;
-use crate::observe::startup_timing::Starting;
+use crate::observe::startup_timing::StartupMilestones;
 use crate::pipeline::apply::{ApplyHandle, Work};
 use crate::pipeline::log_writer::LogJob;
 use crate::pipeline::script_threads::ScriptBatch;
@@ -38,7 +38,7 @@ use throttle::Throttle;
 const GATHER_ROUNDS: usize = 8;
 
 /// The number of open connections up to which collecting more inputs does not pay.
-const CROWD_MIN: usize = 4;
+const GATHER_CONNECTIONS_MIN: usize = 4;
 
 /// The number of inputs at which collecting stops.
 const GATHER_MAX: usize = 1024;
@@ -47,11 +47,11 @@ const GATHER_MAX: usize = 1024;
 const IO_PAUSE: Duration = Duration::from_millis(100);
 
 /// The maximum interval between iterations, which bounds the staleness of published state.
-const TURN_MAX: Duration = Duration::from_millis(100);
+const ITERATION_INTERVAL_MAX: Duration = Duration::from_millis(100);
 
 /// The reason why the loop exited.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Ended {
+pub(crate) enum LoopExit {
     /// It was asked to stop.
     Stopped,
     /// A fatal error occurred.
@@ -59,7 +59,7 @@ pub(crate) enum Ended {
     /// A group's stored state is unreadable, and may be corrupt.
     Damaged(GroupId, String),
     /// A group's state has diverged from its leader's.
-    Differs(GroupId, String),
+    Diverged(GroupId, String),
 }
 
 /// The event loop and its handles to the other stages.
@@ -75,21 +75,21 @@ pub(crate) struct EventLoop {
     next_change: u64,
     /// See [`Effect::Full`].
     is_store_full: bool,
-    outgrown_at: kontiki_types::Instant,
+    housekeeping_at: kontiki_types::Instant,
     /// The number of client publishes passed to the core. `save_counts_at` is the time of the next
     /// checkpoint of the counts.
-    numbered_publishes: u64,
+    sequenced_publishes: u64,
     save_counts_at: kontiki_types::Instant,
     /// The version of the routing table last published to connections.
     routing_version: Option<u64>,
     /// Notified once all leaderships have been transferred.
-    retiring: Option<oneshot::Sender<()>>,
+    transfer_waiter: Option<oneshot::Sender<()>>,
     governor: Option<Governor>,
     /// The `notify-keyspace-events` setting, for the task that persists it.
     pub(crate) event_setting: watch::Sender<EventSetting>,
     /// The startup milestones, until all are reached.
-    starting: Option<Starting>,
-    turn_began: kontiki_types::Instant,
+    milestones: Option<StartupMilestones>,
+    iteration_start: kontiki_types::Instant,
     /// Stage timers for locally led groups.
     replicating: StageTimer,
     committing: StageTimer,
@@ -98,7 +98,7 @@ pub(crate) struct EventLoop {
     /// The rate limiter for outgoing snapshots.
     throttle: Throttle,
     /// Operator warnings.
-    reports: EventLog,
+    event_log: EventLog,
     /// Snapshot chunk reads that the rate limiter has released.
     chunks: Vec<Work>,
     /// A reusable buffer, empty between iterations.
@@ -126,20 +126,20 @@ impl EventLoop {
             changes: std::collections::BTreeMap::new(),
             next_change: 0,
             is_store_full: false,
-            outgrown_at: kontiki_types::Instant(0),
-            numbered_publishes: 0,
+            housekeeping_at: kontiki_types::Instant(0),
+            sequenced_publishes: 0,
             save_counts_at: kontiki_types::Instant(0),
             routing_version: None,
-            retiring: None,
+            transfer_waiter: None,
             governor: None,
             event_setting: watch::Sender::default(),
-            starting: None,
-            turn_began: kontiki_types::Instant(0),
+            milestones: None,
+            iteration_start: kontiki_types::Instant(0),
             replicating: StageTimer::default(),
             committing: StageTimer::default(),
             applying: StageTimer::default(),
             throttle: Throttle::new(0),
-            reports: EventLog::default(),
+            event_log: EventLog::default(),
             chunks: Vec::new(),
             effects: Vec::new(),
         }
@@ -158,20 +158,20 @@ impl EventLoop {
     }
 
     /// Reports the startup milestones as they are reached.
-    pub(crate) fn with_start(mut self, milestones: Starting) -> Self {
-        self.starting = Some(milestones);
+    pub(crate) fn with_milestones(mut self, milestones: StartupMilestones) -> Self {
+        self.milestones = Some(milestones);
         self
     }
 
     /// Runs until the node stops.
-    pub(crate) async fn run(mut self) -> Ended {
+    pub(crate) async fn run(mut self) -> LoopExit {
         let inbox = Arc::clone(&self.inputs);
         let mut inputs = Vec::new();
         let mut timer = std::pin::pin!(tokio::time::sleep(Duration::ZERO));
         loop {
             let now = clock::now();
             self.core.set_time(now, clock::wall_time());
-            let wait = self.core.next_deadline().since(now).min(TURN_MAX);
+            let wait = self.core.next_deadline().since(now).min(ITERATION_INTERVAL_MAX);
             timer.as_mut().reset(tokio::time::Instant::now() + wait);
             tokio::select! {
                 biased;
@@ -179,14 +179,14 @@ impl EventLoop {
                 () = timer.as_mut() => {}
             }
             self.gather(&inbox, &mut inputs).await;
-            self.turn_began = clock::now();
-            self.core.set_time(self.turn_began, clock::wall_time());
-            self.node.metrics.event_batch(inputs.len());
+            self.iteration_start = clock::now();
+            self.core.set_time(self.iteration_start, clock::wall_time());
+            self.node.metrics.count_event_batch(inputs.len());
             let mut ticked = false;
             // Process the results of inline apply work in the same iteration.
             loop {
                 for input in inputs.drain(..) {
-                    if let Some(exit) = self.take(input) {
+                    if let Some(exit) = self.handle_input(input) {
                         return exit;
                     }
                 }
@@ -195,16 +195,16 @@ impl EventLoop {
                 if !std::mem::replace(&mut ticked, true) {
                     self.core.tick();
                 }
-                if let Some(exit) = self.act(&mut inputs) {
+                if let Some(exit) = self.dispatch_effects(&mut inputs) {
                     return exit;
                 }
                 if inputs.is_empty() {
                     break;
                 }
             }
-            self.show();
-            let elapsed = clock::now().since(self.turn_began);
-            self.node.metrics.turn_seconds.observe(seconds(elapsed));
+            self.publish_state();
+            let elapsed = clock::now().since(self.iteration_start);
+            self.node.metrics.iteration_seconds.observe(seconds(elapsed));
         }
     }
 
@@ -214,7 +214,7 @@ impl EventLoop {
     async fn gather(&self, inbox: &Inbox<Input>, inputs: &mut Vec<Input>) {
         inbox.take(inputs);
         // Only client requests benefit. Inputs from peers and the log are best handled immediately.
-        let is_busy = self.node.registry.counts().0 > CROWD_MIN
+        let is_busy = self.node.registry.counts().0 > GATHER_CONNECTIONS_MIN
             && inputs.iter().any(|input| matches!(input, Input::Requests { .. }));
         if !is_busy {
             return;
@@ -229,22 +229,22 @@ impl EventLoop {
         }
     }
 
-    fn take(&mut self, input: Input) -> Option<Ended> {
+    fn handle_input(&mut self, input: Input) -> Option<LoopExit> {
         let core = &mut self.core;
         match input {
             Input::Requests { connection, requests, at } => {
-                self.node.metrics.stages.queue.observe(seconds(self.turn_began.since(at)));
+                self.node.metrics.stages.queue.observe(seconds(self.iteration_start.since(at)));
                 self.node.metrics.count_commands(requests.len());
                 for Request { ticket, to, ask } in requests {
                     core.request(to, Caller { connection, ticket }, ask);
                 }
             }
             Input::Publish(message) => {
-                self.numbered_publishes += u64::from(ControlMessage::of(&message).is_none());
+                self.sequenced_publishes += u64::from(ControlMessage::decode(&message).is_none());
                 core.publish(&message);
             }
-            Input::Events(flags) => core.set_events(flags),
-            Input::Limit(limit) => core.set_limit(limit),
+            Input::SetEventFlags(flags) => core.set_events(flags),
+            Input::SetLimit(limit) => core.set_limit(limit),
             Input::Ask { to, caller, ask } => {
                 self.node.metrics.count_commands(1);
                 core.request(to, caller, ask);
@@ -262,18 +262,18 @@ impl EventLoop {
             }
             Input::Event(event) => {
                 self.observe_event(&event);
-                if let Err(error) = event.tell(&mut self.core) {
-                    return Some(Ended::Failed(format!("cannot open a new replica: {error}")));
+                if let Err(error) = event.deliver(&mut self.core) {
+                    return Some(LoopExit::Failed(format!("cannot open a new replica: {error}")));
                 }
             }
             Input::PersistFailed(reason) => {
                 core.persist_failed();
-                return Some(Ended::Failed(reason));
+                return Some(LoopExit::Failed(reason));
             }
-            Input::Rehearsed { group, rehearsal: speculation, trace } => {
-                core.rehearsed_with_trace(group, speculation, trace);
+            Input::Speculated { group, speculation, trace } => {
+                core.speculation_finished_with_trace(group, speculation, trace);
             }
-            Input::Again(reads) => core.again(reads),
+            Input::DeferredReads(reads) => core.resubmit_reads(reads),
             Input::Retries { connection, retries } => {
                 for Request { ticket, to, ask } in retries {
                     core.retry(to, Caller { connection, ticket }, ask);
@@ -282,61 +282,62 @@ impl EventLoop {
             Input::ReadChunk { group, to, meta, offset, max } => {
                 self.chunks.push(Work::Task(Task::ReadChunk { group, to, meta, offset, max }));
             }
-            Input::Trouble(Trouble { group, reason, kind }) => {
+            Input::StageFailed(StageError { group, reason, kind }) => {
                 return Some(match kind {
-                    TroubleKind::Failure => {
-                        Ended::Failed(format!("group {group} cannot apply: {reason}"))
+                    StageErrorKind::Failure => {
+                        LoopExit::Failed(format!("group {group} cannot apply: {reason}"))
                     }
-                    TroubleKind::Damage => Ended::Damaged(group, reason),
-                    TroubleKind::Difference => Ended::Differs(group, reason),
+                    StageErrorKind::Damage => LoopExit::Damaged(group, reason),
+                    StageErrorKind::Difference => LoopExit::Diverged(group, reason),
                 });
             }
-            Input::Adopt(adopted) => {
-                self.apply.give(vec![Work::Task(Task::Adopt(adopted))], &mut Vec::new());
+            Input::RestoreState(adopted) => {
+                self.apply.submit(vec![Work::Task(Task::Adopt(adopted))], &mut Vec::new());
             }
             Input::TableFiles(reply) => {
-                self.apply.give(vec![Work::TableFiles(reply)], &mut Vec::new());
+                self.apply.submit(vec![Work::TableFiles(reply)], &mut Vec::new());
             }
-            Input::Introduced(info) => core.introduced(info),
+            Input::PeerHello(info) => core.introduced(info),
             Input::BuildSnapshot { group } => {
                 if core.replica(group).is_some() {
                     self.apply
-                        .give(vec![Work::Task(Task::BuildSnapshot { group })], &mut Vec::new());
+                        .submit(vec![Work::Task(Task::BuildSnapshot { group })], &mut Vec::new());
                 }
             }
-            Input::TakeView { group, taken: reply } => {
-                self.apply.give(vec![Work::TakeView { group, taken: reply }], &mut Vec::new());
+            Input::TakeView { group, reply } => {
+                self.apply.submit(vec![Work::TakeView { group, reply: reply }], &mut Vec::new());
             }
-            Input::Begin { group, member, beginning: initial_state } => {
+            Input::Bootstrap { group, member, initial_state } => {
                 if core.replica(group).is_none() && !core.withheld().any(|other| other == group) {
                     let work = Work::Task(Task::Begin { group, member, beginning: initial_state });
-                    self.apply.give(vec![work], &mut Vec::new());
+                    self.apply.submit(vec![work], &mut Vec::new());
                 }
             }
             Input::Remove { group, member } => core.remove(group, member),
-            Input::Look { group, mut look, taken: reply } => {
-                look.set_clock(core.stamp(group));
-                self.apply.give(vec![Work::Look { group, look, taken: reply }], &mut Vec::new());
+            Input::ReadState { group, mut look, reply } => {
+                look.set_clock(core.next_timestamp(group));
+                self.apply
+                    .submit(vec![Work::ReadState { group, look, reply: reply }], &mut Vec::new());
             }
-            Input::Hush => core.hush(),
-            Input::Peer(event) => self.reports.peer(event, clock::now()),
-            Input::Slow { group, slots } => core.slow(group, slots),
+            Input::PauseIo => core.pause_background_io(),
+            Input::Peer(event) => self.event_log.record_peer_event(event, clock::now()),
+            Input::ThrottleSlots { group, slots } => core.throttle(group, slots),
             Input::Loads(sender) => drop(sender.send(core.loads())),
             Input::Status(sender) => {
                 let report = StatusReport {
                     nodes: core.nodes(),
                     groups: core.statuses(),
-                    withheld: core.withheld().collect(),
+                    without_state: core.withheld().collect(),
                 };
                 let _ = sender.send(report);
             }
-            Input::Retire(done) => {
+            Input::TransferLeaderships(done) => {
                 core.retire();
-                self.retiring = Some(done);
+                self.transfer_waiter = Some(done);
             }
             Input::Stop => {
-                self.node.publish_counts.save_final(self.numbered_publishes, core.messages_sent());
-                return Some(Ended::Stopped);
+                self.node.publish_counts.save_final(self.sequenced_publishes, core.messages_sent());
+                return Some(LoopExit::Stopped);
             }
         }
         None
@@ -363,21 +364,21 @@ impl EventLoop {
             }
             Event::StorageSpace(space) => {
                 let is_full = *space != StorageSpace::Enough;
-                self.node.view.storage_full.store(is_full, Ordering::Relaxed);
+                self.node.published.storage_full.store(is_full, Ordering::Relaxed);
                 self.node.engine.set_space_scarce(is_full);
             }
             Event::Stewarded { group, configuration } => {
                 if *group == CONTROLLER {
-                    self.node.moving.tell(Wakeup::Controller);
+                    self.node.migration_wakeups.push(Wakeup::Controller);
                 }
                 if let Some(configuration) = configuration {
                     debug!(%group, epoch = %configuration.epoch(), "slot configuration applied");
                 }
             }
             Event::Closed { group, .. } => {
-                self.node.moving.tell(Wakeup::Role(*group, None));
+                self.node.migration_wakeups.push(Wakeup::Role(*group, None));
                 if *group == CONTROLLER {
-                    self.node.moving.tell(Wakeup::NoController);
+                    self.node.migration_wakeups.push(Wakeup::NoController);
                 }
             }
             _ => {}
@@ -385,11 +386,11 @@ impl EventLoop {
     }
 
     /// Dispatches the core's effects. The results of inline apply work are appended to `results`.
-    fn act(&mut self, results: &mut Vec<Input>) -> Option<Ended> {
+    fn dispatch_effects(&mut self, results: &mut Vec<Input>) -> Option<LoopExit> {
         let mut effects = std::mem::take(&mut self.effects);
         self.core.set_reads_slow(self.node.engine.waits_for_disk());
         self.core.flush(&mut effects);
-        self.observe(&effects);
+        self.time_stages(&effects);
         // Send to peers first, since replication has the longest latency.
         for (to, frame) in self.core.take_frames() {
             self.node.metrics.frame_sent(frame.len());
@@ -403,20 +404,28 @@ impl EventLoop {
         for effect in effects.drain(..) {
             match effect {
                 Effect::Persist { group, batch: write } => {
-                    batch.push(LogWork::Write(group, write).into())
+                    batch.push(LogRequest::Write(group, write).into())
                 }
                 Effect::ReadEntries { group, to, from, max } => {
-                    batch.push(LogWork::Read { group, to, from, max }.into());
+                    batch.push(LogRequest::Read { group, to, from, max }.into());
                 }
                 Effect::Apply { group, entries } => work.push(Work::Apply { group, entries }),
-                Effect::Expect { group, reads } => work.push(Work::Expect { group, reads }),
+                Effect::Expect { group, reads } => work.push(Work::Prefetch { group, reads }),
                 Effect::Query { group, log_time, reads } => {
                     work.push(Work::Query { group, log_time, reads });
                 }
                 Effect::Rehearse { group, batch, term, log_time, pace, left, writes } => {
                     let is_full = self.is_store_full;
-                    let script_batch =
-                        ScriptBatch { group, batch, term, log_time, pace, left, is_full, writes };
+                    let script_batch = ScriptBatch {
+                        group,
+                        batch,
+                        term,
+                        log_time,
+                        pace,
+                        time_left: left,
+                        is_full,
+                        writes,
+                    };
                     self.scripts.send(script_batch);
                 }
                 Effect::Answer { caller, answer } => answers.push((caller, answer)),
@@ -425,13 +434,15 @@ impl EventLoop {
                         let _ = results.send(result);
                     }
                 }
-                Effect::Role { group, role, term, leader } => self.role(group, role, term, leader),
+                Effect::Role { group, role, term, leader } => {
+                    self.on_role_change(group, role, term, leader)
+                }
                 Effect::BuildSnapshot { group } => {
                     work.push(Work::Task(Task::BuildSnapshot { group }))
                 }
                 Effect::ReadChunk { group, to, meta, offset, max } => {
                     let bytes = meta.bytes.saturating_sub(offset).min(max as u64);
-                    let wait = self.throttle.take(clock::now(), bytes);
+                    let wait = self.throttle.admit(clock::now(), bytes);
                     if wait.is_zero() {
                         work.push(Work::Task(Task::ReadChunk { group, to, meta, offset, max }));
                         continue;
@@ -459,7 +470,7 @@ impl EventLoop {
                     work.push(Work::Task(Task::Remove { group, member }));
                 }
                 Effect::Faulted { group } => {
-                    return Some(Ended::Failed(format!("group {group}: the log has failed")));
+                    return Some(LoopExit::Failed(format!("group {group}: the log has failed")));
                 }
                 Effect::Mismatch { group, from, to } => {
                     warn!(%group, %from, %to, "a peer addressed a different member on this node: \
@@ -468,8 +479,8 @@ impl EventLoop {
                 Effect::RaiseDirectory(level) => {
                     work.push(Work::Task(Task::RaiseDirectory(level)));
                 }
-                Effect::Hush => self.node.engine.hush(IO_PAUSE),
-                Effect::Info(peer) => self.peer_moved(&peer),
+                Effect::Hush => self.node.engine.pause_background_io(IO_PAUSE),
+                Effect::Info(peer) => self.on_peer_update(&peer),
                 Effect::Publish(message) => self.node.receive_message(&message),
                 Effect::Said(message) => drop(self.node.publish(message)),
                 Effect::Missed => {
@@ -477,7 +488,7 @@ impl EventLoop {
                     self.node.users_are_stale.notify_one();
                 }
                 Effect::Events(flags) => {
-                    self.node.messages.set_events(flags);
+                    self.node.pubsub.set_events(flags);
                     self.event_setting.send_replace(self.core.event_setting());
                 }
                 Effect::Limit(limit) => {
@@ -492,15 +503,15 @@ impl EventLoop {
                 Effect::ChooseVictims { group } => {
                     work.push(Work::Task(Task::ChooseVictims { group }));
                 }
-                Effect::Skipped => self.node.skipped_entries(),
+                Effect::Skipped => self.node.on_entries_skipped(),
                 Effect::Asked(_) => {}
                 Effect::Forget(peer) => {
                     info!(node = %peer, "forgetting removed node");
-                    self.reports.forget(peer);
+                    self.event_log.forget(peer);
                     self.peers.remove_peer(peer);
                     work.push(Work::ForgetPeer(peer));
                 }
-                Effect::Dismissed => self.node.dismiss(),
+                Effect::Dismissed => self.node.signal_removed(),
             }
         }
         self.effects = effects;
@@ -508,7 +519,7 @@ impl EventLoop {
             self.log.send_all(batch);
         }
         if !work.is_empty() {
-            self.apply.give(work, results);
+            self.apply.submit(work, results);
         }
         if !answers.is_empty() {
             self.node.registry.deliver(answers);
@@ -517,19 +528,19 @@ impl EventLoop {
     }
 
     /// Starts and stops the stage timers for these effects.
-    fn observe(&mut self, effects: &[Effect]) {
+    fn time_stages(&mut self, effects: &[Effect]) {
         let now = clock::now();
         let stages = &self.node.metrics.stages;
         if let Some(group) = self.replicating.group() {
             match self.core.replica(group).and_then(kontiki_raft::Raft::replicated) {
                 Some(upto) => self.replicating.end(group, upto, now, &stages.replicate),
-                None => self.replicating.forget(group),
+                None => self.replicating.cancel(group),
             }
         }
         if let Some(group) = self.committing.group()
             && self.core.replica(group).is_none_or(|replica| replica.role() != Role::Leader)
         {
-            self.committing.forget(group);
+            self.committing.cancel(group);
         }
         for effect in effects {
             match effect {
@@ -551,7 +562,7 @@ impl EventLoop {
         }
     }
 
-    fn role(
+    fn on_role_change(
         &mut self,
         group: GroupId,
         role: Role,
@@ -560,83 +571,88 @@ impl EventLoop {
     ) {
         info!(%group, ?role, %term, leader = leader.map(|leader| leader.node.0), "role changed");
         self.node.metrics.role_changed(self.core.groups_led());
-        self.node.moving.tell(Wakeup::Role(group, (role == Role::Leader).then_some(term)));
+        self.node
+            .migration_wakeups
+            .push(Wakeup::Role(group, (role == Role::Leader).then_some(term)));
         if group == DATA_GROUP {
             let leader = leader.map_or(0, |leader| leader.node.0);
-            self.node.view.leader.store(leader, Ordering::Relaxed);
-            self.node.view.term.store(term.0, Ordering::Relaxed);
+            self.node.published.leader.store(leader, Ordering::Relaxed);
+            self.node.published.term.store(term.0, Ordering::Relaxed);
         }
     }
 
-    fn peer_moved(&mut self, peer: &NodeInfo) {
+    fn on_peer_update(&mut self, peer: &NodeInfo) {
         info!(node = %peer.id, grpc = peer.grpc, boot = peer.boot, "peer info updated");
         // It may have crashed between changing a user and broadcasting the change.
         self.node.users_are_stale.notify_one();
         self.peers.set_peer(peer.id, peer.incarnation, &peer.grpc);
-        self.apply.give(vec![Work::RememberPeer(peer.clone())], &mut Vec::new());
+        self.apply.submit(vec![Work::RememberPeer(peer.clone())], &mut Vec::new());
     }
 
     /// Publishes the core's state to other threads, and runs periodic tasks such as flushing the
     /// states of oversized logs.
-    fn show(&mut self) {
+    fn publish_state(&mut self) {
         let now = clock::now();
-        let version = Some(self.core.atlas_version());
+        let version = Some(self.core.routing_table_version());
         if self.routing_version != version {
             let is_first = std::mem::replace(&mut self.routing_version, version).is_none();
-            let (routing, before) = (self.core.atlas(), self.node.routing_table());
+            let (routing, before) = (self.core.routing_table(), self.node.routing_table());
             if let Some(configuration) = &routing.configuration
                 && (is_first || before.epoch() != routing.epoch())
             {
                 self.peers.refuse(configuration.gone().iter().copied());
             }
             let voters = routing.data_groups().map(|(_, placement)| placement.nodes.len()).min();
-            let view = &self.node.view;
+            let view = &self.node.published;
             view.voters.store(voters.unwrap_or(0), Ordering::Relaxed);
             view.serving.store(u32::from(routing.unserved().is_none()), Ordering::Relaxed);
             self.node.set_routing_table(Arc::new(routing));
         }
-        let view = &self.node.view;
+        let view = &self.node.published;
         // Store the timestamp first, or a concurrent reader could extrapolate from the machine's
         // boot.
         view.log_time_at.store(now.0, Ordering::Release);
         view.log_time.store(self.core.latest_log_time().0, Ordering::Release);
         view.pending.store(self.core.pending_writes(), Ordering::Relaxed);
         self.node.metrics.statistics.sample(now);
-        if self.starting.as_mut().is_some_and(|milestones| milestones.look(&self.core, &self.node))
+        if self
+            .milestones
+            .as_mut()
+            .is_some_and(|milestones| milestones.poll(&self.core, &self.node))
         {
-            self.starting = None;
+            self.milestones = None;
         }
         if self.core.has_retired()
-            && let Some(done) = self.retiring.take()
+            && let Some(done) = self.transfer_waiter.take()
         {
             let _ = done.send(());
         }
         if self.save_counts_at <= now {
-            self.save_counts_at = now + TURN_MAX;
-            self.node.publish_counts.save(self.numbered_publishes, self.core.messages_sent());
+            self.save_counts_at = now + ITERATION_INTERVAL_MAX;
+            self.node.publish_counts.save(self.sequenced_publishes, self.core.messages_sent());
         }
-        if self.outgrown_at <= now {
-            self.outgrown_at = now + Duration::from_secs(1);
-            for group in self.core.outgrown() {
-                self.apply.give(vec![Work::PersistEngine { group }], &mut Vec::new());
+        if self.housekeeping_at <= now {
+            self.housekeeping_at = now + Duration::from_secs(1);
+            for group in self.core.enforce_log_retention() {
+                self.apply.submit(vec![Work::PersistEngine { group }], &mut Vec::new());
             }
             if let Some(governor) = &mut self.governor {
-                governor.look(resident_bytes());
+                governor.adjust(resident_bytes());
             }
             if !self.node.stopping.load(Ordering::Relaxed) {
                 let ahead = self.core.clock_ahead();
-                for line in self.reports.look(&self.node.routing_table(), ahead, now) {
+                for line in self.event_log.poll(&self.node.routing_table(), ahead, now) {
                     warn!("{line}");
                 }
             }
             self.core.share_key_counts(&self.node.key_counts());
             self.node.set_remote_keys(self.core.remote_key_counts());
-            self.node.metrics.show_quiescent(self.core.resting());
-            self.node.metrics.withheld.set(self.core.withheld().count() as i64);
+            self.node.metrics.set_quiescent(self.core.quiescent_count());
+            self.node.metrics.replicas_without_state.set(self.core.withheld().count() as i64);
             let statuses = self.core.statuses();
-            self.node.metrics.log_memory(&statuses);
+            self.node.metrics.update_log_memory(&statuses);
             for status in &statuses {
-                self.node.metrics.show_group(status);
+                self.node.metrics.update_group(status);
             }
         }
     }

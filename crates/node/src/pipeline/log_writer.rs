@@ -5,7 +5,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use kontiki_apply::{Batches, Event, LogDriver, LogWork, Receipts, carry_out};
+use kontiki_apply::{Batches, Event, LogDriver, LogRequest, Receipts, execute_log_requests};
 use kontiki_raft::{StableStorage, StorageSpace, WriteBatch, persist};
 use kontiki_storage::disk::{Disk, RealDisk, is_full};
 use kontiki_storage::log::{Log, LogError, SegmentFile};
@@ -16,18 +16,18 @@ use tracing::{error, info, warn};
 
 use crate::input::{FailOnPanic, Input};
 use crate::metrics::{Metrics, slow_log};
-use crate::pipeline::disk_full::{self, FREE_MIN};
+use crate::pipeline::disk_full::{self, FREE_BYTES_MIN};
 use crate::runtime::mailbox::{InboxSender, Receiver};
 
 /// A request to the log thread. Requests are executed in order.
 pub(crate) enum LogJob {
-    Work(LogWork),
+    Work(LogRequest),
     /// Lists the closed segments.
     Segments(mpsc::Sender<Vec<SegmentFile>>),
 }
 
-impl From<LogWork> for LogJob {
-    fn from(work: LogWork) -> Self {
+impl From<LogRequest> for LogJob {
+    fn from(work: LogRequest) -> Self {
         Self::Work(work)
     }
 }
@@ -37,7 +37,7 @@ impl From<LogWork> for LogJob {
 const SEAL_AFTER: Duration = Duration::from_millis(20);
 
 /// The retry interval for a write that ran out of space.
-const FULL_PAUSE: Duration = Duration::from_millis(200);
+const DISK_FULL_BACKOFF: Duration = Duration::from_millis(200);
 
 /// The interval between checks of the free space and the reserve.
 const SPACE_INTERVAL: Duration = Duration::from_secs(1);
@@ -88,9 +88,9 @@ impl LogDriver for LogWriter {
         let counts = self.log.counters().read();
         let sync = Duration::from_nanos(counts.sync_nanos - before.sync_nanos);
         self.metrics.stages.sync.observe(sync.as_secs_f64());
-        self.metrics.slow.sample(slow_log::SYNC, sync);
+        self.metrics.slow.sample(slow_log::FSYNC_EVENT, sync);
         self.metrics.stages.append.observe(elapsed.saturating_sub(sync).as_secs_f64());
-        self.metrics.show_log(counts.syncs, counts.bytes_written);
+        self.metrics.update_log(counts.syncs, counts.bytes_written);
         Ok(())
     }
 
@@ -110,7 +110,7 @@ impl LogWriter {
     /// Runs until the process exits or the log fails.
     pub(crate) fn run(mut self) {
         let _guard = FailOnPanic(self.events.clone(), "log");
-        self.keep_spares();
+        self.spawn_preallocator();
         let mut work = Vec::new();
         let mut receipts = Vec::new();
         let mut space_checked_at = Instant::now();
@@ -124,7 +124,7 @@ impl LogWriter {
                     Err(error) => Err(error),
                 }
             } else {
-                self.carry_out(&mut work, &mut receipts)
+                self.execute(&mut work, &mut receipts)
             };
             if let Err(error) = result {
                 return self.fail(&error.to_string());
@@ -141,7 +141,7 @@ impl LogWriter {
                 space_checked_at = Instant::now();
                 self.log.refresh_space();
                 self.report_space(match self.log.storage_space() {
-                    StorageSpace::Enough if self.reserve.is_lacking() => StorageSpace::Reserved,
+                    StorageSpace::Enough if self.reserve.is_depleted() => StorageSpace::Reserved,
                     space => space,
                 });
             }
@@ -155,7 +155,8 @@ impl LogWriter {
         }
         let disk = self.reserve.directory().display();
         let free = RealDisk.free_space(self.reserve.directory()).unwrap_or_default();
-        let needed = FREE_MIN + if self.reserve.is_lacking() { self.reserve.bytes() } else { 0 };
+        let needed =
+            FREE_BYTES_MIN + if self.reserve.is_depleted() { self.reserve.bytes() } else { 0 };
         match space {
             StorageSpace::Enough => info!(%disk, free, "disk space is available again"),
             StorageSpace::Reserved => warn!(
@@ -173,11 +174,7 @@ impl LogWriter {
         self.tell(Event::StorageSpace(space));
     }
 
-    fn carry_out(
-        &mut self,
-        jobs: &mut Vec<LogJob>,
-        receipts: &mut Receipts,
-    ) -> Result<(), LogError> {
+    fn execute(&mut self, jobs: &mut Vec<LogJob>, receipts: &mut Receipts) -> Result<(), LogError> {
         let mut replies = Vec::new();
         let work = jobs.drain(..).filter_map(|job| match job {
             LogJob::Work(work) => Some(work),
@@ -186,7 +183,7 @@ impl LogWriter {
                 None
             }
         });
-        carry_out(self, work, receipts)?;
+        execute_log_requests(self, work, receipts)?;
         for reply in replies {
             // The requester may be gone.
             drop(reply.send(self.log.closed_segments()));
@@ -212,7 +209,7 @@ impl LogWriter {
                             space is available");
                         self.report_space(StorageSpace::Spent);
                     }
-                    thread::sleep(FULL_PAUSE);
+                    thread::sleep(DISK_FULL_BACKOFF);
                     self.log.refresh_space();
                 }
                 result => {
@@ -234,7 +231,7 @@ impl LogWriter {
 
     /// Preallocates spare segments on a background thread, since allocating one takes as long as
     /// writing it.
-    fn keep_spares(&self) {
+    fn spawn_preallocator(&self) {
         let (spares, reserve) = (self.log.spares(), self.reserve.clone());
         let fill = move || {
             loop {
@@ -247,10 +244,10 @@ impl LogWriter {
                     }
                     Ok(()) => {}
                 }
-                if let Err(error) = reserve.fill(FREE_MIN) {
+                if let Err(error) = reserve.fill(FREE_BYTES_MIN) {
                     warn!(%error, "cannot allocate the disk space reserve");
                 }
-                spares.wait_until_wanting(SPACE_INTERVAL);
+                spares.wait_until_empty(SPACE_INTERVAL);
             }
         };
         if let Err(error) = thread::Builder::new().name("spare-segments".into()).spawn(fill) {

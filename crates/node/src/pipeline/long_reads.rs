@@ -29,15 +29,17 @@ impl LongReads {
                     let next = reads.lock().unwrap_or_else(PoisonError::into_inner).recv();
                     let Ok(read) = next else { return };
                     // Check again: the outbox may have filled up since the read was offloaded.
-                    let Some(read) = read.unless(|question| node.registry.put_off(question)) else {
+                    let Some(read) =
+                        read.unless_deferred(|question| node.registry.defer_if_full(question))
+                    else {
                         continue;
                     };
                     match read.run() {
-                        Ok(answered) if answered.0.is_inward() => {
+                        Ok(answered) if answered.0.is_internal() => {
                             node.events.send(Input::Event(Event::Answered(vec![answered])));
                         }
                         Ok(answered) => node.registry.deliver([answered]),
-                        Err(error) => node.events.send(Input::Trouble(error)),
+                        Err(error) => node.events.send(Input::StageFailed(error)),
                     }
                 }
             };
@@ -46,7 +48,7 @@ impl LongReads {
         Ok(Self(sender))
     }
 
-    pub(crate) fn give(&self, read: LongRead) {
+    pub(crate) fn submit(&self, read: LongRead) {
         // The threads exit only with the node.
         drop(self.0.send(read));
     }

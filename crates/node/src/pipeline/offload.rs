@@ -6,7 +6,7 @@
 use std::sync::mpsc;
 use std::thread;
 
-use kontiki_apply::{Filled, Filling, Offloaded};
+use kontiki_apply::{ImportResult, Offloaded, SnapshotImport};
 use kontiki_storage::disk::RealDisk;
 use kontiki_storage::engine::GroupStore;
 use kontiki_types::GroupId;
@@ -22,23 +22,23 @@ pub(crate) trait Job: Send + 'static {
     /// The worker thread's name.
     const THREAD: &'static str;
     /// Whether to run at low priority, because no client is waiting.
-    const YIELDS: bool;
+    const LOW_PRIORITY: bool;
 
     fn group(&self) -> GroupId;
 
     fn run(self) -> Self::Done;
 }
 
-impl<S: GroupStore> Job for Filling<S, RealDisk> {
-    type Done = Filled<S>;
+impl<S: GroupStore> Job for SnapshotImport<S, RealDisk> {
+    type Done = ImportResult<S>;
     const THREAD: &'static str = "install";
-    const YIELDS: bool = true;
+    const LOW_PRIORITY: bool = true;
 
     fn group(&self) -> GroupId {
         Self::group(self)
     }
 
-    fn run(self) -> Filled<S> {
+    fn run(self) -> ImportResult<S> {
         Self::run(self)
     }
 }
@@ -46,7 +46,7 @@ impl<S: GroupStore> Job for Filling<S, RealDisk> {
 impl<S: GroupStore> Job for Offloaded<S> {
     type Done = Self;
     const THREAD: &'static str = "long writes";
-    const YIELDS: bool = false;
+    const LOW_PRIORITY: bool = false;
 
     fn group(&self) -> GroupId {
         Self::group(self)
@@ -60,7 +60,7 @@ impl<S: GroupStore> Job for Offloaded<S> {
 /// The stage's handle to a worker thread.
 pub(crate) struct JobThread<J: Job> {
     jobs: Sender<J>,
-    done: mpsc::Receiver<J::Done>,
+    results: mpsc::Receiver<J::Done>,
 }
 
 impl<J: Job> JobThread<J> {
@@ -73,7 +73,7 @@ impl<J: Job> JobThread<J> {
         let (result_sender, results) = mpsc::channel();
         let run = move || {
             let _guard = FailOnPanic(events, J::THREAD);
-            if J::YIELDS {
+            if J::LOW_PRIORITY {
                 lower_priority();
             }
             let mut jobs = Vec::new();
@@ -89,15 +89,15 @@ impl<J: Job> JobThread<J> {
             }
         };
         thread::Builder::new().name(J::THREAD.into()).spawn(run)?;
-        Ok(Self { jobs, done: results })
+        Ok(Self { jobs, results })
     }
 
-    pub(crate) fn give(&self, job: J) {
+    pub(crate) fn submit(&self, job: J) {
         self.jobs.send(job);
     }
 
     /// Returns the next finished job's result, in submission order.
-    pub(crate) fn done(&self) -> Option<J::Done> {
-        self.done.try_recv().ok()
+    pub(crate) fn try_result(&self) -> Option<J::Done> {
+        self.results.try_recv().ok()
     }
 }

@@ -8,7 +8,7 @@ use std::io;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use kontiki_apply::{Event, Trouble};
+use kontiki_apply::{Event, StageError};
 use kontiki_storage::disk::RealDisk;
 use kontiki_storage::engine::{Compacted, Effort, EngineMeter, Persist};
 use kontiki_storage::reserve::Reserve;
@@ -24,7 +24,7 @@ use crate::runtime::priority::lower_priority;
 pub(crate) struct PersistJob<P> {
     pub(crate) group: GroupId,
     pub(crate) persister: P,
-    pub(crate) why: FlushReason,
+    pub(crate) reason: FlushReason,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -32,7 +32,7 @@ pub(crate) enum FlushReason {
     /// Deleted rows should be reclaimed from disk.
     Deleted,
     /// Commits need memory.
-    Room,
+    Memory,
     /// The log needs to be truncated.
     Log,
 }
@@ -80,7 +80,7 @@ fn persist_loop<P: Persist>(
         let now = Instant::now();
         // Coalesce the requests of each group.
         let mut latest = BTreeMap::new();
-        for PersistJob { group, persister, why: reason } in waiting.drain(..) {
+        for PersistJob { group, persister, reason } in waiting.drain(..) {
             if reason == FlushReason::Deleted {
                 let at = delayed.get(&group).map_or(now + RECLAIM_DELAY, |(at, _)| *at);
                 delayed.insert(group, (at, persister));
@@ -100,7 +100,7 @@ fn persist_loop<P: Persist>(
         for (group, (persister, reason)) in latest {
             // Every commit repeats the request until memory is freed. Skip stale requests, which
             // would create a tiny table that every read must check.
-            if reason == FlushReason::Room && !persister.is_due() {
+            if reason == FlushReason::Memory && !persister.is_due() {
                 continue;
             }
             delayed.remove(&group);
@@ -142,7 +142,7 @@ fn persist_loop<P: Persist>(
 const RECLAIM_PAUSE: u32 = 7;
 
 /// The time without a flush after which a group is compacted to speed up reads.
-const QUIET: Duration = Duration::from_secs(10);
+const IDLE_AFTER: Duration = Duration::from_secs(10);
 
 /// The retry interval while an open view pins reclaimable space.
 const PINNED_RETRY: Duration = Duration::from_secs(1);
@@ -206,20 +206,20 @@ fn compact_loop<P: Persist>(
             Ok(Compacted::Nothing) => match pause {
                 Some(until) => drop(delayed.insert(group, (until, persister, effort))),
                 None if effort < Effort::Reads => {
-                    delayed.insert(group, (start + QUIET, persister, Effort::Reads));
+                    delayed.insert(group, (start + IDLE_AFTER, persister, Effort::Reads));
                 }
                 None => {}
             },
             // Retry after a delay, or after the next flush.
             Err(error) if error.is_full() => {
                 warn!(%group, %error, "compaction failed");
-                let pause = start.elapsed() * RECLAIM_PAUSE + QUIET;
+                let pause = start.elapsed() * RECLAIM_PAUSE + IDLE_AFTER;
                 delayed.insert(group, (Instant::now() + pause, persister, effort));
             }
             Err(error) => {
                 error!(%group, %error, "compaction failed");
                 events.send(match error.is_damage() {
-                    true => Input::Trouble(Trouble::damage(group, error.to_string())),
+                    true => Input::StageFailed(StageError::damage(group, error.to_string())),
                     false => Input::PersistFailed(format!("the state engine: {error}")),
                 });
                 return;

@@ -38,7 +38,7 @@ pub(crate) struct ScriptMemory {
 struct Pool {
     /// The shares by lease number, so the oldest comes first.
     shares: BTreeMap<u64, Share>,
-    last: u64,
+    last_id: u64,
 }
 
 #[derive(Default)]
@@ -51,7 +51,7 @@ struct Share {
 /// One slow script's share of the pool, returned on drop.
 pub(crate) struct Lease {
     memory: Arc<ScriptMemory>,
-    number: u64,
+    id: u64,
     is_revoked: Arc<AtomicBool>,
 }
 
@@ -72,10 +72,10 @@ impl ScriptMemory {
     /// Returns an empty share of the pool.
     pub(crate) fn lease(self: &Arc<Self>) -> Lease {
         let mut pool = self.pool();
-        pool.last += 1;
-        let number = pool.last;
+        pool.last_id += 1;
+        let number = pool.last_id;
         let is_revoked = Arc::clone(&pool.shares.entry(number).or_default().is_revoked);
-        Lease { memory: Arc::clone(self), number, is_revoked }
+        Lease { memory: Arc::clone(self), id: number, is_revoked }
     }
 
     /// Returns whether scripts that started at a resident set size of `before` must stop at `now`.
@@ -95,13 +95,13 @@ impl Lease {
     /// oldest share is never revoked, so some script always finishes.
     pub(crate) fn try_grow(&self, bytes: usize) -> bool {
         let mut pool = self.memory.pool();
-        let requested = |number: &u64, share: &Share| match *number == self.number {
+        let requested = |number: &u64, share: &Share| match *number == self.id {
             true => bytes,
             false => share.bytes,
         };
         let total: usize = pool.shares.iter().map(|(number, share)| requested(number, share)).sum();
         if total <= self.memory.pool_bytes_max {
-            pool.shares.entry(self.number).or_default().bytes = bytes;
+            pool.shares.entry(self.id).or_default().bytes = bytes;
             return true;
         }
         // A revoked share is about to be returned, which may be enough.
@@ -123,23 +123,23 @@ impl Lease {
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        self.memory.pool().shares.remove(&self.number);
+        self.memory.pool().shares.remove(&self.id);
     }
 }
 
 /// The resident set size of the process, sampled at a bounded rate.
 pub(crate) struct ResidentSize {
     bytes: u64,
-    sampled: Instant,
+    sampled_at: Instant,
 }
 
 impl ResidentSize {
     pub(crate) fn new() -> Self {
-        Self { bytes: resident_bytes(), sampled: Instant::now() }
+        Self { bytes: resident_bytes(), sampled_at: Instant::now() }
     }
 
     pub(crate) fn bytes(&mut self, now: Instant) -> u64 {
-        if now.duration_since(self.sampled) >= SAMPLE_INTERVAL {
+        if now.duration_since(self.sampled_at) >= SAMPLE_INTERVAL {
             *self = Self::new();
         }
         self.bytes

@@ -20,7 +20,7 @@ use kontiki_types::{GroupId, Index, LogTime, Term};
 use tracing::warn;
 
 use crate::input::{FailOnPanic, Input};
-use crate::pipeline::apply::States;
+use crate::pipeline::apply::StateAccess;
 use crate::pipeline::script_memory::{Lease, ResidentSize, ScriptMemory};
 use crate::pipeline::script_trace::Recorder;
 use crate::runtime::mailbox::{Sender, mailbox};
@@ -32,7 +32,7 @@ const QUICK_WRITE_MAX: Duration = Duration::from_millis(250);
 
 /// The number of writes in a batch that may time out before the rest get only a tenth of the time
 /// limit. Otherwise, a pipeline of infinite loops would delay `SCRIPT KILL` for seconds.
-const PUT_OFF_AT_FULL_TIME: u32 = 8;
+const FULL_TIMEOUTS_MAX: u32 = 8;
 
 /// The retry interval of a slow script that is waiting for memory.
 const MEMORY_RETRY_INTERVAL: Duration = Duration::from_millis(1);
@@ -45,7 +45,7 @@ pub(crate) struct ScriptBatch {
     pub(crate) log_time: LogTime,
     pub(crate) pace: Pace,
     /// The remaining time budget of a slow script.
-    pub(crate) left: Duration,
+    pub(crate) time_left: Duration,
     /// See [`Base::is_full`].
     pub(crate) is_full: bool,
     pub(crate) writes: Vec<Bytes>,
@@ -54,7 +54,7 @@ pub(crate) struct ScriptBatch {
 /// The context shared by all script threads.
 #[derive(Clone)]
 struct Runner {
-    states: Arc<dyn States>,
+    states: Arc<dyn StateAccess>,
     node: Arc<Shared>,
     slow: Arc<SlowScripts>,
     memory: Arc<ScriptMemory>,
@@ -65,16 +65,17 @@ struct Runner {
 struct SlowScripts(Mutex<Vec<Weak<Running>>>);
 
 struct Running {
-    begun: Instant,
+    started_at: Instant,
     /// The call, if it is a function.
     call: Option<Fcall>,
     is_killed: AtomicBool,
 }
 
 impl SlowScripts {
-    fn begin(&self, call: Option<&Fcall>) -> Arc<Running> {
+    fn register(&self, call: Option<&Fcall>) -> Arc<Running> {
         let call = call.cloned();
-        let running = Running { begun: Instant::now(), call, is_killed: AtomicBool::new(false) };
+        let running =
+            Running { started_at: Instant::now(), call, is_killed: AtomicBool::new(false) };
         let running = Arc::new(running);
         let mut scripts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         scripts.retain(|other| other.strong_count() > 0);
@@ -90,7 +91,7 @@ impl SlowScripts {
 
 /// A group's state, as the base of a speculative execution.
 struct GroupState<'a> {
-    states: &'a dyn States,
+    states: &'a dyn StateAccess,
     group: GroupId,
     /// Whether this thread may block, because it runs only one script.
     may_wait: bool,
@@ -99,7 +100,7 @@ struct GroupState<'a> {
 
 impl Base for GroupState<'_> {
     fn look(&self, look: &mut dyn FnMut(&dyn Access, Index)) -> bool {
-        self.states.look(self.group, self.may_wait, look)
+        self.states.read_state(self.group, self.may_wait, look)
     }
 
     fn is_full(&self) -> bool {
@@ -111,12 +112,12 @@ impl Base for GroupState<'_> {
 struct Limits {
     slow: Arc<SlowScripts>,
     pace: Pace,
-    left: Duration,
+    time_left: Duration,
     /// The start time of the current script. `write_started_at` is that of its enclosing write.
-    begun: Instant,
-    write_begun: Instant,
+    started_at: Instant,
+    write_started_at: Instant,
     /// The number of writes in this batch that have timed out.
-    put_off: u32,
+    timeouts: u32,
     /// The running script, if it is a slow one.
     running: Option<Arc<Running>>,
     memory: Arc<ScriptMemory>,
@@ -132,12 +133,13 @@ struct Limits {
 impl Limits {
     fn begin_batch(&mut self, pace: Pace, time_left: Duration) {
         let now = Instant::now();
-        (self.pace, self.left, self.write_begun, self.put_off) = (pace, time_left, now, 0);
+        (self.pace, self.time_left, self.write_started_at, self.timeouts) =
+            (pace, time_left, now, 0);
         self.resident_at_batch = self.resident.bytes(now);
     }
 
     /// Returns whether the process has grown beyond its limit since the interpreter was created.
-    fn has_outgrown_node(&mut self) -> bool {
+    fn exceeds_node_memory(&mut self) -> bool {
         self.memory.is_exhausted(self.resident_at_start, self.resident.bytes(Instant::now()))
     }
 
@@ -150,16 +152,16 @@ impl Limits {
         let now = Instant::now();
         let is_exhausted =
             self.memory.is_exhausted(self.resident_at_batch, self.resident.bytes(now));
-        let write_elapsed = now - self.write_begun;
-        if let Some(limit) = self.pace.most() {
-            let limit = if self.put_off < PUT_OFF_AT_FULL_TIME { limit } else { limit / 10 };
-            let is_late = now - self.begun > limit || write_elapsed > QUICK_WRITE_MAX;
-            self.put_off += u32::from(is_late);
+        let write_elapsed = now - self.write_started_at;
+        if let Some(limit) = self.pace.time_limit() {
+            let limit = if self.timeouts < FULL_TIMEOUTS_MAX { limit } else { limit / 10 };
+            let is_late = now - self.started_at > limit || write_elapsed > QUICK_WRITE_MAX;
+            self.timeouts += u32::from(is_late);
             return (is_late || is_exhausted).then_some(Stop::Later);
         }
         let text = if self.is_killed() {
             "ERR Script killed by user with SCRIPT KILL..."
-        } else if write_elapsed > self.left {
+        } else if write_elapsed > self.time_left {
             "ERR Script ended since it has run for 5 seconds"
         } else if is_exhausted {
             "ERR not enough memory: the node has exceeded its `memory` setting while the script ran"
@@ -176,10 +178,10 @@ struct ScriptControl(Rc<RefCell<Limits>>, Arc<Shared>);
 impl Control for ScriptControl {
     fn begin(&mut self, call: Option<&Fcall>) {
         let mut limits = self.0.borrow_mut();
-        limits.begun = Instant::now();
+        limits.started_at = Instant::now();
         // A kill applies to the rest of the write, which is all that a slow thread runs.
         if limits.pace == Pace::Slow && !limits.is_killed() {
-            limits.running = Some(limits.slow.begin(call));
+            limits.running = Some(limits.slow.register(call));
         }
     }
 
@@ -209,7 +211,7 @@ impl Control for ScriptControl {
     }
 
     fn called(&mut self, database: u8, args: &[Bytes]) {
-        self.0.borrow_mut().trace.called(&self.1, database, args);
+        self.0.borrow_mut().trace.record_call(&self.1, database, args);
     }
 
     fn log(&mut self, level: u8, text: String) {
@@ -219,11 +221,11 @@ impl Control for ScriptControl {
     fn end_write(&mut self, is_final: bool) {
         let mut limits = self.0.borrow_mut();
         limits.trace.end_write(is_final);
-        limits.write_begun = Instant::now();
+        limits.write_started_at = Instant::now();
     }
 
     fn receivers(&mut self, message: &Emitted) -> usize {
-        self.1.messages.lock().spread(&message.clone().into(), |_, _| ())
+        self.1.pubsub.lock().for_each_match(&message.clone().into(), |_, _| ())
     }
 
     fn kill(&mut self, functions: bool) -> bool {
@@ -236,8 +238,8 @@ impl Control for ScriptControl {
     fn running(&mut self) -> Option<functions::Running> {
         let scripts = self.0.borrow().slow.all();
         let functions = scripts.iter().filter(|running| running.call.is_some());
-        let longest = functions.min_by_key(|running| running.begun)?;
-        let millis = longest.begun.elapsed().as_millis() as u64;
+        let longest = functions.min_by_key(|running| running.started_at)?;
+        let millis = longest.started_at.elapsed().as_millis() as u64;
         Some(functions::Running { call: longest.call.clone()?, millis })
     }
 }
@@ -245,17 +247,17 @@ impl Control for ScriptControl {
 impl Runner {
     /// Creates an interpreter and its limits. On failure, such as out of memory, the next batch
     /// retries.
-    fn engine(&self, pace: Pace) -> Option<(Engine, Rc<RefCell<Limits>>)> {
+    fn create_engine(&self, pace: Pace) -> Option<(Engine, Rc<RefCell<Limits>>)> {
         let now = Instant::now();
         let mut resident = ResidentSize::new();
         let resident_at_start = resident.bytes(now);
         let limits = Limits {
             slow: Arc::clone(&self.slow),
             pace,
-            left: Duration::ZERO,
-            begun: now,
-            write_begun: now,
-            put_off: 0,
+            time_left: Duration::ZERO,
+            started_at: now,
+            write_started_at: now,
+            timeouts: 0,
             running: None,
             memory: Arc::clone(&self.memory),
             lease: (pace == Pace::Slow).then(|| self.memory.lease()),
@@ -278,16 +280,15 @@ impl Runner {
     }
 
     fn run(&self, engine: &mut Option<(Engine, Rc<RefCell<Limits>>)>, work: ScriptBatch) {
-        let ScriptBatch { group, batch, term, log_time, pace, left: time_left, is_full, writes } =
-            work;
+        let ScriptBatch { group, batch, term, log_time, pace, time_left, is_full, writes } = work;
         // Recreate the interpreter: library variables can pin many times their size in fragmented
         // pages.
-        engine.take_if(|(_, limits)| limits.borrow_mut().has_outgrown_node());
+        engine.take_if(|(_, limits)| limits.borrow_mut().exceeds_node_memory());
         if engine.is_none() {
-            *engine = self.engine(pace);
+            *engine = self.create_engine(pace);
         }
         let may_wait = pace == Pace::Slow;
-        let engine = engine.as_mut().filter(|_| may_wait || !self.states.is_lent(group));
+        let engine = engine.as_mut().filter(|_| may_wait || !self.states.is_offloaded(group));
         let mut trace = ScriptTrace::default();
         let (entry, outcomes) = match engine {
             Some((engine, limits)) => {
@@ -302,11 +303,11 @@ impl Runner {
             None => (None, writes.iter().map(|_| Err(SpeculationFailure::Slow)).collect()),
         };
         let speculation = Speculation { batch, term, entry, fates: outcomes };
-        self.node.events.send(Input::Rehearsed { group, rehearsal: speculation, trace });
+        self.node.events.send(Input::Speculated { group, speculation, trace });
     }
 
     /// Runs a slow script on a dedicated thread.
-    fn run_slowly(&self, work: ScriptBatch) {
+    fn spawn_slow(&self, work: ScriptBatch) {
         let runner = self.clone();
         let (group, batch, term) = (work.group, work.batch, work.term);
         let run = move || {
@@ -324,14 +325,14 @@ impl Runner {
                 fates: vec![Err(SpeculationFailure::Slow)],
             };
             let trace = ScriptTrace::default();
-            self.node.events.send(Input::Rehearsed { group, rehearsal: speculation, trace });
+            self.node.events.send(Input::Speculated { group, speculation, trace });
         }
     }
 }
 
 /// Starts the quick script thread, and returns its mailbox.
 pub(crate) fn start(
-    states: Arc<dyn States>,
+    states: Arc<dyn StateAccess>,
     node: &Arc<Shared>,
 ) -> std::io::Result<Sender<ScriptBatch>> {
     let (sender, work) = mailbox::<ScriptBatch>();
@@ -344,7 +345,7 @@ pub(crate) fn start(
             work.receive(&mut items, None);
             for work in items.drain(..) {
                 match work.pace {
-                    Pace::Slow => runner.run_slowly(work),
+                    Pace::Slow => runner.spawn_slow(work),
                     Pace::Quick | Pace::Urgent => runner.run(&mut engine, work),
                 }
             }

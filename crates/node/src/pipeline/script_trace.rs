@@ -28,11 +28,12 @@ pub(crate) struct Recorder {
 }
 
 impl Recorder {
-    pub(crate) fn called(&mut self, node: &Shared, database: u8, args: &[Bytes]) {
+    pub(crate) fn record_call(&mut self, node: &Shared, database: u8, args: &[Bytes]) {
         if let Some(command) = CommandId::of(args) {
             *self.current.calls.entry(command).or_default() += 1;
         }
-        let is_monitored = node.monitors.are_any() || node.monitors.are_elsewhere(clock::now());
+        let is_monitored =
+            node.monitors.is_active() || node.monitors.has_remote_subscriber(clock::now());
         if is_monitored && self.reserve(args.iter().map(|arg| arg.len() + OVERHEAD_BYTES).sum()) {
             self.current.monitored.push((database, args.to_vec()));
         }
@@ -75,7 +76,7 @@ pub(crate) fn emit(trace: &ScriptTrace, node: &Shared) {
         node.metrics.statistics.count_in_script(command, count);
     }
     for (database, args) in &trace.monitored {
-        node.show_called(*database, args);
+        node.monitor_script_command(*database, args);
     }
     for (level, text) in &trace.log {
         kontiki_script::write_log(*level, text);

@@ -13,7 +13,7 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
-use kontiki_apply::Trouble;
+use kontiki_apply::StageError;
 use kontiki_storage::disk::{Disk as _, RealDisk};
 use kontiki_storage::engine::TableFile;
 use kontiki_storage::log::SegmentFile;
@@ -29,7 +29,7 @@ use crate::runtime::mailbox::{InboxSender, Sender};
 /// The read rate limit.
 const BYTES_PER_SECOND: u64 = 16 << 20;
 /// The timeout for another thread to list its files.
-const NAMES_TIMEOUT: Duration = Duration::from_secs(60);
+const LIST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The scrubber's configuration and channels.
 pub(crate) struct Scrubber {
@@ -50,7 +50,7 @@ impl Scrubber {
         let run = move || {
             loop {
                 thread::sleep(self.interval);
-                let bytes = self.states() + self.snapshots() + self.segments();
+                let bytes = self.scrub_states() + self.scrub_snapshots() + self.scrub_segments();
                 self.metrics.scrubs.inc();
                 info!(bytes, "scrub pass completed");
             }
@@ -58,44 +58,44 @@ impl Scrubber {
         thread::Builder::new().name("scrub".into()).spawn(run).map(drop)
     }
 
-    fn states(&self) -> u64 {
+    fn scrub_states(&self) -> u64 {
         let (sender, files) = mpsc::channel::<Vec<(GroupId, TableFile)>>();
         self.events.send(Input::TableFiles(sender));
         let mut bytes = 0;
-        for (group, file) in files.recv_timeout(NAMES_TIMEOUT).unwrap_or_default() {
-            match file.first_damage(|read| bytes += paced(read)) {
+        for (group, file) in files.recv_timeout(LIST_TIMEOUT).unwrap_or_default() {
+            match file.first_damage(|read| bytes += throttle(read)) {
                 Ok(Some(offset)) => {
                     let reason = format!("{}: offset {offset}: corrupt table", file.path.display());
-                    self.found(&reason);
-                    self.events.send(Input::Trouble(Trouble::damage(group, reason)));
+                    self.report_corruption(&reason);
+                    self.events.send(Input::StageFailed(StageError::damage(group, reason)));
                     return bytes;
                 }
                 Ok(None) => {}
                 // The table was compacted away in the meantime.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                Err(error) => unread(&file.path, &error),
+                Err(error) => log_unreadable(&file.path, &error),
             }
         }
         bytes
     }
 
-    fn snapshots(&self) -> u64 {
+    fn scrub_snapshots(&self) -> u64 {
         let snapshots = Snapshots::existing(RealDisk, &self.dir.join("snapshots"));
         let mut bytes = 0;
         let files = snapshots.all().unwrap_or_else(|error| {
-            unread(&self.dir, &error);
+            log_unreadable(&self.dir, &error);
             Vec::new()
         });
         for (group, id, path) in files {
             let read = snapshots.read(group, id).and_then(|mut snapshot| {
                 let size = snapshot.meta().bytes;
-                bytes += paced(usize::try_from(size).unwrap_or(usize::MAX));
+                bytes += throttle(usize::try_from(size).unwrap_or(usize::MAX));
                 snapshot.verify()
             });
             match read {
                 Ok(()) => {}
                 Err(error @ SnapshotError::Damaged { .. }) => {
-                    self.found(&error.to_string());
+                    self.report_corruption(&error.to_string());
                     if let Err(error) = RealDisk.remove(&path) {
                         error!(%error, path = %path.display(), "cannot remove a corrupt snapshot");
                     }
@@ -103,19 +103,19 @@ impl Scrubber {
                 // A newer snapshot has replaced it.
                 Err(SnapshotError::Io { source, .. })
                     if source.kind() == io::ErrorKind::NotFound => {}
-                Err(error) => unread(&path, &error),
+                Err(error) => log_unreadable(&path, &error),
             }
         }
         bytes
     }
 
-    fn segments(&self) -> u64 {
+    fn scrub_segments(&self) -> u64 {
         let (sender, files) = mpsc::channel::<Vec<SegmentFile>>();
         self.log.send(LogJob::Segments(sender));
         let mut bytes = 0;
-        for file in files.recv_timeout(NAMES_TIMEOUT).unwrap_or_default() {
-            match file.first_damage(&RealDisk, |read| bytes += paced(read)) {
-                Ok(Some(offset)) => self.found(&format!(
+        for file in files.recv_timeout(LIST_TIMEOUT).unwrap_or_default() {
+            match file.first_damage(&RealDisk, |read| bytes += throttle(read)) {
+                Ok(Some(offset)) => self.report_corruption(&format!(
                     "{}: offset {offset}: corrupt log frame; a startup that needs it will fail. \
                      While the other nodes are healthy, empty this node's directory, start it \
                      with --join HOST:PORT, and run `kontiki cluster readmit --node N`",
@@ -124,13 +124,13 @@ impl Scrubber {
                 Ok(None) => {}
                 // The segment was freed in the meantime.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                Err(error) => unread(&file.path, &error),
+                Err(error) => log_unreadable(&file.path, &error),
             }
         }
         bytes
     }
 
-    fn found(&self, detail: &str) {
+    fn report_corruption(&self, detail: &str) {
         self.metrics.damaged_files.inc();
         error!(detail, "scrub found corruption");
     }
@@ -138,12 +138,12 @@ impl Scrubber {
 
 /// Logs a read error. It does not prove corruption, so the file is kept and the next pass retries
 /// it.
-fn unread(path: &Path, error: &dyn std::fmt::Display) {
+fn log_unreadable(path: &Path, error: &dyn std::fmt::Display) {
     warn!(%error, path = %path.display(), "scrub cannot read a file; leaving it in place");
 }
 
 /// Sleeps for the time that `bytes` take at the rate limit, and returns their number.
-fn paced(bytes: usize) -> u64 {
+fn throttle(bytes: usize) -> u64 {
     let bytes = bytes as u64;
     thread::sleep(Duration::from_micros(bytes.saturating_mul(1_000_000) / BYTES_PER_SECOND));
     bytes

@@ -13,15 +13,15 @@ use crate::shared::Shared;
 impl Shared {
     /// Caches the users if they are newer. Closes the connections of deleted users, and of
     /// subscribers who lost channel permissions. See
-    /// [`KnownUsers::keep`](crate::clients::users::KnownUsers::keep) for `replaces`.
+    /// [`UserCache::update`](crate::clients::users::KnownUsers::keep) for `replaces`.
     pub(crate) fn cache_users(&self, users: Users, replaces: Option<u64>) {
         let users = Arc::new(users);
-        let Some(previous) = self.users.keep(Arc::clone(&users), replaces) else { return };
+        let Some(previous) = self.users.update(Arc::clone(&users), replaces) else { return };
         self.registry.kill_users(|name, is_subscriber| match users.get(name.as_bytes()) {
             None => true,
             Some(user) => {
                 let lost_channels =
-                    previous.get(name.as_bytes()).is_some_and(|old| !user.hears_as_much_as(old));
+                    previous.get(name.as_bytes()).is_some_and(|old| !user.covers_channels_of(old));
                 is_subscriber && lost_channels
             }
         });
@@ -37,6 +37,6 @@ impl Shared {
 
     /// Broadcasts the users to the other nodes.
     pub(crate) fn broadcast_users(&self, users: &Users) {
-        self.events.send(Input::Publish(ControlMessage::Users(users.to_bytes()).message()));
+        self.events.send(Input::Publish(ControlMessage::Users(users.to_bytes()).encode()));
     }
 }

@@ -39,13 +39,13 @@ pub(crate) async fn run(node: Arc<Shared>, mut stop: watch::Receiver<bool>) {
 
 /// Reads and caches the users. Returns whether the read succeeded.
 async fn refresh(node: &Shared) -> bool {
-    let Ok(Parsed::Read(read)) = users::question(&["ACL", "USERS"].map(Bytes::from)) else {
+    let Ok(Parsed::Read(read)) = users::parse_request(&["ACL", "USERS"].map(Bytes::from)) else {
         unreachable!("ACL USERS is a read")
     };
     let to = Target::Slot(read.slot().unwrap_or_default());
     let cached = node.users_version();
     let Some(Answer::Reply(reply)) = node.read(to, read).await else { return false };
-    let stored = match users::answered(reply) {
+    let stored = match users::split_reply(reply) {
         Ok((_, stored)) => stored,
         // Unreadable users fail closed.
         Err(Reply::Error(line)) if line == users::UNREADABLE => users::Users::default(),

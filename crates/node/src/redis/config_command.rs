@@ -14,72 +14,76 @@ use kontiki_types::DATABASES;
 
 use crate::metrics::slow_log::SLOWLOG_LEN_MAX;
 use crate::shared::Shared;
-use setting::{Effect, Form, Set, Setting};
+use setting::{Effect, Set, Setting, ValueType};
 
 /// An unbounded integer.
-const NUMBER: Form = Form::Number(i64::MIN, i64::MAX);
+const NUMBER: ValueType = ValueType::Number(i64::MIN, i64::MAX);
 
 /// Returns all settings, sorted by name.
 fn settings(node: &Shared) -> Vec<Setting> {
     let mut settings = inert::settings(node);
-    settings.extend(fixed(node));
-    settings.extend(live(node));
+    settings.extend(immutable_settings(node));
+    settings.extend(mutable_settings(node));
     settings.sort_by_key(|setting| setting.name);
     settings
 }
 
 /// Returns the immutable settings.
-fn fixed(node: &Shared) -> Vec<Setting> {
+fn immutable_settings(node: &Shared) -> Vec<Setting> {
     let setting = |name, value: &str, form| Setting {
         name,
         value: value.to_owned(),
-        form,
-        effect: Effect::Refused,
+        value_type: form,
+        effect: Effect::Immutable,
     };
     let is_cluster = node.is_cluster_enabled();
     let tls_port = node.addresses.resp_tls.map_or(0, |tls| tls.port());
     vec![
-        setting("appendfsync", "always", Form::Word("everysec, always, no")),
-        setting("appendonly", "yes", Form::Switch),
-        setting("bind", &node.addresses.resp.ip().to_string(), Form::Text),
-        setting("client-query-buffer-limit", "1073741824", Form::Memory),
-        setting("cluster-enabled", if is_cluster { "yes" } else { "no" }, Form::Switch),
-        setting("daemonize", "no", Form::Switch),
+        setting("appendfsync", "always", ValueType::Enum("everysec, always, no")),
+        setting("appendonly", "yes", ValueType::Bool),
+        setting("bind", &node.addresses.resp.ip().to_string(), ValueType::Text),
+        setting("client-query-buffer-limit", "1073741824", ValueType::Memory),
+        setting("cluster-enabled", if is_cluster { "yes" } else { "no" }, ValueType::Bool),
+        setting("daemonize", "no", ValueType::Bool),
         setting("databases", &DATABASES.to_string(), NUMBER),
         setting("io-threads", "1", NUMBER),
-        setting("latency-tracking", "yes", Form::Switch),
-        setting("latency-tracking-info-percentiles", "50 99 99.9", Form::Text),
-        setting("maxmemory-clients", "0", Form::MemoryOrPart),
+        setting("latency-tracking", "yes", ValueType::Bool),
+        setting("latency-tracking-info-percentiles", "50 99 99.9", ValueType::Text),
+        setting("maxmemory-clients", "0", ValueType::MemoryOrPercent),
         setting("min-replicas-max-lag", "10", NUMBER),
         setting("min-slaves-max-lag", "10", NUMBER),
         setting("port", &node.addresses.resp.port().to_string(), NUMBER),
-        setting("proto-max-bulk-len", &node.settings.entry_bytes_max().to_string(), Form::Memory),
-        setting("replicaof", "", Form::Text),
-        setting("slaveof", "", Form::Text),
+        setting(
+            "proto-max-bulk-len",
+            &node.settings.entry_bytes_max().to_string(),
+            ValueType::Memory,
+        ),
+        setting("replicaof", "", ValueType::Text),
+        setting("slaveof", "", ValueType::Text),
         setting("tls-port", &tls_port.to_string(), NUMBER),
     ]
 }
 
 /// Returns the settings that can be changed at runtime.
-fn live(node: &Shared) -> Vec<Setting> {
+fn mutable_settings(node: &Shared) -> Vec<Setting> {
     let setting = |name, value: String, form, set: Set| Setting {
         name,
         value,
-        form,
+        value_type: form,
         effect: Effect::Set(set),
     };
     let slow = &node.metrics.slow;
     vec![
         setting(
             "client-output-buffer-limit",
-            node.messages.limits().to_string(),
-            Form::Text,
-            |node, text| node.messages.change_limits(text),
+            node.pubsub.limits().to_string(),
+            ValueType::Text,
+            |node, text| node.pubsub.update_limits(text),
         ),
         setting(
             "latency-monitor-threshold",
             slow.threshold().to_string(),
-            Form::Number(0, i64::MAX),
+            ValueType::Number(0, i64::MAX),
             |node, millis| {
                 node.metrics.slow.set_threshold(number(millis));
                 Ok(())
@@ -88,7 +92,7 @@ fn live(node: &Shared) -> Vec<Setting> {
         setting(
             "maxclients",
             node.settings.maxclients().to_string(),
-            Form::Number(1, 1_000_000),
+            ValueType::Number(1, 1_000_000),
             |node, max| {
                 let max = usize::try_from(number(max)).unwrap_or(usize::MAX);
                 node.settings.set_maxclients(max).map_err(|limit| {
@@ -97,7 +101,7 @@ fn live(node: &Shared) -> Vec<Setting> {
                 })
             },
         ),
-        setting("maxmemory", node.limit().bytes.to_string(), Form::Memory, |node, bytes| {
+        setting("maxmemory", node.limit().bytes.to_string(), ValueType::Memory, |node, bytes| {
             let bytes = bytes.parse().unwrap_or_default();
             node.change_limit(Limit { bytes, ..node.limit() });
             Ok(())
@@ -105,7 +109,7 @@ fn live(node: &Shared) -> Vec<Setting> {
         setting(
             "maxmemory-policy",
             node.limit().policy.name().to_owned(),
-            Form::Word(Policy::NAMES),
+            ValueType::Enum(Policy::NAMES),
             |node, name| {
                 let policy = Policy::named(name).unwrap_or_default();
                 node.change_limit(Limit { policy, ..node.limit() });
@@ -114,14 +118,14 @@ fn live(node: &Shared) -> Vec<Setting> {
         ),
         setting(
             "notify-keyspace-events",
-            node.messages.events().to_string(),
-            Form::Text,
+            node.pubsub.events().to_string(),
+            ValueType::Text,
             Shared::change_events,
         ),
         setting(
             "slowlog-log-slower-than",
             slow.slower_than().to_string(),
-            Form::Number(-1, i64::MAX),
+            ValueType::Number(-1, i64::MAX),
             |node, micros| {
                 node.metrics.slow.set_slower_than(number(micros));
                 Ok(())
@@ -130,7 +134,7 @@ fn live(node: &Shared) -> Vec<Setting> {
         setting(
             "slowlog-max-len",
             slow.log_len_max().to_string(),
-            Form::Number(0, SLOWLOG_LEN_MAX),
+            ValueType::Number(0, SLOWLOG_LEN_MAX),
             |node, len| {
                 node.metrics.slow.set_log_len_max(number(len));
                 Ok(())
@@ -139,7 +143,7 @@ fn live(node: &Shared) -> Vec<Setting> {
         setting(
             "timeout",
             node.settings.idle_timeout().as_secs().to_string(),
-            Form::Number(0, i32::MAX as i64),
+            ValueType::Number(0, i32::MAX as i64),
             |node, seconds| {
                 node.settings.set_idle_timeout(number(seconds).unsigned_abs());
                 // Idle connections must recompute their deadlines.
@@ -149,11 +153,11 @@ fn live(node: &Shared) -> Vec<Setting> {
         ),
         setting(
             "tracking-table-max-keys",
-            node.messages.tracking().keys_max.to_string(),
-            Form::Number(0, i64::MAX),
+            node.pubsub.tracking().keys_max.to_string(),
+            ValueType::Number(0, i64::MAX),
             |node, max| {
                 let max = usize::try_from(number(max)).unwrap_or(usize::MAX);
-                node.with_tracking(&mut |tracking| tracking.limit(max));
+                node.with_tracking(&mut |tracking| tracking.set_keys_max(max));
                 Ok(())
             },
         ),
@@ -206,9 +210,9 @@ pub(crate) fn set(node: &Shared, changes: &[(String, Bytes)]) -> Result<(), Stri
     }
     // Apply the changes, and roll back the earlier ones if one fails.
     for (index, (name, change)) in planned.iter().enumerate() {
-        if let Err(reason) = change.make(node) {
+        if let Err(reason) = change.apply(node) {
             for (_, change) in &planned[..index] {
-                change.take_back(node)?;
+                change.roll_back(node)?;
             }
             return Err(failure(name, &reason));
         }

@@ -8,15 +8,15 @@ use kontiki_replica::{Message, Topic};
 
 const CHANNEL: &[u8] = b"\xffnodes";
 
-const ASKED: u8 = 0;
-const CALLED: u8 = 1;
+const MONITOR_SUBSCRIBE: u8 = 0;
+const SCRIPT_COMMAND: u8 = 1;
 const USERS: u8 = 2;
 
 pub(crate) enum ControlMessage {
     /// The sender has monitors, and subscribes to script commands.
-    Asked,
+    MonitorSubscribe,
     /// A command executed by a script: its database and quoted arguments.
-    Called(u8, Bytes),
+    ScriptCommand(u8, Bytes),
     /// The complete set of ACL users, after a change.
     Users(Bytes),
     /// A message from a newer release.
@@ -25,21 +25,23 @@ pub(crate) enum ControlMessage {
 
 impl ControlMessage {
     /// Decodes a control message. Returns `None` for a client's message.
-    pub(crate) fn of(message: &Message) -> Option<Self> {
+    pub(crate) fn decode(message: &Message) -> Option<Self> {
         let Message { topic, channel, payload } = message;
         let is_control = *topic == Topic::Shard && channel == CHANNEL;
         is_control.then(|| match payload[..] {
-            [ASKED] => Self::Asked,
-            [CALLED, database, ..] => Self::Called(database, payload.slice(2..)),
+            [MONITOR_SUBSCRIBE] => Self::MonitorSubscribe,
+            [SCRIPT_COMMAND, database, ..] => Self::ScriptCommand(database, payload.slice(2..)),
             [USERS, ..] => Self::Users(payload.slice(1..)),
             _ => Self::Unknown,
         })
     }
 
-    pub(crate) fn message(self) -> Message {
+    pub(crate) fn encode(self) -> Message {
         let payload = match self {
-            Self::Asked => vec![ASKED],
-            Self::Called(database, args) => [&[CALLED, database], &args[..]].concat(),
+            Self::MonitorSubscribe => vec![MONITOR_SUBSCRIBE],
+            Self::ScriptCommand(database, args) => {
+                [&[SCRIPT_COMMAND, database], &args[..]].concat()
+            }
             Self::Users(users) => [&[USERS], &users[..]].concat(),
             Self::Unknown => Vec::new(),
         };

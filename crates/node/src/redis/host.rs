@@ -12,8 +12,8 @@ use kontiki_replica::host::{
     Topology,
 };
 use kontiki_replica::{
-    Call, CrossSlot, Description, KillFilter, Message, Pause, Redirect, RedisMode, Refused,
-    RoutingTable, SlowCall, Subscriptions, Tracking, TrackingNews, quoted,
+    AclDenial, Call, CrossSlot, Description, Invalidations, KillFilter, Message, Pause, Redirect,
+    RedisMode, RoutingTable, SlowCall, Subscriptions, Tracking, quoted,
 };
 use kontiki_types::{Instant, LogTime, NodeId, SplitMix64};
 
@@ -26,32 +26,33 @@ use crate::shared::Shared;
 
 impl Shared {
     /// Sends a command to this node's monitors.
-    pub(crate) fn show_command(&self, from: &str, database: u8, args: &[u8]) {
-        let limit = self.messages.limits().normal();
-        self.monitors
-            .show((from, database), args, |ids, line| self.registry.tell(ids, line, limit));
+    pub(crate) fn send_to_monitors(&self, from: &str, database: u8, args: &[u8]) {
+        let limit = self.pubsub.limits().normal();
+        self.monitors.emit((from, database), args, |ids, line| {
+            self.registry.send_monitor_line(ids, line, limit)
+        });
     }
 
     /// Sends a script's command to the monitors on all nodes.
-    pub(crate) fn show_called(&self, database: u8, args: &[Bytes]) {
+    pub(crate) fn monitor_script_command(&self, database: u8, args: &[Bytes]) {
         let (is_local, is_remote) =
-            (self.is_monitored(), self.monitors.are_elsewhere(clock::now()));
+            (self.is_monitored(), self.monitors.has_remote_subscriber(clock::now()));
         if is_local || is_remote {
             let args = quoted(args);
             if is_local {
-                self.show_command("lua", database, &args);
+                self.send_to_monitors("lua", database, &args);
             }
             if is_remote {
-                let command = ControlMessage::Called(database, args.into());
-                self.events.send(Input::Publish(command.message()));
+                let command = ControlMessage::ScriptCommand(database, args.into());
+                self.events.send(Input::Publish(command.encode()));
             }
         }
     }
 
     /// Renews the subscription to the other nodes' script commands, if it is due.
-    fn ask_for_called(&self) {
-        if self.monitors.must_ask(clock::now()) {
-            self.events.send(Input::Publish(ControlMessage::Asked.message()));
+    fn renew_monitor_subscription(&self) {
+        if self.monitors.should_renew(clock::now()) {
+            self.events.send(Input::Publish(ControlMessage::MonitorSubscribe.encode()));
         }
     }
 }
@@ -66,12 +67,12 @@ impl Clock for Shared {
     }
 
     fn log_time(&self) -> LogTime {
-        let base = self.view.log_time.load(Ordering::Acquire);
+        let base = self.published.log_time.load(Ordering::Acquire);
         if base == 0 {
             // No entry has a timestamp yet. The first will be close to the wall clock.
             return clock::wall_time();
         }
-        let at = Instant(self.view.log_time_at.load(Ordering::Relaxed));
+        let at = Instant(self.published.log_time_at.load(Ordering::Relaxed));
         let since = clock::now().since(at).as_millis();
         LogTime(base.saturating_add(u64::try_from(since).unwrap_or(0)))
     }
@@ -101,7 +102,7 @@ impl Topology for Shared {
     }
 
     fn replicas_in_quorum(&self) -> usize {
-        self.view.voters.load(Ordering::Relaxed) / 2
+        self.published.voters.load(Ordering::Relaxed) / 2
     }
 
     /// Always false in a sharded store, where only a group's leader knows.
@@ -148,7 +149,7 @@ impl AccessControl for Shared {
     }
 
     fn users(&self) -> Arc<Users> {
-        self.users.all()
+        self.users.users()
     }
 
     fn users_version(&self) -> u64 {
@@ -166,13 +167,13 @@ impl AccessControl for Shared {
         self.cache_users(users, Some(version));
     }
 
-    fn log_denial(&self, denial: Refused) {
+    fn log_denial(&self, denial: AclDenial) {
         let client = self.registry.list(&[denial.connection], None);
-        self.users.note(denial, client.trim_end().to_owned());
+        self.users.log_denial(denial, client.trim_end().to_owned());
     }
 
     fn acl_log(&self, args: &[Bytes]) -> Reply {
-        self.users.show(args)
+        self.users.execute_acl_log(args)
     }
 }
 
@@ -194,7 +195,7 @@ impl ClientRegistry for Shared {
     }
 
     fn pause(&self) -> Option<Pause> {
-        self.pauses.present()
+        self.pauses.current()
     }
 
     fn set_pause(&self, pause: Option<Pause>) {
@@ -207,64 +208,64 @@ impl ClientRegistry for Shared {
 
 impl PubSub for Shared {
     fn with_subscriptions(&self, f: &mut dyn FnMut(&mut Subscriptions)) {
-        f(&mut self.messages.lock());
+        f(&mut self.pubsub.lock());
     }
 
     fn publish(&self, message: Message) -> usize {
-        if ControlMessage::of(&message).is_some() {
+        if ControlMessage::decode(&message).is_some() {
             return 0;
         }
         self.publish_counts.count_publish();
-        let receivers = self.hear(&message);
+        let receivers = self.deliver_to_subscribers(&message);
         self.events.send(Input::Publish(message));
         receivers
     }
 
-    fn with_tracking(&self, f: &mut dyn FnMut(&mut Tracking) -> TrackingNews) {
-        let invalidations = f(&mut self.messages.tracking());
-        self.tell(invalidations);
+    fn with_tracking(&self, f: &mut dyn FnMut(&mut Tracking) -> Invalidations) {
+        let invalidations = f(&mut self.pubsub.tracking());
+        self.send_invalidations(invalidations);
     }
 
     fn observes_key(&self, key: &[u8]) -> bool {
-        self.applies(key)
+        self.has_replica_of_key(key)
     }
 }
 
 impl Monitoring for Shared {
     fn is_monitored(&self) -> bool {
-        self.monitors.are_any()
+        self.monitors.is_active()
     }
 
     fn set_monitor(&self, id: u64, is_on: bool) {
         self.monitors.set(id, is_on);
         if is_on {
-            self.ask_for_called();
+            self.renew_monitor_subscription();
         }
     }
 
     fn feed_monitors(&self, id: u64, database: u8, quoted_args: &[u8]) {
-        self.ask_for_called();
-        self.show_command(&self.registry.address(id), database, quoted_args);
+        self.renew_monitor_subscription();
+        self.send_to_monitors(&self.registry.address(id), database, quoted_args);
     }
 }
 
 impl Telemetry for Shared {
     fn info(&self, mode: RedisMode, sections: &[String]) -> String {
-        info::text(self, mode, sections)
+        info::render(self, mode, sections)
     }
 
     fn record_call(&self, call: &Call<'_>) -> bool {
         self.metrics.statistics.count(call);
-        self.metrics.slow.was_called(call)
+        self.metrics.slow.observe_call(call)
     }
 
     fn record_slow_call(&self, call: SlowCall) {
         let address = self.registry.address(call.connection);
-        self.metrics.slow.keep(call, address);
+        self.metrics.slow.push(call, address);
     }
 
     fn latency_command(&self, args: &[Bytes]) -> Reply {
-        self.metrics.slow.answer(args, &self.metrics.statistics)
+        self.metrics.slow.execute(args, &self.metrics.statistics)
     }
 
     fn reset_statistics(&self) {

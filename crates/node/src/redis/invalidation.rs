@@ -5,7 +5,7 @@
 //! missed, all keys are invalidated.
 
 use kontiki_kv::{ChangedKeys, EventFlags};
-use kontiki_replica::TrackingNews;
+use kontiki_replica::Invalidations;
 use kontiki_replica::host::Topology;
 use kontiki_types::{ClientId, Slot};
 
@@ -13,41 +13,41 @@ use crate::shared::Shared;
 
 impl Shared {
     /// Delivers invalidations to clients.
-    pub(crate) fn tell(&self, invalidations: TrackingNews) {
+    pub(crate) fn send_invalidations(&self, invalidations: Invalidations) {
         if !invalidations.is_empty() {
-            self.registry.hear(invalidations, self.messages.limits().subscribers());
+            self.registry.deliver_messages(invalidations, self.pubsub.limits().subscribers());
         }
     }
 
     /// Invalidates the keys modified by locally applied entries.
-    pub(crate) fn touch(&self, touched: ChangedKeys) {
+    pub(crate) fn invalidate_keys(&self, touched: ChangedKeys) {
         if !touched.is_empty() {
             let connection = |id: ClientId| {
                 let is_local = id == self.client_id(id.connection);
                 is_local.then_some(id.connection)
             };
-            let invalidations = self.messages.tracking().touch(touched, connection);
-            self.tell(invalidations);
+            let invalidations = self.pubsub.tracking().invalidate_changed(touched, connection);
+            self.send_invalidations(invalidations);
         }
     }
 
     /// Invalidates all keys, because changes may have been missed.
-    pub(crate) fn miss_changes(&self) {
-        let invalidations = self.messages.tracking().miss();
-        self.tell(invalidations);
+    pub(crate) fn invalidate_all(&self) {
+        let invalidations = self.pubsub.tracking().invalidate_all();
+        self.send_invalidations(invalidations);
     }
 
     /// Handles a snapshot installation, which skips the invalidations and notifications of its
     /// entries.
-    pub(crate) fn skipped_entries(&self) {
-        self.miss_changes();
-        if self.messages.events() != EventFlags::NONE {
+    pub(crate) fn on_entries_skipped(&self) {
+        self.invalidate_all();
+        if self.pubsub.events() != EventFlags::NONE {
             self.close_subscribers();
         }
     }
 
     /// Returns whether the key's group has a local replica.
-    pub(crate) fn applies(&self, key: &[u8]) -> bool {
+    pub(crate) fn has_replica_of_key(&self, key: &[u8]) -> bool {
         let owner = self.routing_table().owner(Slot::of(key));
         owner.is_some_and(|group| self.has_replica(group))
     }

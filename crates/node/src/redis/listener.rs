@@ -3,7 +3,7 @@
 //!
 //! During graceful shutdown, a connection stays open until it has been idle briefly, which happens
 //! soon for clients that know other nodes. A busy connection closes at a command boundary after
-//! [`BUSY_MAX`]. The node half-closes the socket first, so all replies arrive, and commands sent
+//! [`DRAIN_BUSY_MAX`]. The node half-closes the socket first, so all replies arrive, and commands sent
 //! too late are not executed.
 //!
 //! Data connections on a cluster port instead close on their next command, without executing it.
@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use kontiki_replica::host::AccessControl;
-use kontiki_replica::{Answer, Connection, Heard, Port, Request, reply_too_large};
+use kontiki_replica::{Answer, Connection, Port, Push, Request, reply_too_large};
 use kontiki_resp::{RequestParse, RequestParser};
 use kontiki_types::ClientId;
 use tokio::net::{TcpListener, TcpStream};
@@ -28,13 +28,13 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::{debug, warn};
 
-use crate::clients::backpressure::Writes;
+use crate::clients::backpressure::WriteTracker;
 use crate::clients::deferred_replies::DeferredReplies;
-use crate::clients::outbox::{Delivery, Outbox, weight};
+use crate::clients::outbox::{Delivery, Outbox, answer_bytes};
 use crate::clients::read_ahead::ReadAhead;
 use crate::input::Input;
 use crate::redis::output::Output;
-use crate::redis::stream::{Ready, Wire};
+use crate::redis::stream::{ClientStream, Ready};
 use crate::runtime::clock;
 use crate::shared::Shared;
 
@@ -48,13 +48,13 @@ const READ_BYTES_MAX: usize = 256 << 10;
 const OUTPUT_BYTES: usize = 1 << 20;
 
 /// The idle time after which a connection closes during shutdown.
-const QUIET: Duration = Duration::from_millis(100);
+const DRAIN_IDLE: Duration = Duration::from_millis(100);
 
 /// The time after which a busy connection closes during shutdown, at a command boundary.
-const BUSY_MAX: Duration = Duration::from_millis(1000);
+const DRAIN_BUSY_MAX: Duration = Duration::from_millis(1000);
 
 /// The TLS handshake timeout.
-const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The time to wait for the client to close its half of the connection.
 const LINGER: Duration = Duration::from_millis(300);
@@ -109,8 +109,8 @@ fn accept(
     outbox.gauges.descriptor.store(stream.as_raw_fd(), Ordering::Relaxed);
     tokio::spawn(async move {
         let socket = match kind.port {
-            Port::Plain => Ok(Wire::new(stream)),
-            Port::Tls => greet(stream, &node, stop).await,
+            Port::Plain => Ok(ClientStream::new(stream)),
+            Port::Tls => tls_handshake(stream, &node, stop).await,
         };
         let result = match socket {
             Ok(socket) => {
@@ -123,33 +123,33 @@ fn accept(
             debug!(id, %peer, %error, "connection ended");
         }
         node.registry.close(id);
-        node.tell(node.messages.leave(id));
+        node.send_invalidations(node.pubsub.remove_connection(id));
         node.monitors.set(id, false);
     });
 }
 
 /// Performs the TLS handshake. The client already counts towards `maxclients`.
-async fn greet(
+async fn tls_handshake(
     stream: TcpStream,
     node: &Shared,
     mut stop: watch::Receiver<bool>,
-) -> io::Result<Wire> {
+) -> io::Result<ClientStream> {
     let tls = node.security.redis(node.settings.client_certificates).map_err(io::Error::other)?;
     tokio::select! {
-        result = tokio::time::timeout(HANDSHAKE_MAX, Wire::greet(stream, tls)) => result?,
+        result = tokio::time::timeout(HANDSHAKE_TIMEOUT, ClientStream::accept_tls(stream, tls)) => result?,
         _ = stop.changed() => Err(io::ErrorKind::ConnectionAborted.into()),
     }
 }
 
 /// Sleeps until `at`, if given. As an async function, it creates no timer unless it is polled.
-async fn until(at: Option<Instant>) {
+async fn sleep_until(at: Option<Instant>) {
     if let Some(at) = at {
         tokio::time::sleep_until(at).await;
     }
 }
 
 struct Session {
-    wire: Wire,
+    socket: ClientStream,
     connection: Connection,
     parser: RequestParser,
     input: BytesMut,
@@ -160,15 +160,15 @@ struct Session {
     args: Vec<bytes::Bytes>,
     /// Requests waiting for flow control to admit them to the event loop.
     requests: Vec<Request>,
-    writes: Writes,
+    writes: WriteTracker,
     deferred: DeferredReplies,
     answers: Vec<(u64, Delivery)>,
-    heard: Vec<Heard>,
+    messages: Vec<Push>,
     /// Whether reads are deferred until there is space for their replies.
-    has_put_off: bool,
+    has_deferred_reads: bool,
     /// Whether messages were taken from the outbox, which counts them as unread until the next
     /// report.
-    has_heard: bool,
+    has_messages: bool,
     /// During shutdown, the time at which draining began and the time of the last activity.
     closing: Option<(Instant, Instant)>,
     /// The time of the last socket read or write.
@@ -177,7 +177,7 @@ struct Session {
 
 impl Session {
     fn new(
-        socket: Wire,
+        socket: ClientStream,
         kind: ListenerKind,
         (id, client): (u64, ClientId),
         outbox: Arc<Outbox>,
@@ -190,9 +190,9 @@ impl Session {
         let connection = Connection::new(id, client, is_authenticated, limits)
             .with_budget(node.transactions.clone())
             .with_reply_max(node.settings.output_bytes_max)
-            .at(kind.port);
+            .with_port(kind.port);
         Self {
-            wire: socket,
+            socket,
             connection: if kind.is_cluster { connection.on_cluster_port() } else { connection },
             parser,
             input: BytesMut::new(),
@@ -202,12 +202,12 @@ impl Session {
             node,
             args: Vec::new(),
             requests: Vec::new(),
-            writes: Writes::default(),
+            writes: WriteTracker::default(),
             deferred: DeferredReplies::default(),
             answers: Vec::new(),
-            heard: Vec::new(),
-            has_put_off: false,
-            has_heard: false,
+            messages: Vec::new(),
+            has_deferred_reads: false,
+            has_messages: false,
             closing: None,
             active_at: clock::now(),
         }
@@ -217,7 +217,7 @@ impl Session {
         // The queue time of the oldest answer in the last batch, for the `reply` stage metric.
         let mut answered_at = None;
         loop {
-            self.wait_on();
+            self.fire_timers();
             self.advance()?;
             let reads_ahead = self.read_ahead();
             if let Some(since) = answered_at.take() {
@@ -237,7 +237,7 @@ impl Session {
             }
             let close_at = self.close_at(unread);
             if close_at.is_some_and(|at| at <= Instant::now()) {
-                if self.has_nothing_to_read()? {
+                if self.is_socket_empty()? {
                     return self.close().await;
                 }
                 continue;
@@ -246,56 +246,60 @@ impl Session {
             let idle_at = self.idle_deadline();
             if idle_at.is_some_and(|at| at <= clock::now()) {
                 // Check the socket first: the node itself may have been too busy to read.
-                if self.accepts() && !self.has_nothing_to_read()? {
+                if self.can_accept() && !self.is_socket_empty()? {
                     continue;
                 }
                 debug!(id = self.connection.id(), "closing an idle client");
                 return Ok(());
             }
-            let deadlines =
-                [close_at, self.output.look_at(), blocked_until, idle_at.map(clock::timer_at)];
+            let deadlines = [
+                close_at,
+                self.output.stall_check_at(),
+                blocked_until,
+                idle_at.map(clock::timer_at),
+            ];
             let wake_at = deadlines.into_iter().flatten().min();
-            let closes_on_input = close_at.is_some() && self.turns_away();
-            let reads = self.accepts() || reads_ahead;
+            let closes_on_input = close_at.is_some() && self.closes_on_next_command();
+            let reads = self.can_accept() || reads_ahead;
             let read_bytes =
                 self.parser.bytes_missing(&self.input).clamp(READ_BYTES, READ_BYTES_MAX);
             self.input.reserve(read_bytes);
-            self.outbox.gauges.show(&mut self.connection, &self.input, unread, reads);
+            self.outbox.gauges.update(&mut self.connection, &self.input, unread, reads);
             let input = reads.then_some(&mut self.input);
             // Each arm only records its event. The top of the loop does the follow-up work for all
             // of them.
             tokio::select! {
-                ready = self.wire.ready(input, unread > 0) => match ready? {
+                ready = self.socket.ready(input, unread > 0) => match ready? {
                     Ready::Read(0) => return Ok(()),
                     Ready::Read(_) if closes_on_input => return self.close().await,
-                    Ready::Read(bytes) => self.arrives(bytes),
+                    Ready::Read(bytes) => self.record_input(bytes),
                     Ready::Writable => {}
                 },
-                () = until(wake_at), if wake_at.is_some() => {}
-                () = self.writes.room.granted(), if self.writes.room.is_waited_for() => {}
-                () = self.output.place(), if self.output.waits_for_place() => {}
+                () = sleep_until(wake_at), if wake_at.is_some() => {}
+                () = self.writes.reservation.granted(), if self.writes.reservation.is_pending() => {}
+                () = self.output.acquire_permit(), if self.output.waits_for_permit() => {}
                 () = self.outbox.arrived() => {
-                    let drained = self.outbox.take(&mut self.answers, &mut self.heard);
-                    if !drained.goes_on {
+                    let drained = self.outbox.take(&mut self.answers, &mut self.messages);
+                    if !drained.is_open {
                         return Ok(());
                     }
-                    answered_at = drained.since;
-                    self.connection.set_clock(drained.since.unwrap_or_default());
-                    self.has_put_off = drained.has_put_off;
+                    answered_at = drained.oldest_at;
+                    self.connection.set_clock(drained.oldest_at.unwrap_or_default());
+                    self.has_deferred_reads = drained.has_deferred;
                     let before = self.requests.len();
                     let mut answers = std::mem::take(&mut self.answers);
                     answers.drain(..).for_each(|(ticket, delivery)| self.deliver(ticket, delivery));
                     self.answers = answers;
-                    self.has_heard |= !self.heard.is_empty() || !drained.told.is_empty();
-                    self.connection.output().extend_from_slice(&drained.told);
-                    self.heard.drain(..).for_each(|message| self.connection.hear(&message));
+                    self.has_messages |= !self.messages.is_empty() || !drained.monitor_output.is_empty();
+                    self.connection.output().extend_from_slice(&drained.monitor_output);
+                    self.messages.drain(..).for_each(|message| self.connection.write_push(&message));
                     if let Some(with_error) = drained.unblocked {
                         let requests = &mut self.requests;
-                        self.connection.unblocked_by_client(with_error, &*self.node, requests);
+                        self.connection.client_unblock(with_error, &*self.node, requests);
                     }
                     self.writes.add(&self.requests[before..]);
-                    self.writes.ended(&self.node.flow, clock::now());
-                    self.stir();
+                    self.writes.finish_batch(&self.node.flow, clock::now());
+                    self.reset_drain_timer();
                 }
             }
         }
@@ -306,23 +310,23 @@ impl Session {
         let bytes_max = self.node.settings.output_bytes_max;
         let (answer, bytes) = match delivery {
             Delivery::Answer(answer) => {
-                let bytes = weight(&answer);
+                let bytes = answer_bytes(&answer);
                 (Some(answer), bytes)
             }
             Delivery::Discarded(bytes) => (None, bytes),
         };
-        let free_bytes = self.room_for_replies();
-        self.writes.end(ticket);
+        let free_bytes = self.free_reply_bytes();
+        self.writes.complete(ticket);
         let fits = answer.is_some() && self.deferred.admits(ticket, bytes, free_bytes);
         if !fits && bytes <= bytes_max && self.deferred.defer(ticket, bytes) {
             return;
         }
-        self.deferred.answered(ticket);
+        self.deferred.complete(ticket);
         let answer = answer.unwrap_or_else(|| Answer::Reply(reply_too_large(bytes, bytes_max)));
         self.connection.answer(ticket, answer, &*self.node, &mut self.requests);
     }
 
-    fn room_for_replies(&mut self) -> usize {
+    fn free_reply_bytes(&mut self) -> usize {
         self.node.settings.output_bytes_max.saturating_sub(self.unread())
     }
 
@@ -331,7 +335,7 @@ impl Session {
         if self.deferred.is_empty() || self.unread() >= self.output.allowance() {
             return;
         }
-        let free_bytes = self.room_for_replies();
+        let free_bytes = self.free_reply_bytes();
         let retries = self.deferred.fetch(free_bytes);
         if !retries.is_empty() {
             self.node.events.send(Input::Retries { connection: self.connection.id(), retries });
@@ -339,7 +343,7 @@ impl Session {
     }
 
     /// Fires the timers of a waiting command.
-    fn wait_on(&mut self) {
+    fn fire_timers(&mut self) {
         let before = self.requests.len();
         self.connection.tick(&*self.node, &mut self.requests);
         // A pending `AUTH` may have completed.
@@ -377,17 +381,17 @@ impl Session {
             let is_starved = self.parse();
             // Most replies to local commands fit in the socket buffer immediately.
             let unread = self.unread();
-            self.outbox.gauges.writes(unread, self.connection.clock());
-            self.output.write(&mut self.wire, self.connection.output())?;
+            self.outbox.gauges.record_output_peak(unread, self.connection.clock());
+            self.output.write(&mut self.socket, self.connection.output())?;
             let written = unread - self.unread();
             self.node.metrics.statistics.count_output(written);
             if written > 0 {
                 self.active_at = clock::now();
             }
-            self.make_room();
+            self.report_unread();
             self.fetch_deferred();
             self.submit();
-            if is_starved || !self.accepts() {
+            if is_starved || !self.can_accept() {
                 return Ok(());
             }
         }
@@ -399,9 +403,9 @@ impl Session {
     }
 
     /// Returns whether the connection can accept another command.
-    fn accepts(&mut self) -> bool {
+    fn can_accept(&mut self) -> bool {
         self.connection.accepts()
-            && !self.writes.room.is_waited_for()
+            && !self.writes.reservation.is_pending()
             && self.deferred.is_empty()
             && self.unread() < self.output.allowance()
     }
@@ -415,8 +419,8 @@ impl Session {
         let now = Instant::now();
         let (since, quiet_since) = *self.closing.get_or_insert((now, now));
         let is_idle = unread == 0 && self.input.is_empty() && self.connection.is_idle();
-        let quiet = if self.connection.is_in_transaction() { BUSY_MAX } else { QUIET };
-        is_idle.then(|| (since + BUSY_MAX).min(quiet_since + quiet))
+        let quiet = if self.connection.is_in_transaction() { DRAIN_BUSY_MAX } else { DRAIN_IDLE };
+        is_idle.then(|| (since + DRAIN_BUSY_MAX).min(quiet_since + quiet))
     }
 
     /// Returns when the `timeout` setting closes the connection. As in Redis, subscribers, monitors
@@ -435,20 +439,21 @@ impl Session {
 
     /// Returns whether to close the connection on its next command during shutdown, so that the
     /// client retries on another node.
-    fn turns_away(&mut self) -> bool {
-        !self.connection.is_in_transaction() && self.connection.is_of_cluster_library(&*self.node)
+    fn closes_on_next_command(&mut self) -> bool {
+        !self.connection.is_in_transaction()
+            && self.connection.is_cluster_library_connection(&*self.node)
     }
 
     /// Records that `bytes` of input were received.
-    fn arrives(&mut self, bytes: usize) {
+    fn record_input(&mut self, bytes: usize) {
         self.active_at = clock::now();
         self.connection.set_clock(self.active_at);
         self.node.metrics.statistics.count_input(bytes);
-        self.stir();
+        self.reset_drain_timer();
     }
 
     /// Restarts the shutdown idle timer.
-    fn stir(&mut self) {
+    fn reset_drain_timer(&mut self) {
         if let Some((_, quiet_since)) = &mut self.closing {
             *quiet_since = Instant::now();
         }
@@ -456,12 +461,12 @@ impl Session {
 
     /// Returns whether the socket is empty. Any input that this reads needs a reply, so the
     /// connection is then not idle.
-    fn has_nothing_to_read(&mut self) -> io::Result<bool> {
+    fn is_socket_empty(&mut self) -> io::Result<bool> {
         self.input.reserve(READ_BYTES);
-        match self.wire.try_read(&mut self.input) {
+        match self.socket.try_read(&mut self.input) {
             Ok(0) => Err(io::ErrorKind::UnexpectedEof.into()),
             Ok(bytes) => {
-                self.arrives(bytes);
+                self.record_input(bytes);
                 Ok(false)
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(true),
@@ -471,12 +476,12 @@ impl Session {
 
     /// Half-closes the connection, then waits up to [`LINGER`] for the client to close it.
     async fn close(mut self) -> io::Result<()> {
-        self.wire.shutdown().await?;
+        self.socket.shutdown().await?;
         let _ = tokio::time::timeout(LINGER, async {
             loop {
                 self.input.clear();
                 self.input.reserve(READ_BYTES);
-                match self.wire.ready(Some(&mut self.input), false).await {
+                match self.socket.ready(Some(&mut self.input), false).await {
                     Ok(Ready::Read(1..) | Ready::Writable) => {}
                     Ok(Ready::Read(0)) | Err(_) => return,
                 }
@@ -496,7 +501,7 @@ impl Session {
     }
 
     fn parse_all(&mut self) -> bool {
-        while self.accepts() && self.connection.output().len() < OUTPUT_BYTES {
+        while self.can_accept() && self.connection.output().len() < OUTPUT_BYTES {
             match self.parser.parse(&mut self.input, &mut self.args) {
                 RequestParse::Incomplete => return true,
                 RequestParse::Request => {
@@ -515,15 +520,15 @@ impl Session {
     }
 
     /// Reports the unread bytes, and resubmits deferred reads if there is space.
-    fn make_room(&mut self) {
+    fn report_unread(&mut self) {
         let unread = self.unread();
-        if !self.output.report(unread) && !self.has_put_off && !self.has_heard {
+        if !self.output.report(unread) && !self.has_deferred_reads && !self.has_messages {
             return;
         }
-        (self.has_put_off, self.has_heard) = (false, false);
-        let reads = self.outbox.make_room(unread, self.output.allowance());
+        (self.has_deferred_reads, self.has_messages) = (false, false);
+        let reads = self.outbox.report_unread(unread, self.output.allowance());
         if !reads.is_empty() {
-            self.node.events.send(Input::Again(reads));
+            self.node.events.send(Input::DeferredReads(reads));
         }
     }
 
@@ -533,7 +538,7 @@ impl Session {
             return;
         }
         let at = clock::now();
-        if !self.writes.begin(&self.node.flow, at) {
+        if !self.writes.try_submit(&self.node.flow, at) {
             return;
         }
         let connection = self.connection.id();
@@ -546,7 +551,7 @@ impl Session {
 impl Drop for Session {
     fn drop(&mut self) {
         let mut requests = Vec::new();
-        self.connection.leave(&mut requests);
+        self.connection.cancel_blocking(&mut requests);
         if !requests.is_empty() {
             let connection = self.connection.id();
             self.node.events.send(Input::Requests { connection, requests, at: clock::now() });

@@ -15,31 +15,31 @@ use bytes::{Buf, BytesMut};
 use tokio::time::Instant;
 
 use crate::clients::backpressure::FlowControl;
-use crate::redis::stream::Wire;
+use crate::redis::stream::ClientStream;
 use crate::runtime::semaphore::Reservation;
 
 /// The approximate size of an output chunk. A single buffer would be copied repeatedly as it grew.
-const PIECE_BYTES: usize = 64 << 10;
+const CHUNK_BYTES: usize = 64 << 10;
 
 /// The bytes written under one permit that prove that the client is reading. No socket buffer is
 /// this large.
-const READS_BYTES: usize = 16 << 20;
+const PROGRESS_BYTES: usize = 16 << 20;
 
 /// The time without progress after which a permit holder is disconnected, if others are waiting for
 /// a permit or it has reached its output limit.
-const STALLED: Duration = Duration::from_secs(30);
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// One connection's replies that are not yet written to the socket.
 pub(crate) struct Output {
     flow: Arc<FlowControl>,
     /// Output chunks, which precede the connection's own output buffer.
-    pieces: VecDeque<BytesMut>,
+    chunks: VecDeque<BytesMut>,
     bytes: usize,
     /// The large-output permit.
-    place: Reservation,
+    permit: Reservation,
     /// The bytes written since the permit was granted.
-    taken: usize,
-    taken_at: Instant,
+    written: usize,
+    written_at: Instant,
     /// The unread bytes last reported to flow control.
     reported: usize,
 }
@@ -48,11 +48,11 @@ impl Output {
     pub(crate) fn new(flow: Arc<FlowControl>) -> Self {
         Self {
             flow,
-            pieces: VecDeque::new(),
+            chunks: VecDeque::new(),
             bytes: 0,
-            place: Reservation::default(),
-            taken: 0,
-            taken_at: Instant::now(),
+            permit: Reservation::default(),
+            written: 0,
+            written_at: Instant::now(),
             reported: 0,
         }
     }
@@ -63,38 +63,42 @@ impl Output {
     }
 
     /// Writes as much as the socket accepts: first the chunks, then `newest`.
-    pub(crate) fn write(&mut self, stream: &mut Wire, newest: &mut BytesMut) -> io::Result<()> {
-        while let Some(chunk) = self.pieces.front_mut() {
+    pub(crate) fn write(
+        &mut self,
+        stream: &mut ClientStream,
+        newest: &mut BytesMut,
+    ) -> io::Result<()> {
+        while let Some(chunk) = self.chunks.front_mut() {
             let before = chunk.len();
             let written = write(stream, chunk);
             self.bytes -= before - chunk.len();
-            self.taken += before - chunk.len();
+            self.written += before - chunk.len();
             if before > chunk.len() {
-                self.taken_at = Instant::now();
+                self.written_at = Instant::now();
             }
             if !written? {
-                self.keep(newest);
+                self.split_off_chunk(newest);
                 return Ok(());
             }
-            self.pieces.pop_front();
+            self.chunks.pop_front();
         }
         if !write(stream, newest)? {
-            self.keep(newest);
+            self.split_off_chunk(newest);
         }
         Ok(())
     }
 
-    fn keep(&mut self, newest: &mut BytesMut) {
-        if newest.len() >= PIECE_BYTES {
+    fn split_off_chunk(&mut self, newest: &mut BytesMut) {
+        if newest.len() >= CHUNK_BYTES {
             self.bytes += newest.len();
-            self.pieces.push_back(newest.split());
+            self.chunks.push_back(newest.split());
         }
     }
 
     /// Returns the unread bytes at which the connection stops being read.
     pub(crate) fn allowance(&self) -> usize {
-        let should_yield = || self.taken >= READS_BYTES && self.others_wait();
-        match self.has_place() && !should_yield() {
+        let should_yield = || self.written >= PROGRESS_BYTES && self.has_waiters();
+        match self.has_permit() && !should_yield() {
             true => self.flow.output_max(),
             false => self.flow.output_pause(),
         }
@@ -110,51 +114,52 @@ impl Output {
         self.flow.unread_changed(before, unread);
         let pause = self.flow.output_pause();
         if unread < pause / 2 {
-            self.place = Reservation::default();
+            self.permit = Reservation::default();
         } else if unread >= pause
-            && !self.has_place()
-            && !self.place.is_waited_for()
-            && self.place.take(self.flow.large_outputs(), 1)
+            && !self.has_permit()
+            && !self.permit.is_pending()
+            && self.permit.try_acquire(self.flow.large_outputs(), 1)
         {
-            self.turn_begins();
+            self.reset_progress();
         }
         true
     }
 
-    fn has_place(&self) -> bool {
-        self.place.amount() > 0
+    fn has_permit(&self) -> bool {
+        self.permit.amount() > 0
     }
 
-    fn others_wait(&self) -> bool {
-        self.flow.large_outputs().is_wanted()
+    fn has_waiters(&self) -> bool {
+        self.flow.large_outputs().has_waiters()
     }
 
-    pub(crate) fn waits_for_place(&self) -> bool {
-        self.place.is_waited_for()
+    pub(crate) fn waits_for_permit(&self) -> bool {
+        self.permit.is_pending()
     }
 
     /// Waits for the requested permit. Cancel safe.
-    pub(crate) async fn place(&mut self) {
-        self.place.granted().await;
-        self.turn_begins();
+    pub(crate) async fn acquire_permit(&mut self) {
+        self.permit.granted().await;
+        self.reset_progress();
     }
 
-    fn turn_begins(&mut self) {
-        (self.taken, self.taken_at) = (0, Instant::now());
+    fn reset_progress(&mut self) {
+        (self.written, self.written_at) = (0, Instant::now());
     }
 
     /// Returns the time of the next stall check, if the connection holds a permit.
-    pub(crate) fn look_at(&self) -> Option<Instant> {
-        let next = || (self.taken_at + STALLED).max(Instant::now() + Duration::from_secs(1));
-        self.has_place().then(next)
+    pub(crate) fn stall_check_at(&self) -> Option<Instant> {
+        let next =
+            || (self.written_at + STALL_TIMEOUT).max(Instant::now() + Duration::from_secs(1));
+        self.has_permit().then(next)
     }
 
     /// Returns whether the client has stopped reading, and either blocks others or has reached its
     /// output limit.
     pub(crate) fn is_stalled(&self) -> bool {
-        self.has_place()
-            && self.taken_at.elapsed() >= STALLED
-            && (self.others_wait() || self.reported >= self.flow.output_max())
+        self.has_permit()
+            && self.written_at.elapsed() >= STALL_TIMEOUT
+            && (self.has_waiters() || self.reported >= self.flow.output_max())
     }
 }
 
@@ -165,7 +170,7 @@ impl Drop for Output {
 }
 
 /// Writes as much as the socket accepts. Returns whether everything was written.
-fn write(stream: &mut Wire, bytes: &mut BytesMut) -> io::Result<bool> {
+fn write(stream: &mut ClientStream, bytes: &mut BytesMut) -> io::Result<bool> {
     while !bytes.is_empty() {
         match stream.try_write(bytes) {
             Ok(0) => return Err(io::ErrorKind::WriteZero.into()),

@@ -16,29 +16,29 @@ use tokio::net::TcpStream;
 
 use tls::Tls;
 
-/// The event that completed [`Wire::ready`].
+/// The event that completed [`ClientStream::ready`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Ready {
     /// This many bytes were read. 0 means that the client has closed its half.
     Read(usize),
-    /// [`Wire::try_write`] may make progress.
+    /// [`ClientStream::try_write`] may make progress.
     Writable,
 }
 
 /// One client's byte stream.
-pub(crate) enum Wire {
+pub(crate) enum ClientStream {
     Plain(TcpStream),
     Tls(Box<Tls>),
 }
 
-impl Wire {
+impl ClientStream {
     pub(crate) fn new(stream: TcpStream) -> Self {
         Self::Plain(stream)
     }
 
     /// Performs the TLS handshake, and returns the encrypted stream.
-    pub(crate) async fn greet(stream: TcpStream, tls: Arc<ServerConfig>) -> io::Result<Self> {
-        Ok(Self::Tls(Box::new(Tls::greet(stream, tls).await?)))
+    pub(crate) async fn accept_tls(stream: TcpStream, tls: Arc<ServerConfig>) -> io::Result<Self> {
+        Ok(Self::Tls(Box::new(Tls::accept(stream, tls).await?)))
     }
 
     /// Waits until bytes are read into `input`, if given, or until the stream is writable, if
@@ -87,7 +87,7 @@ impl Wire {
     /// call must start with the unconsumed bytes.
     ///
     /// # Errors
-    /// Returns [`io::ErrorKind::WouldBlock`] if the caller must first wait with [`Wire::ready`].
+    /// Returns [`io::ErrorKind::WouldBlock`] if the caller must first wait with [`ClientStream::ready`].
     pub(crate) fn try_write(&mut self, output: &[u8]) -> io::Result<usize> {
         match self {
             Self::Plain(stream) => stream.try_write(output),

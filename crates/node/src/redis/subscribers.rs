@@ -15,50 +15,52 @@ impl Shared {
     pub(crate) fn change_events(&self, text: &str) -> Result<(), String> {
         let flags = EventFlags::parse(text)
             .ok_or("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")?;
-        self.messages.set_events(flags);
-        self.events.send(Input::Events(flags));
+        self.pubsub.set_events(flags);
+        self.events.send(Input::SetEventFlags(flags));
         Ok(())
     }
 
     /// Changes `maxmemory` and `maxmemory-policy` cluster-wide, with immediate effect on this node.
     pub(crate) fn change_limit(&self, limit: Limit) {
         self.set_limit(limit);
-        self.events.send(Input::Limit(limit));
+        self.events.send(Input::SetLimit(limit));
     }
 
     /// Delivers a message to its local subscribers, and returns their number.
-    pub(crate) fn hear(&self, message: &Message) -> usize {
+    pub(crate) fn deliver_to_subscribers(&self, message: &Message) -> usize {
         let mut deliveries = Vec::new();
-        let count =
-            self.messages.lock().spread(message, |id, delivery| deliveries.push((id, delivery)));
+        let count = self
+            .pubsub
+            .lock()
+            .for_each_match(message, |id, delivery| deliveries.push((id, delivery)));
         if !deliveries.is_empty() {
-            self.registry.hear(deliveries, self.messages.limits().subscribers());
+            self.registry.deliver_messages(deliveries, self.pubsub.limits().subscribers());
         }
         count
     }
 
     /// Handles a message that no local client published, which may be a control message.
     pub(crate) fn receive_message(&self, message: &Message) {
-        match ControlMessage::of(message) {
-            None => drop(self.hear(message)),
-            Some(ControlMessage::Asked) => self.monitors.subscribe_peer(clock::now()),
-            Some(ControlMessage::Called(database, args)) if self.is_monitored() => {
-                self.show_command("lua", database, &args);
+        match ControlMessage::decode(message) {
+            None => drop(self.deliver_to_subscribers(message)),
+            Some(ControlMessage::MonitorSubscribe) => self.monitors.subscribe_peer(clock::now()),
+            Some(ControlMessage::ScriptCommand(database, args)) if self.is_monitored() => {
+                self.send_to_monitors("lua", database, &args);
             }
             Some(ControlMessage::Users(users)) => self.receive_users(&users),
-            Some(ControlMessage::Called(..) | ControlMessage::Unknown) => {}
+            Some(ControlMessage::ScriptCommand(..) | ControlMessage::Unknown) => {}
         }
     }
 
     /// Disconnects all subscribers, because they may have missed messages.
     pub(crate) fn close_subscribers(&self) {
-        let subscribers: Vec<u64> = self.messages.lock().subscribers().collect();
+        let subscribers: Vec<u64> = self.pubsub.lock().subscribers().collect();
         if !subscribers.is_empty() {
             info!(
                 clients = subscribers.len(),
                 "pub/sub messages may have been lost; disconnecting subscribers"
             );
-            self.registry.kill_these(&subscribers);
+            self.registry.kill_ids(&subscribers);
         }
     }
 }

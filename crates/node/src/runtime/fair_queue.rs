@@ -11,12 +11,12 @@ pub(crate) struct FairQueue<T> {
     /// The runnable groups, in round-robin order.
     order: VecDeque<GroupId>,
     /// The blocked groups.
-    held: BTreeSet<GroupId>,
+    blocked: BTreeSet<GroupId>,
 }
 
 impl<T> Default for FairQueue<T> {
     fn default() -> Self {
-        Self { queues: BTreeMap::new(), order: VecDeque::new(), held: BTreeSet::new() }
+        Self { queues: BTreeMap::new(), order: VecDeque::new(), blocked: BTreeSet::new() }
     }
 }
 
@@ -30,20 +30,20 @@ impl<T> FairQueue<T> {
     /// rotation.
     pub(crate) fn push(&mut self, group: GroupId, item: T) {
         let queue = self.queues.entry(group).or_default();
-        if queue.is_empty() && !self.held.contains(&group) {
+        if queue.is_empty() && !self.blocked.contains(&group) {
             self.order.push_back(group);
         }
         queue.push_back(item);
     }
 
-    /// Blocks a group until [`FairQueue::release`].
-    pub(crate) fn hold(&mut self, group: GroupId) {
-        self.held.insert(group);
+    /// Blocks a group until [`FairQueue::unblock`].
+    pub(crate) fn block(&mut self, group: GroupId) {
+        self.blocked.insert(group);
         self.order.retain(|other| *other != group);
     }
 
     /// Returns dequeued items to the front of a group's queue.
-    pub(crate) fn put_back(&mut self, group: GroupId, items: impl DoubleEndedIterator<Item = T>) {
+    pub(crate) fn requeue(&mut self, group: GroupId, items: impl DoubleEndedIterator<Item = T>) {
         let mut items = items.rev().peekable();
         if items.peek().is_some() {
             let queue = self.queues.entry(group).or_default();
@@ -52,8 +52,8 @@ impl<T> FairQueue<T> {
     }
 
     /// Unblocks a group, with `item` ahead of its queued work.
-    pub(crate) fn release(&mut self, group: GroupId, item: T) {
-        if self.held.remove(&group) {
+    pub(crate) fn unblock(&mut self, group: GroupId, item: T) {
+        if self.blocked.remove(&group) {
             self.queues.entry(group).or_default().push_front(item);
             self.order.push_back(group);
         }
@@ -122,28 +122,28 @@ mod tests {
         queue.push(GroupId(1), (1, 2));
         queue.push(GroupId(2), (2, 0));
         assert_eq!(queue.next(1, 1, |_| 1), [(1, 1)]);
-        queue.hold(GroupId(1));
+        queue.block(GroupId(1));
         queue.push(GroupId(1), (1, 3));
         assert_eq!(next(&mut queue), [(2, 0)]);
         assert!(queue.is_empty());
-        queue.release(GroupId(1), (1, 0));
+        queue.unblock(GroupId(1), (1, 0));
         assert_eq!(next(&mut queue), [(1, 0), (1, 2), (1, 3)]);
 
         // Items that were put back come first.
         queue.push(GroupId(1), (1, 5));
         queue.push(GroupId(1), (1, 6));
         assert_eq!(queue.next(1, 1, |_| 1), [(1, 5)]);
-        queue.hold(GroupId(1));
-        queue.put_back(GroupId(1), [(1, 8), (1, 9)].into_iter());
+        queue.block(GroupId(1));
+        queue.requeue(GroupId(1), [(1, 8), (1, 9)].into_iter());
         assert!(queue.is_empty());
-        queue.release(GroupId(1), (1, 7));
+        queue.unblock(GroupId(1), (1, 7));
         assert_eq!(next(&mut queue), [(1, 7), (1, 8), (1, 9), (1, 6)]);
 
         // Work pushed while the group is blocked waits too.
-        queue.hold(GroupId(1));
+        queue.block(GroupId(1));
         queue.push(GroupId(1), (1, 4));
         assert!(queue.is_empty());
-        queue.release(GroupId(1), (1, 0));
+        queue.unblock(GroupId(1), (1, 0));
         assert_eq!(next(&mut queue), [(1, 0), (1, 4)]);
         assert!(queue.is_empty());
     }

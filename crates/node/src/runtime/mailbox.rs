@@ -17,7 +17,7 @@ struct Shared<T> {
 struct Queue<T> {
     items: Vec<T>,
     /// Whether the receiver is blocked. Saves a wake-up system call while it is running.
-    asleep: bool,
+    is_waiting: bool,
 }
 
 /// The sending side. Clones send to the same receiver.
@@ -28,7 +28,7 @@ pub(crate) struct Receiver<T>(Arc<Shared<T>>);
 
 pub(crate) fn mailbox<T>() -> (Sender<T>, Receiver<T>) {
     let shared = Arc::new(Shared {
-        queue: Mutex::new(Queue { items: Vec::new(), asleep: false }),
+        queue: Mutex::new(Queue { items: Vec::new(), is_waiting: false }),
         arrived: Condvar::new(),
     });
     (Sender(Arc::clone(&shared)), Receiver(shared))
@@ -54,9 +54,9 @@ impl<T> Sender<T> {
     pub(crate) fn send_all(&self, items: impl IntoIterator<Item = T>) {
         let mut queue = lock(&self.0);
         queue.items.extend(items);
-        let wake = queue.asleep && !queue.items.is_empty();
+        let wake = queue.is_waiting && !queue.items.is_empty();
         if wake {
-            queue.asleep = false;
+            queue.is_waiting = false;
         }
         drop(queue);
         if wake {
@@ -70,7 +70,7 @@ impl<T> Receiver<T> {
     pub(crate) fn receive(&self, items: &mut Vec<T>, timeout: Option<Duration>) {
         let mut queue = lock(&self.0);
         if queue.items.is_empty() {
-            queue.asleep = true;
+            queue.is_waiting = true;
             let waiting = |queue: &mut Queue<T>| queue.items.is_empty();
             queue = match timeout {
                 Some(timeout) => {
@@ -82,7 +82,7 @@ impl<T> Receiver<T> {
                     waited.unwrap_or_else(PoisonError::into_inner)
                 }
             };
-            queue.asleep = false;
+            queue.is_waiting = false;
         }
         if items.is_empty() {
             std::mem::swap(items, &mut queue.items);

@@ -31,17 +31,17 @@ impl Pool {
     }
 
     /// Returns whether any request is waiting.
-    pub(crate) fn is_wanted(&self) -> bool {
+    pub(crate) fn has_waiters(&self) -> bool {
         self.lock().queue.iter().any(|(_, waiter)| !waiter.is_closed())
     }
 
     pub(crate) fn set_limit(self: &Arc<Self>, limit: usize) {
         self.lock().limit = limit;
-        self.give_back(0);
+        self.release(0);
     }
 
     /// Releases `amount`, and grants the waiting requests that now fit.
-    fn give_back(self: &Arc<Self>, amount: usize) {
+    fn release(self: &Arc<Self>, amount: usize) {
         let mut granted = Vec::new();
         let mut state = self.lock();
         state.used -= amount;
@@ -72,7 +72,7 @@ struct Permit {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        self.pool.give_back(self.amount);
+        self.pool.release(self.amount);
     }
 }
 
@@ -89,7 +89,7 @@ impl Reservation {
         self.held.as_ref().map_or(0, |permit| permit.amount)
     }
 
-    pub(crate) fn is_waited_for(&self) -> bool {
+    pub(crate) fn is_pending(&self) -> bool {
         self.waiting.is_some()
     }
 
@@ -100,7 +100,7 @@ impl Reservation {
                 let surplus = permit.amount.saturating_sub(amount);
                 if surplus > 0 {
                     permit.amount -= surplus;
-                    permit.pool.give_back(surplus);
+                    permit.pool.release(surplus);
                 }
             }
             held => *held = None,
@@ -109,12 +109,12 @@ impl Reservation {
 
     /// Acquires `amount` if it is available and no request is waiting, and returns whether it did.
     /// Otherwise queues a request, which [`Reservation::granted`] awaits.
-    pub(crate) fn take(&mut self, pool: &Arc<Pool>, amount: usize) -> bool {
+    pub(crate) fn try_acquire(&mut self, pool: &Arc<Pool>, amount: usize) -> bool {
         let mut state = pool.lock();
         if state.queue.is_empty() && state.fits(amount) {
             state.used += amount;
             drop(state);
-            self.add(Permit { pool: Arc::clone(pool), amount: amount });
+            self.add(Permit { pool: Arc::clone(pool), amount });
             return true;
         }
         let (sender, receiver) = oneshot::channel();
@@ -124,7 +124,7 @@ impl Reservation {
     }
 
     /// Cancels the pending request.
-    pub(crate) fn give_up(&mut self) {
+    pub(crate) fn cancel(&mut self) {
         self.waiting = None;
     }
 
@@ -155,30 +155,30 @@ mod tests {
     async fn grants_in_fifo_order() {
         let pool = Pool::new(10);
         let (mut first, mut second, mut third) = Default::default();
-        assert!(Reservation::take(&mut first, &pool, 8));
-        assert!(!Reservation::take(&mut second, &pool, 5));
+        assert!(Reservation::try_acquire(&mut first, &pool, 8));
+        assert!(!Reservation::try_acquire(&mut second, &pool, 5));
         // There is enough capacity, but another request is ahead.
-        assert!(!Reservation::take(&mut third, &pool, 1) && pool.is_wanted());
+        assert!(!Reservation::try_acquire(&mut third, &pool, 1) && pool.has_waiters());
         first.shrink(5);
         second.granted().await;
         assert_eq!((first.amount(), second.amount()), (5, 5));
         drop(first);
         third.granted().await;
-        assert!(!pool.is_wanted());
+        assert!(!pool.has_waiters());
     }
 
     #[tokio::test]
     async fn oversized_request_is_granted_alone() {
         let pool = Pool::new(10);
         let (mut small, mut large, mut cancelled) = Default::default();
-        assert!(Reservation::take(&mut small, &pool, 1));
-        assert!(!Reservation::take(&mut cancelled, &pool, 20));
-        assert!(!Reservation::take(&mut large, &pool, 20));
+        assert!(Reservation::try_acquire(&mut small, &pool, 1));
+        assert!(!Reservation::try_acquire(&mut cancelled, &pool, 20));
+        assert!(!Reservation::try_acquire(&mut large, &pool, 20));
         drop(cancelled);
         drop(small);
         large.granted().await;
-        assert!(!Reservation::take(&mut Reservation::default(), &pool, 1));
+        assert!(!Reservation::try_acquire(&mut Reservation::default(), &pool, 1));
         drop(large);
-        assert!(Reservation::take(&mut Reservation::default(), &pool, 1));
+        assert!(Reservation::try_acquire(&mut Reservation::default(), &pool, 1));
     }
 }

@@ -22,13 +22,13 @@ pub(crate) enum Wakeup {
 /// The migration driver's notification queue.
 #[derive(Debug, Default)]
 pub(crate) struct MigrationWakeups {
-    news: Mutex<Vec<Wakeup>>,
+    pending: Mutex<Vec<Wakeup>>,
     arrived: Notify,
 }
 
 impl MigrationWakeups {
-    pub(crate) fn tell(&self, wakeup: Wakeup) {
-        self.news.lock().unwrap_or_else(PoisonError::into_inner).push(wakeup);
+    pub(crate) fn push(&self, wakeup: Wakeup) {
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner).push(wakeup);
         self.arrived.notify_one();
     }
 
@@ -38,19 +38,19 @@ impl MigrationWakeups {
     }
 
     pub(crate) fn take(&self) -> Vec<Wakeup> {
-        std::mem::take(&mut self.news.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.pending.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
 /// The placement reconciler's wake-up signal.
 #[derive(Debug, Default)]
-pub(crate) struct Waker {
+pub(crate) struct PlacementWaker {
     arrived: Notify,
     /// Whether enabling sharding was requested.
-    shards: AtomicBool,
+    sharding_requested: AtomicBool,
 }
 
-impl Waker {
+impl PlacementWaker {
     pub(crate) fn wake(&self) {
         self.arrived.notify_one();
     }
@@ -62,14 +62,14 @@ impl Waker {
 
     /// Returns whether enabling sharding was requested.
     pub(crate) fn wants_sharding(&self) -> bool {
-        self.shards.load(Ordering::Acquire)
+        self.sharding_requested.load(Ordering::Acquire)
     }
 
     /// Requests sharding: the reconciler bootstraps a controller and enables slot ownership in the
     /// existing group. The process resumes after a restart;
     /// [`kontiki_replica::RoutingTable::is_sharded`] reports its completion.
     pub(crate) fn enable_sharding(&self) {
-        self.shards.store(true, Ordering::Release);
+        self.sharding_requested.store(true, Ordering::Release);
         self.wake();
     }
 }

@@ -23,7 +23,7 @@ pub(super) struct Evicted {
 
 impl Evicted {
     /// Returns empty metadata for a log that starts after `base`.
-    pub(super) fn none(base: LogId, cost: u64) -> Self {
+    pub(super) fn empty(base: LogId, cost: u64) -> Self {
         Self { last: base, cost, runs: VecDeque::new(), marks: VecDeque::new() }
     }
 

@@ -18,7 +18,7 @@ struct Model {
     /// The last evicted index.
     evicted: usize,
     /// Whether the log was cut within its evicted entries, which makes its byte counts approximate.
-    about: bool,
+    is_approximate: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -62,11 +62,11 @@ fn check(log: &Log<Vec<u8>>, model: &Model) {
     assert_eq!(log.last().index, Index(last as u64));
     let retained = &model.entries[base..];
     let bytes = retained.iter().map(|entry| entry.cost() as u64).sum::<u64>();
-    assert!(log.bytes() == bytes || model.about, "{} bytes, not {bytes}", log.bytes());
+    assert!(log.bytes() == bytes || model.is_approximate, "{} bytes, not {bytes}", log.bytes());
     assert_eq!(log.evicted(), Index(model.evicted.max(base) as u64));
     let cached = &model.entries[model.evicted.max(base)..];
     let cached = cached.iter().map(|entry| entry.cost() as u64).sum::<u64>();
-    assert!(log.cached_bytes() == cached || model.about);
+    assert!(log.cached_bytes() == cached || model.is_approximate);
     for index in 0..last + 3 {
         let expected = (index >= base && index <= last)
             .then(|| index.checked_sub(1).map_or(Term(0), |at| model.entries[at].id.term));
@@ -75,7 +75,11 @@ fn check(log: &Log<Vec<u8>>, model: &Model) {
             let cost: u64 =
                 model.entries[base..index].iter().map(|entry| entry.cost() as u64).sum();
             let position = log.cost_at(Index(index as u64)) - log.cost_at(Index(base as u64));
-            assert!(position == cost || index < model.evicted && position < cost || model.about);
+            assert!(
+                position == cost
+                    || index < model.evicted && position < cost
+                    || model.is_approximate
+            );
             let membership =
                 model.entries[..index].iter().rev().find_map(|entry| match &entry.data {
                     EntryData::Membership(membership) => Some((entry.id, membership.clone())),
@@ -90,7 +94,7 @@ fn check(log: &Log<Vec<u8>>, model: &Model) {
         assert!(at >= Index(base as u64) && at <= Index(last as u64));
         let bytes_after: u64 = model.entries[at.0 as usize..].iter().map(|e| e.cost() as u64).sum();
         assert!(
-            at == Index(base as u64) || bytes_after >= bytes || model.about,
+            at == Index(base as u64) || bytes_after >= bytes || model.is_approximate,
             "{bytes_after} < {bytes}"
         );
     }
@@ -106,7 +110,7 @@ fn check(log: &Log<Vec<u8>>, model: &Model) {
             .flat_map(|range| range.to_vec())
             .collect();
         assert_eq!(pieces, model.entries[from - 1..]);
-        if let Some(single) = log.one_range(Index(from as u64), Index(last as u64)) {
+        if let Some(single) = log.single_range(Index(from as u64), Index(last as u64)) {
             assert_eq!(single.as_slice(), pieces);
         }
         for bytes_max in [1, 300, 100_000] {
@@ -155,13 +159,13 @@ proptest! {
                 Step::Truncate(pick) if last > base => {
                     let from = base + 1 + usize::from(pick) % (last - base);
                     model.entries.truncate(from - 1);
-                    model.about |= from <= model.evicted;
+                    model.is_approximate |= from <= model.evicted;
                     model.evicted = model.evicted.min(from - 1);
                     log.truncate(Index(from as u64));
                 }
                 Step::Compact(pick) if last > base => {
                     model.base = base + 1 + usize::from(pick) % (last - base);
-                    model.about |= model.base < model.evicted;
+                    model.is_approximate |= model.base < model.evicted;
                     log.compact(Index(model.base as u64));
                 }
                 Step::Install(pick) if last > base => {
@@ -175,7 +179,7 @@ proptest! {
                     let kept = log.install(Base { id, membership, membership_id });
                     prop_assert_eq!(kept, matches);
                     model.base = index;
-                    model.about = matches && (model.about || index < model.evicted);
+                    model.is_approximate = matches && (model.is_approximate || index < model.evicted);
                     model.evicted = if matches { model.evicted } else { index };
                     if !matches {
                         term = term.max(id.term.0);

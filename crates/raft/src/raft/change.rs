@@ -34,11 +34,11 @@ impl<P: Payload> Raft<P> {
         learners: Vec<Member>,
         replaces: LogId,
     ) -> Result<LogId, ChangeError> {
-        self.may_lead().map_err(ChangeError::Refused)?;
+        self.check_leader().map_err(ChangeError::Refused)?;
         if self.is_transferring() {
             return Err(ChangeError::Refused(Reason::Transferring));
         }
-        if !self.knows_commit() {
+        if !self.has_committed_in_term() {
             return Err(ChangeError::NotReady);
         }
         let (current_id, current) = self.log.membership();
@@ -64,7 +64,7 @@ impl<P: Payload> Raft<P> {
         let (id, membership) = self.log.membership();
         if !membership.is_joint()
             || id.index > self.commit
-            || !self.knows_commit()
+            || !self.has_committed_in_term()
             || self.is_transferring()
         {
             return;
@@ -76,18 +76,18 @@ impl<P: Payload> Raft<P> {
     fn append_membership(&mut self, now: Instant, membership: Membership) -> LogId {
         self.changed = true;
         let id = self.append_own(EntryData::Membership(Arc::new(membership)));
-        self.adopt_membership(now);
+        self.apply_membership(now);
         id
     }
 
     /// Returns whether this leader has committed an entry in its term.
-    fn knows_commit(&self) -> bool {
+    fn has_committed_in_term(&self) -> bool {
         self.lead.as_ref().is_some_and(|lead| self.commit >= lead.term_start)
     }
 
     /// Marks this replica as removed if a configuration committed after `before`, up to `upto`,
     /// drops it. Configurations from before it joined are ignored.
-    pub(crate) fn notice_removal(&mut self, before: Index, upto: Index) {
+    pub(crate) fn detect_removal(&mut self, before: Index, upto: Index) {
         let me = self.config.me;
         let was_removed = self.log.memberships(before, upto).any(|(id, membership)| {
             !membership.contains(me) && self.log.membership_at(id.index.prev()).1.contains(me)
@@ -105,12 +105,12 @@ impl<P: Payload> Raft<P> {
 
     /// Stops this replica permanently, after its final messages are queued. A leader first asks a
     /// follower to campaign.
-    pub(crate) fn retire(&mut self, now: Instant) {
+    pub(crate) fn stop_removed(&mut self, now: Instant) {
         self.transfer_immediately(now);
-        self.follow(now, self.term(), None);
+        self.become_follower(now, self.term(), None);
         self.fail_forwarded();
         self.role = Role::Removed;
-        self.publish();
+        self.emit_role_change();
         self.outbox.push_back(Output::Removed);
     }
 }

@@ -16,7 +16,7 @@ use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{Index, Instant, Member, Term};
 
 use crate::log::Log;
-use crate::persist::More;
+use crate::persist::BatchExtras;
 use crate::{Entries, HardState, Message, Payload, Receipt, Session, WriteBatch};
 
 pub(crate) struct Durability<P> {
@@ -24,12 +24,12 @@ pub(crate) struct Durability<P> {
     /// from before a restart.
     owner: u64,
     issued: u64,
-    done: u64,
+    completed: u64,
     inflight_batches: VecDeque<InflightBatch>,
     /// Held messages, each with the sequence number of the last batch that it depends on.
     held: VecDeque<(u64, HeldOutput<P>)>,
     /// The number of messages at the end of `held` that have no batch assigned yet.
-    unfiled: usize,
+    unassigned: usize,
     hard_state_changed: bool,
     /// The sequence number of the batch with the latest hard state.
     hard_state_sequence: u64,
@@ -68,10 +68,10 @@ impl<P: Payload> Durability<P> {
         Self {
             owner,
             issued: 0,
-            done: 0,
+            completed: 0,
             inflight_batches: VecDeque::new(),
             held: VecDeque::new(),
-            unfiled: 0,
+            unassigned: 0,
             hard_state_changed: false,
             hard_state_sequence: 0,
             base_changed: false,
@@ -133,16 +133,18 @@ impl<P: Payload> Durability<P> {
     /// Holds a message until all changes made so far are durable.
     pub(crate) fn hold(&mut self, held: HeldOutput<P>) {
         self.held.push_back((u64::MAX, held));
-        self.unfiled += 1;
+        self.unassigned += 1;
     }
 
     /// Returns whether the latest hard state and the log up to `index` are durable.
     pub(crate) fn covers(&self, index: Index) -> bool {
-        !self.hard_state_changed && self.hard_state_sequence <= self.done && index <= self.durable
+        !self.hard_state_changed
+            && self.hard_state_sequence <= self.completed
+            && index <= self.durable
     }
 
     /// Returns whether there are changes not yet in any batch.
-    pub(crate) fn has_news(&self, log: &Log<P>) -> bool {
+    pub(crate) fn has_unwritten(&self, log: &Log<P>) -> bool {
         self.unwritten <= log.last().index
             || self.hard_state_changed
             || self.base_changed
@@ -151,13 +153,13 @@ impl<P: Payload> Durability<P> {
 
     /// Returns whether all changes are durable and no messages are held.
     pub(crate) fn is_idle(&self, log: &Log<P>) -> bool {
-        self.inflight_batches.is_empty() && self.held.is_empty() && !self.has_news(log)
+        self.inflight_batches.is_empty() && self.held.is_empty() && !self.has_unwritten(log)
     }
 
     /// Makes the newly held messages depend on the latest batch.
-    pub(crate) fn file(&mut self) {
-        if self.unfiled > 0 {
-            for (sequence, _) in self.held.iter_mut().rev().take(take(&mut self.unfiled)) {
+    pub(crate) fn assign_held(&mut self) {
+        if self.unassigned > 0 {
+            for (sequence, _) in self.held.iter_mut().rev().take(take(&mut self.unassigned)) {
                 *sequence = self.issued;
             }
         }
@@ -176,7 +178,7 @@ impl<P: Payload> Durability<P> {
         let last = log.last().index;
         if self.unwritten <= last {
             last_covered = last;
-            match log.one_range(self.unwritten, last) {
+            match log.single_range(self.unwritten, last) {
                 Some(entries) => first = entries,
                 None => {
                     let mut ranges = log.ranges(self.unwritten, last);
@@ -197,7 +199,7 @@ impl<P: Payload> Durability<P> {
             if self.hard_state_changed {
                 self.hard_state_sequence = self.issued;
             }
-            Box::new(More {
+            Box::new(BatchExtras {
                 hard_state: take(&mut self.hard_state_changed).then_some(hard_state),
                 base: take(&mut self.base_changed).then(|| log.base().clone()),
                 truncate_from: self.truncate_from.take(),
@@ -211,7 +213,7 @@ impl<P: Payload> Durability<P> {
             since: now,
             done: false,
         });
-        WriteBatch { first, more: extras, receipt: Receipt { owner: self.owner, sequence } }
+        WriteBatch { first, extras, receipt: Receipt { owner: self.owner, sequence } }
     }
 
     /// Processes a receipt. Returns `false` if it does not belong to an in-flight batch of this
@@ -229,7 +231,7 @@ impl<P: Payload> Durability<P> {
             if !batch.done && !injected(InjectedBug::CompletionsOutOfOrder) {
                 break;
             }
-            self.done = batch.sequence;
+            self.completed = batch.sequence;
             self.durable = self.durable.max(batch.last);
             self.inflight_batches.pop_front();
         }
@@ -238,13 +240,13 @@ impl<P: Payload> Durability<P> {
 
     /// Returns whether a held message can be released.
     pub(crate) fn may_release(&self) -> bool {
-        self.held.front().is_some_and(|(sequence, _)| *sequence <= self.done)
+        self.held.front().is_some_and(|(sequence, _)| *sequence <= self.completed)
     }
 
     /// Pops the next held message whose writes are durable.
     pub(crate) fn release(&mut self) -> Option<HeldOutput<P>> {
         let (sequence, _) = self.held.front()?;
-        if *sequence > self.done {
+        if *sequence > self.completed {
             return None;
         }
         self.held.pop_front().map(|(_, held)| held)
@@ -253,7 +255,7 @@ impl<P: Payload> Durability<P> {
     /// Discards all in-flight batches and held messages.
     pub(crate) fn abandon(&mut self) {
         self.held.clear();
-        self.unfiled = 0;
+        self.unassigned = 0;
         self.inflight_batches.clear();
     }
 }

@@ -62,8 +62,8 @@ impl<P: Payload> Raft<P> {
 
     /// Becomes a follower in `term`, which is the current term or a later one. `leader` is `None`
     /// if not yet known.
-    pub(crate) fn follow(&mut self, now: Instant, term: Term, leader: Option<Member>) {
-        if core::mem::take(&mut self.quiet) {
+    pub(crate) fn become_follower(&mut self, now: Instant, term: Term, leader: Option<Member>) {
+        if core::mem::take(&mut self.quiescent) {
             self.reset_election_timer(now);
         }
         if self.role == Role::Leader {
@@ -74,7 +74,7 @@ impl<P: Payload> Raft<P> {
             self.hard_state = crate::HardState { term, vote: None };
             self.durability.hard_state_changed();
             self.verified = kontiki_types::Index(0);
-            self.acknowledge = None;
+            self.pending_ack = None;
         }
         if self.leader != leader {
             self.leader = leader;
@@ -114,7 +114,7 @@ impl<P: Payload> Raft<P> {
     /// durable.
     pub(crate) fn campaign(&mut self, now: Instant, transfer: bool) {
         let term = self.term().next();
-        self.follow(now, term, None);
+        self.become_follower(now, term, None);
         self.hard_state.vote = Some(self.config.me);
         self.role = Role::Candidate;
         self.reset_election_timer(now);
@@ -159,7 +159,7 @@ impl<P: Payload> Raft<P> {
             }
         } else if term > self.term() && self.knows(from) {
             let previous_deadline = self.election_at;
-            self.follow(now, term, None);
+            self.become_follower(now, term, None);
             self.election_at = self.election_at.min(previous_deadline);
         }
     }
@@ -180,7 +180,7 @@ impl<P: Payload> Raft<P> {
             return;
         }
         if term > self.term() {
-            self.follow(now, term, None);
+            self.become_follower(now, term, None);
         }
         let granted = term == self.term()
             && self.leader.is_none()
@@ -191,7 +191,7 @@ impl<P: Payload> Raft<P> {
                 self.hard_state.vote = Some(from);
                 self.durability.hard_state_changed();
             }
-            self.follow(now, term, None);
+            self.become_follower(now, term, None);
             self.reset_election_timer(now);
         }
         let reply = self.message(from, Body::VoteReply { granted });
@@ -251,11 +251,11 @@ impl<P: Payload> Raft<P> {
     fn sticks_to_leader(&self, now: Instant, candidate: Member) -> bool {
         // A quiescent leader sends no heartbeats, so presume that it is alive, unless it is the
         // candidate and has therefore stepped down.
-        let presumes_alive = (self.quiet || now < self.wake_grace_until)
+        let presumes_alive = (self.quiescent || now < self.wake_grace_until)
             && self.leader.is_some_and(|leader| leader != candidate);
         match self.role {
             Role::Leader => {
-                self.quiet
+                self.quiescent
                     || now < self.sticky_until
                     || self.has_quorum_since(now, self.config.election_timeout)
             }

@@ -17,7 +17,7 @@ impl<P: Payload> Raft<P> {
             return false;
         }
         if self.leader.is_none() || self.role != Role::Follower {
-            self.follow(now, self.term(), Some(from));
+            self.become_follower(now, self.term(), Some(from));
             self.reset_election_timer(now);
         }
         self.sticky_until = self.sticky_until.max(now + self.config.election_timeout);
@@ -70,7 +70,7 @@ impl<P: Payload> Raft<P> {
         }
         self.commit_to(commit.min(self.verified));
         // Coalesce the acknowledgements of one session until the next drain.
-        let matched = match self.acknowledge {
+        let matched = match self.pending_ack {
             Some((member, acked_session, matched))
                 if member == from && acked_session == session =>
             {
@@ -78,7 +78,7 @@ impl<P: Payload> Raft<P> {
             }
             _ => Index(0),
         };
-        self.acknowledge = Some((from, session, matched.max(end).max(self.commit)));
+        self.pending_ack = Some((from, session, matched.max(end).max(self.commit)));
     }
 
     /// Appends entries whose predecessor is in the log, truncating any conflicting suffix. Returns
@@ -107,7 +107,7 @@ impl<P: Payload> Raft<P> {
     /// Acknowledges all appends since the last drain, or holds the acknowledgement until they are
     /// durable.
     pub(crate) fn flush_acknowledgement(&mut self) {
-        let Some((to, session, matched)) = self.acknowledge.take() else { return };
+        let Some((to, session, matched)) = self.pending_ack.take() else { return };
         if self.durability.covers(matched) || injected(InjectedBug::AckBeforeSync) {
             let result = AppendResult::Matched(matched);
             self.send(to, Body::AppendReply { session, result });
@@ -130,10 +130,10 @@ impl<P: Payload> Raft<P> {
         }
         self.leader_commit = self.leader_commit.max(commit);
         self.commit_to(commit.min(self.verified));
-        self.answer_heartbeat(from, session, round);
+        self.reply_to_heartbeat(from, session, round);
     }
 
-    pub(crate) fn answer_heartbeat(&mut self, from: Member, session: Session, round: u64) {
+    pub(crate) fn reply_to_heartbeat(&mut self, from: Member, session: Session, round: u64) {
         let received = self.verified.max(self.commit);
         let durable = received.min(self.durability.durable());
         let matched = if self.durability.covers(durable) { durable } else { Index(0) };

@@ -45,13 +45,13 @@ pub(crate) struct Leader {
     joint: bool,
     pub(crate) transfer: Option<Transferring>,
     /// Whether the lease was given up for the rest of the term, before sending `TimeoutNow`.
-    pub(crate) lease_given_up: bool,
+    pub(crate) lease_revoked: bool,
     pub(crate) reads: Reads,
     /// The time of the last activity, and in `seen` the last index and commit index at that time.
     pub(crate) busy_at: Instant,
     pub(crate) seen: (Index, Index),
     /// The round of the outstanding `Quiesce` request, or 0 if there is none.
-    pub(crate) asked_quiet: u64,
+    pub(crate) quiesce_round: u64,
     /// The time at which this leader last woke from quiescence.
     pub(crate) awake_since: Instant,
 }
@@ -70,11 +70,11 @@ impl Leader {
             me_outgoing: false,
             joint: false,
             transfer: None,
-            lease_given_up: false,
+            lease_revoked: false,
             reads: Reads::default(),
             busy_at: now,
             seen: (Index(0), Index(0)),
-            asked_quiet: 0,
+            quiesce_round: 0,
             awake_since: Instant(0),
         }
     }
@@ -95,7 +95,7 @@ impl Leader {
     }
 
     /// Updates the peers after a configuration change.
-    fn adopt(
+    fn update_peers(
         &mut self,
         me: Member,
         membership: &Membership,
@@ -129,7 +129,7 @@ impl Leader {
 
     /// Returns the highest value that a quorum has reached, or `lowest`. The quadratic search is
     /// deliberately simple, since groups are small.
-    pub(crate) fn agreed<T: Ord + Copy>(
+    pub(crate) fn quorum_value<T: Ord + Copy>(
         &self,
         local: T,
         lowest: T,
@@ -162,18 +162,18 @@ impl Leader {
     }
 
     /// Returns the latest round acknowledged by a quorum.
-    pub(crate) fn agreed_round(&self) -> u64 {
-        self.agreed(self.round, 0, |peer| peer.acked_round)
+    pub(crate) fn quorum_round(&self) -> u64 {
+        self.quorum_value(self.round, 0, |peer| peer.acked_round)
     }
 
     /// Returns when the latest quorum-acknowledged round was *sent*.
-    pub(crate) fn agreed_since(&self) -> Option<Instant> {
-        let quorum_round = self.agreed_round();
+    pub(crate) fn quorum_round_sent_at(&self) -> Option<Instant> {
+        let quorum_round = self.quorum_round();
         self.rounds.iter().find(|(round, _)| *round == quorum_round).map(|&(_, sent)| sent)
     }
 
     /// Forgets the send times of all rounds, which invalidates the lease.
-    pub(crate) fn forget_rounds(&mut self) {
+    pub(crate) fn clear_rounds(&mut self) {
         self.rounds.clear();
     }
 
@@ -181,7 +181,7 @@ impl Leader {
     pub(crate) fn next_round(&mut self, now: Instant) -> u64 {
         self.round += 1;
         self.rounds.push_back((self.round, now));
-        let quorum_round = self.agreed_round();
+        let quorum_round = self.quorum_round();
         while self
             .rounds
             .front()
@@ -203,7 +203,7 @@ impl<P: Payload> Raft<P> {
         self.fail_forwarded();
         let term_start = self.next_index();
         self.lead = Some(Box::new(Leader::new(term_start, now)));
-        self.adopt_membership(now);
+        self.apply_membership(now);
         // A group's first entry is its initial configuration, so that joining replicas find it in
         // the log. It also serves as the term's no-op.
         let (id, membership) = self.log.membership();
@@ -224,12 +224,12 @@ impl<P: Payload> Raft<P> {
     }
 
     /// Updates the leader's peers to match the current configuration.
-    pub(crate) fn adopt_membership(&mut self, now: Instant) {
+    pub(crate) fn apply_membership(&mut self, now: Instant) {
         let timeout = self.config.election_timeout.saturating_mul(DEPARTING_TIMEOUTS);
         let (_, membership) = self.log.membership();
         let next = self.log.last().index.next();
         if let Some(lead) = &mut self.lead {
-            lead.adopt(self.config.me, membership, next, now, timeout);
+            lead.update_peers(self.config.me, membership, next, now, timeout);
         }
     }
 
@@ -238,11 +238,11 @@ impl<P: Payload> Raft<P> {
         // healthy leader.
         if self.disk_is_stalled(now) {
             self.transfer_immediately(now);
-            return self.follow(now, self.term(), None);
+            return self.become_follower(now, self.term(), None);
         }
         // Check-quorum (thesis §6.2).
         if !self.has_quorum_since(now, self.check_quorum_timeout()) {
-            return self.follow(now, self.term(), None);
+            return self.become_follower(now, self.term(), None);
         }
         self.tick_transfer(now);
         let (last, interval) = (self.log.last().index, self.config.heartbeat);
@@ -263,7 +263,7 @@ impl<P: Payload> Raft<P> {
                     let timeout = if peer.has_log(last) { interval } else { interval / 2 };
                     now.since(peer.sent_at) >= timeout || now.since(peer.acked_at) > interval * 2
                 });
-            if self.ask_to_quiesce(now) {
+            if self.request_quiesce(now) {
                 // The `Quiesce` message replaces the heartbeat.
             } else if is_idle {
                 self.broadcast_heartbeat(now);
@@ -319,7 +319,7 @@ impl<P: Payload> Raft<P> {
     /// Returns whether a quorum has replied within the last `timeout`.
     pub(crate) fn has_quorum_since(&self, now: Instant, timeout: Duration) -> bool {
         self.lead.as_ref().is_some_and(|lead| {
-            let last_ack = lead.agreed(now, Instant(0), |peer| peer.acked_at);
+            let last_ack = lead.quorum_value(now, Instant(0), |peer| peer.acked_at);
             let last_ack = last_ack.max(lead.awake_since);
             now.since(last_ack) <= timeout
         })
@@ -337,7 +337,7 @@ impl<P: Payload> Raft<P> {
     /// Generates the leader's outputs during a drain.
     pub(crate) fn flush_leader(&mut self, now: Instant) {
         self.leave_joint(now);
-        self.note_work(now);
+        self.record_activity(now);
         self.flush_reads(now);
         self.flush_appends(now);
         self.flush_transfer();

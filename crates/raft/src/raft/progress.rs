@@ -28,7 +28,7 @@ pub(crate) struct Progress {
     /// The match index, durable at the follower. Never decreases within a session.
     pub(crate) matched: Index,
     /// The number of consecutive rejections of the entry at `matched`.
-    pub(crate) denials: u32,
+    pub(crate) rejections: u32,
     /// The next entry to send. Invariant: `matched < next`.
     pub(crate) next: Index,
     pub(crate) state: ProgressState,
@@ -44,7 +44,7 @@ pub(crate) struct Progress {
     /// The latest acknowledged heartbeat round.
     pub(crate) acked_round: u64,
     /// The latest round that the member answered with `Quiet`.
-    pub(crate) quiet_round: u64,
+    pub(crate) quiesced_round: u64,
     /// The time of the last reply of any kind.
     pub(crate) acked_at: Instant,
     /// The time at which the last append was sent.
@@ -74,14 +74,14 @@ pub(crate) struct Transfer {
     pub(super) phase: Phase,
     pub(super) since: Instant,
     /// The time at which `offset` last changed.
-    pub(super) moved_at: Instant,
+    pub(super) progressed_at: Instant,
 }
 
 impl Transfer {
     /// Returns whether the transfer is incomplete and has made no progress for `timeout`. The
     /// installation is exempt, since it may take longer.
     pub(super) fn is_stalled(&self, now: Instant, timeout: core::time::Duration) -> bool {
-        self.offset < self.meta.bytes && now.since(self.moved_at) > timeout
+        self.offset < self.meta.bytes && now.since(self.progressed_at) > timeout
     }
 }
 
@@ -95,12 +95,12 @@ pub(super) enum Phase {
 
 /// The number of consecutive rejections that indicate lost storage. Fewer could be delayed replies
 /// from before the acknowledgement.
-const DENIALS: u32 = 3;
+const LOST_STORAGE_REJECTIONS: u32 = 3;
 
 impl Progress {
     /// Returns whether the member has lost entries that it acknowledged.
     pub(crate) fn has_lost_storage(&self) -> bool {
-        self.denials >= DENIALS
+        self.rejections >= LOST_STORAGE_REJECTIONS
     }
 
     /// Returns whether the member is caught up to `last`.
@@ -116,7 +116,7 @@ impl Progress {
             outgoing: false,
             departing: None,
             matched: Index(0),
-            denials: 0,
+            rejections: 0,
             next,
             state: ProgressState::Probe { waiting: None },
             inflight: VecDeque::new(),
@@ -125,7 +125,7 @@ impl Progress {
             commit_sent: Index(0),
             awaited: Index(0),
             acked_round: 0,
-            quiet_round: 0,
+            quiesced_round: 0,
             acked_at: now,
             sent_at: Instant(0),
             sent_round: 0,
@@ -161,7 +161,7 @@ impl Progress {
     }
 
     pub(crate) fn replicate(&mut self) {
-        self.denials = 0;
+        self.rejections = 0;
         self.next = self.matched.next();
         self.clear_inflight();
         self.state = ProgressState::Replicate;

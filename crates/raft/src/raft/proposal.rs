@@ -39,7 +39,7 @@ impl<P: Payload> Raft<P> {
         let id = LogId::new(self.term(), self.next_index());
         let entry = Entry { id, data: entry_data };
         let cost = entry.cost() as u64;
-        match self.may_propose(cost, space_min) {
+        match self.check_proposal(cost, space_min) {
             Ok(()) => {
                 self.changed = true;
                 self.unquiesce(now);
@@ -54,8 +54,8 @@ impl<P: Payload> Raft<P> {
         }
     }
 
-    fn may_propose(&self, cost: u64, space_min: StorageSpace) -> Result<(), Reason> {
-        self.may_lead()?;
+    fn check_proposal(&self, cost: u64, space_min: StorageSpace) -> Result<(), Reason> {
+        self.check_leader()?;
         let uncommitted = self.uncommitted_cost();
         let max = self.config.max_uncommitted_bytes as u64;
         if self.storage_space < space_min {

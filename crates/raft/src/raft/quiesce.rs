@@ -25,22 +25,22 @@ use crate::{Body, Payload, Role, Session};
 impl<P: Payload> Raft<P> {
     /// Returns whether this replica is quiescent: it runs no timers and sends nothing until it is
     /// woken.
-    pub fn is_quiet(&self) -> bool {
-        self.quiet
+    pub fn is_quiescent(&self) -> bool {
+        self.quiescent
     }
 
     /// Prevents quiescence while `awake` is set, waking the replica if necessary. For a driver with
     /// unfinished work, such as a request that is waiting for a new leader.
     pub fn keep_awake(&mut self, now: Instant, awake: bool) {
         self.quiesce_disabled = awake;
-        if awake && self.quiet {
+        if awake && self.quiescent {
             self.wake(now);
         }
     }
 
     /// Wakes this replica, which in turn wakes the group.
     pub fn wake(&mut self, now: Instant) {
-        if self.quiet {
+        if self.quiescent {
             self.unquiesce(now);
             self.heartbeat_now(now);
             self.wake_leader();
@@ -57,8 +57,8 @@ impl<P: Payload> Raft<P> {
             return;
         }
         self.wake_grace_until = Instant(0);
-        if self.quiet {
-            self.quiet = false;
+        if self.quiescent {
+            self.quiescent = false;
             self.changed = true;
             let timeout = self.config.election_timeout;
             self.election_at = now + self.rng.between(core::time::Duration::ZERO, timeout);
@@ -68,7 +68,7 @@ impl<P: Payload> Raft<P> {
 
     /// Leaves quiescence and restarts the timers.
     pub(crate) fn unquiesce(&mut self, now: Instant) {
-        if !core::mem::take(&mut self.quiet) {
+        if !core::mem::take(&mut self.quiescent) {
             return;
         }
         self.changed = true;
@@ -102,7 +102,7 @@ impl<P: Payload> Raft<P> {
     fn reset_idle_timer(&mut self, now: Instant) {
         if let Some(lead) = &mut self.lead {
             lead.busy_at = now;
-            lead.asked_quiet = 0;
+            lead.quiesce_round = 0;
         }
     }
 
@@ -132,7 +132,7 @@ impl<P: Payload> Raft<P> {
     }
 
     /// Resets the leader's idle timer if there was activity since the last drain.
-    pub(crate) fn note_work(&mut self, now: Instant) {
+    pub(crate) fn record_activity(&mut self, now: Instant) {
         if self.config.quiesce_after.is_none() {
             return;
         }
@@ -142,7 +142,7 @@ impl<P: Payload> Raft<P> {
         if lead.seen != state || reads || lead.transfer.is_some() {
             lead.seen = state;
             lead.busy_at = now;
-            lead.asked_quiet = 0;
+            lead.quiesce_round = 0;
         }
     }
 
@@ -167,9 +167,9 @@ impl<P: Payload> Raft<P> {
 
     /// Broadcasts `Quiesce` in place of a heartbeat if the group may quiesce. Returns whether it
     /// did.
-    pub(crate) fn ask_to_quiesce(&mut self, now: Instant) -> bool {
+    pub(crate) fn request_quiesce(&mut self, now: Instant) -> bool {
         if let Some(lead) = &mut self.lead
-            && core::mem::take(&mut lead.asked_quiet) > 0
+            && core::mem::take(&mut lead.quiesce_round) > 0
         {
             // Some follower did not accept the previous request.
             lead.busy_at = now;
@@ -183,7 +183,7 @@ impl<P: Payload> Raft<P> {
         let Some(lead) = &mut self.lead else { return false };
         lead.heartbeat_at = next;
         let round = lead.next_round(now);
-        lead.asked_quiet = round;
+        lead.quiesce_round = round;
         for peer in &mut lead.peers {
             peer.commit_sent = commit;
             let body = Body::Quiesce { session: peer.session, last, commit, round };
@@ -217,15 +217,15 @@ impl<P: Payload> Raft<P> {
             && !self.quiesce_disabled;
         if !agrees {
             self.unquiesce(now);
-            return self.answer_heartbeat(from, session, round);
+            return self.reply_to_heartbeat(from, session, round);
         }
-        self.quiet = true;
+        self.quiescent = true;
         self.send(from, Body::Quiet { session, round });
     }
 
     pub(crate) fn on_quiet(&mut self, now: Instant, from: Member, session: Session, round: u64) {
         let Some(lead) = self.lead.as_mut() else { return };
-        let (latest, requested) = (lead.round, lead.asked_quiet);
+        let (latest, requested) = (lead.round, lead.quiesce_round);
         let Some(peer) = lead.peer_in_session(from, session) else { return };
         if round > latest {
             return self.dropped += 1;
@@ -233,7 +233,7 @@ impl<P: Payload> Raft<P> {
         peer.acked_at = now;
         peer.acked_round = peer.acked_round.max(round);
         if round == requested {
-            peer.quiet_round = round;
+            peer.quiesced_round = round;
         }
         self.confirm_reads();
         self.quiesce_if_all_quiet(now);
@@ -251,15 +251,15 @@ impl<P: Payload> Raft<P> {
     fn quiesce_if_all_quiet(&mut self, now: Instant) {
         let is_allowed = self.may_quiesce(now);
         let Some(lead) = &mut self.lead else { return };
-        let requested = lead.asked_quiet;
+        let requested = lead.quiesce_round;
         if requested > 0
             && is_allowed
-            && lead.peers.iter().all(|peer| peer.quiet_round == requested)
+            && lead.peers.iter().all(|peer| peer.quiesced_round == requested)
         {
-            lead.asked_quiet = 0;
+            lead.quiesce_round = 0;
             // Drop the lease: another leader may be elected while this one is quiescent.
-            lead.forget_rounds();
-            self.quiet = true;
+            lead.clear_rounds();
+            self.quiescent = true;
         }
     }
 }

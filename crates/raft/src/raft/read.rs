@@ -37,7 +37,7 @@ struct Round {
 }
 
 enum Read {
-    Own(u64),
+    Local(u64),
     Remote { from: Member, id: u64 },
 }
 
@@ -91,10 +91,10 @@ impl<P: Payload> Raft<P> {
         }
         self.unquiesce(now);
         if let Some(lead) = &mut self.lead {
-            lead.reads.waiting.push(Read::Own(token));
+            lead.reads.waiting.push(Read::Local(token));
             return Ok(());
         }
-        match self.may_lead() {
+        match self.check_leader() {
             Err(Reason::NotLeader { leader: Some(_) }) => {
                 self.forwarded.waiting.push(token);
                 self.forwarded.len += 1;
@@ -158,7 +158,7 @@ impl<P: Payload> Raft<P> {
         if lead.reads.rounds.is_empty() {
             return;
         }
-        let confirmed = lead.agreed_round();
+        let confirmed = lead.quorum_round();
         while let Some(lead) = &mut self.lead
             && let Some(round) = lead.reads.rounds.front_mut()
             && round.round <= confirmed
@@ -181,7 +181,7 @@ impl<P: Payload> Raft<P> {
         let (Some(Lease { drift_ppm }), Some(lead)) = (self.config.lease, &self.lead) else {
             return false;
         };
-        if lead.lease_given_up || self.quiet {
+        if lead.lease_revoked || self.quiescent {
             return false;
         }
         let timeout = self.config.election_timeout.as_micros();
@@ -189,9 +189,9 @@ impl<P: Payload> Raft<P> {
         // Keep the lease strictly shorter than the timeout, even with zero drift.
         let lease = u64::try_from(lease).unwrap_or(u64::MAX).saturating_sub(1);
         let since = if injected(InjectedBug::LeaseFromAnswer) {
-            Some(lead.agreed(now, Instant(0), |peer| peer.acked_at))
+            Some(lead.quorum_value(now, Instant(0), |peer| peer.acked_at))
         } else {
-            lead.agreed_since()
+            lead.quorum_round_sent_at()
         };
         since.is_some_and(|since| now.0 < since.0.saturating_add(lease))
     }
@@ -199,10 +199,10 @@ impl<P: Payload> Raft<P> {
     fn answer_reads(&mut self, reads: &mut Vec<Read>, index: Option<Index>) {
         for read in reads.drain(..) {
             match (read, index) {
-                (Read::Own(token), Some(index)) => {
+                (Read::Local(token), Some(index)) => {
                     self.outbox.push_back(Output::ReadReady { token, index });
                 }
-                (Read::Own(token), None) => self.outbox.push_back(Output::ReadFailed { token }),
+                (Read::Local(token), None) => self.outbox.push_back(Output::ReadFailed { token }),
                 (Read::Remote { from, id }, index) => {
                     if let Some(index) = index {
                         self.commit_is_awaited(from.node, index);

@@ -159,7 +159,7 @@ impl<P: Payload> Raft<P> {
                 let rejects_acked = prev == peer.matched && hint.index < prev;
                 if rejects_acked && matches!(peer.state, ProgressState::Probe { waiting: Some(_) })
                 {
-                    peer.denials = peer.denials.saturating_add(1);
+                    peer.rejections = peer.rejections.saturating_add(1);
                 }
                 // Ignore rejections of anything but the current probe or pipeline.
                 let stale = prev <= peer.matched
@@ -265,7 +265,7 @@ impl<P: Payload> Raft<P> {
         if injected(InjectedBug::LeaderCountsUnsynced) {
             local = self.log.last().index;
         }
-        let quorum_index = lead.agreed(local, self.commit, |peer| peer.matched);
+        let quorum_index = lead.quorum_value(local, self.commit, |peer| peer.matched);
         // Only entries of the current term count towards commitment; an older entry on a majority
         // can still be overwritten (§5.4.2, Figure 8).
         let is_own_term = quorum_index >= lead.term_start || injected(InjectedBug::CommitOlderTerm);

@@ -59,13 +59,14 @@ impl<P: Payload> Raft<P> {
         match self.snapshots.latest.clone().filter(|meta| meta.id.index >= start) {
             Some(meta) => {
                 let phase = Phase::Reading;
-                let mut transfer = Transfer { meta, offset: 0, phase, since: now, moved_at: now };
+                let mut transfer =
+                    Transfer { meta, offset: 0, phase, since: now, progressed_at: now };
                 self.next_chunk(now, peer.member, peer.session, &mut transfer);
                 peer.state = ProgressState::Snapshot(Some(transfer));
             }
             None => {
                 peer.state = ProgressState::Snapshot(None);
-                self.ask_for_snapshot();
+                self.request_snapshot();
             }
         }
     }
@@ -81,7 +82,7 @@ impl<P: Payload> Raft<P> {
         self.log.base().id.index.max(self.snapshots.unreadable)
     }
 
-    fn ask_for_snapshot(&mut self) {
+    fn request_snapshot(&mut self) {
         if !self.snapshots.building {
             self.snapshots.building = true;
             self.outbox.push_back(Output::BuildSnapshot);
@@ -153,7 +154,7 @@ impl<P: Payload> Raft<P> {
             if self.snapshots.latest.as_ref().is_some_and(|latest| latest.is_same(meta)) {
                 self.snapshots.latest = None;
             }
-            return self.ask_for_snapshot();
+            return self.request_snapshot();
         }
         transfer.phase = Phase::Sent(end);
         transfer.since = now;
@@ -181,7 +182,7 @@ impl<P: Payload> Raft<P> {
             {
                 transfer.offset = next;
                 transfer.since = now;
-                transfer.moved_at = now;
+                transfer.progressed_at = now;
                 if next < transfer.meta.bytes {
                     self.next_chunk(now, from, session, transfer);
                 } else {
@@ -247,7 +248,7 @@ impl<P: Payload> Raft<P> {
     /// Returns this replica's lag: the highest commit index received from a leader, minus its own.
     /// Returns `u64::MAX` while it is receiving a snapshot, since its log ends before the leader's
     /// starts.
-    pub fn lacks(&self) -> u64 {
+    pub fn commit_lag(&self) -> u64 {
         match &self.staging {
             Some(staging) if staging.meta.id.index > self.commit => u64::MAX,
             _ => self.leader_commit.0.saturating_sub(self.commit.0),
@@ -278,7 +279,7 @@ impl<P: Payload> Raft<P> {
         // appends.
         if meta.id.index <= self.commit && !self.is_installing() {
             self.staging = None;
-            self.acknowledge = Some((from, session, self.commit));
+            self.pending_ack = Some((from, session, self.commit));
             return;
         }
         // A different snapshot replaces the staged one, unless that is being installed.
@@ -332,7 +333,7 @@ impl<P: Payload> Raft<P> {
         if next == staging.meta.bytes && !staging.installing {
             if snapshot.0.index <= self.commit {
                 self.staging = None;
-                self.acknowledge = Some((to, session, self.commit));
+                self.pending_ack = Some((to, session, self.commit));
                 return;
             }
             staging.installing = true;
@@ -375,7 +376,7 @@ impl<P: Payload> Raft<P> {
         });
         if self.leader == Some(to) {
             self.verified = self.verified.max(meta.id.index);
-            self.acknowledge = Some((to, session, meta.id.index));
+            self.pending_ack = Some((to, session, meta.id.index));
         }
     }
 

@@ -12,7 +12,7 @@ use crate::{Body, Payload, Reason, Role, TransferError};
 pub(crate) struct Transferring {
     to: Member,
     pub(crate) until: Instant,
-    asked: bool,
+    timeout_now_sent: bool,
 }
 
 impl<P: Payload> Raft<P> {
@@ -22,7 +22,7 @@ impl<P: Payload> Raft<P> {
     /// # Errors
     /// Returns a [`TransferError`] if the transfer was refused. The call then had no effect.
     pub fn transfer(&mut self, now: Instant, to: NodeId) -> Result<(), TransferError> {
-        self.may_lead().map_err(TransferError::Refused)?;
+        self.check_leader().map_err(TransferError::Refused)?;
         if self.is_transferring() {
             return Err(TransferError::Refused(Reason::Transferring));
         }
@@ -35,7 +35,7 @@ impl<P: Payload> Raft<P> {
         self.unquiesce(now);
         if let Some(lead) = &mut self.lead {
             let until = now + self.config.election_timeout;
-            lead.transfer = Some(Transferring { to, until, asked: false });
+            lead.transfer = Some(Transferring { to, until, timeout_now_sent: false });
         }
         Ok(())
     }
@@ -51,13 +51,13 @@ impl<P: Payload> Raft<P> {
         let Some(lead) = &mut self.lead else { return };
         let Some(transfer) = &lead.transfer else { return };
         let to = transfer.to;
-        if transfer.asked || lead.peer(to).is_none_or(|peer| peer.matched < last) {
+        if transfer.timeout_now_sent || lead.peer(to).is_none_or(|peer| peer.matched < last) {
             return;
         }
         if let Some(transfer) = &mut lead.transfer {
-            transfer.asked = true;
+            transfer.timeout_now_sent = true;
         }
-        lead.lease_given_up = !injected(InjectedBug::LeaseKeptInTransfer);
+        lead.lease_revoked = !injected(InjectedBug::LeaseKeptInTransfer);
         self.send(to, Body::TimeoutNow);
     }
 
@@ -75,7 +75,7 @@ impl<P: Payload> Raft<P> {
     pub(crate) fn transfer_immediately(&mut self, now: Instant) {
         let timeout = self.config.election_timeout;
         let Some(lead) = &mut self.lead else { return };
-        lead.lease_given_up = true;
+        lead.lease_revoked = true;
         let best = lead
             .peers
             .iter()

@@ -6,7 +6,7 @@ use kontiki_types::Index;
 use crate::cluster::{Cluster, isolate, ms, n};
 
 /// Returns a group that evicts all applied entries, with node 3 ten entries behind.
-fn behind() -> Cluster {
+fn with_lagging_follower() -> Cluster {
     let mut cluster = Cluster::with(&[1, 2, 3], &[1, 2, 3], |config| {
         config.log_cache_bytes = Some(0);
         config.max_append_bytes = 300;
@@ -26,7 +26,7 @@ fn lines<'a>(cluster: &'a Cluster, part: &str) -> Vec<&'a str> {
 /// Durable, applied entries are evicted from memory but remain part of the log.
 #[test]
 fn applied_entries_are_evicted() {
-    let mut cluster = behind();
+    let mut cluster = with_lagging_follower();
     let status = cluster.status(1);
     assert_eq!((status.first, status.cached_bytes), (Index(1), 0));
     assert!(status.log_bytes >= 10 * 48);
@@ -41,7 +41,7 @@ fn applied_entries_are_evicted() {
 /// entry is read twice.
 #[test]
 fn lagging_follower_is_served_from_disk() {
-    let mut cluster = behind();
+    let mut cluster = with_lagging_follower();
     cluster.trace.clear();
     cluster.run_all(ms(200));
     assert_eq!(cluster.commands(), [10, 10, 10]);
@@ -64,7 +64,7 @@ fn lagging_follower_is_served_from_disk() {
 /// A new leader's probes carry no evicted entries, so they need no disk reads.
 #[test]
 fn new_leader_probes_without_disk_reads() {
-    let mut cluster = behind();
+    let mut cluster = with_lagging_follower();
     cluster.crash_node(1);
     cluster.start_node(1);
     cluster.trace.clear();
@@ -79,7 +79,7 @@ fn new_leader_probes_without_disk_reads() {
 /// If entries cannot be read, the leader sends a snapshot that covers them.
 #[test]
 fn unreadable_entries_fall_back_to_snapshot() {
-    let mut cluster = behind();
+    let mut cluster = with_lagging_follower();
     cluster.auto.readable = false;
     cluster.trace.clear();
     cluster.run_all(ms(400));
@@ -93,7 +93,7 @@ fn unreadable_entries_fall_back_to_snapshot() {
 /// snapshot.
 #[test]
 fn compaction_during_read_falls_back_to_snapshot() {
-    let mut cluster = behind();
+    let mut cluster = with_lagging_follower();
     cluster.compact(1);
     cluster.trace.clear();
     cluster.run_all(ms(400));

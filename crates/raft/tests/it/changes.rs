@@ -5,7 +5,7 @@ use kontiki_types::{Incarnation, Index, Member, ReplicaId};
 
 use crate::cluster::{Cluster, isolate, log_id, membership, ms, n};
 
-fn five(voters: &[u64]) -> Cluster {
+fn five_nodes(voters: &[u64]) -> Cluster {
     let mut cluster = Cluster::with(&[1, 2, 3, 4, 5], voters, |_| {});
     cluster.elect(1);
     cluster
@@ -14,7 +14,7 @@ fn five(voters: &[u64]) -> Cluster {
 /// A group's first entry is its configuration, so that joining replicas find it in the log.
 #[test]
 fn first_entry_is_initial_configuration() {
-    let mut cluster = five(&[1, 2, 3]);
+    let mut cluster = five_nodes(&[1, 2, 3]);
     assert_eq!(cluster.status(1).membership_id, log_id(1, 1));
     assert_eq!(*cluster.status(1).membership, membership(&[1, 2, 3], &[]));
 }
@@ -22,7 +22,7 @@ fn first_entry_is_initial_configuration() {
 /// §6: a change of voters goes through a joint configuration, which is left automatically.
 #[test]
 fn voter_change_uses_joint_consensus() {
-    let mut cluster = five(&[1, 2, 3]);
+    let mut cluster = five_nodes(&[1, 2, 3]);
     let id = cluster.change(1, &[1, 4, 5], &[]);
     let joint = cluster.status(1).membership;
     assert_eq!(joint.voters, [n(1), n(4), n(5)]);
@@ -39,7 +39,7 @@ fn voter_change_uses_joint_consensus() {
 #[test]
 fn joint_commit_needs_both_majorities() {
     for unreachable_nodes in [[2, 3], [4, 5]] {
-        let mut cluster = five(&[1, 2, 3]);
+        let mut cluster = five_nodes(&[1, 2, 3]);
         cluster.change(1, &[1, 4, 5], &[]);
         let lost = |from: Member, to: Member| {
             unreachable_nodes.contains(&from.node.0) || unreachable_nodes.contains(&to.node.0)
@@ -55,7 +55,7 @@ fn joint_commit_needs_both_majorities() {
 /// Pre-votes and votes in a joint configuration need both majorities.
 #[test]
 fn joint_election_needs_both_majorities() {
-    let mut cluster = five(&[1, 2, 3]);
+    let mut cluster = five_nodes(&[1, 2, 3]);
     cluster.change(1, &[1, 4, 5], &[]);
     cluster.deliver(|from, _| from.node.0 != 1);
     cluster.crash_node(1);
@@ -69,7 +69,7 @@ fn joint_election_needs_both_majorities() {
 /// Check-quorum in a joint configuration needs both majorities.
 #[test]
 fn joint_check_quorum_needs_both_majorities() {
-    let mut cluster = five(&[1, 2, 3]);
+    let mut cluster = five_nodes(&[1, 2, 3]);
     cluster.change(1, &[1, 4, 5], &[]);
     cluster.run(ms(400), |from, to| from.node.0 >= 4 || to.node.0 >= 4);
     assert_ne!(cluster.raft(1).role(), Role::Leader);
@@ -78,7 +78,7 @@ fn joint_check_quorum_needs_both_majorities() {
 /// Truncating a configuration entry restores the previous configuration.
 #[test]
 fn truncated_configuration_is_rolled_back() {
-    let mut cluster = five(&[1, 2, 3]);
+    let mut cluster = five_nodes(&[1, 2, 3]);
     cluster.run_all(ms(100));
     cluster.change(1, &[1, 4, 5], &[]);
     assert!(cluster.status(1).membership.is_joint());
@@ -93,7 +93,7 @@ fn truncated_configuration_is_rolled_back() {
 /// A new leader completes its predecessor's membership change.
 #[test]
 fn new_leader_leaves_joint_configuration() {
-    let mut cluster = five(&[1, 2, 3]);
+    let mut cluster = five_nodes(&[1, 2, 3]);
     cluster.change(1, &[2, 3, 4], &[]);
     cluster.deliver(|from, to| from.node.0 != 1 && to.node.0 == 1);
     cluster.crash_node(1);
@@ -106,7 +106,7 @@ fn new_leader_leaves_joint_configuration() {
 /// predecessor, or before the leader has committed an entry in its term.
 #[test]
 fn rejects_change_with_unmet_preconditions() {
-    let mut cluster = five(&[1, 2, 3]);
+    let mut cluster = five_nodes(&[1, 2, 3]);
     let now = cluster.now;
     let current = cluster.status(1).membership_id;
     let change = |cluster: &mut Cluster, node, voters: &[u64], replaces| {
@@ -131,7 +131,7 @@ fn rejects_change_with_unmet_preconditions() {
 /// A node hosts at most one replica of a group.
 #[test]
 fn rejects_duplicate_node() {
-    let mut cluster = five(&[1, 2, 3]);
+    let mut cluster = five_nodes(&[1, 2, 3]);
     let duplicate = Member { replica: ReplicaId(2), ..n(2) };
     let (now, current) = (cluster.now, cluster.status(1).membership_id);
     let voters = vec![n(1), n(2), duplicate];
@@ -163,7 +163,7 @@ fn learner_replicates_without_voting() {
 /// A change that only affects learners takes one entry and no joint configuration.
 #[test]
 fn learner_change_skips_joint_consensus() {
-    let mut cluster = five(&[1, 2, 3]);
+    let mut cluster = five_nodes(&[1, 2, 3]);
     cluster.change(1, &[1, 2, 3], &[4, 5]);
     assert!(!cluster.status(1).membership.is_joint());
     cluster.run_all(ms(100));
@@ -176,7 +176,7 @@ fn learner_change_skips_joint_consensus() {
 /// Voters can be demoted, and learners promoted.
 #[test]
 fn promotes_and_demotes_members() {
-    let mut cluster = five(&[1, 2, 3]);
+    let mut cluster = five_nodes(&[1, 2, 3]);
     cluster.change(1, &[1, 2, 3], &[4]);
     cluster.run_all(ms(100));
     cluster.change(1, &[1, 2, 4], &[3]);
@@ -189,7 +189,7 @@ fn promotes_and_demotes_members() {
 /// A removed follower learns of its removal and stops sending messages.
 #[test]
 fn removed_follower_stops() {
-    let mut cluster = five(&[1, 2, 3]);
+    let mut cluster = five_nodes(&[1, 2, 3]);
     cluster.change(1, &[1, 2], &[]);
     cluster.run_all(ms(100));
     assert!(cluster.node(3).tombstone);
@@ -204,7 +204,7 @@ fn removed_follower_stops() {
 /// takes over immediately.
 #[test]
 fn removed_leader_steps_down_on_commit() {
-    let mut cluster = five(&[1, 2, 3]);
+    let mut cluster = five_nodes(&[1, 2, 3]);
     cluster.run_all(ms(50));
     let start = cluster.now;
     cluster.change(1, &[2, 3], &[]);
@@ -259,13 +259,13 @@ fn removed_replica_may_campaign_until_commit() {
 /// An acknowledgement from before a member was removed and added again is ignored.
 #[test]
 fn ignores_ack_from_old_session() {
-    let mut cluster = five(&[1, 2, 3]);
+    let mut cluster = five_nodes(&[1, 2, 3]);
     cluster.change(1, &[1, 2, 3], &[4]);
     cluster.deliver_all();
     let session = session_of(&mut cluster, 4);
     cluster.change(1, &[1, 2, 3], &[]);
     cluster.run_all(ms(100));
-    let index = cluster.at(n(4));
+    let index = cluster.position_of(n(4));
     cluster.crash(index);
     // Simulate a driver that wrongly reuses the replica id.
     cluster.nodes[index].disk = Default::default();
@@ -319,7 +319,7 @@ fn wiped_node_does_not_vote() {
 /// later.
 #[test]
 fn accepts_leader_outside_configuration() {
-    let mut cluster = five(&[1, 2, 3]);
+    let mut cluster = five_nodes(&[1, 2, 3]);
     cluster.crash_node(3);
     cluster.change(1, &[3, 4, 5], &[]);
     cluster.run_all(ms(1000));

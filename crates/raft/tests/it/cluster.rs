@@ -63,7 +63,7 @@ pub struct Cluster {
     /// One line per event since the trace was last cleared.
     pub trace: Vec<String>,
     /// The boot count of the second node, as last observed by the first.
-    lives: BTreeMap<(NodeId, NodeId), u64>,
+    boot_counts: BTreeMap<(NodeId, NodeId), u64>,
     seed: u64,
 }
 
@@ -81,7 +81,7 @@ impl Cluster {
             auto: Auto { persist: true, apply: true, snapshots: true, readable: true },
             invariants: Invariants::default(),
             trace: Vec::new(),
-            lives: BTreeMap::new(),
+            boot_counts: BTreeMap::new(),
             seed: 1,
         };
         for &node in nodes {
@@ -127,12 +127,12 @@ impl Cluster {
         self.start(self.nodes.len() - 1);
     }
 
-    pub fn at(&self, member: Member) -> usize {
+    pub fn position_of(&self, member: Member) -> usize {
         self.nodes.iter().position(|node| node.me == member).expect("no such replica")
     }
 
     pub fn node(&mut self, node: u64) -> &mut Node {
-        let position = self.at(n(node));
+        let position = self.position_of(n(node));
         &mut self.nodes[position]
     }
 
@@ -175,7 +175,7 @@ impl Cluster {
     pub fn propose(&mut self, node: u64, command: &str) -> LogId {
         let now = self.now;
         let id = self.raft(node).propose(now, command.into()).expect("refused");
-        let position = self.at(n(node));
+        let position = self.position_of(n(node));
         self.drain(position);
         id
     }
@@ -186,12 +186,12 @@ impl Cluster {
         loop {
             let Some(raft) = self.nodes[position].raft.as_mut() else { return };
             let Some(output) = raft.poll(self.now) else { break };
-            self.carry_out(position, output);
+            self.execute(position, output);
         }
         self.invariants.check(&self.nodes, position);
     }
 
-    fn carry_out(&mut self, position: usize, output: Output<Vec<u8>>) {
+    fn execute(&mut self, position: usize, output: Output<Vec<u8>>) {
         let now = self.now;
         let node = &mut self.nodes[position];
         let Some(raft) = node.raft.as_mut() else { return };
@@ -308,7 +308,7 @@ impl Cluster {
     }
 
     pub fn persist_all(&mut self, node: u64) {
-        let position = self.at(n(node));
+        let position = self.position_of(n(node));
         self.persist(position, usize::MAX);
         self.drain(position);
     }
@@ -336,7 +336,7 @@ impl Cluster {
 
     /// Persists the applied state and compacts the log up to it.
     pub fn compact(&mut self, node: u64) {
-        let position = self.at(n(node));
+        let position = self.position_of(n(node));
         self.compact_at(position);
     }
 
@@ -388,20 +388,20 @@ impl Cluster {
     pub fn run(&mut self, time: Duration, lost: impl Fn(Member, Member) -> bool) {
         let end = self.now + time;
         self.deliver(&lost);
-        self.watch(&lost);
+        self.detect_failures(&lost);
         while let Some(next) = self.next_deadline().filter(|&next| next <= end) {
             self.now = self.now.max(next);
             for position in 0..self.nodes.len() {
                 self.tick_at(position);
             }
             self.deliver(&lost);
-            self.watch(&lost);
+            self.detect_failures(&lost);
         }
         self.now = end;
     }
 
     /// Acts as the driver's failure detector: reports silent and restarted nodes to the replicas.
-    pub fn watch(&mut self, lost: impl Fn(Member, Member) -> bool) {
+    pub fn detect_failures(&mut self, lost: impl Fn(Member, Member) -> bool) {
         for position in 0..self.nodes.len() {
             let me = self.nodes[position].me;
             let Some(leader) = self.nodes[position].raft.as_ref().and_then(Raft::leader) else {
@@ -410,7 +410,7 @@ impl Cluster {
             let Some(leader_node) = self.nodes.iter().find(|node| node.me == leader) else {
                 continue;
             };
-            let known = self.lives.insert((me.node, leader.node), leader_node.starts);
+            let known = self.boot_counts.insert((me.node, leader.node), leader_node.starts);
             let has_restarted = known.is_some_and(|boots| boots != leader_node.starts);
             if me != leader && (leader_node.raft.is_none() || has_restarted || lost(leader, me)) {
                 let now = self.now;
@@ -458,7 +458,7 @@ impl Cluster {
 
     /// Fires the election timeout of this node only. Does not deliver messages.
     pub fn time_out(&mut self, node: u64) {
-        let position = self.at(n(node));
+        let position = self.position_of(n(node));
         self.now = self.now.max(self.raft(node).next_deadline());
         self.tick_at(position);
     }
@@ -505,7 +505,7 @@ impl Cluster {
         let waiting = self.net.len();
         let now = self.now;
         self.raft(to).receive(now, message);
-        let position = self.at(n(to));
+        let position = self.position_of(n(to));
         self.drain(position);
         self.net.split_off(waiting).into()
     }
@@ -520,8 +520,8 @@ impl Cluster {
     pub fn read(&mut self, node: u64, token: u64) {
         let now = self.now;
         self.raft(node).read(now, token).expect("refused");
-        self.invariants.read_asked(token);
-        let position = self.at(n(node));
+        self.invariants.read_requested(token);
+        let position = self.position_of(n(node));
         self.drain(position);
     }
 
@@ -530,12 +530,12 @@ impl Cluster {
     }
 
     pub fn crash_node(&mut self, node: u64) {
-        let position = self.at(n(node));
+        let position = self.position_of(n(node));
         self.crash(position);
     }
 
     pub fn start_node(&mut self, node: u64) {
-        let position = self.at(n(node));
+        let position = self.position_of(n(node));
         self.start(position);
     }
 
@@ -545,7 +545,7 @@ impl Cluster {
         let members = |nodes: &[u64]| nodes.iter().map(|&node| n(node)).collect::<Vec<_>>();
         let (voters, learners) = (members(voters), members(learners));
         let id = self.raft(node).change_membership(now, voters, learners, replaces);
-        let position = self.at(n(node));
+        let position = self.position_of(n(node));
         self.drain(position);
         id.expect("refused")
     }

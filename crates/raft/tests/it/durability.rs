@@ -138,7 +138,7 @@ fn receipt_excludes_truncated_entries() {
     cluster.inject(1, 2, 1, append((1, 1), vec![command(2, 1), command(3, 1)]));
     cluster.inject(3, 2, 2, append((1, 1), vec![command(2, 2)]));
     cluster.net.clear();
-    let position = cluster.at(n(2));
+    let position = cluster.position_of(n(2));
     cluster.persist(position, 1);
     cluster.drain(position);
     assert_eq!(cluster.status(2).durable, Index(1));

@@ -31,10 +31,10 @@ fn membership() -> impl Strategy<Value = Membership> {
     let members = || prop::collection::vec(member(), 0..5);
     let any = (members(), members(), members())
         .prop_map(|(voters, outgoing, learners)| Membership { voters, outgoing, learners });
-    prop_oneof![any, sound_membership()]
+    prop_oneof![any, valid_membership()]
 }
 
-pub fn sound_membership() -> impl Strategy<Value = Membership> {
+pub fn valid_membership() -> impl Strategy<Value = Membership> {
     (prop::collection::vec(0u8..6, 5), any::<bool>()).prop_map(|(roles, joint)| {
         let with = |wanted: &[u8]| -> Vec<Member> {
             let nodes = (1u64..).zip(&roles).filter(|(_, role)| wanted.contains(role));
@@ -76,7 +76,7 @@ fn entries(prev: LogId) -> impl Strategy<Value = Vec<Entry<Vec<u8>>>> {
 }
 
 pub fn meta() -> impl Strategy<Value = SnapshotMeta> {
-    let membership = prop_oneof![1 => membership(), 4 => sound_membership()];
+    let membership = prop_oneof![1 => membership(), 4 => valid_membership()];
     (log_id(), membership, log_id(), number(), any::<u128>()).prop_map(
         |(id, membership, membership_id, bytes, hash)| SnapshotMeta {
             id,
@@ -178,7 +178,7 @@ proptest! {
                 let _ = raft.read(now, 1);
                 // Execute every output without checking it.
                 while let Some(output) = raft.poll(now) {
-                    let core = AssertUnwindSafe(|| carry_out(raft, now, output));
+                    let core = AssertUnwindSafe(|| execute(raft, now, output));
                     prop_assert!(catch_unwind(core).is_ok());
                 }
                 let _ = raft.status();
@@ -188,11 +188,7 @@ proptest! {
     }
 }
 
-fn carry_out(
-    raft: &mut crate::cluster::Core,
-    now: kontiki_types::Instant,
-    output: Output<Vec<u8>>,
-) {
+fn execute(raft: &mut crate::cluster::Core, now: kontiki_types::Instant, output: Output<Vec<u8>>) {
     use kontiki_types::GroupId;
     match output {
         Output::Write(batch) => {

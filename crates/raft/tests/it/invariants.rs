@@ -72,7 +72,7 @@ impl Invariants {
         }
     }
 
-    pub fn read_asked(&mut self, token: u64) {
+    pub fn read_requested(&mut self, token: u64) {
         self.reads.insert(token, self.highest());
     }
 

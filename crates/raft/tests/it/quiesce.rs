@@ -5,9 +5,9 @@ use kontiki_types::{Index, Instant, NodeId};
 
 use crate::cluster::{Cluster, isolate, log_id, ms, n};
 
-fn resting(nodes: &[u64], voters: &[u64]) -> Cluster {
+fn quiescent(nodes: &[u64], voters: &[u64]) -> Cluster {
     let mut cluster = idle(nodes, voters, |_| {});
-    assert_rests(&mut cluster, voters);
+    assert_quiescent(&mut cluster, voters);
     cluster
 }
 
@@ -17,19 +17,19 @@ fn idle(nodes: &[u64], voters: &[u64], configure: impl Fn(&mut Config)) -> Clust
         config.quiesce_after = Some(ms(200));
         configure(config);
     });
-    begin(&mut cluster);
+    elect_and_idle(&mut cluster);
     cluster
 }
 
-fn begin(cluster: &mut Cluster) {
+fn elect_and_idle(cluster: &mut Cluster) {
     cluster.elect(1);
     cluster.propose(1, "a");
     cluster.run_all(ms(1_000));
 }
 
-fn assert_rests(cluster: &mut Cluster, nodes: &[u64]) {
+fn assert_quiescent(cluster: &mut Cluster, nodes: &[u64]) {
     for &node in nodes {
-        assert!(cluster.raft(node).is_quiet(), "n{node} is awake");
+        assert!(cluster.raft(node).is_quiescent(), "n{node} is awake");
         assert!(cluster.status(node).quiet);
     }
     assert_eq!(cluster.next_deadline(), Some(Instant::MAX), "a timer is set");
@@ -41,13 +41,13 @@ fn disabled_by_default() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     cluster.elect(1);
     cluster.run_all(ms(60_000));
-    assert!(!cluster.raft(1).is_quiet());
+    assert!(!cluster.raft(1).is_quiescent());
     assert!(cluster.next_deadline() < Some(Instant::MAX));
 }
 
 #[test]
 fn idle_group_sends_nothing() {
-    let mut cluster = resting(&[1, 2, 3], &[1, 2, 3]);
+    let mut cluster = quiescent(&[1, 2, 3], &[1, 2, 3]);
     let before = cluster.trace.len();
     cluster.run_all(ms(3_600_000));
     assert_eq!(cluster.trace.len(), before);
@@ -57,49 +57,49 @@ fn idle_group_sends_nothing() {
 #[test]
 fn waits_for_idle_timeout() {
     let mut cluster = idle(&[1, 2, 3], &[1, 2, 3], |config| config.quiesce_after = Some(ms(1_500)));
-    assert!(!cluster.raft(1).is_quiet() && !cluster.raft(2).is_quiet());
+    assert!(!cluster.raft(1).is_quiescent() && !cluster.raft(2).is_quiescent());
     cluster.run_all(ms(600));
-    assert_rests(&mut cluster, &[1, 2, 3]);
+    assert_quiescent(&mut cluster, &[1, 2, 3]);
 }
 
 #[test]
 fn single_node_quiesces() {
-    resting(&[1], &[1]);
+    quiescent(&[1], &[1]);
 }
 
 #[test]
 fn unreachable_learner_prevents_quiescence() {
-    let mut cluster = resting(&[1, 2, 3, 4], &[1, 2, 3]);
+    let mut cluster = quiescent(&[1, 2, 3, 4], &[1, 2, 3]);
     cluster.change(1, &[1, 2, 3], &[4]);
     cluster.run(ms(2_000), isolate(4));
-    assert!(!cluster.raft(1).is_quiet());
+    assert!(!cluster.raft(1).is_quiescent());
     cluster.run_all(ms(1_000));
-    assert_rests(&mut cluster, &[1, 2, 3, 4]);
+    assert_quiescent(&mut cluster, &[1, 2, 3, 4]);
 }
 
 #[test]
 fn unreachable_voter_prevents_quiescence() {
     let mut cluster = idle(&[1, 2, 3], &[1, 2, 3], |config| config.quiesce_after = Some(ms(1_500)));
     cluster.run(ms(60_000), isolate(3));
-    assert!(!cluster.raft(1).is_quiet() && !cluster.raft(2).is_quiet());
+    assert!(!cluster.raft(1).is_quiescent() && !cluster.raft(2).is_quiescent());
 }
 
 #[test]
 fn proposal_wakes_group() {
-    let mut cluster = resting(&[1, 2, 3], &[1, 2, 3]);
+    let mut cluster = quiescent(&[1, 2, 3], &[1, 2, 3]);
     let id = cluster.propose(1, "b");
     cluster.deliver_all();
     for node in 1..=3 {
-        assert!(!cluster.raft(node).is_quiet());
+        assert!(!cluster.raft(node).is_quiescent());
         assert_eq!(cluster.status(node).commit, id.index);
     }
     cluster.run_all(ms(1_000));
-    assert_rests(&mut cluster, &[1, 2, 3]);
+    assert_quiescent(&mut cluster, &[1, 2, 3]);
 }
 
 #[test]
 fn lost_waking_append_is_resent() {
-    let mut cluster = resting(&[1, 2, 3], &[1, 2, 3]);
+    let mut cluster = quiescent(&[1, 2, 3], &[1, 2, 3]);
     let id = cluster.propose(1, "b");
     cluster.net.clear();
     cluster.run_all(ms(100));
@@ -110,7 +110,7 @@ fn lost_waking_append_is_resent() {
 fn read_after_quiescence_needs_quorum() {
     for lease in [None, Some(Lease { drift_ppm: 0 })] {
         let mut cluster = idle(&[1, 2, 3], &[1, 2, 3], |config| config.lease = lease);
-        assert_rests(&mut cluster, &[1, 2, 3]);
+        assert_quiescent(&mut cluster, &[1, 2, 3]);
         cluster.read(1, 7);
         assert!(cluster.node(1).reads.is_empty(), "served without a round");
         cluster.deliver(isolate(1));
@@ -128,7 +128,7 @@ fn quiescent_leader_holds_no_lease() {
         config.lease = Some(Lease { drift_ppm: 0 });
     });
     cluster.elect(1);
-    while !cluster.raft(1).is_quiet() {
+    while !cluster.raft(1).is_quiescent() {
         cluster.run_all(ms(1));
     }
     let now = cluster.now;
@@ -142,17 +142,17 @@ fn quiescent_leader_holds_no_lease() {
 
 #[test]
 fn follower_read_wakes_leader() {
-    let mut cluster = resting(&[1, 2, 3], &[1, 2, 3]);
+    let mut cluster = quiescent(&[1, 2, 3], &[1, 2, 3]);
     cluster.read(3, 7);
-    assert!(!cluster.raft(3).is_quiet());
+    assert!(!cluster.raft(3).is_quiescent());
     cluster.deliver_all();
     assert_eq!(cluster.node(3).reads, [(7, Some(Index(2)))]);
-    assert!(!cluster.raft(1).is_quiet());
+    assert!(!cluster.raft(1).is_quiescent());
 }
 
 #[test]
 fn read_detects_dead_leader() {
-    let mut cluster = resting(&[1, 2, 3], &[1, 2, 3]);
+    let mut cluster = quiescent(&[1, 2, 3], &[1, 2, 3]);
     cluster.crash_node(1);
     // This loop runs without the failure detector.
     cluster.read(3, 7);
@@ -184,17 +184,17 @@ fn mismatched_follower_stays_awake() {
         assert!(
             matches!(replies[..], [ref reply] if matches!(reply.body, Body::HeartbeatReply { .. }))
         );
-        assert!(!cluster.raft(2).is_quiet(), "{last} {commit}");
+        assert!(!cluster.raft(2).is_quiescent(), "{last} {commit}");
         assert!(cluster.raft(2).next_deadline() < Instant::MAX);
     }
 }
 
 #[test]
 fn mismatched_quiesce_wakes_follower() {
-    let mut cluster = resting(&[1, 2, 3], &[1, 2, 3]);
+    let mut cluster = quiescent(&[1, 2, 3], &[1, 2, 3]);
     let body = Body::Quiesce { session: 1, last: log_id(3, 1), commit: Index(3), round: 99 };
     cluster.inject(1, 2, 1, body);
-    assert!(!cluster.raft(2).is_quiet());
+    assert!(!cluster.raft(2).is_quiescent());
 }
 
 #[test]
@@ -212,7 +212,7 @@ fn unsynced_follower_stays_awake() {
     assert!(
         matches!(replies[..], [ref reply] if matches!(reply.body, Body::HeartbeatReply { .. }))
     );
-    assert!(!cluster.raft(2).is_quiet());
+    assert!(!cluster.raft(2).is_quiescent());
 }
 
 #[test]
@@ -221,23 +221,23 @@ fn awake_follower_keeps_group_awake() {
     let now = cluster.now;
     cluster.raft(3).keep_awake(now, true);
     cluster.run_all(ms(60_000));
-    assert!((1..=3).all(|node| !cluster.raft(node).is_quiet()));
+    assert!((1..=3).all(|node| !cluster.raft(node).is_quiescent()));
     assert_eq!(cluster.status(1).term.0, 1);
     let now = cluster.now;
     cluster.raft(3).keep_awake(now, false);
     cluster.run_all(ms(3_000));
-    assert_rests(&mut cluster, &[1, 2, 3]);
+    assert_quiescent(&mut cluster, &[1, 2, 3]);
 }
 
 #[test]
 fn keep_awake_wakes_group() {
-    let mut cluster = resting(&[1, 2, 3], &[1, 2, 3]);
+    let mut cluster = quiescent(&[1, 2, 3], &[1, 2, 3]);
     let now = cluster.now;
     cluster.raft(2).keep_awake(now, true);
-    let position = cluster.at(n(2));
+    let position = cluster.position_of(n(2));
     cluster.drain(position);
     cluster.run_all(ms(10_000));
-    assert!(!cluster.raft(1).is_quiet());
+    assert!(!cluster.raft(1).is_quiescent());
     assert_eq!((cluster.leader(), cluster.status(1).term.0), (Some(n(1)), 1));
 }
 
@@ -248,8 +248,8 @@ fn leader_down_triggers_election() {
             config.quiesce_after = Some(ms(200));
         })
         .seed(seed);
-        begin(&mut cluster);
-        assert_rests(&mut cluster, &[1, 2, 3]);
+        elect_and_idle(&mut cluster);
+        assert_quiescent(&mut cluster, &[1, 2, 3]);
         cluster.crash_node(1);
         let start = cluster.now;
         // `run` reports the silent node.
@@ -262,49 +262,49 @@ fn leader_down_triggers_election() {
 
 #[test]
 fn crash_is_unnoticed_without_failure_detector() {
-    let mut cluster = resting(&[1, 2, 3], &[1, 2, 3]);
+    let mut cluster = quiescent(&[1, 2, 3], &[1, 2, 3]);
     cluster.crash_node(1);
     assert_eq!(cluster.next_deadline(), Some(Instant::MAX));
 }
 
 #[test]
 fn false_alarm_keeps_leader() {
-    let mut cluster = resting(&[1, 2, 3], &[1, 2, 3]);
+    let mut cluster = quiescent(&[1, 2, 3], &[1, 2, 3]);
     for node in [2, 3] {
         let now = cluster.now;
         cluster.raft(node).peer_down(now, n(1));
-        let position = cluster.at(n(node));
+        let position = cluster.position_of(n(node));
         cluster.drain(position);
     }
     assert!(cluster.next_deadline() < Some(Instant::MAX));
     cluster.run_all(ms(3_000));
     assert_eq!((cluster.leader(), cluster.status(1).term.0), (Some(n(1)), 1));
-    assert_rests(&mut cluster, &[1, 2, 3]);
+    assert_quiescent(&mut cluster, &[1, 2, 3]);
 }
 
 #[test]
 fn follower_down_does_not_wake() {
-    let mut cluster = resting(&[1, 2, 3], &[1, 2, 3]);
+    let mut cluster = quiescent(&[1, 2, 3], &[1, 2, 3]);
     let now = cluster.now;
     cluster.raft(2).peer_down(now, n(3));
     cluster.raft(1).peer_down(now, n(3));
-    assert_rests(&mut cluster, &[1, 2, 3]);
+    assert_quiescent(&mut cluster, &[1, 2, 3]);
 }
 
 #[test]
 fn follower_restart_keeps_leader() {
-    let mut cluster = resting(&[1, 2, 3], &[1, 2, 3]);
+    let mut cluster = quiescent(&[1, 2, 3], &[1, 2, 3]);
     cluster.crash_node(3);
     cluster.start_node(3);
     cluster.run_all(ms(3_000));
     assert_eq!((cluster.leader(), cluster.status(1).term.0), (Some(n(1)), 1));
-    assert_rests(&mut cluster, &[1, 2, 3]);
+    assert_quiescent(&mut cluster, &[1, 2, 3]);
 }
 
 /// The followers have not noticed the restart. The old leader's own timer triggers the election.
 #[test]
 fn restarted_leader_is_reelected() {
-    let mut cluster = resting(&[1, 2, 3], &[1, 2, 3]);
+    let mut cluster = quiescent(&[1, 2, 3], &[1, 2, 3]);
     cluster.crash_node(1);
     cluster.start_node(1);
     let start = cluster.now;
@@ -323,7 +323,7 @@ fn restarted_leader_is_reelected() {
 /// leader.
 #[test]
 fn partial_partition_keeps_leader() {
-    let mut cluster = resting(&[1, 2, 3], &[1, 2, 3]);
+    let mut cluster = quiescent(&[1, 2, 3], &[1, 2, 3]);
     let lost = |from: kontiki_types::Member, to: kontiki_types::Member| {
         let ends = (from.node, to.node);
         ends == (NodeId(1), NodeId(3)) || ends == (NodeId(3), NodeId(1))
@@ -334,7 +334,7 @@ fn partial_partition_keeps_leader() {
 
 #[test]
 fn non_member_does_not_wake() {
-    let mut cluster = resting(&[1, 2, 3, 4], &[1, 2, 3]);
+    let mut cluster = quiescent(&[1, 2, 3, 4], &[1, 2, 3]);
     let last = log_id(9, 9);
     for (term, body) in [
         (2, Body::PreVote { last }),
@@ -344,7 +344,7 @@ fn non_member_does_not_wake() {
     ] {
         for node in 1..=3 {
             cluster.inject(4, node, term, body.clone());
-            assert!(cluster.raft(node).is_quiet(), "{body:?} woke n{node}");
+            assert!(cluster.raft(node).is_quiescent(), "{body:?} woke n{node}");
         }
     }
     assert_eq!(cluster.status(2).term.0, 1);
@@ -357,36 +357,36 @@ fn stale_term_does_not_wake() {
     cluster.raft(1).transfer(now, NodeId(2)).unwrap();
     cluster.drain(0);
     cluster.run_all(ms(2_000));
-    assert_rests(&mut cluster, &[1, 2, 3]);
+    assert_quiescent(&mut cluster, &[1, 2, 3]);
     let body = Body::Heartbeat { session: 1, commit: Index(2), round: 5 };
     cluster.inject(1, 3, 1, body);
-    assert!(cluster.raft(3).is_quiet());
+    assert!(cluster.raft(3).is_quiescent());
 }
 
 #[test]
 fn quiescent_leader_can_transfer() {
-    let mut cluster = resting(&[1, 2, 3], &[1, 2, 3]);
+    let mut cluster = quiescent(&[1, 2, 3], &[1, 2, 3]);
     let now = cluster.now;
     cluster.raft(1).transfer(now, NodeId(3)).unwrap();
     cluster.drain(0);
     cluster.deliver_all();
     assert_eq!(cluster.leader(), Some(n(3)));
     cluster.run_all(ms(2_000));
-    assert_rests(&mut cluster, &[1, 2, 3]);
+    assert_quiescent(&mut cluster, &[1, 2, 3]);
 }
 
 #[test]
 fn removal_is_delivered_before_quiescing() {
-    let mut cluster = resting(&[1, 2, 3], &[1, 2, 3]);
+    let mut cluster = quiescent(&[1, 2, 3], &[1, 2, 3]);
     cluster.change(1, &[1, 2], &[]);
     cluster.run_all(ms(3_000));
     assert_eq!(cluster.raft(3).role(), Role::Removed);
-    assert!(cluster.raft(1).is_quiet() && cluster.raft(2).is_quiet());
+    assert!(cluster.raft(1).is_quiescent() && cluster.raft(2).is_quiescent());
 }
 
 #[test]
 fn woken_leader_without_quorum_steps_down() {
-    let mut cluster = resting(&[1, 2, 3], &[1, 2, 3]);
+    let mut cluster = quiescent(&[1, 2, 3], &[1, 2, 3]);
     cluster.run(ms(10_000), isolate(1));
     assert_eq!(cluster.raft(1).role(), Role::Leader, "still quiescent");
     assert!(cluster.status(2).term.0 > 1, "the followers held an election");
@@ -401,23 +401,23 @@ fn woken_leader_without_quorum_steps_down() {
 /// Spurious ticks do not wake a group, since a driver may tick all its replicas.
 #[test]
 fn ticks_do_not_wake() {
-    let mut cluster = resting(&[1, 2, 3], &[1, 2, 3]);
+    let mut cluster = quiescent(&[1, 2, 3], &[1, 2, 3]);
     cluster.now = cluster.now + ms(10_000);
     for node in 1..=3 {
         let now = cluster.now;
         cluster.raft(node).tick(now);
-        let position = cluster.at(n(node));
+        let position = cluster.position_of(n(node));
         cluster.drain(position);
     }
-    assert_rests(&mut cluster, &[1, 2, 3]);
+    assert_quiescent(&mut cluster, &[1, 2, 3]);
 }
 
 #[test]
 fn compaction_does_not_wake() {
-    let mut cluster = resting(&[1, 2, 3], &[1, 2, 3]);
+    let mut cluster = quiescent(&[1, 2, 3], &[1, 2, 3]);
     cluster.compact(2);
     cluster.compact(1);
-    assert_rests(&mut cluster, &[1, 2, 3]);
+    assert_quiescent(&mut cluster, &[1, 2, 3]);
     assert_eq!(cluster.status(1).first, Index(3));
 }
 

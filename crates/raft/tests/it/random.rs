@@ -52,7 +52,7 @@ struct Plan {
 }
 
 impl Plan {
-    fn of(seed: u64) -> Self {
+    fn from_seed(seed: u64) -> Self {
         let mut random = Random::new(seed ^ 0x5eed);
         Self {
             nodes: 2 + random.below(4) as u64,
@@ -74,7 +74,7 @@ struct Run {
     cluster: Cluster,
     random: Random,
     plan: Plan,
-    cut: Vec<(u64, u64)>,
+    cut_links: Vec<(u64, u64)>,
     tokens: u64,
     commands: u64,
 }
@@ -97,7 +97,14 @@ impl Run {
         })
         .seed(seed);
         cluster.auto = Auto { persist: !plan.slow_disk, ..cluster.auto };
-        Self { cluster, random: Random::new(seed), plan, cut: Vec::new(), tokens: 0, commands: 0 }
+        Self {
+            cluster,
+            random: Random::new(seed),
+            plan,
+            cut_links: Vec::new(),
+            tokens: 0,
+            commands: 0,
+        }
     }
 
     fn step(&mut self) {
@@ -112,8 +119,9 @@ impl Run {
                     self.cluster.tick_at(position);
                 }
                 if self.plan.quiesce {
-                    let cut = &self.cut;
-                    self.cluster.watch(|from, to| cut.contains(&(from.node.0, to.node.0)));
+                    let cut = &self.cut_links;
+                    self.cluster
+                        .detect_failures(|from, to| cut.contains(&(from.node.0, to.node.0)));
                 }
             }
             660..760 => self.propose(position),
@@ -152,7 +160,7 @@ impl Run {
         let position = if self.plan.reorder { self.random.below(waiting.min(20)) } else { 0 };
         let (from, to) =
             (self.cluster.net[position].from.node.0, self.cluster.net[position].to.node.0);
-        if self.random.chance(self.plan.loss) || self.cut.contains(&(from, to)) {
+        if self.random.chance(self.plan.loss) || self.cut_links.contains(&(from, to)) {
             self.cluster.net.remove(position);
             return;
         }
@@ -186,7 +194,7 @@ impl Run {
         let token = self.tokens;
         let Some(raft) = self.cluster.nodes[position].raft.as_mut() else { return };
         if raft.read(now, token).is_ok() {
-            self.cluster.invariants.read_asked(token);
+            self.cluster.invariants.read_requested(token);
             self.cluster.drain(position);
         }
     }
@@ -210,17 +218,17 @@ impl Run {
     }
 
     fn partition(&mut self) {
-        self.cut.clear();
+        self.cut_links.clear();
         if self.random.chance(500) {
             let nodes = self.plan.nodes as usize;
             let isolated = 1 + self.random.below(nodes) as u64;
             for other in 1..=self.plan.nodes {
                 // Partitions may be asymmetric.
                 if self.random.chance(700) {
-                    self.cut.push((isolated, other));
+                    self.cut_links.push((isolated, other));
                 }
                 if self.random.chance(700) {
-                    self.cut.push((other, isolated));
+                    self.cut_links.push((other, isolated));
                 }
             }
         }
@@ -300,7 +308,7 @@ impl Run {
         self.report_applied();
         self.cluster.run_all(ms(4_000));
         let leader = self.cluster.leader().expect("no leader after everything has healed");
-        let position = self.cluster.at(leader);
+        let position = self.cluster.position_of(leader);
         let now = self.cluster.now;
         let raft = self.cluster.nodes[position].raft.as_mut().unwrap();
         let id = raft.propose(now, b"the end".to_vec()).expect("a healthy leader accepts");
@@ -315,10 +323,10 @@ impl Run {
             *token == u64::MAX && index.is_some_and(|index| index < id.index)
         }));
         for member in status.membership.members() {
-            let node = &self.cluster.nodes[self.cluster.at(member)];
+            let node = &self.cluster.nodes[self.cluster.position_of(member)];
             let applied = node.machine.state.index;
             assert_eq!(applied, status.last.index.0, "{member} lags after everything has healed");
-            let is_quiescent = node.raft.as_ref().is_some_and(|raft| raft.is_quiet());
+            let is_quiescent = node.raft.as_ref().is_some_and(|raft| raft.is_quiescent());
             assert_eq!(is_quiescent, self.plan.quiesce, "quiescence of the idle {member}");
         }
         check_log_matching(&self.cluster.nodes);
@@ -326,13 +334,13 @@ impl Run {
 }
 
 fn run(seed: u64) -> Run {
-    let plan = Plan::of(seed);
+    let plan = Plan::from_seed(seed);
     let mut run = Run::new(seed, plan);
     let result = catch_unwind(AssertUnwindSafe(|| {
         for _ in 0..plan.steps {
             run.step();
         }
-        run.cut.clear();
+        run.cut_links.clear();
         run.heal();
     }));
     if let Err(panic) = result {
@@ -406,7 +414,7 @@ proptest! {
         for _ in 0..steps {
             run.step();
         }
-        run.cut.clear();
+        run.cut_links.clear();
         run.heal();
     }
 }

@@ -155,7 +155,7 @@ fn bootstrap_persists_initial_configuration() {
     let now = Instant(0);
     let group = membership(&[1, 2, 3], &[]);
     let mut raft =
-        Raft::<Vec<u8>>::found(Config::new(n(1)), group.clone(), 1, now).expect("valid state");
+        Raft::<Vec<u8>>::bootstrap(Config::new(n(1)), group.clone(), 1, now).expect("valid state");
     let outputs = std::iter::from_fn(|| raft.poll(now));
     let batches = outputs.filter_map(|output| match output {
         Output::Write(batch) => Some(batch),

@@ -6,7 +6,7 @@ use kontiki_types::Index;
 use crate::cluster::{Cluster, isolate, log_id, ms, n};
 
 /// Returns a group in which node 3 lacks entries that the others have compacted.
-fn behind() -> Cluster {
+fn with_lagging_follower() -> Cluster {
     let mut cluster =
         Cluster::with(&[1, 2, 3], &[1, 2, 3], |config| config.snapshot_chunk_bytes = 10);
     cluster.elect(1);
@@ -30,7 +30,7 @@ fn chunks(cluster: &Cluster) -> Vec<&str> {
 /// §7: a follower that needs compacted entries receives a snapshot, then the rest of the log.
 #[test]
 fn lagging_follower_gets_snapshot() {
-    let mut cluster = behind();
+    let mut cluster = with_lagging_follower();
     cluster.run_all(ms(200));
     cluster.propose(1, "after");
     cluster.deliver_all();
@@ -58,7 +58,7 @@ fn snapshot_includes_configuration() {
 /// After a lost chunk, the transfer resumes at that chunk.
 #[test]
 fn transfer_resumes_after_loss() {
-    let mut cluster = behind();
+    let mut cluster = with_lagging_follower();
     cluster.run_until("bytes 10..20 of 24");
     cluster.net.clear();
     cluster.trace.clear();
@@ -74,7 +74,7 @@ fn transfer_resumes_after_loss() {
 /// A lost chunk is also resent while reads keep triggering heartbeat rounds.
 #[test]
 fn transfer_resumes_during_reads() {
-    let mut cluster = behind();
+    let mut cluster = with_lagging_follower();
     cluster.run_until("bytes 10..20 of 24");
     cluster.net.clear();
     for token in 0..400 {
@@ -89,7 +89,7 @@ fn transfer_resumes_during_reads() {
 #[test]
 fn log_is_pinned_during_short_outage() {
     for (outage, is_kept) in [(ms(5_000), true), (ms(15_000), false)] {
-        let mut cluster = behind();
+        let mut cluster = with_lagging_follower();
         cluster.run_until("bytes 10..20 of 24");
         cluster.net.clear();
         cluster.run(outage, isolate(3));
@@ -110,7 +110,7 @@ fn log_is_pinned_during_short_outage() {
 /// A member that is removed during a transfer does not pin the log.
 #[test]
 fn removed_member_does_not_pin_log() {
-    let mut cluster = behind();
+    let mut cluster = with_lagging_follower();
     cluster.run_until("bytes 10..20 of 24");
     cluster.net.clear();
     cluster.change(1, &[1, 2], &[]);
@@ -127,8 +127,8 @@ fn removed_member_does_not_pin_log() {
 #[test]
 fn transfer_resumes_under_new_leader() {
     for same in [true, false] {
-        let mut cluster = behind();
-        let second = cluster.at(n(2));
+        let mut cluster = with_lagging_follower();
+        let second = cluster.position_of(n(2));
         cluster.run_until("SnapshotReply 11@1 next=20");
         if !same {
             // One more entry makes the snapshots differ.
@@ -156,7 +156,7 @@ fn transfer_resumes_under_new_leader() {
 /// A snapshot is acknowledged once it is installed and the new log base is durable.
 #[test]
 fn snapshot_is_acked_after_sync() {
-    let mut cluster = behind();
+    let mut cluster = with_lagging_follower();
     cluster.auto.persist = false;
     cluster.run_all(ms(40));
     assert_eq!(cluster.node(3).machine.state.index, 11);
@@ -172,7 +172,7 @@ fn snapshot_is_acked_after_sync() {
 /// restarts.
 #[test]
 fn crash_before_new_base_discards_snapshot() {
-    let mut cluster = behind();
+    let mut cluster = with_lagging_follower();
     cluster.auto.persist = false;
     cluster.run_all(ms(40));
     cluster.crash_node(3);
@@ -186,7 +186,7 @@ fn crash_before_new_base_discards_snapshot() {
 /// Writes continue during a transfer, and the leader retains the entries after the snapshot.
 #[test]
 fn writes_continue_during_transfer() {
-    let mut cluster = behind();
+    let mut cluster = with_lagging_follower();
     cluster.run(ms(31), |_, to| to == n(1));
     for command in 0..10 {
         cluster.propose(1, &command.to_string());
@@ -202,7 +202,7 @@ fn writes_continue_during_transfer() {
 /// An unreadable snapshot is rebuilt.
 #[test]
 fn unreadable_snapshot_is_rebuilt() {
-    let mut cluster = behind();
+    let mut cluster = with_lagging_follower();
     cluster.auto.snapshots = false;
     cluster.run_all(ms(200));
     assert!(matches!(cluster.status(1).peers[1].state, PeerState::Snapshot { bytes: 0, .. }));
@@ -220,7 +220,7 @@ fn unreadable_snapshot_is_rebuilt() {
 /// An old snapshot never replaces a newer state.
 #[test]
 fn obsolete_snapshot_is_not_installed() {
-    let mut cluster = behind();
+    let mut cluster = with_lagging_follower();
     cluster.run_all(ms(200));
     cluster.propose(1, "newer");
     cluster.deliver_all();
@@ -259,7 +259,7 @@ fn compaction_stops_at_applied_index() {
 /// An append that starts before the follower's base is accepted from the base on.
 #[test]
 fn append_before_base_is_trimmed() {
-    let mut cluster = behind();
+    let mut cluster = with_lagging_follower();
     cluster.run_all(ms(200));
     let entries: Vec<_> = (1..=12)
         .map(|index| Entry { id: log_id(index, 1), data: EntryData::Command(vec![]) })
@@ -274,7 +274,7 @@ fn append_before_base_is_trimmed() {
 /// A live follower that stops writing chunks pins the leader's log only for a limited time.
 #[test]
 fn stalled_transfer_does_not_pin_log() {
-    let mut cluster = behind();
+    let mut cluster = with_lagging_follower();
     cluster.run_until("bytes 10..20 of 24");
     let chunks = |message: &Message<Vec<u8>>| matches!(message.body, Body::Snapshot { .. });
     let mut first = Vec::new();

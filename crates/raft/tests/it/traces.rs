@@ -104,7 +104,7 @@ fn execute(cluster: &mut Cluster, command: &str) {
         }
         "read" => match cluster.raft(number(1)).read(now, number(2)) {
             Ok(()) => {
-                cluster.invariants.read_asked(number(2));
+                cluster.invariants.read_requested(number(2));
                 drain(cluster, number(1));
             }
             Err(refused) => cluster.trace.push(format!("refused: {refused}")),
@@ -149,7 +149,7 @@ fn execute(cluster: &mut Cluster, command: &str) {
             }
         }
         "persist" => {
-            let position = cluster.at(n(number(1)));
+            let position = cluster.position_of(n(number(1)));
             let count = words.get(2).map_or(usize::MAX, |word| word.parse().unwrap());
             cluster.persist(position, count);
             cluster.drain(position);
@@ -165,7 +165,7 @@ fn execute(cluster: &mut Cluster, command: &str) {
         "start" => cluster.start_node(number(1)),
         "compact" => cluster.compact(number(1)),
         "build" => {
-            let position = cluster.at(n(number(1)));
+            let position = cluster.position_of(n(number(1)));
             cluster.build_snapshot(position);
             cluster.drain(position);
         }
@@ -193,7 +193,7 @@ fn execute(cluster: &mut Cluster, command: &str) {
 }
 
 fn drain(cluster: &mut Cluster, node: u64) {
-    let position = cluster.at(n(node));
+    let position = cluster.position_of(n(node));
     cluster.drain(position);
 }
 

@@ -20,14 +20,14 @@ fn encode(message: &Message<Vec<u8>>) -> Vec<u8> {
 
 /// Returns whether the message can round-trip, which excludes malformed configurations and
 /// non-contiguous entries.
-fn is_sound(message: &Message<Vec<u8>>) -> bool {
+fn is_valid(message: &Message<Vec<u8>>) -> bool {
     match &message.body {
         Body::Append { prev, entries, .. } => {
             let mut index = prev.index.0;
             entries.iter().all(|entry| {
                 let follows = index.checked_add(1) == Some(entry.id.index.0);
                 index = entry.id.index.0;
-                follows && is_sound_entry(entry)
+                follows && is_valid_entry(entry)
             })
         }
         Body::Snapshot { meta, .. } => meta.membership.is_well_formed(),
@@ -35,7 +35,7 @@ fn is_sound(message: &Message<Vec<u8>>) -> bool {
     }
 }
 
-fn is_sound_entry(entry: &Entry<Vec<u8>>) -> bool {
+fn is_valid_entry(entry: &Entry<Vec<u8>>) -> bool {
     match &entry.data {
         EntryData::Membership(membership) => membership.is_well_formed(),
         _ => true,
@@ -50,20 +50,20 @@ proptest! {
         let bytes = encode(&message);
         match decode(&bytes) {
             Ok(decoded) => {
-                if is_sound(&message) {
+                if is_valid(&message) {
                     prop_assert_eq!(decoded, message);
                 } else {
                     // Decoded entries are contiguous by construction, whatever the input.
-                    prop_assert!(is_sound(&decoded));
+                    prop_assert!(is_valid(&decoded));
                 }
             }
-            Err(error) => prop_assert!(!is_sound(&message), "{}", error),
+            Err(error) => prop_assert!(!is_valid(&message), "{}", error),
         }
     }
 
     #[test]
     fn entries_round_trip(list in prop::collection::vec(fuzz::entry(), 0..5)) {
-        let valid: Vec<_> = list.into_iter().filter(is_sound_entry).collect();
+        let valid: Vec<_> = list.into_iter().filter(is_valid_entry).collect();
         let mut bytes = Vec::new();
         valid.iter().for_each(|entry| wire::encode_entry(entry, &mut bytes));
         let mut offset = 0;

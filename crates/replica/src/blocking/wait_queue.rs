@@ -5,7 +5,7 @@
 //! clients are woken than there are elements. A client that does not respond in time loses its
 //! reservation and is woken again: its gateway may be down, or the wake-up may have been lost.
 //!
-//! Invariant: every key with blocked clients is being [queried](WaitQueue::look), or was queried
+//! Invariant: every key with blocked clients is being [queried](WaitQueue::begin_query), or was queried
 //! after its last change and had nothing for them, or has as many woken clients as elements.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,8 +27,8 @@ const WAKEUPS_MAX: u32 = 10;
 /// The recipient of a wake-up: a local request by number, or a request on another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum WakeTarget {
-    Here(u64),
-    Node(NodeId, Asker),
+    Local(u64),
+    Remote(NodeId, Asker),
 }
 
 /// A client's position in the queue. The longest-waiting client sorts first.
@@ -55,7 +55,7 @@ impl Waiter {
 /// A wake-up, with the index of the attempt that can now succeed.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Wakeup {
-    pub(crate) whom: WakeTarget,
+    pub(crate) target: WakeTarget,
     pub(crate) attempt: usize,
 }
 
@@ -64,9 +64,9 @@ struct WokenClient {
     key: Bytes,
     attempt: usize,
     /// Whether the client reserves an element.
-    counts: bool,
-    times: u32,
-    again_at: Instant,
+    has_reservation: bool,
+    wakeups: u32,
+    resend_at: Instant,
 }
 
 /// The clients blocked on one key.
@@ -74,13 +74,13 @@ struct WokenClient {
 struct KeyWaiters {
     /// The distinct attempts, each with the clients that are waiting to make it and have not been
     /// woken.
-    wants: Vec<(Parsed, BTreeSet<QueuePosition>)>,
+    waiters_by_attempt: Vec<(Parsed, BTreeSet<QueuePosition>)>,
     /// The clients that should also be woken for errors.
-    new: BTreeSet<QueuePosition>,
+    woken_on_error: BTreeSet<QueuePosition>,
     /// Number of woken clients that reserve an element.
-    called: i64,
+    reservations: i64,
     /// The attempts in the outstanding query, if there is one.
-    asked: Option<Vec<Parsed>>,
+    pending_query: Option<Vec<Parsed>>,
     /// Whether the key has changed since that query was issued.
     is_changed: bool,
 }
@@ -88,10 +88,10 @@ struct KeyWaiters {
 #[derive(Debug, Default)]
 pub(crate) struct WaitQueue {
     waiters: BTreeMap<QueuePosition, (Waiter, Option<WokenClient>)>,
-    places: BTreeMap<WakeTarget, QueuePosition>,
+    positions: BTreeMap<WakeTarget, QueuePosition>,
     keys: BTreeMap<Bytes, KeyWaiters>,
     /// The woken clients.
-    called: BTreeSet<(ClientId, QueuePosition)>,
+    woken: BTreeSet<(ClientId, QueuePosition)>,
 }
 
 fn first_key(attempt: &Parsed) -> Option<Bytes> {
@@ -113,47 +113,50 @@ impl WaitQueue {
 
     /// Enqueues a client, unless it is already queued. Returns the keys to query.
     pub(crate) fn add(&mut self, target: WakeTarget, waiter: Waiter) -> Vec<Bytes> {
-        if self.places.contains_key(&target) {
+        if self.positions.contains_key(&target) {
             return Vec::new();
         }
         let position = (waiter.since, waiter.client, target);
         let keys: Vec<Bytes> = waiter.attempts.iter().filter_map(first_key).collect();
-        self.places.insert(target, position);
-        self.enter(position, &waiter);
+        self.positions.insert(target, position);
+        self.link(position, &waiter);
         self.waiters.insert(position, (waiter, None));
         keys
     }
 
     /// Adds a client to the queues of its keys.
-    fn enter(&mut self, position: QueuePosition, waiter: &Waiter) {
+    fn link(&mut self, position: QueuePosition, waiter: &Waiter) {
         for (name, attempt) in by_key(&waiter.attempts) {
             let key = self.keys.entry(name).or_default();
-            match key.wants.iter_mut().find(|(known, _)| known == attempt) {
+            match key.waiters_by_attempt.iter_mut().find(|(known, _)| known == attempt) {
                 Some((_, positions)) => drop(positions.insert(position)),
-                None => key.wants.push((attempt.clone(), BTreeSet::from([position]))),
+                None => key.waiters_by_attempt.push((attempt.clone(), BTreeSet::from([position]))),
             }
             if waiter.is_new {
-                key.new.insert(position);
+                key.woken_on_error.insert(position);
             }
         }
     }
 
     /// Removes a client from the queues of its keys.
-    fn leave(&mut self, position: QueuePosition, attempts: &[Parsed]) {
+    fn unlink(&mut self, position: QueuePosition, attempts: &[Parsed]) {
         for (name, _) in by_key(attempts) {
             let Some(key) = self.keys.get_mut(&name) else { continue };
-            key.new.remove(&position);
-            for (_, positions) in &mut key.wants {
+            key.woken_on_error.remove(&position);
+            for (_, positions) in &mut key.waiters_by_attempt {
                 positions.remove(&position);
             }
-            key.wants.retain(|(_, positions)| !positions.is_empty());
-            self.forget(&name);
+            key.waiters_by_attempt.retain(|(_, positions)| !positions.is_empty());
+            self.remove_key_if_unused(&name);
         }
     }
 
-    fn forget(&mut self, name: &Bytes) {
-        let is_unused =
-            |key: &KeyWaiters| key.wants.is_empty() && key.called == 0 && key.asked.is_none();
+    fn remove_key_if_unused(&mut self, name: &Bytes) {
+        let is_unused = |key: &KeyWaiters| {
+            key.waiters_by_attempt.is_empty()
+                && key.reservations == 0
+                && key.pending_query.is_none()
+        };
         if self.keys.get(name).is_some_and(is_unused) {
             self.keys.remove(name);
         }
@@ -162,16 +165,16 @@ impl WaitQueue {
     /// Dequeues a client. If it had been woken, returns the key to query, which may have an element
     /// for the next client.
     pub(crate) fn remove(&mut self, target: WakeTarget) -> Option<Bytes> {
-        let position = self.places.remove(&target)?;
+        let position = self.positions.remove(&target)?;
         let (waiter, woken) = self.waiters.remove(&position)?;
         match woken {
             Some(woken) => {
-                self.called.remove(&(waiter.client, position));
+                self.woken.remove(&(waiter.client, position));
                 self.release_reservation(&woken);
                 Some(woken.key)
             }
             None => {
-                self.leave(position, &waiter.attempts);
+                self.unlink(position, &waiter.attempts);
                 None
             }
         }
@@ -179,21 +182,21 @@ impl WaitQueue {
 
     fn release_reservation(&mut self, woken: &WokenClient) {
         if let Some(key) = self.keys.get_mut(&woken.key) {
-            key.called -= i64::from(woken.counts);
-            self.forget(&woken.key);
+            key.reservations -= i64::from(woken.has_reservation);
+            self.remove_key_if_unused(&woken.key);
         }
     }
 
     /// Returns whether any wake-up is outstanding.
     pub(crate) fn has_wakeups(&self) -> bool {
-        !self.called.is_empty()
+        !self.woken.is_empty()
     }
 
     /// Completes a client's wake-ups once one of its commands has been applied. Returns the keys to
     /// query.
-    pub(crate) fn came(&mut self, client: ClientId) -> Vec<Bytes> {
-        let lowest = (LogTime(0), ClientId::default(), WakeTarget::Here(0));
-        let woken = self.called.range((client, lowest)..).take_while(|(other, _)| *other == client);
+    pub(crate) fn complete_wakeups(&mut self, client: ClientId) -> Vec<Bytes> {
+        let lowest = (LogTime(0), ClientId::default(), WakeTarget::Local(0));
+        let woken = self.woken.range((client, lowest)..).take_while(|(other, _)| *other == client);
         let target: Vec<WakeTarget> = woken.map(|(_, (_, _, target))| *target).collect();
         target.into_iter().filter_map(|target| self.remove(target)).collect()
     }
@@ -201,29 +204,30 @@ impl WaitQueue {
     /// Starts a query of a key. Returns the attempts to evaluate: the query counts how many clients
     /// could make each one now. Returns `None` if no client is blocked on the key, or a query is
     /// already outstanding.
-    pub(crate) fn look(&mut self, name: &Bytes) -> Option<Vec<Parsed>> {
+    pub(crate) fn begin_query(&mut self, name: &Bytes) -> Option<Vec<Parsed>> {
         let key = self.keys.get_mut(name)?;
-        let is_querying = key.asked.is_some();
+        let is_querying = key.pending_query.is_some();
         key.is_changed = is_querying && !injected(InjectedBug::ChangeMissed);
-        if is_querying || key.wants.is_empty() {
+        if is_querying || key.waiters_by_attempt.is_empty() {
             return None;
         }
-        let attempts: Vec<Parsed> = key.wants.iter().map(|(attempt, _)| attempt.clone()).collect();
-        key.asked = Some(attempts.clone());
+        let attempts: Vec<Parsed> =
+            key.waiters_by_attempt.iter().map(|(attempt, _)| attempt.clone()).collect();
+        key.pending_query = Some(attempts.clone());
         Some(attempts)
     }
 
-    /// Handles the result of a query from [`WaitQueue::look`]. Returns the wake-ups, and whether
+    /// Handles the result of a query from [`WaitQueue::begin_query`]. Returns the wake-ups, and whether
     /// the key must be queried again.
-    pub(crate) fn found(
+    pub(crate) fn finish_query(
         &mut self,
         name: &Bytes,
         counts: &[i64],
         now: Instant,
     ) -> (Vec<Wakeup>, bool) {
         let Some(key) = self.keys.get_mut(name) else { return (Vec::new(), false) };
-        let queried = key.asked.take().unwrap_or_default();
-        let new = std::mem::take(&mut key.new);
+        let queried = key.pending_query.take().unwrap_or_default();
+        let new = std::mem::take(&mut key.woken_on_error);
         let mut wakeups = Vec::new();
         // Wake the longest-waiting client that can be served, until there is none. A count of -1
         // means that the attempt would fail, and `i64::MAX` that it consumes no element.
@@ -232,23 +236,28 @@ impl WaitQueue {
                 let count = counts.get(queried.iter().position(|known| known == attempt)?)?;
                 match count {
                     -1 => positions.intersection(&new).next().copied(),
-                    count if *count > key.called && injected(InjectedBug::LastServedFirst) => {
+                    count
+                        if *count > key.reservations && injected(InjectedBug::LastServedFirst) =>
+                    {
                         positions.last().copied()
                     }
-                    count if *count > key.called => positions.first().copied(),
+                    count if *count > key.reservations => positions.first().copied(),
                     _ => None,
                 }
                 .map(|position| (position, *count != i64::MAX))
             };
-            let Some((position, reserves)) = key.wants.iter().filter_map(next).min() else { break };
-            wakeups.extend(self.call(name, position, reserves, now));
+            let Some((position, reserves)) = key.waiters_by_attempt.iter().filter_map(next).min()
+            else {
+                break;
+            };
+            wakeups.extend(self.wake(name, position, reserves, now));
         }
         let is_changed = self.keys.get(name).is_some_and(|key| key.is_changed);
-        self.forget(name);
+        self.remove_key_if_unused(name);
         (wakeups, is_changed)
     }
 
-    fn call(
+    fn wake(
         &mut self,
         name: &Bytes,
         position: QueuePosition,
@@ -259,48 +268,53 @@ impl WaitQueue {
         let attempt =
             waiter.attempts.iter().position(|attempt| first_key(attempt).as_ref() == Some(name))?;
         let again_at = now + WAKEUP_TIMEOUT;
-        *woken =
-            Some(WokenClient { key: name.clone(), attempt, counts: reserves, times: 1, again_at });
+        *woken = Some(WokenClient {
+            key: name.clone(),
+            attempt,
+            has_reservation: reserves,
+            wakeups: 1,
+            resend_at: again_at,
+        });
         waiter.is_new = false;
         let (client, attempts) = (waiter.client, waiter.attempts.clone());
-        self.called.insert((client, position));
+        self.woken.insert((client, position));
         if let Some(key) = self.keys.get_mut(name) {
-            key.called += i64::from(reserves);
+            key.reservations += i64::from(reserves);
         }
-        self.leave(position, &attempts);
-        Some(Wakeup { whom: position.2, attempt })
+        self.unlink(position, &attempts);
+        Some(Wakeup { target: position.2, attempt })
     }
 
-    /// Returns when [`WaitQueue::overdue`] next has work to do.
+    /// Returns when [`WaitQueue::resend_overdue`] next has work to do.
     pub(crate) fn deadline(&self) -> Option<Instant> {
         let woken =
-            self.called.iter().filter_map(|(_, position)| self.waiters.get(position)?.1.as_ref());
-        woken.map(|woken| woken.again_at).min()
+            self.woken.iter().filter_map(|(_, position)| self.waiters.get(position)?.1.as_ref());
+        woken.map(|woken| woken.resend_at).min()
     }
 
     /// Resends the wake-ups that have timed out, and releases their reservations so that other
     /// clients can be woken. Returns the wake-ups and the keys to query.
-    pub(crate) fn overdue(&mut self, now: Instant) -> (Vec<Wakeup>, Vec<Bytes>) {
+    pub(crate) fn resend_overdue(&mut self, now: Instant) -> (Vec<Wakeup>, Vec<Bytes>) {
         let (mut wakeups, mut keys) = (Vec::new(), Vec::new());
         let never_expires = injected(InjectedBug::CalledForEver);
         let positions: Vec<QueuePosition> =
-            self.called.iter().map(|(_, position)| *position).collect();
+            self.woken.iter().map(|(_, position)| *position).collect();
         for position in positions {
             let Some((_, Some(woken))) = self.waiters.get_mut(&position) else { continue };
-            if woken.again_at > now {
+            if woken.resend_at > now {
                 continue;
             }
-            if woken.times >= WAKEUPS_MAX && !never_expires {
+            if woken.wakeups >= WAKEUPS_MAX && !never_expires {
                 keys.extend(self.remove(position.2));
                 continue;
             }
-            woken.times += 1;
-            woken.again_at = now + WAKEUP_TIMEOUT;
-            wakeups.push(Wakeup { whom: position.2, attempt: woken.attempt });
-            if !never_expires && std::mem::take(&mut woken.counts) {
+            woken.wakeups += 1;
+            woken.resend_at = now + WAKEUP_TIMEOUT;
+            wakeups.push(Wakeup { target: position.2, attempt: woken.attempt });
+            if !never_expires && std::mem::take(&mut woken.has_reservation) {
                 let name = woken.key.clone();
                 if let Some(key) = self.keys.get_mut(&name) {
-                    key.called -= 1;
+                    key.reservations -= 1;
                 }
                 keys.push(name);
             }
@@ -311,12 +325,14 @@ impl WaitQueue {
     /// Dequeues and returns all clients blocked on a key that this group no longer serves.
     pub(crate) fn dismiss(&mut self, name: &Bytes) -> Vec<WakeTarget> {
         let Some(key) = self.keys.get_mut(name) else { return Vec::new() };
-        key.asked = None;
-        let positions =
-            key.wants.iter().flat_map(|(_, positions)| positions.iter().map(|position| position.2));
+        key.pending_query = None;
+        let positions = key
+            .waiters_by_attempt
+            .iter()
+            .flat_map(|(_, positions)| positions.iter().map(|position| position.2));
         let target: Vec<WakeTarget> = positions.collect();
         target.iter().for_each(|target| drop(self.remove(*target)));
-        self.forget(name);
+        self.remove_key_if_unused(name);
         target
     }
 }

@@ -48,7 +48,7 @@ impl WaitQueues {
         outcomes: &[Outcome],
     ) -> Option<Vec<Bytes>> {
         let queue = self.queues.get_mut(&group).filter(|queue| queue.has_wakeups())?;
-        Some(outcomes.iter().flat_map(|outcome| queue.came(outcome.client)).collect())
+        Some(outcomes.iter().flat_map(|outcome| queue.complete_wakeups(outcome.client)).collect())
     }
 
     /// Schedules a poll for the next timeout of a group's wake-ups.

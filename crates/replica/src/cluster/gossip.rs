@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_raft::StorageSpace;
-use kontiki_session::routing_table::GroupPlace;
+use kontiki_session::routing_table::GroupPlacement;
 use kontiki_session::types::{FIRST_GROUP, Target};
 use kontiki_shard::Configuration;
 use kontiki_types::{Epoch, GroupId, Incarnation, Instant, LogTime, NodeId, Term};
@@ -154,7 +154,7 @@ impl GossipState {
 
     /// Returns whether this incarnation of a node was removed from the cluster.
     pub(crate) fn is_removed(&self, node: NodeId, incarnation: Incarnation) -> bool {
-        self.configuration().is_some_and(|known| known.is_gone(node, incarnation))
+        self.configuration().is_some_and(|known| known.is_removed(node, incarnation))
     }
 
     pub(crate) fn routing_version(&self) -> u64 {
@@ -209,13 +209,13 @@ impl GossipState {
         for chunk in changed.chunks(GROUPS_PER_MESSAGE_MAX) {
             let end = chunk.last().map_or(from, |(change, _)| *change);
             let groups = chunk.iter().map(|(_, group)| group.clone()).collect();
-            frames.to(to).led(&Led { life: boot_id, from, to: end, groups });
+            frames.to(to).leaderships(&Led { life: boot_id, from, to: end, groups });
             from = end;
         }
         if from < self.last_change {
             // The remaining changes concern groups that are no longer led here.
             let led = Led { life: boot_id, from, to: self.last_change, groups: Vec::new() };
-            frames.to(to).led(&led);
+            frames.to(to).leaderships(&led);
         }
     }
 
@@ -251,16 +251,18 @@ impl GossipState {
     }
 
     /// Returns the leader and voters of every group, from gossip and the local replicas.
-    pub(crate) fn group_locations(&self, replicas: &Replicas) -> BTreeMap<GroupId, GroupPlace> {
+    pub(crate) fn group_locations(&self, replicas: &Replicas) -> BTreeMap<GroupId, GroupPlacement> {
         let mut groups = BTreeMap::new();
         for (&id, known) in &self.remote_leaders {
-            groups
-                .insert(id, GroupPlace { leader: Some(known.leader), nodes: known.voters.clone() });
+            groups.insert(
+                id,
+                GroupPlacement { leader: Some(known.leader), nodes: known.voters.clone() },
+            );
         }
         for (id, group) in replicas.iter() {
             // Prefer gossip from a later term: a replica that was removed sees no more elections.
             if self.remote_leaders.get(&id).is_none_or(|known| known.term <= group.term()) {
-                groups.insert(id, group.place());
+                groups.insert(id, group.placement());
             }
         }
         groups

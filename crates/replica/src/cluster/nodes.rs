@@ -82,13 +82,15 @@ impl Nodes {
 
     /// Records a frame from `peer` with its wall clock. Returns whether the peer was alive before.
     pub(crate) fn record_contact(&mut self, peer: NodeId, wall: LogTime, now: Instant) -> bool {
-        self.clocks.hear(now, peer, wall).is_some_and(|at| now.since(at) < LIVENESS_TIMEOUT)
+        self.clocks
+            .record_sample(now, peer, wall)
+            .is_some_and(|at| now.since(at) < LIVENESS_TIMEOUT)
     }
 
     /// Records a local group's voters. If any is remote, wall clocks must be sampled.
     pub(crate) fn record_voters(&mut self, voters: &[NodeId]) {
         if voters.iter().any(|&voter| voter != self.me.id) {
-            self.clocks.expect_others();
+            self.clocks.expect_remote_voters();
         }
     }
 
@@ -97,7 +99,7 @@ impl Nodes {
     pub(crate) fn merge(&mut self, from: NodeId, info: &mut NodeInfo) -> InfoUpdate {
         let mut update = InfoUpdate::Changed;
         if let Some(known) = self.peers.get(&info.id) {
-            info.keep_omitted(known);
+            info.restore_omitted(known);
             // Within an incarnation, the later boot wins. A different incarnation is accepted only
             // from the node itself, since other peers may still gossip the old one.
             let is_newer = if known.incarnation == info.incarnation {

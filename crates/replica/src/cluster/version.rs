@@ -48,7 +48,7 @@ impl<'a> VersionView<'a> {
     /// has the newest version already.
     pub(crate) fn group_upgrade(&self, group: GroupId) -> Option<ClusterVersion> {
         let group = self.replicas.get(group)?;
-        (group.level() < ClusterVersion::NEWEST).then(|| self.promised(group))
+        (group.cluster_version() < ClusterVersion::NEWEST).then(|| self.promised(group))
     }
 
     /// Checks that a node's data directory has the cluster version required for a replica of a
@@ -60,7 +60,7 @@ impl<'a> VersionView<'a> {
         incarnation: Incarnation,
     ) -> Result<(), ChangeFailure> {
         let Some(group) = self.replicas.get(group) else { return Ok(()) };
-        let needed = group.level().max(self.promised(group));
+        let needed = group.cluster_version().max(self.promised(group));
         if self.directory_version(node, incarnation) >= needed {
             return Ok(());
         }
@@ -83,7 +83,7 @@ impl<'a> VersionView<'a> {
 
     /// Returns the node that blocks the upgrade to the newest version, if any.
     pub(crate) fn laggard(&self, now: Instant) -> Option<Laggard> {
-        let level = self.replicas.values().map(Group::level).max().unwrap_or_default();
+        let level = self.replicas.values().map(Group::cluster_version).max().unwrap_or_default();
         if level == ClusterVersion::NEWEST {
             return None;
         }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use kontiki_kv::command::Read;
 use kontiki_kv::{Outcome, Reply};
-use kontiki_session::types::{Answer, Caller, Failure, Question, Target};
+use kontiki_session::types::{Answer, Caller, Failure, PendingRead, Target};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{GroupId, Instant, NodeId};
 
@@ -58,9 +58,9 @@ impl Core {
         if node != self.nodes.id() {
             let asker = Asker { life: self.nodes.boot_id(), number };
             let request = Forwarded { asker, group, wait_ms: 0, what: encode_read(read) };
-            self.frames.to(node).ask(&request);
+            self.frames.to(node).request(&request);
         } else if let Some(waiter) = Waiter::from_read(read) {
-            self.enqueue_waiter(group, WakeTarget::Here(number), waiter);
+            self.enqueue_waiter(group, WakeTarget::Local(number), waiter);
         }
     }
 
@@ -124,13 +124,13 @@ impl Core {
 
     fn notify_waiter(&mut self, target: WakeTarget, answer: ForwardedAnswer) {
         match target {
-            WakeTarget::Here(number) => self.on_registration_answer(number, &answer),
-            WakeTarget::Node(node, asker) => self.frames.to(node).answer(asker, &answer),
+            WakeTarget::Local(number) => self.on_registration_answer(number, &answer),
+            WakeTarget::Remote(node, asker) => self.frames.to(node).answer(asker, &answer),
         }
     }
 
     /// Reports changes to keys that have blocked clients.
-    pub fn changed(&mut self, group: GroupId, keys: Vec<Bytes>) {
+    pub fn blocked_keys_changed(&mut self, group: GroupId, keys: Vec<Bytes>) {
         self.query_keys(group, keys);
     }
 
@@ -139,11 +139,11 @@ impl Core {
         let Some(queue) = self.wait_queues.get_mut(group) else { return };
         let mut reads = Vec::new();
         for key in keys {
-            let Some(attempts) = queue.look(&key) else { continue };
+            let Some(attempts) = queue.begin_query(&key) else { continue };
             let caller = self.internal.register(InternalCaller::KeyQuery(group, key));
             let read = Read::Ready { attempts, watches: true };
             let to = Target::Replica(group);
-            reads.push(Question { caller, read, to, give_up: Instant::MAX });
+            reads.push(PendingRead { caller, read, to, give_up: Instant::MAX });
         }
         if !reads.is_empty() {
             let log_time = self.log_time(group);
@@ -159,7 +159,7 @@ impl Core {
         let count = |reply| if let Reply::Integer(count) = reply { count } else { 0 };
         let counts: Vec<i64> = counts.into_iter().map(count).collect();
         let Some(queue) = self.wait_queues.get_mut(group) else { return };
-        let (wakeups, is_changed) = queue.found(key, &counts, self.now);
+        let (wakeups, is_changed) = queue.finish_query(key, &counts, self.now);
         self.send_wakeups(group, wakeups);
         if is_changed {
             self.query_keys(group, [key.clone()]);
@@ -176,7 +176,7 @@ impl Core {
     }
 
     fn send_wakeups(&mut self, group: GroupId, wakeups: Vec<Wakeup>) {
-        for Wakeup { whom: target, attempt } in wakeups {
+        for Wakeup { target, attempt } in wakeups {
             let attempt = i64::try_from(attempt).unwrap_or(i64::MAX);
             self.notify_waiter(target, ForwardedAnswer::Reply(Reply::Integer(attempt)));
         }
@@ -194,7 +194,7 @@ impl Core {
     pub(super) fn resend_wakeups(&mut self) {
         for group in self.wait_queues.poll(self.now) {
             let Some(queue) = self.wait_queues.get_mut(group) else { continue };
-            let (wakeups, keys) = queue.overdue(self.now);
+            let (wakeups, keys) = queue.resend_overdue(self.now);
             self.send_wakeups(group, wakeups);
             self.query_keys(group, keys);
         }

@@ -50,9 +50,9 @@ impl Core {
     }
 
     /// Notifies `to`, or all peers, that a client of this kind has requested the slot map.
-    pub fn tell_asked(&mut self, to: Option<NodeId>, kind: &ClientKind) {
+    pub fn announce_slot_map_request(&mut self, to: Option<NodeId>, kind: &ClientKind) {
         for peer in self.nodes.peer_ids().filter(|peer| to.is_none_or(|to| to == *peer)) {
-            self.frames.to(peer).asked(kind);
+            self.frames.to(peer).slot_map_request(kind);
         }
     }
 
@@ -83,8 +83,8 @@ impl Core {
     /// Handles a peer that timed out or restarted: wakes the quiescent groups that it led, so that
     /// they probe their leader.
     pub(super) fn on_peer_down(&mut self, node: NodeId) {
-        for group in self.failure_detector.under(node) {
-            self.with_group(group, |group, node| group.leader_is_silent(node));
+        for group in self.failure_detector.groups_led_by(node) {
+            self.with_group(group, |group, node| group.on_leader_down(node));
         }
     }
 
@@ -187,19 +187,19 @@ impl Core {
     /// Upgrades a locally led group to the version that all relevant nodes have promised.
     pub(super) fn upgrade_group(&mut self, id: GroupId) {
         if let Some(version) = self.versions().group_upgrade(id) {
-            self.with_group(id, |group, node| group.raise(version, node));
+            self.with_group(id, |group, node| group.propose_upgrade(version, node));
         }
     }
 
     /// Reports that the data directory has durably been upgraded to `version`.
-    pub fn directory_raised(&mut self, version: ClusterVersion) {
+    pub fn directory_upgraded(&mut self, version: ClusterVersion) {
         self.nodes.set_cluster_version(version, self.now);
         self.gossip.routing_changed();
     }
 
     /// Reports a group's cluster version as of the last applied entry.
-    pub fn raised(&mut self, group: GroupId, version: ClusterVersion) {
-        self.with_group(group, |group, _| group.raised(version));
+    pub fn group_upgraded(&mut self, group: GroupId, version: ClusterVersion) {
+        self.with_group(group, |group, _| group.set_cluster_version(version));
         self.gossip.routing_changed();
     }
 }

@@ -11,7 +11,7 @@ use kontiki_types::{GroupId, NodeId};
 use super::Core;
 use super::internal::InternalCaller;
 use crate::blocking::{Waiter, WakeTarget};
-use crate::group::is_sound;
+use crate::group::is_valid_write;
 use crate::peer::{Asker, Forwarded, ForwardedAnswer, ForwardedRequest};
 use crate::routed_request::{ReturnReason, Routed};
 use crate::routing::forwarding;
@@ -79,9 +79,9 @@ impl Core {
             }
             ForwardedAnswer::SentBack => {
                 let Some(request) = self.forwarder.remove(number) else { return };
-                let returned = request.into_returned(ReturnReason::SentBack);
+                let returned = request.into_returned(ReturnReason::MissingPredecessor);
                 // The write's predecessor is missing, so resend the client's earlier writes.
-                if let Ask::Write(write) = &returned.routed.ask {
+                if let Ask::Write(write) = &returned.routed.request {
                     for predecessor in self.forwarder.predecessors(write.client, write.seq) {
                         self.forward_next(predecessor);
                     }
@@ -146,7 +146,7 @@ impl Core {
         if let Ask::Read(read) = &request
             && let Some(waiter) = Waiter::from_read(read)
         {
-            return self.enqueue_waiter(group, WakeTarget::Node(from, asker), waiter);
+            return self.enqueue_waiter(group, WakeTarget::Remote(from, asker), waiter);
         }
         if self.internal.len() >= self.config.waiting_max {
             let answer = ForwardedAnswer::Failed(Failure::Overloaded);
@@ -156,8 +156,8 @@ impl Core {
         let routed = Routed {
             caller: self.internal.register(InternalCaller::Peer(from, asker)),
             to: Target::Group(group),
-            ask: request,
-            give_up: self.now + wait,
+            request,
+            deadline: self.now + wait,
             attempts: 0,
         };
         self.submit(group, routed);
@@ -166,7 +166,7 @@ impl Core {
 
 /// Decodes a forwarded proposal as a write. Returns `None` if this release cannot apply it.
 fn decode_write(proposal: Bytes) -> Option<SessionWrite> {
-    if !is_sound(&proposal) {
+    if !is_valid_write(&proposal) {
         return None;
     }
     match Proposal::decode(&proposal).ok()?.body {

@@ -39,7 +39,7 @@ impl Core {
     }
 
     /// Builds the routing table from this node's view of the cluster.
-    pub fn atlas(&self) -> RoutingTable {
+    pub fn routing_table(&self) -> RoutingTable {
         let nodes = self.nodes().into_iter().map(|(info, alive)| (info.id, (info, alive)));
         RoutingTable {
             configuration: self.gossip.shared_configuration(),
@@ -50,8 +50,8 @@ impl Core {
         }
     }
 
-    /// Returns a counter that increases whenever [`Core::atlas`] changes.
-    pub fn atlas_version(&self) -> u64 {
+    /// Returns a counter that increases whenever [`Core::routing_table`] changes.
+    pub fn routing_table_version(&self) -> u64 {
         self.gossip.routing_version()
     }
 
@@ -101,7 +101,7 @@ impl Core {
         let Some(group) = self.replicas.get(id).filter(|group| group.is_leader()) else {
             return self.gossip.remove_leadership(id);
         };
-        let led = LedGroup { group: id, term: group.term(), voters: group.place().nodes };
+        let led = LedGroup { group: id, term: group.term(), voters: group.placement().nodes };
         self.gossip.add_leadership(led);
         // A new store is upgraded to the newest cluster version by its first leader.
         self.upgrade_group(id);
@@ -146,7 +146,7 @@ impl Core {
             keys: self.remote_keys.outgoing(to),
             ..self.gossip.summary(to, self.nodes.boot_id())
         };
-        self.frames.to(to).news(&summary);
+        self.frames.to(to).gossip(&summary);
     }
 
     /// Sends gossip to all peers.
@@ -210,7 +210,7 @@ impl Core {
         let is_partitioned = |group: &Group| {
             let is_reachable = |voter: Member| voter.node == me || alive.contains(&voter.node);
             let raft = group.consensus();
-            group.is_leader() && raft.is_quiet() && !raft.membership().majority(is_reachable)
+            group.is_leader() && raft.is_quiescent() && !raft.membership().majority(is_reachable)
         };
         for group in self.replicas.select(is_partitioned) {
             self.with_group(group, |group, node| group.raft().wake(node.now));
@@ -221,7 +221,7 @@ impl Core {
     pub(super) fn report_load(&mut self) {
         let Some(report) = self.load.take_report(self.now) else { return };
         for peer in self.nodes.peer_ids() {
-            self.frames.to(peer).work(&report);
+            self.frames.to(peer).load(&report);
         }
         self.load.record_report(self.nodes.id(), report, self.now);
     }

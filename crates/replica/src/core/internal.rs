@@ -48,7 +48,7 @@ impl InternalRequests {
     /// Registers an internal request under `number`, and returns its caller.
     pub(super) fn insert(&mut self, number: u64, recipient: InternalCaller) -> Caller {
         self.callers.insert(number, recipient);
-        Caller::inward(number)
+        Caller::internal(number)
     }
 
     pub(super) fn remove(&mut self, number: u64) -> Option<InternalCaller> {

@@ -202,7 +202,7 @@ impl Core {
                         continue;
                     }
                     self.with_group(group, |group, node| {
-                        group.forwarded(from, (client, seq), &write, node);
+                        group.on_forwarded_write(from, (client, seq), &write, node);
                     });
                 }
                 PeerMessage::Refused(group, client, seq, reason) => {
@@ -242,9 +242,10 @@ impl Core {
         }
         while self.queues.lagging.front().is_some_and(|(until, _)| *until <= now) {
             let Some((_, group)) = self.queues.lagging.pop_front() else { break };
-            self.with_group_clean(group, Group::catch_up);
+            self.with_group_clean(group, Group::flush_lag);
         }
-        for node in self.failure_detector.silent(now, self.nodes.clocks(), self.config.silent_after)
+        for node in
+            self.failure_detector.timed_out(now, self.nodes.clocks(), self.config.silent_after)
         {
             self.on_peer_down(node);
         }
@@ -267,7 +268,7 @@ impl Core {
         let GroupConfig { alive_interval, silent_after, .. } = self.config;
         let deadlines = [
             self.replicas.deadline(),
-            self.failure_detector.next(self.nodes.clocks(), alive_interval, silent_after),
+            self.failure_detector.deadline(self.nodes.clocks(), alive_interval, silent_after),
             self.nodes.deadline(),
             self.catch_up.deadline(),
             self.drain.deadline(),
@@ -307,8 +308,8 @@ impl Core {
 
     /// Returns the outgoing frames with their recipients. Call it after [`Core::flush`].
     pub fn take_frames(&mut self) -> Vec<(NodeId, Bytes)> {
-        for node in self.failure_detector.beats(self.now, self.config.alive_interval) {
-            self.frames.to(node).beat();
+        for node in self.failure_detector.due_keepalives(self.now, self.config.alive_interval) {
+            self.frames.to(node).keepalive();
         }
         let frames = self.frames.take(self.wall);
         for &(node, _) in &frames {
@@ -351,15 +352,15 @@ impl Core {
             now: self.now,
             wall: self.wall,
             id: self.nodes.id(),
-            walls: self.nodes.clocks(),
+            clocks: self.nodes.clocks(),
             frames: &mut self.frames,
             effects: &mut self.effects,
             reads_are_slow: self.forwarder.reads_are_slow(),
             is_store_full: self.maxmemory.is_full(),
-            places: &mut self.queues.leader_changes,
+            leader_changes: &mut self.queues.leader_changes,
             lagging: &mut self.queues.lagging,
             returned: &mut self.queues.returned,
-            inward: &mut self.queues.internal_answers,
+            internal_answers: &mut self.queues.internal_answers,
         };
         Some(action(replica, &mut node))
     }

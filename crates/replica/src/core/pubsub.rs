@@ -20,13 +20,13 @@ impl Core {
     }
 
     /// Publishes the keyspace notifications of locally applied entries.
-    pub fn told(&mut self, group: GroupId, events: Vec<KeyEvent>) {
+    pub fn publish_key_events(&mut self, group: GroupId, events: Vec<KeyEvent>) {
         if events.is_empty() {
             return;
         }
         let flags = self.pubsub.events().flags;
         let peers = self.peers_without_replica(group);
-        for message in events.iter().flat_map(|event| Message::of(event, flags)) {
+        for message in events.iter().flat_map(|event| Message::from_event(event, flags)) {
             for &peer in &peers {
                 self.pubsub.send(peer, &message, self.now, &mut self.frames);
             }
@@ -67,7 +67,7 @@ impl Core {
     }
 
     /// Sets `notify-keyspace-events` at startup. A higher version on any node overrides it.
-    pub fn begin_with_events(&mut self, setting: EventSetting) {
+    pub fn init_events(&mut self, setting: EventSetting) {
         self.adopt_events(setting);
     }
 

@@ -24,7 +24,7 @@ impl Core {
         let me = raft.me;
         let raft = Raft::new(raft, recovered, seed, self.now)?;
         let config = self.config.clone();
-        let state = AppliedState { applied, level: version, log_time, next_due };
+        let state = AppliedState { applied, cluster_version: version, log_time, next_due };
         let mut replica = Group::new(group, config, me, raft, state, self.now);
         replica.set_starting(self.nodes.me().readiness == Readiness::Starting);
         self.replicas.insert(group, replica);
@@ -96,9 +96,9 @@ impl Core {
 
     /// Throttles writes to migrating slots of a locally led group for one second, because they are
     /// outpacing the copy.
-    pub fn slow(&mut self, group: GroupId, slots: SlotSet) {
+    pub fn throttle(&mut self, group: GroupId, slots: SlotSet) {
         if let Some(group) = self.replicas.get_mut(group) {
-            group.slow(slots, self.now);
+            group.throttle(slots, self.now);
         }
     }
 
@@ -139,7 +139,7 @@ impl Core {
         self.complete_wakeups(group, &outcomes);
         let needs_flush = self.with_group_clean(group, |group, node| {
             let needs_timer_reset = group.applied(node.now, applied, log_time, next_due);
-            group.outcomes(outcomes, log_time, node) || needs_timer_reset
+            group.on_outcomes(outcomes, log_time, node) || needs_timer_reset
         });
         match needs_flush {
             Some(true) => self.replicas.mark_dirty(group),
@@ -150,19 +150,19 @@ impl Core {
     }
 
     /// Completes an [`Effect::Rehearse`].
-    pub fn rehearsed(&mut self, group: GroupId, speculation: Speculation) {
-        self.rehearsed_with_trace(group, speculation, ScriptTrace::default());
+    pub fn speculation_finished(&mut self, group: GroupId, speculation: Speculation) {
+        self.speculation_finished_with_trace(group, speculation, ScriptTrace::default());
     }
 
     /// Completes an [`Effect::Rehearse`]. If the batch takes effect, `trace` is emitted as
     /// [`Effect::Traced`].
-    pub fn rehearsed_with_trace(
+    pub fn speculation_finished_with_trace(
         &mut self,
         group: GroupId,
         speculation: Speculation,
         trace: ScriptTrace,
     ) {
-        self.with_group(group, |group, node| group.rehearsed(speculation, trace, node));
+        self.with_group(group, |group, node| group.on_speculation(speculation, trace, node));
     }
 
     /// Releases the messages of the [script entries that took
@@ -256,8 +256,8 @@ impl Core {
     }
 
     /// Returns the number of quiescent groups on this node.
-    pub fn resting(&self) -> usize {
-        self.failure_detector.resting()
+    pub fn quiescent_count(&self) -> usize {
+        self.failure_detector.quiescent_count()
     }
 
     /// Returns a group's leader, as known to the local replica.
@@ -273,8 +273,8 @@ impl Core {
     /// Returns the timestamp that this node would assign to an entry now if it led the group, or
     /// zero for an unknown group. Unlike [`Core::log_time`], it includes time that passed while all
     /// nodes were down.
-    pub fn stamp(&mut self, group: GroupId) -> LogTime {
+    pub fn next_timestamp(&mut self, group: GroupId) -> LogTime {
         let Some(replica) = self.replicas.get_mut(group) else { return LogTime(0) };
-        replica.stamp(self.now, self.wall, self.nodes.id(), self.nodes.clocks())
+        replica.next_timestamp(self.now, self.wall, self.nodes.id(), self.nodes.clocks())
     }
 }

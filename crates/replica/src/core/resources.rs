@@ -14,7 +14,7 @@ use crate::peer::{GroupUsage, LimitSetting};
 impl Core {
     /// Sets the limit from this node's configuration. It applies until an operator changes it on
     /// any node.
-    pub fn begin_with_limit(&mut self, limit: Limit) {
+    pub fn init_limit(&mut self, limit: Limit) {
         self.adopt_limit(LimitSetting { version: 0, limit });
     }
 
@@ -33,25 +33,26 @@ impl Core {
     }
 
     /// Records the size of a group's keys, as of the entries that were reported as applied.
-    pub fn sized(&mut self, group: GroupId, size: u64) {
+    pub fn record_size(&mut self, group: GroupId, size: u64) {
         self.maxmemory.record_size(group, size, &self.replicas);
     }
 
     /// Records that a group alone exceeds the limit by `excess` bytes. Enough for a store of one
-    /// group; with several, use [`Core::sized`].
-    pub fn exceeds(&mut self, group: GroupId, excess: u64) {
+    /// group; with several, use [`Core::record_size`].
+    pub fn record_excess(&mut self, group: GroupId, excess: u64) {
         let size = if excess == 0 {
             0
         } else {
             self.maxmemory.setting().limit.bytes.saturating_add(excess)
         };
-        self.sized(group, size);
+        self.record_size(group, size);
     }
 
     /// Completes an [`Effect::ChooseVictims`] with the keys to evict and their versions.
     pub fn victims(&mut self, group: GroupId, victims: Vec<(Bytes, u64)>) {
         let has_victims = !victims.is_empty();
-        let quota = self.with_group(group, |group, node| group.victims(victims, node)).flatten();
+        let quota =
+            self.with_group(group, |group, node| group.propose_eviction(victims, node)).flatten();
         if let Some(quota) = quota {
             self.maxmemory.record_victims(group, quota, has_victims);
         }
@@ -106,7 +107,8 @@ impl Core {
 
     pub(super) fn refresh_space_of(&mut self, group: GroupId) {
         let Some(group) = self.replicas.get_mut(group) else { return };
-        let space = disk_space::usable(&group.place().nodes, &self.nodes, &self.gossip, self.now);
+        let space =
+            disk_space::usable(&group.placement().nodes, &self.nodes, &self.gossip, self.now);
         group.raft().set_storage_space(space);
     }
 
@@ -117,17 +119,17 @@ impl Core {
     /// One group may use the whole log budget until other groups need their share. The groups with
     /// the most unpersisted log are chosen first, and only as many as necessary, so that each flush
     /// is large.
-    pub fn outgrown(&mut self) -> Vec<GroupId> {
+    pub fn enforce_log_retention(&mut self) -> Vec<GroupId> {
         self.replicas.truncate_logs(self.config.log_keep_bytes);
         self.replicas.choose_to_persist(self.config.log_keep_bytes, self.now)
     }
 
     /// Asks all nodes to pause background work briefly, because slots led here are about to be
     /// frozen.
-    pub fn hush(&mut self) {
+    pub fn pause_background_io(&mut self) {
         self.pause_local_io();
         for peer in self.nodes.peer_ids() {
-            self.frames.to(peer).hush();
+            self.frames.to(peer).io_pause();
         }
     }
 

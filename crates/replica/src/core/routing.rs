@@ -25,15 +25,15 @@ use std::time::Duration;
 
 use kontiki_kv::command::{Read, Write};
 use kontiki_kv::{Body, Gate, Proposal};
-use kontiki_session::types::{Answer, Ask, Caller, FIRST_GROUP, Failure, Question, Target};
+use kontiki_session::types::{Answer, Ask, Caller, FIRST_GROUP, Failure, PendingRead, Target};
 use kontiki_types::{GroupId, Slot};
 
 use super::Core;
 use super::internal::InternalCaller;
 use crate::effect::Effect;
-use crate::group::{Group, SCRIPT_MAX};
+use crate::group::{Group, SCRIPT_TIMEOUT};
 use crate::peer::ForwardedAnswer;
-use crate::routed_request::{ReturnReason, Returned, Routed, failure};
+use crate::routed_request::{ReturnReason, Returned, Routed, timeout_failure};
 use crate::routing::forwarding::InFlight;
 
 // Submission.
@@ -61,10 +61,10 @@ impl Core {
             request => request,
         };
         let has_scripts =
-            matches!(&request, Ask::Write(write) if Proposal::is_rehearsed(&write.proposal));
-        let script_timeout = if has_scripts { SCRIPT_MAX } else { Duration::ZERO };
+            matches!(&request, Ask::Write(write) if Proposal::needs_speculation(&write.proposal));
+        let script_timeout = if has_scripts { SCRIPT_TIMEOUT } else { Duration::ZERO };
         let deadline = self.now + self.config.request_timeout + script_timeout;
-        self.route(Routed { caller, to, ask: request, give_up: deadline, attempts });
+        self.route(Routed { caller, to, request, deadline, attempts });
     }
 
     /// Sets whether reads are disk-bound. If so, [`Effect::Expect`] announces reads for
@@ -100,7 +100,7 @@ impl Core {
             return match self.prefers_leader(group, &routed) {
                 true => self.forward(group, routed),
                 false => {
-                    self.with_group(group, |group, node| group.take(routed, node));
+                    self.with_group(group, |group, node| group.submit(routed, node));
                 }
             };
         }
@@ -108,19 +108,23 @@ impl Core {
         if matches!(routed.to, Target::Replica(_))
             || !is_local && !self.gossip.is_known_group(group)
         {
-            self.fail(routed.caller, failure(routed.attempts));
+            self.fail(routed.caller, timeout_failure(routed.attempts));
         } else {
-            let timestamp = self.with_group_clean(group, |group, node| group.present(node));
-            self.forward(group, routed.renewed(self.nodes.me().incarnation, timestamp));
+            let timestamp =
+                self.with_group_clean(group, |group, node| group.estimate_timestamp(node));
+            self.forward(
+                group,
+                routed.with_renewed_deadline(self.nodes.me().incarnation, timestamp),
+            );
         }
     }
 
     /// Returns whether a read should go to the group's leader, even though the local replica could
     /// serve it.
     fn prefers_leader(&self, group: GroupId, routed: &Routed) -> bool {
-        let Ask::Read(read) = &routed.ask else { return false };
+        let Ask::Read(read) = &routed.request else { return false };
         // The caller chose this node deliberately.
-        if routed.caller.is_inward() || matches!(routed.to, Target::Replica(_)) {
+        if routed.caller.is_internal() || matches!(routed.to, Target::Replica(_)) {
             return false;
         }
         let improves_cache_locality = || {
@@ -148,7 +152,7 @@ impl Core {
 impl Core {
     /// Answers an internal or external caller.
     pub(super) fn answer(&mut self, caller: Caller, answer: Answer) {
-        if caller.is_inward() {
+        if caller.is_internal() {
             self.answer_internal(caller.ticket, answer);
         } else {
             self.effects.push(Effect::Answer { caller, answer });
@@ -159,7 +163,7 @@ impl Core {
         self.answer(caller, Answer::Failed(failure));
     }
 
-    /// Delivers the apply stage's answers to [internal](Caller::is_inward) callers.
+    /// Delivers the apply stage's answers to [internal](Caller::is_internal) callers.
     pub fn answered(&mut self, answers: Vec<(Caller, Answer)>) {
         for (caller, answer) in answers {
             self.answer_internal(caller.ticket, answer);
@@ -189,28 +193,28 @@ impl Core {
     }
 
     /// Retries reads that must wait for log time to pass a key's expiry.
-    pub fn due(&mut self, group: GroupId, reads: Vec<Question>) {
+    pub fn retry_expiring_reads(&mut self, group: GroupId, reads: Vec<PendingRead>) {
         if self.replicas.get(group).is_none() {
             // The replica was closed in the meantime, so route the reads to another one.
             return reads.into_iter().for_each(|question| self.route(question.into()));
         }
-        self.with_group(group, |group, node| group.read_again(reads, node));
+        self.with_group(group, |group, node| group.requeue_reads(reads, node));
     }
 
     /// Resubmits reads that were deferred on behalf of their caller, with a fresh timeout.
-    pub fn again(&mut self, reads: Vec<Question>) {
+    pub fn resubmit_reads(&mut self, reads: Vec<PendingRead>) {
         let deadline = self.now + self.config.request_timeout;
         for question in reads {
-            self.route(Routed { give_up: deadline, ..Routed::from(question) });
+            self.route(Routed { deadline, ..Routed::from(question) });
         }
     }
 
     /// Reroutes reads that hit a slot which the group does not serve. Each comes with the slot and
     /// its gate.
-    pub fn barred(&mut self, group: GroupId, reads: Vec<(Question, Slot, Gate)>) {
+    pub fn reroute_reads(&mut self, group: GroupId, reads: Vec<(PendingRead, Slot, Gate)>) {
         for (question, slot, gate) in reads {
             let (routed, reason) = (question.into(), ReturnReason::Closed(slot, gate));
-            self.queues.returned.push_back(Returned { group, routed, why: reason });
+            self.queues.returned.push_back(Returned { group, routed, reason });
         }
     }
 
@@ -228,15 +232,15 @@ impl Core {
     }
 
     fn on_returned(&mut self, returned: Returned) {
-        let Returned { group, mut routed, why: reason } = returned;
-        if routed.caller.is_inward() {
+        let Returned { group, mut routed, reason } = returned;
+        if routed.caller.is_internal() {
             match self.internal.remove(routed.caller.ticket) {
                 None => return,
                 Some(InternalCaller::Peer(node, asker)) => {
                     let answer = match reason {
                         ReturnReason::Closed(slot, gate) => ForwardedAnswer::Closed { slot, gate },
-                        ReturnReason::SentBack => ForwardedAnswer::SentBack,
-                        ReturnReason::Moved | ReturnReason::Gone => {
+                        ReturnReason::MissingPredecessor => ForwardedAnswer::SentBack,
+                        ReturnReason::Moved | ReturnReason::ReplicaUnavailable => {
                             ForwardedAnswer::NotHere(self.gossip.epoch())
                         }
                     };
@@ -244,7 +248,7 @@ impl Core {
                 }
                 Some(InternalCaller::Probe(caller, to)) => {
                     routed.caller = caller;
-                    self.on_probe_result(to, matches!(reason, ReturnReason::SentBack));
+                    self.on_probe_result(to, matches!(reason, ReturnReason::MissingPredecessor));
                 }
                 Some(InternalCaller::KeyQuery(group, key)) => {
                     return self.dismiss_waiters(group, &key);
@@ -255,10 +259,11 @@ impl Core {
             }
         }
         match reason {
-            ReturnReason::Moved | ReturnReason::Gone => self.route(routed),
-            ReturnReason::SentBack => self.retry_later(routed),
+            ReturnReason::Moved | ReturnReason::ReplicaUnavailable => self.route(routed),
+            ReturnReason::MissingPredecessor => self.retry_later(routed),
             ReturnReason::Closed(slot, gate) => {
-                if routed.to == Target::Group(FIRST_GROUP) && is_confined_to(slot, &routed.ask) {
+                if routed.to == Target::Group(FIRST_GROUP) && is_confined_to(slot, &routed.request)
+                {
                     // The request was addressed before sharding was enabled, when this group owned
                     // every slot.
                     routed.to = Target::Slot(slot);
@@ -344,7 +349,7 @@ impl Core {
         let Some(configuration) = self.gossip.shared_configuration() else { return };
         for id in self.replicas.select(Group::has_requests) {
             self.with_group(id, |group, node| {
-                group.give_up_moved(|slot| configuration.owner(slot) == Some(id), node);
+                group.return_moved_requests(|slot| configuration.owner(slot) == Some(id), node);
             });
         }
         for request in self.forwarder.take_moved(&configuration) {
@@ -376,7 +381,7 @@ impl Core {
 
     /// Reports that a group's slot ownership state has changed, so its parked slots should be
     /// probed again.
-    pub fn stewarded(&mut self, group: GroupId) {
+    pub fn ownership_changed(&mut self, group: GroupId) {
         if self.router.reset_backoffs(self.now, |target| self.gossip.owner(target) == Some(group)) {
             self.router.schedule(self.now);
         }
@@ -388,7 +393,7 @@ impl Core {
         let forwarded = self.forwarder.take_expired(self.now);
         expired.extend(forwarded.into_iter().map(InFlight::into_routed));
         for routed in expired {
-            self.fail(routed.caller, failure(routed.attempts));
+            self.fail(routed.caller, timeout_failure(routed.attempts));
         }
     }
 
@@ -417,7 +422,7 @@ impl Core {
         match self.gossip.owner(target) {
             Some(group) => {
                 parked.for_each(|routed| self.submit(group, routed));
-                self.stewarded(group);
+                self.ownership_changed(group);
             }
             None => parked.for_each(|routed| self.route(routed)),
         }

@@ -87,18 +87,18 @@ fn blocked_client_tries_next_node() {
         let group = LedGroup { group: GROUP, term: Term(1), voters: vec![NodeId(2), NodeId(3)] };
         let groups = if leads { vec![group] } else { Vec::new() };
         let mut frame = FrameBuilder::default();
-        frame.led(&Led { life: boot_id, from: 0, to: 1, groups });
+        frame.leaderships(&Led { life: boot_id, from: 0, to: 1, groups });
         core.receive(NodeId(from), frame.take(LogTime(0)).unwrap()).unwrap();
     }
-    wait_for_a_key(&mut core);
-    let (first, asker) = passed_on(&mut core);
+    block_on_key(&mut core);
+    let (first, asker) = take_forwarded(&mut core);
     assert_eq!(first, NodeId(2));
     let mut frame = FrameBuilder::default();
     frame.answer(asker, &ForwardedAnswer::NotHere(None));
     core.receive(first, frame.take(LogTime(0)).unwrap()).unwrap();
     core.set_time(Instant(0) + GroupConfig::default().retry_interval, LogTime(0));
     core.tick();
-    assert_eq!(passed_on(&mut core), (NodeId(3), asker));
+    assert_eq!(take_forwarded(&mut core), (NodeId(3), asker));
 }
 
 #[test]
@@ -110,7 +110,7 @@ fn blocked_client_retries_full_local_queue() {
     let recovered = Recovered { base: Some(base), ..Recovered::default() };
     core.open(Opened { recovered, ..opened(replica(1)) }).unwrap();
     for _ in 0..10 {
-        looked_at(&mut core);
+        run_until_idle(&mut core);
         core.set_time(core.next_deadline(), LogTime(0));
         core.tick();
     }
@@ -121,26 +121,26 @@ fn blocked_client_retries_full_local_queue() {
         read.encode(&mut bytes);
         let body = ForwardedRequest::Read(bytes.into());
         let mut frame = FrameBuilder::default();
-        frame.ask(&Forwarded { asker, group: GROUP, wait_ms: 0, what: body });
+        frame.request(&Forwarded { asker, group: GROUP, wait_ms: 0, what: body });
         core.receive(NodeId(2), frame.take(LogTime(0)).unwrap()).unwrap();
-        looked_at(core)
+        run_until_idle(core)
     };
-    let query_caller = register_remote(&mut core, waiting(&["LPOP", "k"])).unwrap();
+    let query_caller = register_remote(&mut core, wait_read(&["LPOP", "k"])).unwrap();
     let no_elements = Reply::Array(vec![Reply::Integer(0)]);
     core.answered(vec![(query_caller, Answer::Reply(no_elements))]);
 
-    wait_for_a_key(&mut core);
-    assert_eq!(looked_at(&mut core), None);
-    register_remote(&mut core, waiting(&[]));
+    block_on_key(&mut core);
+    assert_eq!(run_until_idle(&mut core), None);
+    register_remote(&mut core, wait_read(&[]));
     core.set_time(core.now + GroupConfig::default().retry_interval, LogTime(0));
     core.tick();
-    assert!(looked_at(&mut core).is_some());
+    assert!(run_until_idle(&mut core).is_some());
 }
 
 /// A log whose writes are durable immediately.
-struct Nowhere;
+struct NullStorage;
 
-impl StableStorage<Bytes> for Nowhere {
+impl StableStorage<Bytes> for NullStorage {
     type Error = Infallible;
 
     fn write_and_sync(&mut self, _: &[(GroupId, WriteBatch<Bytes>)]) -> Result<(), Infallible> {
@@ -150,7 +150,7 @@ impl StableStorage<Bytes> for Nowhere {
 
 /// Persists the node's log until it is idle. Returns the caller of a state query, if one was
 /// issued.
-fn looked_at(core: &mut Core) -> Option<Caller> {
+fn run_until_idle(core: &mut Core) -> Option<Caller> {
     let mut caller = None;
     loop {
         let effects = effects(core);
@@ -161,7 +161,7 @@ fn looked_at(core: &mut Core) -> Option<Caller> {
             match effect {
                 Effect::Persist { group, batch } => {
                     let (mut batches, mut receipts) = (vec![(group, batch)], Vec::new());
-                    kontiki_raft::persist(&mut Nowhere, &mut batches, &mut receipts).unwrap();
+                    kontiki_raft::persist(&mut NullStorage, &mut batches, &mut receipts).unwrap();
                     receipts
                         .into_iter()
                         .for_each(|(group, receipt)| core.persisted(group, receipt));
@@ -175,19 +175,19 @@ fn looked_at(core: &mut Core) -> Option<Caller> {
 
 /// Builds the registration of a client blocked on `command`, or its cancellation if `command` is
 /// empty.
-fn waiting(command: &[&'static str]) -> Read {
+fn wait_read(command: &[&'static str]) -> Read {
     let args: Vec<Bytes> = command.iter().map(|arg| Bytes::from_static(arg.as_bytes())).collect();
     let attempts = kontiki_kv::command::parse(&args, 0).into_iter().collect();
     Read::Wait { client: ClientId::default(), since: LogTime(0), is_new: true, attempts }
 }
 
-fn wait_for_a_key(core: &mut Core) {
+fn block_on_key(core: &mut Core) {
     let caller = Caller { connection: 1, ticket: 1 };
-    core.request(Target::Group(GROUP), caller, Ask::Read(waiting(&["LPOP", "k"])));
+    core.request(Target::Group(GROUP), caller, Ask::Read(wait_read(&["LPOP", "k"])));
 }
 
 /// Returns the recipient and the id of the request that the node has just forwarded.
-fn passed_on(core: &mut Core) -> (NodeId, Asker) {
+fn take_forwarded(core: &mut Core) -> (NodeId, Asker) {
     effects(core);
     for (to, frame) in core.take_frames() {
         let (_, mut frame) = Frame::open(frame).unwrap();

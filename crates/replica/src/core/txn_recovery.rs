@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kontiki_kv::command::Read;
 use kontiki_kv::{Decided, HeldKeys, TxnId, TxnStep, Unresolved};
-use kontiki_session::types::{Answer, Ask, Question, Target};
+use kontiki_session::types::{Answer, Ask, PendingRead, Target};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{GroupId, Instant};
 
@@ -16,8 +16,8 @@ use crate::txn_recovery::{FollowUp, RecoveryStep, RecoveryWrite};
 
 impl Core {
     /// Reports that a group's locks or commit records have changed.
-    pub fn joints_changed(&mut self, group: GroupId) {
-        self.stewarded(group);
+    pub fn txns_changed(&mut self, group: GroupId) {
+        self.ownership_changed(group);
         self.schedule_txn_scan(group);
     }
 
@@ -38,7 +38,7 @@ impl Core {
             let caller = self.internal.register(recipient);
             let to = Target::Replica(group);
             let reads =
-                vec![Question { caller, read: Read::Unsettled {}, to, give_up: Instant::MAX }];
+                vec![PendingRead { caller, read: Read::Unsettled {}, to, give_up: Instant::MAX }];
             let log_time = self.log_time(group);
             self.effects.push(Effect::Query { group, log_time, reads });
         }
@@ -115,8 +115,8 @@ impl Core {
         self.route(Routed {
             caller,
             to: Target::Group(to),
-            ask: Ask::Write(write),
-            give_up: self.now + self.config.request_timeout,
+            request: Ask::Write(write),
+            deadline: self.now + self.config.request_timeout,
             attempts: 0,
         });
     }

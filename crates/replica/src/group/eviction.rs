@@ -12,9 +12,9 @@ use crate::effect::Effect;
 #[derive(Debug, Default)]
 pub(super) struct Eviction {
     /// The quota for which the apply stage is choosing victims.
-    choosing_for: Option<u64>,
+    pending_quota: Option<u64>,
     /// Index of the last proposed eviction. No more victims are chosen until it is applied.
-    evicting: Index,
+    last_index: Index,
 }
 
 impl Group {
@@ -22,10 +22,10 @@ impl Group {
     /// progress.
     pub(crate) fn evict_to(&mut self, quota: u64, node: &mut Node<'_>) {
         if self.enforces_limit()
-            && self.eviction.choosing_for.is_none()
-            && self.applied.index >= self.eviction.evicting
+            && self.eviction.pending_quota.is_none()
+            && self.applied.index >= self.eviction.last_index
         {
-            self.eviction.choosing_for = Some(quota);
+            self.eviction.pending_quota = Some(quota);
             node.effects.push(Effect::Quota { group: self.id, bytes: quota });
             node.effects.push(Effect::ChooseVictims { group: self.id });
         }
@@ -33,7 +33,7 @@ impl Group {
 
     /// Proposes the eviction of `victims`, if there are any. Returns the quota for which they were
     /// chosen.
-    pub(crate) fn victims(
+    pub(crate) fn propose_eviction(
         &mut self,
         victims: Vec<(Bytes, u64)>,
         node: &mut Node<'_>,
@@ -41,20 +41,20 @@ impl Group {
         if !victims.is_empty() && self.is_leader() {
             let proposal = Proposal::evict(LogTime(0), victims).to_bytes();
             if let Ok(id) = self.propose(&proposal, node) {
-                self.eviction.evicting = id.index;
+                self.eviction.last_index = id.index;
             }
         }
-        self.eviction.choosing_for.take()
+        self.eviction.pending_quota.take()
     }
 
     /// Returns whether a write is refused because the store is full.
-    pub(super) fn has_no_memory_for(&self, proposal: &Bytes, node: &Node<'_>) -> bool {
+    pub(super) fn is_out_of_memory(&self, proposal: &Bytes, node: &Node<'_>) -> bool {
         node.is_store_full && self.enforces_limit() && Proposal::needs_memory(proposal)
     }
 
     /// Returns whether this replica enforces the limit. Cluster version 1 supports neither
     /// evictions nor the rejection.
     fn enforces_limit(&self) -> bool {
-        self.is_leader() && self.level >= ClusterVersion::SECOND
+        self.is_leader() && self.cluster_version >= ClusterVersion::SECOND
     }
 }

@@ -18,7 +18,7 @@ use super::{Group, Node};
 use crate::effect::Effect;
 
 /// Maximum time that an entry is buffered.
-const LAG: Duration = Duration::from_millis(100);
+const DELAY_MAX: Duration = Duration::from_millis(100);
 
 /// Maximum entries and command bytes in the buffer. A new leader has to apply them first.
 const ENTRIES_MAX: usize = 64;
@@ -39,7 +39,7 @@ impl Lag {
         self.entries += entries.len();
         for entry in &entries {
             self.bytes += command(entry).map_or(0, Bytes::len);
-            self.is_urgent |= !may_wait(entry);
+            self.is_urgent |= !is_deferrable(entry);
         }
         self.ranges.push(entries);
     }
@@ -56,9 +56,9 @@ fn command(entry: &Entry<Bytes>) -> Option<&Bytes> {
     }
 }
 
-fn may_wait(entry: &Entry<Bytes>) -> bool {
+fn is_deferrable(entry: &Entry<Bytes>) -> bool {
     match &entry.data {
-        EntryData::Command(command) => !Proposal::is_for_steward(command),
+        EntryData::Command(command) => !Proposal::is_for_ownership(command),
         EntryData::Noop => true,
         EntryData::Membership(_) => false,
     }
@@ -70,16 +70,16 @@ impl Group {
         let is_first = self.lag.ranges.is_empty();
         self.lag.push(entries);
         if !self.may_lag() {
-            self.catch_up(node);
+            self.flush_lag(node);
         } else if is_first {
-            node.lagging.push_back((node.now + LAG, self.id));
+            node.lagging.push_back((node.now + DELAY_MAX, self.id));
         }
     }
 
     /// Flushes the buffer if it may no longer be deferred.
     pub(super) fn flush_lag_if_due(&mut self, node: &mut Node<'_>) {
         if !self.lag.ranges.is_empty() && !self.may_lag() {
-            self.catch_up(node);
+            self.flush_lag(node);
         }
     }
 
@@ -91,10 +91,10 @@ impl Group {
     }
 
     /// Sends all buffered entries to the apply stage.
-    pub(crate) fn catch_up(&mut self, node: &mut Node<'_>) {
+    pub(crate) fn flush_lag(&mut self, node: &mut Node<'_>) {
         let lag = std::mem::take(&mut self.lag);
         let Some(last) = lag.ranges.last().and_then(|entries| entries.last()) else { return };
-        self.handed = last.id.index;
+        self.last_emitted = last.id.index;
         let group = self.id;
         let effects = lag.ranges.into_iter().map(|entries| Effect::Apply { group, entries });
         node.effects.extend(effects);

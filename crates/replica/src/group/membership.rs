@@ -30,24 +30,24 @@ pub(super) struct Change {
     // Invariant: at least one, at most CALLERS_MAX.
     callers: Vec<Caller>,
     kind: ChangeKind,
-    give_up: Instant,
+    deadline: Instant,
 }
 
 impl Group {
     /// Starts a change. The caller is answered when it completes.
     pub(crate) fn begin_change(&mut self, caller: Caller, kind: ChangeKind, node: &mut Node<'_>) {
         if let Err(failure) = self.check_change(kind) {
-            return changed(node, [caller], &Err(failure));
+            return notify_callers(node, [caller], &Err(failure));
         }
         // A duplicate request joins the change in progress.
         if let Some(change) = self.change.as_mut().filter(|change| change.kind == kind)
             && !matches!(kind, ChangeKind::Transfer(_))
         {
             if change.callers.len() == CALLERS_MAX {
-                return changed(node, [caller], &Err(ChangeFailure::Busy));
+                return notify_callers(node, [caller], &Err(ChangeFailure::Busy));
             }
             change.callers.push(caller);
-            change.give_up = node.now + CHANGE_TIMEOUT;
+            change.deadline = node.now + CHANGE_TIMEOUT;
             return self.drive_change(node);
         }
         if let ChangeKind::Transfer(to) = kind
@@ -59,11 +59,11 @@ impl Group {
                 }
                 error => ChangeFailure::Refused(error.to_string()),
             };
-            return changed(node, [caller], &Err(failure));
+            return notify_callers(node, [caller], &Err(failure));
         }
-        let change = Change { callers: vec![caller], kind, give_up: node.now + CHANGE_TIMEOUT };
+        let change = Change { callers: vec![caller], kind, deadline: node.now + CHANGE_TIMEOUT };
         if let Some(superseded) = self.change.replace(change) {
-            changed(node, superseded.callers, &Err(unfinished(superseded.kind)));
+            notify_callers(node, superseded.callers, &Err(incomplete_error(superseded.kind)));
         }
         self.drive_change(node);
     }
@@ -99,7 +99,9 @@ impl Group {
             ChangeKind::Transfer(node) if !has_voter(node) => {
                 Err(ChangeFailure::Senseless("the node has no voting replica of the group"))
             }
-            ChangeKind::Transfer(node) if node != status.me.node => may_take_over(&status, node),
+            ChangeKind::Transfer(node) if node != status.me.node => {
+                check_transfer_target(&status, node)
+            }
             _ => Ok(()),
         }
     }
@@ -109,8 +111,8 @@ impl Group {
         if let Some(change) = self.change.take() {
             // A leader that was removing itself has succeeded.
             let has_succeeded = change.kind == ChangeKind::Remove(node.id);
-            let result = if has_succeeded { Ok(()) } else { Err(unfinished(change.kind)) };
-            changed(node, change.callers, &result);
+            let result = if has_succeeded { Ok(()) } else { Err(incomplete_error(change.kind)) };
+            notify_callers(node, change.callers, &result);
         }
     }
 
@@ -120,9 +122,9 @@ impl Group {
         let result = match change.kind {
             ChangeKind::Transfer(to) => match self.leader {
                 Some(leader) if leader.node == to => Ok(true),
-                Some(leader) if leader.node != node.id => Err(unfinished(change.kind)),
+                Some(leader) if leader.node != node.id => Err(incomplete_error(change.kind)),
                 // The transfer was aborted, and this node is still the leader.
-                Some(_) if !self.raft.is_transferring() => Err(unfinished(change.kind)),
+                Some(_) if !self.raft.is_transferring() => Err(incomplete_error(change.kind)),
                 _ => Ok(false),
             },
             ChangeKind::Remove(from) if from == node.id && self.is_removed() => Ok(true),
@@ -133,13 +135,13 @@ impl Group {
         let result = match result {
             Ok(true) => Ok(()),
             Err(failure) => Err(failure),
-            Ok(false) if change.give_up <= node.now => Err(unfinished(change.kind)),
+            Ok(false) if change.deadline <= node.now => Err(incomplete_error(change.kind)),
             Ok(false) => {
                 self.change = Some(change);
                 return;
             }
         };
-        changed(node, change.callers, &result);
+        notify_callers(node, change.callers, &result);
     }
 
     fn drive_add(
@@ -224,7 +226,7 @@ impl Group {
 
 /// Checks that a transfer to `node` is likely to succeed. A leader accepts no writes during a
 /// transfer, so a failed one costs an election timeout of availability.
-fn may_take_over(status: &Status, node: NodeId) -> Result<(), ChangeFailure> {
+fn check_transfer_target(status: &Status, node: NodeId) -> Result<(), ChangeFailure> {
     let peer = status.peers.iter().find(|peer| peer.member.node == node);
     match peer {
         Some(peer) if !peer.active && !status.quiet => {
@@ -247,7 +249,7 @@ fn is_near(peer: &PeerStatus, commit: Index) -> bool {
 
 /// Returns the error for an incomplete change. A membership change has an unknown outcome, whereas
 /// a transfer can simply be retried.
-fn unfinished(kind: ChangeKind) -> ChangeFailure {
+fn incomplete_error(kind: ChangeKind) -> ChangeFailure {
     match kind {
         ChangeKind::Transfer(_) => {
             ChangeFailure::NotHandedOver("the target node did not become leader")
@@ -263,7 +265,7 @@ fn new_replica(term: Term, index: Index) -> ReplicaId {
     ReplicaId(term.0 << INDEX_BITS | index.0 & ((1 << INDEX_BITS) - 1))
 }
 
-fn changed(
+fn notify_callers(
     node: &mut Node<'_>,
     callers: impl IntoIterator<Item = Caller>,
     result: &Result<(), ChangeFailure>,

@@ -24,8 +24,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use kontiki_kv::Checked;
 use kontiki_raft::{EntryData, Output, Raft, Receipt, Role, Status};
-use kontiki_session::routing_table::GroupPlace;
-use kontiki_session::types::{Answer, Ask, Caller, Failure, Question, Target};
+use kontiki_session::routing_table::GroupPlacement;
+use kontiki_session::types::{Answer, Ask, Caller, Failure, PendingRead, Target};
 use kontiki_shard::SlotSet;
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{
@@ -46,10 +46,10 @@ use speculation::Scripts;
 use throttle::Throttle;
 use writes::{Pending, Writes};
 
-pub(crate) use speculation::SCRIPT_MAX;
+pub(crate) use speculation::SCRIPT_TIMEOUT;
 pub use speculation::Speculation;
-pub use writes::level_of;
-pub(crate) use writes::{SLOW_BYTES, is_sound};
+pub use writes::required_version;
+pub(crate) use writes::{BYTES_PER_RETRY_EXTENSION, is_valid_write};
 
 /// Timeouts and limits for a node's groups.
 #[derive(Clone, Debug)]
@@ -105,7 +105,7 @@ const LAG_ENTRIES_MAX: u64 = 1024;
 
 /// Time after which an unfinished request to persist the state is repeated, as happens on a full
 /// disk.
-const PERSIST_MAX: Duration = Duration::from_secs(10);
+const PERSIST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The status of a replica, for operators.
 #[derive(Clone, Debug)]
@@ -130,7 +130,7 @@ pub(crate) struct Node<'a> {
     /// This node's wall clock.
     pub(crate) wall: LogTime,
     pub(crate) id: NodeId,
-    pub(crate) walls: &'a WallClocks,
+    pub(crate) clocks: &'a WallClocks,
     pub(crate) frames: &'a mut Frames,
     pub(crate) effects: &'a mut Vec<Effect>,
     /// Whether reads are disk-bound, and worth prefetching.
@@ -138,20 +138,20 @@ pub(crate) struct Node<'a> {
     /// Whether the store exceeds `maxmemory` and cannot evict.
     pub(crate) is_store_full: bool,
     /// Groups whose leader or voters have changed.
-    pub(crate) places: &'a mut Vec<GroupId>,
+    pub(crate) leader_changes: &'a mut Vec<GroupId>,
     /// Groups that are buffering committed entries, each with its deadline for applying them.
     pub(crate) lagging: &'a mut VecDeque<(Instant, GroupId)>,
     /// Requests returned to the router.
     pub(crate) returned: &'a mut VecDeque<Returned>,
     /// Answers for internal callers.
-    pub(crate) inward: &'a mut VecDeque<(Caller, Answer)>,
+    pub(crate) internal_answers: &'a mut VecDeque<(Caller, Answer)>,
 }
 
 impl Node<'_> {
     /// Answers an internal or external caller.
     pub(crate) fn answer(&mut self, caller: Caller, answer: Answer) {
-        if caller.is_inward() {
-            self.inward.push_back((caller, answer));
+        if caller.is_internal() {
+            self.internal_answers.push_back((caller, answer));
         } else {
             self.effects.push(Effect::Answer { caller, answer });
         }
@@ -166,7 +166,7 @@ impl Node<'_> {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct AppliedState {
     pub(crate) applied: LogId,
-    pub(crate) level: ClusterVersion,
+    pub(crate) cluster_version: ClusterVersion,
     pub(crate) log_time: LogTime,
     pub(crate) next_due: Option<LogTime>,
 }
@@ -184,20 +184,20 @@ pub(crate) struct Group {
     term: Term,
     leader: Option<Member>,
     /// Whether the node is still starting; see [`Group::set_starting`].
-    starts: bool,
+    is_starting: bool,
     /// The last entry sent to the apply stage. `lag` buffers the committed entries after it.
-    handed: Index,
+    last_emitted: Index,
     lag: Lag,
     applied: LogId,
     /// The cluster version as of the last applied entry.
-    level: ClusterVersion,
+    cluster_version: ClusterVersion,
     /// Index of the last proposed version upgrade. No other is proposed until it is applied.
-    raising: Index,
+    upgrade_index: Index,
     /// The earliest key expiry, in log time.
     next_due: Option<LogTime>,
     ticks: Ticks,
     writes: Writes,
-    slow: Throttle,
+    throttle: Throttle,
     scripts: Scripts,
     outbox: Outbox,
     reads: Reads,
@@ -205,16 +205,16 @@ pub(crate) struct Group {
     /// The local result of the last consistency check.
     checked: Option<Checked>,
     /// Index of the last proposed consistency check. No other is proposed until it is applied.
-    checking: Index,
+    check_index: Index,
     eviction: Eviction,
     /// Time of the next check of waiting requests.
     retry_at: Instant,
     /// This group's share of the log retained for lagging followers, in bytes.
-    log_keep: u64,
+    log_retention: u64,
     /// The index up to which the state engine is durable.
     persisted: Index,
     /// The index and time of the last request to persist the state engine.
-    persist_asked: Option<(Index, Instant)>,
+    persist_requested: Option<(Index, Instant)>,
     /// This group's entries in the node-level indexes.
     pub(crate) scheduled: Scheduled,
 }
@@ -233,13 +233,13 @@ pub(crate) enum Quiescence {
 #[derive(Debug)]
 pub(crate) struct Scheduled {
     pub(crate) deadline: Instant,
-    pub(crate) rest: Option<Quiescence>,
+    pub(crate) quiescence: Option<Quiescence>,
     pub(crate) pending_writes: usize,
 }
 
 impl Default for Scheduled {
     fn default() -> Self {
-        Self { deadline: Instant::MAX, rest: None, pending_writes: 0 }
+        Self { deadline: Instant::MAX, quiescence: None, pending_writes: 0 }
     }
 }
 
@@ -252,7 +252,7 @@ impl Group {
         state: AppliedState,
         now: Instant,
     ) -> Self {
-        let AppliedState { applied, level: version, log_time, next_due } = state;
+        let AppliedState { applied, cluster_version: version, log_time, next_due } = state;
         let mut clock = GroupClock::default();
         clock.advance(now, log_time);
         let mut group = Self {
@@ -264,28 +264,28 @@ impl Group {
             role: Role::Follower,
             term: Term(0),
             leader: None,
-            starts: false,
-            handed: applied.index,
+            is_starting: false,
+            last_emitted: applied.index,
             lag: Lag::default(),
             applied,
-            level: version,
-            raising: Index(0),
+            cluster_version: version,
+            upgrade_index: Index(0),
             next_due,
             ticks: Ticks::default(),
             writes: Writes::default(),
-            slow: Throttle::default(),
+            throttle: Throttle::default(),
             scripts: Scripts::default(),
             outbox: Outbox::default(),
             reads: Reads::default(),
             change: None,
             checked: None,
-            checking: Index(0),
+            check_index: Index(0),
             eviction: Eviction::default(),
             retry_at: Instant::MAX,
-            log_keep: config.log_keep_bytes,
+            log_retention: config.log_keep_bytes,
             // A freshly opened state was read from the state engine, so it is durable.
             persisted: applied.index,
-            persist_asked: None,
+            persist_requested: None,
             scheduled: Scheduled::default(),
             config,
         };
@@ -313,17 +313,20 @@ impl Group {
     /// lags the leader's, or the node is starting and has much of its log left to apply.
     pub(crate) fn is_behind(&self) -> bool {
         let is_voter = || self.raft.membership().is_voter(self.me);
-        let is_replaying = || self.starts && self.raft.leader().is_some() && !self.has_applied();
-        !self.is_leader() && (!is_voter() || self.raft.lacks() > LAG_ENTRIES_MAX || is_replaying())
+        let is_replaying =
+            || self.is_starting && self.raft.leader().is_some() && !self.is_apply_caught_up();
+        !self.is_leader()
+            && (!is_voter() || self.raft.commit_lag() > LAG_ENTRIES_MAX || is_replaying())
     }
 
-    fn has_applied(&self) -> bool {
+    fn is_apply_caught_up(&self) -> bool {
         self.applied.index.0 + LAG_ENTRIES_MAX >= self.raft.last().index.0
     }
 
     /// Returns whether the replica has a leader, possibly itself, and has caught up.
     pub(crate) fn is_caught_up_with_leader(&self) -> bool {
-        self.is_removed() || self.raft.leader().is_some() && !self.is_behind() && self.has_applied()
+        self.is_removed()
+            || self.raft.leader().is_some() && !self.is_behind() && self.is_apply_caught_up()
     }
 
     /// Returns the index of the last applied entry.
@@ -333,7 +336,7 @@ impl Group {
 
     /// Sets whether the node is still starting.
     pub(crate) fn set_starting(&mut self, is_starting: bool) {
-        self.starts = is_starting;
+        self.is_starting = is_starting;
     }
 
     pub(crate) fn is_leader(&self) -> bool {
@@ -349,10 +352,10 @@ impl Group {
     }
 
     /// Accepts a read or a write.
-    pub(crate) fn take(&mut self, routed: Routed, node: &mut Node<'_>) {
-        let Routed { caller, to, ask, give_up, attempts } = routed;
+    pub(crate) fn submit(&mut self, routed: Routed, node: &mut Node<'_>) {
+        let Routed { caller, to, request: ask, deadline: give_up, attempts } = routed;
         match ask {
-            Ask::Read(read) => self.read(Question { caller, read, to, give_up }, node),
+            Ask::Read(read) => self.read(PendingRead { caller, read, to, give_up }, node),
             Ask::Write(write) => {
                 let pending = Pending::new(caller, to, write.proposal, give_up, attempts);
                 self.write((write.client, write.seq), pending, node);
@@ -366,19 +369,19 @@ impl Group {
     }
 
     /// Returns to the router the requests for slots that the group no longer owns.
-    pub(crate) fn give_up_moved(
+    pub(crate) fn return_moved_requests(
         &mut self,
         mut owns: impl FnMut(Slot) -> bool,
         node: &mut Node<'_>,
     ) {
         let mut has_moved = |to| matches!(to, Target::Slot(slot) if !owns(slot));
-        self.give_back_writes(ReturnReason::Moved, &mut has_moved, node);
-        self.give_back_reads(ReturnReason::Moved, &mut has_moved, node);
+        self.return_writes(ReturnReason::Moved, &mut has_moved, node);
+        self.return_reads(ReturnReason::Moved, &mut has_moved, node);
     }
 
     /// Returns the group's leader and voters, for the routing table.
-    pub(crate) fn place(&self) -> GroupPlace {
-        GroupPlace { leader: self.leader.map(|leader| leader.node), nodes: self.voters.clone() }
+    pub(crate) fn placement(&self) -> GroupPlacement {
+        GroupPlacement { leader: self.leader.map(|leader| leader.node), nodes: self.voters.clone() }
     }
 
     /// Returns the estimated current log time.
@@ -387,26 +390,26 @@ impl Group {
     }
 
     /// Throttles writes to migrating slots. Has an effect only on the leader.
-    pub(crate) fn slow(&mut self, slots: SlotSet, now: Instant) {
-        self.slow.begin(slots, now);
+    pub(crate) fn throttle(&mut self, slots: SlotSet, now: Instant) {
+        self.throttle.begin(slots, now);
     }
 
     /// Returns the timestamp for an entry proposed now.
-    pub(crate) fn stamp(
+    pub(crate) fn next_timestamp(
         &mut self,
         now: Instant,
         wall: LogTime,
         me: NodeId,
         clocks: &WallClocks,
     ) -> LogTime {
-        self.clock.stamp(now, clocks, me, wall, self.voters.iter().copied())
+        self.clock.next_timestamp(now, clocks, me, wall, self.voters.iter().copied())
     }
 
     /// Estimates the leader's current timestamp from the locally sampled clocks. The applied log
     /// time is no guide on a replica that has been offline.
-    pub(crate) fn present(&self, node: &Node<'_>) -> LogTime {
+    pub(crate) fn estimate_timestamp(&self, node: &Node<'_>) -> LogTime {
         let voters = self.voters.iter().copied();
-        self.clock.clone().stamp(node.now, node.walls, node.id, node.wall, voters)
+        self.clock.clone().next_timestamp(node.now, node.clocks, node.id, node.wall, voters)
     }
 
     pub(crate) fn status(&self, now: Instant) -> GroupStatus {
@@ -416,7 +419,7 @@ impl Group {
             log_time: self.clock.estimate(now),
             pending_writes: self.writes.len(),
             waiting_reads: self.reads.len(),
-            held_writes: self.slow.held(),
+            held_writes: self.throttle.deferred_count(),
         }
     }
 
@@ -431,19 +434,19 @@ impl Group {
     }
 
     /// Returns the cluster version as of the last applied entry.
-    pub(crate) fn level(&self) -> ClusterVersion {
-        self.level
+    pub(crate) fn cluster_version(&self) -> ClusterVersion {
+        self.cluster_version
     }
 
     /// Records an applied cluster version upgrade.
-    pub(crate) fn raised(&mut self, version: ClusterVersion) {
-        self.level = version;
+    pub(crate) fn set_cluster_version(&mut self, version: ClusterVersion) {
+        self.cluster_version = version;
     }
 
     /// Handles a durable log batch. Returns whether the Raft core has new output.
     pub(crate) fn persisted(&mut self, now: Instant, receipt: Receipt) -> bool {
         self.raft.persisted(now, receipt);
-        self.raft.has_news()
+        self.raft.has_output()
     }
 
     /// Records that the apply stage has reached `applied`. Returns whether the group's timer may
@@ -476,35 +479,35 @@ impl Group {
     /// for followers, and only within the retention limit.
     pub(crate) fn engine_persisted(&mut self, applied: LogId) {
         self.persisted = self.persisted.max(applied.index);
-        self.cut_log();
+        self.truncate_log();
     }
 
     /// Sets this group's share of the log retained for followers.
-    pub(crate) fn keep_log(&mut self, bytes: u64) {
-        self.log_keep = bytes;
+    pub(crate) fn set_log_retention(&mut self, bytes: u64) {
+        self.log_retention = bytes;
     }
 
     /// Returns the bytes of log that a restart would replay, assuming that a recent request to
     /// persist succeeds.
     pub(crate) fn unpersisted_bytes(&self, now: Instant) -> u64 {
-        let request = self.persist_asked.filter(|(_, at)| now.since(*at) < PERSIST_MAX);
+        let request = self.persist_requested.filter(|(_, at)| now.since(*at) < PERSIST_TIMEOUT);
         let persisted = request.map_or(self.persisted, |(upto, _)| upto.max(self.persisted));
         self.raft.log_bytes_after(persisted)
     }
 
     /// Records a request to persist the applied state.
-    pub(crate) fn ask_to_persist(&mut self, now: Instant) {
-        self.persist_asked = Some((self.applied.index, now));
+    pub(crate) fn record_persist_request(&mut self, now: Instant) {
+        self.persist_requested = Some((self.applied.index, now));
     }
 
     /// Truncates the log prefix that is persisted in the state engine, and that all followers have
     /// or that exceeds the retention limit. Only the leader knows the followers' progress, so a
     /// follower keeps a fixed tail in case it becomes leader. Small truncations are deferred.
     /// Returns whether the log was truncated.
-    pub(crate) fn cut_log(&mut self) -> bool {
-        let tail = self.log_keep / LOG_PARTS;
+    pub(crate) fn truncate_log(&mut self) -> bool {
+        let tail = self.log_retention / LOG_PARTS;
         let replicated = self.raft.matched_by_all().unwrap_or_else(|| self.raft.index_before(tail));
-        let upto = self.persisted.min(replicated.max(self.raft.index_before(self.log_keep)));
+        let upto = self.persisted.min(replicated.max(self.raft.index_before(self.log_retention)));
         let dropped = self.raft.log_bytes().saturating_sub(self.raft.log_bytes_after(upto));
         // Each truncation costs a log record of its own.
         let is_worthwhile = dropped > tail / LOG_PARTS;
@@ -532,7 +535,7 @@ impl Group {
     /// writes (rule "log time").
     fn tick_log_time(&mut self, node: &mut Node<'_>) {
         let due = |group: &Self| group.next_due.is_some_and(|due| group.log_time(node.now) >= due);
-        let may_propose = self.ticks.earliest() <= node.now && !self.scripts.hold_others();
+        let may_propose = self.ticks.earliest() <= node.now && !self.scripts.blocks_proposals();
         if self.role == Role::Leader && may_propose && due(self) {
             self.propose_tick(node);
         }
@@ -545,10 +548,10 @@ impl Group {
 
     /// Returns whether a timer set for `scheduled` can be kept: it fires early enough, and is still
     /// needed.
-    pub(crate) fn is_timed_by(&self, scheduled: Instant, now: Instant) -> bool {
+    pub(crate) fn is_timer_valid(&self, scheduled: Instant, now: Instant) -> bool {
         scheduled > now
             && scheduled < Instant::MAX
-            && !self.raft.is_quiet()
+            && !self.raft.is_quiescent()
             && self.raft.next_deadline_before(scheduled).is_none()
             && self.own_deadline(now) >= scheduled
     }
@@ -568,7 +571,7 @@ impl Group {
     /// Starts the waiting work, and passes the Raft core's outputs to the node.
     pub(crate) fn flush(&mut self, node: &mut Node<'_>) {
         if self.has_requests() && self.is_behind() {
-            self.give_back_all(node);
+            self.return_all_requests(node);
         }
         // The group must not quiesce while local requests are waiting.
         self.raft.keep_awake(node.now, self.has_waiting());
@@ -576,12 +579,12 @@ impl Group {
         self.begin_reads(node);
         self.begin_scripts(node);
         while let Some(output) = self.raft.poll(node.now) {
-            self.carry(output, node);
+            self.handle_output(output, node);
         }
         if self.has_waiting() {
             // Writes that a leader already has are resent only after `retry_after`, so check less
             // often.
-            let are_dispatched = self.writes.are_given() && self.reads.len() == 0;
+            let are_dispatched = self.writes.are_dispatched() && self.reads.len() == 0;
             let wait = match are_dispatched && self.change.is_none() {
                 true => self.config.retry_after / 4,
                 false => self.config.retry_interval,
@@ -597,8 +600,8 @@ impl Group {
     }
 
     /// Returns the replica's role if the group is quiescent.
-    pub(crate) fn rest(&self) -> Option<Quiescence> {
-        if !self.raft.is_quiet() {
+    pub(crate) fn quiescence(&self) -> Option<Quiescence> {
+        if !self.raft.is_quiescent() {
             return None;
         }
         let leader = self.raft.leader()?;
@@ -613,13 +616,13 @@ impl Group {
     }
 
     /// Notifies the Raft core that the leader's node has timed out.
-    pub(crate) fn leader_is_silent(&mut self, node: &Node<'_>) {
+    pub(crate) fn on_leader_down(&mut self, node: &Node<'_>) {
         if let Some(leader) = self.raft.leader() {
             self.raft.peer_down(node.now, leader);
         }
     }
 
-    fn carry(&mut self, output: Output<Bytes>, node: &mut Node<'_>) {
+    fn handle_output(&mut self, output: Output<Bytes>, node: &mut Node<'_>) {
         let group = self.id;
         match output {
             Output::Send(message) => node.frames.to(message.to.node).raft(group, &message),
@@ -627,7 +630,7 @@ impl Group {
             Output::Apply(entries) => {
                 if entries.iter().any(|entry| matches!(entry.data, EntryData::Membership(_))) {
                     self.refresh_voters();
-                    node.places.push(self.id);
+                    node.leader_changes.push(self.id);
                 }
                 self.outbox.committed(&entries);
                 self.committed(entries, node);
@@ -667,14 +670,14 @@ impl Group {
     ) {
         let has_new_leader = leader != self.leader || term != self.term;
         (self.role, self.term, self.leader) = (role, term, leader);
-        node.places.push(self.id);
+        node.leader_changes.push(self.id);
         node.effects.push(Effect::Role { group: self.id, role, term, leader });
         self.refresh_voters();
         if has_new_leader {
             self.ticks = Ticks::default();
-            self.checking = Index(0);
-            self.forget_scripts();
-            self.raising = Index(0);
+            self.check_index = Index(0);
+            self.clear_scripts();
+            self.upgrade_index = Index(0);
             if role == Role::Leader {
                 // Establish the new leader's log time before any write deadline is checked against
                 // it.
@@ -697,7 +700,7 @@ impl Group {
     ) {
         // The snapshot covers the buffered entries.
         self.lag = Lag::default();
-        self.handed = self.handed.max(applied.index);
+        self.last_emitted = self.last_emitted.max(applied.index);
         self.persisted = self.persisted.max(applied.index);
         self.outcomes_skipped();
         self.outbox.skipped(applied.index);
@@ -707,12 +710,12 @@ impl Group {
     /// Returns all waiting requests to the router, and ends any membership change, before the
     /// replica is closed.
     pub(crate) fn abandon(&mut self, node: &mut Node<'_>) {
-        self.give_back_all(node);
+        self.return_all_requests(node);
         self.abandon_change(node);
     }
 
-    fn give_back_all(&mut self, node: &mut Node<'_>) {
-        self.give_back_writes(ReturnReason::Gone, &mut |_| true, node);
-        self.give_back_reads(ReturnReason::Gone, &mut |_| true, node);
+    fn return_all_requests(&mut self, node: &mut Node<'_>) {
+        self.return_writes(ReturnReason::ReplicaUnavailable, &mut |_| true, node);
+        self.return_reads(ReturnReason::ReplicaUnavailable, &mut |_| true, node);
     }
 }

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use kontiki_session::types::{Failure, Question, Target};
+use kontiki_session::types::{Failure, PendingRead, Target};
 use kontiki_types::Index;
 use kontiki_types::injection::{InjectedBug, injected};
 
@@ -21,9 +21,9 @@ const ROUNDS_MAX: usize = 2;
 
 #[derive(Debug, Default)]
 pub(super) struct Reads {
-    gathering: Vec<Question>,
-    asked: BTreeMap<u64, Vec<Question>>,
-    confirmed: BTreeMap<Index, Vec<Question>>,
+    queued: Vec<PendingRead>,
+    in_flight: BTreeMap<u64, Vec<PendingRead>>,
+    confirmed: BTreeMap<Index, Vec<PendingRead>>,
     next_token: u64,
     count: usize,
 }
@@ -33,15 +33,15 @@ impl Reads {
         self.count
     }
 
-    fn lists(&mut self) -> impl Iterator<Item = &mut Vec<Question>> {
-        let (asked, confirmed) = (self.asked.values_mut(), self.confirmed.values_mut());
-        std::iter::once(&mut self.gathering).chain(asked).chain(confirmed)
+    fn lists(&mut self) -> impl Iterator<Item = &mut Vec<PendingRead>> {
+        let (asked, confirmed) = (self.in_flight.values_mut(), self.confirmed.values_mut());
+        std::iter::once(&mut self.queued).chain(asked).chain(confirmed)
     }
 }
 
 impl Group {
     /// Queues a read for the next round.
-    pub(super) fn read(&mut self, question: Question, node: &mut Node<'_>) {
+    pub(super) fn read(&mut self, question: PendingRead, node: &mut Node<'_>) {
         if self.reads.count >= self.config.waiting_max {
             return node.fail(question.caller, Failure::Overloaded);
         }
@@ -51,12 +51,12 @@ impl Group {
             self.reads.confirmed.entry(index).or_default().push(question);
             return self.release_reads(node);
         }
-        self.reads.gathering.push(question);
+        self.reads.queued.push(question);
     }
 
     /// Requeues reads of a key that has expired by the clock but not yet in log time, so that they
     /// wait for the tick.
-    pub(crate) fn read_again(&mut self, reads: Vec<Question>, node: &mut Node<'_>) {
+    pub(crate) fn requeue_reads(&mut self, reads: Vec<PendingRead>, node: &mut Node<'_>) {
         for question in reads {
             self.read(question, node);
         }
@@ -64,23 +64,23 @@ impl Group {
 
     /// Requests a read index for all accumulated reads.
     pub(super) fn begin_reads(&mut self, node: &mut Node<'_>) {
-        if self.reads.gathering.is_empty() || self.reads.asked.len() >= ROUNDS_MAX {
+        if self.reads.queued.is_empty() || self.reads.in_flight.len() >= ROUNDS_MAX {
             return;
         }
         let token = self.reads.next_token;
         if self.raft.read(node.now, token).is_ok() {
             self.reads.next_token += 1;
-            let queued = std::mem::take(&mut self.reads.gathering);
+            let queued = std::mem::take(&mut self.reads.queued);
             if node.reads_are_slow {
                 let reads = queued.iter().map(|question| question.read.clone()).collect();
                 node.effects.push(Effect::Expect { group: self.id, reads });
             }
-            self.reads.asked.insert(token, queued);
+            self.reads.in_flight.insert(token, queued);
         }
     }
 
     pub(super) fn read_ready(&mut self, token: u64, index: Index, node: &mut Node<'_>) {
-        let Some(reads) = self.reads.asked.remove(&token) else { return };
+        let Some(reads) = self.reads.in_flight.remove(&token) else { return };
         self.reads.confirmed.entry(index).or_default().extend(reads);
         self.release_reads(node);
         self.begin_reads(node);
@@ -89,16 +89,16 @@ impl Group {
     /// Requeues the reads of a round whose request or leader was lost. They are retried at the next
     /// flush, or when a new leader is known.
     pub(super) fn read_failed(&mut self, token: u64) {
-        if let Some(mut reads) = self.reads.asked.remove(&token) {
-            reads.append(&mut self.reads.gathering);
-            self.reads.gathering = reads;
+        if let Some(mut reads) = self.reads.in_flight.remove(&token) {
+            reads.append(&mut self.reads.queued);
+            self.reads.queued = reads;
         }
     }
 
     /// Emits the reads whose index has been sent to the apply stage. The stage works in order, so
     /// it will have applied that index before it executes them.
     pub(super) fn release_reads(&mut self, node: &mut Node<'_>) {
-        let mut last_emitted = self.handed;
+        let mut last_emitted = self.last_emitted;
         if injected(InjectedBug::ReadBeforeApply) {
             last_emitted = Index(u64::MAX - 1);
         }
@@ -119,7 +119,7 @@ impl Group {
     }
 
     /// Returns to the router the reads whose target matches `predicate`.
-    pub(super) fn give_back_reads(
+    pub(super) fn return_reads(
         &mut self,
         reason: ReturnReason,
         predicate: &mut dyn FnMut(Target) -> bool,
@@ -128,7 +128,7 @@ impl Group {
         let (group, before) = (self.id, node.returned.len());
         for list in self.reads.lists() {
             for question in list.extract_if(.., |question| predicate(question.to)) {
-                node.returned.push_back(Returned { group, routed: question.into(), why: reason });
+                node.returned.push_back(Returned { group, routed: question.into(), reason });
             }
         }
         self.reads.count -= node.returned.len() - before;

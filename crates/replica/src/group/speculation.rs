@@ -42,7 +42,7 @@ const SLOW_MAX: usize = 4;
 const SLOW_TRIES: u32 = 3;
 
 /// Script timeout, measured from when the leader received the script.
-pub(crate) const SCRIPT_MAX: Duration = Duration::from_secs(5);
+pub(crate) const SCRIPT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum number of forwarded writes queued behind an urgent batch.
 const HELD_MAX: usize = 4096;
@@ -67,9 +67,9 @@ struct QueuedScript {
     /// The node that forwarded it, or `None` if it is local.
     from: Option<NodeId>,
     proposal: Bytes,
-    at: Instant,
+    received_at: Instant,
     /// Number of conflicts so far.
-    tries: u32,
+    conflicts: u32,
 }
 
 #[derive(Debug)]
@@ -90,7 +90,7 @@ pub(super) struct Scripts {
     slow: VecDeque<QueuedScript>,
     /// The batches in progress, by id.
     batches: BTreeMap<u64, Batch>,
-    last: u64,
+    last_batch: u64,
     /// Ids of all queued and batched writes, for deduplication.
     known: BTreeSet<Id>,
     /// Forwarded writes queued behind an urgent batch.
@@ -99,20 +99,20 @@ pub(super) struct Scripts {
 
 impl Scripts {
     /// Returns whether an urgent batch blocks all other proposals.
-    pub(super) fn hold_others(&self) -> bool {
+    pub(super) fn blocks_proposals(&self) -> bool {
         let is_blocking = |batch: &Batch| batch.pace == Pace::Urgent && batch.entry.is_none();
         !self.urgent.is_empty() || self.batches.values().any(is_blocking)
     }
 
-    fn has_begun(&self, predicate: impl Fn(Pace) -> bool) -> usize {
+    fn count_batches(&self, predicate: impl Fn(Pace) -> bool) -> usize {
         self.batches.values().filter(|batch| predicate(batch.pace)).count()
     }
 
     /// Requeues writes for another speculative execution.
-    fn again(&mut self, writes: impl IntoIterator<Item = QueuedScript>, pace: Pace) {
+    fn requeue(&mut self, writes: impl IntoIterator<Item = QueuedScript>, pace: Pace) {
         for mut script in writes {
-            script.tries += 1;
-            let is_slow = pace == Pace::Slow && script.tries < SLOW_TRIES;
+            script.conflicts += 1;
+            let is_slow = pace == Pace::Slow && script.conflicts < SLOW_TRIES;
             if is_slow { &mut self.slow } else { &mut self.urgent }.push_back(script);
         }
     }
@@ -153,7 +153,7 @@ fn take_batch(
 impl Group {
     /// Queues a write for speculative execution if it contains a script or follows a queued write.
     /// Returns whether it did.
-    pub(super) fn take_script(
+    pub(super) fn enqueue_script(
         &mut self,
         id: Id,
         from: Option<NodeId>,
@@ -161,12 +161,13 @@ impl Group {
         received_at: Instant,
     ) -> bool {
         let follows = |after| self.scripts.known.contains(&(id.0, after));
-        if !Proposal::is_rehearsed(proposal) && !Proposal::after(proposal).is_some_and(follows) {
+        if !Proposal::needs_speculation(proposal) && !Proposal::after(proposal).is_some_and(follows)
+        {
             return false;
         }
         if self.scripts.known.insert(id) {
             let script =
-                QueuedScript { id, from, proposal: proposal.clone(), at: received_at, tries: 0 };
+                QueuedScript { id, from, proposal: proposal.clone(), received_at, conflicts: 0 };
             self.scripts.waiting.push_back(script);
         }
         true
@@ -188,7 +189,7 @@ impl Group {
             return;
         }
         let scripts = &mut self.scripts;
-        let is_free = scripts.has_begun(|pace| pace != Pace::Slow) == 0;
+        let is_free = scripts.count_batches(|pace| pace != Pace::Slow) == 0;
         let is_urgent = !scripts.urgent.is_empty();
         if is_free && (!is_urgent || self.applied.index >= self.raft.last().index) {
             let mut writes = Vec::new();
@@ -198,7 +199,7 @@ impl Group {
             let pace = if is_urgent { Pace::Urgent } else { Pace::Quick };
             self.begin_batch(writes, pace, node);
         }
-        while self.scripts.has_begun(|pace| pace == Pace::Slow) < SLOW_MAX
+        while self.scripts.count_batches(|pace| pace == Pace::Slow) < SLOW_MAX
             && let Some(script) = self.scripts.slow.pop_front()
         {
             self.begin_batch(vec![script], Pace::Slow, node);
@@ -206,28 +207,28 @@ impl Group {
     }
 
     fn begin_batch(&mut self, writes: Vec<QueuedScript>, pace: Pace, node: &mut Node<'_>) {
-        let Some(first) = writes.first().map(|script| script.at) else { return };
-        let log_time = self.stamp(node.now, node.wall, node.id, node.walls);
+        let Some(first) = writes.first().map(|script| script.received_at) else { return };
+        let log_time = self.next_timestamp(node.now, node.wall, node.id, node.clocks);
         let scripts = &mut self.scripts;
-        scripts.last += 1;
+        scripts.last_batch += 1;
         node.effects.push(Effect::Rehearse {
             group: self.id,
-            batch: scripts.last,
+            batch: scripts.last_batch,
             term: self.term,
             log_time,
             pace,
-            left: SCRIPT_MAX.saturating_sub(node.now.since(first)),
+            left: SCRIPT_TIMEOUT.saturating_sub(node.now.since(first)),
             writes: writes.iter().map(|script| script.proposal.clone()).collect(),
         });
         scripts.batches.insert(
-            scripts.last,
+            scripts.last_batch,
             Batch { pace, writes, entry: None, was_full: node.is_store_full },
         );
     }
 
     /// Handles the result of a speculative execution: proposes its entry, and requeues the writes
     /// that did not complete.
-    pub(crate) fn rehearsed(
+    pub(crate) fn on_speculation(
         &mut self,
         speculation: Speculation,
         trace: ScriptTrace,
@@ -252,7 +253,7 @@ impl Group {
                     executed.push(script);
                 }
                 Err(SpeculationFailure::Slow) => {
-                    script.tries = 0;
+                    script.conflicts = 0;
                     deferred.insert(script.id);
                     match script.predecessor().is_some_and(|id| deferred.contains(&id)) {
                         true => successors.push(script),
@@ -260,7 +261,7 @@ impl Group {
                     }
                 }
                 Err(SpeculationFailure::Stale | SpeculationFailure::NotAlone) => {
-                    self.scripts.again([script], pace)
+                    self.scripts.requeue([script], pace)
                 }
             }
         }
@@ -270,7 +271,7 @@ impl Group {
             // commands instead.
             let has_memory = !entry.needs_memory || !was_full;
             match has_memory.then(|| self.propose(&entry.proposal, node)) {
-                None => self.refuse_scripts(executed, Refusal::OutOfMemory, node),
+                None => self.reject_scripts(executed, Refusal::OutOfMemory, node),
                 Some(Ok(id)) => {
                     for from in executed.iter().filter_map(|script| script.from) {
                         self.raft.commit_is_awaited(from, id.index);
@@ -280,23 +281,23 @@ impl Group {
                     self.scripts.batches.insert(speculation.batch, batch);
                 }
                 Some(Err(Reason::StorageFull)) => {
-                    self.refuse_scripts(executed, Refusal::StorageFull, node);
+                    self.reject_scripts(executed, Refusal::StorageFull, node);
                 }
                 // Temporary: the log will have room, or another leader will take over.
-                Some(Err(_)) => self.scripts.again(executed, pace),
+                Some(Err(_)) => self.scripts.requeue(executed, pace),
             }
         }
         // Release the writes that were queued behind an urgent batch.
-        if !self.scripts.hold_others() {
+        if !self.scripts.blocks_proposals() {
             for (from, id, proposal) in std::mem::take(&mut self.scripts.held) {
-                self.forwarded(from, id, &proposal, node);
+                self.on_forwarded_write(from, id, &proposal, node);
             }
             self.dispatch_pending(node);
         }
         self.begin_scripts(node);
     }
 
-    fn refuse_scripts(&mut self, writes: Vec<QueuedScript>, reason: Refusal, node: &mut Node<'_>) {
+    fn reject_scripts(&mut self, writes: Vec<QueuedScript>, reason: Refusal, node: &mut Node<'_>) {
         for QueuedScript { id, from, .. } in writes {
             self.scripts.known.remove(&id);
             match from {
@@ -334,13 +335,13 @@ impl Group {
             for script in done {
                 self.scripts.known.remove(&script.id);
             }
-            self.scripts.again(conflicted, pace);
+            self.scripts.requeue(conflicted, pace);
         }
         self.begin_scripts(node);
     }
 
     /// Drops all scripts after a term change. Their gateways resend them to the next leader.
-    pub(super) fn forget_scripts(&mut self) {
+    pub(super) fn clear_scripts(&mut self) {
         self.scripts = Scripts::default();
     }
 }

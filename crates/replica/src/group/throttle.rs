@@ -34,42 +34,43 @@ struct ThrottledSlots {
 /// A group's rate limiters.
 #[derive(Debug, Default)]
 pub(super) struct Throttle {
-    moves: Vec<ThrottledSlots>,
+    limiters: Vec<ThrottledSlots>,
     /// Number of times that a write was deferred.
-    held: u64,
+    deferred_count: u64,
 }
 
 impl Throttle {
     /// Starts or renews throttling of `slots`.
     pub(super) fn begin(&mut self, slots: SlotSet, now: Instant) {
         let until = now + THROTTLE_DURATION;
-        match self.moves.iter_mut().find(|limiter| limiter.slots == slots) {
+        match self.limiters.iter_mut().find(|limiter| limiter.slots == slots) {
             Some(limiter) => limiter.until = until,
-            None => self.moves.push(ThrottledSlots { slots, until, paid_at: now }),
+            None => self.limiters.push(ThrottledSlots { slots, until, paid_at: now }),
         }
     }
 
-    pub(super) fn held(&self) -> u64 {
-        self.held
+    pub(super) fn deferred_count(&self) -> u64 {
+        self.deferred_count
     }
 
     /// Returns whether a write may be proposed now. Costs nothing while no slot is throttled.
     pub(super) fn admits(&mut self, proposal: &Bytes, now: Instant) -> bool {
-        if self.moves.is_empty() {
+        if self.limiters.is_empty() {
             return true;
         }
-        self.moves.retain(|limiter| limiter.until > now);
+        self.limiters.retain(|limiter| limiter.until > now);
         let Ok(Proposal { body: Body::Write(request), .. }) = Proposal::decode(proposal) else {
             return true;
         };
-        let matching = self.moves.iter_mut().find(|limiter| limiter.slots.contains(request.slot));
+        let matching =
+            self.limiters.iter_mut().find(|limiter| limiter.slots.contains(request.slot));
         let Some(limiter) = matching else { return true };
         if matches!(Write::decode(&request.command), Ok(Write::Steward { .. })) {
             // An ownership command has no key, and may be the one that ends the migration.
             return true;
         }
         if limiter.paid_at > now + BURST {
-            self.held += 1;
+            self.deferred_count += 1;
             return false;
         }
         let bytes = request.command.len() as u64;
@@ -123,7 +124,7 @@ mod tests {
         }
         let expected = BYTES_PER_SECOND * 920 / 1000;
         assert!((expected..expected + (128 << 10)).contains(&admitted), "{admitted} of {expected}");
-        assert!(throttle.held() >= 900);
+        assert!(throttle.deferred_count() >= 900);
         // Commands that end a migration are never throttled.
         let call = Write::Steward { call: Bytes::from_static(b"a") };
         assert!(throttle.admits(&proposal(slot(5), &call), at(899)));

@@ -11,9 +11,11 @@ use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClientId, ClusterVersion, Index, Instant, LogId, LogTime, NodeId, Seq, Term};
 
 use super::{Group, Node};
-use crate::ownership::level_of_call;
+use crate::ownership::required_version_of_call;
 use crate::peer::Refusal;
-use crate::routed_request::{ReturnReason, Returned, Routed, failure, renew_deadline, take_out};
+use crate::routed_request::{
+    ReturnReason, Returned, Routed, remove_matching, renew_deadline, timeout_failure,
+};
 
 type Id = (ClientId, Seq);
 
@@ -23,10 +25,10 @@ const ENTRIES_BETWEEN_CHECKS: u64 = 64;
 
 /// Divisor of [`GroupConfig::retry_after`](super::GroupConfig::retry_after) that gives the backoff
 /// after an overloaded leader rejects a write.
-const FULL_PART: u32 = 4;
+const OVERLOAD_BACKOFF_DIVISOR: u32 = 4;
 
 /// Bytes of pending writes that extend the resend timeout by one more `retry_after`.
-pub(crate) const SLOW_BYTES: usize = 1 << 20;
+pub(crate) const BYTES_PER_RETRY_EXTENSION: usize = 1 << 20;
 
 /// Maximum number of rejected writes remembered. All are forgotten when it is reached.
 const REFUSED_MAX: usize = 4096;
@@ -39,7 +41,7 @@ pub(super) struct Pending {
     /// The encoded proposal. The leader fills in the timestamp.
     proposal: Bytes,
     /// The term, leader and time of the last dispatch.
-    given: Option<(Term, NodeId, Instant)>,
+    last_dispatch: Option<(Term, NodeId, Instant)>,
     /// Number of dispatches to a leader. If nonzero, the write may be in a log, and a timeout
     /// leaves its outcome unknown.
     attempts: u32,
@@ -48,8 +50,8 @@ pub(super) struct Pending {
     /// Whether a snapshot has skipped entries since the write arrived, possibly including its own.
     skipped: bool,
     /// End of the backoff after the leader had no room for the write.
-    full_until: Option<Instant>,
-    give_up: Instant,
+    backoff_until: Option<Instant>,
+    deadline: Instant,
     /// The index at which this node appended the write to its own log.
     #[cfg(feature = "plants")]
     index: kontiki_types::Index,
@@ -59,13 +61,13 @@ pub(super) struct Pending {
 pub(super) struct Writes {
     pending: BTreeMap<Id, Pending>,
     /// Whether some writes may not have been dispatched to a leader.
-    are_left: bool,
+    has_undispatched: bool,
     /// Permanently rejected writes, which are in no log, each with its predecessor. Later writes
     /// may still reference them.
     refused: BTreeMap<Id, Option<Seq>>,
     /// Index of each connection's last applied write.
     #[cfg(feature = "plants")]
-    last_of: BTreeMap<u64, Index>,
+    last_applied: BTreeMap<u64, Index>,
 }
 
 impl Writes {
@@ -77,7 +79,7 @@ impl Writes {
     /// [`InjectedBug::ReadAtEarlierWrite`].
     #[cfg(feature = "plants")]
     pub(super) fn last_index_of(&self, caller: Caller) -> Option<Index> {
-        let last = self.last_of.get(&caller.connection).copied();
+        let last = self.last_applied.get(&caller.connection).copied();
         last.filter(|_| injected(InjectedBug::ReadAtEarlierWrite))
     }
 
@@ -86,12 +88,12 @@ impl Writes {
         if self.refused.len() >= REFUSED_MAX {
             self.refused.clear();
         }
-        self.refused.insert(id, pending.after());
+        self.refused.insert(id, pending.predecessor());
     }
 
     /// Returns the replacement for `predecessor`, if that write was rejected: the latest
     /// earlier write that was not, or `Some(None)` if there is none.
-    fn before_refused(&self, client: ClientId, predecessor: Seq) -> Option<Option<Seq>> {
+    fn skip_refused(&self, client: ClientId, predecessor: Seq) -> Option<Option<Seq>> {
         let mut earlier = *self.refused.get(&(client, predecessor))?;
         while let Some(after) = earlier.and_then(|seq| self.refused.get(&(client, seq))) {
             earlier = *after;
@@ -100,8 +102,8 @@ impl Writes {
     }
 
     /// Returns whether all pending writes have been dispatched to a leader.
-    pub(super) fn are_given(&self) -> bool {
-        !self.are_left
+    pub(super) fn are_dispatched(&self) -> bool {
+        !self.has_undispatched
     }
 }
 
@@ -117,33 +119,33 @@ impl Pending {
             caller,
             to,
             proposal,
-            given: None,
+            last_dispatch: None,
             attempts,
             is_new: attempts == 0,
             skipped: false,
-            full_until: None,
-            give_up: deadline,
+            backoff_until: None,
+            deadline,
             #[cfg(feature = "plants")]
             index: kontiki_types::Index(0),
         }
     }
 
     fn into_routed(self, (client, seq): Id) -> Routed {
-        let Self { caller, to, proposal, give_up: deadline, attempts, .. } = self;
+        let Self { caller, to, proposal, deadline, attempts, .. } = self;
         let request = Ask::Write(SessionWrite { client, seq, proposal });
-        Routed { caller, to, ask: request, give_up: deadline, attempts }
+        Routed { caller, to, request, deadline, attempts }
     }
 
     /// Returns the error to report if the write times out.
     fn failure(&self) -> Failure {
-        match (self.attempts, self.full_until) {
+        match (self.attempts, self.backoff_until) {
             (0, Some(_)) => Failure::Overloaded,
-            (attempts, _) => failure(attempts),
+            (attempts, _) => timeout_failure(attempts),
         }
     }
 
     /// Returns the write's predecessor on its slot, if any.
-    fn after(&self) -> Option<Seq> {
+    fn predecessor(&self) -> Option<Seq> {
         match Proposal::decode(&self.proposal) {
             Ok(Proposal { body: Body::Write(request), .. }) => request.after,
             _ => None,
@@ -152,7 +154,7 @@ impl Pending {
 
     /// Changes the write's predecessor. Copies with the old predecessor can have no effect, since
     /// that write is in no log.
-    fn follow(&mut self, after: Option<Seq>) {
+    fn set_predecessor(&mut self, after: Option<Seq>) {
         if let Ok(Proposal { stamp, body: Body::Write(mut request) }) =
             Proposal::decode(&self.proposal)
         {
@@ -180,7 +182,7 @@ impl Pending {
 
 /// The result of dispatching a write to the leader.
 enum Dispatch {
-    Yes,
+    Sent,
     /// Retry later: there is no leader, leadership is being transferred, the slot is throttled, or
     /// the group is about to reach the cluster version that the write needs.
     Later,
@@ -198,9 +200,9 @@ impl Group {
         }
         // A client may retry a rejected write.
         self.writes.refused.remove(&id);
-        match self.give(id, &mut pending, node) {
-            Dispatch::Yes => {}
-            Dispatch::Later => self.writes.are_left = true,
+        match self.dispatch(id, &mut pending, node) {
+            Dispatch::Sent => {}
+            Dispatch::Later => self.writes.has_undispatched = true,
             Dispatch::Refused(failure) => {
                 self.writes.refuse(id, &pending);
                 return node.fail(pending.caller, failure);
@@ -219,36 +221,37 @@ impl Group {
     }
 
     /// Proposes a write if this node is the leader, and otherwise forwards it to the leader.
-    fn give(&mut self, id: Id, pending: &mut Pending, node: &mut Node<'_>) -> Dispatch {
+    fn dispatch(&mut self, id: Id, pending: &mut Pending, node: &mut Node<'_>) -> Dispatch {
         let Some(leader) = self.leader else { return Dispatch::Later };
-        if pending.full_until.is_some_and(|until| until > node.now) {
+        if pending.backoff_until.is_some_and(|until| until > node.now) {
             return Dispatch::Later;
         }
         if leader.node != node.id {
             node.frames.to(leader.node).forward(self.id, id.0, id.1, &pending.proposal);
-            pending.given = Some((self.term, leader.node, node.now));
+            pending.last_dispatch = Some((self.term, leader.node, node.now));
             pending.attempts += 1;
-            return Dispatch::Yes;
+            return Dispatch::Sent;
         }
         // This node is the leader. From here on, a rejection is final only if no earlier attempt
         // may be in a log.
-        if !self.slow.admits(&pending.proposal, node.now) || !self.has_level_for(&pending.proposal)
+        if !self.throttle.admits(&pending.proposal, node.now)
+            || !self.has_version_for(&pending.proposal)
         {
             return Dispatch::Later;
         }
-        if self.has_no_memory_for(&pending.proposal, node) {
+        if self.is_out_of_memory(&pending.proposal, node) {
             return match pending.attempts {
                 0 => Dispatch::Refused(Failure::OutOfMemory),
                 _ => Dispatch::Later,
             };
         }
-        if self.take_script(id, None, &pending.proposal, node.now) {
-            pending.given = Some((self.term, node.id, node.now));
+        if self.enqueue_script(id, None, &pending.proposal, node.now) {
+            pending.last_dispatch = Some((self.term, node.id, node.now));
             pending.attempts += 1;
-            return Dispatch::Yes;
+            return Dispatch::Sent;
         }
-        if self.scripts.hold_others() || !self.raft.has_room_for(pending.proposal.len()) {
-            pending.full_until = Some(node.now);
+        if self.scripts.blocks_proposals() || !self.raft.has_room_for(pending.proposal.len()) {
+            pending.backoff_until = Some(node.now);
             return Dispatch::Later;
         }
         match self.propose(&pending.proposal, node) {
@@ -257,14 +260,14 @@ impl Group {
                 {
                     pending.index = _id.index;
                 }
-                pending.given = Some((self.term, node.id, node.now));
+                pending.last_dispatch = Some((self.term, node.id, node.now));
                 pending.attempts += 1;
-                Dispatch::Yes
+                Dispatch::Sent
             }
             Err(Reason::NotLeader { .. } | Reason::Transferring) => Dispatch::Later,
             Err(_) if pending.attempts > 0 => Dispatch::Later,
             Err(Reason::Full) => {
-                pending.full_until = Some(node.now);
+                pending.backoff_until = Some(node.now);
                 Dispatch::Later
             }
             Err(Reason::StorageFull) => Dispatch::Refused(Failure::StorageFull),
@@ -279,8 +282,8 @@ impl Group {
         proposal: &[u8],
         node: &mut Node<'_>,
     ) -> Result<LogId, Reason> {
-        let timestamp = self.stamp(node.now, node.wall, node.id, node.walls);
-        let mut entry = Proposal::for_log(proposal, self.level);
+        let timestamp = self.next_timestamp(node.now, node.wall, node.id, node.clocks);
+        let mut entry = Proposal::for_log(proposal, self.cluster_version);
         if Proposal::restamp(&mut entry, timestamp).is_err() {
             return Err(Reason::TooLarge);
         }
@@ -299,20 +302,23 @@ impl Group {
 
     /// Returns whether the group has the cluster version that a write needs. Gateways reject
     /// unsupported commands, so a write fails this check only just before the group is upgraded.
-    fn has_level_for(&self, proposal: &Bytes) -> bool {
-        self.level == ClusterVersion::NEWEST
+    fn has_version_for(&self, proposal: &Bytes) -> bool {
+        self.cluster_version == ClusterVersion::NEWEST
             || injected(InjectedBug::LevelIgnored)
-            || level_of(proposal).is_some_and(|needed| needed <= self.level)
+            || required_version(proposal).is_some_and(|needed| needed <= self.cluster_version)
     }
 
     /// Proposes an upgrade to cluster version `version`, if the group's is lower.
-    pub(crate) fn raise(&mut self, version: ClusterVersion, node: &mut Node<'_>) {
-        if version <= self.level || !self.is_leader() || self.applied.index < self.raising {
+    pub(crate) fn propose_upgrade(&mut self, version: ClusterVersion, node: &mut Node<'_>) {
+        if version <= self.cluster_version
+            || !self.is_leader()
+            || self.applied.index < self.upgrade_index
+        {
             return;
         }
-        let proposal = Proposal::level(LogTime(0), version).to_bytes();
+        let proposal = Proposal::upgrade(LogTime(0), version).to_bytes();
         if let Ok(id) = self.propose(&proposal, node) {
-            self.raising = id.index;
+            self.upgrade_index = id.index;
         }
     }
 
@@ -332,7 +338,7 @@ impl Group {
     pub(crate) fn wants_check(&self) -> bool {
         let last = self.checked.map_or(Index(0), |checked| checked.at);
         let is_new = self.applied.index.0 >= last.0 + ENTRIES_BETWEEN_CHECKS;
-        self.is_leader() && is_new && self.applied.index >= self.checking
+        self.is_leader() && is_new && self.applied.index >= self.check_index
     }
 
     /// Proposes a consistency check.
@@ -342,7 +348,7 @@ impl Group {
         let check = Check { from, before: previous };
         let proposal = Proposal::check(kontiki_types::LogTime(0), check).to_bytes();
         if let Ok(id) = self.propose(&proposal, node) {
-            self.checking = id.index;
+            self.check_index = id.index;
         }
     }
 
@@ -352,7 +358,7 @@ impl Group {
     }
 
     /// Handles a write that a peer forwarded to this node as the leader.
-    pub(crate) fn forwarded(
+    pub(crate) fn on_forwarded_write(
         &mut self,
         from: NodeId,
         id: Id,
@@ -361,19 +367,19 @@ impl Group {
     ) {
         // Every replica must be able to apply every entry, so reject a corrupt command, or one from
         // a newer release, before it reaches the log.
-        if !is_sound(proposal) {
+        if !is_valid_write(proposal) {
             return node.frames.to(from).refused(self.id, id.0, id.1, Refusal::NotLeader);
         }
-        if !self.slow.admits(proposal, node.now) || !self.has_level_for(proposal) {
+        if !self.throttle.admits(proposal, node.now) || !self.has_version_for(proposal) {
             // The sender will retry, as it does after a leader change.
             return node.frames.to(from).refused(self.id, id.0, id.1, Refusal::NotLeader);
         }
-        if self.has_no_memory_for(proposal, node) {
+        if self.is_out_of_memory(proposal, node) {
             let frames = node.frames.to(from);
             return frames.refused(self.id, id.0, id.1, Refusal::OutOfMemory);
         }
-        if self.take_script(id, Some(from), proposal, node.now)
-            || self.scripts.hold_others() && self.hold(from, id, proposal)
+        if self.enqueue_script(id, Some(from), proposal, node.now)
+            || self.scripts.blocks_proposals() && self.hold(from, id, proposal)
         {
             return;
         }
@@ -395,15 +401,16 @@ impl Group {
         node: &mut Node<'_>,
     ) {
         let Some(pending) = self.writes.pending.get_mut(&id) else { return };
-        if !matches!(pending.given, Some((_, to, _)) if to == from) {
+        if !matches!(pending.last_dispatch, Some((_, to, _)) if to == from) {
             return;
         }
-        pending.given = None;
-        self.writes.are_left = true;
+        pending.last_dispatch = None;
+        self.writes.has_undispatched = true;
         let failure = match reason {
             Refusal::NotLeader => return,
             Refusal::Overloaded => {
-                pending.full_until = Some(node.now + self.config.retry_after / FULL_PART);
+                pending.backoff_until =
+                    Some(node.now + self.config.retry_after / OVERLOAD_BACKOFF_DIVISOR);
                 return;
             }
             Refusal::StorageFull => Failure::StorageFull,
@@ -420,7 +427,7 @@ impl Group {
 
     /// Answers the callers whose writes were applied at `log_time`. Returns whether any write must
     /// be rerouted or retried.
-    pub(crate) fn outcomes(
+    pub(crate) fn on_outcomes(
         &mut self,
         outcomes: Vec<Outcome>,
         log_time: LogTime,
@@ -437,7 +444,7 @@ impl Group {
             match outcome.verdict {
                 Verdict::SentBack => {
                     was_returned = true;
-                    needs_dispatch |= self.sent_back(id, node);
+                    needs_dispatch |= self.on_missing_predecessor(id, node);
                     continue;
                 }
                 Verdict::Stale => {
@@ -446,14 +453,14 @@ impl Group {
                 }
                 Verdict::Closed { slot, gate } => {
                     was_returned = true;
-                    self.give_back(id, ReturnReason::Closed(slot, gate), node);
+                    self.return_write(id, ReturnReason::Closed(slot, gate), node);
                     continue;
                 }
                 Verdict::Unknown if outcome.client.incarnation == self.me.incarnation => {
                     if let Some(pending) = self.writes.pending.get_mut(&id)
                         && pending.renew(log_time)
                     {
-                        pending.given = None;
+                        pending.last_dispatch = None;
                         needs_dispatch = true;
                         continue;
                     }
@@ -462,7 +469,7 @@ impl Group {
             }
             let Some(pending) = self.writes.pending.remove(&id) else { continue };
             #[cfg(feature = "plants")]
-            self.writes.last_of.insert(pending.caller.connection, outcome.index);
+            self.writes.last_applied.insert(pending.caller.connection, outcome.index);
             let answer = match outcome.verdict {
                 Verdict::Done(reply) => Answer::Reply(reply),
                 Verdict::DigestMismatch => Answer::Failed(Failure::NumberReused),
@@ -488,52 +495,48 @@ impl Group {
     /// If the predecessor is pending here, both are marked for another attempt. If it was rejected,
     /// the write is linked to an earlier predecessor and marked alone. Returns `true` in both
     /// cases. Otherwise returns the write to the router, and the result is `false`.
-    fn sent_back(&mut self, id: Id, node: &mut Node<'_>) -> bool {
+    fn on_missing_predecessor(&mut self, id: Id, node: &mut Node<'_>) -> bool {
         let Some(pending) = self.writes.pending.get_mut(&id) else { return false };
-        pending.given = None;
-        let after = pending.after();
-        if let Some(earlier) = after.and_then(|after| self.writes.before_refused(id.0, after)) {
+        pending.last_dispatch = None;
+        let after = pending.predecessor();
+        if let Some(earlier) = after.and_then(|after| self.writes.skip_refused(id.0, after)) {
             if let Some(pending) = self.writes.pending.get_mut(&id) {
-                pending.follow(earlier);
+                pending.set_predecessor(earlier);
             }
             return true;
         }
         let predecessor = after.map(|after| (id.0, after));
         match predecessor.and_then(|predecessor| self.writes.pending.get_mut(&predecessor)) {
             Some(predecessor) => {
-                predecessor.given = None;
+                predecessor.last_dispatch = None;
                 true
             }
             None => {
-                self.give_back(id, ReturnReason::SentBack, node);
+                self.return_write(id, ReturnReason::MissingPredecessor, node);
                 false
             }
         }
     }
 
     /// Returns to the router a write whose entry had no effect.
-    fn give_back(&mut self, id: Id, reason: ReturnReason, node: &mut Node<'_>) {
+    fn return_write(&mut self, id: Id, reason: ReturnReason, node: &mut Node<'_>) {
         if let Some(pending) = self.writes.pending.remove(&id) {
             let routed = pending.into_routed(id);
-            node.returned.push_back(Returned { group: self.id, routed, why: reason });
+            node.returned.push_back(Returned { group: self.id, routed, reason });
         }
     }
 
     /// Returns to the router the writes whose target matches `predicate`.
-    pub(super) fn give_back_writes(
+    pub(super) fn return_writes(
         &mut self,
         reason: ReturnReason,
         predicate: &mut dyn FnMut(Target) -> bool,
         node: &mut Node<'_>,
     ) {
         let group = self.id;
-        let matching = take_out(&mut self.writes.pending, |pending| predicate(pending.to));
+        let matching = remove_matching(&mut self.writes.pending, |pending| predicate(pending.to));
         for (id, pending) in matching {
-            node.returned.push_back(Returned {
-                group,
-                routed: pending.into_routed(id),
-                why: reason,
-            });
+            node.returned.push_back(Returned { group, routed: pending.into_routed(id), reason });
         }
     }
 
@@ -555,22 +558,22 @@ impl Group {
     /// Dispatches all pending writes to a new leader.
     pub(super) fn redispatch_writes(&mut self, node: &mut Node<'_>) {
         for pending in self.writes.pending.values_mut() {
-            pending.given = None;
+            pending.last_dispatch = None;
         }
         self.dispatch_pending(node);
     }
 
     pub(super) fn dispatch_pending(&mut self, node: &mut Node<'_>) {
         let mut writes = std::mem::take(&mut self.writes.pending);
-        self.writes.are_left = false;
+        self.writes.has_undispatched = false;
         writes.retain(|&id, pending| {
-            if pending.given.is_some() {
+            if pending.last_dispatch.is_some() {
                 return true;
             }
-            match self.give(id, pending, node) {
-                Dispatch::Yes => true,
+            match self.dispatch(id, pending, node) {
+                Dispatch::Sent => true,
                 Dispatch::Later => {
-                    self.writes.are_left = true;
+                    self.writes.has_undispatched = true;
                     true
                 }
                 Dispatch::Refused(failure) => {
@@ -587,15 +590,15 @@ impl Group {
     /// for too long.
     pub(super) fn retry_writes(&mut self, node: &mut Node<'_>) {
         let bytes: usize = self.writes.pending.values().map(|write| write.proposal.len()).sum();
-        let factor = u32::try_from(bytes / SLOW_BYTES).unwrap_or(u32::MAX);
+        let factor = u32::try_from(bytes / BYTES_PER_RETRY_EXTENSION).unwrap_or(u32::MAX);
         let retry_after = self.config.retry_after.saturating_mul(factor.saturating_add(1));
         self.writes.pending.retain(|_, pending| {
-            if pending.give_up <= node.now {
+            if pending.deadline <= node.now {
                 node.fail(pending.caller, pending.failure());
                 return false;
             }
-            if matches!(pending.given, Some((_, _, at)) if at + retry_after <= node.now) {
-                pending.given = None;
+            if matches!(pending.last_dispatch, Some((_, _, at)) if at + retry_after <= node.now) {
+                pending.last_dispatch = None;
             }
             true
         });
@@ -604,22 +607,22 @@ impl Group {
 }
 
 /// Returns whether this release can apply a proposal as a write.
-pub(crate) fn is_sound(proposal: &Bytes) -> bool {
-    match write_of(proposal) {
-        Some(Write::Steward { call }) => level_of_call(&call).is_some(),
+pub(crate) fn is_valid_write(proposal: &Bytes) -> bool {
+    match decode_write(proposal) {
+        Some(Write::Steward { call }) => required_version_of_call(&call).is_some(),
         write => write.is_some(),
     }
 }
 
 /// Returns the cluster version that an entry requires, or `None` if this release cannot apply it.
-pub fn level_of(proposal: &Bytes) -> Option<ClusterVersion> {
+pub fn required_version(proposal: &Bytes) -> Option<ClusterVersion> {
     match Proposal::decode(proposal).ok()?.body {
         Body::Write(_) if Proposal::has_budget(proposal) => {
-            write_of(proposal).map(|_| ClusterVersion::THIRD)
+            decode_write(proposal).map(|_| ClusterVersion::THIRD)
         }
-        Body::Write(_) => match write_of(proposal)? {
-            Write::Steward { call } => level_of_call(&call),
-            write => Some(write.level()),
+        Body::Write(_) => match decode_write(proposal)? {
+            Write::Steward { call } => required_version_of_call(&call),
+            write => Some(write.min_cluster_version()),
         },
         Body::Level(version) => Some(version),
         Body::Rehearsed(_) | Body::Evict(_) => Some(ClusterVersion::SECOND),
@@ -627,7 +630,7 @@ pub fn level_of(proposal: &Bytes) -> Option<ClusterVersion> {
     }
 }
 
-fn write_of(proposal: &Bytes) -> Option<Write> {
+fn decode_write(proposal: &Bytes) -> Option<Write> {
     match Proposal::decode(proposal) {
         Ok(Proposal { body: Body::Write(write), .. }) => Write::decode(&write.command).ok(),
         _ => None,

@@ -2,7 +2,7 @@
 //!
 //! [`source_step`] and [`target_step`] choose a migration's next step from replicated state and the
 //! controller's answers, so the driver needs no durable state. It polls the controller for the
-//! migrations of locally led groups, has the apply stage inspect a group's state ([`Look`]), and
+//! migrations of locally led groups, has the apply stage inspect a group's state ([`Inspection`]), and
 //! executes the steps as exactly-once requests ([`Ask`]). A lost request is reissued after the next
 //! inspection.
 //!
@@ -40,8 +40,11 @@ use kontiki_shard::{
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClientId, GroupId, Instant, LogTime, Seq, Slot, Term};
 
-use crate::ownership::{CONTROLLER, SourceRows, answered, ask, owned_slots_of, tell, told};
-use polling::Duties;
+use crate::ownership::{
+    CONTROLLER, SourceRows, decode_command_reply, decode_query_reply, encode_command, encode_query,
+    owned_slots_of,
+};
+use polling::Polling;
 use task::{Task, TaskId};
 
 /// Bytes of rows checksummed per chunk, as a multiple of the chunk size, so that checksumming
@@ -49,7 +52,7 @@ use task::{Task, TaskId};
 const CHECKSUMMED_PER_CHUNK: usize = 2;
 
 /// Bytes of rows measured per inspection, before copying starts.
-const MEASURED_PER_LOOK: usize = 256 << 10;
+const MEASURED_PER_INSPECTION: usize = 256 << 10;
 
 /// Flow control limits and timeouts for migrations.
 #[derive(Clone, Copy, Debug)]
@@ -116,23 +119,23 @@ pub enum MigratorOutput {
         /// The request.
         ask: Ask,
     },
-    /// Inspect a group in the apply stage, and pass the result to [`Migrator::looked`].
+    /// Inspect a group in the apply stage, and pass the result to [`Migrator::inspected`].
     Look {
         /// The inspection's ticket.
         ticket: u64,
         /// The group.
         group: GroupId,
         /// The inspection to run.
-        look: Box<Look>,
+        look: Box<Inspection>,
     },
-    /// Throttle writes to these slots for one second ([`Core::slow`](crate::Core::slow)).
+    /// Throttle writes to these slots for one second ([`Core::throttle`](crate::Core::slow)).
     Slow {
         /// The source group, which is led here.
         group: GroupId,
         /// The migrating slots.
         slots: SlotSet,
     },
-    /// Ask all nodes to pause background I/O ([`Core::hush`](crate::Core::hush)), because a cutover
+    /// Ask all nodes to pause background I/O ([`Core::pause_background_io`](crate::Core::hush)), because a cutover
     /// is imminent or has started.
     Hush,
     /// A progress report.
@@ -207,39 +210,39 @@ pub enum Report {
 
 /// An inspection of a group's state, which determines the next steps for one side of a migration.
 #[derive(Debug)]
-pub struct Look {
-    found: Move,
+pub struct Inspection {
+    migration: Move,
     term: Term,
-    side: LookSide,
+    side: InspectedSide,
     is_urgent: bool,
 }
 
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "an inspection is always boxed")]
-enum LookSide {
+enum InspectedSide {
     Source {
         target: Option<ImportStatus>,
         clock: LogTime,
         is_late: bool,
         limits: Limits,
         /// Progress of the size estimate, if the slots must still be measured before copying.
-        weighing: Option<SizeEstimator>,
+        estimator: Option<SizeEstimator>,
         part_bytes: u64,
-        chunks_at_a_look: usize,
+        chunks_max: usize,
     },
     Target,
 }
 
-/// The result of an inspection, for [`Migrator::looked`].
+/// The result of an inspection, for [`Migrator::inspected`].
 #[derive(Debug)]
-pub struct Found {
+pub struct InspectionResult {
     /// The steps to execute, in order. If there are none, the group must be inspected again.
     steps: Vec<Step>,
     stage: Option<Stage>,
-    weighing: Option<SizeEstimator>,
+    estimator: Option<SizeEstimator>,
 }
 
-impl Look {
+impl Inspection {
     /// Returns whether the slots are frozen, so that clients are waiting for this inspection.
     pub fn is_urgent(&self) -> bool {
         self.is_urgent
@@ -248,7 +251,7 @@ impl Look {
     /// Sets the timestamp that the group's leader would assign to an entry now. It must be the
     /// group's own estimate, unaffected by other groups' log times.
     pub fn set_clock(&mut self, timestamp: LogTime) {
-        if let LookSide::Source { clock, .. } = &mut self.side {
+        if let InspectedSide::Source { clock, .. } = &mut self.side {
             *clock = timestamp;
         }
     }
@@ -259,34 +262,38 @@ impl Look {
     ///
     /// # Errors
     /// Fails if the rows cannot be read.
-    pub fn take<S: Store>(&self, machine: &mut Machine<S>) -> Result<Option<Found>, MachineError> {
-        let Some(ownership) = machine.steward() else { return Ok(None) };
+    pub fn run<S: Store>(
+        &self,
+        machine: &mut Machine<S>,
+    ) -> Result<Option<InspectionResult>, MachineError> {
+        let Some(ownership) = machine.ownership() else { return Ok(None) };
         if machine.applied().term != self.term {
             return Ok(None);
         }
         let owned_slots = owned_slots_of(ownership)?;
-        let migration = &self.found;
+        let migration = &self.migration;
         match &self.side {
-            LookSide::Target => {
+            InspectedSide::Target => {
                 let stage = target_stage(&owned_slots, migration);
                 let steps = vec![target_step(&owned_slots, migration)];
-                Ok(Some(Found { steps, stage, weighing: None }))
+                Ok(Some(InspectionResult { steps, stage, estimator: None }))
             }
-            LookSide::Source {
+            InspectedSide::Source {
                 target,
                 clock,
                 is_late,
                 limits,
-                weighing: estimator,
+                estimator,
                 part_bytes,
-                chunks_at_a_look: chunks_max,
+                chunks_max,
             } => {
                 // Checksum the slots while they are copied, so that little is left to do during
                 // cutover.
                 let is_checksummed = match owned_slots.export(migration.tag.id) {
                     Some(export) if migration.phase == Phase::Planned => {
                         let slots: Vec<Slot> = export.slots.iter().collect();
-                        machine.tally(&slots, CHECKSUMMED_PER_CHUNK * limits.chunk_bytes)?
+                        machine
+                            .advance_checksums(&slots, CHECKSUMMED_PER_CHUNK * limits.chunk_bytes)?
                     }
                     _ => true,
                 };
@@ -310,25 +317,31 @@ impl Look {
                 }
                 let mut steps = vec![step];
                 if stage == Some(Stage::Frozen) {
-                    follow_up(&source, *chunks_max, &mut steps)?;
+                    append_cutover_steps(&source, *chunks_max, &mut steps)?;
                 }
-                let mut inspection = Found { steps, stage, weighing: estimator.clone() };
+                let mut inspection =
+                    InspectionResult { steps, stage, estimator: estimator.clone() };
                 // Measure the slots before opening the export, and split the migration if they are
                 // too large.
                 let opens = matches!(
                     &inspection.steps[..],
                     [Step::Propose(command)] if matches!(command.op, GroupOp::ExportOpen { .. })
                 );
-                if let (true, Some(estimator)) = (opens, &mut inspection.weighing) {
+                if let (true, Some(estimator)) = (opens, &mut inspection.estimator) {
                     let slots: Vec<Slot> = migration.slots.iter().collect();
-                    match machine.weigh(&slots, estimator, *part_bytes, MEASURED_PER_LOOK)? {
+                    match machine.estimate_size(
+                        &slots,
+                        estimator,
+                        *part_bytes,
+                        MEASURED_PER_INSPECTION,
+                    )? {
                         SizeEstimate::GoesOn => inspection.steps.clear(),
-                        SizeEstimate::Light => inspection.weighing = None,
+                        SizeEstimate::Light => inspection.estimator = None,
                         SizeEstimate::Heavy { first } => {
                             let keep: SlotSet = slots.into_iter().take(first).collect();
                             inspection.steps =
                                 vec![Step::Tell(Op::Split { tag: migration.tag, keep })];
-                            inspection.weighing = None;
+                            inspection.estimator = None;
                         }
                     }
                 }
@@ -340,7 +353,7 @@ impl Look {
 
 /// Appends up to `steps_max` steps in total during cutover, each assuming that the earlier chunks
 /// have arrived. Clients are waiting, so a small remainder is sent after a single inspection.
-fn follow_up<S: Store>(
+fn append_cutover_steps<S: Store>(
     source: &Source<'_, SourceRows<'_, S>>,
     steps_max: usize,
     steps: &mut Vec<Step>,
@@ -358,7 +371,7 @@ fn follow_up<S: Store>(
 /// The purpose of an outstanding request.
 #[derive(Clone, Copy, Debug)]
 enum Purpose {
-    Duties,
+    Poll,
     /// A chunk sent to the target.
     Chunk(TaskId),
     /// A command to the task's own group. The task waits for it.
@@ -367,12 +380,12 @@ enum Purpose {
     Target(TaskId),
     /// A command to the controller. The migration's state is queried next, unless the answer
     /// includes it.
-    Tell(TaskId),
+    Controller(TaskId),
     /// A query of the migration's state at the controller.
-    Move(TaskId),
+    Status(TaskId),
     /// The target's activation.
     Activate(TaskId),
-    Look(TaskId),
+    Inspection(TaskId),
 }
 
 /// The migration driver for the groups that a node leads.
@@ -387,11 +400,11 @@ pub struct Migrator {
     /// Number of chunk sequences started.
     sequences: u32,
     /// Outstanding requests by ticket, each with its sequence number if it is a write.
-    open: BTreeMap<u64, (Purpose, Option<u64>)>,
+    outstanding: BTreeMap<u64, (Purpose, Option<u64>)>,
     led: BTreeMap<GroupId, Term>,
-    duties: Duties,
+    polling: Polling,
     /// The attempt that is in or about to enter cutover, and when that claim expires.
-    still: Option<(TaskId, Tag, Instant)>,
+    cutover: Option<(TaskId, Tag, Instant)>,
     tasks: BTreeMap<TaskId, Task>,
     /// Earliest time for the next chunk under the copy rate limit.
     copy_at: Instant,
@@ -411,10 +424,10 @@ impl Migrator {
             unanswered: BTreeSet::new(),
             next_ticket: 0,
             sequences: 0,
-            open: BTreeMap::new(),
+            outstanding: BTreeMap::new(),
             led: BTreeMap::new(),
-            duties: Duties::default(),
-            still: None,
+            polling: Polling::default(),
+            cutover: None,
             tasks: BTreeMap::new(),
             copy_at: Instant(0),
             now: Instant(0),
@@ -442,38 +455,38 @@ impl Migrator {
         if previous == leads || group == CONTROLLER {
             return;
         }
-        self.leave(|id| id.group == group);
-        self.duties.wanted |= leads.is_some();
+        self.drop_tasks(|id| id.group == group);
+        self.polling.is_needed |= leads.is_some();
     }
 
     /// Reports that the controller's state has changed.
     pub fn controller_changed(&mut self) {
-        self.duties.wanted = true;
+        self.polling.is_needed = true;
     }
 
     /// Sets whether this node has a controller replica, and so is notified of the controller's
     /// changes.
-    pub fn set_hears_controller(&mut self, has_controller: bool) {
-        self.duties.hears_controller = has_controller;
+    pub fn set_has_controller_replica(&mut self, has_controller: bool) {
+        self.polling.has_controller_replica = has_controller;
     }
 
     /// Returns the actions that are due.
     pub fn poll(&mut self) -> Vec<MigratorOutput> {
-        self.ask_for_duties();
-        self.look_at_tasks();
+        self.poll_controller();
+        self.inspect_due_tasks();
         core::mem::take(&mut self.outputs)
     }
 
     /// Returns the latest time at which [`Migrator::poll`] must be called.
     pub fn next_deadline(&self) -> Instant {
-        let tasks = self.tasks.iter().filter(|(_, task)| task.is_free(&self.limits));
-        let tasks = tasks.map(|(id, task)| self.look_at(*id, task));
-        tasks.fold(self.duties_at(), Instant::min)
+        let tasks = self.tasks.iter().filter(|(_, task)| task.is_idle(&self.limits));
+        let tasks = tasks.map(|(id, task)| self.next_inspection_at(*id, task));
+        tasks.fold(self.next_poll_at(), Instant::min)
     }
 
     /// Handles the answer to a request.
     pub fn answer(&mut self, ticket: u64, answer: Answer) {
-        let Some((purpose, seq)) = self.open.remove(&ticket) else { return };
+        let Some((purpose, seq)) = self.outstanding.remove(&ticket) else { return };
         if let Some(seq) = seq {
             self.unanswered.remove(&seq);
         }
@@ -482,62 +495,64 @@ impl Migrator {
             Answer::Failed(_) => None,
         };
         let reply = reply.as_ref();
-        let step_result = || match told(reply?).ok()? {
+        let step_result = || match decode_command_reply(reply?).ok()? {
             Told::Carried { verdict, status } => Some((verdict, status)),
             _ => None,
         };
         match purpose {
-            Purpose::Look(_) => {}
-            Purpose::Duties => self.on_duties(reply.and_then(|reply| answered(reply).ok())),
-            Purpose::Chunk(id) => self.chunk_answered(id, step_result()),
-            Purpose::Activate(id) => self.activation_answered(id, step_result()),
-            Purpose::Tell(id) => match reply.map(told) {
+            Purpose::Inspection(_) => {}
+            Purpose::Poll => {
+                self.on_poll_answer(reply.and_then(|reply| decode_query_reply(reply).ok()))
+            }
+            Purpose::Chunk(id) => self.on_chunk_answer(id, step_result()),
+            Purpose::Activate(id) => self.on_activation_answer(id, step_result()),
+            Purpose::Controller(id) => match reply.map(decode_command_reply) {
                 Some(Ok(Told::Decided { found: Some(migration), .. })) => {
-                    self.on_move_answer(id, Some(migration));
+                    self.on_status_answer(id, Some(migration));
                 }
                 _ if injected(InjectedBug::DeposedControllerBelieved)
-                    && self.is_taken_for_done(id) => {}
+                    && self.assume_committed(id) => {}
                 // The outcome is unknown, so query the controller.
-                _ => self.ask_for_move(id),
+                _ => self.query_status(id),
             },
-            Purpose::Move(id) => {
-                let migration = reply.and_then(|reply| match answered(reply).ok()? {
+            Purpose::Status(id) => {
+                let migration = reply.and_then(|reply| match decode_query_reply(reply).ok()? {
                     ShardAnswer::Move { found: migration } => Some(migration),
                     _ => None,
                 });
-                self.on_move_answer(id, migration);
+                self.on_status_answer(id, migration);
             }
-            Purpose::Own(id) => self.own_answered(id, step_result().map(|(verdict, _)| verdict)),
+            Purpose::Own(id) => self.on_own_answer(id, step_result().map(|(verdict, _)| verdict)),
             Purpose::Target(id) => {
-                let result = reply.and_then(|reply| match answered(reply) {
+                let result = reply.and_then(|reply| match decode_query_reply(reply) {
                     Ok(ShardAnswer::Import { status }) => Some((Verdict::Done, status)),
                     _ => step_result(),
                 });
-                self.target_answered(id, result);
+                self.on_target_answer(id, result);
             }
         }
     }
 
     /// Handles the result of an inspection. `None` means that the group was not ready.
-    pub fn looked(&mut self, ticket: u64, result: Option<Found>) {
-        if let Some((Purpose::Look(id), _)) = self.open.remove(&ticket) {
-            self.take_found(id, result);
+    pub fn inspected(&mut self, ticket: u64, result: Option<InspectionResult>) {
+        if let Some((Purpose::Inspection(id), _)) = self.outstanding.remove(&ticket) {
+            self.on_inspection(id, result);
         }
     }
 
     fn ticket(&mut self, purpose: Purpose, seq: Option<u64>) -> u64 {
         self.next_ticket += 1;
-        self.open.insert(self.next_ticket, (purpose, seq));
+        self.outstanding.insert(self.next_ticket, (purpose, seq));
         self.next_ticket
     }
 
     /// Sends an exactly-once ownership command to a group.
-    fn tell(&mut self, to: GroupId, call: &Call, purpose: Purpose) {
+    fn send_command(&mut self, to: GroupId, call: &Call, purpose: Purpose) {
         let seq = self.next_seq;
         self.next_seq += 1;
         self.unanswered.insert(seq);
         let low = self.unanswered.first().copied().unwrap_or(seq);
-        let proposal = self.proposal(seq, low, &tell(call));
+        let proposal = self.proposal(seq, low, &encode_command(call));
         let ticket = self.ticket(purpose, Some(seq));
         let write = SessionWrite { client: self.client, seq: Seq(seq), proposal };
         self.outputs.push(MigratorOutput::Ask { ticket, to, ask: Ask::Write(write) });
@@ -559,8 +574,8 @@ impl Migrator {
     }
 
     /// Sends an ownership query to a group.
-    fn ask(&mut self, to: GroupId, query: &Query, purpose: Purpose) {
-        let read: Read = ask(query);
+    fn send_query(&mut self, to: GroupId, query: &Query, purpose: Purpose) {
+        let read: Read = encode_query(query);
         let ticket = self.ticket(purpose, None);
         self.outputs.push(MigratorOutput::Ask { ticket, to, ask: Ask::Read(read) });
     }

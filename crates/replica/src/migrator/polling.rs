@@ -10,21 +10,21 @@ use super::{Migrator, Purpose};
 use crate::ownership::CONTROLLER;
 
 /// Polling interval on a node that has no controller replica, or that has active migrations.
-const ASK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Retry delay after a failed poll.
-const ASK_AGAIN: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The polling schedule.
 #[derive(Debug, Default)]
-pub(super) struct Duties {
+pub(super) struct Polling {
     /// Whether an event since the last poll calls for another.
-    pub(super) wanted: bool,
-    pub(super) hears_controller: bool,
-    is_asked: bool,
+    pub(super) is_needed: bool,
+    pub(super) has_controller_replica: bool,
+    is_in_flight: bool,
     /// Earliest time for the next poll after a failure.
-    after: Instant,
-    asked_at: Instant,
+    not_before: Instant,
+    last_poll_at: Instant,
 }
 
 impl Migrator {
@@ -34,54 +34,54 @@ impl Migrator {
     }
 
     /// Returns the time of the next poll.
-    pub(super) fn duties_at(&self) -> Instant {
-        let polling = &self.duties;
-        if polling.is_asked || self.led_groups().next().is_none() {
+    pub(super) fn next_poll_at(&self) -> Instant {
+        let polling = &self.polling;
+        if polling.is_in_flight || self.led_groups().next().is_none() {
             return Instant::MAX;
         }
-        if polling.wanted {
-            return polling.after;
+        if polling.is_needed {
+            return polling.not_before;
         }
-        if polling.hears_controller && self.tasks.is_empty() {
+        if polling.has_controller_replica && self.tasks.is_empty() {
             return Instant::MAX;
         }
-        polling.asked_at + ASK_EVERY
+        polling.last_poll_at + POLL_INTERVAL
     }
 
-    pub(super) fn ask_for_duties(&mut self) {
-        if self.duties_at() > self.now {
+    pub(super) fn poll_controller(&mut self) {
+        if self.next_poll_at() > self.now {
             return;
         }
         let groups = self.led_groups().collect();
-        self.duties.wanted = false;
-        self.duties.is_asked = true;
-        self.duties.asked_at = self.now;
-        self.ask(CONTROLLER, &Query::Duties { groups }, Purpose::Duties);
+        self.polling.is_needed = false;
+        self.polling.is_in_flight = true;
+        self.polling.last_poll_at = self.now;
+        self.send_query(CONTROLLER, &Query::Duties { groups }, Purpose::Poll);
     }
 
-    pub(super) fn on_duties(&mut self, answer: Option<ShardAnswer>) {
-        self.duties.is_asked = false;
+    pub(super) fn on_poll_answer(&mut self, answer: Option<ShardAnswer>) {
+        self.polling.is_in_flight = false;
         let Some(ShardAnswer::Duties { moves, .. }) = answer else {
-            self.duties.wanted = true;
-            self.duties.after = self.now + ASK_AGAIN;
+            self.polling.is_needed = true;
+            self.polling.not_before = self.now + RETRY_DELAY;
             return;
         };
-        self.leave(|id| !moves.iter().any(|migration| migration.tag.id == id.id));
+        self.drop_tasks(|id| !moves.iter().any(|migration| migration.tag.id == id.id));
         for migration in moves {
             let from = migration.from.map(|from| from.id);
             for (group, is_source) in [(from, true), (Some(migration.to.id), false)] {
                 let Some(group) = group.filter(|group| self.led.contains_key(group)) else {
                     continue;
                 };
-                self.take_up(TaskId { id: migration.tag.id, group, is_source }, &migration);
+                self.upsert_task(TaskId { id: migration.tag.id, group, is_source }, &migration);
             }
         }
     }
 
     /// Starts or updates the task for one side of a migration.
-    fn take_up(&mut self, id: TaskId, migration: &Move) {
+    fn upsert_task(&mut self, id: TaskId, migration: &Move) {
         if self.tasks.contains_key(&id) {
-            self.update_move(id, migration.clone());
+            self.update_migration(id, migration.clone());
         } else {
             self.tasks.insert(id, Task::new(migration.clone(), self.now));
         }

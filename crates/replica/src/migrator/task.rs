@@ -9,14 +9,17 @@ use kontiki_shard::{
 };
 use kontiki_types::{GroupId, Instant, LogTime};
 
-use super::{Found, Look, LookSide, Migrator, MigratorLimits, MigratorOutput, Purpose, Report};
+use super::{
+    InspectedSide, Inspection, InspectionResult, Migrator, MigratorLimits, MigratorOutput, Purpose,
+    Report,
+};
 use crate::ownership::CONTROLLER;
 
 /// Delay before the next inspection after a failure, or when the group is not ready.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// Maximum time to wait for an external event before inspecting again.
-const WAIT: Duration = Duration::from_millis(500);
+const IDLE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Age at which a background I/O pause counts as expired, as a multiple of its lead time before the
 /// freeze.
@@ -47,19 +50,19 @@ impl TaskId {
 
 #[derive(Debug)]
 pub(super) struct Task {
-    found: Move,
+    migration: Move,
     /// When this node learned of the current attempt.
     since: Instant,
     /// When the freeze was requested or first observed.
-    frozen: Option<Instant>,
+    frozen_at: Option<Instant>,
     /// Whether this node requested the freeze.
-    is_freezer: bool,
+    requested_freeze: bool,
     /// When the background I/O pause was requested.
-    hushed: Option<Instant>,
+    io_paused_at: Option<Instant>,
     /// When the bulk copy ended and catch-up began.
-    following: Option<Instant>,
+    catch_up_since: Option<Instant>,
     /// Time of the next renewal of throttling.
-    slow_at: Instant,
+    throttle_at: Instant,
     /// The last stage reported for this attempt.
     stage: Option<Stage>,
     /// The target's assumed progress, or `None` if it must be queried.
@@ -67,53 +70,53 @@ pub(super) struct Task {
     /// Number of unanswered chunks.
     in_flight: usize,
     /// Whether a chunk failed. The target is queried once the other chunks are answered.
-    is_broken: bool,
+    has_failed_chunk: bool,
     /// Whether inspections are suspended until the chunks in flight are answered.
-    drains: bool,
-    is_looked_at: bool,
+    is_draining: bool,
+    is_inspecting: bool,
     /// Whether a step is in flight.
-    waits: bool,
+    is_waiting: bool,
     /// Earliest time for the next inspection.
     not_before: Instant,
     /// Whether the next chunk is subject to the copy rate limit.
-    copies: bool,
-    is_over: bool,
+    is_copying: bool,
+    is_finished: bool,
     bytes: u64,
     /// Progress of the size estimate; `None` once the slots are measured, or if they cannot be
     /// split.
-    weighing: Option<SizeEstimator>,
+    estimator: Option<SizeEstimator>,
 }
 
 impl Task {
     pub(super) fn new(migration: Move, now: Instant) -> Self {
         let mut task = Self {
             since: now,
-            frozen: None,
-            is_freezer: false,
-            hushed: None,
-            following: None,
-            slow_at: Instant(0),
+            frozen_at: None,
+            requested_freeze: false,
+            io_paused_at: None,
+            catch_up_since: None,
+            throttle_at: Instant(0),
             stage: None,
             target: None,
             in_flight: 0,
-            is_broken: false,
-            drains: false,
-            is_looked_at: false,
-            waits: false,
+            has_failed_chunk: false,
+            is_draining: false,
+            is_inspecting: false,
+            is_waiting: false,
             not_before: Instant(0),
-            copies: false,
-            is_over: false,
+            is_copying: false,
+            is_finished: false,
             bytes: 0,
-            weighing: Some(SizeEstimator::default()),
-            found: migration,
+            estimator: Some(SizeEstimator::default()),
+            migration,
         };
         task.back_off(now);
         task
     }
 
     fn back_off(&mut self, now: Instant) {
-        let tries = self.found.tag.attempt.0.saturating_sub(1);
-        if tries > 0 && self.found.phase == Phase::Planned {
+        let tries = self.migration.tag.attempt.0.saturating_sub(1);
+        if tries > 0 && self.migration.phase == Phase::Planned {
             let factor = 1u32.checked_shl(tries - 1).unwrap_or(u32::MAX);
             self.not_before = now + BACKOFF.saturating_mul(factor).min(BACKOFF_MAX);
             // Exclude the backoff from the attempt timeout, or late attempts would expire before
@@ -123,31 +126,33 @@ impl Task {
     }
 
     /// Updates the task with the controller's record of the migration, unless that is stale.
-    pub(super) fn hear(&mut self, migration: Move, now: Instant) {
-        let is_decided = self.found.phase != Phase::Planned;
-        let is_older = migration.tag < self.found.tag
-            || migration.tag == self.found.tag && is_decided && migration.phase == Phase::Planned;
-        if migration == self.found || is_older {
+    pub(super) fn update(&mut self, migration: Move, now: Instant) {
+        let is_decided = self.migration.phase != Phase::Planned;
+        let is_older = migration.tag < self.migration.tag
+            || migration.tag == self.migration.tag
+                && is_decided
+                && migration.phase == Phase::Planned;
+        if migration == self.migration || is_older {
             return;
         }
-        self.is_over = false;
-        if migration.tag != self.found.tag {
+        self.is_finished = false;
+        if migration.tag != self.migration.tag {
             self.since = now;
-            self.frozen = None;
-            self.is_freezer = false;
-            self.following = None;
+            self.frozen_at = None;
+            self.requested_freeze = false;
+            self.catch_up_since = None;
             self.stage = None;
             self.target = None;
-            self.copies = false;
+            self.is_copying = false;
         }
         self.not_before = Instant(0);
-        self.found = migration;
+        self.migration = migration;
         self.back_off(now);
     }
 
     /// Returns the dirty bytes currently allowed at the freeze.
     fn freeze_bytes(&self, limits: &MigratorLimits, now: Instant) -> u64 {
-        let elapsed = self.following.map_or(Duration::ZERO, |since| now.since(since));
+        let elapsed = self.catch_up_since.map_or(Duration::ZERO, |since| now.since(since));
         let interval = limits.patience.as_micros().max(1);
         let doublings = u32::try_from(elapsed.as_micros() / interval).unwrap_or(u32::MAX);
         let factor = 1u64.checked_shl(doublings).unwrap_or(u64::MAX);
@@ -156,9 +161,10 @@ impl Task {
     }
 
     /// Returns whether the task can be inspected once its time has come.
-    pub(super) fn is_free(&self, limits: &MigratorLimits) -> bool {
-        let max = if self.drains || self.is_broken { 1 } else { limits.chunks_in_flight };
-        !self.is_over && !self.is_looked_at && !self.waits && self.in_flight < max.max(1)
+    pub(super) fn is_idle(&self, limits: &MigratorLimits) -> bool {
+        let max =
+            if self.is_draining || self.has_failed_chunk { 1 } else { limits.chunks_in_flight };
+        !self.is_finished && !self.is_inspecting && !self.is_waiting && self.in_flight < max.max(1)
     }
 }
 
@@ -168,12 +174,15 @@ impl Migrator {
     /// Other migrations stop copying during a cutover, because the entries that clients wait for
     /// would queue behind their chunks. For the same reason, a freeze waits until their chunks have
     /// arrived.
-    pub(super) fn look_at(&self, id: TaskId, task: &Task) -> Instant {
+    pub(super) fn next_inspection_at(&self, id: TaskId, task: &Task) -> Instant {
         let rate_limit_at =
-            if task.copies && task.frozen.is_none() { self.copy_at } else { Instant(0) };
-        let copies = id.is_source && task.found.phase == Phase::Planned && task.frozen.is_none();
+            if task.is_copying && task.frozen_at.is_none() { self.copy_at } else { Instant(0) };
+        let copies =
+            id.is_source && task.migration.phase == Phase::Planned && task.frozen_at.is_none();
         let cutover_until = match self.cutover_task() {
-            Some((cutover, until)) if copies && (cutover != id || self.others_copy(id)) => until,
+            Some((cutover, until)) if copies && (cutover != id || self.others_are_copying(id)) => {
+                until
+            }
             _ => Instant(0),
         };
         task.not_before.max(rate_limit_at).max(cutover_until)
@@ -181,97 +190,100 @@ impl Migrator {
 
     /// Returns the task that is in or about to enter cutover, and when that claim expires.
     fn cutover_task(&self) -> Option<(TaskId, Instant)> {
-        let (id, tag, until) = self.still?;
-        let task = self.tasks.get(&id).filter(|task| task.found.tag == tag && !task.is_over)?;
-        let is_in_cutover = task.found.phase == Phase::Planned || task.frozen.is_some();
+        let (id, tag, until) = self.cutover?;
+        let task =
+            self.tasks.get(&id).filter(|task| task.migration.tag == tag && !task.is_finished)?;
+        let is_in_cutover = task.migration.phase == Phase::Planned || task.frozen_at.is_some();
         (is_in_cutover && until > self.now).then_some((id, until))
     }
 
-    fn others_copy(&self, id: TaskId) -> bool {
+    fn others_are_copying(&self, id: TaskId) -> bool {
         self.tasks.iter().any(|(other, task)| *other != id && task.in_flight > 0)
     }
 
-    pub(super) fn look_at_tasks(&mut self) {
+    pub(super) fn inspect_due_tasks(&mut self) {
         let ready: Vec<TaskId> = self
             .tasks
             .iter()
-            .filter(|(id, task)| task.is_free(&self.limits) && self.look_at(**id, task) <= self.now)
+            .filter(|(id, task)| {
+                task.is_idle(&self.limits) && self.next_inspection_at(**id, task) <= self.now
+            })
             .map(|(id, _)| *id)
             .collect();
         for id in ready {
-            self.look(id);
+            self.inspect(id);
         }
     }
 
-    fn look(&mut self, id: TaskId) {
+    fn inspect(&mut self, id: TaskId) {
         let (now, limits) = (self.now, self.limits);
         let Some(&term) = self.led.get(&id.group) else { return };
         let Some(task) = self.tasks.get_mut(&id) else { return };
-        if task.is_broken {
-            (task.is_broken, task.target) = (false, None);
+        if task.has_failed_chunk {
+            (task.has_failed_chunk, task.target) = (false, None);
         }
-        task.drains = false;
-        task.is_looked_at = true;
-        let is_frozen_long = task.frozen.is_some_and(|at| at + limits.freeze <= now);
+        task.is_draining = false;
+        task.is_inspecting = true;
+        let is_frozen_long = task.frozen_at.is_some_and(|at| at + limits.freeze <= now);
         let is_late = is_frozen_long || task.since + limits.attempt <= now;
         let side = if id.is_source {
             let target = task.target.clone();
             // Filled in by the caller, which knows the leader's timestamp.
             let clock = LogTime(0);
-            let (part_bytes, estimator) = (limits.part_bytes, task.weighing.clone());
+            let (part_bytes, estimator) = (limits.part_bytes, task.estimator.clone());
             let step = Limits { freeze_bytes: task.freeze_bytes(&limits, now), ..limits.step };
-            LookSide::Source {
+            InspectedSide::Source {
                 target,
                 clock,
                 is_late,
                 limits: step,
-                weighing: estimator,
+                estimator,
                 part_bytes,
-                chunks_at_a_look: limits.chunks_at_a_look,
+                chunks_max: limits.chunks_at_a_look,
             }
         } else {
-            LookSide::Target
+            InspectedSide::Target
         };
-        let (migration, is_urgent) = (task.found.clone(), task.frozen.is_some());
-        let inspection = Box::new(Look { found: migration, term, side, is_urgent });
-        let ticket = self.ticket(Purpose::Look(id), None);
+        let (migration, is_urgent) = (task.migration.clone(), task.frozen_at.is_some());
+        let inspection = Box::new(Inspection { migration, term, side, is_urgent });
+        let ticket = self.ticket(Purpose::Inspection(id), None);
         self.outputs.push(MigratorOutput::Look { ticket, group: id.group, look: inspection });
     }
 
     /// Executes the steps that an inspection has produced.
-    pub(super) fn take_found(&mut self, id: TaskId, result: Option<Found>) {
+    pub(super) fn on_inspection(&mut self, id: TaskId, result: Option<InspectionResult>) {
         let now = self.now;
         let Some(task) = self.tasks.get_mut(&id) else { return };
-        task.is_looked_at = false;
-        let Some(Found { steps, stage, weighing: estimator }) = result else {
+        task.is_inspecting = false;
+        let Some(InspectionResult { steps, stage, estimator }) = result else {
             task.not_before = now + RETRY_DELAY;
             return;
         };
-        task.weighing = estimator;
+        task.estimator = estimator;
         if let Some(Stage::Frozen | Stage::Complete) = stage {
             // An earlier leader may have requested the freeze.
-            task.frozen.get_or_insert(now);
+            task.frozen_at.get_or_insert(now);
         }
         if stage == Some(Stage::Following) {
-            self.follow(id);
+            self.track_catch_up(id);
         }
         if let Some(stage) = stage {
             self.report_stage(id, stage);
         }
-        steps.into_iter().for_each(|step| self.take(id, step));
+        steps.into_iter().for_each(|step| self.execute_step(id, step));
     }
 
-    fn take(&mut self, id: TaskId, step: Step) {
+    fn execute_step(&mut self, id: TaskId, step: Step) {
         let now = self.now;
         let Some(task) = self.tasks.get_mut(&id) else { return };
         match step {
-            Step::Wait => task.not_before = now + WAIT,
-            Step::Over => task.is_over = true,
-            Step::AskController(_) => self.ask_for_move(id),
+            Step::Wait => task.not_before = now + IDLE_TIMEOUT,
+            Step::Over => task.is_finished = true,
+            Step::AskController(_) => self.query_status(id),
             Step::AskTarget(tag) => {
-                let (to, slots) = (task.found.to.id, task.found.slots.clone());
-                task.waits = true;
-                self.ask(to, &Query::Import { tag, slots }, Purpose::Target(id));
+                let (to, slots) = (task.migration.to.id, task.migration.slots.clone());
+                task.is_waiting = true;
+                self.send_query(to, &Query::Import { tag, slots }, Purpose::Target(id));
             }
             Step::Tell(op) => self.send_to_controller(id, op),
             Step::Propose(command) => self.propose(id, command),
@@ -280,13 +292,13 @@ impl Migrator {
     }
 
     /// Tracks the catch-up phase, and throttles writers that keep it from converging.
-    fn follow(&mut self, id: TaskId) {
+    fn track_catch_up(&mut self, id: TaskId) {
         let (now, interval) = (self.now, self.limits.patience);
         let Some(task) = self.tasks.get_mut(&id) else { return };
-        let since = *task.following.get_or_insert(now);
-        if since + THROTTLE_AFTER_INTERVALS * interval <= now && task.slow_at <= now {
-            task.slow_at = now + THROTTLE_INTERVAL;
-            let slots = task.found.slots.clone();
+        let since = *task.catch_up_since.get_or_insert(now);
+        if since + THROTTLE_AFTER_INTERVALS * interval <= now && task.throttle_at <= now {
+            task.throttle_at = now + THROTTLE_INTERVAL;
+            let slots = task.migration.slots.clone();
             self.outputs.push(MigratorOutput::Slow { group: id.group, slots });
         }
     }
@@ -294,14 +306,14 @@ impl Migrator {
     fn report_stage(&mut self, id: TaskId, stage: Stage) {
         let Some(task) = self.tasks.get_mut(&id) else { return };
         if task.stage.replace(stage) != Some(stage) {
-            let attempt = task.found.tag.attempt.0;
+            let attempt = task.migration.tag.attempt.0;
             let report = Report::Stage { id: id.id, attempt, side: id.side(), stage };
             self.outputs.push(MigratorOutput::Report(report));
         }
     }
 
     /// Drops the tasks that this node no longer drives.
-    pub(super) fn leave(&mut self, predicate: impl Fn(&TaskId) -> bool) {
+    pub(super) fn drop_tasks(&mut self, predicate: impl Fn(&TaskId) -> bool) {
         let dropped: Vec<TaskId> = self.tasks.keys().copied().filter(|id| predicate(id)).collect();
         for id in dropped {
             self.tasks.remove(&id);
@@ -315,41 +327,41 @@ impl Migrator {
             self.outputs.push(MigratorOutput::Report(Report::GivenUp { id: id.id, why: *why }));
         }
         if let Some(task) = self.tasks.get_mut(&id) {
-            task.waits = true;
-            self.tell(CONTROLLER, &Call::Decide { op }, Purpose::Tell(id));
+            task.is_waiting = true;
+            self.send_command(CONTROLLER, &Call::Decide { op }, Purpose::Controller(id));
         }
     }
 
     fn propose(&mut self, id: TaskId, command: GroupCommand) {
-        let (now, others_are_copying) = (self.now, self.others_copy(id));
+        let (now, others_are_copying) = (self.now, self.others_are_copying(id));
         if command.op == GroupOp::Freeze {
             if self.cutover_task().is_some_and(|(cutover, _)| cutover != id) {
                 // Another migration is in cutover. This task is inspected again when that ends.
                 return;
             }
-            self.still = Some((id, command.tag, now + self.limits.freeze));
+            self.cutover = Some((id, command.tag, now + self.limits.freeze));
         }
         let Some(task) = self.tasks.get_mut(&id) else { return };
         match command.op {
             // Drain first: a chunk in flight may fail, and would have to be resent during cutover.
             GroupOp::Freeze if task.in_flight > 0 || others_are_copying => {
-                task.drains = true;
+                task.is_draining = true;
                 return;
             }
             GroupOp::Freeze
                 if task
-                    .hushed
+                    .io_paused_at
                     .is_none_or(|at| now.since(at) > IO_PAUSE_FACTOR * self.limits.silence) =>
             {
-                task.hushed = Some(now);
+                task.io_paused_at = Some(now);
                 task.not_before = now + self.limits.silence;
                 self.outputs.push(MigratorOutput::Hush);
                 return;
             }
             GroupOp::Freeze => {
                 self.outputs.push(MigratorOutput::Hush);
-                task.frozen.get_or_insert(now);
-                task.is_freezer = true;
+                task.frozen_at.get_or_insert(now);
+                task.requested_freeze = true;
                 self.outputs.push(MigratorOutput::Report(Report::Freezing { id: id.id }));
             }
             GroupOp::ExportOpen { .. } => {
@@ -359,8 +371,8 @@ impl Migrator {
             }
             _ => {}
         }
-        task.waits = true;
-        self.tell(id.group, &Call::Carry { command }, Purpose::Own(id));
+        task.is_waiting = true;
+        self.send_command(id.group, &Call::Carry { command }, Purpose::Own(id));
     }
 
     fn send(&mut self, id: TaskId, command: GroupCommand) {
@@ -369,8 +381,8 @@ impl Migrator {
         let GroupOp::Chunk { payload, .. } = &command.op else {
             // The command is queued behind the chunks in flight, and the task waits only for its
             // answer.
-            task.waits = true;
-            self.tell(to, &Call::Carry { command }, Purpose::Target(id));
+            task.is_waiting = true;
+            self.send_command(to, &Call::Carry { command }, Purpose::Target(id));
             return;
         };
         if let Some(target) = &mut task.target {
@@ -378,22 +390,22 @@ impl Migrator {
         }
         let bytes = payload.len() as u64;
         task.in_flight += 1;
-        task.copies = true;
+        task.is_copying = true;
         task.bytes += bytes;
-        if task.frozen.is_none() {
+        if task.frozen_at.is_none() {
             let rate = self.limits.copy_bytes_per_second.max(1);
             let cost = Duration::from_micros(bytes.saturating_mul(1_000_000) / rate);
             self.copy_at = self.copy_at.max(self.now) + cost;
         }
         self.outputs.push(MigratorOutput::Report(Report::Sent { id: id.id, bytes }));
-        self.tell(to, &Call::Carry { command }, Purpose::Chunk(id));
+        self.send_command(to, &Call::Carry { command }, Purpose::Chunk(id));
     }
 
-    pub(super) fn chunk_answered(&mut self, id: TaskId, result: Option<(Verdict, ImportStatus)>) {
+    pub(super) fn on_chunk_answer(&mut self, id: TaskId, result: Option<(Verdict, ImportStatus)>) {
         let Some(task) = self.tasks.get_mut(&id) else { return };
         task.in_flight = task.in_flight.saturating_sub(1);
         if !matches!(result, Some((Verdict::Done, _))) {
-            task.is_broken = true;
+            task.has_failed_chunk = true;
         }
         if let Some((_, status)) = result {
             self.log_time = self.log_time.max(status.log_time);
@@ -401,30 +413,30 @@ impl Migrator {
     }
 
     /// Handles the answer to a command sent to the task's own group.
-    pub(super) fn own_answered(&mut self, id: TaskId, result: Option<Verdict>) {
+    pub(super) fn on_own_answer(&mut self, id: TaskId, result: Option<Verdict>) {
         let now = self.now;
         let Some(task) = self.tasks.get_mut(&id) else { return };
-        task.waits = false;
+        task.is_waiting = false;
         if result != Some(Verdict::Done) {
             task.not_before = now + RETRY_DELAY;
         }
     }
 
     /// Handles the target's progress report.
-    pub(super) fn target_answered(&mut self, id: TaskId, result: Option<(Verdict, ImportStatus)>) {
+    pub(super) fn on_target_answer(&mut self, id: TaskId, result: Option<(Verdict, ImportStatus)>) {
         let now = self.now;
         let Some(task) = self.tasks.get_mut(&id) else { return };
-        task.waits = false;
+        task.is_waiting = false;
         match result {
             Some((Verdict::Done, mut status)) => {
                 self.log_time = self.log_time.max(status.log_time);
                 self.sequences += 1;
                 status.begin(self.sequences);
-                let next = complete_step(&task.found, &status);
+                let next = complete_step(&task.migration, &status);
                 task.target = Some(status);
                 if let Some(next) = next {
                     self.report_stage(id, Stage::Complete);
-                    self.take(id, next);
+                    self.execute_step(id, next);
                 }
             }
             // Query the target again, or resend the command.
@@ -435,71 +447,71 @@ impl Migrator {
         }
     }
 
-    pub(super) fn ask_for_move(&mut self, id: TaskId) {
+    pub(super) fn query_status(&mut self, id: TaskId) {
         if let Some(task) = self.tasks.get_mut(&id) {
-            task.waits = true;
-            self.ask(CONTROLLER, &Query::Move { id: id.id }, Purpose::Move(id));
+            task.is_waiting = true;
+            self.send_query(CONTROLLER, &Query::Move { id: id.id }, Purpose::Status(id));
         }
     }
 
-    pub(super) fn on_move_answer(&mut self, id: TaskId, migration: Option<MoveAnswer>) {
+    pub(super) fn on_status_answer(&mut self, id: TaskId, migration: Option<MoveAnswer>) {
         let now = self.now;
         let Some(task) = self.tasks.get_mut(&id) else { return };
-        task.waits = false;
+        task.is_waiting = false;
         match migration {
             None => task.not_before = now + RETRY_DELAY,
-            Some(MoveAnswer::Unknown | MoveAnswer::Finished(_)) => task.is_over = true,
+            Some(MoveAnswer::Unknown | MoveAnswer::Finished(_)) => task.is_finished = true,
             Some(MoveAnswer::UnderWay(migration)) => {
-                if migration == task.found {
+                if migration == task.migration {
                     task.not_before = now + RETRY_DELAY;
                 }
-                self.update_move(id, migration);
+                self.update_migration(id, migration);
             }
         }
     }
 
     /// Handles the controller's record of a migration, from a direct query or a poll.
-    pub(super) fn update_move(&mut self, id: TaskId, migration: Move) {
+    pub(super) fn update_migration(&mut self, id: TaskId, migration: Move) {
         let now = self.now;
         let Some(task) = self.tasks.get_mut(&id) else { return };
-        let old_phase = task.found.phase;
-        task.hear(migration, now);
-        let new_phase = task.found.phase;
+        let old_phase = task.migration.phase;
+        task.update(migration, now);
+        let new_phase = task.migration.phase;
         if id.is_source && old_phase == Phase::Planned && new_phase == Phase::Committed {
             self.activate(id);
         }
     }
 
     /// Treats an unconfirmed commit as successful, for an injected bug.
-    pub(super) fn is_taken_for_done(&mut self, id: TaskId) -> bool {
+    pub(super) fn assume_committed(&mut self, id: TaskId) -> bool {
         let Some(task) = self.tasks.get_mut(&id) else { return false };
         let import = task.target.as_ref().and_then(|status| status.import.as_ref());
         let is_complete = import.is_some_and(|import| import.stage == ImportStage::Complete);
-        let is_commit = is_complete && task.found.phase == Phase::Planned;
+        let is_commit = is_complete && task.migration.phase == Phase::Planned;
         if is_commit {
-            task.waits = false;
-            let migration = Move { phase: Phase::Committed, ..task.found.clone() };
-            self.update_move(id, migration);
+            task.is_waiting = false;
+            let migration = Move { phase: Phase::Committed, ..task.migration.clone() };
+            self.update_migration(id, migration);
         }
         is_commit
     }
 
     /// Sends the activation from the source's leader to the target.
     fn activate(&mut self, id: TaskId) {
-        let Some(command) = self.tasks.get(&id).and_then(|task| activation(&task.found)) else {
+        let Some(command) = self.tasks.get(&id).and_then(|task| activation(&task.migration)) else {
             return;
         };
         if let Some(task) = self.tasks.get_mut(&id) {
             // Dropping the slots can wait. The target's entry goes first, because clients are
             // waiting for it.
-            task.not_before = self.now + WAIT;
+            task.not_before = self.now + IDLE_TIMEOUT;
         }
         self.report_stage(id, Stage::Committed);
         self.outputs.push(MigratorOutput::Report(Report::Committed { id: id.id }));
-        self.tell(command.group.id, &Call::Carry { command }, Purpose::Activate(id));
+        self.send_command(command.group.id, &Call::Carry { command }, Purpose::Activate(id));
     }
 
-    pub(super) fn activation_answered(
+    pub(super) fn on_activation_answer(
         &mut self,
         id: TaskId,
         result: Option<(Verdict, ImportStatus)>,
@@ -511,8 +523,8 @@ impl Migrator {
         let serves =
             result.is_some_and(|(verdict, status)| verdict == Verdict::Done || status.is_closed);
         task.not_before = Instant(0);
-        if let Some(frozen) = task.frozen.take().filter(|_| serves) {
-            let (bytes, freeze) = (task.bytes, task.is_freezer.then(|| now.since(frozen)));
+        if let Some(frozen) = task.frozen_at.take().filter(|_| serves) {
+            let (bytes, freeze) = (task.bytes, task.requested_freeze.then(|| now.since(frozen)));
             self.outputs.push(MigratorOutput::Report(Report::Done { id: id.id, bytes, freeze }));
         }
     }

@@ -10,38 +10,38 @@ use kontiki_shard::{GroupOp, Op, Phase, Place, Reply as Decision, SlotSet, Tag, 
 use kontiki_types::{Incarnation, Index, LogId, NodeId};
 
 use super::*;
-use crate::ownership::{BEGINS_AFTER, Beginning, OwnershipBuilder};
+use crate::ownership::{BEGINS_AFTER, InitialOwnership, OwnershipBuilder};
 
 const SOURCE: GroupId = GroupId(1);
 const TARGET: GroupId = GroupId(2);
 
 struct World {
     machines: BTreeMap<GroupId, Machine<MemStore>>,
-    movers: Vec<Migrator>,
+    migrators: Vec<Migrator>,
     /// Outstanding requests and inspections, each with the index of its migrator.
-    open: Vec<(usize, MigratorOutput)>,
+    outstanding: Vec<(usize, MigratorOutput)>,
     reports: Vec<Report>,
     /// Whether requests are delivered in the order sent.
     in_order: bool,
     /// Number of inspections of the source between the freeze and the commit.
-    looks_frozen: usize,
+    frozen_inspections: usize,
     terms: BTreeMap<GroupId, u64>,
     now: u64,
     random: u64,
     /// One in this many answers is lost; 0 for none.
-    loses: u64,
+    loss_interval: u64,
     /// Delayed writes that their senders consider lost.
     late: Vec<(GroupId, bytes::Bytes)>,
     /// The position of every chunk sent.
-    places: BTreeSet<(Tag, Place)>,
+    chunk_positions: BTreeSet<(Tag, Place)>,
     seq: u64,
 }
 
-fn mover(number: u64) -> Migrator {
-    mover_of_parts(number, MigratorLimits::default().part_bytes)
+fn migrator(number: u64) -> Migrator {
+    migrator_with_part_bytes(number, MigratorLimits::default().part_bytes)
 }
 
-fn mover_of_parts(number: u64, part_bytes: u64) -> Migrator {
+fn migrator_with_part_bytes(number: u64, part_bytes: u64) -> Migrator {
     let client = ClientId { incarnation: Incarnation(number), boot: 1, connection: u64::MAX };
     let step = Limits { chunk_bytes: 256, freeze_bytes: 512 };
     Migrator::new(client, MigratorLimits { step, part_bytes, ..MigratorLimits::default() })
@@ -51,29 +51,33 @@ impl World {
     fn new(seed: u64, loss_interval: u64) -> Self {
         let initial_groups: Vec<_> = [SOURCE, TARGET].map(|id| (id, vec![NodeId(1)])).into();
         let initial_states = [
-            (CONTROLLER, Beginning::FoundingController(initial_groups)),
-            (SOURCE, Beginning::FoundingGroup { group: SOURCE, at: 0, of: 2 }),
-            (TARGET, Beginning::FoundingGroup { group: TARGET, at: 1, of: 2 }),
+            (CONTROLLER, InitialOwnership::FoundingController(initial_groups)),
+            (SOURCE, InitialOwnership::FoundingGroup { group: SOURCE, at: 0, of: 2 }),
+            (TARGET, InitialOwnership::FoundingGroup { group: TARGET, at: 1, of: 2 }),
         ];
         let machines = initial_states.map(|(group, initial)| {
-            let ownership = initial.steward();
-            let store = Machine::found(MemStore::new(), BEGINS_AFTER, &*ownership).expect("empty");
+            let ownership = initial.build();
+            let store =
+                Machine::bootstrap(MemStore::new(), BEGINS_AFTER, &*ownership).expect("empty");
             let machine = Machine::open(store).expect("valid state");
-            (group, machine.with_stewards(Box::new(OwnershipBuilder)).expect("valid state"))
+            (
+                group,
+                machine.with_ownership_factory(Box::new(OwnershipBuilder)).expect("valid state"),
+            )
         });
         let mut world = Self {
             machines: machines.into(),
-            movers: (0..2).map(mover).collect(),
-            open: Vec::new(),
+            migrators: (0..2).map(migrator).collect(),
+            outstanding: Vec::new(),
             reports: Vec::new(),
             in_order: false,
-            looks_frozen: 0,
+            frozen_inspections: 0,
             terms: [CONTROLLER, SOURCE, TARGET].map(|group| (group, 0)).into(),
             now: 1_000_000,
             random: seed,
-            loses: loss_interval,
+            loss_interval,
             late: Vec::new(),
-            places: BTreeSet::new(),
+            chunk_positions: BTreeSet::new(),
             seq: 0,
         };
         world.lead(SOURCE, 0);
@@ -81,7 +85,7 @@ impl World {
         world
     }
 
-    fn draw(&mut self, bound: u64) -> u64 {
+    fn random_below(&mut self, bound: u64) -> u64 {
         self.random = self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         (self.random >> 33) % bound
     }
@@ -92,7 +96,7 @@ impl World {
         *term += 1;
         let term = Term(*term);
         self.append(group, None);
-        for (index, migrator) in self.movers.iter_mut().enumerate() {
+        for (index, migrator) in self.migrators.iter_mut().enumerate() {
             migrator.role(group, (index == node).then_some(term));
         }
     }
@@ -145,72 +149,76 @@ impl World {
     /// Sends an operator's request to the controller.
     fn decide(&mut self, op: Op) -> Decision {
         self.seq += 1;
-        let mut operator = mover(7);
+        let mut operator = migrator(7);
         operator.set_time(Instant(0), LogTime(self.now));
-        let proposal = operator.proposal(self.seq, self.seq, &tell(&Call::Decide { op }));
+        let proposal = operator.proposal(self.seq, self.seq, &encode_command(&Call::Decide { op }));
         let WriteVerdict::Done(reply) = self.write(CONTROLLER, &proposal) else {
             panic!("refused")
         };
-        self.movers.iter_mut().for_each(Migrator::controller_changed);
-        match told(&reply) {
+        self.migrators.iter_mut().for_each(Migrator::controller_changed);
+        match decode_command_reply(&reply) {
             Ok(Told::Decided { reply, .. }) => reply,
             other => panic!("{other:?}"),
         }
     }
 
     fn moves(&self) -> usize {
-        let read = ask(&Query::Moves);
+        let read = encode_query(&Query::Moves);
         let Ok(QueryAnswer::Reply(reply)) = self.machines[&CONTROLLER].query(&read, LogTime(0))
         else {
             panic!("no answer")
         };
-        match answered(&reply) {
+        match decode_query_reply(&reply) {
             Ok(ShardAnswer::Moves { moves }) => moves.len(),
             other => panic!("{other:?}"),
         }
     }
 
     /// Runs one step: delivers an answer or advances time.
-    fn turn(&mut self) {
-        for (index, migrator) in self.movers.iter_mut().enumerate() {
+    fn step(&mut self) {
+        for (index, migrator) in self.migrators.iter_mut().enumerate() {
             migrator.set_time(Instant(self.now * 1000), LogTime(self.now));
             for output in migrator.poll() {
                 match output {
                     MigratorOutput::Report(report) => self.reports.push(report),
-                    other => self.open.push((index, other)),
+                    other => self.outstanding.push((index, other)),
                 }
             }
         }
-        if self.open.is_empty() {
+        if self.outstanding.is_empty() {
             self.now += 10;
             return;
         }
-        let position = if self.in_order { 0 } else { self.draw(self.open.len() as u64) as usize };
-        let (index, output) = self.open.remove(position);
-        let is_lost = self.loses > 0 && self.draw(self.loses) == 0;
+        let position = if self.in_order {
+            0
+        } else {
+            self.random_below(self.outstanding.len() as u64) as usize
+        };
+        let (index, output) = self.outstanding.remove(position);
+        let is_lost = self.loss_interval > 0 && self.random_below(self.loss_interval) == 0;
         match output {
             MigratorOutput::Report(_) | MigratorOutput::Slow { .. } | MigratorOutput::Hush => {}
             MigratorOutput::Look { ticket, group, look: mut inspection } => {
                 let has = |wanted: fn(&Report) -> bool| self.reports.iter().any(wanted);
                 let is_frozen = has(|report| matches!(report, Report::Freezing { .. }))
                     && !has(|report| matches!(report, Report::Committed { .. }));
-                self.looks_frozen += usize::from(group == SOURCE && is_frozen);
+                self.frozen_inspections += usize::from(group == SOURCE && is_frozen);
                 inspection.set_clock(LogTime(self.now));
                 let machine = self.machines.get_mut(&group).expect("a group");
-                let step = inspection.take(machine).expect("valid state");
-                self.movers[index].looked(ticket, step);
+                let step = inspection.run(machine).expect("valid state");
+                self.migrators[index].inspected(ticket, step);
             }
             MigratorOutput::Ask { ticket, to, ask } => {
                 if let Ask::Write(write) = &ask
-                    && let Some(position) = place_of_chunk(&write.proposal)
+                    && let Some(position) = chunk_position(&write.proposal)
                 {
                     // Positions must be unique, since an earlier chunk may still arrive.
-                    assert!(self.places.insert(position), "{position:?} is reused");
+                    assert!(self.chunk_positions.insert(position), "{position:?} is reused");
                 }
                 // Some lost messages have already taken effect, and some will later.
-                let fate = if is_lost { self.draw(3) } else { 0 };
+                let fate = if is_lost { self.random_below(3) } else { 0 };
                 let has_effect = fate == 0;
-                if has_effect && !self.late.is_empty() && self.draw(2) == 0 {
+                if has_effect && !self.late.is_empty() && self.random_below(2) == 0 {
                     let (to, proposal) = self.late.remove(0);
                     self.write(to, &proposal);
                 }
@@ -233,13 +241,13 @@ impl World {
                     }
                 };
                 let lost = Answer::Failed(Failure::Unknown);
-                self.movers[index].answer(ticket, if is_lost { lost } else { answer });
+                self.migrators[index].answer(ticket, if is_lost { lost } else { answer });
             }
         }
     }
 }
 
-fn place_of_chunk(proposal: &bytes::Bytes) -> Option<(Tag, Place)> {
+fn chunk_position(proposal: &bytes::Bytes) -> Option<(Tag, Place)> {
     let Ok(Proposal { body: Body::Write(request), .. }) = Proposal::decode(proposal) else {
         return None;
     };
@@ -280,13 +288,14 @@ fn run_in(mut world: World, leaders_change: bool) -> World {
     let mut turns = 0;
     while world.moves() > 0 {
         turns += 1;
-        assert!(turns < 100_000, "the migration does not finish: {:?}", world.movers);
-        world.turn();
-        if leaders_change && world.draw(60) == 0 {
-            let (group, node) = ([SOURCE, TARGET][world.draw(2) as usize], world.draw(2) as usize);
+        assert!(turns < 100_000, "the migration does not finish: {:?}", world.migrators);
+        world.step();
+        if leaders_change && world.random_below(60) == 0 {
+            let (group, node) =
+                ([SOURCE, TARGET][world.random_below(2) as usize], world.random_below(2) as usize);
             world.lead(group, node);
         }
-        let number = slots[world.draw(slots.len() as u64) as usize];
+        let number = slots[world.random_below(slots.len() as u64) as usize];
         let value = format!("{turns} ");
         let served: Vec<GroupId> = [SOURCE, TARGET]
             .into_iter()
@@ -331,7 +340,7 @@ fn migrates_under_concurrent_writes() {
 fn cutover_needs_one_inspection() {
     for seed in 0..8 {
         let world = run_in(World { in_order: true, ..World::new(seed, 0) }, false);
-        assert_eq!(world.looks_frozen, 1, "seed {seed}");
+        assert_eq!(world.frozen_inspections, 1, "seed {seed}");
     }
 }
 
@@ -340,7 +349,7 @@ fn cutover_needs_one_inspection() {
 fn cutover_pauses_other_copies() {
     for seed in 0..4 {
         let mut world = World::new(seed, 0);
-        world.movers = (0..2).map(|number| mover_of_parts(number, 1500)).collect();
+        world.migrators = (0..2).map(|number| migrator_with_part_bytes(number, 1500)).collect();
         world.lead(SOURCE, 0);
         world.lead(TARGET, 1);
         let world = run_in(world, false);
@@ -380,7 +389,7 @@ fn new_leader_resumes_migration() {
 fn large_migration_is_split() {
     for seed in 0..4 {
         let mut world = World::new(seed, 10);
-        world.movers = (0..2).map(|number| mover_of_parts(number, 1500)).collect();
+        world.migrators = (0..2).map(|number| migrator_with_part_bytes(number, 1500)).collect();
         world.lead(SOURCE, 0);
         world.lead(TARGET, 1);
         let world = run_in(world, seed % 2 == 0);
@@ -409,14 +418,14 @@ fn cancelled_migration_rolls_back() {
         panic!("not planned")
     };
     for _ in 0..4 {
-        world.turn();
+        world.step();
     }
-    let read = ask(&Query::Move { id: first });
+    let read = encode_query(&Query::Move { id: first });
     let Ok(QueryAnswer::Reply(reply)) = world.machines[&CONTROLLER].query(&read, LogTime(0)) else {
         panic!("no answer")
     };
     let Ok(ShardAnswer::Move { found: kontiki_shard::MoveAnswer::UnderWay(migration) }) =
-        answered(&reply)
+        decode_query_reply(&reply)
     else {
         panic!("the migration is not active")
     };
@@ -427,7 +436,7 @@ fn cancelled_migration_rolls_back() {
     while world.moves() > 0 {
         turns += 1;
         assert!(turns < 1000, "the migration is not removed");
-        world.turn();
+        world.step();
     }
     assert_eq!(world.get(SOURCE, low), Some(Reply::Bulk(bytes::Bytes::from_static(b"1"))));
     assert_eq!(world.get(TARGET, low), None);
@@ -435,13 +444,13 @@ fn cancelled_migration_rolls_back() {
 
 #[test]
 fn idle_node_does_not_poll() {
-    let mut idle = mover(1);
+    let mut idle = migrator(1);
     idle.set_time(Instant(1), LogTime(1));
     idle.controller_changed();
     assert!(idle.poll().is_empty());
     assert_eq!(idle.next_deadline(), Instant::MAX);
     // A node with a controller replica polls only when it must.
-    idle.set_hears_controller(true);
+    idle.set_has_controller_replica(true);
     idle.role(SOURCE, Some(Term(1)));
     assert_eq!(idle.poll().len(), 1);
     assert_eq!(idle.next_deadline(), Instant::MAX);

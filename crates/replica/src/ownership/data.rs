@@ -3,47 +3,48 @@
 use bytes::Bytes;
 use kontiki_kv::{Machine, MachineError, SlotPiece, SlotRows, Store};
 use kontiki_shard::{
-    BadPayload, Changes, Cursor, Dead, Piece, SlotData, SlotIncarnation, SlotSet, SourceData, Sums,
+    BadPayload, Changes, Cursor, Garbage, Piece, SlotData, SlotIncarnation, SlotSet, SourceData,
+    Sums,
 };
 use kontiki_types::{Index, LogTime, Slot};
 
 /// Maximum number of unsent dirty keys. Beyond it, the copy cannot catch up with the writers.
-const CHANGES_LEFT_MAX: u64 = 1 << 20;
+const DIRTY_KEYS_MAX: u64 = 1 << 20;
 
 /// Write access to a machine's rows, for applying ownership entries.
 pub(crate) struct Rows<'a>(pub(crate) &'a mut dyn SlotRows);
 
-fn list(slots: &SlotSet) -> Vec<Slot> {
+fn to_vec(slots: &SlotSet) -> Vec<Slot> {
     slots.iter().collect()
 }
 
 /// Narrows an incarnation to 32 bits. The controller refuses to open an attempt at a larger index.
-fn life(incarnation: SlotIncarnation) -> u32 {
+fn narrow_incarnation(incarnation: SlotIncarnation) -> u32 {
     incarnation.0.try_into().unwrap_or(u32::MAX)
 }
 
 impl SlotData for Rows<'_> {
     fn are_kept(&self, slots: &SlotSet) -> bool {
-        self.0.are_kept(&list(slots))
+        self.0.are_kept(&to_vec(slots))
     }
 
     // Nothing to do: the machine asks the ownership component which slots are tracked.
     fn track(&mut self, _: &SlotSet) {}
 
     fn untrack(&mut self, slots: &SlotSet) {
-        self.0.untrack(&list(slots));
+        self.0.untrack(&to_vec(slots));
     }
 
     fn freeze(&mut self, slots: &SlotSet) {
-        self.0.pin(&list(slots));
+        self.0.pin(&to_vec(slots));
     }
 
     fn thaw(&mut self, slots: &SlotSet) {
-        self.0.unpin(&list(slots));
+        self.0.unpin(&to_vec(slots));
     }
 
     fn open(&mut self, slots: &SlotSet, incarnation: SlotIncarnation) {
-        self.0.open(&list(slots), life(incarnation));
+        self.0.open(&to_vec(slots), narrow_incarnation(incarnation));
     }
 
     fn stage(
@@ -52,20 +53,22 @@ impl SlotData for Rows<'_> {
         incarnation: SlotIncarnation,
         payload: &[u8],
     ) -> Result<(), BadPayload> {
-        self.0.stage(&list(slots), life(incarnation), payload).map_err(|_| BadPayload)
+        self.0
+            .stage(&to_vec(slots), narrow_incarnation(incarnation), payload)
+            .map_err(|_| BadPayload)
     }
 
     fn sums(&self, slots: &SlotSet, incarnation: SlotIncarnation) -> Sums {
-        let checksums = self.0.staged_sums(&list(slots), life(incarnation));
+        let checksums = self.0.staged_sums(&to_vec(slots), narrow_incarnation(incarnation));
         Sums { keys: checksums.keys, rows: checksums.rows, records: checksums.records }
     }
 
     fn activate(&mut self, slots: &SlotSet, incarnation: SlotIncarnation, time: LogTime) {
-        self.0.activate(&list(slots), life(incarnation), time);
+        self.0.activate(&to_vec(slots), narrow_incarnation(incarnation), time);
     }
 
-    fn retire(&mut self, dead: &Dead) {
-        self.0.retire(&list(dead.slots()), life(dead.incarnation()));
+    fn retire(&mut self, dead: &Garbage) {
+        self.0.retire(&to_vec(dead.slots()), narrow_incarnation(dead.incarnation()));
     }
 }
 
@@ -90,7 +93,7 @@ impl<S: Store> SourceData for SourceRows<'_, S> {
     }
 
     fn rows(&self, slots: &SlotSet, from: &Bytes, bytes_max: usize) -> Result<Piece, MachineError> {
-        self.0.export_rows(&list(slots), from, bytes_max).map(piece)
+        self.0.export_rows(&to_vec(slots), from, bytes_max).map(piece)
     }
 
     fn changes(
@@ -99,9 +102,9 @@ impl<S: Store> SourceData for SourceRows<'_, S> {
         after: Index,
         bytes_max: usize,
     ) -> Result<Changes, MachineError> {
-        let dirty = self.0.export_changes(&list(slots), after, bytes_max)?;
+        let dirty = self.0.export_changes(&to_vec(slots), after, bytes_max)?;
         let left_bytes = dirty.left_keys.saturating_mul(dirty.bytes_per_key);
-        let has_overflown = dirty.left_keys > CHANGES_LEFT_MAX;
+        let has_overflown = dirty.left_keys > DIRTY_KEYS_MAX;
         let (payload, upto) = (dirty.payload, dirty.upto);
         Ok(Changes { payload, upto, left_bytes, has_overflown })
     }
@@ -112,11 +115,11 @@ impl<S: Store> SourceData for SourceRows<'_, S> {
         from: &Bytes,
         bytes_max: usize,
     ) -> Result<Piece, MachineError> {
-        self.0.export_closing(&list(slots), from, bytes_max).map(piece)
+        self.0.export_closing(&to_vec(slots), from, bytes_max).map(piece)
     }
 
     fn live_sums(&self, slots: &SlotSet) -> Result<Sums, MachineError> {
-        let checksums = self.0.live_sums(&list(slots))?;
+        let checksums = self.0.live_checksums(&to_vec(slots))?;
         Ok(Sums { keys: checksums.keys, rows: checksums.rows, records: checksums.records })
     }
 }

@@ -10,19 +10,19 @@
 //! Any node can reach the component with ordinary requests:
 //!
 //! - **Commands** are an `Ask::Write` to `Target::Group(group)`, with a `SessionWrite` whose
-//!   command is [`tell`]`(&call)`. Like a client's write, it is applied exactly once by its client
-//!   id and sequence number. The answer is `Answer::Reply(reply)`, and [`told`]`(&reply)` decodes
+//!   command is [`send_command`]`(&call)`. Like a client's write, it is applied exactly once by its client
+//!   id and sequence number. The answer is `Answer::Reply(reply)`, and [`publish_key_events`]`(&reply)` decodes
 //!   it. An operator's request is a `Call::Decide { op }` to [`CONTROLLER`], answered with
 //!   `Told::Decided { reply, .. }`. The request id and deadline make [`kontiki_shard::Session`]
 //!   unnecessary.
-//! - **Queries** are a linearizable `Ask::Read` of [`ask`]`(&query)`, decoded with
-//!   [`answered`]`(&reply)`.
+//! - **Queries** are a linearizable `Ask::Read` of [`encode_query`]`(&query)`, decoded with
+//!   [`decode_query_reply`]`(&reply)`.
 //!
 //! A group without the component, or with one of the wrong kind, reports that; see
 //! [`OwnershipError`].
 //!
 //! # Initialisation
-//! - A group can be bootstrapped with the component ([`Beginning`]). Its log starts after
+//! - A group can be bootstrapped with the component ([`InitialOwnership`]). Its log starts after
 //!   [`BEGINS_AFTER`], as if a snapshot had been installed there, and every initial member builds
 //!   the same state. Later members receive it in a snapshot.
 //! - The group of a single-group store gets the component from a [`Call::Share`] in its log.
@@ -36,7 +36,7 @@ use kontiki_kv::command::{Read, Write};
 use kontiki_kv::{BadBytes, Gate, OwnershipFactory, Reply, SlotOwnership, SlotRows};
 use kontiki_shard::{
     Answer, Call, Controller, Entry, GroupCommand, GroupOp, GroupRef, ImportStatus, Op, OwnedSlots,
-    Query, Refusal, Told, What, balance, founding_slots,
+    Query, Refusal, Told, What, balance, initial_slots,
 };
 use kontiki_types::{ClusterVersion, GroupId, Index, LogId, LogTime, NodeId, Slot, Term};
 
@@ -64,20 +64,20 @@ pub enum OwnershipError {
 }
 
 /// Encodes an ownership command as a write.
-pub fn tell(call: &Call) -> Write {
+pub fn encode_command(call: &Call) -> Write {
     Write::Steward { call: call.to_bytes().into() }
 }
 
-/// Decodes the reply to a command from [`tell`].
+/// Decodes the reply to a command from [`send_command`].
 ///
 /// # Errors
 /// Returns [`OwnershipError`] if the command was rejected or the reply cannot be decoded.
-pub fn told(reply: &Reply) -> Result<Told, OwnershipError> {
-    Ok(Told::from_bytes(said(reply)?)?)
+pub fn decode_command_reply(reply: &Reply) -> Result<Told, OwnershipError> {
+    Ok(Told::from_bytes(reply_payload(reply)?)?)
 }
 
 /// Encodes an ownership query as a read.
-pub fn ask(query: &Query) -> Read {
+pub fn encode_query(query: &Query) -> Read {
     Read::Steward { query: query.to_bytes().into() }
 }
 
@@ -85,11 +85,11 @@ pub fn ask(query: &Query) -> Read {
 ///
 /// # Errors
 /// Returns [`OwnershipError`] if the query was rejected or the reply cannot be decoded.
-pub fn answered(reply: &Reply) -> Result<Answer, OwnershipError> {
-    Ok(Answer::from_bytes(said(reply)?)?)
+pub fn decode_query_reply(reply: &Reply) -> Result<Answer, OwnershipError> {
+    Ok(Answer::from_bytes(reply_payload(reply)?)?)
 }
 
-fn said(reply: &Reply) -> Result<&[u8], OwnershipError> {
+fn reply_payload(reply: &Reply) -> Result<&[u8], OwnershipError> {
     match reply {
         Reply::Bulk(bytes) => Ok(bytes),
         Reply::Error(line) => Err(OwnershipError::Refused(String::from_utf8_lossy(line).into())),
@@ -99,7 +99,7 @@ fn said(reply: &Reply) -> Result<&[u8], OwnershipError> {
 
 /// Returns the cluster version that a command requires, which for a chunk is that of its source
 /// group. Returns `None` if this release cannot apply the command.
-pub(crate) fn level_of_call(call: &Bytes) -> Option<ClusterVersion> {
+pub(crate) fn required_version_of_call(call: &Bytes) -> Option<ClusterVersion> {
     match Call::from_bytes(call).ok()? {
         Call::Carry { command: GroupCommand { op: GroupOp::Chunk { payload, .. }, .. } } => payload
             .first()
@@ -110,7 +110,7 @@ pub(crate) fn level_of_call(call: &Bytes) -> Option<ClusterVersion> {
 
 /// The initial ownership state of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Beginning {
+pub enum InitialOwnership {
     /// The controller of a store that is bootstrapped with these groups, which share the slots.
     FoundingController(Vec<(GroupId, Vec<NodeId>)>),
     /// One of the initial data groups, which share the slots equally.
@@ -133,16 +133,16 @@ pub enum Beginning {
     Joined(GroupRef),
 }
 
-impl Beginning {
+impl InitialOwnership {
     /// Builds the initial slot ownership component.
-    pub fn steward(&self) -> Box<dyn SlotOwnership> {
+    pub fn build(&self) -> Box<dyn SlotOwnership> {
         match self {
             Self::FoundingController(groups) => {
-                Box::new(ControllerOwnership(Controller::founding(groups)))
+                Box::new(ControllerOwnership(Controller::bootstrap(groups)))
             }
             Self::FoundingGroup { group, at, of } => {
                 let group = GroupRef { id: *group, joined: 0 };
-                Box::new(GroupOwnership(OwnedSlots::founding(group, &founding_slots(*at, *of))))
+                Box::new(GroupOwnership(OwnedSlots::bootstrap(group, &initial_slots(*at, *of))))
             }
             Self::AdoptingController { group, nodes } => {
                 Box::new(ControllerOwnership(Controller::adopting(*group, nodes.clone())))
@@ -162,11 +162,11 @@ impl OwnershipFactory for OwnershipBuilder {
         let (kind, bytes) = state.split_first().ok_or_else(unknown)?;
         match *kind {
             CONTROLLER_TAG => {
-                let controller = Controller::from_bytes(bytes).map_err(unreadable)?;
+                let controller = Controller::from_bytes(bytes).map_err(decode_error)?;
                 Ok(Box::new(ControllerOwnership(controller)))
             }
             OWNED_SLOTS_TAG => {
-                let owned_slots = OwnedSlots::from_bytes(bytes).map_err(unreadable)?;
+                let owned_slots = OwnedSlots::from_bytes(bytes).map_err(decode_error)?;
                 Ok(Box::new(GroupOwnership(owned_slots)))
             }
             _ => Err(unknown()),
@@ -183,11 +183,11 @@ impl OwnershipFactory for OwnershipBuilder {
     }
 }
 
-fn unreadable(error: impl fmt::Display) -> BadBytes {
+fn decode_error(error: impl fmt::Display) -> BadBytes {
     BadBytes::new(error.to_string())
 }
 
-fn state(kind: u8, bytes: &[u8]) -> Bytes {
+fn encode_state(kind: u8, bytes: &[u8]) -> Bytes {
     [&[kind], bytes].concat().into()
 }
 
@@ -200,7 +200,7 @@ pub fn owned_slots_of(ownership: &dyn SlotOwnership) -> Result<OwnedSlots, BadBy
     let wrong_kind = || BadBytes::new("the slot ownership state is not a data group's");
     let (_, bytes) =
         bytes.split_first().filter(|(kind, _)| **kind == OWNED_SLOTS_TAG).ok_or_else(wrong_kind)?;
-    OwnedSlots::from_bytes(bytes).map_err(unreadable)
+    OwnedSlots::from_bytes(bytes).map_err(decode_error)
 }
 
 /// The ownership component of group 0, which stores only the controller and serves no slots.
@@ -228,14 +228,14 @@ impl SlotOwnership for ControllerOwnership {
         call: &Bytes,
         _: &mut dyn SlotRows,
     ) -> Result<Bytes, BadBytes> {
-        let response = match Call::from_bytes(call).map_err(unreadable)? {
+        let response = match Call::from_bytes(call).map_err(decode_error)? {
             Call::Decide { op } => {
                 let reply = self.decide(index, time, &op);
                 let found = match op {
                     Op::Commit { tag }
                     | Op::Abort { tag, .. }
                     | Op::Split { tag, .. }
-                    | Op::Closed { tag, .. } => Some(self.0.answer(tag.id)),
+                    | Op::Closed { tag, .. } => Some(self.0.move_status(tag.id)),
                     _ => None,
                 };
                 Told::Decided { reply, found }
@@ -260,9 +260,9 @@ impl SlotOwnership for ControllerOwnership {
                 log_time,
             },
             Ok(Query::Moves) => Answer::Moves { moves: controller.moves().cloned().collect() },
-            Ok(Query::Move { id }) => Answer::Move { found: controller.answer(id) },
+            Ok(Query::Move { id }) => Answer::Move { found: controller.move_status(id) },
             Ok(Query::Duties { groups }) => {
-                let runnable = balance::may_go_on(controller.moves());
+                let runnable = balance::runnable_moves(controller.moves());
                 let concerns = |group: GroupRef| groups.contains(&group.id);
                 let moves =
                     controller.moves().filter(|migration| runnable.contains(&migration.tag.id));
@@ -292,7 +292,7 @@ impl SlotOwnership for ControllerOwnership {
     }
 
     fn to_bytes(&self) -> Bytes {
-        state(CONTROLLER_TAG, &self.0.to_bytes())
+        encode_state(CONTROLLER_TAG, &self.0.to_bytes())
     }
 }
 
@@ -326,7 +326,7 @@ impl SlotOwnership for GroupOwnership {
         call: &Bytes,
         rows: &mut dyn SlotRows,
     ) -> Result<Bytes, BadBytes> {
-        let response = match Call::from_bytes(call).map_err(unreadable)? {
+        let response = match Call::from_bytes(call).map_err(decode_error)? {
             Call::Carry { command } => {
                 let mut rows = Rows(rows);
                 let verdict = self.0.apply(Entry { index, time }, &command, &mut rows);
@@ -376,7 +376,7 @@ impl SlotOwnership for GroupOwnership {
     }
 
     fn to_bytes(&self) -> Bytes {
-        state(OWNED_SLOTS_TAG, &self.0.to_bytes())
+        encode_state(OWNED_SLOTS_TAG, &self.0.to_bytes())
     }
 }
 

@@ -13,12 +13,12 @@ struct Group {
 
 fn open(store: MemStore) -> Machine<MemStore> {
     let machine = Machine::open(store).expect("a valid store");
-    machine.with_stewards(Box::new(OwnershipBuilder)).expect("valid ownership state")
+    machine.with_ownership_factory(Box::new(OwnershipBuilder)).expect("valid ownership state")
 }
 
 impl Group {
-    fn beginning(initial: &Beginning) -> Self {
-        let store = Machine::found(MemStore::new(), BEGINS_AFTER, &*initial.steward());
+    fn bootstrap(initial: &InitialOwnership) -> Self {
+        let store = Machine::bootstrap(MemStore::new(), BEGINS_AFTER, &*initial.build());
         Self { machine: open(store.expect("an empty store")), seq: 0 }
     }
 
@@ -47,16 +47,16 @@ impl Group {
         outcomes.remove(0).verdict
     }
 
-    fn tell(&mut self, call: &Call) -> Result<Told, OwnershipError> {
-        match self.write(&tell(call)) {
-            Verdict::Done(reply) => told(&reply),
+    fn command(&mut self, call: &Call) -> Result<Told, OwnershipError> {
+        match self.write(&encode_command(call)) {
+            Verdict::Done(reply) => decode_command_reply(&reply),
             other => panic!("{other:?}"),
         }
     }
 
-    fn ask(&self, query: &Query) -> Result<Answer, OwnershipError> {
-        match self.machine.query(&ask(query), LogTime(0)) {
-            Ok(QueryAnswer::Reply(reply)) => answered(&reply),
+    fn query(&self, query: &Query) -> Result<Answer, OwnershipError> {
+        match self.machine.query(&encode_query(query), LogTime(0)) {
+            Ok(QueryAnswer::Reply(reply)) => decode_query_reply(&reply),
             other => panic!("{other:?}"),
         }
     }
@@ -66,40 +66,40 @@ fn set(key: &'static [u8]) -> Write {
     SetNx { key: Bytes::from_static(key), value: Bytes::from_static(b"1") }.into()
 }
 
-fn founders() -> Vec<(GroupId, Vec<NodeId>)> {
+fn initial_groups() -> Vec<(GroupId, Vec<NodeId>)> {
     vec![(GroupId(1), vec![NodeId(1)]), (GroupId(2), vec![NodeId(2)])]
 }
 
 #[test]
 fn controller_serves_commands_and_queries() {
-    let mut controller = Group::beginning(&Beginning::FoundingController(founders()));
+    let mut controller = Group::bootstrap(&InitialOwnership::FoundingController(initial_groups()));
     let slots = SlotSet::range(Slot::default(), Slot::default());
     let plan = Op::Plan { at: Some(Epoch(1)), parts: vec![(slots, GroupId(2))] };
-    let response = controller.tell(&Call::Decide { op: plan });
+    let response = controller.command(&Call::Decide { op: plan });
     let Ok(Told::Decided { reply: Decision::Planned { first, .. }, .. }) = response else {
         panic!("{response:?}")
     };
     for store in [controller.machine.store().clone(), controller.machine.into_store()] {
         let reopened = Group { machine: open(store), seq: 0 };
         let Ok(Answer::Move { found: MoveAnswer::UnderWay(migration) }) =
-            reopened.ask(&Query::Move { id: first })
+            reopened.query(&Query::Move { id: first })
         else {
             panic!("the migration is unknown")
         };
         assert_eq!(migration.phase, Phase::Planned);
         let groups = vec![GroupId(1)];
-        let duties = reopened.ask(&Query::Duties { groups });
+        let duties = reopened.query(&Query::Duties { groups });
         assert_eq!(duties, Ok(Answer::Duties { epoch: Epoch(1), moves: vec![migration] }));
         let groups = vec![GroupId(3)];
         let nothing = Answer::Duties { epoch: Epoch(1), moves: Vec::new() };
-        assert_eq!(reopened.ask(&Query::Duties { groups }), Ok(nothing));
-        assert_eq!(reopened.ask(&Query::Holdings), Ok(Answer::Elsewhere));
+        assert_eq!(reopened.query(&Query::Duties { groups }), Ok(nothing));
+        assert_eq!(reopened.query(&Query::Holdings), Ok(Answer::Elsewhere));
     }
 }
 
 #[test]
 fn controller_rejects_keys() {
-    let mut controller = Group::beginning(&Beginning::FoundingController(founders()));
+    let mut controller = Group::bootstrap(&InitialOwnership::FoundingController(initial_groups()));
     let slot = Slot::of(b"k");
     assert_eq!(controller.write(&set(b"k")), Verdict::Closed { slot, gate: Gate::Away });
 }
@@ -108,7 +108,7 @@ fn controller_rejects_keys() {
 fn initial_groups_serve_only_their_slots() {
     let group = |index| {
         let id = GroupId(index as u32 + 1);
-        Group::beginning(&Beginning::FoundingGroup { group: id, at: index, of: 2 })
+        Group::bootstrap(&InitialOwnership::FoundingGroup { group: id, at: index, of: 2 })
     };
     let (mut first, mut second) = (group(0), group(1));
     for key in [&b"foo"[..], b"bar"] {
@@ -119,7 +119,7 @@ fn initial_groups_serve_only_their_slots() {
         let expected = if is_low { (done, away) } else { (away, done) };
         assert_eq!((first.write(&set(key)), second.write(&set(key))), expected);
     }
-    let response = first.tell(&Call::Decide { op: Op::Leave { groups: vec![GroupId(2)] } });
+    let response = first.command(&Call::Decide { op: Op::Leave { groups: vec![GroupId(2)] } });
     assert_eq!(response, Ok(Told::Elsewhere));
 }
 
@@ -127,16 +127,16 @@ fn initial_groups_serve_only_their_slots() {
 fn first_share_call_enables_sharding() {
     let mut group = Group::unsharded();
     assert_eq!(group.write(&set(b"k")), Verdict::Done(Reply::Integer(1)));
-    assert!(matches!(group.ask(&Query::Holdings), Err(OwnershipError::Refused(_))));
+    assert!(matches!(group.query(&Query::Holdings), Err(OwnershipError::Refused(_))));
     let group_ref = GroupRef { id: GroupId(1), joined: 0 };
     let share = Call::Share { group: group_ref, controller: NodeId(3) };
     let shares = Told::Shares { group: group_ref, controller: Some(NodeId(3)) };
-    assert_eq!(group.tell(&share), Ok(shares.clone()));
+    assert_eq!(group.command(&share), Ok(shares.clone()));
     let other = GroupRef { id: GroupId(9), joined: 4 };
     let late = Call::Share { group: other, controller: NodeId(4) };
-    assert_eq!(group.tell(&late), Ok(shares));
+    assert_eq!(group.command(&late), Ok(shares));
     assert_eq!(group.write(&set(b"k")), Verdict::Done(Reply::Integer(0)));
-    let Ok(Answer::Holdings { serving, .. }) = group.ask(&Query::Holdings) else {
+    let Ok(Answer::Holdings { serving, .. }) = group.query(&Query::Holdings) else {
         panic!("no owned slots")
     };
     assert_eq!(serving, SlotSet::all());
@@ -145,9 +145,9 @@ fn first_share_call_enables_sharding() {
 #[test]
 fn joined_group_serves_no_slots() {
     let group_ref = GroupRef { id: GroupId(7), joined: 12 };
-    let mut group = Group::beginning(&Beginning::Joined(group_ref));
+    let mut group = Group::bootstrap(&InitialOwnership::Joined(group_ref));
     let slot = Slot::of(b"k");
     assert_eq!(group.write(&set(b"k")), Verdict::Closed { slot, gate: Gate::Away });
-    let owned_slots = owned_slots_of(group.machine.steward().expect("the group is sharded"));
+    let owned_slots = owned_slots_of(group.machine.ownership().expect("the group is sharded"));
     assert_eq!(owned_slots.map(|owned_slots| owned_slots.group()).ok(), Some(group_ref));
 }

@@ -6,7 +6,7 @@ use kontiki_session::types::Failure;
 use kontiki_types::{Epoch, GroupId, Slot};
 
 use super::gossip::put_boot_id;
-use super::{ANSWER, ASK, BootId, Frame, FrameBuilder, FrameError, PeerMessage};
+use super::{ANSWER, BootId, Frame, FrameBuilder, FrameError, PeerMessage, REQUEST};
 
 /// Maximum size of a forwarded reply. The reply and the rest of its frame must fit in one transport
 /// message.
@@ -65,14 +65,14 @@ pub enum ForwardedAnswer {
 }
 
 /// Reply size above which a read is cheaper to serve locally.
-const LARGE: usize = 16 << 10;
+const LARGE_REPLY_BYTES: usize = 16 << 10;
 
 impl ForwardedAnswer {
     /// Returns whether the answer is so large that the gateway should read from its own replica
     /// instead.
     pub(crate) fn is_large(&self) -> bool {
         match self {
-            Self::Reply(reply) => bytes_of(reply) > LARGE,
+            Self::Reply(reply) => encoded_size_max(reply) > LARGE_REPLY_BYTES,
             Self::Failed(failure) => *failure == Failure::ReplyTooLarge,
             _ => false,
         }
@@ -92,8 +92,8 @@ const FROZEN: u8 = 1;
 const AWAY: u8 = 2;
 
 impl FrameBuilder {
-    pub(crate) fn ask(&mut self, request: &Forwarded) {
-        self.message(ASK, |out| {
+    pub(crate) fn request(&mut self, request: &Forwarded) {
+        self.message(REQUEST, |out| {
             put_boot_id(request.asker.life, out);
             out.extend_from_slice(&request.asker.number.to_be_bytes());
             out.extend_from_slice(&request.group.0.to_be_bytes());
@@ -118,7 +118,7 @@ impl FrameBuilder {
             put_boot_id(asker.life, out);
             out.extend_from_slice(&asker.number.to_be_bytes());
             match answer {
-                ForwardedAnswer::Reply(reply) if bytes_of(reply) > REPLY_BYTES_MAX => {
+                ForwardedAnswer::Reply(reply) if encoded_size_max(reply) > REPLY_BYTES_MAX => {
                     put_failure(Failure::ReplyTooLarge, out);
                 }
                 ForwardedAnswer::Reply(reply) => {
@@ -143,28 +143,30 @@ impl FrameBuilder {
 }
 
 /// Returns an upper bound on a reply's encoded size.
-fn bytes_of(reply: &Reply) -> usize {
+fn encoded_size_max(reply: &Reply) -> usize {
     // A tag, plus a length or a number.
-    const EACH: usize = 11;
-    EACH + match reply {
-        Reply::Status(bytes)
-        | Reply::Bulk(bytes)
-        | Reply::Verbatim(bytes)
-        | Reply::BigNumber(bytes)
-        | Reply::Decimal(bytes)
-        | Reply::Error(bytes) => bytes.len(),
-        Reply::Simple(text) => text.len(),
-        Reply::Array(items) | Reply::Set(items) => items.iter().map(bytes_of).sum(),
-        Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::Keyed(pairs) => {
-            pairs.iter().map(|(key, value)| bytes_of(key) + bytes_of(value)).sum()
+    const OVERHEAD: usize = 11;
+    OVERHEAD
+        + match reply {
+            Reply::Status(bytes)
+            | Reply::Bulk(bytes)
+            | Reply::Verbatim(bytes)
+            | Reply::BigNumber(bytes)
+            | Reply::Decimal(bytes)
+            | Reply::Error(bytes) => bytes.len(),
+            Reply::Simple(text) => text.len(),
+            Reply::Array(items) | Reply::Set(items) => items.iter().map(encoded_size_max).sum(),
+            Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::Keyed(pairs) => pairs
+                .iter()
+                .map(|(key, value)| encoded_size_max(key) + encoded_size_max(value))
+                .sum(),
+            Reply::Ok
+            | Reply::Nil
+            | Reply::NilArray
+            | Reply::Integer(_)
+            | Reply::Double(_)
+            | Reply::Boolean(_) => 0,
         }
-        Reply::Ok
-        | Reply::Nil
-        | Reply::NilArray
-        | Reply::Integer(_)
-        | Reply::Double(_)
-        | Reply::Boolean(_) => 0,
-    }
 }
 
 fn put_failure(failure: Failure, out: &mut Vec<u8>) {
@@ -173,16 +175,16 @@ fn put_failure(failure: Failure, out: &mut Vec<u8>) {
 }
 
 impl Frame {
-    pub(super) fn ask(&mut self, end: usize) -> Result<PeerMessage, FrameError> {
+    pub(super) fn request(&mut self, end: usize) -> Result<PeerMessage, FrameError> {
         let asker = self.asker(end)?;
         let group = GroupId(self.u32(end)?);
         let wait_ms = self.u32(end)?;
         let kind = self.u8(end)?;
-        let bytes = self.bytes.slice(self.at..end);
+        let bytes = self.bytes.slice(self.offset..end);
         let body = match kind {
             READ => ForwardedRequest::Read(bytes),
             WRITE => ForwardedRequest::Write(bytes),
-            _ => return self.bad("unknown kind of request"),
+            _ => return self.malformed("unknown kind of request"),
         };
         Ok(PeerMessage::Ask(Forwarded { asker, group, wait_ms, what: body }))
     }
@@ -190,33 +192,33 @@ impl Frame {
     pub(super) fn answer(&mut self, end: usize) -> Result<PeerMessage, FrameError> {
         let asker = self.asker(end)?;
         let answer = match self.u8(end)? {
-            REPLY => match Reply::decode(&self.bytes.slice(self.at..end)) {
+            REPLY => match Reply::decode(&self.bytes.slice(self.offset..end)) {
                 Ok(reply) => ForwardedAnswer::Reply(reply),
                 // The reply has a type from a newer release.
                 Err(_) => ForwardedAnswer::Failed(Failure::Unknown),
             },
             FAILED => match Failure::ALL.get(usize::from(self.u8(end)?)) {
                 Some(&failure) => ForwardedAnswer::Failed(failure),
-                None => return self.bad("unknown failure"),
+                None => return self.malformed("unknown failure"),
             },
             CLOSED => {
                 let number = u16::from_be_bytes([self.u8(end)?, self.u8(end)?]);
-                let Some(slot) = Slot::new(number) else { return self.bad("no such slot") };
+                let Some(slot) = Slot::new(number) else { return self.malformed("no such slot") };
                 let gate = match self.u8(end)? {
                     FROZEN => Gate::Frozen,
                     AWAY => Gate::Away,
-                    _ => return self.bad("unknown state of a slot"),
+                    _ => return self.malformed("unknown state of a slot"),
                 };
                 ForwardedAnswer::Closed { slot, gate }
             }
             SENT_BACK => ForwardedAnswer::SentBack,
             NOT_HERE => ForwardedAnswer::NotHere(self.u64(end)?.checked_sub(1).map(Epoch)),
-            _ => return self.bad("unknown kind of answer"),
+            _ => return self.malformed("unknown kind of answer"),
         };
         Ok(PeerMessage::Answer(asker, answer))
     }
 
     fn asker(&mut self, end: usize) -> Result<Asker, FrameError> {
-        Ok(Asker { life: self.life(end)?, number: self.u64(end)? })
+        Ok(Asker { life: self.boot_id(end)?, number: self.u64(end)? })
     }
 }

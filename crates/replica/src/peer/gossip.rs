@@ -10,7 +10,7 @@ use kontiki_raft::StorageSpace;
 use kontiki_shard::Configuration;
 use kontiki_types::{Epoch, GroupId, Incarnation, LogTime, NodeId, Term};
 
-use super::{CONFIGURATION, Frame, FrameBuilder, FrameError, GOSSIP, LED, PeerMessage};
+use super::{CONFIGURATION, Frame, FrameBuilder, FrameError, GOSSIP, LEADERSHIPS, PeerMessage};
 
 /// The versioned `notify-keyspace-events` setting. The greater of two values wins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -96,7 +96,7 @@ pub struct Led {
 }
 
 impl FrameBuilder {
-    pub(crate) fn news(&mut self, gossip: &Gossip) {
+    pub(crate) fn gossip(&mut self, gossip: &Gossip) {
         self.message(GOSSIP, |out| {
             put_boot_id(gossip.life, out);
             // Offset by one, so that zero encodes `None`.
@@ -127,8 +127,8 @@ impl FrameBuilder {
         });
     }
 
-    pub(crate) fn led(&mut self, led: &Led) {
-        self.message(LED, |out| {
+    pub(crate) fn leaderships(&mut self, led: &Led) {
+        self.message(LEADERSHIPS, |out| {
             put_boot_id(led.life, out);
             out.extend_from_slice(&led.from.to_be_bytes());
             out.extend_from_slice(&led.to.to_be_bytes());
@@ -150,42 +150,42 @@ impl FrameBuilder {
 }
 
 impl Frame {
-    pub(super) fn news(&mut self, end: usize) -> Result<PeerMessage, FrameError> {
+    pub(super) fn gossip(&mut self, end: usize) -> Result<PeerMessage, FrameError> {
         Ok(PeerMessage::News(Gossip {
-            life: self.life(end)?,
+            life: self.boot_id(end)?,
             epoch: self.u64(end)?.checked_sub(1).map(Epoch),
             led: self.u64(end)?,
             log_time: LogTime(self.u64(end)?),
-            your_life: self.life(end)?,
+            your_life: self.boot_id(end)?,
             your_led: self.u64(end)?,
-            space: match self.at < end {
+            space: match self.offset < end {
                 // Older releases end the message here, or after one of the following fields.
                 false => StorageSpace::Enough,
                 true => self.space(end)?,
             },
-            mail: match self.at < end {
+            mail: match self.offset < end {
                 false => None,
                 true => Some(self.u64(end)?),
             },
-            events: match self.at < end {
+            events: match self.offset < end {
                 false => EventSetting::default(),
                 true => EventSetting {
                     version: self.u64(end)?,
                     flags: EventFlags::from_bits(self.u16(end)?),
                 },
             },
-            limit: match self.at < end {
+            limit: match self.offset < end {
                 false => LimitSetting::default(),
                 true => LimitSetting {
                     version: self.u64(end)?,
                     limit: Limit { bytes: self.u64(end)?, policy: Policy::numbered(self.u8(end)?) },
                 },
             },
-            keys: match self.at < end && self.u8(end)? != 0 {
+            keys: match self.offset < end && self.u8(end)? != 0 {
                 false => None,
                 true => Some(self.key_counts(end)?),
             },
-            mail_before_restart: match self.at < end && self.u8(end)? != 0 {
+            mail_before_restart: match self.offset < end && self.u8(end)? != 0 {
                 false => None,
                 true => Some(self.u64(end)?),
             },
@@ -211,15 +211,15 @@ impl Frame {
             0 => StorageSpace::Enough,
             1 => StorageSpace::Reserved,
             2 => StorageSpace::Spent,
-            _ => return self.bad("unknown disk space state"),
+            _ => return self.malformed("unknown disk space state"),
         })
     }
 
-    pub(super) fn led(&mut self, end: usize) -> Result<PeerMessage, FrameError> {
-        let boot_id = self.life(end)?;
+    pub(super) fn leaderships(&mut self, end: usize) -> Result<PeerMessage, FrameError> {
+        let boot_id = self.boot_id(end)?;
         let (from, to) = (self.u64(end)?, self.u64(end)?);
         let mut groups = Vec::new();
-        while self.at < end {
+        while self.offset < end {
             let (group, term) = (GroupId(self.u32(end)?), Term(self.u64(end)?));
             let voters = (0..self.u8(end)?).map(|_| self.u64(end).map(NodeId));
             groups.push(LedGroup { group, term, voters: voters.collect::<Result<_, _>>()? });
@@ -228,13 +228,13 @@ impl Frame {
     }
 
     pub(super) fn configuration(&mut self, end: usize) -> Result<PeerMessage, FrameError> {
-        match Configuration::from_bytes(&self.bytes[self.at..end]) {
+        match Configuration::from_bytes(&self.bytes[self.offset..end]) {
             Ok(configuration) => Ok(PeerMessage::Configuration(configuration.into())),
-            Err(_) => self.bad("a configuration cannot be decoded"),
+            Err(_) => self.malformed("a configuration cannot be decoded"),
         }
     }
 
-    pub(super) fn life(&mut self, end: usize) -> Result<BootId, FrameError> {
+    pub(super) fn boot_id(&mut self, end: usize) -> Result<BootId, FrameError> {
         Ok(BootId { incarnation: Incarnation(self.u64(end)?), boot: self.u32(end)? })
     }
 }

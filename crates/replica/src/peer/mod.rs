@@ -114,13 +114,13 @@ const FORWARD: u8 = 2;
 const REFUSED: u8 = 3;
 const INFO: u8 = 4;
 const GOSSIP: u8 = 5;
-const LED: u8 = 6;
+const LEADERSHIPS: u8 = 6;
 const CONFIGURATION: u8 = 7;
-const ASK: u8 = 8;
+const REQUEST: u8 = 8;
 const ANSWER: u8 = 9;
-const ASKED: u8 = 10;
+const SLOT_MAP_REQUEST: u8 = 10;
 const IO_PAUSE: u8 = 11;
-const WORK: u8 = 12;
+const LOAD: u8 = 12;
 const PUBLISHED: u8 = 13;
 const USAGE: u8 = 14;
 
@@ -128,7 +128,7 @@ const USAGE: u8 = 14;
 const CHECKSUM: Range<usize> = 1..5;
 const HEADER_BYTES: usize = 13;
 /// Initial capacity of a frame, enough for a few messages without large entries.
-const FRAME_BYTES_USUAL: usize = 256;
+const FRAME_CAPACITY: usize = 256;
 
 /// A frame being built for one peer.
 #[derive(Debug, Default)]
@@ -142,7 +142,7 @@ impl FrameBuilder {
     }
 
     /// Ensures that a frame will be sent, even without messages, as a keepalive.
-    pub(crate) fn beat(&mut self) {
+    pub(crate) fn keepalive(&mut self) {
         if self.bytes.is_empty() {
             self.bytes.resize(HEADER_BYTES, 0);
         }
@@ -199,19 +199,19 @@ impl FrameBuilder {
         });
     }
 
-    pub(crate) fn asked(&mut self, kind: &ClientKind) {
-        self.message(ASKED, |out| {
+    pub(crate) fn slot_map_request(&mut self, kind: &ClientKind) {
+        self.message(SLOT_MAP_REQUEST, |out| {
             put_text(&kind.address, out);
             put_text(&kind.library, out);
         });
     }
 
-    pub(crate) fn hush(&mut self) {
+    pub(crate) fn io_pause(&mut self) {
         self.message(IO_PAUSE, |_| {});
     }
 
-    pub(crate) fn work(&mut self, load: &[(Slot, u32)]) {
-        self.message(WORK, |out| {
+    pub(crate) fn load(&mut self, load: &[(Slot, u32)]) {
+        self.message(LOAD, |out| {
             for (slot, requests) in load {
                 out.extend_from_slice(&slot.get().to_be_bytes());
                 out.extend_from_slice(&requests.to_be_bytes());
@@ -234,7 +234,7 @@ impl FrameBuilder {
 
     fn message(&mut self, kind: u8, write: impl FnOnce(&mut Vec<u8>)) {
         if self.bytes.is_empty() {
-            self.bytes.reserve(FRAME_BYTES_USUAL);
+            self.bytes.reserve(FRAME_CAPACITY);
             self.bytes.resize(HEADER_BYTES, 0);
         }
         self.bytes.push(kind);
@@ -282,7 +282,7 @@ impl SeenFrames {
 #[derive(Debug)]
 pub struct Frame {
     bytes: Bytes,
-    at: usize,
+    offset: usize,
 }
 
 impl Frame {
@@ -296,7 +296,7 @@ impl Frame {
             Some(&found) => return Err(FrameError::Version { found }),
             None => return Err(FrameError::Malformed { at: 0, what: "the frame is empty" }),
         }
-        let mut frame = Self { bytes, at: CHECKSUM.start };
+        let mut frame = Self { bytes, offset: CHECKSUM.start };
         let end = frame.bytes.len();
         let checksum = frame.u32(end)?;
         if checksum != crc32c::crc32c(&frame.bytes[CHECKSUM.end..]) {
@@ -318,28 +318,28 @@ impl Frame {
     /// # Errors
     /// Fails on a malformed message. The rest of the frame is then unreadable.
     pub fn next_message(&mut self) -> Result<Option<PeerMessage>, FrameError> {
-        if self.at == self.bytes.len() {
+        if self.offset == self.bytes.len() {
             return Ok(None);
         }
         let kind = self.u8(self.bytes.len())?;
         let length = self.u32(self.bytes.len())? as usize;
-        let end = self.at.checked_add(length).filter(|&end| end <= self.bytes.len());
-        let Some(end) = end else { return self.bad("a message is longer than the frame") };
+        let end = self.offset.checked_add(length).filter(|&end| end <= self.bytes.len());
+        let Some(end) = end else { return self.malformed("a message is longer than the frame") };
         let message = match kind {
             RAFT => {
                 let group = GroupId(self.u32(end)?);
-                let (bytes, from) = (&self.bytes, self.at);
+                let (bytes, from) = (&self.bytes, self.offset);
                 let slice = |range: Range<usize>| bytes.slice(from + range.start..from + range.end);
                 let decoded = wire::decode_message(&bytes[from..end], slice);
                 match decoded {
                     Ok(message) => PeerMessage::Raft(group, message),
-                    Err(_) => return self.bad("a consensus message cannot be decoded"),
+                    Err(_) => return self.malformed("a consensus message cannot be decoded"),
                 }
             }
             FORWARD => {
                 let (group, client, seq) =
                     (GroupId(self.u32(end)?), self.client(end)?, self.u64(end)?);
-                let write = self.bytes.slice(self.at..end);
+                let write = self.bytes.slice(self.offset..end);
                 PeerMessage::Forward(group, client, Seq(seq), write)
             }
             REFUSED => {
@@ -350,27 +350,27 @@ impl Frame {
                     2 => Refusal::Overloaded,
                     3 => Refusal::StorageFull,
                     4 => Refusal::OutOfMemory,
-                    _ => return self.bad("unknown refusal"),
+                    _ => return self.malformed("unknown refusal"),
                 };
                 PeerMessage::Refused(group, client, Seq(seq), reason)
             }
             INFO => PeerMessage::Info(self.info(end)?),
-            GOSSIP => self.news(end)?,
-            LED => self.led(end)?,
+            GOSSIP => self.gossip(end)?,
+            LEADERSHIPS => self.leaderships(end)?,
             CONFIGURATION => self.configuration(end)?,
-            ASK => self.ask(end)?,
+            REQUEST => self.request(end)?,
             ANSWER => self.answer(end)?,
-            ASKED => PeerMessage::Asked(ClientKind {
+            SLOT_MAP_REQUEST => PeerMessage::Asked(ClientKind {
                 address: self.address(end)?,
                 library: self.address(end)?,
             }),
             IO_PAUSE => PeerMessage::Hush,
-            WORK => PeerMessage::Work(self.work(end)?),
+            LOAD => PeerMessage::Work(self.load(end)?),
             PUBLISHED => self.published(end)?,
             USAGE => self.usage(end)?,
-            _ => return self.bad("unknown kind of message"),
+            _ => return self.malformed("unknown kind of message"),
         };
-        self.at = end;
+        self.offset = end;
         Ok(Some(message))
     }
 
@@ -387,29 +387,29 @@ impl Frame {
         };
         // The remaining fields were added over time. Older releases omit them, and ignore them when
         // reading.
-        if self.at < end {
+        if self.offset < end {
             info.readiness = self.readiness(end)?;
         }
-        if self.at < end {
+        if self.offset < end {
             info.resp_tls = self.address(end)?;
         }
-        if self.at < end {
+        if self.offset < end {
             info.level = ClusterVersion::at_most(self.u8(end)?);
             info.level_max = ClusterVersion::at_most(self.u8(end)?);
         }
-        if self.at < end {
+        if self.offset < end {
             info.resp_cluster = self.address(end)?;
             info.resp_cluster_tls = self.address(end)?;
         }
         Ok(info)
     }
 
-    fn work(&mut self, end: usize) -> Result<Vec<(Slot, u32)>, FrameError> {
+    fn load(&mut self, end: usize) -> Result<Vec<(Slot, u32)>, FrameError> {
         let mut load = Vec::new();
-        while self.at < end {
+        while self.offset < end {
             match Slot::new(self.u16(end)?) {
                 Some(slot) => load.push((slot, self.u32(end)?)),
-                None => return self.bad("there is no such slot"),
+                None => return self.malformed("there is no such slot"),
             }
         }
         Ok(load)
@@ -420,7 +420,7 @@ impl Frame {
             0 => Readiness::Ready,
             1 => Readiness::Stopping,
             2 => Readiness::Starting,
-            _ => return self.bad("unknown readiness"),
+            _ => return self.malformed("unknown readiness"),
         })
     }
 
@@ -431,10 +431,10 @@ impl Frame {
         end: usize,
         read: impl FnOnce(&mut ByteReader<'a>) -> Option<T>,
     ) -> Result<T, FrameError> {
-        let mut reader = ByteReader::new(self.bytes.get(self.at..end).unwrap_or_default());
-        let truncated = FrameError::Malformed { at: self.at, what: "the message is truncated" };
+        let mut reader = ByteReader::new(self.bytes.get(self.offset..end).unwrap_or_default());
+        let truncated = FrameError::Malformed { at: self.offset, what: "the message is truncated" };
         let value = read(&mut reader).ok_or(truncated)?;
-        self.at += reader.position();
+        self.offset += reader.position();
         Ok(value)
     }
 
@@ -464,14 +464,14 @@ impl Frame {
 
     fn address(&mut self, end: usize) -> Result<String, FrameError> {
         let length = usize::from(self.u16(end)?);
-        let offset = self.at;
+        let offset = self.offset;
         let bytes = self.take(length, end)?;
         String::from_utf8(bytes.to_vec())
             .map_err(|_| FrameError::Malformed { at: offset, what: "an address is not UTF-8" })
     }
 
-    fn bad<T>(&self, what: &'static str) -> Result<T, FrameError> {
-        Err(FrameError::Malformed { at: self.at, what })
+    fn malformed<T>(&self, what: &'static str) -> Result<T, FrameError> {
+        Err(FrameError::Malformed { at: self.offset, what })
     }
 }
 
@@ -499,7 +499,7 @@ mod tests {
             ..NodeInfo::default()
         });
         let boot_id = BootId { incarnation: Incarnation(5), boot: 1 };
-        builder.news(&Gossip {
+        builder.gossip(&Gossip {
             life: boot_id,
             epoch: Some(Epoch(0)),
             led: 3,
@@ -513,16 +513,16 @@ mod tests {
             limit: LimitSetting::default(),
             keys: Some(key_counts()),
         });
-        builder.led(&led());
+        builder.leaderships(&led());
         let asker = Asker { life: boot_id, number: 4 };
         let body = ForwardedRequest::Write(Bytes::from_static(b"proposal"));
-        builder.ask(&Forwarded { asker, group: GroupId(2), wait_ms: 500, what: body });
+        builder.request(&Forwarded { asker, group: GroupId(2), wait_ms: 500, what: body });
         for answer in answers() {
             builder.answer(asker, &answer);
         }
-        builder.asked(&kind());
-        builder.work(&[(Slot::of(b"k"), 70_000), (Slot::of(b"l"), 1)]);
-        builder.hush();
+        builder.slot_map_request(&kind());
+        builder.load(&[(Slot::of(b"k"), 70_000), (Slot::of(b"l"), 1)]);
+        builder.io_pause();
         builder.take(LogTime(77)).expect("messages were added")
     }
 

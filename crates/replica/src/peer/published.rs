@@ -36,15 +36,15 @@ impl FrameBuilder {
 
 impl Frame {
     pub(super) fn published(&mut self, end: usize) -> Result<PeerMessage, FrameError> {
-        let (boot_id, number) = (self.life(end)?, self.u64(end)?);
+        let (boot_id, number) = (self.boot_id(end)?, self.u64(end)?);
         let topic = match self.u8(end)? {
             CHANNEL => Topic::Channel,
             SHARD => Topic::Shard,
-            _ => return self.bad("unknown kind of channel"),
+            _ => return self.malformed("unknown kind of channel"),
         };
         let length = self.u32(end)? as usize;
         let channel = Bytes::copy_from_slice(self.take(length, end)?);
-        let payload = Bytes::copy_from_slice(self.take(end - self.at, end)?);
+        let payload = Bytes::copy_from_slice(self.take(end - self.offset, end)?);
         let message = Message { topic, channel, payload };
         Ok(PeerMessage::Published(Published { life: boot_id, number, message }))
     }

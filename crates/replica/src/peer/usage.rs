@@ -33,7 +33,7 @@ impl FrameBuilder {
 impl Frame {
     pub(super) fn usage(&mut self, end: usize) -> Result<PeerMessage, FrameError> {
         let mut groups = Vec::new();
-        while self.at < end {
+        while self.offset < end {
             groups.push(GroupUsage {
                 group: GroupId(self.u32(end)?),
                 applied: Index(self.u64(end)?),

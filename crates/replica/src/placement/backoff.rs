@@ -8,12 +8,12 @@ use kontiki_types::{GroupId, Instant};
 /// Minimum tenure of a new leader, which lets a series of elections settle.
 const TENURE_MIN: Duration = Duration::from_millis(300);
 
-/// Growth factor of the tenure for each transfer within [`MEMORY`] of the last, up to
+/// Growth factor of the tenure for each transfer within [`BACKOFF_WINDOW`] of the last, up to
 /// [`TENURE_MAX`]. Without it, two nodes that disagree about liveness would pass a group back and
 /// forth.
 const FACTOR: u32 = 3;
 const TENURE_MAX: Duration = Duration::from_secs(30);
-const MEMORY: Duration = Duration::from_secs(60);
+const BACKOFF_WINDOW: Duration = Duration::from_secs(60);
 
 /// The per-group backoff of a node's recent leadership transfers.
 #[derive(Clone, Debug, Default)]
@@ -24,7 +24,7 @@ impl Pace {
     /// leader.
     pub fn allows(&self, group: GroupId, since: Instant, now: Instant) -> bool {
         let wait = match self.0.get(&group) {
-            Some((at, wait)) if now.since(*at) < MEMORY => *wait,
+            Some((at, wait)) if now.since(*at) < BACKOFF_WINDOW => *wait,
             _ => TENURE_MIN,
         };
         now.since(since) >= wait
@@ -32,7 +32,7 @@ impl Pace {
 
     /// Records a transfer, and increases the group's backoff.
     pub fn note(&mut self, group: GroupId, now: Instant) {
-        self.0.retain(|_, (at, _)| now.since(*at) < MEMORY);
+        self.0.retain(|_, (at, _)| now.since(*at) < BACKOFF_WINDOW);
         let next = match self.0.get(&group) {
             Some((_, wait)) => wait.saturating_mul(FACTOR).min(TENURE_MAX),
             None => TENURE_MIN.saturating_mul(FACTOR),
@@ -61,7 +61,7 @@ mod tests {
         // The backoff is per group, and expires.
         assert!(pace.allows(GroupId(8), now, now + TENURE_MIN));
         assert!(!pace.allows(group, now, now + TENURE_MIN));
-        let later = now + MEMORY;
+        let later = now + BACKOFF_WINDOW;
         assert!(pace.allows(group, later, later + TENURE_MIN));
     }
 }

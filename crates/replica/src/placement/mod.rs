@@ -22,11 +22,14 @@ use crate::ownership::CONTROLLER;
 
 pub use backoff::Pace;
 
+#[doc(hidden)]
+pub use crate::compat::renamed::placement::*;
+
 /// Maximum number of controller replicas.
 pub const CONTROLLER_REPLICAS_MAX: usize = 5;
 
 /// Maximum lag, in entries, of a follower that may receive leadership.
-const BEHIND_MAX: u64 = 64;
+const LAG_ENTRIES_MAX: u64 = 64;
 
 /// Layout of replica ids in a group that joined after bootstrap: this flag bit, the group's
 /// generation, and the index of the entry that added the replica.
@@ -74,7 +77,7 @@ pub fn place(
         status.peers.iter().any(|peer| {
             peer.member.node == node
                 && peer.state == PeerState::Replicate
-                && peer.matched.0 + BEHIND_MAX >= status.commit.0
+                && peer.matched.0 + LAG_ENTRIES_MAX >= status.commit.0
         })
     };
     let me = status.me.node;
@@ -142,7 +145,7 @@ pub fn first_replica(joined: u64) -> ReplicaId {
 
 /// Returns the generation of a replica's group: the controller's log index at which it joined, or 0
 /// for an initial group.
-pub fn life_of(replica: ReplicaId) -> u64 {
+pub fn generation_of(replica: ReplicaId) -> u64 {
     if replica.0 & JOINED == 0 { 0 } else { (replica.0 & !JOINED) >> GENERATION_SHIFT }
 }
 

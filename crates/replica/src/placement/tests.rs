@@ -94,7 +94,7 @@ fn stopping_node_leads_nothing() {
     let groups: Vec<_> = [(1, [1, 2, 3]), (2, [2, 3, 1]), (3, [3, 1, 2])]
         .map(|(id, ids)| (GroupId(id), nodes(&ids)))
         .into();
-    let configuration = Controller::founding(&groups).configuration().clone();
+    let configuration = Controller::bootstrap(&groups).configuration().clone();
     let lead = |known: &[(NodeInfo, bool)]| -> Vec<u64> {
         leaders(&configuration, &nodes(&[1, 2, 3]), known).values().map(|node| node.0).collect()
     };
@@ -122,7 +122,7 @@ fn one_change_at_a_time() {
 fn controller_is_placed_on_data_nodes() {
     let groups = |ids: &[&[u64]]| {
         let groups: Vec<_> = (1..).map(GroupId).zip(ids.iter().map(|ids| nodes(ids))).collect();
-        Controller::founding(&groups).configuration().clone()
+        Controller::bootstrap(&groups).configuration().clone()
     };
     let large = groups(&[&[1, 2, 3], &[4, 5, 6]]);
     assert_eq!(controller_nodes(&large, &nodes(&[2, 3, 9])), nodes(&[2, 3, 1, 4, 5]));
@@ -134,10 +134,10 @@ fn controller_is_placed_on_data_nodes() {
 #[test]
 fn replica_ids_encode_generation() {
     let first = first_replica(300);
-    assert_eq!(life_of(first), 300);
+    assert_eq!(generation_of(first), 300);
     let later = later_replica(first, 12).expect("a joined group");
-    assert_eq!(life_of(later), 300);
+    assert_eq!(generation_of(later), 300);
     assert!(later > first && later != later_replica(first, 13).expect("a joined group"));
     assert_ne!(later_replica(first_replica(301), 12), Some(later));
-    assert_eq!((life_of(ReplicaId(1)), later_replica(ReplicaId(1 << 40 | 5), 12)), (0, None));
+    assert_eq!((generation_of(ReplicaId(1)), later_replica(ReplicaId(1 << 40 | 5), 12)), (0, None));
 }

@@ -23,13 +23,13 @@ pub(crate) struct FailureDetector {
     /// For each peer, the number of locally led quiescent groups with a replica there.
     leading: BTreeMap<NodeId, usize>,
     /// Time of the last frame sent to each peer.
-    sent: BTreeMap<NodeId, Instant>,
-    resting: usize,
+    last_sent: BTreeMap<NodeId, Instant>,
+    quiescent_count: usize,
 }
 
 impl FailureDetector {
     /// Records a group's transition from `old` to `new`. `None` means active.
-    pub(crate) fn set(
+    pub(crate) fn update(
         &mut self,
         group: GroupId,
         old: Option<&Quiescence>,
@@ -65,60 +65,60 @@ impl FailureDetector {
             }
             None => {}
         }
-        self.resting += usize::from(new.is_some());
-        self.resting -= usize::from(old.is_some());
+        self.quiescent_count += usize::from(new.is_some());
+        self.quiescent_count -= usize::from(old.is_some());
     }
 
     /// Returns the number of quiescent groups.
-    pub(crate) fn resting(&self) -> usize {
-        self.resting
+    pub(crate) fn quiescent_count(&self) -> usize {
+        self.quiescent_count
     }
 
     /// Records that a frame was sent to `node`.
     pub(crate) fn record_sent(&mut self, now: Instant, node: NodeId) {
-        self.sent.insert(node, now);
+        self.last_sent.insert(node, now);
     }
 
-    fn beat_at(&self, node: NodeId, interval: Duration) -> Instant {
-        self.sent.get(&node).map_or(Instant(0), |&sent| sent + interval)
+    fn keepalive_at(&self, node: NodeId, interval: Duration) -> Instant {
+        self.last_sent.get(&node).map_or(Instant(0), |&sent| sent + interval)
     }
 
     /// Returns the peers that are due a keepalive.
-    pub(crate) fn beats(&self, now: Instant, interval: Duration) -> Vec<NodeId> {
-        let due = self.leading.keys().filter(|&&node| self.beat_at(node, interval) <= now);
+    pub(crate) fn due_keepalives(&self, now: Instant, interval: Duration) -> Vec<NodeId> {
+        let due = self.leading.keys().filter(|&&node| self.keepalive_at(node, interval) <= now);
         due.copied().collect()
     }
 
     /// Returns the quiescent groups whose leader is on `node`.
-    pub(crate) fn under(&self, node: NodeId) -> Vec<GroupId> {
+    pub(crate) fn groups_led_by(&self, node: NodeId) -> Vec<GroupId> {
         self.following.get(&node).into_iter().flatten().copied().collect()
     }
 
     /// Returns the monitored peers that have timed out.
-    pub(crate) fn silent(
+    pub(crate) fn timed_out(
         &self,
         now: Instant,
         clocks: &WallClocks,
         timeout: Duration,
     ) -> Vec<NodeId> {
-        let has_timed_out = |node: &&NodeId| silent_at(clocks, **node, timeout) <= now;
+        let has_timed_out = |node: &&NodeId| timeout_at(clocks, **node, timeout) <= now;
         self.following.keys().filter(has_timed_out).copied().collect()
     }
 
     /// Returns the time of the next keepalive or timeout.
-    pub(crate) fn next(
+    pub(crate) fn deadline(
         &self,
         clocks: &WallClocks,
         interval: Duration,
         timeout: Duration,
     ) -> Instant {
-        let keepalives = self.leading.keys().map(|&node| self.beat_at(node, interval));
-        let timeouts = self.following.keys().map(|&node| silent_at(clocks, node, timeout));
+        let keepalives = self.leading.keys().map(|&node| self.keepalive_at(node, interval));
+        let timeouts = self.following.keys().map(|&node| timeout_at(clocks, node, timeout));
         keepalives.chain(timeouts).min().unwrap_or(Instant::MAX)
     }
 }
 
 /// Returns when a peer times out unless another frame arrives.
-fn silent_at(clocks: &WallClocks, node: NodeId, timeout: Duration) -> Instant {
+fn timeout_at(clocks: &WallClocks, node: NodeId, timeout: Duration) -> Instant {
     clocks.last_contact(node).map_or(Instant(0), |last_contact| last_contact + timeout)
 }

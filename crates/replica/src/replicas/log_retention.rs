@@ -13,8 +13,8 @@ impl Replicas {
         let fits = sizes.fold(0, u64::saturating_add) <= budget;
         let share = if fits { budget } else { budget / self.groups.len().max(1) as u64 };
         for (id, group) in self.groups.iter_mut() {
-            group.keep_log(share);
-            if group.cut_log() {
+            group.set_log_retention(share);
+            if group.truncate_log() {
                 insert_sorted(&mut self.dirty, id);
             }
         }
@@ -34,7 +34,7 @@ impl Replicas {
             }
             total = total.saturating_sub(bytes);
             if let Some(group) = self.groups.get_mut(id) {
-                group.ask_to_persist(now);
+                group.record_persist_request(now);
             }
             chosen.push(id);
         }

@@ -77,7 +77,7 @@ impl Replicas {
 
     /// Returns the nodes of a group's voters, as known to the local replica.
     pub(crate) fn voters(&self, id: GroupId) -> Option<Vec<NodeId>> {
-        self.get(id).map(|group| group.place().nodes)
+        self.get(id).map(|group| group.placement().nodes)
     }
 }
 
@@ -120,7 +120,7 @@ impl Replicas {
         self.tombstones.insert((id, tombstone));
         if let Some(mut group) = self.groups.remove(id) {
             self.timers.set(id, &mut group.scheduled.deadline, Instant::MAX);
-            failure_detector.set(id, group.scheduled.rest.as_ref(), None);
+            failure_detector.update(id, group.scheduled.quiescence.as_ref(), None);
             self.pending_writes -= group.scheduled.pending_writes;
         }
     }
@@ -142,7 +142,7 @@ impl Replicas {
         // A new replica is created only after the removed one is closed.
         if !group.is_removed() || group.member() == message.to {
             group.raft().receive(now, message);
-            if group.consensus().has_news() {
+            if group.consensus().has_output() {
                 self.mark_dirty(id);
             }
         }
@@ -188,14 +188,14 @@ impl Replicas {
         failure_detector: &mut FailureDetector,
     ) {
         let Some(group) = self.groups.get_mut(id) else { return };
-        if !group.is_timed_by(group.scheduled.deadline, now) {
+        if !group.is_timer_valid(group.scheduled.deadline, now) {
             let deadline = group.next_deadline(now);
             self.timers.set(id, &mut group.scheduled.deadline, deadline);
         }
-        if group.consensus().is_quiet() != group.scheduled.rest.is_some() {
-            let quiescence = group.rest();
-            failure_detector.set(id, group.scheduled.rest.as_ref(), quiescence.as_ref());
-            group.scheduled.rest = quiescence;
+        if group.consensus().is_quiescent() != group.scheduled.quiescence.is_some() {
+            let quiescence = group.quiescence();
+            failure_detector.update(id, group.scheduled.quiescence.as_ref(), quiescence.as_ref());
+            group.scheduled.quiescence = quiescence;
         }
         self.update_pending_writes(id);
     }
@@ -213,7 +213,7 @@ impl Replicas {
 
     /// Returns the earliest deadline of any group.
     pub(crate) fn deadline(&self) -> Instant {
-        self.timers.next()
+        self.timers.earliest()
     }
 
     /// Returns the groups whose deadline has passed, earliest first.

@@ -27,7 +27,7 @@ impl Timers {
     }
 
     /// Returns the earliest deadline.
-    pub(crate) fn next(&self) -> Instant {
+    pub(crate) fn earliest(&self) -> Instant {
         self.0.first().map_or(Instant::MAX, |&(deadline, _)| deadline)
     }
 
@@ -49,7 +49,7 @@ mod tests {
         for (group, deadline) in [(0, 30), (1, 10), (2, 20), (3, 10)] {
             timers.set(GroupId(group), &mut set[group as usize], Instant(deadline));
         }
-        assert_eq!(timers.next(), Instant(10));
+        assert_eq!(timers.earliest(), Instant(10));
         timers.set(GroupId(1), &mut set[1], Instant(40));
         timers.set(GroupId(0), &mut set[0], Instant::MAX);
         assert_eq!(timers.due(Instant(20)), [GroupId(3), GroupId(2)]);
@@ -57,6 +57,6 @@ mod tests {
         timers.set(GroupId(3), &mut set[3], Instant::MAX);
         timers.set(GroupId(2), &mut set[2], Instant::MAX);
         assert_eq!(timers.due(Instant(100)), [GroupId(1)]);
-        assert_eq!(timers.next(), Instant(40));
+        assert_eq!(timers.earliest(), Instant(40));
     }
 }

@@ -23,9 +23,9 @@ use kontiki_shard::Configuration;
 use kontiki_types::{ClientId, GroupId, Instant, NodeId, Seq};
 
 use crate::cluster::{GossipState, Nodes};
-use crate::group::{GroupConfig, SLOW_BYTES};
+use crate::group::{BYTES_PER_RETRY_EXTENSION, GroupConfig};
 use crate::peer::{Asker, Forwarded, ForwardedRequest, Frames};
-use crate::routed_request::{ReturnReason, Returned, Routed, take_out};
+use crate::routed_request::{ReturnReason, Returned, Routed, remove_matching};
 
 /// How long a node serves reads locally after a large reply.
 const LOCAL_READS_DURATION: Duration = Duration::from_secs(1);
@@ -52,7 +52,7 @@ impl InFlight {
     }
 
     pub(crate) fn is_read(&self) -> bool {
-        matches!(self.routed.ask, Ask::Read(_))
+        matches!(self.routed.request, Ask::Read(_))
     }
 
     /// Returns whether no node other than `node` can have put the request into a log.
@@ -65,7 +65,7 @@ impl InFlight {
     }
 
     pub(crate) fn into_returned(self, reason: ReturnReason) -> Returned {
-        Returned { group: self.group, routed: self.routed, why: reason }
+        Returned { group: self.group, routed: self.routed, reason }
     }
 }
 
@@ -115,16 +115,16 @@ impl Forwarder {
             return;
         };
         request.retry_at = now + config.retry_after;
-        let body = match &request.routed.ask {
+        let body = match &request.routed.request {
             Ask::Read(read) => encode_read(read),
             Ask::Write(write) => {
                 request.routed.attempts += 1;
                 ForwardedRequest::Write(write.proposal.clone())
             }
         };
-        let wait_ms = request.routed.give_up.since(now).as_millis();
+        let wait_ms = request.routed.deadline.since(now).as_millis();
         let wait_ms = u32::try_from(wait_ms).unwrap_or(u32::MAX);
-        frames.to(to).ask(&Forwarded { asker: id, group: request.group, wait_ms, what: body });
+        frames.to(to).request(&Forwarded { asker: id, group: request.group, wait_ms, what: body });
     }
 
     /// Moves a request of which no node holds a copy to a new number, so that late answers to its
@@ -151,20 +151,20 @@ impl Forwarder {
 
     /// Returns the requests that have gone unanswered for too long.
     pub(crate) fn overdue(&self, now: Instant, retry_after: Duration) -> Vec<u64> {
-        let size = |request: &InFlight| match &request.routed.ask {
+        let size = |request: &InFlight| match &request.routed.request {
             Ask::Write(write) => write.proposal.len(),
             Ask::Read(_) => 0,
         };
         // Large writes take longer, and resending them would only add to the load.
         let bytes: usize = self.requests.values().map(size).sum();
-        let factor = u32::try_from(bytes / SLOW_BYTES).unwrap_or(u32::MAX);
+        let factor = u32::try_from(bytes / BYTES_PER_RETRY_EXTENSION).unwrap_or(u32::MAX);
         let grace = retry_after.saturating_mul(factor);
         self.select(|request| request.retry_at + grace <= now)
     }
 
     /// Returns the writes of the same client that precede `seq`.
     pub(crate) fn predecessors(&self, client: ClientId, seq: Seq) -> Vec<u64> {
-        self.select(|request| match &request.routed.ask {
+        self.select(|request| match &request.routed.request {
             Ask::Write(write) => write.client == client && write.seq < seq,
             Ask::Read(_) => false,
         })
@@ -185,7 +185,7 @@ impl Forwarder {
 
     /// Removes the requests that have timed out.
     pub(crate) fn take_expired(&mut self, now: Instant) -> Vec<InFlight> {
-        self.take(|request| request.routed.give_up <= now)
+        self.take(|request| request.routed.deadline <= now)
     }
 
     pub(crate) fn reads_are_slow(&self) -> bool {
@@ -212,7 +212,10 @@ impl Forwarder {
     }
 
     fn take(&mut self, predicate: impl FnMut(&InFlight) -> bool) -> Vec<InFlight> {
-        take_out(&mut self.requests, predicate).into_iter().map(|(_, request)| request).collect()
+        remove_matching(&mut self.requests, predicate)
+            .into_iter()
+            .map(|(_, request)| request)
+            .collect()
     }
 }
 

@@ -11,7 +11,7 @@ use kontiki_session::types::{Ask, Target};
 use kontiki_types::Instant;
 
 use crate::routed_request::Routed;
-use parked::{PROBE_EVERY, ParkedRequests};
+use parked::{PROBE_BACKOFF_MIN, ParkedRequests};
 
 pub(crate) use forwarding::Forwarder;
 
@@ -55,7 +55,7 @@ impl Router {
         let parked = self.parked.entry(routed.to).or_insert_with(|| ParkedRequests::new(now));
         // Back off only once when many in-flight requests are returned together.
         if is_closed && parked.is_probe_due(now) {
-            parked.put_off(now);
+            parked.back_off(now);
         }
         let probe_at = parked.not_before.max(now);
         let superseded = parked.add(routed);
@@ -77,10 +77,10 @@ impl Router {
     /// Holds a request for a retry. Each attempt of a write may cost a log entry, so the delay
     /// grows with the part of `timeout` that has passed.
     pub(crate) fn delay(&mut self, routed: Routed, now: Instant, timeout: Duration) {
-        let waited = timeout.saturating_sub(routed.give_up.since(now));
-        let delay = match routed.ask {
-            Ask::Write(_) => (waited / 16).clamp(PROBE_EVERY, RETRY_DELAY_MAX),
-            Ask::Read(_) => PROBE_EVERY,
+        let waited = timeout.saturating_sub(routed.deadline.since(now));
+        let delay = match routed.request {
+            Ask::Write(_) => (waited / 16).clamp(PROBE_BACKOFF_MIN, RETRY_DELAY_MAX),
+            Ask::Read(_) => PROBE_BACKOFF_MIN,
         };
         self.delayed.push((now + delay, routed));
         self.schedule(now + delay);
@@ -98,7 +98,7 @@ impl Router {
             parked.expire(now, &mut expired);
         }
         self.parked_count -= expired.len();
-        let delayed = self.delayed.extract_if(.., |(_, routed)| routed.give_up <= now);
+        let delayed = self.delayed.extract_if(.., |(_, routed)| routed.deadline <= now);
         expired.extend(delayed.map(|(_, routed)| routed));
         expired
     }
@@ -140,7 +140,7 @@ impl Router {
     /// Resets the probe backoff of one target.
     pub(crate) fn reset_backoff(&mut self, target: Target, now: Instant) {
         if let Some(parked) = self.parked.get_mut(&target) {
-            parked.hurry(now);
+            parked.reset_backoff(now);
         }
     }
 
@@ -153,7 +153,7 @@ impl Router {
     ) -> bool {
         let mut has_matched = false;
         for (_, parked) in self.parked.iter_mut().filter(|(target, _)| predicate(**target)) {
-            parked.hurry(now);
+            parked.reset_backoff(now);
             has_matched = true;
         }
         has_matched
@@ -200,7 +200,7 @@ impl Router {
     /// Schedules the next poll if requests are still waiting, here or in the forwarder.
     pub(crate) fn end_poll(&mut self, now: Instant, forwarder: &Forwarder) {
         if !self.parked.is_empty() || !self.delayed.is_empty() {
-            self.schedule(now + PROBE_EVERY);
+            self.schedule(now + PROBE_BACKOFF_MIN);
         }
         if forwarder.len() > 0 {
             self.schedule(self.sweep_at);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use kontiki_session::types::Ask;
 use kontiki_types::{ClientId, Instant, Seq};
 
-use crate::routed_request::{Routed, take_out};
+use crate::routed_request::{Routed, remove_matching};
 
 /// The parked requests of one slot. Only one request, the probe, is retried at a time. All others
 /// wait for its result, including new arrivals.
@@ -20,19 +20,19 @@ pub(super) struct ParkedRequests {
     /// Earliest time for the next probe.
     pub(super) not_before: Instant,
     /// Backoff after the next failed probe.
-    patience: Duration,
+    backoff: Duration,
 }
 
 /// Initial backoff between probes.
-pub(super) const PROBE_EVERY: Duration = Duration::from_millis(4);
+pub(super) const PROBE_BACKOFF_MIN: Duration = Duration::from_millis(4);
 
 /// Maximum backoff between probes.
-const PROBE_EVERY_MAX: Duration = Duration::from_millis(64);
+const PROBE_BACKOFF_MAX: Duration = Duration::from_millis(64);
 
 impl ParkedRequests {
     pub(super) fn new(not_before: Instant) -> Self {
         let (writes, reads) = (BTreeMap::new(), VecDeque::new());
-        Self { writes, reads, probe: None, not_before, patience: PROBE_EVERY }
+        Self { writes, reads, probe: None, not_before, backoff: PROBE_BACKOFF_MIN }
     }
 
     /// Returns whether no probe is in flight and the backoff has passed.
@@ -41,14 +41,14 @@ impl ParkedRequests {
     }
 
     /// Backs off exponentially after a failed probe.
-    pub(super) fn put_off(&mut self, now: Instant) {
-        self.not_before = self.not_before.max(now + self.patience);
-        self.patience = (2 * self.patience).min(PROBE_EVERY_MAX);
+    pub(super) fn back_off(&mut self, now: Instant) {
+        self.not_before = self.not_before.max(now + self.backoff);
+        self.backoff = (2 * self.backoff).min(PROBE_BACKOFF_MAX);
     }
 
     /// Resets the backoff, because the slot may be served again.
-    pub(super) fn hurry(&mut self, now: Instant) {
-        (self.not_before, self.patience) = (now, PROBE_EVERY);
+    pub(super) fn reset_backoff(&mut self, now: Instant) {
+        (self.not_before, self.backoff) = (now, PROBE_BACKOFF_MIN);
     }
 
     pub(super) fn len(&self) -> usize {
@@ -58,7 +58,7 @@ impl ParkedRequests {
     /// Parks a request. If the same write is already parked, replaces it and returns the old
     /// request.
     pub(super) fn add(&mut self, mut routed: Routed) -> Option<Routed> {
-        match &routed.ask {
+        match &routed.request {
             Ask::Read(_) => {
                 self.reads.push_back(routed);
                 None
@@ -82,9 +82,9 @@ impl ParkedRequests {
 
     /// Moves the timed-out requests to `expired`.
     pub(super) fn expire(&mut self, now: Instant, expired: &mut Vec<Routed>) {
-        let writes = take_out(&mut self.writes, |write| write.give_up <= now);
+        let writes = remove_matching(&mut self.writes, |write| write.deadline <= now);
         expired.extend(writes.into_iter().map(|(_, write)| write));
-        while let Some(index) = self.reads.iter().position(|read| read.give_up <= now) {
+        while let Some(index) = self.reads.iter().position(|read| read.deadline <= now) {
             expired.extend(self.reads.remove(index));
         }
     }

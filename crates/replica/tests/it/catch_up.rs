@@ -6,35 +6,35 @@ use kontiki_types::{GroupId, NodeId};
 
 use crate::world::{World, client, get, set};
 
-const AWAY: u64 = 3;
-const ONE: Target = Target::Group(GroupId(1));
+const LAGGING_NODE: u64 = 3;
+const GROUP_1: Target = Target::Group(GroupId(1));
 
 #[test]
 fn node_is_ready_after_catching_up() {
     let mut world = World::new(3, &[(1, &[1, 2, 3])]);
-    world.cut.insert(NodeId(AWAY));
-    world.until_led(&[1]);
+    world.partitioned.insert(NodeId(LAGGING_NODE));
+    world.wait_for_leaders(&[1]);
     let leader = world.leader(1).expect("a leader");
     for seq in 1..=1500 {
         let write = set(client(leader), seq, "k", &seq.to_string(), &world);
-        let ticket = world.ask(leader, ONE, Ask::Write(write));
+        let ticket = world.request(leader, GROUP_1, Ask::Write(write));
         assert!(matches!(world.answer(leader, ticket), Answer::Reply(Reply::Ok)));
     }
     let readiness = |world: &mut World| {
         let nodes = world.core(leader).nodes();
-        nodes.iter().find(|(info, _)| info.id == NodeId(AWAY)).expect("a node").0.readiness
+        nodes.iter().find(|(info, _)| info.id == NodeId(LAGGING_NODE)).expect("a node").0.readiness
     };
-    world.keep_busy(AWAY);
-    world.cut.clear();
+    world.stall_apply(LAGGING_NODE);
+    world.partitioned.clear();
     world.run(1000);
     // By now the node has the log, but has not applied it.
     assert_eq!(readiness(&mut world), Readiness::Starting);
-    let ticket = world.ask(AWAY, ONE, get("k"));
-    let answer = world.answer(AWAY, ticket);
+    let ticket = world.request(LAGGING_NODE, GROUP_1, get("k"));
+    let answer = world.answer(LAGGING_NODE, ticket);
     assert!(
         matches!(answer, Answer::Reply(Reply::Bulk(value)) if value == "1500"),
         "another replica serves the read"
     );
-    world.free();
+    world.resume_apply();
     world.until("the peers see the node as ready", |world| readiness(world) == Readiness::Ready);
 }

@@ -14,13 +14,13 @@ pub fn configuration(
     overrides: &[(u16, GroupId)],
 ) -> Configuration {
     let mut out = vec![2];
-    number(&mut out, epoch);
-    number(&mut out, groups.len() as u64);
+    put_varint(&mut out, epoch);
+    put_varint(&mut out, groups.len() as u64);
     for group in groups {
-        number(&mut out, u64::from(group.0));
-        number(&mut out, 1);
-        number(&mut out, nodes.len() as u64);
-        nodes.iter().for_each(|node| number(&mut out, node.0));
+        put_varint(&mut out, u64::from(group.0));
+        put_varint(&mut out, 1);
+        put_varint(&mut out, nodes.len() as u64);
+        nodes.iter().for_each(|node| put_varint(&mut out, node.0));
         out.push(0);
     }
     let share = usize::from(SLOTS).div_ceil(groups.len());
@@ -30,18 +30,18 @@ pub fn configuration(
         owners[usize::from(slot)] = group;
     }
     let runs: Vec<_> = owners.chunk_by(|owner, next| owner == next).collect();
-    number(&mut out, runs.len() as u64);
+    put_varint(&mut out, runs.len() as u64);
     for run in runs {
-        number(&mut out, run.len() as u64);
+        put_varint(&mut out, run.len() as u64);
         out.push(1);
-        number(&mut out, u64::from(run[0].0));
+        put_varint(&mut out, u64::from(run[0].0));
     }
     // No removed nodes.
-    number(&mut out, 0);
+    put_varint(&mut out, 0);
     Configuration::from_bytes(&out).expect("a configuration")
 }
 
-fn number(out: &mut Vec<u8>, mut number: u64) {
+fn put_varint(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         out.push(number as u8 | 0x80);
         number >>= 7;

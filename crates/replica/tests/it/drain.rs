@@ -10,7 +10,7 @@ const GROUPS: [u32; 4] = [1, 2, 3, 4];
 fn world() -> World {
     let groups: Vec<(u32, &[u64])> = GROUPS.iter().map(|group| (*group, &[1, 2, 3][..])).collect();
     let mut world = World::new(3, &groups);
-    world.until_led(&GROUPS);
+    world.wait_for_leaders(&GROUPS);
     world
 }
 
@@ -25,7 +25,7 @@ fn stopping_node_transfers_leaderships() {
     world.until("the node has drained", |world| world.core(stopping).has_retired());
     let elapsed = world.now.since(start).as_millis();
     assert!(elapsed < 50, "{elapsed} ms, as long as an election");
-    world.until_led(&GROUPS);
+    world.wait_for_leaders(&GROUPS);
     assert!(GROUPS.iter().all(|group| world.leader(*group) != Some(stopping)));
     for other in (1..=3).filter(|node| *node != stopping) {
         let nodes = world.core(other).nodes();

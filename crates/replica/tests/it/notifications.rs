@@ -10,7 +10,7 @@ use crate::world::{World, client, set};
 fn write(world: &mut World, number: u64) -> String {
     let (key, value) = (format!("key:{number}"), "v");
     let write = set(client(4), number, &key, value, world);
-    let ticket = world.ask(4, Target::Slot(Slot::of(key.as_bytes())), Ask::Write(write));
+    let ticket = world.request(4, Target::Slot(Slot::of(key.as_bytes())), Ask::Write(write));
     world.answer(4, ticket);
     format!("__keyspace@0__:{key} set")
 }
@@ -18,7 +18,7 @@ fn write(world: &mut World, number: u64) -> String {
 #[test]
 fn each_event_is_delivered_once_across_leader_change() {
     let mut world = World::new(4, &[(1, &[1, 2, 3])]);
-    world.until_led(&[1]);
+    world.wait_for_leaders(&[1]);
     let flags = EventFlags::parse("K$").expect("valid flags");
     world.core(4).set_events(flags);
     world.until("all nodes have the setting", |world| {
@@ -27,15 +27,19 @@ fn each_event_is_delivered_once_across_leader_change() {
     let mut written: Vec<String> = (1..20).map(|number| write(&mut world, number)).collect();
     world.run(100);
     for node in world.nodes.values() {
-        assert_eq!((&node.heard, node.missed), (&written, 0));
+        assert_eq!((&node.delivered, node.missed), (&written, 0));
     }
     let leader = world.leader(1).expect("a leader");
-    world.cut.insert(NodeId(leader));
+    world.partitioned.insert(NodeId(leader));
     written.extend((20..40).map(|number| write(&mut world, number)));
     world.run(100);
     for (id, node) in world.nodes.iter().filter(|(id, _)| id.0 != leader) {
         // Node 4 may have to disconnect its subscribers, since it got its notifications from the
         // old leader.
-        assert!(node.heard == written || id.0 == 4 && node.missed > 0, "{id}: {:?}", node.heard);
+        assert!(
+            node.delivered == written || id.0 == 4 && node.missed > 0,
+            "{id}: {:?}",
+            node.delivered
+        );
     }
 }

@@ -42,7 +42,7 @@ struct World {
     net: VecDeque<(NodeId, NodeId, Bytes)>,
     /// Counts of frames sent, and of event loop iterations over all nodes.
     frames: usize,
-    turns: usize,
+    iterations: usize,
     elections: usize,
 }
 
@@ -53,7 +53,7 @@ impl World {
             now: Instant(1_000_000),
             net: VecDeque::new(),
             frames: 0,
-            turns: 0,
+            iterations: 0,
             elections: 0,
         };
         let info = |node| NodeInfo {
@@ -89,8 +89,8 @@ impl World {
         world
     }
 
-    fn act(&mut self, index: usize) {
-        self.turns += 1;
+    fn run_node(&mut self, index: usize) {
+        self.iterations += 1;
         let Some(core) = self.cores[index].as_mut() else { return };
         core.set_time(self.now, LogTime(self.now.0 / 1_000));
         core.tick();
@@ -138,7 +138,7 @@ impl World {
                 }
                 (0..reached.len())
                     .filter(|&index| reached[index])
-                    .for_each(|index| self.act(index));
+                    .for_each(|index| self.run_node(index));
             }
             let running = self.cores.iter().flatten();
             let next = running.map(Core::next_deadline).min().unwrap_or(Instant::MAX);
@@ -148,7 +148,7 @@ impl World {
             self.now = self.now.max(next);
             for index in 0..self.cores.len() {
                 if self.cores[index].as_ref().is_some_and(|core| core.next_deadline() <= self.now) {
-                    self.act(index);
+                    self.run_node(index);
                 }
             }
         }
@@ -161,8 +161,8 @@ impl World {
         (1..=GROUPS).filter(is_led).count()
     }
 
-    fn resting(&self) -> Vec<usize> {
-        self.cores.iter().flatten().map(Core::resting).collect()
+    fn quiescent_counts(&self) -> Vec<usize> {
+        self.cores.iter().flatten().map(Core::quiescent_count).collect()
     }
 }
 
@@ -170,17 +170,17 @@ impl World {
 fn idle_groups_cost_only_keepalives() {
     let mut world = World::new();
     world.run(Duration::from_secs(3));
-    assert_eq!(world.resting(), [GROUPS as usize; 3]);
+    assert_eq!(world.quiescent_counts(), [GROUPS as usize; 3]);
     assert_eq!((1..=3).map(|node| world.led_by(node)).sum::<usize>(), GROUPS as usize);
-    let (frames, turns, elections) = (world.frames, world.turns, world.elections);
+    let (frames, turns, elections) = (world.frames, world.iterations, world.elections);
     world.run(Duration::from_secs(60));
     assert_eq!(world.elections, elections);
-    assert_eq!(world.resting(), [GROUPS as usize; 3]);
+    assert_eq!(world.quiescent_counts(), [GROUPS as usize; 3]);
     // Six directed links with twenty keepalives a second each. A keepalive takes one iteration to
     // send and one to receive.
     let seconds = 60;
     assert!(world.frames - frames <= 6 * 21 * seconds, "{} frames", world.frames - frames);
-    assert!(world.turns - turns <= 2 * 6 * 21 * seconds, "{} turns", world.turns - turns);
+    assert!(world.iterations - turns <= 2 * 6 * 21 * seconds, "{} turns", world.iterations - turns);
 }
 
 #[test]
@@ -206,12 +206,15 @@ fn groups_requiesce_after_total_outage() {
     // Drop all frames for 400 ms.
     for _ in 0..80 {
         world.now = world.now + Duration::from_millis(5);
-        (0..3).for_each(|index| world.act(index));
+        (0..3).for_each(|index| world.run_node(index));
         world.net.clear();
     }
-    assert!(world.resting().iter().all(|&count| count < GROUPS as usize), "no group woke up");
+    assert!(
+        world.quiescent_counts().iter().all(|&count| count < GROUPS as usize),
+        "no group woke up"
+    );
     world.run(Duration::from_secs(3));
-    assert_eq!(world.resting(), [GROUPS as usize; 3]);
+    assert_eq!(world.quiescent_counts(), [GROUPS as usize; 3]);
     assert_eq!(world.led_by(1) + world.led_by(2) + world.led_by(3), GROUPS as usize);
 }
 
@@ -223,7 +226,7 @@ fn partitioned_quiescent_leader_steps_down() {
     world.run(Duration::from_secs(3));
     let led = world.led_by(1);
     assert!(led > 0, "node 1 leads nothing");
-    let table = |world: &World| world.cores[0].as_ref().expect("a running node").atlas();
+    let table = |world: &World| world.cores[0].as_ref().expect("a running node").routing_table();
     assert_eq!(table(&world).unserved(), None);
     // Two of three nodes are still a majority.
     let second = world.cores[1].take();

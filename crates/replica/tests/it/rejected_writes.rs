@@ -8,12 +8,12 @@ use kontiki_types::GroupId;
 
 use crate::world::{World, client, get, session, set};
 
-const ONE: Target = Target::Group(GroupId(1));
+const GROUP_1: Target = Target::Group(GroupId(1));
 
 #[test]
 fn write_skips_rejected_predecessors() {
     let mut world = World::new(3, &[(1, &[1, 2, 3])]);
-    world.until_led(&[1]);
+    world.wait_for_leaders(&[1]);
     let leader = world.leader(1).expect("a leader");
     for node in 1..=3 {
         let append = |seq: u64, world: &World| {
@@ -22,16 +22,16 @@ fn write_skips_rejected_predecessors() {
             Ask::Write(session(client(node), seq, (seq > 1).then_some(seq - 1), "k", &write, world))
         };
         let reset = set(client(100 + node), 1, "k", "", &world);
-        let ticket = world.ask(node, ONE, Ask::Write(reset));
+        let ticket = world.request(node, GROUP_1, Ask::Write(reset));
         assert!(matches!(world.answer(node, ticket), Answer::Reply(Reply::Ok)));
 
         let request = append(1, &world);
-        let ticket = world.ask(node, ONE, request);
+        let ticket = world.request(node, GROUP_1, request);
         assert!(matches!(world.answer(node, ticket), Answer::Reply(_)));
         world.core(leader).set_storage_full(true);
         for seq in 2..4 {
             let request = append(seq, &world);
-            let ticket = world.ask(node, ONE, request);
+            let ticket = world.request(node, GROUP_1, request);
             let answer = world.answer(node, ticket);
             assert!(matches!(answer, Answer::Failed(Failure::StorageFull)), "{answer:?}");
         }
@@ -39,14 +39,14 @@ fn write_skips_rejected_predecessors() {
         let start = world.now;
         let tickets = [4, 5].map(|seq| {
             let request = append(seq, &world);
-            world.ask(node, ONE, request)
+            world.request(node, GROUP_1, request)
         });
         for ticket in tickets {
             let answer = world.answer(node, ticket);
             assert!(matches!(answer, Answer::Reply(Reply::Integer(_))), "{answer:?}");
         }
         assert!(world.now.since(start).as_millis() < 100, "{:?}", world.now.since(start));
-        let ticket = world.ask(node, ONE, get("k"));
+        let ticket = world.request(node, GROUP_1, get("k"));
         let answer = world.answer(node, ticket);
         assert!(
             matches!(&answer, Answer::Reply(Reply::Bulk(all)) if all == "1;4;5;"),

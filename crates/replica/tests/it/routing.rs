@@ -9,7 +9,7 @@ use kontiki_kv::command::expiry::{Expire, ExpireCondition, TimeUnit, Ttl};
 use kontiki_kv::command::numbers::IncrBy;
 use kontiki_kv::command::strings::{Append, Get, MGet};
 use kontiki_kv::command::{Deadline, Read};
-use kontiki_replica::ownership::{CONTROLLER, tell, told};
+use kontiki_replica::ownership::{CONTROLLER, decode_command_reply, encode_command};
 use kontiki_replica::{Answer, Ask, Failure, Target};
 use kontiki_shard::{Call, Op, Reply as Decision, SlotSet, Told};
 use kontiki_types::{GroupId, NodeId, Slot};
@@ -20,7 +20,7 @@ use crate::world::{World, client, get, session, set};
 /// Group 1 owns the first half of the slots, and group 2 the second. Node 6 has no replica.
 const GROUPS: &[(u32, &[u64])] = &[(0, &[1, 2, 3]), (1, &[1, 2, 3]), (2, &[3, 4, 5])];
 
-fn home(key: &str) -> Target {
+fn slot_target(key: &str) -> Target {
     Target::Slot(Slot::of(key.as_bytes()))
 }
 
@@ -44,16 +44,16 @@ fn bulk(text: &str) -> Reply {
 #[test]
 fn any_node_serves_any_slot() {
     let mut world = World::new(6, GROUPS);
-    world.until_led(&[0, 1, 2]);
+    world.wait_for_leaders(&[0, 1, 2]);
     let (low_key, high_key) = (keys(false).next().unwrap(), keys(true).next().unwrap());
     for node in 1..=6 {
         for (index, key) in [&low_key, &high_key].into_iter().enumerate() {
             let value = format!("{node}");
             let write = set(client(node), index as u64 + 1, key, &value, &world);
-            let ticket = world.ask(node, home(key), Ask::Write(write));
+            let ticket = world.request(node, slot_target(key), Ask::Write(write));
             assert_eq!(reply(world.answer(node, ticket)), Reply::Ok);
             let reader = node % 6 + 1;
-            let ticket = world.ask(reader, home(key), get(key));
+            let ticket = world.request(reader, slot_target(key), get(key));
             assert_eq!(reply(world.answer(reader, ticket)), bulk(&value));
         }
     }
@@ -62,16 +62,19 @@ fn any_node_serves_any_slot() {
 #[test]
 fn slow_reads_are_prefetched() {
     let mut world = World::new(3, &[(1, &[1, 2, 3])]);
-    world.until_led(&[1]);
+    world.wait_for_leaders(&[1]);
     for node in 1..=3 {
-        let ticket = world.ask(node, home("k"), get("k"));
+        let ticket = world.request(node, slot_target("k"), get("k"));
         assert_eq!(reply(world.answer(node, ticket)), Reply::Nil);
-        assert_eq!(world.node(node).expected, []);
+        assert_eq!(world.node(node).prefetched, []);
         world.core(node).set_reads_slow(true);
-        let ticket = world.ask(node, home("k"), get("k"));
-        world.until("a prefetch", |world| !world.node(node).expected.is_empty());
+        let ticket = world.request(node, slot_target("k"), get("k"));
+        world.until("a prefetch", |world| !world.node(node).prefetched.is_empty());
         assert!(world.take_answer(node, ticket).is_none(), "the prefetch came after the answer");
-        assert_eq!(world.node(node).expected, [Read::from(Get { key: Bytes::from_static(b"k") })]);
+        assert_eq!(
+            world.node(node).prefetched,
+            [Read::from(Get { key: Bytes::from_static(b"k") })]
+        );
         assert_eq!(reply(world.answer(node, ticket)), Reply::Nil);
     }
 }
@@ -80,7 +83,7 @@ fn slow_reads_are_prefetched() {
 /// group 1, that group's leader, and another node that leads a group.
 fn nodes_with_slow_reads() -> (World, String, u64, u64) {
     let mut world = World::new(3, &[0, 1, 2, 3].map(|group| (group, &[1, 2, 3][..])));
-    world.until_led(&[0, 1, 2, 3]);
+    world.wait_for_leaders(&[0, 1, 2, 3]);
     // Let all nodes learn the leaders.
     world.run(1000);
     (1..=3).for_each(|node| world.core(node).set_reads_slow(true));
@@ -94,7 +97,7 @@ fn nodes_with_slow_reads() -> (World, String, u64, u64) {
 
 /// Returns the nodes that have prefetched rows since the last call.
 fn readers(world: &mut World) -> Vec<u64> {
-    let has_read = |node: &u64| !std::mem::take(&mut world.node(*node).expected).is_empty();
+    let has_read = |node: &u64| !std::mem::take(&mut world.node(*node).prefetched).is_empty();
     (1..=3).filter(has_read).collect()
 }
 
@@ -103,17 +106,17 @@ fn leading_nodes_forward_slow_reads() {
     let (mut world, key, leader, other) = nodes_with_slow_reads();
     for node in 1..=3 {
         let leads = (1..=3).any(|group| world.leader(group) == Some(node));
-        let ticket = world.ask(node, home(&key), get(&key));
+        let ticket = world.request(node, slot_target(&key), get(&key));
         assert_eq!(reply(world.answer(node, ticket)), Reply::Nil);
         let reader = if leads { leader } else { node };
         assert_eq!(readers(&mut world), [reader], "asked {node}, and {leader} leads");
     }
     // A read addressed to the local replica is not forwarded.
-    let ticket = world.ask(other, Target::Replica(GroupId(1)), get(&key));
+    let ticket = world.request(other, Target::Replica(GroupId(1)), get(&key));
     assert_eq!(reply(world.answer(other, ticket)), Reply::Nil);
     assert_eq!(readers(&mut world), [other]);
     world.core(other).set_reads_slow(false);
-    let ticket = world.ask(other, home(&key), get(&key));
+    let ticket = world.request(other, slot_target(&key), get(&key));
     assert_eq!(reply(world.answer(other, ticket)), Reply::Nil);
     assert_eq!(readers(&mut world), []);
 }
@@ -124,19 +127,19 @@ fn ttl_is_served_by_leader() {
     let (mut world, key, leader, _) = nodes_with_slow_reads();
     let bytes = Bytes::from(key.clone());
     let request = Ask::Write(set(client(1), 1, &key, "v", &world));
-    let ticket = world.ask(leader, home(&key), request);
+    let ticket = world.request(leader, slot_target(&key), request);
     assert_eq!(reply(world.answer(leader, ticket)), Reply::Ok);
     let (deadline, condition) = (Deadline::In(100_000), ExpireCondition::default());
     let expire = Expire { key: bytes.clone(), deadline, condition }.into();
     let request = Ask::Write(session(client(1), 2, None, &key, &expire, &world));
-    let ticket = world.ask(leader, home(&key), request);
+    let ticket = world.request(leader, slot_target(&key), request);
     assert_eq!(reply(world.answer(leader, ticket)), Reply::Integer(1));
     for idle in 1..=4 {
         world.run(10_000);
         readers(&mut world);
         for node in 1..=3 {
             let ttl = Ttl { key: bytes.clone(), unit: TimeUnit::Milliseconds, absolute: false };
-            let ticket = world.ask(node, home(&key), Ask::Read(ttl.into()));
+            let ticket = world.request(node, slot_target(&key), Ask::Read(ttl.into()));
             let remaining = reply(world.answer(node, ticket));
             let Reply::Integer(remaining) = remaining else { panic!("{remaining:?}") };
             let expected = 100_000 - idle * 10_000;
@@ -154,17 +157,17 @@ fn large_reply_keeps_reads_local() {
     let (mut world, key, leader, other) = nodes_with_slow_reads();
     let value = "x".repeat(5 << 20);
     let write = set(client(1), 1, &key, &value, &world);
-    let ticket = world.ask(other, home(&key), Ask::Write(write));
+    let ticket = world.request(other, slot_target(&key), Ask::Write(write));
     assert_eq!(reply(world.answer(other, ticket)), Reply::Ok);
     // This reply is too large to forward.
     let bytes = Bytes::from(key.clone());
     let twice = Ask::Read(MGet { keys: vec![bytes.clone(), bytes] }.into());
-    let ticket = world.ask(other, home(&key), twice);
+    let ticket = world.request(other, slot_target(&key), twice);
     let answer = reply(world.answer(other, ticket));
     assert_eq!(answer, Reply::Array(vec![bulk(&value), bulk(&value)]));
     assert_eq!(readers(&mut world), [leader.min(other), leader.max(other)]);
     for reader in [other, leader, other] {
-        let ticket = world.ask(other, home(&key), get(&key));
+        let ticket = world.request(other, slot_target(&key), get(&key));
         assert_eq!(reply(world.answer(other, ticket)), bulk(&value));
         assert_eq!(readers(&mut world), [reader]);
         if reader == other {
@@ -176,9 +179,10 @@ fn large_reply_keeps_reads_local() {
 #[test]
 fn forwarded_reads_follow_failover() {
     let (mut world, key, leader, other) = nodes_with_slow_reads();
-    world.cut.insert(NodeId(leader));
+    world.partitioned.insert(NodeId(leader));
     let start = world.now;
-    let tickets: Vec<u64> = (0..9).map(|_| world.ask(other, home(&key), get(&key))).collect();
+    let tickets: Vec<u64> =
+        (0..9).map(|_| world.request(other, slot_target(&key), get(&key))).collect();
     for ticket in tickets {
         assert_eq!(reply(world.answer(other, ticket)), Reply::Nil);
     }
@@ -191,34 +195,34 @@ fn forwarded_reads_follow_failover() {
 #[test]
 fn node_without_replica_serves_single_group() {
     let mut world = World::new(4, &[(1, &[1, 2, 3])]);
-    world.until_led(&[1]);
+    world.wait_for_leaders(&[1]);
     let write = set(client(4), 1, "k", "v", &world);
-    let ticket = world.ask(4, home("k"), Ask::Write(write));
+    let ticket = world.request(4, slot_target("k"), Ask::Write(write));
     assert_eq!(reply(world.answer(4, ticket)), Reply::Ok);
-    let ticket = world.ask(4, Target::Group(GroupId(1)), get("k"));
+    let ticket = world.request(4, Target::Group(GroupId(1)), get("k"));
     assert_eq!(reply(world.answer(4, ticket)), bulk("v"));
 }
 
 #[test]
 fn empty_replica_forwards_requests() {
     let mut world = World::new(4, &[(1, &[1, 2, 3])]);
-    world.until_led(&[1]);
-    let early = world.ask(4, home("k"), get("k"));
+    world.wait_for_leaders(&[1]);
+    let early = world.request(4, slot_target("k"), get("k"));
     world.open_empty(4, 1);
     let write = set(client(4), 1, "k", "v", &world);
-    let ticket = world.ask(4, home("k"), Ask::Write(write));
+    let ticket = world.request(4, slot_target("k"), Ask::Write(write));
     assert_eq!(reply(world.answer(4, ticket)), Reply::Ok);
-    let ticket = world.ask(4, home("k"), get("k"));
+    let ticket = world.request(4, slot_target("k"), get("k"));
     assert_eq!(reply(world.answer(4, ticket)), bulk("v"));
     assert_eq!(reply(world.answer(4, early)), Reply::Nil);
     // A request addressed to that replica is not forwarded.
-    let ticket = world.ask(4, Target::Replica(GroupId(1)), get("k"));
+    let ticket = world.request(4, Target::Replica(GroupId(1)), get("k"));
     let answer = world.answer(4, ticket);
     assert!(matches!(answer, Answer::Failed(Failure::Unavailable)), "{answer:?}");
     assert_eq!(world.core(4).routed_requests(), 0);
     // The request fails if no other node is reachable.
-    world.cut.extend([1, 2, 3].map(NodeId));
-    let ticket = world.ask(4, Target::Group(GroupId(1)), get("k"));
+    world.partitioned.extend([1, 2, 3].map(NodeId));
+    let ticket = world.request(4, Target::Group(GroupId(1)), get("k"));
     let answer = world.answer(4, ticket);
     assert!(matches!(answer, Answer::Failed(Failure::Unavailable)), "{answer:?}");
 }
@@ -226,8 +230,8 @@ fn empty_replica_forwards_requests() {
 #[test]
 fn unknown_group_fails_immediately() {
     let mut world = World::new(4, &[(1, &[1, 2, 3])]);
-    world.until_led(&[1]);
-    let ticket = world.ask(4, Target::Group(CONTROLLER), get("k"));
+    world.wait_for_leaders(&[1]);
+    let ticket = world.request(4, Target::Group(CONTROLLER), get("k"));
     world.run(1);
     let answer = world.take_answer(4, ticket);
     assert!(matches!(answer, Some(Answer::Failed(Failure::Unavailable))), "{answer:?}");
@@ -236,29 +240,29 @@ fn unknown_group_fails_immediately() {
 #[test]
 fn oversized_forwarded_reply_fails() {
     let mut world = World::new(4, &[(1, &[1, 2, 3])]);
-    world.until_led(&[1]);
+    world.wait_for_leaders(&[1]);
     let value = "x".repeat(5 << 20);
     let write = set(client(1), 1, "k", &value, &world);
-    let ticket = world.ask(1, home("k"), Ask::Write(write));
+    let ticket = world.request(1, slot_target("k"), Ask::Write(write));
     assert_eq!(reply(world.answer(1, ticket)), Reply::Ok);
     let key = Bytes::from_static(b"k");
     let twice = Ask::Read(MGet { keys: vec![key.clone(), key] }.into());
-    let ticket = world.ask(4, home("k"), twice);
+    let ticket = world.request(4, slot_target("k"), twice);
     let answer = world.answer(4, ticket);
     assert!(matches!(answer, Answer::Failed(Failure::ReplyTooLarge)), "{answer:?}");
-    let ticket = world.ask(4, home("k"), get("k"));
+    let ticket = world.request(4, slot_target("k"), get("k"));
     assert_eq!(reply(world.answer(4, ticket)), bulk(&value));
 }
 
 #[test]
 fn timeout_is_unknown_only_for_sent_writes() {
     let mut world = World::new(4, &[(1, &[1, 2, 3])]);
-    world.until_led(&[1]);
+    world.wait_for_leaders(&[1]);
     world.run(1000);
-    world.cut.extend([1, 2, 3].map(NodeId));
+    world.partitioned.extend([1, 2, 3].map(NodeId));
     let write = set(client(4), 1, "k", "v", &world);
-    let write = world.ask(4, home("k"), Ask::Write(write));
-    let read = world.ask(4, home("k"), get("k"));
+    let write = world.request(4, slot_target("k"), Ask::Write(write));
+    let read = world.request(4, slot_target("k"), get("k"));
     let answer = world.answer(4, write);
     assert!(matches!(answer, Answer::Failed(Failure::Unknown)), "{answer:?}");
     let answer = world.answer(4, read);
@@ -269,7 +273,7 @@ fn timeout_is_unknown_only_for_sent_writes() {
 #[test]
 fn forwarded_writes_survive_failover() {
     let mut world = World::new(6, GROUPS);
-    world.until_led(&[0, 1, 2]);
+    world.wait_for_leaders(&[0, 1, 2]);
     world.run(1000);
     let key = keys(true).next().unwrap();
     let mut expected = 0;
@@ -280,18 +284,18 @@ fn forwarded_writes_survive_failover() {
             let seq = round * 20 + number + 1;
             let add = IncrBy { key: key.clone().into(), by: 1 }.into();
             let write = session(client(6), seq, None, &key, &add, &world);
-            tickets.push(world.ask(6, home(&key), Ask::Write(write)));
+            tickets.push(world.request(6, slot_target(&key), Ask::Write(write)));
             if number == 10 {
-                world.cut.insert(NodeId(leader));
+                world.partitioned.insert(NodeId(leader));
             }
         }
         for ticket in tickets {
             assert!(matches!(reply(world.answer(6, ticket)), Reply::Integer(_)));
             expected += 1;
         }
-        let ticket = world.ask(6, home(&key), get(&key));
+        let ticket = world.request(6, slot_target(&key), get(&key));
         assert_eq!(reply(world.answer(6, ticket)), bulk(&expected.to_string()));
-        world.cut.clear();
+        world.partitioned.clear();
         world.run(500);
     }
 }
@@ -301,10 +305,10 @@ fn plan(world: &mut World, seq: &mut u64, slots: SlotSet, to: GroupId) {
     for _ in 0..200 {
         *seq += 1;
         let parts = vec![(slots.clone(), to)];
-        let call = tell(&Call::Decide { op: Op::Plan { at: None, parts } });
+        let call = encode_command(&Call::Decide { op: Op::Plan { at: None, parts } });
         let write = session(client(999), *seq, None, "", &call, world);
-        let ticket = world.ask(6, Target::Group(CONTROLLER), Ask::Write(write));
-        match told(&reply(world.answer(6, ticket))).expect("a controller reply") {
+        let ticket = world.request(6, Target::Group(CONTROLLER), Ask::Write(write));
+        match decode_command_reply(&reply(world.answer(6, ticket))).expect("a controller reply") {
             Told::Decided { reply: Decision::Planned { .. }, .. } => return,
             Told::Decided { reply: Decision::Refused { .. }, .. } => world.run(20),
             other => panic!("{other:?}"),
@@ -314,7 +318,7 @@ fn plan(world: &mut World, seq: &mut u64, slots: SlotSet, to: GroupId) {
 }
 
 fn owner(world: &World, node: u64, key: &str) -> Option<GroupId> {
-    world.nodes[&NodeId(node)].core.atlas().owner(Slot::of(key.as_bytes()))
+    world.nodes[&NodeId(node)].core.routing_table().owner(Slot::of(key.as_bytes()))
 }
 
 /// A client that appends its sequence numbers to a key, in pipelined pairs.
@@ -322,18 +326,18 @@ struct Appender {
     key: String,
     next: u64,
     node: u64,
-    open: Vec<(u64, u64)>,
+    in_flight: Vec<(u64, u64)>,
 }
 
 /// Runs writes and reads on all nodes while slots migrate to the other group and back.
-fn moves_under_load(loss_interval: u64, duplicate_interval: u64) -> World {
+fn migrate_under_load(loss_interval: u64, duplicate_interval: u64) -> World {
     let mut world = World::new(6, GROUPS);
-    world.until_led(&[0, 1, 2]);
-    (world.loses, world.doubles) = (loss_interval, duplicate_interval);
+    world.wait_for_leaders(&[0, 1, 2]);
+    (world.loss_interval, world.duplicate_interval) = (loss_interval, duplicate_interval);
     let mut clients: Vec<Appender> = keys(false)
         .take(8)
         .zip((1..=6).cycle())
-        .map(|(key, node)| Appender { key, next: 1, node, open: Vec::new() })
+        .map(|(key, node)| Appender { key, next: 1, node, in_flight: Vec::new() })
         .collect();
     let everything: SlotSet = (0..8192).filter_map(Slot::new).collect();
     let (mut plans, mut reads) = (0, Vec::<(u64, u64, usize)>::new());
@@ -352,7 +356,7 @@ fn moves_under_load(loss_interval: u64, duplicate_interval: u64) -> World {
             world.run(20);
             for (index, appender) in clients.iter_mut().enumerate() {
                 let node = appender.node;
-                appender.open.retain(|&(ticket, number)| {
+                appender.in_flight.retain(|&(ticket, number)| {
                     let Some(answer) = world.take_answer(node, ticket) else { return true };
                     let Answer::Reply(Reply::Integer(length)) = answer else {
                         panic!("{answer:?} to {} of {}", number, appender.key)
@@ -360,7 +364,7 @@ fn moves_under_load(loss_interval: u64, duplicate_interval: u64) -> World {
                     assert_eq!(length, number as i64 * 5, "{} has a wrong length", appender.key);
                     false
                 });
-                if appender.open.is_empty() {
+                if appender.in_flight.is_empty() {
                     for number in [appender.next, appender.next + 1] {
                         let after = (number > appender.next).then_some(appender.next);
                         let value = format!("{number:04} ").into();
@@ -368,8 +372,9 @@ fn moves_under_load(loss_interval: u64, duplicate_interval: u64) -> World {
                         let client_id = client(100 + index as u64);
                         let write =
                             session(client_id, number, after, &appender.key, &append, &world);
-                        let ticket = world.ask(node, home(&appender.key), Ask::Write(write));
-                        appender.open.push((ticket, number));
+                        let ticket =
+                            world.request(node, slot_target(&appender.key), Ask::Write(write));
+                        appender.in_flight.push((ticket, number));
                     }
                     appender.next += 2;
                 }
@@ -378,7 +383,8 @@ fn moves_under_load(loss_interval: u64, duplicate_interval: u64) -> World {
             let index = turns % clients.len();
             if reads.iter().all(|(_, _, other)| *other != index) {
                 let node = turns as u64 % 6 + 1;
-                let ticket = world.ask(node, home(&clients[index].key), get(&clients[index].key));
+                let ticket =
+                    world.request(node, slot_target(&clients[index].key), get(&clients[index].key));
                 reads.push((node, ticket, index));
             }
             reads.retain(|&(node, ticket, index)| {
@@ -395,13 +401,13 @@ fn moves_under_load(loss_interval: u64, duplicate_interval: u64) -> World {
             });
         }
     }
-    (world.loses, world.doubles) = (0, 0);
+    (world.loss_interval, world.duplicate_interval) = (0, 0);
     for appender in clients {
-        for (ticket, _) in appender.open {
+        for (ticket, _) in appender.in_flight {
             assert!(matches!(reply(world.answer(appender.node, ticket)), Reply::Integer(_)));
         }
         let expected: String = (1..appender.next).map(|number| format!("{number:04} ")).collect();
-        let ticket = world.ask(6, home(&appender.key), get(&appender.key));
+        let ticket = world.request(6, slot_target(&appender.key), get(&appender.key));
         assert_eq!(reply(world.answer(6, ticket)), bulk(&expected));
     }
     world
@@ -409,19 +415,19 @@ fn moves_under_load(loss_interval: u64, duplicate_interval: u64) -> World {
 
 #[test]
 fn exactly_once_in_order_across_migrations() {
-    moves_under_load(0, 0);
+    migrate_under_load(0, 0);
 }
 
 #[test]
 fn exactly_once_in_order_with_lossy_network() {
-    moves_under_load(23, 7);
+    migrate_under_load(23, 7);
 }
 
 #[test]
 fn parked_requests_probe_cheaply() {
     const CLIENTS: u64 = 500;
     let mut world = World::new(6, GROUPS);
-    world.until_led(&[0, 1, 2]);
+    world.wait_for_leaders(&[0, 1, 2]);
     let key = keys(false).next().unwrap();
     let slot = Slot::of(key.as_bytes()).get();
     let (groups, nodes) = ([GroupId(1), GroupId(2)], [3].map(NodeId));
@@ -433,7 +439,7 @@ fn parked_requests_probe_cheaply() {
     let mut tickets = Vec::new();
     for number in 1..=CLIENTS {
         let write = session(client(number), 1, None, &key, &add, &world);
-        tickets.push(world.ask(6, home(&key), Ask::Write(write)));
+        tickets.push(world.request(6, slot_target(&key), Ask::Write(write)));
     }
     world.run(100);
     let entries = |world: &World| world.applied[&(NodeId(4), GroupId(2))];
@@ -443,7 +449,7 @@ fn parked_requests_probe_cheaply() {
     assert!((10..100).contains(&new_entries), "{new_entries} entries");
     assert_eq!(world.core(6).routed_requests() as u64, CLIENTS);
     // A read is preferred as the probe.
-    let read = world.ask(6, home(&key), get(&key));
+    let read = world.request(6, slot_target(&key), get(&key));
     world.run(100);
     let before = entries(&world);
     world.run(1000);
@@ -459,7 +465,7 @@ fn parked_requests_probe_cheaply() {
     let elapsed = world.now.since(start).as_millis();
     assert!(elapsed < 50, "{elapsed} ms");
     assert_eq!(world.core(6).routed_requests(), 0);
-    let ticket = world.ask(1, home(&key), get(&key));
+    let ticket = world.request(1, slot_target(&key), get(&key));
     assert_eq!(reply(world.answer(1, ticket)), bulk(&CLIENTS.to_string()));
 }
 
@@ -468,7 +474,7 @@ fn parked_requests_probe_cheaply() {
 #[test]
 fn parked_writes_resume_in_order() {
     let mut world = World::new(6, GROUPS);
-    world.until_led(&[0, 1, 2]);
+    world.wait_for_leaders(&[0, 1, 2]);
     let key = keys(false).next().unwrap();
     let slot = Slot::of(key.as_bytes()).get();
     let (groups, nodes) = ([GroupId(1), GroupId(2)], [3].map(NodeId));
@@ -482,7 +488,7 @@ fn parked_writes_resume_in_order() {
     };
     let requests =
         [write(1, None, 1, &world), write(1, Some(1), 2, &world), write(2, None, 1, &world)];
-    let tickets = requests.map(|request| world.ask(6, home(&key), request));
+    let tickets = requests.map(|request| world.request(6, slot_target(&key), request));
     world.run(4_000);
     assert!(tickets.iter().all(|ticket| world.take_answer(6, *ticket).is_none()));
     let right = configuration(101, &groups, &nodes, &[]);

@@ -13,7 +13,9 @@ use kontiki_kv::{EventFlags, Machine, MemStore, Proposal, QueryAnswer, WriteRequ
 use kontiki_raft::{
     Base, Config, EntryData, Membership, Receipt, Recovered, Role, StableStorage, WriteBatch,
 };
-use kontiki_replica::ownership::{self, BEGINS_AFTER, Beginning, CONTROLLER, OwnershipBuilder};
+use kontiki_replica::ownership::{
+    self, BEGINS_AFTER, CONTROLLER, InitialOwnership, OwnershipBuilder,
+};
 use kontiki_replica::{
     Answer, Ask, Caller, Core, Effect, GroupConfig, Migrator, MigratorLimits, MigratorOutput,
     NodeInfo, Opened, Readiness, SessionWrite, Target,
@@ -29,9 +31,9 @@ const DELAY: Duration = Duration::from_millis(1);
 const EPOCH_MS: u64 = 1_000_000;
 
 /// A log whose writes are durable immediately, and which is never read.
-struct Nowhere;
+struct NullStorage;
 
-impl StableStorage<Bytes> for Nowhere {
+impl StableStorage<Bytes> for NullStorage {
     type Error = Infallible;
 
     fn write_and_sync(&mut self, _: &[(GroupId, WriteBatch<Bytes>)]) -> Result<(), Infallible> {
@@ -44,47 +46,47 @@ pub struct Node {
     pub machines: BTreeMap<GroupId, Machine<MemStore>>,
     pub answers: BTreeMap<u64, Answer>,
     /// Reads announced for prefetching.
-    pub expected: Vec<Read>,
+    pub prefetched: Vec<Read>,
     /// The enabled keyspace notifications.
     pub events: EventFlags,
     /// Messages delivered to subscribers, as channel and payload.
-    pub heard: Vec<String>,
+    pub delivered: Vec<String>,
     /// Number of possible message losses.
     pub missed: u64,
-    mover: Migrator,
+    migrator: Migrator,
     /// Index of each group's last ownership entry that was reported to the core.
-    stewarded: BTreeMap<GroupId, Index>,
+    ownership_indexes: BTreeMap<GroupId, Index>,
     next_ticket: u64,
 }
 
 /// Connection number of the migrator's requests.
-const MOVER: u64 = 2;
+const MIGRATOR: u64 = 2;
 
 /// Returns a group's initial ownership state, or `None` if the store has no controller.
-pub fn sharded(groups: &[(u32, &[u64])], group: GroupId) -> Option<Beginning> {
+pub fn initial_ownership(groups: &[(u32, &[u64])], group: GroupId) -> Option<InitialOwnership> {
     groups.iter().find(|(id, _)| *id == 0)?;
     let data: Vec<_> = groups.iter().filter(|(id, _)| *id != 0).collect();
     if group == CONTROLLER {
         let nodes = |members: &[u64]| members.iter().map(|&node| NodeId(node)).collect();
         let initial_groups = data.iter().map(|(id, members)| (GroupId(*id), nodes(members)));
-        return Some(Beginning::FoundingController(initial_groups.collect()));
+        return Some(InitialOwnership::FoundingController(initial_groups.collect()));
     }
     let position = data.iter().position(|(id, _)| *id == group.0)?;
-    Some(Beginning::FoundingGroup { group, at: position, of: data.len() })
+    Some(InitialOwnership::FoundingGroup { group, at: position, of: data.len() })
 }
 
 pub struct World {
     pub now: Instant,
     pub nodes: BTreeMap<NodeId, Node>,
-    on_the_way: Vec<(Instant, NodeId, NodeId, Bytes)>,
+    in_flight: Vec<(Instant, NodeId, NodeId, Bytes)>,
     /// Nodes that are partitioned from all others.
-    pub cut: BTreeSet<NodeId>,
+    pub partitioned: BTreeSet<NodeId>,
     /// Nodes whose apply stage is stalled, and their deferred effects.
-    busy: BTreeSet<NodeId>,
-    put_off: Vec<(NodeId, Effect)>,
+    stalled: BTreeSet<NodeId>,
+    deferred: Vec<(NodeId, Effect)>,
     /// Every nth frame is lost or duplicated, respectively; 0 for never.
-    pub loses: u64,
-    pub doubles: u64,
+    pub loss_interval: u64,
+    pub duplicate_interval: u64,
     pub frames: u64,
     pub frame_bytes: u64,
     /// Entries applied at each node, by group.
@@ -108,12 +110,12 @@ impl World {
         let mut world = Self {
             now: Instant(1_000_000),
             nodes: BTreeMap::new(),
-            on_the_way: Vec::new(),
-            cut: BTreeSet::new(),
-            busy: BTreeSet::new(),
-            put_off: Vec::new(),
-            loses: 0,
-            doubles: 0,
+            in_flight: Vec::new(),
+            partitioned: BTreeSet::new(),
+            stalled: BTreeSet::new(),
+            deferred: Vec::new(),
+            loss_interval: 0,
+            duplicate_interval: 0,
             frames: 0,
             frame_bytes: 0,
             applied: BTreeMap::new(),
@@ -130,18 +132,19 @@ impl World {
                 let group = GroupId(*group);
                 let voters: Vec<_> = members.iter().map(|&node| member(NodeId(node))).collect();
                 let membership = Arc::new(Membership::new(voters, Vec::new()));
-                let initial = sharded(groups, group);
+                let initial = initial_ownership(groups, group);
                 let (base_id, store) = match initial {
                     Some(initial) => {
-                        let ownership = initial.steward();
-                        let store = Machine::found(MemStore::new(), BEGINS_AFTER, &*ownership);
+                        let ownership = initial.build();
+                        let store = Machine::bootstrap(MemStore::new(), BEGINS_AFTER, &*ownership);
                         (BEGINS_AFTER, store.expect("an empty store"))
                     }
                     None => (LogId::ZERO, MemStore::new()),
                 };
                 let machine = Machine::open(store).expect("a sound store");
-                let machine =
-                    machine.with_stewards(Box::new(OwnershipBuilder)).expect("valid state");
+                let machine = machine
+                    .with_ownership_factory(Box::new(OwnershipBuilder))
+                    .expect("valid state");
                 let base = Base { id: base_id, membership, membership_id: base_id };
                 core.open(Opened {
                     group,
@@ -165,22 +168,22 @@ impl World {
             let step = Limits { chunk_bytes: 2048, freeze_bytes: 4096 };
             let mut migrator =
                 Migrator::new(session, MigratorLimits { step, ..MigratorLimits::default() });
-            migrator.set_hears_controller(machines.contains_key(&CONTROLLER));
+            migrator.set_has_controller_replica(machines.contains_key(&CONTROLLER));
             let (answers, stewarded, next_ticket) = (BTreeMap::new(), BTreeMap::new(), 1);
             let node = Node {
                 core,
                 machines,
                 answers,
-                expected: Vec::new(),
+                prefetched: Vec::new(),
                 events: EventFlags::NONE,
-                heard: Vec::new(),
+                delivered: Vec::new(),
                 missed: 0,
-                mover: migrator,
-                stewarded,
+                migrator,
+                ownership_indexes: stewarded,
                 next_ticket,
             };
             world.nodes.insert(id, node);
-            world.hear_steward(id, CONTROLLER);
+            world.report_ownership(id, CONTROLLER);
         }
         world
     }
@@ -229,13 +232,14 @@ impl World {
         loop {
             let ids: Vec<NodeId> = self.nodes.keys().copied().collect();
             for &id in &ids {
-                self.act(id);
+                self.run_node(id);
             }
             if condition(self) {
                 return true;
             }
-            let arrival = self.on_the_way.iter().map(|(at, ..)| *at).min();
-            let deadline = |node: &Node| node.core.next_deadline().min(node.mover.next_deadline());
+            let arrival = self.in_flight.iter().map(|(at, ..)| *at).min();
+            let deadline =
+                |node: &Node| node.core.next_deadline().min(node.migrator.next_deadline());
             let timers = self.nodes.values().map(deadline);
             let next = timers.chain(arrival).min().unwrap_or(Instant::MAX);
             let next = next.max(self.now + Duration::from_micros(50));
@@ -244,13 +248,13 @@ impl World {
                 return false;
             }
             self.now = next;
-            let (due, later) = std::mem::take(&mut self.on_the_way)
+            let (due, later) = std::mem::take(&mut self.in_flight)
                 .into_iter()
                 .partition(|(at, ..)| *at <= self.now);
-            self.on_the_way = later;
+            self.in_flight = later;
             let (now, wall) = (self.now, self.wall());
             for (_, from, to, frame) in due {
-                if !self.cut.contains(&from) && !self.cut.contains(&to) {
+                if !self.partitioned.contains(&from) && !self.partitioned.contains(&to) {
                     let core = &mut self.nodes.get_mut(&to).expect("a node").core;
                     core.set_time(now, wall);
                     core.receive(from, frame).expect("a well-formed frame");
@@ -260,7 +264,7 @@ impl World {
     }
 
     /// Runs a node's pending work.
-    fn act(&mut self, id: NodeId) {
+    fn run_node(&mut self, id: NodeId) {
         let (now, wall) = (self.now, self.wall());
         let core = &mut self.nodes.get_mut(&id).expect("a node").core;
         core.set_time(now, wall);
@@ -275,36 +279,36 @@ impl World {
                 self.send(id, to, frame);
             }
             for effect in effects {
-                self.carry_out(id, effect);
+                self.execute(id, effect);
             }
-            if !self.let_move(id) && is_idle {
+            if !self.poll_migrator(id) && is_idle {
                 return;
             }
         }
     }
 
     /// Polls a node's migrator. Returns whether it had any output.
-    fn let_move(&mut self, id: NodeId) -> bool {
+    fn poll_migrator(&mut self, id: NodeId) -> bool {
         let (now, wall) = (self.now, self.wall());
         let node = self.nodes.get_mut(&id).expect("a node");
-        node.mover.set_time(now, wall);
-        let outputs = node.mover.poll();
+        node.migrator.set_time(now, wall);
+        let outputs = node.migrator.poll();
         let has_output = !outputs.is_empty();
         for output in outputs {
             match output {
                 MigratorOutput::Ask { ticket, to, ask: request } => {
-                    let caller = Caller { connection: MOVER, ticket };
+                    let caller = Caller { connection: MIGRATOR, ticket };
                     node.core.request(Target::Group(to), caller, request);
                 }
                 MigratorOutput::Look { ticket, group, look: mut inspection } => {
-                    inspection.set_clock(node.core.stamp(group));
+                    inspection.set_clock(node.core.next_timestamp(group));
                     let machine = node.machines.get_mut(&group);
                     let step =
-                        machine.and_then(|machine| inspection.take(machine).expect("valid state"));
-                    node.mover.looked(ticket, step);
+                        machine.and_then(|machine| inspection.run(machine).expect("valid state"));
+                    node.migrator.inspected(ticket, step);
                 }
-                MigratorOutput::Slow { group, slots } => node.core.slow(group, slots),
-                MigratorOutput::Hush => node.core.hush(),
+                MigratorOutput::Slow { group, slots } => node.core.throttle(group, slots),
+                MigratorOutput::Hush => node.core.pause_background_io(),
                 MigratorOutput::Report(_) => {}
             }
         }
@@ -312,33 +316,33 @@ impl World {
     }
 
     /// Reports a group's ownership changes, and any newer configuration, to the core.
-    fn hear_steward(&mut self, id: NodeId, group: GroupId) {
+    fn report_ownership(&mut self, id: NodeId, group: GroupId) {
         let node = self.nodes.get_mut(&id).expect("a node");
         let Some(machine) = node.machines.get(&group) else { return };
-        let index = machine.stewarded();
-        if node.stewarded.insert(group, index) == Some(index) {
+        let index = machine.ownership_index();
+        if node.ownership_indexes.insert(group, index) == Some(index) {
             return;
         }
-        node.core.stewarded(group);
+        node.core.ownership_changed(group);
         if group != CONTROLLER {
             return;
         }
-        node.mover.controller_changed();
-        let query = ownership::ask(&Query::Configuration { at: None });
+        node.migrator.controller_changed();
+        let query = ownership::encode_query(&Query::Configuration { at: None });
         if let Ok(QueryAnswer::Reply(reply)) = machine.query(&query, LogTime(0))
             && let Ok(ShardAnswer::Configuration { found: Some(found), .. }) =
-                ownership::answered(&reply)
+                ownership::decode_query_reply(&reply)
         {
             node.core.set_configuration(Arc::new(found));
         }
     }
 
-    fn answered(&mut self, id: NodeId, caller: Caller, answer: Answer) {
+    fn deliver_answer(&mut self, id: NodeId, caller: Caller, answer: Answer) {
         let node = self.nodes.get_mut(&id).expect("a node");
-        if caller.is_inward() {
+        if caller.is_internal() {
             node.core.answered(vec![(caller, answer)]);
-        } else if caller.connection == MOVER {
-            node.mover.answer(caller.ticket, answer);
+        } else if caller.connection == MIGRATOR {
+            node.migrator.answer(caller.ticket, answer);
         } else {
             node.answers.insert(caller.ticket, answer);
         }
@@ -347,39 +351,39 @@ impl World {
     fn send(&mut self, from: NodeId, to: NodeId, frame: Bytes) {
         self.frames += 1;
         self.frame_bytes += frame.len() as u64;
-        if self.loses > 0 && self.frames.is_multiple_of(self.loses) {
+        if self.loss_interval > 0 && self.frames.is_multiple_of(self.loss_interval) {
             return;
         }
-        if self.doubles > 0 && self.frames.is_multiple_of(self.doubles) {
+        if self.duplicate_interval > 0 && self.frames.is_multiple_of(self.duplicate_interval) {
             let late = self.now + 3 * DELAY;
-            self.on_the_way.push((late, from, to, frame.clone()));
+            self.in_flight.push((late, from, to, frame.clone()));
         }
-        self.on_the_way.push((self.now + DELAY, from, to, frame));
+        self.in_flight.push((self.now + DELAY, from, to, frame));
     }
 
     /// Stalls a node's apply stage.
-    pub fn keep_busy(&mut self, node: u64) {
-        self.busy.insert(NodeId(node));
+    pub fn stall_apply(&mut self, node: u64) {
+        self.stalled.insert(NodeId(node));
     }
 
     /// Resumes all apply stages, starting with their deferred effects.
-    pub fn free(&mut self) {
-        self.busy.clear();
-        for (id, effect) in std::mem::take(&mut self.put_off) {
-            self.carry_out(id, effect);
+    pub fn resume_apply(&mut self) {
+        self.stalled.clear();
+        for (id, effect) in std::mem::take(&mut self.deferred) {
+            self.execute(id, effect);
         }
     }
 
-    fn carry_out(&mut self, id: NodeId, effect: Effect) {
-        if matches!(effect, Effect::Apply { .. }) && self.busy.contains(&id) {
-            return self.put_off.push((id, effect));
+    fn execute(&mut self, id: NodeId, effect: Effect) {
+        if matches!(effect, Effect::Apply { .. }) && self.stalled.contains(&id) {
+            return self.deferred.push((id, effect));
         }
         let node = self.nodes.get_mut(&id).expect("a node");
         match effect {
             Effect::Persist { group, batch } => {
                 let mut receipts: Vec<(GroupId, Receipt)> = Vec::new();
                 let batches = &mut vec![(group, batch)];
-                let Ok(()) = kontiki_raft::persist(&mut Nowhere, batches, &mut receipts);
+                let Ok(()) = kontiki_raft::persist(&mut NullStorage, batches, &mut receipts);
                 for (group, receipt) in receipts {
                     node.core.persisted(group, receipt);
                 }
@@ -399,30 +403,30 @@ impl World {
                 machine.apply(&batch, &mut outcomes).expect("entries of this version");
                 let (at, time, due) = (machine.applied(), machine.log_time(), machine.next_due());
                 node.core.applied(group, at, time, due, outcomes);
-                node.core.told(group, machine.take_events());
-                self.hear_steward(id, group);
+                node.core.publish_key_events(group, machine.take_events());
+                self.report_ownership(id, group);
             }
-            Effect::Expect { reads, .. } => node.expected.extend(reads),
+            Effect::Expect { reads, .. } => node.prefetched.extend(reads),
             Effect::Query { group, log_time, reads } => {
                 for question in reads {
                     let node = self.nodes.get_mut(&id).expect("a node");
                     let machine = &node.machines[&group];
                     match machine.query(&question.read, log_time).expect("a query") {
                         QueryAnswer::Reply(reply) => {
-                            self.answered(id, question.caller, Answer::Reply(reply));
+                            self.deliver_answer(id, question.caller, Answer::Reply(reply));
                         }
-                        QueryAnswer::Due => node.core.due(group, vec![question]),
+                        QueryAnswer::Due => node.core.retry_expiring_reads(group, vec![question]),
                         QueryAnswer::Closed { slot, gate } => {
-                            node.core.barred(group, vec![(question, slot, gate)]);
+                            node.core.reroute_reads(group, vec![(question, slot, gate)]);
                         }
                     }
                 }
             }
             // These tests run no scripts.
             Effect::Rehearse { .. } => {}
-            Effect::Answer { caller, answer } => self.answered(id, caller, answer),
+            Effect::Answer { caller, answer } => self.deliver_answer(id, caller, answer),
             Effect::Role { group, role, term, .. } => {
-                node.mover.role(group, (role == Role::Leader).then_some(term));
+                node.migrator.role(group, (role == Role::Leader).then_some(term));
             }
             Effect::ReadEntries { group, to, from, .. } => {
                 node.core.entries_read(group, to, from, Vec::new().into());
@@ -431,7 +435,7 @@ impl World {
             Effect::Events(flags) => node.events = flags,
             Effect::Publish(message) => {
                 let parts = [message.channel, message.payload];
-                node.heard
+                node.delivered
                     .push(parts.map(|part| String::from_utf8_lossy(&part).into_owned()).join(" "));
             }
             Effect::Missed => node.missed += 1,
@@ -440,7 +444,7 @@ impl World {
     }
 
     /// Submits a client request at `node`, and returns its ticket.
-    pub fn ask(&mut self, node: u64, to: Target, request: Ask) -> u64 {
+    pub fn request(&mut self, node: u64, to: Target, request: Ask) -> u64 {
         let (now, wall) = (self.now, self.wall());
         let node = self.node(node);
         let ticket = node.next_ticket;
@@ -462,7 +466,7 @@ impl World {
     }
 
     /// Waits until each group has a leader that has applied an entry of its term.
-    pub fn until_led(&mut self, groups: &[u32]) {
+    pub fn wait_for_leaders(&mut self, groups: &[u32]) {
         for &group in groups {
             self.until("a leader", |world| world.leader(group).is_some());
         }
@@ -473,7 +477,8 @@ impl World {
             let replica = node.core.replica(GroupId(group));
             replica.is_some_and(|raft| raft.role() == Role::Leader)
         };
-        let leader = self.nodes.iter().find(|(id, node)| !self.cut.contains(id) && leads(node));
+        let leader =
+            self.nodes.iter().find(|(id, node)| !self.partitioned.contains(id) && leads(node));
         leader.map(|(id, _)| id.0)
     }
 }

@@ -170,7 +170,7 @@ fn announced_sizes_reserve_nothing() {
     let mut buffer = BytesMut::from("*1048576\r\n$16777216\r\n");
     let (capacity, mut args) = (buffer.capacity(), Vec::new());
     assert_eq!(parser.parse(&mut buffer, &mut args), RequestParse::Incomplete);
-    assert_eq!((buffer.capacity(), args.capacity(), parser.found.capacity()), (capacity, 0, 0));
+    assert_eq!((buffer.capacity(), args.capacity(), parser.spans.capacity()), (capacity, 0, 0));
 }
 
 #[test]

@@ -17,23 +17,27 @@ const LOOK_AHEAD: usize = 8;
 impl Scheduler {
     /// Answers the pending pulls for which there is work.
     pub(crate) fn assign(&mut self, now: Instant) {
-        for _ in 0..self.pulling.len() {
-            let Some(worker) = self.pulling.pop_front() else { return };
+        for _ in 0..self.pull_queue.len() {
+            let Some(worker) = self.pull_queue.pop_front() else { return };
             let pull = self.workers.get(&worker).and_then(|worker| worker.pull);
             let Some(pull) = pull else { continue };
-            let assignments = self.answer(worker, pull, now);
+            let assignments = self.build_assignments(worker, pull, now);
             if assignments.is_empty() {
-                self.pulling.push_back(worker);
+                self.pull_queue.push_back(worker);
                 continue;
             }
             if let Some(state) = self.workers.get_mut(&worker) {
                 state.pull = None;
             }
-            self.durability.hold(Output::Assign { worker, pull: pull.sequence, assignments });
+            self.durability.release_when_durable(Output::Assign {
+                worker,
+                pull: pull.sequence,
+                assignments,
+            });
         }
     }
 
-    fn answer(&mut self, worker: WorkerId, pull: Pull, now: Instant) -> Vec<Assignment> {
+    fn build_assignments(&mut self, worker: WorkerId, pull: Pull, now: Instant) -> Vec<Assignment> {
         let mut assignments = self.unconfirmed_assignments(worker, pull);
         let share = pull.free.min(self.fair_share());
         while (assignments.len() as u64) < u64::from(share) {
@@ -41,7 +45,7 @@ impl Scheduler {
             let attempt = AttemptRef { job, task, attempt: self.next_attempt() };
             let Some(assignment) = self.assignment(attempt) else { break };
             let is_probe = assignment.work != Work::Run;
-            self.begin(attempt, worker, now, Some(pull.sequence), is_probe);
+            self.start_attempt(attempt, worker, now, Some(pull.sequence), is_probe);
             self.count_start(attempt);
             assignments.push(assignment);
         }
@@ -67,7 +71,7 @@ impl Scheduler {
             let Some(attempt) = self.attempts.get_mut(id) else { continue };
             if attempt.unconfirmed.is_some_and(|earlier| earlier < pull.sequence) {
                 attempt.unconfirmed = Some(pull.sequence);
-                resend.push((attempt.of, attempt.is_probe));
+                resend.push((attempt.id, attempt.is_probe));
             }
         }
         let mut assignments = Vec::new();
@@ -135,8 +139,8 @@ impl Scheduler {
         let threshold = straggler_age(&tasks.durations, percent, min_age)?;
         let mut worst = None;
         for attempt in self.attempts.values() {
-            let age = now.since(attempt.begun);
-            let is_candidate = attempt.of.job == job.id && attempt.of.task.phase == phase;
+            let age = now.since(attempt.started_at);
+            let is_candidate = attempt.id.job == job.id && attempt.id.task.phase == phase;
             if !is_candidate
                 || attempt.is_probe
                 || attempt.ready
@@ -146,9 +150,9 @@ impl Scheduler {
                 continue;
             }
             let has_no_backup =
-                tasks.get(attempt.of.task.number).is_some_and(|task| task.running.len() == 1);
+                tasks.get(attempt.id.task.number).is_some_and(|task| task.running.len() == 1);
             if has_no_backup && worst.is_none_or(|(oldest, _)| age > oldest) {
-                worst = Some((age, attempt.of.task));
+                worst = Some((age, attempt.id.task));
             }
         }
         worst.map(|(_, task)| task)
@@ -185,7 +189,7 @@ impl Scheduler {
         if let Some(worker) = self.workers.get_mut(&attempt.worker) {
             worker.running.remove(&id);
         }
-        let AttemptRef { job, task, .. } = attempt.of;
+        let AttemptRef { job, task, .. } = attempt.id;
         if let Some(job) = self.jobs.get_mut(&job) {
             job.tasks_mut(task.phase).end(task.number, id);
         }

@@ -38,7 +38,7 @@ impl Scheduler {
         }
         for attempt in self.attempts.values_mut() {
             attempt.lease_until = attempt.lease_until + by;
-            attempt.moved = attempt.moved + by;
+            attempt.progressed_at = attempt.progressed_at + by;
         }
         for until in self.absent.values_mut() {
             *until = *until + by;
@@ -76,7 +76,8 @@ impl Scheduler {
     fn expire_attempts(&mut self, now: Instant) {
         let mut expired = Vec::new();
         for (id, attempt) in &self.attempts {
-            let stalled = self.config.stall.is_some_and(|stall| now.since(attempt.moved) >= stall);
+            let stalled =
+                self.config.stall.is_some_and(|stall| now.since(attempt.progressed_at) >= stall);
             if attempt.lease_until <= now {
                 expired.push((*id, false));
             } else if stalled && !attempt.ready {
@@ -85,21 +86,21 @@ impl Scheduler {
         }
         for (id, stalled) in expired {
             if stalled {
-                self.stalled(id, now);
+                self.fail_stalled(id, now);
             } else {
-                self.lost(id, "its worker stopped reporting it", now);
+                self.lose_attempt(id, "its worker stopped reporting it", now);
             }
         }
     }
 
     /// Fails and cancels an attempt that is alive but makes no progress.
-    fn stalled(&mut self, id: AttemptId, now: Instant) {
+    fn fail_stalled(&mut self, id: AttemptId, now: Instant) {
         let Some(attempt) = self.attempts.get(&id) else { return };
-        let (worker, attempt_ref) = (attempt.worker, attempt.of);
+        let (worker, attempt_ref) = (attempt.worker, attempt.id);
         let (error, cause) =
             ("it made no progress for too long".to_owned(), Cause::User { suspects: None });
-        self.failed(worker, attempt_ref, Failure { error, cause }, now);
-        self.durability.hold(Output::Cancel { worker, attempt: attempt_ref });
+        self.handle_failure(worker, attempt_ref, Failure { error, cause }, now);
+        self.durability.release_when_durable(Output::Cancel { worker, attempt: attempt_ref });
     }
 
     fn expire_old_grants(&mut self, now: Instant) {
@@ -120,9 +121,9 @@ impl Scheduler {
     }
 
     /// Ends an attempt whose lease expired or whose worker was lost.
-    fn lost(&mut self, id: AttemptId, reason: &str, now: Instant) {
+    fn lose_attempt(&mut self, id: AttemptId, reason: &str, now: Instant) {
         let Some(attempt) = self.attempts.get(&id) else { return };
-        let (attempt_ref, worker) = (attempt.of, attempt.worker);
+        let (attempt_ref, worker) = (attempt.id, attempt.worker);
         if let Some(job) = self.jobs.get_mut(&attempt_ref.job) {
             job.tasks_mut(attempt_ref.task.phase).counts.lost += 1;
             job.record_error(TaskError {
@@ -138,19 +139,19 @@ impl Scheduler {
 
     /// Removes a dead worker. Its attempts will run elsewhere, and its outputs are lost.
     pub(crate) fn remove_worker(&mut self, worker: WorkerId, now: Instant) {
-        self.forget_worker(worker, now);
+        self.unregister_worker(worker, now);
         self.lose_outputs(worker, &BTreeSet::new());
     }
 
     /// Removes a worker and loses its running attempts, but keeps its map outputs, which may still
     /// exist.
-    pub(crate) fn forget_worker(&mut self, id: WorkerId, now: Instant) {
+    pub(crate) fn unregister_worker(&mut self, id: WorkerId, now: Instant) {
         let Some(worker) = self.workers.get(&id) else { return };
         for attempt in worker.running.clone() {
-            self.lost(attempt, "its worker was lost", now);
+            self.lose_attempt(attempt, "its worker was lost", now);
         }
         self.workers.remove(&id);
-        self.pulling.retain(|waiting| *waiting != id);
+        self.pull_queue.retain(|waiting| *waiting != id);
         self.changed = true;
     }
 

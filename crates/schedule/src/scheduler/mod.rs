@@ -16,8 +16,9 @@ use crate::ids::ATTEMPT_BITS;
 use crate::job::Job;
 use crate::worker::{Attempt, Pull, Worker};
 use crate::{
-    AttemptId, AttemptRef, Config, Heard, JobId, JobSpec, Outcome, Output, Phase, Receipt, Record,
-    Registration, Running, Sign, TaskId, UnknownWorker, Verdict, WorkerEpoch, WorkerId, WriteBatch,
+    AttemptId, AttemptRef, Config, Heartbeat, HeartbeatReply, JobId, JobSpec, Outcome, Output,
+    Phase, Receipt, Record, Registration, Running, TaskId, UnknownWorker, Verdict, WorkerEpoch,
+    WorkerId, WriteBatch,
 };
 
 pub use recovery::RecoverError;
@@ -29,14 +30,14 @@ pub struct Scheduler {
     pub(crate) config: Config,
     random: SplitMix64,
     pub(crate) epoch: u32,
-    attempts_begun: u64,
-    jobs_begun: u32,
+    attempts_started: u64,
+    jobs_submitted: u32,
     pub(crate) jobs: BTreeMap<JobId, Job>,
     /// The jobs that have not ended.
     pub(crate) live: BTreeSet<JobId>,
     pub(crate) workers: BTreeMap<WorkerId, Worker>,
     /// The workers with a pending pull, in FIFO order.
-    pub(crate) pulling: VecDeque<WorkerId>,
+    pub(crate) pull_queue: VecDeque<WorkerId>,
     pub(crate) attempts: BTreeMap<AttemptId, Attempt>,
     /// The workers that held outputs before a restart, with their deadlines to reconnect.
     pub(crate) absent: BTreeMap<WorkerId, Instant>,
@@ -54,9 +55,9 @@ pub(crate) struct Durability {
     owner: u64,
     pending: Vec<Record>,
     issued: u64,
-    done: u64,
+    persisted: u64,
     /// The withheld outputs, each with the batch that must be durable first.
-    held: VecDeque<(u64, Output)>,
+    withheld: VecDeque<(u64, Output)>,
 }
 
 impl Durability {
@@ -70,12 +71,12 @@ impl Durability {
     }
 
     pub(crate) fn is_durable(&self, batch: u64) -> bool {
-        batch <= self.done
+        batch <= self.persisted
     }
 
-    pub(crate) fn hold(&mut self, output: Output) {
+    pub(crate) fn release_when_durable(&mut self, output: Output) {
         let batch = if injected(InjectedBug::ToldBeforeDurable) { 0 } else { self.latest() };
-        self.held.push_back((batch, output));
+        self.withheld.push_back((batch, output));
     }
 
     fn next(&mut self) -> Option<Output> {
@@ -85,11 +86,11 @@ impl Durability {
             let receipt = Receipt { owner: self.owner, sequence: self.issued };
             return Some(Output::Write(WriteBatch { records, receipt }));
         }
-        let (batch, _) = self.held.front()?;
+        let (batch, _) = self.withheld.front()?;
         if !self.is_durable(*batch) {
             return None;
         }
-        self.held.pop_front().map(|(_, output)| output)
+        self.withheld.pop_front().map(|(_, output)| output)
     }
 }
 
@@ -127,12 +128,12 @@ impl Scheduler {
         let mut scheduler = Self {
             random: SplitMix64::new(seed),
             epoch: 0,
-            attempts_begun: 0,
-            jobs_begun: 0,
+            attempts_started: 0,
+            jobs_submitted: 0,
             jobs: BTreeMap::new(),
             live: BTreeSet::new(),
             workers: BTreeMap::new(),
-            pulling: VecDeque::new(),
+            pull_queue: VecDeque::new(),
             attempts: BTreeMap::new(),
             absent: BTreeMap::new(),
             hold_until: now,
@@ -143,8 +144,8 @@ impl Scheduler {
                 owner: 0,
                 pending: Vec::new(),
                 issued: 0,
-                done: 0,
-                held: VecDeque::new(),
+                persisted: 0,
+                withheld: VecDeque::new(),
             },
         };
         scheduler.durability.owner = scheduler.random.number();
@@ -170,8 +171,8 @@ impl Scheduler {
     /// Acknowledges that a batch is durable.
     pub fn persisted(&mut self, receipt: Receipt) {
         let is_ours = receipt.owner == self.durability.owner;
-        if is_ours && receipt.sequence == self.durability.done + 1 {
-            self.durability.done = receipt.sequence;
+        if is_ours && receipt.sequence == self.durability.persisted + 1 {
+            self.durability.persisted = receipt.sequence;
         }
     }
 
@@ -196,21 +197,21 @@ impl Scheduler {
         let existing =
             self.jobs.values().find(|job| spec.token != 0 && job.spec.token == spec.token);
         if let Some(job) = existing.map(|job| job.id) {
-            self.durability.hold(Output::Submitted { job });
+            self.durability.release_when_durable(Output::Submitted { job });
             return Ok(job);
         }
-        self.jobs_begun += 1;
-        let job = JobId(u64::from(self.jobs_begun) << 32 | self.random.number() & 0xffff_ffff);
+        self.jobs_submitted += 1;
+        let job = JobId(u64::from(self.jobs_submitted) << 32 | self.random.number() & 0xffff_ffff);
         self.durability.record(Record::Submitted { job, spec: spec.clone() });
         self.insert(Job::new(job, spec, now));
-        self.durability.hold(Output::Submitted { job });
+        self.durability.release_when_durable(Output::Submitted { job });
         self.end_if_complete(job, now);
         self.changed = true;
         Ok(job)
     }
 
     pub(crate) fn insert(&mut self, job: Job) {
-        self.jobs_begun = self.jobs_begun.max((job.id.0 >> 32) as u32);
+        self.jobs_submitted = self.jobs_submitted.max((job.id.0 >> 32) as u32);
         self.live.insert(job.id);
         self.jobs.insert(job.id, job);
     }
@@ -269,32 +270,32 @@ impl Scheduler {
         &mut self,
         registration: Registration,
         now: Instant,
-    ) -> Result<Heard, UnknownWorker> {
+    ) -> Result<HeartbeatReply, UnknownWorker> {
         let Registration { sign: heartbeat, address, slots, held } = registration;
         let (id, lease_until) = (heartbeat.worker, now + self.config.lease);
         let slots = slots.clamp(1, SLOTS_MAX);
         let has_moved = self.workers.get(&id).is_none_or(|existing| existing.address != address);
         match self.workers.get_mut(&id) {
-            Some(existing) if heartbeat.life < existing.life => return Err(UnknownWorker),
-            Some(existing) if heartbeat.life == existing.life => {
+            Some(existing) if heartbeat.life < existing.epoch => return Err(UnknownWorker),
+            Some(existing) if heartbeat.life == existing.epoch => {
                 if heartbeat.sequence <= existing.sequence {
-                    return Ok(Heard::default());
+                    return Ok(HeartbeatReply::default());
                 }
                 (existing.address, existing.slots) = (address, slots);
             }
             existing => {
                 if existing.is_some() {
-                    self.forget_worker(id, now);
+                    self.unregister_worker(id, now);
                 }
                 let worker = Worker {
-                    life: heartbeat.life,
+                    epoch: heartbeat.life,
                     address,
                     slots,
                     sequence: 0,
                     lease_until,
-                    registered: now,
+                    registered_at: now,
                     running: BTreeSet::new(),
-                    pulled: 0,
+                    last_pull: 0,
                     pull: None,
                     done: 0,
                     failed: 0,
@@ -314,7 +315,7 @@ impl Scheduler {
         }
         let mut reply = self.apply_heartbeat(&heartbeat, now)?;
         for held in held {
-            if !self.holds(id, held.attempt, &held.counters, now) {
+            if !self.claim_output(id, held.attempt, &held.counters, now) {
                 reply.cancel.push(held.attempt);
             }
         }
@@ -341,7 +342,7 @@ impl Scheduler {
     /// Removes a worker that has left or is known to be dead. All its attempts and outputs are
     /// lost.
     pub fn leave(&mut self, worker: WorkerId, epoch: WorkerEpoch, now: Instant) {
-        if self.workers.get(&worker).is_some_and(|state| state.life == epoch) {
+        if self.workers.get(&worker).is_some_and(|state| state.epoch == epoch) {
             self.remove_worker(worker, now);
         }
     }
@@ -350,7 +351,11 @@ impl Scheduler {
     ///
     /// # Errors
     /// Fails if the worker must register first.
-    pub fn heartbeat(&mut self, heartbeat: &Sign, now: Instant) -> Result<Heard, UnknownWorker> {
+    pub fn heartbeat(
+        &mut self,
+        heartbeat: &Heartbeat,
+        now: Instant,
+    ) -> Result<HeartbeatReply, UnknownWorker> {
         self.apply_heartbeat(heartbeat, now)
     }
 
@@ -362,21 +367,21 @@ impl Scheduler {
     /// Fails if the worker must register first.
     pub fn pull(
         &mut self,
-        heartbeat: &Sign,
+        heartbeat: &Heartbeat,
         free: u32,
         now: Instant,
-    ) -> Result<Heard, UnknownWorker> {
+    ) -> Result<HeartbeatReply, UnknownWorker> {
         let reply = self.apply_heartbeat(heartbeat, now)?;
         // Compare with the last pull only, so that a pull overtaken by a heartbeat is still
         // answered.
         if let Some(worker) = self.workers.get_mut(&heartbeat.worker)
-            && heartbeat.sequence > worker.pulled
+            && heartbeat.sequence > worker.last_pull
         {
-            worker.pulled = heartbeat.sequence;
+            worker.last_pull = heartbeat.sequence;
             let free = free.min(worker.slots);
             worker.pull = Some(Pull { sequence: heartbeat.sequence, free });
-            self.pulling.retain(|waiting| *waiting != heartbeat.worker);
-            self.pulling.push_back(heartbeat.worker);
+            self.pull_queue.retain(|waiting| *waiting != heartbeat.worker);
+            self.pull_queue.push_back(heartbeat.worker);
             self.changed = true;
         }
         Ok(reply)
@@ -387,19 +392,23 @@ impl Scheduler {
         let Some(state) = self.workers.get_mut(&worker) else { return };
         if state.pull.is_some_and(|waiting| waiting.sequence == pull) {
             state.pull = None;
-            self.pulling.retain(|waiting| *waiting != worker);
+            self.pull_queue.retain(|waiting| *waiting != worker);
         }
     }
 
     /// Renews the leases of a worker and its attempts, and returns the attempts that it should
     /// cancel.
-    fn apply_heartbeat(&mut self, heartbeat: &Sign, now: Instant) -> Result<Heard, UnknownWorker> {
+    fn apply_heartbeat(
+        &mut self,
+        heartbeat: &Heartbeat,
+        now: Instant,
+    ) -> Result<HeartbeatReply, UnknownWorker> {
         let lease_until = now + self.config.lease;
         let worker = self.workers.get_mut(&heartbeat.worker).ok_or(UnknownWorker)?;
-        if worker.life != heartbeat.life {
+        if worker.epoch != heartbeat.life {
             return Err(UnknownWorker);
         }
-        let mut reply = Heard::default();
+        let mut reply = HeartbeatReply::default();
         if heartbeat.sequence <= worker.sequence {
             // The message is delayed or duplicated, and a newer one was already applied.
             return Ok(reply);
@@ -420,7 +429,7 @@ impl Scheduler {
         let lease_until = now + self.config.lease;
         let existing = self.attempts.get_mut(&running.attempt.attempt);
         let Some(attempt) = existing else { return self.adopt(worker, running, now) };
-        if attempt.of != running.attempt || attempt.worker != worker {
+        if attempt.id != running.attempt || attempt.worker != worker {
             return false;
         }
         attempt.unconfirmed = None;
@@ -428,7 +437,7 @@ impl Scheduler {
         attempt.permille = running.permille.min(1000);
         attempt.set_status(&running.status);
         if running.progress > attempt.progress {
-            (attempt.progress, attempt.moved) = (running.progress, now);
+            (attempt.progress, attempt.progressed_at) = (running.progress, now);
         }
         true
     }
@@ -445,10 +454,10 @@ impl Scheduler {
             // If this is the accepted attempt, its verdict may still be in flight.
             return accepted == attempt_ref.attempt;
         }
-        if running.is_probe || job.given_up.contains(&attempt_ref.attempt) {
+        if running.is_probe || job.failed_attempts.contains(&attempt_ref.attempt) {
             return false;
         }
-        self.begin(attempt_ref, worker, now, None, false);
+        self.start_attempt(attempt_ref, worker, now, None, false);
         if let Some(attempt) = self.attempts.get_mut(&attempt_ref.attempt) {
             attempt.unconfirmed = None;
             (attempt.progress, attempt.permille) = (running.progress, running.permille.min(1000));
@@ -468,7 +477,7 @@ impl Scheduler {
     }
 
     /// Adds a running attempt to the scheduler's state.
-    pub(crate) fn begin(
+    pub(crate) fn start_attempt(
         &mut self,
         attempt_ref: AttemptRef,
         worker: WorkerId,
@@ -482,14 +491,14 @@ impl Scheduler {
         job.tasks_mut(attempt_ref.task.phase).begin(attempt_ref.task.number, attempt_ref.attempt);
         state.running.insert(attempt_ref.attempt);
         let attempt = Attempt {
-            of: attempt_ref,
+            id: attempt_ref,
             worker,
-            begun: now,
+            started_at: now,
             lease_until: now + self.config.lease,
             progress: 0,
             permille: 0,
             status: String::new(),
-            moved: now,
+            progressed_at: now,
             unconfirmed: pull,
             is_probe,
             is_backup,
@@ -499,12 +508,12 @@ impl Scheduler {
     }
 
     pub(crate) fn next_attempt(&mut self) -> AttemptId {
-        self.attempts_begun += 1;
-        AttemptId(u64::from(self.epoch) << ATTEMPT_BITS | self.attempts_begun)
+        self.attempts_started += 1;
+        AttemptId(u64::from(self.epoch) << ATTEMPT_BITS | self.attempts_started)
     }
 
-    pub(crate) fn verdict(&mut self, worker: WorkerId, attempt: AttemptRef, verdict: Verdict) {
-        self.durability.hold(Output::Verdict { worker, attempt, verdict });
+    pub(crate) fn send_verdict(&mut self, worker: WorkerId, attempt: AttemptRef, verdict: Verdict) {
+        self.durability.release_when_durable(Output::Verdict { worker, attempt, verdict });
     }
 
     /// Checks the internal invariants. This scans all state, so it is meant for tests.
@@ -520,7 +529,7 @@ impl Scheduler {
                     let all_known = task.running.iter().all(|running| {
                         let attempt = self.attempts.get(running);
                         attempt.is_some_and(|attempt| {
-                            (attempt.of.job, attempt.of.task) == (job.id, task_id)
+                            (attempt.id.job, attempt.id.task) == (job.id, task_id)
                         })
                     });
                     if !all_known {
@@ -530,8 +539,8 @@ impl Scheduler {
             }
         }
         for (id, attempt) in &self.attempts {
-            let job = self.jobs.get(&attempt.of.job).filter(|job| job.is_live());
-            let task = job.and_then(|job| job.task(attempt.of.task));
+            let job = self.jobs.get(&attempt.id.job).filter(|job| job.is_live());
+            let task = job.and_then(|job| job.task(attempt.id.task));
             let worker = self.workers.get(&attempt.worker);
             let in_task = task.is_some_and(|task| task.running.contains(id));
             let in_worker = worker.is_some_and(|worker| worker.running.contains(id));
@@ -543,7 +552,7 @@ impl Scheduler {
             if let Some(lost) = worker.running.iter().find(|id| !self.attempts.contains_key(id)) {
                 return Err(format!("{id} has {lost}, which is not known"));
             }
-            if worker.pull.is_some() != self.pulling.contains(id) {
+            if worker.pull.is_some() != self.pull_queue.contains(id) {
                 return Err(format!("{id}: pending pull does not match the pull queue"));
             }
         }

@@ -83,7 +83,7 @@ impl Scheduler {
             Record::Granted { attempt } => {
                 // The holder may still commit for up to one lease, so keep the grant that long.
                 let until = now + self.config.lease;
-                let job = self.of(attempt)?;
+                let job = self.job_of_attempt(attempt)?;
                 job.old_grants.insert(attempt.task, (attempt.attempt, until));
             }
             Record::Committed { attempt, counters } => {
@@ -94,21 +94,21 @@ impl Scheduler {
                 self.live.remove(&job);
                 let state = self.jobs.get_mut(&job).ok_or(RecoverError::UnknownJob(job))?;
                 state.end(outcome, now);
-                self.forget_old_jobs();
+                self.evict_ended_jobs();
             }
             Record::Counted { job, counters, lost } => {
                 let state = self.jobs.get_mut(&job).ok_or(RecoverError::UnknownJob(job))?;
                 state.counters.merge(&counters);
                 for task in lost {
                     state.task(task).ok_or(RecoverError::UnknownTask(job, task))?;
-                    state.count(task, &Counters::new());
+                    state.add_counters(task, &Counters::new());
                 }
             }
         }
         Ok(())
     }
 
-    fn of(&mut self, attempt: AttemptRef) -> Result<&mut Job, RecoverError> {
+    fn job_of_attempt(&mut self, attempt: AttemptRef) -> Result<&mut Job, RecoverError> {
         let AttemptRef { job, task, .. } = attempt;
         let state = self.jobs.get_mut(&job).ok_or(RecoverError::UnknownJob(job))?;
         state.task(task).ok_or(RecoverError::UnknownTask(job, task))?;
@@ -121,8 +121,8 @@ impl Scheduler {
         worker: WorkerId,
         counters: &Counters,
     ) -> Result<&mut Job, RecoverError> {
-        let job = self.of(attempt)?;
-        job.count(attempt.task, counters);
+        let job = self.job_of_attempt(attempt)?;
+        job.add_counters(attempt.task, counters);
         job.tasks_mut(attempt.task.phase).accept(attempt.task.number, attempt.attempt, worker);
         Ok(job)
     }
@@ -147,7 +147,7 @@ impl Scheduler {
             .filter_map(|job| Some((job.id, job.ended.as_ref()?.0.clone())))
             .collect();
         for (job, outcome) in ended {
-            self.durability.hold(Output::Ended { job, outcome });
+            self.durability.release_when_durable(Output::Ended { job, outcome });
         }
         // The previous coordinator may have crashed just before journaling the end of a complete
         // job.

@@ -23,22 +23,22 @@ impl Scheduler {
         report: Report,
         now: Instant,
     ) {
-        if self.workers.get(&worker).is_none_or(|worker_state| worker_state.life != epoch) {
-            return self.verdict(worker, attempt_ref, Verdict::Unknown);
+        if self.workers.get(&worker).is_none_or(|worker_state| worker_state.epoch != epoch) {
+            return self.send_verdict(worker, attempt_ref, Verdict::Unknown);
         }
         let job = self.jobs.get(&attempt_ref.job).filter(|job| job.is_live());
         let Some(task) = job.and_then(|job| job.task(attempt_ref.task)) else {
-            return self.verdict(worker, attempt_ref, Verdict::Superseded);
+            return self.send_verdict(worker, attempt_ref, Verdict::Superseded);
         };
         let commits = job.is_some_and(|job| job.commits(attempt_ref.task.phase));
         let accepted = task.accepted.map(|(accepted, _)| accepted);
         let verdict = match (report, accepted) {
             (Report::Failed(failure), _) => {
-                self.failed(worker, attempt_ref, failure, now);
+                self.handle_failure(worker, attempt_ref, failure, now);
                 Some(Verdict::Accepted)
             }
             (Report::ProbePassed, _) => {
-                self.probe_passed(attempt_ref, now);
+                self.handle_probe_passed(attempt_ref, now);
                 Some(Verdict::Accepted)
             }
             // The task is already done. Repeat the verdict for the accepted attempt, whose reply
@@ -50,15 +50,15 @@ impl Scheduler {
                 self.accept(worker, attempt_ref, &counters, now);
                 Some(Verdict::Accepted)
             }
-            (Report::Ready, None) if commits => self.ready(worker, attempt_ref, now),
+            (Report::Ready, None) if commits => self.request_grant(worker, attempt_ref, now),
             (Report::Committed(counters), None) if commits => {
-                Some(self.committed(worker, attempt_ref, &counters, now))
+                Some(self.handle_commit(worker, attempt_ref, &counters, now))
             }
             // The report does not match the task's phase.
             _ => Some(Verdict::Superseded),
         };
         if let Some(verdict) = verdict {
-            self.verdict(worker, attempt_ref, verdict);
+            self.send_verdict(worker, attempt_ref, verdict);
         }
     }
 
@@ -76,7 +76,7 @@ impl Scheduler {
             worker,
             counters: counters.clone(),
         });
-        self.done(worker, attempt_ref, &counters, now);
+        self.complete_task(worker, attempt_ref, &counters, now);
         let batch = self.durability.latest();
         if let Some(job) = self.jobs.get_mut(&attempt_ref.job) {
             job.outputs.push((attempt_ref.task.number, batch));
@@ -85,7 +85,7 @@ impl Scheduler {
 
     /// Handles a map output that a registering worker holds. Returns whether the worker should keep
     /// it.
-    pub(crate) fn holds(
+    pub(crate) fn claim_output(
         &mut self,
         worker: WorkerId,
         attempt_ref: AttemptRef,
@@ -112,7 +112,7 @@ impl Scheduler {
 
     /// Handles a commit request. Returns `None` if the attempt must wait for another attempt's
     /// grant to end.
-    fn ready(
+    fn request_grant(
         &mut self,
         worker: WorkerId,
         attempt_ref: AttemptRef,
@@ -120,10 +120,10 @@ impl Scheduler {
     ) -> Option<Verdict> {
         if !self.attempts.contains_key(&attempt_ref.attempt) {
             // The attempt was considered lost but is alive, so adopt it.
-            self.begin(attempt_ref, worker, now, None, false);
+            self.start_attempt(attempt_ref, worker, now, None, false);
         }
         let attempt = self.attempts.get_mut(&attempt_ref.attempt)?;
-        if attempt.of != attempt_ref || attempt.worker != worker || attempt.is_probe {
+        if attempt.id != attempt_ref || attempt.worker != worker || attempt.is_probe {
             return Some(Verdict::Superseded);
         }
         attempt.ready = true;
@@ -166,12 +166,12 @@ impl Scheduler {
             state.granted = Some(attempt);
         }
         self.durability.record(Record::Granted { attempt: attempt_ref });
-        self.verdict(worker, attempt_ref, Verdict::Granted);
+        self.send_verdict(worker, attempt_ref, Verdict::Granted);
     }
 
     /// Records that a granted attempt has committed its output. If the grant has since passed to
     /// another attempt, that one will replace the output, and this one is superseded.
-    fn committed(
+    fn handle_commit(
         &mut self,
         worker: WorkerId,
         attempt_ref: AttemptRef,
@@ -188,12 +188,12 @@ impl Scheduler {
         let counters = counters.clone();
         self.durability
             .record(Record::Committed { attempt: attempt_ref, counters: counters.clone() });
-        self.done(worker, attempt_ref, &counters, now);
+        self.complete_task(worker, attempt_ref, &counters, now);
         Verdict::Accepted
     }
 
     /// Completes a task with this attempt, and cancels the task's other attempts.
-    fn done(
+    fn complete_task(
         &mut self,
         worker: WorkerId,
         attempt_ref: AttemptRef,
@@ -201,12 +201,12 @@ impl Scheduler {
         now: Instant,
     ) {
         let duration =
-            self.attempts.get(&attempt_ref.attempt).map(|attempt| now.since(attempt.begun));
+            self.attempts.get(&attempt_ref.attempt).map(|attempt| now.since(attempt.started_at));
         if let Some(worker_state) = self.workers.get_mut(&worker) {
             worker_state.done += 1;
         }
         let Some(job) = self.jobs.get_mut(&attempt_ref.job) else { return };
-        job.count(attempt_ref.task, counters);
+        job.add_counters(attempt_ref.task, counters);
         let tasks = job.tasks_mut(attempt_ref.task.phase);
         if let Some(duration) = duration {
             tasks.durations.add(duration);
@@ -214,7 +214,7 @@ impl Scheduler {
         tasks.counts.skipped +=
             tasks.skipped.get(&attempt_ref.task.number).map_or(0, Vec::len) as u64;
         for id in tasks.accept(attempt_ref.task.number, attempt_ref.attempt, worker) {
-            self.forget_attempt(id, id != attempt_ref.attempt);
+            self.remove_attempt(id, id != attempt_ref.attempt);
         }
         self.end_if_complete(attempt_ref.job, now);
         self.changed = true;
@@ -222,18 +222,18 @@ impl Scheduler {
 
     /// Removes an attempt that its task no longer tracks, optionally sending its worker a
     /// cancellation.
-    fn forget_attempt(&mut self, id: AttemptId, notify: bool) {
+    fn remove_attempt(&mut self, id: AttemptId, notify: bool) {
         let Some(attempt) = self.attempts.remove(&id) else { return };
         if let Some(worker) = self.workers.get_mut(&attempt.worker) {
             worker.running.remove(&id);
         }
         if notify {
-            let (worker, attempt) = (attempt.worker, attempt.of);
-            self.durability.hold(Output::Cancel { worker, attempt });
+            let (worker, attempt) = (attempt.worker, attempt.id);
+            self.durability.release_when_durable(Output::Cancel { worker, attempt });
         }
     }
 
-    pub(crate) fn failed(
+    pub(crate) fn handle_failure(
         &mut self,
         worker: WorkerId,
         attempt_ref: AttemptRef,
@@ -241,14 +241,14 @@ impl Scheduler {
         now: Instant,
     ) {
         let Some(attempt) = self.attempts.get(&attempt_ref.attempt) else { return };
-        if attempt.of != attempt_ref || attempt.worker != worker {
+        if attempt.id != attempt_ref || attempt.worker != worker {
             return;
         }
         let was_probe = attempt.is_probe;
         let probed = self.probed_records(attempt_ref).filter(|_| was_probe);
         let Some(job) = self.jobs.get_mut(&attempt_ref.job) else { return };
         let error = failure.error;
-        job.given_up.insert(attempt_ref.attempt);
+        job.failed_attempts.insert(attempt_ref.attempt);
         job.record_error(TaskError {
             task: attempt_ref.task,
             attempt: attempt_ref.attempt,
@@ -267,7 +267,7 @@ impl Scheduler {
         match failure.cause {
             Cause::Fetch { map, from, corrupt } => {
                 self.end_attempt(attempt_ref.attempt);
-                self.unfetched(attempt_ref.job, map, from, corrupt);
+                self.handle_fetch_failure(attempt_ref.job, map, from, corrupt);
                 self.count_loss(attempt_ref.job, attempt_ref.task, &error, now);
             }
             Cause::Worker => {
@@ -279,13 +279,21 @@ impl Scheduler {
                 self.count_worker_failure(attempt_ref.job, worker);
                 self.end_attempt(attempt_ref.attempt);
                 match probed {
-                    Some(_) => {
-                        self.probe_ended(attempt_ref.job, attempt_ref.task, true, &error, now)
-                    }
+                    Some(_) => self.handle_probe_result(
+                        attempt_ref.job,
+                        attempt_ref.task,
+                        true,
+                        &error,
+                        now,
+                    ),
                     None if was_probe => {}
-                    None => {
-                        self.user_failed(attempt_ref.job, attempt_ref.task, suspects, &error, now)
-                    }
+                    None => self.handle_user_failure(
+                        attempt_ref.job,
+                        attempt_ref.task,
+                        suspects,
+                        &error,
+                        now,
+                    ),
                 }
             }
         }
@@ -300,7 +308,7 @@ impl Scheduler {
         }
     }
 
-    fn user_failed(
+    fn handle_user_failure(
         &mut self,
         id: JobId,
         task: TaskId,
@@ -320,7 +328,7 @@ impl Scheduler {
         match search {
             Some(search)
                 if !has_search
-                    && (exhausted || may_skip && failures >= bisect::FAILURES_BEFORE) =>
+                    && (exhausted || may_skip && failures >= bisect::FAILURES_BEFORE_PROBING) =>
             {
                 let is_first = !tasks.skipped.contains_key(&task.number);
                 let search = if is_first { search.with_control() } else { search };
@@ -333,28 +341,35 @@ impl Scheduler {
         }
     }
 
-    fn probe_passed(&mut self, attempt_ref: AttemptRef, now: Instant) {
+    fn handle_probe_passed(&mut self, attempt_ref: AttemptRef, now: Instant) {
         let current = self.attempts.get(&attempt_ref.attempt);
-        if current.is_none_or(|attempt| attempt.of != attempt_ref || !attempt.is_probe) {
+        if current.is_none_or(|attempt| attempt.id != attempt_ref || !attempt.is_probe) {
             return;
         }
         self.end_attempt(attempt_ref.attempt);
-        self.probe_ended(attempt_ref.job, attempt_ref.task, false, "", now);
+        self.handle_probe_result(attempt_ref.job, attempt_ref.task, false, "", now);
     }
 
-    fn probe_ended(&mut self, id: JobId, task: TaskId, failed: bool, error: &str, now: Instant) {
+    fn handle_probe_result(
+        &mut self,
+        id: JobId,
+        task: TaskId,
+        failed: bool,
+        error: &str,
+        now: Instant,
+    ) {
         let Some(job) = self.jobs.get_mut(&id) else { return };
         let (max, may_skip) = (job.spec.failures_max, job.spec.skip_bad_records);
         let last = job.errors.iter().rev().find(|error| error.task == task);
         let last = last.map_or_else(String::new, |error| error.error.clone());
         let tasks = job.tasks_mut(task.phase);
         let Some(search) = tasks.searches.get_mut(&task.number) else { return };
-        let step = search.probed(failed);
+        let step = search.record_result(failed);
         let failures = tasks.get(task.number).map_or(0, |task| task.failures);
         self.changed = true;
         let failure = match step {
-            Step::Again => return,
-            Step::Always => {
+            Step::Continue => return,
+            Step::AlwaysFails => {
                 Some(format!("{task}: user code fails on any input, even an empty one\n{error}"))
             }
             Step::Bad(record) if may_skip => {
@@ -383,7 +398,7 @@ impl Scheduler {
             Step::Bad(record) => {
                 Some(format!("{task}: user code fails on record {record} of its input\n{error}"))
             }
-            Step::Innocent => {
+            Step::NoBadRecord => {
                 tasks.searches.remove(&task.number);
                 (u32::from(failures) >= max).then(|| failure_message(task, failures, &last))
             }
@@ -394,7 +409,7 @@ impl Scheduler {
     }
 
     /// Handles a reducer's failure to fetch a map output.
-    fn unfetched(&mut self, job: JobId, map: u32, from: AttemptId, corrupt: bool) {
+    fn handle_fetch_failure(&mut self, job: JobId, map: u32, from: AttemptId, corrupt: bool) {
         let Some(job) = self.jobs.get_mut(&job) else { return };
         if job.commits(Phase::Map) {
             return;
@@ -403,9 +418,9 @@ impl Scheduler {
         if task.accepted.is_none_or(|(accepted, _)| accepted != from) {
             return;
         }
-        task.unfetched = task.unfetched.saturating_add(1);
+        task.fetch_failures = task.fetch_failures.saturating_add(1);
         // A single failure may be the reducer's own network problem, so wait for a second one.
-        if corrupt || task.unfetched >= 2 {
+        if corrupt || task.fetch_failures >= 2 {
             job.maps.counts.lost += 1;
             job.maps.lose(map);
             self.changed = true;
@@ -438,22 +453,22 @@ impl Scheduler {
         let ids: Vec<_> = self
             .attempts
             .iter()
-            .filter(|(_, attempt)| attempt.of.job == id)
+            .filter(|(_, attempt)| attempt.id.job == id)
             .map(|(id, _)| *id)
             .collect();
         for attempt in ids {
-            self.forget_attempt(attempt, true);
+            self.remove_attempt(attempt, true);
         }
         self.durability.record(Record::Ended { job: id, outcome: outcome.clone() });
         if let Some(job) = self.jobs.get_mut(&id) {
             job.end(outcome.clone(), now);
         }
-        self.durability.hold(Output::Ended { job: id, outcome });
-        self.forget_old_jobs();
+        self.durability.release_when_durable(Output::Ended { job: id, outcome });
+        self.evict_ended_jobs();
         self.changed = true;
     }
 
-    pub(crate) fn forget_old_jobs(&mut self) {
+    pub(crate) fn evict_ended_jobs(&mut self) {
         let failure = self.jobs.len().saturating_sub(self.live.len());
         let excess = failure.saturating_sub(self.config.ended_jobs_kept);
         let old: Vec<_> =

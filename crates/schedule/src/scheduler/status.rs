@@ -97,12 +97,12 @@ pub struct WorkerStatus {
 impl Scheduler {
     /// Returns the status of all retained jobs, in submission order.
     pub fn jobs(&self, now: Instant) -> impl Iterator<Item = JobStatus> {
-        self.jobs.values().map(move |job| self.describe(job, now))
+        self.jobs.values().map(move |job| self.job_status(job, now))
     }
 
     /// Returns the status of one job.
     pub fn job(&self, job: JobId, now: Instant) -> Option<JobStatus> {
-        self.jobs.get(&job).map(|job| self.describe(job, now))
+        self.jobs.get(&job).map(|job| self.job_status(job, now))
     }
 
     /// Returns a job's outcome, or `None` if it is running or unknown.
@@ -114,25 +114,25 @@ impl Scheduler {
     pub fn workers(&self, now: Instant) -> impl Iterator<Item = WorkerStatus> {
         self.workers.iter().map(move |(id, worker)| WorkerStatus {
             worker: *id,
-            life: worker.life,
+            life: worker.epoch,
             address: worker.address.clone(),
             slots: worker.slots,
             running: worker.running.len() as u32,
             done: worker.done,
             failed: worker.failed,
-            age: now.since(worker.registered),
+            age: now.since(worker.registered_at),
             lease_left: worker.lease_until.since(now),
         })
     }
 
-    fn describe(&self, job: &Job, now: Instant) -> JobStatus {
-        let attempts = self.attempts.iter().filter(|(_, attempt)| attempt.of.job == job.id);
+    fn job_status(&self, job: &Job, now: Instant) -> JobStatus {
+        let attempts = self.attempts.iter().filter(|(_, attempt)| attempt.id.job == job.id);
         let mut running: Vec<_> = attempts
             .map(|(id, attempt)| AttemptStatus {
-                task: attempt.of.task,
+                task: attempt.id.task,
                 attempt: *id,
                 worker: attempt.worker,
-                age: now.since(attempt.begun),
+                age: now.since(attempt.started_at),
                 permille: attempt.permille,
                 status: attempt.status.clone(),
                 is_backup: attempt.is_backup,
@@ -144,9 +144,9 @@ impl Scheduler {
             job: job.id,
             name: job.spec.name.clone(),
             outcome: job.ended.as_ref().map(|(outcome, _)| outcome.clone()),
-            age: until.since(job.submitted),
-            maps: phase(job, Phase::Map),
-            reduces: phase(job, Phase::Reduce),
+            age: until.since(job.submitted_at),
+            maps: phase_status(job, Phase::Map),
+            reduces: phase_status(job, Phase::Reduce),
             counters: job.counters.clone(),
             errors: job.errors.iter().cloned().collect(),
             running,
@@ -154,7 +154,7 @@ impl Scheduler {
     }
 }
 
-fn phase(job: &Job, phase: Phase) -> PhaseStatus {
+fn phase_status(job: &Job, phase: Phase) -> PhaseStatus {
     let tasks = job.tasks(phase);
     let (total, done) = (tasks.count(), tasks.done());
     let remaining = total.saturating_sub(done);

@@ -4,17 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kontiki_schedule::{
-    Assignment, AttemptRef, Cause, Config, Counters, Failure, Heard, Held, JobId, JobSpec, Journal,
-    Outcome, Output, Record, Registration, Report, Running, Scheduler, Sign, TaskId, UnknownWorker,
-    Verdict, Work, WorkerEpoch, WorkerId, persist,
+    Assignment, AttemptRef, Cause, Config, Counters, Failure, Heartbeat, HeartbeatReply,
+    HeldOutput, JobId, JobSpec, Journal, Outcome, Output, Record, Registration, Report, Running,
+    Scheduler, TaskId, UnknownWorker, Verdict, Work, WorkerEpoch, WorkerId, persist,
 };
 use kontiki_types::Instant;
 
 /// An in-memory journal of the durable records.
 #[derive(Clone, Default)]
-pub struct Kept(pub Vec<Record>);
+pub struct MemoryJournal(pub Vec<Record>);
 
-impl Journal for Kept {
+impl Journal for MemoryJournal {
     type Error = ();
 
     fn append(&mut self, records: &[Record]) -> Result<(), ()> {
@@ -23,10 +23,10 @@ impl Journal for Kept {
     }
 }
 
-pub struct Bench {
+pub struct Harness {
     pub scheduler: Scheduler,
     pub now: Instant,
-    pub journal: Kept,
+    pub journal: MemoryJournal,
     pub assigned: Vec<(WorkerId, Assignment)>,
     pub verdicts: Vec<(WorkerId, AttemptRef, Verdict)>,
     pub cancelled: Vec<(WorkerId, AttemptRef)>,
@@ -34,18 +34,18 @@ pub struct Bench {
     pub config: Config,
     /// The address used by workers that register from now on.
     pub address: &'static str,
-    lives: BTreeMap<WorkerId, u64>,
+    epochs: BTreeMap<WorkerId, u64>,
     sequence: u64,
     checks: bool,
     /// The attempts that each worker got through `take` and has not finished.
-    mine: BTreeMap<u64, BTreeSet<AttemptRef>>,
+    running: BTreeMap<u64, BTreeSet<AttemptRef>>,
 }
 
 pub fn worker(number: u64) -> WorkerId {
     WorkerId(number)
 }
 
-pub fn counted(amount: i64) -> Counters {
+pub fn counters(amount: i64) -> Counters {
     let mut counters = Counters::new();
     counters.add("test", "records", amount);
     counters
@@ -55,7 +55,7 @@ pub fn user_failure(suspects: Option<std::ops::Range<u64>>) -> Report {
     Report::Failed(Failure { error: "boom".into(), cause: Cause::User { suspects } })
 }
 
-impl Bench {
+impl Harness {
     pub fn new() -> Self {
         Self::with(Config::default())
     }
@@ -65,22 +65,22 @@ impl Bench {
         Self {
             scheduler: Scheduler::new(config.clone(), 7, now),
             now,
-            journal: Kept::default(),
+            journal: MemoryJournal::default(),
             assigned: Vec::new(),
             verdicts: Vec::new(),
             cancelled: Vec::new(),
             ended: Vec::new(),
             config,
             address: "host:1",
-            lives: BTreeMap::new(),
+            epochs: BTreeMap::new(),
             sequence: 0,
             checks: true,
-            mine: BTreeMap::new(),
+            running: BTreeMap::new(),
         }
     }
 
     /// Creates a harness that skips the per-step invariant check, whose cost grows with the state.
-    pub fn quick() -> Self {
+    pub fn unchecked() -> Self {
         Self { checks: false, ..Self::new() }
     }
 
@@ -89,7 +89,7 @@ impl Bench {
         let records = self.journal.0.clone();
         self.scheduler =
             Scheduler::recover(self.config.clone(), 8, records, self.now).expect("valid journal");
-        self.settle();
+        self.drain_outputs();
     }
 
     pub fn submit(&mut self, maps: u32, reduces: u32) -> JobId {
@@ -98,13 +98,13 @@ impl Bench {
 
     pub fn submit_spec(&mut self, spec: JobSpec) -> JobId {
         let job = self.scheduler.submit(spec, self.now).expect("valid spec");
-        self.settle();
+        self.drain_outputs();
         job
     }
 
-    pub fn sign(&mut self, id: WorkerId, running: &[AttemptRef]) -> Sign {
+    pub fn next_heartbeat(&mut self, id: WorkerId, running: &[AttemptRef]) -> Heartbeat {
         self.sequence += 1;
-        let epoch = WorkerEpoch(*self.lives.entry(id).or_insert(1));
+        let epoch = WorkerEpoch(*self.epochs.entry(id).or_insert(1));
         let running = running.iter().map(|attempt| Running {
             attempt: *attempt,
             progress: self.sequence,
@@ -112,10 +112,10 @@ impl Bench {
             status: String::new(),
             is_probe: false,
         });
-        Sign { worker: id, life: epoch, sequence: self.sequence, running: running.collect() }
+        Heartbeat { worker: id, life: epoch, sequence: self.sequence, running: running.collect() }
     }
 
-    pub fn register(&mut self, number: u64) -> Heard {
+    pub fn register(&mut self, number: u64) -> HeartbeatReply {
         self.register_with(number, &[], &[])
     }
 
@@ -124,9 +124,10 @@ impl Bench {
         number: u64,
         running: &[AttemptRef],
         held: &[AttemptRef],
-    ) -> Heard {
-        let message = self.sign(worker(number), running);
-        let held = held.iter().map(|attempt| Held { attempt: *attempt, counters: counted(1) });
+    ) -> HeartbeatReply {
+        let message = self.next_heartbeat(worker(number), running);
+        let held =
+            held.iter().map(|attempt| HeldOutput { attempt: *attempt, counters: counters(1) });
         let registration = Registration {
             sign: message,
             address: self.address.to_owned(),
@@ -134,14 +135,14 @@ impl Bench {
             held: held.collect(),
         };
         let reply = self.scheduler.register(registration, self.now).expect("current epoch");
-        self.settle();
+        self.drain_outputs();
         reply
     }
 
     /// Restarts a worker, which registers with the outputs that it still holds.
-    pub fn reborn(&mut self, number: u64, held: &[AttemptRef]) -> Heard {
-        *self.lives.entry(worker(number)).or_insert(1) += 1;
-        self.mine.remove(&number);
+    pub fn restart_worker(&mut self, number: u64, held: &[AttemptRef]) -> HeartbeatReply {
+        *self.epochs.entry(worker(number)).or_insert(1) += 1;
+        self.running.remove(&number);
         self.register_with(number, &[], held)
     }
 
@@ -149,19 +150,19 @@ impl Bench {
         &mut self,
         number: u64,
         running: &[AttemptRef],
-    ) -> Result<Heard, UnknownWorker> {
-        let message = self.sign(worker(number), running);
+    ) -> Result<HeartbeatReply, UnknownWorker> {
+        let message = self.next_heartbeat(worker(number), running);
         let reply = self.scheduler.heartbeat(&message, self.now);
-        self.settle();
+        self.drain_outputs();
         reply
     }
 
     /// Pulls up to `free` attempts, and returns those that are assigned immediately.
     pub fn pull(&mut self, number: u64, free: u32, running: &[AttemptRef]) -> Vec<Assignment> {
         let before = self.assigned.len();
-        let message = self.sign(worker(number), running);
+        let message = self.next_heartbeat(worker(number), running);
         self.scheduler.pull(&message, free, self.now).expect("a registered worker");
-        self.settle();
+        self.drain_outputs();
         let new = self.assigned[before..].iter().filter(|(id, _)| *id == worker(number));
         let new = new.map(|(_, assignment)| assignment.clone()).collect();
         self.scheduler.withdraw(worker(number), self.sequence);
@@ -170,47 +171,47 @@ impl Bench {
 
     /// Pulls one attempt, which must be available.
     pub fn take(&mut self, number: u64) -> AttemptRef {
-        self.take_beside(number, &[])
+        self.take_while_running(number, &[])
     }
 
-    pub fn take_beside(&mut self, number: u64, running: &[AttemptRef]) -> AttemptRef {
-        let mut attempts = self.mine.get(&number).cloned().unwrap_or_default();
+    pub fn take_while_running(&mut self, number: u64, running: &[AttemptRef]) -> AttemptRef {
+        let mut attempts = self.running.get(&number).cloned().unwrap_or_default();
         attempts.extend(running);
         let attempts: Vec<_> = attempts.into_iter().collect();
         let mut assignments = self.pull(number, 1, &attempts);
         assert_eq!(assignments.len(), 1, "worker {number} gets one attempt");
         let assignment = assignments.remove(0);
         assert_eq!(assignment.work, Work::Run);
-        self.mine.entry(number).or_default().insert(assignment.attempt);
+        self.running.entry(number).or_default().insert(assignment.attempt);
         assignment.attempt
     }
 
     pub fn report(&mut self, number: u64, attempt: AttemptRef, report: Report) -> Option<Verdict> {
         let before = self.verdicts.len();
         if !matches!(report, Report::Ready) {
-            self.mine.entry(number).or_default().remove(&attempt);
+            self.running.entry(number).or_default().remove(&attempt);
         }
-        let epoch = WorkerEpoch(*self.lives.entry(worker(number)).or_insert(1));
+        let epoch = WorkerEpoch(*self.epochs.entry(worker(number)).or_insert(1));
         self.scheduler.report(worker(number), epoch, attempt, report, self.now);
-        self.settle();
+        self.drain_outputs();
         let mut new = self.verdicts[before..].iter();
         new.find(|(id, reported, _)| (*id, *reported) == (worker(number), attempt))
             .map(|(_, _, verdict)| *verdict)
     }
 
     pub fn map_done(&mut self, number: u64, attempt: AttemptRef) -> Option<Verdict> {
-        self.report(number, attempt, Report::MapDone(counted(1)))
+        self.report(number, attempt, Report::MapDone(counters(1)))
     }
 
     /// Requests the grant, expects to get it, and commits.
     pub fn commit(&mut self, number: u64, attempt: AttemptRef) {
         assert_eq!(self.report(number, attempt, Report::Ready), Some(Verdict::Granted));
-        let verdict = self.report(number, attempt, Report::Committed(counted(1)));
+        let verdict = self.report(number, attempt, Report::Committed(counters(1)));
         assert_eq!(verdict, Some(Verdict::Accepted));
     }
 
     /// Advances time. Only the workers in `alive` send heartbeats.
-    pub fn pass(&mut self, time: Duration, alive: &[(u64, &[AttemptRef])]) {
+    pub fn advance(&mut self, time: Duration, alive: &[(u64, &[AttemptRef])]) {
         let end = self.now + time;
         while self.now < end {
             self.now = end.min(self.now + Duration::from_millis(500));
@@ -218,11 +219,11 @@ impl Bench {
                 let _ = self.heartbeat(*number, running);
             }
             self.scheduler.tick(self.now);
-            self.settle();
+            self.drain_outputs();
         }
     }
 
-    pub fn settle(&mut self) {
+    pub fn drain_outputs(&mut self) {
         while let Some(output) = self.scheduler.poll(self.now) {
             match output {
                 Output::Write(batch) => {
@@ -247,7 +248,7 @@ impl Bench {
     }
 
     /// Runs all map tasks of the only job on one worker.
-    pub fn do_maps(&mut self, number: u64, maps: u32) -> Vec<AttemptRef> {
+    pub fn run_maps(&mut self, number: u64, maps: u32) -> Vec<AttemptRef> {
         let attempts: Vec<_> = (0..maps).map(|_| self.take(number)).collect();
         for attempt in &attempts {
             assert_eq!(self.map_done(number, *attempt), Some(Verdict::Accepted));

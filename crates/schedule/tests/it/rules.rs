@@ -7,16 +7,16 @@ use kontiki_schedule::{
 };
 use kontiki_types::Instant;
 
-use crate::harness::{Bench, counted, tasks, user_failure, worker};
+use crate::harness::{Harness, counters, tasks, user_failure, worker};
 
 const SECOND: Duration = Duration::from_secs(1);
 
 #[test]
 fn each_task_runs_once_without_failures() {
-    let mut harness = Bench::new();
+    let mut harness = Harness::new();
     let job = harness.submit(3, 2);
     harness.register(1);
-    let maps = harness.do_maps(1, 3);
+    let maps = harness.run_maps(1, 3);
     assert_eq!(tasks(&maps), [TaskId::map(0), TaskId::map(1), TaskId::map(2)]);
     for _ in 0..2 {
         let reduce = harness.take(1);
@@ -25,13 +25,13 @@ fn each_task_runs_once_without_failures() {
     assert_eq!(harness.ended, [(job, Outcome::Done)]);
     let status = harness.scheduler.job(job, harness.now).expect("job is retained");
     assert_eq!((status.maps.counts.started, status.reduces.counts.started), (3, 2));
-    assert_eq!(status.counters, counted(5));
+    assert_eq!(status.counters, counters(5));
     assert_eq!(harness.assigned.len(), 5);
 }
 
 #[test]
 fn reduces_wait_for_all_maps() {
-    let mut harness = Bench::new();
+    let mut harness = Harness::new();
     harness.submit(2, 1);
     harness.register(1);
     let (first, second) = (harness.take(1), harness.take(1));
@@ -45,7 +45,7 @@ fn reduces_wait_for_all_maps() {
 
 #[test]
 fn assignments_are_shared_among_workers() {
-    let mut harness = Bench::new();
+    let mut harness = Harness::new();
     harness.submit(8, 1);
     harness.register(1);
     harness.register(2);
@@ -55,26 +55,26 @@ fn assignments_are_shared_among_workers() {
 
 #[test]
 fn heartbeats_keep_long_task_alive() {
-    let mut harness = Bench::with(Config { backup_percent: 0, ..Config::default() });
+    let mut harness = Harness::with(Config { backup_percent: 0, ..Config::default() });
     harness.submit(1, 1);
     harness.register(1);
     harness.register(2);
     let map = harness.take(1);
-    harness.pass(35 * SECOND, &[(1, &[map]), (2, &[])]);
+    harness.advance(35 * SECOND, &[(1, &[map]), (2, &[])]);
     assert_eq!(harness.pull(2, 4, &[]), []);
     assert_eq!(harness.map_done(1, map), Some(Verdict::Accepted));
 }
 
 #[test]
 fn silent_worker_task_is_reassigned() {
-    let mut harness = Bench::new();
+    let mut harness = Harness::new();
     harness.submit(1, 1);
     harness.register(1);
     harness.register(2);
     let map = harness.take(1);
-    harness.pass(9 * SECOND, &[(2, &[])]);
+    harness.advance(9 * SECOND, &[(2, &[])]);
     assert_eq!(harness.pull(2, 4, &[]), []);
-    harness.pass(2 * SECOND, &[(2, &[])]);
+    harness.advance(2 * SECOND, &[(2, &[])]);
     let retry = harness.take(2);
     assert_eq!(retry.task, map.task);
     assert_ne!(retry.attempt, map.attempt);
@@ -82,25 +82,25 @@ fn silent_worker_task_is_reassigned() {
 
 #[test]
 fn unreported_attempt_is_lost() {
-    let mut harness = Bench::new();
+    let mut harness = Harness::new();
     harness.submit(1, 1);
     harness.register(1);
     harness.take(1);
-    harness.pass(11 * SECOND, &[(1, &[])]);
+    harness.advance(11 * SECOND, &[(1, &[])]);
     assert_eq!(harness.pull(1, 1, &[])[0].attempt.task, TaskId::map(0));
 }
 
 /// Regression test: the pull was dropped as stale, and its worker waited until it timed out.
 #[test]
 fn pull_overtaken_by_heartbeat_is_answered() {
-    let mut harness = Bench::new();
+    let mut harness = Harness::new();
     harness.submit(1, 1);
     harness.register(1);
-    let pull = harness.sign(worker(1), &[]);
+    let pull = harness.next_heartbeat(worker(1), &[]);
     harness.heartbeat(1, &[]).expect("registered");
     harness.scheduler.pull(&pull, 1, harness.now).expect("registered");
     harness.scheduler.pull(&pull, 1, harness.now).expect("registered");
-    harness.settle();
+    harness.drain_outputs();
     assert_eq!(harness.assigned.len(), 1, "a duplicate pull is answered once");
 }
 
@@ -108,26 +108,26 @@ fn pull_overtaken_by_heartbeat_is_answered() {
 /// map outputs lost.
 #[test]
 fn coordinator_pause_extends_leases() {
-    let mut harness = Bench::new();
+    let mut harness = Harness::new();
     let job = harness.submit(2, 1);
     harness.register(1);
     let (done, running) = (harness.take(1), harness.take(1));
     harness.map_done(1, done);
     harness.now = harness.now + 60 * SECOND;
     harness.scheduler.tick(harness.now);
-    harness.settle();
+    harness.drain_outputs();
     assert_eq!(harness.heartbeat(1, &[running]).expect("registered").cancel, []);
     let maps = harness.scheduler.job(job, harness.now).expect("live").maps;
     assert_eq!((maps.done, maps.counts.lost), (1, 0));
     // After that, the lease has its normal duration.
-    harness.pass(12 * SECOND, &[]);
+    harness.advance(12 * SECOND, &[]);
     let maps = harness.scheduler.job(job, harness.now).expect("live").maps;
     assert_eq!((maps.done, maps.counts.lost), (0, 2));
 }
 
 #[test]
 fn lost_assignment_is_resent() {
-    let mut harness = Bench::new();
+    let mut harness = Harness::new();
     harness.submit(2, 1);
     harness.register(1);
     let first = harness.pull(1, 1, &[]);
@@ -141,29 +141,29 @@ fn lost_assignment_is_resent() {
 
 #[test]
 fn stale_and_duplicate_messages_are_ignored() {
-    let mut harness = Bench::new();
+    let mut harness = Harness::new();
     harness.submit(2, 1);
     harness.register(1);
-    let old = harness.sign(worker(1), &[]);
+    let old = harness.next_heartbeat(worker(1), &[]);
     let map = harness.take(1);
     harness.heartbeat(1, &[map]).expect("registered");
     let before = harness.assigned.len();
     harness.scheduler.pull(&old, 4, harness.now).expect("registered");
-    harness.settle();
+    harness.drain_outputs();
     assert_eq!(harness.assigned.len(), before);
     assert_eq!(harness.map_done(1, map), Some(Verdict::Accepted));
     assert_eq!(harness.map_done(1, map), Some(Verdict::Accepted), "a retry gets the same verdict");
     let status = harness.scheduler.jobs(harness.now).next().expect("one job");
-    assert_eq!((status.maps.done, status.counters), (1, counted(1)));
+    assert_eq!((status.maps.done, status.counters), (1, counters(1)));
 }
 
 #[test]
 fn late_heartbeat_does_not_revive_failed_attempt() {
-    let mut harness = Bench::new();
+    let mut harness = Harness::new();
     harness.submit(1, 1);
     harness.register(1);
     let map = harness.take(1);
-    let late = harness.sign(worker(1), &[map]);
+    let late = harness.next_heartbeat(worker(1), &[map]);
     harness.report(1, map, user_failure(None));
     let reply = harness.scheduler.heartbeat(&late, harness.now).expect("registered");
     assert_eq!(reply.cancel, [map]);
@@ -172,12 +172,12 @@ fn late_heartbeat_does_not_revive_failed_attempt() {
 
 #[test]
 fn first_output_wins() {
-    let mut harness = Bench::new();
+    let mut harness = Harness::new();
     harness.submit(1, 1);
     harness.register(1);
     harness.register(2);
     let map = harness.take(1);
-    harness.pass(11 * SECOND, &[(2, &[])]);
+    harness.advance(11 * SECOND, &[(2, &[])]);
     let retry = harness.take(2);
     // The first worker was only paused.
     assert_eq!(harness.map_done(1, map), Some(Verdict::Unknown));
@@ -187,21 +187,21 @@ fn first_output_wins() {
     assert_eq!(harness.map_done(2, retry), Some(Verdict::Superseded));
     assert_eq!(harness.heartbeat(2, &[retry]).expect("registered").cancel, [retry]);
     let status = harness.scheduler.jobs(harness.now).next().expect("one job");
-    assert_eq!(status.counters, counted(1));
+    assert_eq!(status.counters, counters(1));
 }
 
 #[test]
 fn lost_worker_loses_all_outputs() {
-    let mut harness = Bench::new();
+    let mut harness = Harness::new();
     let job = harness.submit(4, 1);
     harness.register(1);
     harness.register(2);
-    harness.do_maps(1, 3);
+    harness.run_maps(1, 3);
     let last = harness.take(2);
     harness.map_done(2, last);
     let reduce = harness.take(2);
-    harness.pass(11 * SECOND, &[(2, &[reduce])]);
-    let retry: Vec<_> = (0..3).map(|_| harness.take_beside(2, &[reduce]).task).collect();
+    harness.advance(11 * SECOND, &[(2, &[reduce])]);
+    let retry: Vec<_> = (0..3).map(|_| harness.take_while_running(2, &[reduce]).task).collect();
     assert_eq!(retry, [TaskId::map(0), TaskId::map(1), TaskId::map(2)]);
     let status = harness.scheduler.job(job, harness.now).expect("live");
     assert_eq!(status.maps.counts.reruns, 3);
@@ -209,28 +209,28 @@ fn lost_worker_loses_all_outputs() {
 
 #[test]
 fn finished_job_does_not_rerun_lost_maps() {
-    let mut harness = Bench::new();
+    let mut harness = Harness::new();
     let job = harness.submit(2, 1);
     harness.register(1);
     harness.register(2);
-    harness.do_maps(1, 2);
+    harness.run_maps(1, 2);
     let reduce = harness.take(2);
     harness.commit(2, reduce);
     assert_eq!(harness.ended, [(job, Outcome::Done)]);
-    harness.pass(11 * SECOND, &[(2, &[])]);
+    harness.advance(11 * SECOND, &[(2, &[])]);
     assert_eq!(harness.pull(2, 4, &[]), []);
 }
 
 #[test]
 fn restarted_worker_keeps_its_outputs() {
-    let mut harness = Bench::new();
+    let mut harness = Harness::new();
     harness.submit(3, 1);
     harness.register(1);
-    let held = harness.do_maps(1, 2);
+    let held = harness.run_maps(1, 2);
     let unfinished = harness.take(1);
     let before = harness.scheduler.map_outputs(held[0].job, 0).expect("live").1;
     harness.address = "elsewhere:2";
-    assert_eq!(harness.reborn(1, &held[..1]).cancel, []);
+    assert_eq!(harness.restart_worker(1, &held[..1]).cancel, []);
     let (moved, _) = harness.scheduler.map_outputs(held[0].job, before).expect("live");
     assert_eq!(moved.len(), 1, "reducers must learn the new address");
     assert_eq!(harness.scheduler.address(worker(1)), Some("elsewhere:2"));
@@ -240,27 +240,27 @@ fn restarted_worker_keeps_its_outputs() {
 
 #[test]
 fn rerun_task_is_counted_once() {
-    let mut harness = Bench::new();
+    let mut harness = Harness::new();
     let job = harness.submit(1, 1);
     harness.register(1);
-    harness.do_maps(1, 1);
-    harness.reborn(1, &[]);
-    harness.do_maps(1, 1);
+    harness.run_maps(1, 1);
+    harness.restart_worker(1, &[]);
+    harness.run_maps(1, 1);
     let reduce = harness.take(1);
     harness.commit(1, reduce);
     let status = harness.scheduler.job(job, harness.now).expect("job is retained");
-    assert_eq!(status.counters, counted(2));
+    assert_eq!(status.counters, counters(2));
     assert_eq!((status.maps.counts.started, status.maps.counts.reruns), (2, 1));
 }
 
 #[test]
 fn grant_passes_only_after_holder_is_lost() {
-    let mut harness = Bench::new();
+    let mut harness = Harness::new();
     harness.submit(0, 1);
     harness.register(1);
     harness.register(2);
     let first = harness.take(1);
-    harness.pass(11 * SECOND, &[(2, &[])]);
+    harness.advance(11 * SECOND, &[(2, &[])]);
     let second = harness.take(2);
     harness.register_with(1, &[first], &[]);
     assert_eq!(harness.report(1, first, Report::Ready), Some(Verdict::Granted));
@@ -270,34 +270,34 @@ fn grant_passes_only_after_holder_is_lost() {
         "a retry keeps the grant"
     );
     assert_eq!(harness.report(2, second, Report::Ready), None, "another attempt holds the grant");
-    harness.pass(11 * SECOND, &[(2, &[second])]);
+    harness.advance(11 * SECOND, &[(2, &[second])]);
     let last_verdict = harness.verdicts.last().copied();
     assert_eq!(last_verdict, Some((worker(2), second, Verdict::Granted)));
     harness.register_with(1, &[first], &[]);
-    let late = harness.report(1, first, Report::Committed(counted(1)));
+    let late = harness.report(1, first, Report::Committed(counters(1)));
     assert_eq!(late, Some(Verdict::Superseded), "the second one replaces it");
-    let verdict = harness.report(2, second, Report::Committed(counted(1)));
+    let verdict = harness.report(2, second, Report::Committed(counters(1)));
     assert_eq!(verdict, Some(Verdict::Accepted));
     assert_eq!(harness.ended.len(), 1);
 }
 
 #[test]
 fn late_commit_counts_without_other_grant() {
-    let mut harness = Bench::new();
+    let mut harness = Harness::new();
     harness.submit(0, 1);
     harness.register(1);
     let reduce = harness.take(1);
     assert_eq!(harness.report(1, reduce, Report::Ready), Some(Verdict::Granted));
-    harness.pass(11 * SECOND, &[]);
+    harness.advance(11 * SECOND, &[]);
     harness.register_with(1, &[reduce], &[]);
-    let verdict = harness.report(1, reduce, Report::Committed(counted(1)));
+    let verdict = harness.report(1, reduce, Report::Committed(counters(1)));
     assert_eq!(verdict, Some(Verdict::Accepted));
     assert_eq!(harness.ended.len(), 1);
 }
 
 #[test]
 fn map_only_tasks_commit() {
-    let mut harness = Bench::new();
+    let mut harness = Harness::new();
     let job = harness.submit(2, 0);
     harness.register(1);
     let first = harness.take(1);
@@ -307,7 +307,7 @@ fn map_only_tasks_commit() {
         "a map-only task needs a grant"
     );
     harness.commit(1, first);
-    harness.reborn(1, &[]);
+    harness.restart_worker(1, &[]);
     let second = harness.take(1);
     assert_eq!(second.task, TaskId::map(1), "committed output survives its worker");
     harness.commit(1, second);
@@ -316,17 +316,17 @@ fn map_only_tasks_commit() {
 
 #[test]
 fn straggler_gets_one_backup_elsewhere() {
-    let mut harness = Bench::new();
+    let mut harness = Harness::new();
     let job = harness.submit(4, 1);
     harness.register(1);
     harness.register(2);
     let slow = harness.take(1);
     for _ in 0..3 {
-        let quick = harness.take_beside(2, &[]);
-        harness.pass(2 * SECOND, &[(1, &[slow]), (2, &[quick])]);
+        let quick = harness.take_while_running(2, &[]);
+        harness.advance(2 * SECOND, &[(1, &[slow]), (2, &[quick])]);
         harness.map_done(2, quick);
     }
-    harness.pass(SECOND, &[(1, &[slow]), (2, &[])]);
+    harness.advance(SECOND, &[(1, &[slow]), (2, &[])]);
     assert_eq!(harness.pull(1, 1, &[slow]), [], "no backup on the same worker");
     let backup = harness.take(2);
     assert_eq!(backup.task, slow.task);
@@ -339,17 +339,17 @@ fn straggler_gets_one_backup_elsewhere() {
 
 #[test]
 fn backups_are_limited() {
-    let mut harness = Bench::new();
+    let mut harness = Harness::new();
     harness.submit(30, 1);
     harness.register(1);
     harness.register(2);
-    let slow: Vec<_> = (0..10).map(|_| harness.take_beside(1, &[])).collect();
+    let slow: Vec<_> = (0..10).map(|_| harness.take_while_running(1, &[])).collect();
     for _ in 0..20 {
         let quick = harness.take(2);
-        harness.pass(SECOND / 2, &[(1, &slow), (2, &[quick])]);
+        harness.advance(SECOND / 2, &[(1, &slow), (2, &[quick])]);
         harness.map_done(2, quick);
     }
-    harness.pass(20 * SECOND, &[(1, &slow), (2, &[])]);
+    harness.advance(20 * SECOND, &[(1, &slow), (2, &[])]);
     let mut backups = Vec::new();
     while let [assignment] = &harness.pull(2, 1, &backups)[..] {
         backups.push(assignment.attempt);
@@ -359,7 +359,7 @@ fn backups_are_limited() {
 
 #[test]
 fn repeated_failure_fails_job() {
-    let mut harness = Bench::new();
+    let mut harness = Harness::new();
     let job = harness.submit(2, 1);
     for number in 1..=3 {
         harness.register(number);
@@ -367,7 +367,7 @@ fn repeated_failure_fails_job() {
     let other = harness.take(3);
     for round in 0..4 {
         assert_eq!(harness.ended, []);
-        let attempt = harness.take_beside(1 + round % 2, &[]);
+        let attempt = harness.take_while_running(1 + round % 2, &[]);
         harness.report(1 + round % 2, attempt, user_failure(None));
     }
     let [(ended, Outcome::Failed(message))] = &harness.ended[..] else {
@@ -381,7 +381,7 @@ fn repeated_failure_fails_job() {
 
 #[test]
 fn retry_prefers_another_worker() {
-    let mut harness = Bench::new();
+    let mut harness = Harness::new();
     harness.submit(2, 1);
     harness.register(1);
     harness.register(2);
@@ -393,7 +393,7 @@ fn retry_prefers_another_worker() {
 
 #[test]
 fn failing_worker_is_avoided_while_others_exist() {
-    let mut harness = Bench::new();
+    let mut harness = Harness::new();
     harness.submit(10, 1);
     harness.register(1);
     for _ in 0..3 {
@@ -406,7 +406,7 @@ fn failing_worker_is_avoided_while_others_exist() {
     assert_eq!(harness.pull(1, 1, &[alone]), []);
     harness.take(2);
     harness.scheduler.leave(worker(2), kontiki_schedule::WorkerEpoch(1), harness.now);
-    harness.settle();
+    harness.drain_outputs();
     assert_eq!(
         harness.pull(1, 1, &[alone]).len(),
         1,
@@ -416,23 +416,23 @@ fn failing_worker_is_avoided_while_others_exist() {
 
 #[test]
 fn repeated_loss_fails_job() {
-    let mut harness = Bench::with(Config { losses_max: 5, ..Config::default() });
+    let mut harness = Harness::with(Config { losses_max: 5, ..Config::default() });
     harness.submit(1, 1);
     for _ in 0..5 {
         assert_eq!(harness.ended, []);
-        harness.reborn(1, &[]);
+        harness.restart_worker(1, &[]);
         harness.take(1);
     }
-    harness.reborn(1, &[]);
+    harness.restart_worker(1, &[]);
     assert!(matches!(&harness.ended[..], [(_, Outcome::Failed(_))]), "{:?}", harness.ended);
 }
 
 #[test]
 fn corrupt_output_reruns_map() {
-    let mut harness = Bench::new();
+    let mut harness = Harness::new();
     harness.submit(2, 1);
     harness.register(1);
-    let maps = harness.do_maps(1, 2);
+    let maps = harness.run_maps(1, 2);
     let reduce = harness.take(1);
     let position = harness.scheduler.map_outputs(reduce.job, 0).expect("live").1;
     let cause = Cause::Fetch { map: 1, from: maps[1].attempt, corrupt: true };
@@ -450,11 +450,11 @@ fn corrupt_output_reruns_map() {
 
 #[test]
 fn unreachable_output_reruns_after_second_failure() {
-    let mut harness = Bench::new();
+    let mut harness = Harness::new();
     harness.submit(1, 1);
     harness.register(1);
     harness.register(2);
-    let maps = harness.do_maps(1, 1);
+    let maps = harness.run_maps(1, 1);
     for expected in [TaskId::reduce(0), TaskId::map(0)] {
         let reduce = harness.take(2);
         assert_eq!(reduce.task, TaskId::reduce(0));
@@ -472,7 +472,7 @@ fn skipping() -> JobSpec {
 }
 
 /// Simulates a mapper that fails on the `bad` records out of 1000.
-fn run_map(harness: &mut Bench, bad: &[u64]) -> (Vec<u64>, u32) {
+fn run_map(harness: &mut Harness, bad: &[u64]) -> (Vec<u64>, u32) {
     for probes in 0..200 {
         let assignment = harness.pull(1, 1, &[]).remove(0);
         let (attempt, skip) = (assignment.attempt, assignment.skip);
@@ -502,7 +502,7 @@ fn run_map(harness: &mut Bench, bad: &[u64]) -> (Vec<u64>, u32) {
 
 #[test]
 fn bad_records_are_found_and_skipped() {
-    let mut harness = Bench::new();
+    let mut harness = Harness::new();
     let job = harness.submit_spec(skipping());
     harness.register(1);
     let (skipped, attempts) = run_map(&mut harness, &[7, 400, 401, 999]);
@@ -514,7 +514,7 @@ fn bad_records_are_found_and_skipped() {
 
 #[test]
 fn bad_record_is_reported_without_skipping() {
-    let mut harness = Bench::new();
+    let mut harness = Harness::new();
     harness.submit(1, 1);
     harness.register(1);
     while harness.ended.is_empty() {
@@ -532,7 +532,7 @@ fn bad_record_is_reported_without_skipping() {
 
 #[test]
 fn unexplained_failures_fail_job() {
-    let mut harness = Bench::new();
+    let mut harness = Harness::new();
     harness.submit_spec(skipping());
     harness.register(1);
     for _ in 0..100 {
@@ -548,21 +548,23 @@ fn unexplained_failures_fail_job() {
 
 #[test]
 fn stalled_attempt_is_cancelled() {
-    let mut harness = Bench::with(Config { stall: Some(5 * SECOND), ..Config::default() });
+    let mut harness = Harness::with(Config { stall: Some(5 * SECOND), ..Config::default() });
     harness.submit(1, 1);
     harness.register(1);
     let map = harness.take(1);
-    harness.pass(20 * SECOND, &[(1, &[map])]);
+    harness.advance(20 * SECOND, &[(1, &[map])]);
     assert_eq!(harness.cancelled, [], "the harness's workers make progress");
-    let mut heartbeat = harness.sign(worker(1), &[map]);
+    let mut heartbeat = harness.next_heartbeat(worker(1), &[map]);
     for _ in 0..12 {
         heartbeat.running[0].progress = 0;
         harness.now = harness.now + SECOND / 2;
-        heartbeat =
-            kontiki_schedule::Sign { running: heartbeat.running, ..harness.sign(worker(1), &[]) };
+        heartbeat = kontiki_schedule::Heartbeat {
+            running: heartbeat.running,
+            ..harness.next_heartbeat(worker(1), &[])
+        };
         let _ = harness.scheduler.heartbeat(&heartbeat, harness.now);
         harness.scheduler.tick(harness.now);
-        harness.settle();
+        harness.drain_outputs();
     }
     assert_eq!(harness.cancelled, [(worker(1), map)]);
     assert_ne!(harness.take(1).attempt, map.attempt);
@@ -576,7 +578,8 @@ fn outputs_wait_for_durability() {
     let mut receipts = Vec::new();
     while let Some(output) = scheduler.poll(now) {
         let Output::Write(batch) = output else { panic!("{output:?} left early") };
-        receipts.push(kontiki_schedule::persist(&mut crate::harness::Kept::default(), batch));
+        receipts
+            .push(kontiki_schedule::persist(&mut crate::harness::MemoryJournal::default(), batch));
     }
     assert_eq!(receipts.len(), 1);
     let other = Scheduler::new(Config::default(), 2, now);
@@ -589,38 +592,38 @@ fn outputs_wait_for_durability() {
 
 #[test]
 fn restart_keeps_finished_maps() {
-    let mut harness = Bench::new();
+    let mut harness = Harness::new();
     let job = harness.submit(3, 1);
     harness.register(1);
     harness.register(2);
-    let held = harness.do_maps(1, 2);
+    let held = harness.run_maps(1, 2);
     let running = harness.take(2);
     harness.restart();
     assert_eq!(harness.heartbeat(1, &[]), Err(kontiki_schedule::UnknownWorker));
     harness.register_with(1, &[], &held);
     assert_eq!(harness.pull(1, 4, &[]), [], "other workers may still reattach");
     harness.register_with(2, &[running], &[]);
-    harness.pass(2 * SECOND, &[(1, &[]), (2, &[running])]);
+    harness.advance(2 * SECOND, &[(1, &[]), (2, &[running])]);
     assert_eq!(harness.pull(1, 4, &[]), []);
     assert_eq!(harness.map_done(2, running), Some(Verdict::Accepted));
     let reduce = harness.take(1);
     harness.commit(1, reduce);
     assert_eq!(harness.ended, [(job, Outcome::Done)]);
     let status = harness.scheduler.job(job, harness.now).expect("job is retained");
-    assert_eq!((status.maps.counts.reruns, status.counters), (0, counted(4)));
+    assert_eq!((status.maps.counts.reruns, status.counters), (0, counters(4)));
 }
 
 #[test]
 fn absent_worker_outputs_rerun_after_restart() {
-    let mut harness = Bench::new();
+    let mut harness = Harness::new();
     harness.submit(2, 1);
     harness.register(1);
-    harness.do_maps(1, 2);
+    harness.run_maps(1, 2);
     harness.restart();
     harness.register(2);
-    harness.pass(5 * SECOND, &[(2, &[])]);
+    harness.advance(5 * SECOND, &[(2, &[])]);
     assert_eq!(harness.pull(2, 4, &[]), [], "it may come back");
-    harness.pass(6 * SECOND, &[(2, &[])]);
+    harness.advance(6 * SECOND, &[(2, &[])]);
     assert_eq!(harness.take(2).task, TaskId::map(0));
 }
 
@@ -628,16 +631,16 @@ fn absent_worker_outputs_rerun_after_restart() {
 /// output list, missed the re-executed maps, and tried a hundred times to fetch a lost output.
 #[test]
 fn stale_output_position_returns_whole_list() {
-    let mut harness = Bench::new();
+    let mut harness = Harness::new();
     let job = harness.submit(2, 1);
     harness.register(1);
-    let held = harness.do_maps(1, 2);
+    let held = harness.run_maps(1, 2);
     harness.address = "elsewhere:2";
-    harness.reborn(1, &held);
+    harness.restart_worker(1, &held);
     let (_, before) = harness.scheduler.map_outputs(job, 0).expect("live");
     harness.restart();
     harness.register_with(1, &[], &held[..1]);
-    harness.pass(2 * SECOND, &[(1, &[])]);
+    harness.advance(2 * SECOND, &[(1, &[])]);
     let retry = harness.take(1);
     harness.map_done(1, retry);
     let reduce = harness.pull(1, 4, &[]);
@@ -651,14 +654,14 @@ fn stale_output_position_returns_whole_list() {
 
 #[test]
 fn grant_survives_restart() {
-    let mut harness = Bench::new();
+    let mut harness = Harness::new();
     let job = harness.submit(0, 1);
     harness.register(1);
     let first = harness.take(1);
     assert_eq!(harness.report(1, first, Report::Ready), Some(Verdict::Granted));
     harness.restart();
     harness.register(2);
-    harness.pass(2 * SECOND, &[(2, &[])]);
+    harness.advance(2 * SECOND, &[(2, &[])]);
     let second = harness.take(2);
     assert_eq!(
         harness.report(2, second, Report::Ready),
@@ -666,24 +669,24 @@ fn grant_survives_restart() {
         "the first attempt may still commit"
     );
     harness.register_with(1, &[first], &[]);
-    let verdict = harness.report(1, first, Report::Committed(counted(1)));
+    let verdict = harness.report(1, first, Report::Committed(counters(1)));
     assert_eq!(verdict, Some(Verdict::Accepted));
     assert_eq!(harness.ended, [(job, Outcome::Done)]);
 }
 
 #[test]
 fn old_grant_expires_with_lease() {
-    let mut harness = Bench::new();
+    let mut harness = Harness::new();
     harness.submit(0, 1);
     harness.register(1);
     let first = harness.take(1);
     harness.report(1, first, Report::Ready);
     harness.restart();
     harness.register(2);
-    harness.pass(2 * SECOND, &[(2, &[])]);
+    harness.advance(2 * SECOND, &[(2, &[])]);
     let second = harness.take(2);
     assert_eq!(harness.report(2, second, Report::Ready), None);
-    harness.pass(9 * SECOND, &[(2, &[second])]);
+    harness.advance(9 * SECOND, &[(2, &[second])]);
     assert_eq!(harness.verdicts.last().copied(), Some((worker(2), second, Verdict::Granted)));
 }
 
@@ -691,20 +694,20 @@ fn old_grant_expires_with_lease() {
 /// and adopted the attempt, but forgot the grant and gave it to another attempt.
 #[test]
 fn adopted_attempt_keeps_grant() {
-    let mut harness = Bench::new();
+    let mut harness = Harness::new();
     harness.submit(0, 1);
     harness.register(1);
     let first = harness.take(1);
     assert_eq!(harness.report(1, first, Report::Ready), Some(Verdict::Granted));
     harness.restart();
     harness.register(2);
-    harness.pass(2 * SECOND, &[(2, &[])]);
+    harness.advance(2 * SECOND, &[(2, &[])]);
     let second = harness.take(2);
     harness.register_with(1, &[first], &[]);
     assert_eq!(harness.report(2, second, Report::Ready), None);
     assert_eq!(harness.report(1, first, Report::Ready), Some(Verdict::Granted));
     // Once the first attempt is lost, the second one gets the grant.
-    harness.pass(11 * SECOND, &[(2, &[second])]);
+    harness.advance(11 * SECOND, &[(2, &[second])]);
     assert_eq!(harness.verdicts.last().copied(), Some((worker(2), second, Verdict::Granted)));
 }
 
@@ -713,43 +716,43 @@ fn adopted_attempt_keeps_grant() {
 /// verdict arrived, and the map task was re-executed when the attempt's lease expired.
 #[test]
 fn reregistration_keeps_output_with_pending_verdict() {
-    let mut harness = Bench::new();
+    let mut harness = Harness::new();
     let job = harness.submit(1, 1);
     harness.register(1);
     let map = harness.take(1);
     assert_eq!(harness.map_done(1, map), Some(Verdict::Accepted));
     harness.register_with(1, &[map], &[]);
-    harness.pass(11 * SECOND, &[(1, &[])]);
+    harness.advance(11 * SECOND, &[(1, &[])]);
     let maps = harness.scheduler.job(job, harness.now).expect("job is retained").maps;
     assert_eq!((maps.done, maps.waiting, maps.counts.lost), (1, 0, 0));
 }
 
 #[test]
 fn attempt_ids_differ_across_restarts() {
-    let mut harness = Bench::new();
+    let mut harness = Harness::new();
     harness.submit(1, 1);
     harness.register(1);
     let first = harness.take(1);
     harness.restart();
-    harness.pass(2 * SECOND, &[]);
-    harness.reborn(1, &[]);
+    harness.advance(2 * SECOND, &[]);
+    harness.restart_worker(1, &[]);
     assert_ne!(harness.take(1).attempt, first.attempt);
 }
 
 #[test]
 fn checkpoint_matches_journal() {
-    let mut harness = Bench::new();
+    let mut harness = Harness::new();
     let job = harness.submit(3, 2);
     harness.submit(1, 0);
     let cancelled = harness.submit(5, 5);
     harness.scheduler.cancel(cancelled, harness.now);
     harness.register(1);
-    let maps = harness.do_maps(1, 3);
+    let maps = harness.run_maps(1, 3);
     let reduce = harness.take(1);
     harness.commit(1, reduce);
     let ready = harness.take(1);
     harness.report(1, ready, Report::Ready);
-    harness.reborn(1, &maps[1..]);
+    harness.restart_worker(1, &maps[1..]);
     let replay = |records| {
         let scheduler = Scheduler::recover(harness.config.clone(), 9, records, harness.now);
         scheduler.expect("valid records").checkpoint()
@@ -763,13 +766,13 @@ fn checkpoint_matches_journal() {
     assert_eq!(without_lost.len(), 3, "{without_lost:?} against {from_short:?}");
     let status = Scheduler::recover(harness.config.clone(), 9, short, harness.now).expect("valid");
     let status = status.job(job, harness.now).expect("present");
-    assert_eq!(status.counters, counted(4));
+    assert_eq!(status.counters, counters(4));
     assert_eq!((status.maps.done, status.reduces.done), (2, 1));
 }
 
 #[test]
 fn outcome_is_emitted_again_after_restart() {
-    let mut harness = Bench::new();
+    let mut harness = Harness::new();
     let job = harness.submit(0, 1);
     harness.register(1);
     let reduce = harness.take(1);
@@ -782,11 +785,11 @@ fn outcome_is_emitted_again_after_restart() {
 
 #[test]
 fn cancelled_job_has_no_running_tasks() {
-    let mut harness = Bench::new();
+    let mut harness = Harness::new();
     let job = harness.submit(2, 1);
     harness.register(1);
     harness.take(1);
-    let maps = |harness: &Bench| {
+    let maps = |harness: &Harness| {
         let maps = harness.scheduler.jobs(harness.now).next().expect("the job").maps;
         (maps.waiting, maps.running, maps.done)
     };
@@ -797,7 +800,7 @@ fn cancelled_job_has_no_running_tasks() {
 
 #[test]
 fn old_jobs_are_evicted() {
-    let mut harness = Bench::with(Config { ended_jobs_kept: 2, ..Config::default() });
+    let mut harness = Harness::with(Config { ended_jobs_kept: 2, ..Config::default() });
     for _ in 0..5 {
         let job = harness.submit(1, 1);
         assert!(harness.scheduler.cancel(job, harness.now));
@@ -807,14 +810,14 @@ fn old_jobs_are_evicted() {
 
 #[test]
 fn empty_job_completes_immediately() {
-    let mut harness = Bench::new();
+    let mut harness = Harness::new();
     let job = harness.submit(0, 0);
     assert_eq!(harness.ended, [(job, Outcome::Done)]);
 }
 
 #[test]
 fn rejects_invalid_spec() {
-    let mut harness = Bench::new();
+    let mut harness = Harness::new();
     let many = JobSpec::new("test", kontiki_schedule::TASKS_MAX + 1, 1);
     assert!(harness.scheduler.submit(many, harness.now).is_err());
     let none = JobSpec { failures_max: 0, ..JobSpec::new("test", 1, 1) };
@@ -823,7 +826,7 @@ fn rejects_invalid_spec() {
 
 #[test]
 fn resubmission_returns_same_job() {
-    let mut harness = Bench::new();
+    let mut harness = Harness::new();
     let spec = JobSpec { token: 9, ..JobSpec::new("test", 2, 1) };
     let job = harness.submit_spec(spec.clone());
     assert_eq!(harness.submit_spec(spec.clone()), job);

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use kontiki_schedule::{AttemptRef, Outcome, Phase};
 
-use crate::harness::Bench;
+use crate::harness::Harness;
 
 const TASKS: u32 = 10_000;
 const WORKERS: u64 = 100;
@@ -19,7 +19,7 @@ const ALLOWED_BYTES: u64 = 200 * 2 * TASKS as u64 + (64 << 20);
 const TASKS_PER_SECOND: u64 = 10_000;
 
 /// Returns this thread's CPU time, which is unaffected by concurrent tests.
-fn busy() -> Duration {
+fn cpu_time() -> Duration {
     let text = read_to_string("/proc/thread-self/schedstat").expect("Linux");
     let nanos = text.split(' ').next().expect("a number");
     Duration::from_nanos(nanos.parse().expect("a number"))
@@ -34,8 +34,8 @@ fn peak_bytes() -> u64 {
 
 #[test]
 fn large_job_stays_within_memory_and_time() {
-    let mut harness = Bench::quick();
-    let before = busy();
+    let mut harness = Harness::unchecked();
+    let before = cpu_time();
     let job = harness.submit(TASKS, TASKS);
     (0..WORKERS).for_each(|worker| drop(harness.register(worker)));
     // Each worker's running attempts. A worker finishes half of them before it pulls again.
@@ -55,7 +55,7 @@ fn large_job_stays_within_memory_and_time() {
             attempts.extend(new.into_iter().map(|assignment| assignment.attempt));
         }
     }
-    let elapsed = busy() - before;
+    let elapsed = cpu_time() - before;
     assert_eq!(harness.ended, [(job, Outcome::Done)]);
     let status = harness.scheduler.job(job, harness.now).expect("job is retained");
     assert_eq!(status.maps.counts.started + status.reduces.counts.started, 2 * u64::from(TASKS));

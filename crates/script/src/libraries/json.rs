@@ -8,7 +8,7 @@ use std::rc::Rc;
 
 use mlua::{Lua, MultiValue, Result, Table, Value};
 
-use super::{is_given, metered, number};
+use super::{has_arg, metered, number_arg};
 use crate::failure::{bad_argument, describe};
 use crate::watchdog::Watchdog;
 
@@ -27,15 +27,15 @@ pub(super) struct Settings {
     digits: i32,
     /// The `encode_keep_buffer` option, which has no effect here.
     keeps_buffer: bool,
-    encode_invalid: Invalid,
-    decode_invalid: Invalid,
+    encode_invalid: NonFinite,
+    decode_invalid: NonFinite,
 }
 
 /// The handling of NaN and infinities.
 #[derive(Clone, Copy, PartialEq)]
-enum Invalid {
-    Refused,
-    Written,
+enum NonFinite {
+    Reject,
+    Allow,
     Null,
 }
 
@@ -53,8 +53,8 @@ impl Default for Settings {
             decode_depth: 1000,
             digits: 14,
             keeps_buffer: true,
-            encode_invalid: Invalid::Refused,
-            decode_invalid: Invalid::Written,
+            encode_invalid: NonFinite::Reject,
+            decode_invalid: NonFinite::Allow,
         }
     }
 }
@@ -85,20 +85,20 @@ pub(super) fn library(
         if args.len() != 1 {
             return Err(bad_argument(lua, 1, "expected 1 argument"));
         }
-        decode::decode(lua, watchdog, &super::string(lua, &args, 0)?, shared.get())
+        decode::decode(lua, watchdog, &super::string_arg(lua, &args, 0)?, shared.get())
     };
     library.raw_set("decode", metered(lua, watchdog, decode)?)?;
-    provide_settings(lua, &library, settings)?;
+    add_option_functions(lua, &library, settings)?;
     Ok(library)
 }
 
 /// Adds the functions that set and return each option.
-fn provide_settings(lua: &Lua, library: &Table, settings: &Rc<Cell<Settings>>) -> Result<()> {
+fn add_option_functions(lua: &Lua, library: &Table, settings: &Rc<Cell<Settings>>) -> Result<()> {
     let integer_option = |name: &str, range: (i32, i32), field: fn(&mut Settings) -> &mut i32| {
         let settings = Rc::clone(settings);
         let function = lua.create_function(move |lua, args: MultiValue| {
             let mut updated = settings.get();
-            set_whole(lua, &args, 0, range, field(&mut updated))?;
+            set_integer(lua, &args, 0, range, field(&mut updated))?;
             settings.set(updated);
             Ok(*field(&mut updated))
         })?;
@@ -110,9 +110,9 @@ fn provide_settings(lua: &Lua, library: &Table, settings: &Rc<Cell<Settings>>) -
     let shared = Rc::clone(settings);
     let sparse = move |lua: &Lua, args: MultiValue| {
         let mut updated = shared.get();
-        set_switch(lua, &args, &mut updated.sparse_converts)?;
-        set_whole(lua, &args, 1, (0, i32::MAX), &mut updated.sparse_ratio)?;
-        set_whole(lua, &args, 2, (0, i32::MAX), &mut updated.sparse_safe)?;
+        set_flag(lua, &args, &mut updated.sparse_converts)?;
+        set_integer(lua, &args, 1, (0, i32::MAX), &mut updated.sparse_ratio)?;
+        set_integer(lua, &args, 2, (0, i32::MAX), &mut updated.sparse_safe)?;
         shared.set(updated);
         Ok((updated.sparse_converts, updated.sparse_ratio, updated.sparse_safe))
     };
@@ -120,36 +120,37 @@ fn provide_settings(lua: &Lua, library: &Table, settings: &Rc<Cell<Settings>>) -
     let shared = Rc::clone(settings);
     let keep = move |lua: &Lua, args: MultiValue| {
         let mut updated = shared.get();
-        set_switch(lua, &args, &mut updated.keeps_buffer)?;
+        set_flag(lua, &args, &mut updated.keeps_buffer)?;
         shared.set(updated);
         Ok(updated.keeps_buffer)
     };
     library.raw_set("encode_keep_buffer", lua.create_function(keep)?)?;
-    let invalid = |name: &str, field: fn(&mut Settings) -> &mut Invalid| {
+    let invalid = |name: &str, field: fn(&mut Settings) -> &mut NonFinite| {
         let settings = Rc::clone(settings);
         let function = lua.create_function(move |lua, args: MultiValue| {
             let mut updated = settings.get();
             match args.front() {
                 None | Some(Value::Nil) => {}
                 Some(Value::Boolean(is_on)) => {
-                    *field(&mut updated) = if *is_on { Invalid::Written } else { Invalid::Refused };
+                    *field(&mut updated) =
+                        if *is_on { NonFinite::Allow } else { NonFinite::Reject };
                 }
                 Some(Value::String(word)) if *word == "null" => {
-                    *field(&mut updated) = Invalid::Null
+                    *field(&mut updated) = NonFinite::Null
                 }
                 Some(Value::String(word)) if *word == "off" => {
-                    *field(&mut updated) = Invalid::Refused;
+                    *field(&mut updated) = NonFinite::Reject;
                 }
                 Some(Value::String(word)) if *word == "on" => {
-                    *field(&mut updated) = Invalid::Written;
+                    *field(&mut updated) = NonFinite::Allow;
                 }
                 Some(other) => return Err(invalid_option(lua, other)),
             }
             settings.set(updated);
             Ok(match *field(&mut updated) {
-                Invalid::Refused => Value::Boolean(false),
-                Invalid::Written => Value::Boolean(true),
-                Invalid::Null => Value::String(lua.create_string("null")?),
+                NonFinite::Reject => Value::Boolean(false),
+                NonFinite::Allow => Value::Boolean(true),
+                NonFinite::Null => Value::String(lua.create_string("null")?),
             })
         })?;
         library.raw_set(name, function)
@@ -158,15 +159,15 @@ fn provide_settings(lua: &Lua, library: &Table, settings: &Rc<Cell<Settings>>) -
     invalid("decode_invalid_numbers", |options| &mut options.decode_invalid)
 }
 
-fn set_whole(
+fn set_integer(
     lua: &Lua,
     args: &MultiValue,
     index: usize,
     (from, to): (i32, i32),
     setting: &mut i32,
 ) -> Result<()> {
-    if is_given(args, index) {
-        let value = number(lua, args, index)?;
+    if has_arg(args, index) {
+        let value = number_arg(lua, args, index)?;
         if !(f64::from(from)..=f64::from(to)).contains(&value) {
             let reason = format!("expected integer between {from} and {to}");
             return Err(bad_argument(lua, index + 1, &reason));
@@ -176,7 +177,7 @@ fn set_whole(
     Ok(())
 }
 
-fn set_switch(lua: &Lua, args: &MultiValue, setting: &mut bool) -> Result<()> {
+fn set_flag(lua: &Lua, args: &MultiValue, setting: &mut bool) -> Result<()> {
     match args.front() {
         None | Some(Value::Nil) => {}
         Some(Value::Boolean(is_on)) => *setting = *is_on,

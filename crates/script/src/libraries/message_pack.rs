@@ -5,10 +5,10 @@ use std::rc::Rc;
 use kontiki_types::ByteReader;
 use mlua::{Lua, LuaString, MultiValue, Result, Table, Value};
 
-use super::{is_given, metered, number, push_result, string};
+use super::{has_arg, metered, number_arg, push_result, string_arg};
 use crate::failure::{bad_argument, fail};
 use crate::memory::Buffer;
-use crate::numbers::integer;
+use crate::numbers::to_integer;
 use crate::watchdog::Watchdog;
 
 /// More deeply nested tables are encoded as nil.
@@ -136,18 +136,18 @@ impl Writer<'_> {
 }
 
 fn unpack_all(lua: &Lua, watchdog: &Watchdog, args: MultiValue) -> Result<MultiValue> {
-    unpack(lua, watchdog, &string(lua, &args, 0)?, 0, 0)
+    unpack(lua, watchdog, &string_arg(lua, &args, 0)?, 0, 0)
 }
 
 fn unpack_one(lua: &Lua, watchdog: &Watchdog, args: MultiValue) -> Result<MultiValue> {
-    let offset = if is_given(&args, 1) { integer(number(lua, &args, 1)?) } else { 0 };
-    unpack(lua, watchdog, &string(lua, &args, 0)?, 1, offset)
+    let offset = if has_arg(&args, 1) { to_integer(number_arg(lua, &args, 1)?) } else { 0 };
+    unpack(lua, watchdog, &string_arg(lua, &args, 0)?, 1, offset)
 }
 
 fn unpack_limit(lua: &Lua, watchdog: &Watchdog, args: MultiValue) -> Result<MultiValue> {
-    let limit = integer(number(lua, &args, 1)?);
-    let offset = if is_given(&args, 2) { integer(number(lua, &args, 2)?) } else { 0 };
-    unpack(lua, watchdog, &string(lua, &args, 0)?, limit, offset)
+    let limit = to_integer(number_arg(lua, &args, 1)?);
+    let offset = if has_arg(&args, 2) { to_integer(number_arg(lua, &args, 2)?) } else { 0 };
+    unpack(lua, watchdog, &string_arg(lua, &args, 0)?, limit, offset)
 }
 
 /// Decodes up to `limit` values. The first result is the next offset, or -1 at the end of the

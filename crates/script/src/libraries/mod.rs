@@ -65,7 +65,7 @@ fn push_result(lua: &Lua, results: &mut Vec<Value>, value: Value) -> Result<()> 
 }
 
 /// Returns an argument as a number, coercing strings, or a type error.
-fn number(lua: &Lua, args: &MultiValue, index: usize) -> Result<f64> {
+fn number_arg(lua: &Lua, args: &MultiValue, index: usize) -> Result<f64> {
     let arg = args.get(index);
     let number = match arg {
         Some(Value::Number(number)) => Some(*number),
@@ -77,10 +77,10 @@ fn number(lua: &Lua, args: &MultiValue, index: usize) -> Result<f64> {
 }
 
 /// Borrows an argument's bytes, coercing a number to a string.
-fn string(lua: &Lua, args: &MultiValue, index: usize) -> Result<BorrowedBytes> {
+fn string_arg(lua: &Lua, args: &MultiValue, index: usize) -> Result<BorrowedBytes> {
     let digits = match args.get(index) {
         Some(Value::String(text)) => return Ok(text.as_bytes()),
-        Some(Value::Integer(number)) => crate::numbers::whole(*number, 14),
+        Some(Value::Integer(number)) => crate::numbers::format_integer(*number, 14),
         Some(Value::Number(number)) => crate::numbers::format(*number, 14),
         arg => return Err(wrong_type(lua, index + 1, "string", arg)),
     };
@@ -88,6 +88,6 @@ fn string(lua: &Lua, args: &MultiValue, index: usize) -> Result<BorrowedBytes> {
 }
 
 /// Returns whether an argument is present and not nil.
-fn is_given(args: &MultiValue, index: usize) -> bool {
+fn has_arg(args: &MultiValue, index: usize) -> bool {
     !matches!(args.get(index), None | Some(Value::Nil))
 }

@@ -10,11 +10,11 @@ use std::rc::Rc;
 use memchr::{memchr, memmem};
 use mlua::{FromLua, Function, IntoLuaMulti, Lua, LuaString, MultiValue, Result, Table, Value};
 
-use super::{is_given, metered, number, string};
+use super::{has_arg, metered, number_arg, string_arg};
 use crate::Watchdog;
-use crate::failure::{SANDBOX, bad_argument, fail, raised, type_name};
+use crate::failure::{SANDBOX, bad_argument, fail, propagate, type_name};
 use crate::memory::Buffer;
-use crate::numbers::integer;
+use crate::numbers::to_integer;
 use matcher::{Capture, Matcher};
 
 /// The Lua side of `gmatch` and `gsub`. An iterator holds its strings as upvalues, where they are
@@ -41,7 +41,7 @@ struct Callbacks {
 impl Callbacks {
     fn call(&self, function_and_args: impl IntoLuaMulti) -> Result<Value> {
         let (is_ok, value) = self.pcall.call(function_and_args)?;
-        if is_ok { Ok(value) } else { Err(raised(value)) }
+        if is_ok { Ok(value) } else { Err(propagate(value)) }
     }
 }
 
@@ -57,7 +57,7 @@ pub(super) fn library(lua: &Lua, watchdog: &Rc<Watchdog>) -> Result<Table> {
     let (iterator, pcall, index): (Function, _, _) =
         lua.load(HELPERS).set_name(SANDBOX).call(metered(lua, watchdog, next_match)?)?;
     let gmatch = lua.create_function(move |lua, args: MultiValue| {
-        let (text, pattern) = (string(lua, &args, 0)?, string(lua, &args, 1)?);
+        let (text, pattern) = (string_arg(lua, &args, 0)?, string_arg(lua, &args, 1)?);
         iterator.call::<Function>((text, pattern))
     })?;
     library.raw_set("gmatch", &gmatch)?;
@@ -76,8 +76,8 @@ fn until_zero(pattern: &[u8]) -> &[u8] {
 }
 
 fn search(lua: &Lua, args: &MultiValue, is_find: bool, watchdog: &Watchdog) -> Result<MultiValue> {
-    let (text, whole_pattern) = (string(lua, args, 0)?, string(lua, args, 1)?);
-    let start = if is_given(args, 2) { number(lua, args, 2)? as i64 } else { 1 };
+    let (text, whole_pattern) = (string_arg(lua, args, 0)?, string_arg(lua, args, 1)?);
+    let start = if has_arg(args, 2) { number_arg(lua, args, 2)? as i64 } else { 1 };
     let start = if start < 0 { start + text.len() as i64 + 1 } else { start };
     let start = usize::try_from(start.saturating_sub(1)).unwrap_or(0).min(text.len());
     let is_plain = !matches!(args.get(3), None | Some(Value::Nil | Value::Boolean(false)));
@@ -95,7 +95,7 @@ fn search(lua: &Lua, args: &MultiValue, is_find: bool, watchdog: &Watchdog) -> R
     };
     let mut matcher = Matcher::new(lua, &text, pattern, watchdog);
     for from in start..=text.len() {
-        if let Some(end) = matcher.at(from)? {
+        if let Some(end) = matcher.match_at(from)? {
             let captures = matcher.captures(from, end, !is_find)?;
             if !is_find {
                 return Ok(captures);
@@ -113,10 +113,10 @@ fn search(lua: &Lua, args: &MultiValue, is_find: bool, watchdog: &Watchdog) -> R
 /// Advances a `gmatch`, given its text, pattern and offset. Returns the next offset, then the
 /// captures.
 fn next_match(lua: &Lua, watchdog: &Watchdog, args: MultiValue) -> Result<MultiValue> {
-    let (text, pattern) = (string(lua, &args, 0)?, string(lua, &args, 1)?);
+    let (text, pattern) = (string_arg(lua, &args, 0)?, string_arg(lua, &args, 1)?);
     let mut matcher = Matcher::new(lua, &text, until_zero(&pattern), watchdog);
-    for from in number(lua, &args, 2)? as usize..=text.len() {
-        if let Some(end) = matcher.at(from)? {
+    for from in number_arg(lua, &args, 2)? as usize..=text.len() {
+        if let Some(end) = matcher.match_at(from)? {
             // After an empty match, continue at the next byte.
             let next = if end == from { end + 1 } else { end };
             return (next, matcher.captures(from, end, true)?).into_lua_multi(lua);
@@ -131,17 +131,17 @@ fn replace(
     watchdog: &Watchdog,
     callbacks: &Callbacks,
 ) -> Result<(LuaString, usize)> {
-    let (text, pattern) = (string(lua, args, 0)?, string(lua, args, 1)?);
+    let (text, pattern) = (string_arg(lua, args, 0)?, string_arg(lua, args, 1)?);
     let pattern = until_zero(&pattern);
     let replacement = match args.get(2) {
         Some(Value::Integer(_) | Value::Number(_)) => {
-            Value::String(lua.create_string(string(lua, args, 2)?)?)
+            Value::String(lua.create_string(string_arg(lua, args, 2)?)?)
         }
         Some(value @ (Value::String(_) | Value::Function(_) | Value::Table(_))) => value.clone(),
         _ => return Err(bad_argument(lua, 3, "string/function/table expected")),
     };
-    let limit = match is_given(args, 3) {
-        true => usize::try_from(integer(number(lua, args, 3)?) as i32).unwrap_or(0),
+    let limit = match has_arg(args, 3) {
+        true => usize::try_from(to_integer(number_arg(lua, args, 3)?) as i32).unwrap_or(0),
         false => text.len() + 1,
     };
     let (is_anchored, pattern) = match pattern.strip_prefix(b"^") {
@@ -151,10 +151,10 @@ fn replace(
     let mut matcher = Matcher::new(lua, &text, pattern, watchdog);
     let (mut out, mut from, mut count) = (Buffer::new(lua, watchdog), 0, 0);
     while count < limit {
-        let end = matcher.at(from)?;
+        let end = matcher.match_at(from)?;
         if let Some(end) = end {
             count += 1;
-            matcher.replaced(&replacement, callbacks, from, end, &mut out)?;
+            matcher.append_replacement(&replacement, callbacks, from, end, &mut out)?;
         }
         match end.filter(|end| *end > from) {
             Some(end) => from = end,
@@ -184,17 +184,17 @@ impl Matcher<'_> {
         let text = |from: usize, end: usize| {
             self.lua.create_string(&self.text[from..end]).map(Value::String)
         };
-        match self.found(index) {
+        match self.capture_at(index) {
             None if index == 0 => text(from, end),
             None => Err(fail(self.lua, "invalid capture index")),
             Some(Capture::Text(from, end)) => text(from, end),
-            Some(Capture::Place(index)) => Ok(Value::Number((index + 1) as f64)),
+            Some(Capture::Position(index)) => Ok(Value::Number((index + 1) as f64)),
             Some(Capture::Open(_)) => Err(fail(self.lua, "unfinished capture")),
         }
     }
 
     /// Appends the replacement for a match.
-    fn replaced(
+    fn append_replacement(
         &self,
         replacement: &Value,
         callbacks: &Callbacks,
@@ -204,7 +204,7 @@ impl Matcher<'_> {
     ) -> Result<()> {
         let value = match replacement {
             Value::String(template) => {
-                return self.filled(&template.as_bytes(), from, end, out);
+                return self.append_template(&template.as_bytes(), from, end, out);
             }
             Value::Function(function) => {
                 callbacks.call((function, self.captures(from, end, true)?))?
@@ -228,7 +228,13 @@ impl Matcher<'_> {
     }
 
     /// Appends a template, substituting captures for `%0` to `%9`.
-    fn filled(&self, template: &[u8], from: usize, end: usize, out: &mut Buffer<'_>) -> Result<()> {
+    fn append_template(
+        &self,
+        template: &[u8],
+        from: usize,
+        end: usize,
+        out: &mut Buffer<'_>,
+    ) -> Result<()> {
         let mut bytes = template.iter();
         while let Some(&byte) = bytes.next() {
             self.watchdog.spend(1)?;

@@ -6,9 +6,9 @@ use std::rc::Rc;
 
 use mlua::{Lua, MultiValue, Result, Table};
 
-use super::number;
+use super::number_arg;
 use crate::failure::{bad_argument, fail};
-use crate::numbers::integer;
+use crate::numbers::to_integer;
 
 /// The linear congruential generator of `lrand48`.
 #[derive(Clone, Copy, Default)]
@@ -31,8 +31,8 @@ impl Generator {
 }
 
 /// Returns an argument as an integer, truncated to 32 bits.
-fn whole(lua: &Lua, args: &MultiValue, index: usize) -> Result<i32> {
-    Ok(integer(number(lua, args, index)?) as i32)
+fn int_arg(lua: &Lua, args: &MultiValue, index: usize) -> Result<i32> {
+    Ok(to_integer(number_arg(lua, args, index)?) as i32)
 }
 
 /// Returns a table with `random` and `randomseed`.
@@ -46,8 +46,8 @@ pub(super) fn library(lua: &Lua, state: &Rc<Cell<Generator>>) -> Result<Table> {
         shared.set(generator);
         let (from, to) = match args.len() {
             0 => return Ok(fraction),
-            1 => (1, whole(lua, &args, 0)?),
-            2 => (whole(lua, &args, 0)?, whole(lua, &args, 1)?),
+            1 => (1, int_arg(lua, &args, 0)?),
+            2 => (int_arg(lua, &args, 0)?, int_arg(lua, &args, 1)?),
             _ => return Err(fail(lua, "wrong number of arguments")),
         };
         if from > to {
@@ -58,7 +58,7 @@ pub(super) fn library(lua: &Lua, state: &Rc<Cell<Generator>>) -> Result<Table> {
     };
     library.raw_set("random", lua.create_function(random)?)?;
     let seed = move |lua: &Lua, args: MultiValue| {
-        state.set(Generator::seeded(whole(lua, &args, 0)?));
+        state.set(Generator::seeded(int_arg(lua, &args, 0)?));
         Ok(())
     };
     library.raw_set("randomseed", lua.create_function(seed)?)?;

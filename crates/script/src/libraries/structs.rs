@@ -4,17 +4,17 @@ use std::rc::Rc;
 
 use mlua::{Error, Lua, LuaString, MultiValue, Result, Table, Value};
 
-use super::{is_given, metered, number, push_result, string, wrong_type};
+use super::{has_arg, metered, number_arg, push_result, string_arg, wrong_type};
 use crate::failure::{bad_argument, fail};
 use crate::memory::Buffer;
-use crate::numbers::integer;
+use crate::numbers::to_integer;
 use crate::watchdog::Watchdog;
 
 /// Maximum integer size in bytes.
-const INTEGER_MAX: usize = 32;
+const INTEGER_BYTES_MAX: usize = 32;
 
 /// The alignment that `!` selects without a number.
-const ALIGNED_MAX: usize = 8;
+const ALIGN_DEFAULT: usize = 8;
 
 pub(super) fn library(lua: &Lua, watchdog: &Rc<Watchdog>) -> Result<Table> {
     let library = lua.create_table()?;
@@ -37,7 +37,7 @@ enum Item {
     /// length from the previous value.
     Fixed(usize),
     /// A NUL-terminated string.
-    Ended,
+    NulTerminated,
     /// A padding byte.
     Padding,
 }
@@ -50,9 +50,9 @@ struct Format<'a> {
     is_little: bool,
     align: usize,
     /// The current offset in the packed data.
-    total: usize,
+    offset: usize,
     /// The length of the data to unpack.
-    room: usize,
+    data_len: usize,
     /// Whether unknown letters are skipped.
     is_lenient: bool,
 }
@@ -68,8 +68,8 @@ impl<'a> Format<'a> {
             text,
             is_little,
             align: 1,
-            total: 0,
-            room: usize::MAX,
+            offset: 0,
+            data_len: usize::MAX,
             is_lenient: false,
         }
     }
@@ -88,8 +88,8 @@ impl<'a> Format<'a> {
 
     fn integer(&mut self, default: usize) -> Result<usize> {
         let bytes = self.number(default)?;
-        if bytes > INTEGER_MAX {
-            let text = format!("integral size {bytes} is larger than limit of {INTEGER_MAX}");
+        if bytes > INTEGER_BYTES_MAX {
+            let text = format!("integral size {bytes} is larger than limit of {INTEGER_BYTES_MAX}");
             return Err(fail(self.lua, &text));
         }
         Ok(bytes)
@@ -111,11 +111,11 @@ impl<'a> Format<'a> {
                 b'd' => Item::Double,
                 b'x' => Item::Padding,
                 b'c' => Item::Fixed(self.number(1)?),
-                b's' => Item::Ended,
+                b's' => Item::NulTerminated,
                 letter if self.is_lenient && letter.is_ascii_alphanumeric() => continue,
                 // The C library checks the data's length before it handles any of the options
                 // below.
-                _ if self.total > self.room => return Err(too_short(self.lua)),
+                _ if self.offset > self.data_len => return Err(too_short(self.lua)),
                 b' ' => continue,
                 b'<' => {
                     self.is_little = true;
@@ -126,7 +126,7 @@ impl<'a> Format<'a> {
                     continue;
                 }
                 b'!' => {
-                    let align = self.number(ALIGNED_MAX)?;
+                    let align = self.number(ALIGN_DEFAULT)?;
                     if !align.is_power_of_two() {
                         let text = format!("alignment {align} is not a power of 2");
                         return Err(fail(self.lua, &text));
@@ -144,14 +144,14 @@ impl<'a> Format<'a> {
                 Item::Float => 4,
                 Item::Double => 8,
                 Item::Padding => 1,
-                Item::Ended => 0,
+                Item::NulTerminated => 0,
             };
             let align = match item {
-                Item::Fixed(_) | Item::Ended | Item::Padding => 1,
+                Item::Fixed(_) | Item::NulTerminated | Item::Padding => 1,
                 _ => bytes.min(self.align),
             };
             let padding =
-                if align > 1 { (align - (self.total & (align - 1))) & (align - 1) } else { 0 };
+                if align > 1 { (align - (self.offset & (align - 1))) & (align - 1) } else { 0 };
             return Ok(Some((item, bytes, padding)));
         }
         Ok(None)
@@ -163,15 +163,15 @@ fn too_short(lua: &Lua) -> Error {
 }
 
 fn pack(lua: &Lua, watchdog: &Watchdog, args: MultiValue) -> Result<LuaString> {
-    let text = string(lua, &args, 0)?;
+    let text = string_arg(lua, &args, 0)?;
     let mut format = Format::new(lua, watchdog, &text);
     let (mut out, mut index) = (Buffer::new(lua, watchdog), 1);
     while let Some((item, bytes, padding)) = format.next()? {
         out.pad(padding)?;
         match item {
             Item::Integer { bytes, .. } => {
-                let number = integer(argument(lua, &args, index)?);
-                put(&mut out, &extended(number, bytes), format.is_little)?;
+                let number = to_integer(argument(lua, &args, index)?);
+                put(&mut out, &sign_extend(number, bytes), format.is_little)?;
             }
             Item::Float => {
                 let number = argument(lua, &args, index)? as f32;
@@ -181,15 +181,15 @@ fn pack(lua: &Lua, watchdog: &Watchdog, args: MultiValue) -> Result<LuaString> {
                 let number = argument(lua, &args, index)?;
                 put(&mut out, &number.to_le_bytes(), format.is_little)?;
             }
-            Item::Fixed(_) | Item::Ended => {
-                let text = present(lua, &args, index, "string")
-                    .and_then(|()| string(lua, &args, index))?;
+            Item::Fixed(_) | Item::NulTerminated => {
+                let text = require_arg(lua, &args, index, "string")
+                    .and_then(|()| string_arg(lua, &args, index))?;
                 let length = if bytes == 0 { text.len() } else { bytes };
                 let Some(front) = text.get(..length) else {
                     return Err(bad_argument(lua, index + 2, "string too short"));
                 };
                 out.extend(front)?;
-                out.pad(matches!(item, Item::Ended).into())?;
+                out.pad(matches!(item, Item::NulTerminated).into())?;
             }
             Item::Padding => {
                 out.pad(1)?;
@@ -197,24 +197,24 @@ fn pack(lua: &Lua, watchdog: &Watchdog, args: MultiValue) -> Result<LuaString> {
             }
         }
         index += 1;
-        format.total = out.len();
+        format.offset = out.len();
     }
     out.finish()
 }
 
 /// Returns the numeric argument to pack.
 fn argument(lua: &Lua, args: &MultiValue, index: usize) -> Result<f64> {
-    present(lua, args, index, "number").and_then(|()| number(lua, args, index))
+    require_arg(lua, args, index, "number").and_then(|()| number_arg(lua, args, index))
 }
 
 /// Fails if an argument is missing. The C library reports it as nil.
-fn present(lua: &Lua, args: &MultiValue, index: usize, expected: &str) -> Result<()> {
+fn require_arg(lua: &Lua, args: &MultiValue, index: usize, expected: &str) -> Result<()> {
     let is_missing = args.get(index).is_none();
     if is_missing { Err(wrong_type(lua, index + 1, expected, Some(&Value::Nil))) } else { Ok(()) }
 }
 
 /// Returns an integer's little-endian bytes, sign-extended or truncated to `bytes`.
-fn extended(number: i64, bytes: usize) -> Vec<u8> {
+fn sign_extend(number: i64, bytes: usize) -> Vec<u8> {
     let mut encoded = number.to_le_bytes().to_vec();
     encoded.resize(bytes, if number < 0 { 0xff } else { 0 });
     encoded
@@ -229,14 +229,14 @@ fn put(out: &mut Buffer<'_>, bytes: &[u8], is_little: bool) -> Result<()> {
 }
 
 fn unpack(lua: &Lua, watchdog: &Watchdog, args: MultiValue) -> Result<MultiValue> {
-    let (text, data) = (string(lua, &args, 0)?, string(lua, &args, 1)?);
-    let start = if is_given(&args, 2) { integer(number(lua, &args, 2)?) } else { 1 };
+    let (text, data) = (string_arg(lua, &args, 0)?, string_arg(lua, &args, 1)?);
+    let start = if has_arg(&args, 2) { to_integer(number_arg(lua, &args, 2)?) } else { 1 };
     // The C library treats a negative offset as one far past the end.
     let Some(mut offset) = (start as usize).checked_sub(1) else {
         return Err(bad_argument(lua, 3, "offset must be 1 or greater"));
     };
     let mut format = Format::new(lua, watchdog, &text);
-    (format.total, format.room) = (offset, data.len());
+    (format.offset, format.data_len) = (offset, data.len());
     let mut values: Vec<Value> = Vec::new();
     let too_short = || too_short(lua);
     while let Some((item, bytes, padding)) = format.next()? {
@@ -251,7 +251,7 @@ fn unpack(lua: &Lua, watchdog: &Watchdog, args: MultiValue) -> Result<MultiValue
         };
         match item {
             Item::Integer { bytes, is_signed } => {
-                let number = read(&ordered(&rest[..bytes]), is_signed);
+                let number = decode_integer(&ordered(&rest[..bytes]), is_signed);
                 push_result(lua, &mut values, Value::Number(number))?;
             }
             Item::Float => {
@@ -264,7 +264,7 @@ fn unpack(lua: &Lua, watchdog: &Watchdog, args: MultiValue) -> Result<MultiValue
             }
             Item::Fixed(0) => {
                 let length = match values.pop() {
-                    Some(Value::Number(length)) => integer(length) as usize,
+                    Some(Value::Number(length)) => to_integer(length) as usize,
                     _ => return Err(fail(lua, "format 'c0' needs a previous size")),
                 };
                 let text = rest.get(..length).ok_or_else(too_short)?;
@@ -274,7 +274,7 @@ fn unpack(lua: &Lua, watchdog: &Watchdog, args: MultiValue) -> Result<MultiValue
             Item::Fixed(_) => {
                 push_result(lua, &mut values, Value::String(lua.create_string(&rest[..bytes])?))?
             }
-            Item::Ended => {
+            Item::NulTerminated => {
                 let length = rest.iter().position(|byte| *byte == 0);
                 let length = length.ok_or_else(|| fail(lua, "unfinished string in data"))?;
                 push_result(lua, &mut values, Value::String(lua.create_string(&rest[..length])?))?;
@@ -283,14 +283,14 @@ fn unpack(lua: &Lua, watchdog: &Watchdog, args: MultiValue) -> Result<MultiValue
             Item::Padding => {}
         }
         offset += consumed;
-        format.total = offset;
+        format.offset = offset;
     }
     push_result(lua, &mut values, Value::Number(offset.wrapping_add(1).cast_signed() as f64))?;
     Ok(MultiValue::from_vec(values))
 }
 
 /// Decodes a little-endian integer. Only the low eight bytes count.
-fn read(bytes: &[u8], is_signed: bool) -> f64 {
+fn decode_integer(bytes: &[u8], is_signed: bool) -> f64 {
     let used = &bytes[..bytes.len().min(8)];
     let number = used.iter().rev().fold(0_u64, |number, byte| number << 8 | u64::from(*byte));
     if !is_signed {
@@ -301,19 +301,19 @@ fn read(bytes: &[u8], is_signed: bool) -> f64 {
 }
 
 fn size(lua: &Lua, watchdog: &Watchdog, args: MultiValue) -> Result<usize> {
-    let text = string(lua, &args, 0)?;
+    let text = string_arg(lua, &args, 0)?;
     let mut format = Format::new(lua, watchdog, &text);
     format.is_lenient = true;
     while let Some((item, bytes, padding)) = format.next()? {
         let name = match item {
-            Item::Ended => "s",
+            Item::NulTerminated => "s",
             Item::Fixed(0) => "c0",
             _ => {
-                format.total += padding + bytes;
+                format.offset += padding + bytes;
                 continue;
             }
         };
         return Err(bad_argument(lua, 1, &format!("option '{name}' has no fixed size")));
     }
-    Ok(format.total)
+    Ok(format.offset)
 }

@@ -114,7 +114,7 @@ fn bytecode_is_never_loaded() {
     let mut speculation = Speculation::new(&state, &mut engine, LogTime(1));
     let mut send = |words: &[&[u8]]| {
         let words: Vec<Bytes> = words.iter().map(|word| Bytes::copy_from_slice(word)).collect();
-        speculation.carry_out(&parse(&words, 0).unwrap())
+        speculation.execute_command(&parse(&words, 0).unwrap())
     };
     let Reply::Bulk(code) = send(&[b"EVAL", b"return string.dump(function() end)", b"0"]) else {
         panic!("no bytecode");

@@ -6,11 +6,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use super::*;
 
 /// A control with a memory limit of 8 MiB.
-struct Small;
+struct SmallHeap;
 
 const OUT_OF_MEMORY: &str = "ERR not enough memory: a script may use at most 8388608 bytes";
 
-impl Control for Small {
+impl Control for SmallHeap {
     fn memory_max(&self) -> usize {
         8 << 20
     }
@@ -19,9 +19,9 @@ impl Control for Small {
 /// A control that stops a script a few polls after it calls `redis.log`, which marks the end of its
 /// setup.
 #[derive(Default)]
-struct AfterLog(Option<u32>);
+struct StopAfterLog(Option<u32>);
 
-impl Control for AfterLog {
+impl Control for StopAfterLog {
     fn log(&mut self, _: u8, _: String) {
         self.0 = Some(20);
     }
@@ -34,9 +34,9 @@ impl Control for AfterLog {
 }
 
 /// A control that counts polls.
-struct Count(Arc<AtomicUsize>);
+struct CountPolls(Arc<AtomicUsize>);
 
-impl Control for Count {
+impl Control for CountPolls {
     fn look(&mut self) -> Option<Stop> {
         self.0.fetch_add(1, Ordering::Relaxed);
         None
@@ -82,7 +82,7 @@ fn all_allocations_count_against_the_limit() {
         "return #s:gsub('x', function() return s end)",
         "return #s:gsub('.+', string.rep('%0', 2000))",
     ] {
-        let replies = run(Small, &[&format!("{AMPLIFIERS}{greedy}"), "return 'recovered'"]);
+        let replies = run(SmallHeap, &[&format!("{AMPLIFIERS}{greedy}"), "return 'recovered'"]);
         assert!(replies[0].starts_with(OUT_OF_MEMORY), "{greedy}: {:.200}", replies[0]);
         assert_eq!(replies[1], "recovered", "{greedy}");
     }
@@ -98,7 +98,7 @@ fn garbage_does_not_count() {
         "for i = 1, 500 do redis.call('setnx', 'k', s) end",
         "for i = 1, 500 do cmsgpack.pack(s, i) end",
     ] {
-        let replies = run(Small, &[&format!("{AMPLIFIERS}{wasteful} return 'fits'")]);
+        let replies = run(SmallHeap, &[&format!("{AMPLIFIERS}{wasteful} return 'fits'")]);
         assert_eq!(replies, ["fits"], "{wasteful}");
     }
 }
@@ -107,14 +107,14 @@ fn garbage_does_not_count() {
 fn script_cache_does_not_exhaust_memory() {
     let scripts: Vec<String> =
         (0..100).map(|number| format!("return #'{number:03}{}'", "x".repeat(200_000))).collect();
-    let replies = run(Small, &scripts.iter().map(String::as_str).collect::<Vec<_>>());
+    let replies = run(SmallHeap, &scripts.iter().map(String::as_str).collect::<Vec<_>>());
     assert_eq!(replies, ["Integer(200003)"; 100]);
 }
 
 #[test]
 fn transaction_scripts_share_the_limit() {
     let state = MemoryState(Machine::open(MemStore::new()).unwrap());
-    let mut engine = Engine::new(1, Small).unwrap();
+    let mut engine = Engine::new(1, SmallHeap).unwrap();
     for (script, count, fits) in [
         ("return string.rep('x', 2^16)", 200, false),
         ("error(string.rep('x', 2^16))", 200, false),
@@ -141,9 +141,9 @@ fn function_descriptions_are_charged() {
           redis.register_function{function_name = 'f' .. i, callback = function() end, description = s}
         end";
     let state = MemoryState(Machine::open(MemStore::new()).unwrap());
-    let mut engine = Engine::new(1, Small).unwrap();
+    let mut engine = Engine::new(1, SmallHeap).unwrap();
     let load = parse(&["FUNCTION", "LOAD", code].map(Bytes::from), 0).unwrap();
-    let reply = Speculation::new(&state, &mut engine, LogTime(1)).carry_out(&load);
+    let reply = Speculation::new(&state, &mut engine, LogTime(1)).execute_command(&load);
     assert_eq!(functions::text(&reply), OUT_OF_MEMORY);
 }
 
@@ -190,7 +190,7 @@ fn long_operations_can_be_stopped() {
         "local function f(n) if n > 0 then for i = 1, 9 do coroutine.wrap(f)(n - 1) end end end f(99)",
     ] {
         let script = format!("{AMPLIFIERS}{prelude}{long}");
-        let replies = run(AfterLog::default(), &[&script]);
+        let replies = run(StopAfterLog::default(), &[&script]);
         assert!(replies[0].starts_with("ERR enough"), "{long}: {:.200}", replies[0]);
     }
 }
@@ -203,7 +203,7 @@ fn colliding_keys_cost_fuel() {
         for i = 1, 1000 do keys[i] = struct.unpack('<d', struct.pack('<i4i4', -i, 2^30 + i)) end
         redis.log(0, 'ready')
         for i = 1, 1000 do t[keys[i]] = true end";
-    assert!(run(AfterLog::default(), &[script])[0].starts_with("ERR enough"));
+    assert!(run(StopAfterLog::default(), &[script])[0].starts_with("ERR enough"));
 }
 
 #[test]
@@ -216,7 +216,7 @@ fn quadratic_rehash_can_be_stopped() {
         for i = 1, 8192 do t[key(i)] = {} end
         redis.log(0, 'ready')
         t[last] = true";
-    assert!(run(AfterLog::default(), &[script])[0].starts_with("ERR enough"));
+    assert!(run(StopAfterLog::default(), &[script])[0].starts_with("ERR enough"));
 }
 
 #[test]
@@ -228,7 +228,7 @@ fn slow_compilation_is_deferred() {
     {
         let words = words.map(|word| Bytes::copy_from_slice(word.as_bytes()));
         let Ok(Parsed::Write(write)) = parse(&words, 0) else { panic!("not a write") };
-        let mut engine = Engine::new(1, After(5, Stop::Later)).unwrap();
+        let mut engine = Engine::new(1, StopAfter(5, Stop::Later)).unwrap();
         let state = MemoryState(Machine::open(MemStore::new()).unwrap());
         let mut speculation = Speculation::new(&state, &mut engine, LogTime(1));
         assert_eq!(
@@ -242,7 +242,7 @@ fn slow_compilation_is_deferred() {
 fn large_script_compiles_without_deferral() {
     let lines = (0..5000).map(|line| format!("if ARGV[{line}] then return 'line {line}' end\n"));
     let script = Bytes::from(lines.collect::<String>());
-    assert_eq!(Engine::new(1, After(2, Stop::Later)).unwrap().check(&script), Ok(()));
+    assert_eq!(Engine::new(1, StopAfter(2, Stop::Later)).unwrap().check(&script), Ok(()));
 }
 
 #[test]
@@ -254,7 +254,7 @@ fn interning_similar_strings_is_linear() {
              for i = 1, {count} do t[before .. 100000 + i .. after] = i end"
         );
         let polls = Arc::new(AtomicUsize::new(0));
-        assert_eq!(run(Count(Arc::clone(&polls)), &[&script]), ["Nil"]);
+        assert_eq!(run(CountPolls(Arc::clone(&polls)), &[&script]), ["Nil"]);
         polls.load(Ordering::Relaxed)
     };
     for (before, after) in [(7, 480), (250, 250), (300, 200), (500, 0), (20, 100)] {

@@ -76,7 +76,7 @@ impl Random {
         from[self.below(from.len())].to_owned()
     }
 
-    fn some(&mut self, from: &[&str], count_max: usize) -> String {
+    fn concat_random(&mut self, from: &[&str], count_max: usize) -> String {
         (0..self.below(count_max + 1)).map(|_| self.pick(from)).collect()
     }
 }
@@ -89,14 +89,17 @@ fn argument(kind: char, random: &mut Random) -> String {
     }
     match kind {
         't' => {
-            format!("'{}'", random.some(&["a", "b", "c", "1", "2", " ", "(", ")", "-", "ab"], 9))
+            format!(
+                "'{}'",
+                random.concat_random(&["a", "b", "c", "1", "2", " ", "(", ")", "-", "ab"], 9)
+            )
         }
         'p' => {
             const PARTS: &[&str] = &[
                 "a", "b", "%a", "%d", ".", "[ab]", "[^a]", "[a-c]", "%s", "(", ")", "()", "*", "+",
                 "-", "?", "%b()", "%f[%a]", "%1", "^", "$", "%W", "[%d%s]", "%",
             ];
-            format!("'{}'", random.some(PARTS, 6))
+            format!("'{}'", random.concat_random(PARTS, 6))
         }
         'i' => random.pick(&["0", "1", "2", "3", "-1", "-2", "7", "31", "1.5", "nil"]),
         'b' => random.pick(&["true", "false", "nil"]),
@@ -108,14 +111,14 @@ fn argument(kind: char, random: &mut Random) -> String {
                 "%d", "%5d", "%-5d", "%05.1f", "%s", "%10s", "%.2s", "%x", "%X", "%o", "%g", "%e",
                 "%c", "%q", "%%", " ", "%i", "%u", "%y", "%",
             ];
-            format!("'{}'", random.some(PARTS, 3))
+            format!("'{}'", random.concat_random(PARTS, 3))
         }
         's' => {
             const PARTS: &[&str] = &[
                 "<", ">", "!", "!4", "b", "B", "h", "H", "i", "I", "i3", "I2", "i8", "l", "L", "f",
                 "d", "s", "x", "c2", "c0", "T", " ", "z", "i40", "!3",
             ];
-            format!("'{}'", random.some(PARTS, 5))
+            format!("'{}'", random.concat_random(PARTS, 5))
         }
         'j' => {
             const PARTS: &[&str] = &[
@@ -144,7 +147,7 @@ fn argument(kind: char, random: &mut Random) -> String {
                 "0x1f",
                 "\"",
             ];
-            format!("'{}'", random.some(PARTS, 7))
+            format!("'{}'", random.concat_random(PARTS, 7))
         }
         'm' if random.below(2) == 0 => {
             let bytes = (0..random.below(8)).map(|_| format!("\\{}", random.below(256)));

@@ -13,7 +13,7 @@ struct MemoryState(Machine<MemStore>);
 
 impl Base for MemoryState {
     fn look(&self, look: &mut dyn FnMut(&dyn Access, Index)) -> bool {
-        self.0.look(look).is_ok()
+        self.0.inspect(look).is_ok()
     }
 }
 
@@ -26,8 +26,9 @@ pub fn run(texts: Vec<Vec<u8>>) -> Vec<Reply> {
             let mut speculation = Speculation::new(&state, &mut engine, NOW);
             let source = Source::Text(Bytes::from(text));
             let (keys, args, only_reads) = (Vec::new(), Vec::new(), false);
-            speculation
-                .carry_out(&Eval { source, keys, args, only_reads, database: 0, user: None }.into())
+            speculation.execute_command(
+                &Eval { source, keys, args, only_reads, database: 0, user: None }.into(),
+            )
         };
         texts.into_iter().map(run).collect()
     };

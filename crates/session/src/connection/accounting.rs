@@ -61,7 +61,7 @@ impl Accounting {
     /// Starts the record of a newly read command.
     pub(crate) fn begin(&mut self, args: &[Bytes]) {
         let arguments = self.arguments.end();
-        self.arguments.add(args);
+        self.arguments.push(args);
         self.current = CommandRecord {
             command: CommandId::of(args),
             start: self.now,
@@ -215,18 +215,18 @@ impl ArgumentLog {
         self.start + self.bytes.len() as u64
     }
 
-    fn add(&mut self, args: &[Bytes]) {
+    fn push(&mut self, args: &[Bytes]) {
         let kept = if args.len() > ARGUMENTS_MAX { ARGUMENTS_MAX - 1 } else { args.len() };
         let kept = if self.bytes.len() > ARGUMENT_LOG_BYTES_MAX { kept.min(1) } else { kept };
-        self.number(args.len());
-        self.number(kept);
+        self.push_number(args.len());
+        self.push_number(kept);
         for arg in redact_secrets(args).take(kept) {
-            self.number(arg.len());
+            self.push_number(arg.len());
             self.bytes.extend(&arg[..arg.len().min(ARGUMENT_BYTES_MAX)]);
         }
     }
 
-    fn number(&mut self, number: usize) {
+    fn push_number(&mut self, number: usize) {
         self.bytes.extend(&u32::try_from(number).unwrap_or(u32::MAX).to_be_bytes());
     }
 
@@ -278,7 +278,7 @@ mod tests {
         let many = vec!["a"; 40].join(" ");
         let offsets = ["get k", &long, &many].map(|line| {
             let offset = arguments.end();
-            arguments.add(&args(line));
+            arguments.push(&args(line));
             offset
         });
         assert_eq!(arguments.read(offsets[0]), args("get k"));
@@ -296,7 +296,7 @@ mod tests {
     fn redacts_passwords() {
         let logged = |line| {
             let mut arguments = ArgumentLog::default();
-            arguments.add(&args(line));
+            arguments.push(&args(line));
             arguments.read(0)
         };
         assert_eq!(logged("AUTH secret"), args("AUTH (redacted)"));
@@ -327,11 +327,11 @@ mod tests {
         let mut arguments = ArgumentLog::default();
         let line = format!("set k {}", "x".repeat(1000));
         for _ in 0..1000 {
-            arguments.add(&args(&line));
+            arguments.push(&args(&line));
         }
         assert!(arguments.bytes.len() < 2 * ARGUMENT_LOG_BYTES_MAX, "{}", arguments.bytes.len());
         let offset = arguments.end();
-        arguments.add(&args(&line));
+        arguments.push(&args(&line));
         assert_eq!(arguments.read(offset), [&b"set"[..], b"... (2 more arguments)"]);
     }
 }

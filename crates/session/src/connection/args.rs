@@ -25,7 +25,7 @@ pub(crate) fn parse_with_seed(
     args: &[Bytes],
     host: &dyn Host,
 ) -> Result<Parsed, Reply> {
-    Ok(parse_in(database, args, seed)?.by_limits(|| form_limits(host)))
+    Ok(parse_in(database, args, seed)?.with_encoding_limits(|| form_limits(host)))
 }
 
 /// Returns the node's settings that `OBJECT ENCODING` depends on.
@@ -51,7 +51,7 @@ fn form_limits(host: &dyn Host) -> FormLimits {
 /// Returns whether `CLIENT PAUSE WRITE` applies to a command.
 pub(crate) fn may_write(entry: &Entry, args: &[Bytes]) -> bool {
     let only_reads =
-        || entry.name == "eval" && args.get(1).is_some_and(|text| no_writes::is_said_by(text));
+        || entry.name == "eval" && args.get(1).is_some_and(|text| no_writes::is_declared_in(text));
     entry.may_write() && !only_reads()
 }
 

@@ -19,7 +19,7 @@ use kontiki_types::{ClientId, Instant, LogTime, Seq, Slot};
 use super::cluster::CROSS_SLOT;
 use super::pipeline::order::OrderScope;
 use super::pipeline::queue::ReplyQueue;
-use super::txn::two_phase_commit::{CrossGroupTxn, TICKETS};
+use super::txn::two_phase_commit::{CrossGroupTxn, TICKETS_PER_TXN};
 use super::{CommandState, Connection, HeldCommand, QueueItem, Step, error, into_reply};
 use crate::host::{AsHost, CrossSlot, Host};
 use crate::routing_table::RoutingTable;
@@ -31,19 +31,19 @@ pub(crate) struct Blocked {
     client: ClientId,
     attempts: Vec<Parsed>,
     /// A command that covers all keys, to be executed in place of any single attempt.
-    whole: Option<Parsed>,
+    combined: Option<Parsed>,
     parts: Vec<Part>,
     /// Timeout in microseconds; 0 blocks forever.
     timeout_us: u64,
     since: LogTime,
-    until: Option<Instant>,
+    deadline: Option<Instant>,
     /// End of the `CLIENT PAUSE` that is delaying the next attempt.
     paused_until: Option<Instant>,
-    under_way: PendingOp,
+    pending: PendingOp,
     /// Whether the client had to block, because there was no data at first.
     has_waited: bool,
     /// The reply if no data is found, set by a timeout or by `CLIENT UNBLOCK`.
-    end: Option<Reply>,
+    final_reply: Option<Reply>,
 }
 
 /// A set of keys that share a registration, because one group owns them.
@@ -60,23 +60,23 @@ struct Part {
 #[derive(Clone, Debug, PartialEq)]
 enum PartState {
     /// The request has not been answered yet.
-    Asked,
+    Requested,
     /// The keys are empty, and the client is in the wait queue.
-    Waits,
+    Waiting,
     /// The leader has woken the client for this attempt.
-    Called(usize),
+    Woken(usize),
     /// The final read found nothing.
     Empty,
     /// The results of the initial read ([`Read::Begin`]).
-    Begun(Vec<Reply>),
+    InitialRead(Vec<Reply>),
 }
 
 /// The operation in flight on the keys, apart from registrations.
 #[derive(Debug)]
 enum PendingOp {
-    Nothing,
+    Idle,
     /// The initial read of a read-only command, which may produce a reply immediately.
-    Beginning,
+    InitialRead,
     /// An attempt for this part.
     Attempt {
         part: usize,
@@ -91,18 +91,18 @@ enum PendingOp {
         txn: Box<CrossGroupTxn>,
     },
     /// The final read before a timeout is reported.
-    LastLook,
+    FinalRead,
 }
 
 /// The kind of registration sent to a leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Registration {
     /// The first registration, which also asks to be woken for errors.
-    Begin,
+    First,
     /// A repeated registration.
-    Stay,
+    Renew,
     /// A cancellation.
-    Leave,
+    Cancel,
 }
 
 impl Blocked {
@@ -115,22 +115,22 @@ impl Blocked {
         }
         Self {
             client,
-            parts: parts(&attempts, routing),
+            parts: split_by_target(&attempts, routing),
             attempts,
-            whole,
+            combined: whole,
             timeout_us: timeout_ms.saturating_mul(1000),
             since: LogTime(0),
-            until: None,
+            deadline: None,
             paused_until: None,
-            under_way: if only_reads { PendingOp::Beginning } else { PendingOp::Nothing },
+            pending: if only_reads { PendingOp::InitialRead } else { PendingOp::Idle },
             has_waited: false,
-            end: None,
+            final_reply: None,
         }
     }
 
     /// Returns the timeout, unless the command is already ending.
-    fn times_out(&self) -> Option<Instant> {
-        self.until.filter(|_| self.end.is_none())
+    fn timeout(&self) -> Option<Instant> {
+        self.deadline.filter(|_| self.final_reply.is_none())
     }
 
     fn attempts_of(&self, part: &Part) -> Vec<Parsed> {
@@ -140,19 +140,19 @@ impl Blocked {
     /// Returns whether no operation is in flight, so that closing the connection would lose
     /// nothing.
     pub(super) fn is_idle(&self) -> bool {
-        matches!(self.under_way, PendingOp::Nothing)
+        matches!(self.pending, PendingOp::Idle)
     }
 
     /// Returns the part and index of the next attempt. The first listed key with data must win, so
     /// all earlier keys must have been answered.
     fn next_attempt(&self) -> Option<(usize, usize)> {
         let woken = self.parts.iter().enumerate().filter_map(|(index, part)| match part.state {
-            PartState::Called(attempt) => Some((attempt, index)),
+            PartState::Woken(attempt) => Some((attempt, index)),
             _ => None,
         });
         let (attempt, part) = woken.min()?;
         let is_unanswered = |part: &Part| {
-            part.state == PartState::Asked
+            part.state == PartState::Requested
                 && part.attempts.first().is_some_and(|&index| index < attempt)
         };
         (!self.parts.iter().any(is_unanswered)).then_some((part, attempt))
@@ -167,11 +167,12 @@ impl Blocked {
         for part in &mut self.parts {
             part.ticket = queue.take_ticket();
         }
-        requests.extend(self.parts.iter().map(|part| self.request_to_wait(part, registration)));
+        requests
+            .extend(self.parts.iter().map(|part| self.registration_request(part, registration)));
     }
 
     /// Sends each part a read about its attempts.
-    fn ask_parts(
+    fn read_parts(
         &mut self,
         queue: &mut ReplyQueue,
         requests: &mut Vec<Request>,
@@ -180,31 +181,31 @@ impl Blocked {
         for index in 0..self.parts.len() {
             let attempts = self.attempts_of(&self.parts[index]);
             let part = &mut self.parts[index];
-            (part.ticket, part.state) = (queue.take_ticket(), PartState::Asked);
+            (part.ticket, part.state) = (queue.take_ticket(), PartState::Requested);
             let ask = Ask::Read(make_read(attempts));
             requests.push(Request { ticket: part.ticket, to: part.to, ask });
         }
     }
 
-    fn request_to_wait(&self, part: &Part, registration: Registration) -> Request {
+    fn registration_request(&self, part: &Part, registration: Registration) -> Request {
         let attempts = match registration {
-            Registration::Leave => Vec::new(),
+            Registration::Cancel => Vec::new(),
             _ => self.attempts_of(part),
         };
         let (client, since, is_new) =
-            (self.client, self.since, registration == Registration::Begin);
+            (self.client, self.since, registration == Registration::First);
         let read = Read::Wait { client, since, is_new, attempts };
         Request { ticket: part.ticket, to: part.to, ask: Ask::Read(read) }
     }
 
     fn cancel_registrations(&self, requests: &mut Vec<Request>) {
-        if let PendingOp::Beginning | PendingOp::LastLook = self.under_way {
+        if let PendingOp::InitialRead | PendingOp::FinalRead = self.pending {
             return;
         }
         let is_registered =
-            |part: &&Part| matches!(part.state, PartState::Asked | PartState::Waits);
+            |part: &&Part| matches!(part.state, PartState::Requested | PartState::Waiting);
         let parts = self.parts.iter().filter(is_registered);
-        requests.extend(parts.map(|part| self.request_to_wait(part, Registration::Leave)));
+        requests.extend(parts.map(|part| self.registration_request(part, Registration::Cancel)));
     }
 
     /// Returns the command's next state: ready if there is a `reply`, and otherwise still blocked.
@@ -220,7 +221,7 @@ impl Blocked {
 }
 
 /// Groups attempts by the target that owns their keys.
-fn parts(attempts: &[Parsed], routing: &RoutingTable) -> Vec<Part> {
+fn split_by_target(attempts: &[Parsed], routing: &RoutingTable) -> Vec<Part> {
     let mut parts: Vec<Part> = Vec::new();
     for (index, attempt) in attempts.iter().enumerate() {
         let to = match attempt.keys().first() {
@@ -231,7 +232,7 @@ fn parts(attempts: &[Parsed], routing: &RoutingTable) -> Vec<Part> {
             Some(part) => part.attempts.push(index),
             None => {
                 let attempts = vec![index];
-                parts.push(Part { to, attempts, ticket: 0, state: PartState::Asked });
+                parts.push(Part { to, attempts, ticket: 0, state: PartState::Requested });
             }
         }
     }
@@ -273,7 +274,7 @@ impl Connection {
             return Some(until);
         }
         let CommandState::Blocked(blocked) = &self.queue.back()?.state else { return None };
-        blocked.times_out().into_iter().chain(blocked.paused_until).min()
+        blocked.timeout().into_iter().chain(blocked.paused_until).min()
     }
 
     /// Times out a blocked command, or resumes a command whose pause has ended.
@@ -286,7 +287,7 @@ impl Connection {
         else {
             return;
         };
-        if blocked.times_out().is_some_and(|until| until <= host.now()) {
+        if blocked.timeout().is_some_and(|until| until <= host.now()) {
             self.unblock(Reply::NilArray, host, requests);
         } else if blocked.paused_until.is_some() {
             self.advance_blocked(None, host, requests);
@@ -294,7 +295,7 @@ impl Connection {
     }
 
     /// Unblocks the client for `CLIENT UNBLOCK`; see `ClientRegistry::client_unblock`.
-    pub fn unblocked_by_client(
+    pub fn client_unblock(
         &mut self,
         with_error: bool,
         host: &(impl AsHost + ?Sized),
@@ -339,7 +340,7 @@ impl Connection {
         requests: &mut Vec<Request>,
     ) -> bool {
         let Some(mut blocked) = self.take_blocked() else { return false };
-        blocked.end = blocked.end.take().or(end);
+        blocked.final_reply = blocked.final_reply.take().or(end);
         let reply = self.next_step(&mut blocked, host, requests);
         let state = blocked.into_state(reply, requests);
         if let Some(item) = self.queue.back_mut() {
@@ -363,7 +364,7 @@ impl Connection {
     }
 
     /// Cancels the registrations of a client that has disconnected.
-    pub fn leave(&mut self, requests: &mut Vec<Request>) {
+    pub fn cancel_blocking(&mut self, requests: &mut Vec<Request>) {
         if let Some(blocked) = self.take_blocked() {
             blocked.cancel_registrations(requests);
         }
@@ -379,13 +380,13 @@ impl Connection {
     ) -> (CommandState, u64) {
         blocked.since = host.log_time();
         if blocked.timeout_us > 0 {
-            blocked.until = Some(Instant(host.now().0.saturating_add(blocked.timeout_us)));
+            blocked.deadline = Some(Instant(host.now().0.saturating_add(blocked.timeout_us)));
         }
         let first = self.queue.next_ticket();
-        if let PendingOp::Beginning = blocked.under_way {
-            blocked.ask_parts(&mut self.queue, requests, |reads| Read::Begin { reads });
+        if let PendingOp::InitialRead = blocked.pending {
+            blocked.read_parts(&mut self.queue, requests, |reads| Read::Begin { reads });
         } else {
-            blocked.register_parts(&mut self.queue, Registration::Begin, requests);
+            blocked.register_parts(&mut self.queue, Registration::First, requests);
         }
         // The tickets are allocated when the item is queued.
         let tickets = self.queue.next_ticket() - first;
@@ -402,21 +403,21 @@ impl Connection {
         host: &dyn Host,
         requests: &mut Vec<Request>,
     ) -> CommandState {
-        if let PendingOp::Txn { first, .. } = blocked.under_way
-            && (first..first + TICKETS).contains(&ticket)
+        if let PendingOp::Txn { first, .. } = blocked.pending
+            && (first..first + TICKETS_PER_TXN).contains(&ticket)
         {
             return self.on_txn_attempt_answer(blocked, ticket, answer, host, requests);
         }
-        let reply = match blocked.under_way {
+        let reply = match blocked.pending {
             PendingOp::Attempt { part, ticket: attempt_ticket, scope, seq }
                 if attempt_ticket == ticket =>
             {
                 self.end_request(scope, seq);
-                blocked.under_way = PendingOp::Nothing;
-                self.attempted(&mut blocked, part, answer, host, requests)
+                blocked.pending = PendingOp::Idle;
+                self.on_attempt_result(&mut blocked, part, answer, host, requests)
             }
             _ => match blocked.parts.iter().position(|part| part.ticket == ticket) {
-                Some(part) => self.called(&mut blocked, part, answer, host, requests),
+                Some(part) => self.on_part_reply(&mut blocked, part, answer, host, requests),
                 None => None,
             },
         };
@@ -431,7 +432,7 @@ impl Connection {
         host: &dyn Host,
         requests: &mut Vec<Request>,
     ) -> CommandState {
-        let reply = match std::mem::replace(&mut blocked.under_way, PendingOp::Nothing) {
+        let reply = match std::mem::replace(&mut blocked.pending, PendingOp::Idle) {
             PendingOp::Txn { part, first, txn } => {
                 let tickets = (first, ticket - first);
                 let state = self.on_txn_answer(txn, tickets, answer, host, requests);
@@ -453,18 +454,18 @@ impl Connection {
     ) -> Option<Reply> {
         match state {
             CommandState::Txn(txn) => {
-                blocked.under_way = PendingOp::Txn { part, first, txn };
+                blocked.pending = PendingOp::Txn { part, first, txn };
                 None
             }
             CommandState::Ready(reply) => {
-                self.attempted(blocked, part, Answer::Reply(reply), host, requests)
+                self.on_attempt_result(blocked, part, Answer::Reply(reply), host, requests)
             }
             _ => None,
         }
     }
 
     /// Handles the result of an attempt. Returns the command's reply if it is finished.
-    fn attempted(
+    fn on_attempt_result(
         &mut self,
         blocked: &mut Blocked,
         part: usize,
@@ -485,16 +486,16 @@ impl Connection {
             answer => return Some(into_reply(answer)),
         }
         blocked.parts[part].state = PartState::Empty;
-        if blocked.end.is_none() {
+        if blocked.final_reply.is_none() {
             blocked.parts[part].ticket = self.queue.take_ticket();
-            blocked.parts[part].state = PartState::Asked;
-            requests.push(blocked.request_to_wait(&blocked.parts[part], Registration::Stay));
+            blocked.parts[part].state = PartState::Requested;
+            requests.push(blocked.registration_request(&blocked.parts[part], Registration::Renew));
         }
         self.next_step(blocked, host, requests)
     }
 
     /// Handles a leader's acknowledgement or wake-up, or the result of the initial or final read.
-    fn called(
+    fn on_part_reply(
         &mut self,
         blocked: &mut Blocked,
         part: usize,
@@ -508,20 +509,20 @@ impl Connection {
         };
         blocked.parts[part].state = match answer {
             Answer::Reply(Reply::Array(results))
-                if matches!(blocked.under_way, PendingOp::Beginning) =>
+                if matches!(blocked.pending, PendingOp::InitialRead) =>
             {
-                PartState::Begun(results)
+                PartState::InitialRead(results)
             }
             Answer::Reply(Reply::Nil) => {
                 blocked.has_waited = true;
-                PartState::Waits
+                PartState::Waiting
             }
-            Answer::Reply(Reply::Integer(index)) => PartState::Called(attempt_at(index)?),
+            Answer::Reply(Reply::Integer(index)) => PartState::Woken(attempt_at(index)?),
             Answer::Reply(Reply::Array(counts)) => {
                 let has_data = |count: &Reply| !matches!(count, Reply::Integer(..1));
                 let first =
                     counts.iter().position(has_data).and_then(|index| attempt_at(index as i64));
-                first.map_or(PartState::Empty, PartState::Called)
+                first.map_or(PartState::Empty, PartState::Woken)
             }
             answer => return Some(into_reply(answer)),
         };
@@ -535,14 +536,14 @@ impl Connection {
         host: &dyn Host,
         requests: &mut Vec<Request>,
     ) -> Option<Reply> {
-        match blocked.under_way {
+        match blocked.pending {
             PendingOp::Attempt { .. } if injected(InjectedBug::TwoPopsAtOnce) => {}
             PendingOp::Attempt { .. } if injected(InjectedBug::TimeoutEndsPop) => {
-                return blocked.end.clone();
+                return blocked.final_reply.clone();
             }
             PendingOp::Attempt { .. } | PendingOp::Txn { .. } => return None,
-            PendingOp::Beginning => return self.begun(blocked, host, requests),
-            PendingOp::Nothing | PendingOp::LastLook => {}
+            PendingOp::InitialRead => return self.finish_initial_read(blocked, host, requests),
+            PendingOp::Idle | PendingOp::FinalRead => {}
         }
         if let Some((part, attempt)) = blocked.next_attempt() {
             let writes = matches!(blocked.attempts[attempt], Parsed::Write(_));
@@ -551,21 +552,21 @@ impl Connection {
             if pause.is_some() {
                 return None;
             }
-            return self.attempt(blocked, part, attempt, host, requests);
+            return self.start_attempt(blocked, part, attempt, host, requests);
         }
         // No attempt is possible. If the command is ending, confirm with a linearizable read that
         // all keys are empty.
-        let end = blocked.end.clone()?;
+        let end = blocked.final_reply.clone()?;
         if injected(InjectedBug::NothingUnseen) {
             return Some(end);
         }
-        if let PendingOp::LastLook = blocked.under_way {
+        if let PendingOp::FinalRead = blocked.pending {
             let is_empty = blocked.parts.iter().all(|part| part.state == PartState::Empty);
             return is_empty.then_some(end);
         }
         blocked.cancel_registrations(requests);
-        blocked.under_way = PendingOp::LastLook;
-        blocked.ask_parts(&mut self.queue, requests, |attempts| Read::Ready {
+        blocked.pending = PendingOp::FinalRead;
+        blocked.read_parts(&mut self.queue, requests, |attempts| Read::Ready {
             attempts,
             watches: false,
         });
@@ -574,7 +575,7 @@ impl Connection {
 
     /// Completes the initial read of a read-only command: replies if it found data, and otherwise
     /// blocks.
-    fn begun(
+    fn finish_initial_read(
         &mut self,
         blocked: &mut Blocked,
         host: &dyn Host,
@@ -582,7 +583,7 @@ impl Connection {
     ) -> Option<Reply> {
         let mut replies: Vec<(usize, Reply)> = Vec::new();
         for part in &blocked.parts {
-            let PartState::Begun(results) = &part.state else { return None };
+            let PartState::InitialRead(results) = &part.state else { return None };
             replies.extend(part.attempts.iter().copied().zip(results.iter().cloned()));
         }
         replies.sort_by_key(|(attempt, _)| *attempt);
@@ -597,17 +598,17 @@ impl Connection {
                 _ => {}
             }
         }
-        if blocked.end.is_some() || attempts.is_empty() {
-            return Some(blocked.end.take().unwrap_or(Reply::NilArray));
+        if blocked.final_reply.is_some() || attempts.is_empty() {
+            return Some(blocked.final_reply.take().unwrap_or(Reply::NilArray));
         }
-        blocked.parts = parts(&attempts, &host.routing_table());
+        blocked.parts = split_by_target(&attempts, &host.routing_table());
         blocked.attempts = attempts;
-        blocked.under_way = PendingOp::Nothing;
-        blocked.register_parts(&mut self.queue, Registration::Stay, requests);
+        blocked.pending = PendingOp::Idle;
+        blocked.register_parts(&mut self.queue, Registration::Renew, requests);
         None
     }
 
-    fn attempt(
+    fn start_attempt(
         &mut self,
         blocked: &mut Blocked,
         part: usize,
@@ -616,12 +617,12 @@ impl Connection {
         requests: &mut Vec<Request>,
     ) -> Option<Reply> {
         let single = &blocked.attempts[attempt];
-        let command = blocked.whole.as_ref().unwrap_or(single).clone();
+        let command = blocked.combined.as_ref().unwrap_or(single).clone();
         if command.slot().is_none() && host.routing_table().is_sharded() {
-            let txn = Box::new(CrossGroupTxn::of_command(command));
+            let txn = Box::new(CrossGroupTxn::from_command(command));
             let first = self.queue.next_ticket();
             let state = self.begin_txn(txn, host, requests);
-            self.queue.set_next_ticket(first + TICKETS);
+            self.queue.set_next_ticket(first + TICKETS_PER_TXN);
             return self.on_txn_attempt_state(blocked, (part, first), state, host, requests);
         }
         let scope = OrderScope::of(&command);
@@ -641,7 +642,7 @@ impl Connection {
             }
         };
         let ticket = self.queue.take_ticket();
-        blocked.under_way = PendingOp::Attempt { part, ticket, scope, seq };
+        blocked.pending = PendingOp::Attempt { part, ticket, scope, seq };
         requests.push(Request { ticket, to: blocked.parts[part].to, ask });
         None
     }

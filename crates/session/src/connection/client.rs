@@ -151,11 +151,11 @@ impl ClientState {
 }
 
 /// Validates a name or version for `CLIENT LIST`, which must be printable ASCII without spaces.
-pub(crate) fn attribute(bytes: &[u8]) -> Option<String> {
+pub(crate) fn parse_attribute(bytes: &[u8]) -> Option<String> {
     bytes.iter().all(|byte| (b'!'..=b'~').contains(byte)).then(|| to_text(bytes))
 }
 
-pub(crate) fn bad_name() -> Reply {
+pub(crate) fn invalid_name() -> Reply {
     error("ERR Client names cannot contain spaces, newlines or special characters.")
 }
 

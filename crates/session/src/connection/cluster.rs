@@ -122,7 +122,7 @@ impl ClusterState {
         // libraries fail when they are redirected to a dead node, or back and forth.
         let leader = routing.leader(group).filter(|leader| *leader != me && !serves)?;
         // Forward the command if the leader has no port of the kind that this client uses.
-        let is_reachable = |(node, is_alive): &&(_, bool)| *is_alive && self.port.is_there(node);
+        let is_reachable = |(node, is_alive): &&(_, bool)| *is_alive && self.port.exists_on(node);
         let (node, _) = routing.nodes.get(&leader).filter(is_reachable)?;
         if is_read {
             if self.redirected_reads.len() >= REDIRECTED_MAX {

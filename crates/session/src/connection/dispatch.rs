@@ -60,8 +60,12 @@ impl Connection {
             Step::Deferred(action) => self.enqueue(CommandState::Deferred(action), silent),
             Step::SlotMap(kind) => {
                 let local = (host.node_id(), self.cluster.port());
-                let bytes =
-                    slot_map::encoded(kind, &host.routing_table(), local, self.client.protocol());
+                let bytes = slot_map::encode_cached(
+                    kind,
+                    &host.routing_table(),
+                    local,
+                    self.client.protocol(),
+                );
                 self.enqueue(CommandState::Encoded(bytes), silent);
             }
             Step::Hold(command) => {
@@ -147,8 +151,10 @@ impl Connection {
         if !entry.is(Flag::Blocking) {
             return self.route(command, host);
         }
-        match command::blocking(&table::kept_in(self.client.database(), entry, args), host.random())
-        {
+        match command::blocking(
+            &table::with_stored_keys(self.client.database(), entry, args),
+            host.random(),
+        ) {
             Ok(Some(blocking)) => self.route_blocking(blocking, host),
             Ok(None) => self.route(command, host),
             Err(reply) => Step::Reply(reply),

@@ -234,7 +234,7 @@ impl MultiState {
     /// Charges the current memory use to the node's budget. Returns whether it fits.
     fn reserve_memory(&mut self) -> bool {
         let transaction = self.transaction.as_ref().map_or(0, Transaction::memory_bytes);
-        self.reservation.set(transaction + self.watched.memory_bytes())
+        self.reservation.resize(transaction + self.watched.memory_bytes())
     }
 
     /// Returns memory that is no longer used to the node's budget.

@@ -64,7 +64,7 @@ impl PauseState {
         let Answer::Reply(reply) = answer else { return None };
         self.paused.take_if(|paused| {
             let query = paused.query.as_ref().filter(|(query_ticket, _)| *query_ticket == ticket);
-            query.is_some_and(|(_, call)| no_writes::is_answered_by(call, reply))
+            query.is_some_and(|(_, call)| no_writes::is_declared_in_reply(call, reply))
         })
     }
 }
@@ -115,7 +115,7 @@ impl Connection {
             && !self.multi.is_open()
             && table::resolve(args).is_ok_and(calls_by_name)
             && let Ok(Parsed::Write(call)) = parse_command(self.client.database(), args, host)
-            && let Some(read) = no_writes::question(&call)
+            && let Some(read) = no_writes::source_query(&call)
         {
             let ticket = FIRST_QUERY_TICKET + self.queue.next_ticket();
             let slot = match read.slot() {

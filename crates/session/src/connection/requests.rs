@@ -6,11 +6,11 @@ use kontiki_types::Seq;
 
 use super::accounting::CommandRecord;
 use super::pause::is_script_query;
-use super::pipeline::logged_reads::as_write;
+use super::pipeline::logged_reads::wrap_in_exec;
 use super::pipeline::order::OrderScope;
 use super::pubsub::tracking::invalidate_if_stale;
 use super::txn::script_retry::{Script, without_retry};
-use super::txn::two_phase_commit::{CrossGroupTxn, TICKETS};
+use super::txn::two_phase_commit::{CrossGroupTxn, TICKETS_PER_TXN};
 use super::{CommandState, Connection, HeldCommand, QueueItem, into_reply};
 use crate::host::{Clock, Host, Telemetry};
 use crate::types::{Answer, Ask, Request, SessionWrite, Target};
@@ -33,7 +33,7 @@ impl Connection {
                 };
                 match command {
                     Parsed::Read(read) if !self.in_flight.may_read(scope) => {
-                        let write = as_write(read.clone());
+                        let write = wrap_in_exec(read.clone());
                         match self.sequence_write(&write, scope, to, host) {
                             Ok(write) => {
                                 self.logged_reads.begin();
@@ -77,8 +77,12 @@ impl Connection {
                 let write = scripts::exec(self.multi.take_watched(), commands);
                 if Script::may_need_retry(&write, to) {
                     let state =
-                        self.begin_txn(Box::new(CrossGroupTxn::of_write(write)), host, requests);
-                    return self.enqueue_weighted(state, (TICKETS, TICKETS), silent);
+                        self.begin_txn(Box::new(CrossGroupTxn::from_write(write)), host, requests);
+                    return self.enqueue_weighted(
+                        state,
+                        (TICKETS_PER_TXN, TICKETS_PER_TXN),
+                        silent,
+                    );
                 }
                 let scope = match to {
                     Target::Group(_) => OrderScope::Chain,
@@ -104,11 +108,11 @@ impl Connection {
                 self.in_flight.begin_read(OrderScope::Wide);
                 let weight = snapshot.len() as u64;
                 let state = self.start_snapshot_round(snapshot, self.queue.next_ticket(), requests);
-                return self.enqueue_weighted(state, (TICKETS, weight), silent);
+                return self.enqueue_weighted(state, (TICKETS_PER_TXN, weight), silent);
             }
             HeldCommand::Txn(txn) => {
                 let state = self.begin_txn(txn, host, requests);
-                return self.enqueue_weighted(state, (TICKETS, TICKETS), silent);
+                return self.enqueue_weighted(state, (TICKETS_PER_TXN, TICKETS_PER_TXN), silent);
             }
             HeldCommand::Blocking(blocked) => {
                 let (state, tickets) = self.begin_blocking(blocked, host, requests);

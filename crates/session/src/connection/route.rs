@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use kontiki_kv::Reply;
-use kontiki_kv::command::functions::{is_of_system, libraries_of, sent_to_each_node};
+use kontiki_kv::command::functions::{accesses_system_key, libraries_of, mark_broadcast};
 use kontiki_kv::command::keyspace::SwapDb;
 use kontiki_kv::command::sort::finds_other_slots;
 use kontiki_kv::command::{Parsed, Read, Spread, scripts};
@@ -22,17 +22,17 @@ impl Connection {
     /// Routes a data command.
     pub(crate) fn route(&mut self, command: Parsed, host: &dyn Host) -> Step {
         let routing = host.routing_table();
-        let command = match routing.admit(command) {
+        let command = match routing.adapt_to_cluster_version(command) {
             Ok(command) => command,
             Err(refusal) => return Step::Reply(refusal),
         };
         let command = match routing.is_sharded() && self.cluster.visible_node(host).is_some() {
-            true => sent_to_each_node(command),
+            true => mark_broadcast(command),
             false => command,
         };
         let is_asking = self.cluster.take_asking();
         let slot = command.slot();
-        if let Some(slot) = slot.filter(|_| !is_asking && !is_of_system(&command)) {
+        if let Some(slot) = slot.filter(|_| !is_asking && !accesses_system_key(&command)) {
             let is_read = matches!(command, Parsed::Read(_));
             if let Some(moved) = self.cluster.redirect(slot, is_read, &routing, host) {
                 return Step::Reply(moved);
@@ -48,13 +48,15 @@ impl Connection {
             if spans && host.cross_slot() == CrossSlot::Refuse {
                 return Step::Reply(error(CROSS_SLOT));
             }
-            return Step::Hold(HeldCommand::Txn(Box::new(CrossGroupTxn::of_command(command))));
+            return Step::Hold(HeldCommand::Txn(Box::new(CrossGroupTxn::from_command(command))));
         }
         if finds_other_slots(&command) && host.cross_slot() == CrossSlot::Allow {
-            return Step::Hold(HeldCommand::Txn(Box::new(CrossGroupTxn::of_search(command))));
+            return Step::Hold(HeldCommand::Txn(Box::new(CrossGroupTxn::with_dynamic_keys(
+                command,
+            ))));
         }
         if command.data::<SwapDb>().is_some() && host.cross_slot() == CrossSlot::Allow {
-            return Step::Hold(HeldCommand::Txn(Box::new(CrossGroupTxn::of_command(command))));
+            return Step::Hold(HeldCommand::Txn(Box::new(CrossGroupTxn::from_command(command))));
         }
         let is_write = matches!(command, Parsed::Write(_));
         if let Some(slot) = slot {
@@ -69,12 +71,14 @@ impl Connection {
         // The command spans slots. Prefer a snapshot read or a transaction, which are atomic, to
         // scatter-gather.
         if self.can_be_atomic(&command, &routing, host) {
-            let snapshot = SnapshotRead::of_command(&command, &routing);
+            let snapshot = SnapshotRead::for_command(&command, &routing);
             let is_splittable = matches!(command.spread(), Spread::BySlot { .. });
             if let Some(snapshot) = snapshot {
                 return Step::Hold(HeldCommand::SnapshotRead(Box::new(snapshot)));
             } else if is_splittable {
-                return Step::Hold(HeldCommand::Txn(Box::new(CrossGroupTxn::of_command(command))));
+                return Step::Hold(HeldCommand::Txn(Box::new(CrossGroupTxn::from_command(
+                    command,
+                ))));
             }
         }
         let node = self.cluster.visible_node(host);
@@ -83,7 +87,7 @@ impl Connection {
             // A keyless command with a constant reply, such as `OBJECT HELP`.
             Parsed::Read(Read::Answer(reply)) => return Step::Reply(reply),
             command => ScatterGather::by_slot(&command)
-                .or_else(|| ScatterGather::of_everything(&command, &routing, node)),
+                .or_else(|| ScatterGather::by_group(&command, &routing, node)),
         };
         match parts.map(|parts| parts.in_database(database)) {
             Some(parts) => {
@@ -99,7 +103,7 @@ impl Connection {
             None if command.keys().is_empty() || host.cross_slot() == CrossSlot::Refuse => {
                 Step::Reply(error(CROSS_SLOT))
             }
-            None => Step::Hold(HeldCommand::Txn(Box::new(CrossGroupTxn::of_command(command)))),
+            None => Step::Hold(HeldCommand::Txn(Box::new(CrossGroupTxn::from_command(command)))),
         }
     }
 
@@ -111,7 +115,7 @@ impl Connection {
         command.each_key(&mut |key| bytes += key.len() + KEY_OVERHEAD_BYTES);
         host.cross_slot() == CrossSlot::Allow
             && bytes <= self.limits.entry_bytes / 4
-            && routing.admit(Parsed::Read(Read::Unsettled {})).is_ok()
+            && routing.adapt_to_cluster_version(Parsed::Read(Read::Unsettled {})).is_ok()
     }
 
     /// Routes an `EXEC`.
@@ -131,12 +135,12 @@ impl Connection {
             if commands.iter().any(is_whole_keyspace) || host.cross_slot() == CrossSlot::Refuse {
                 return Step::Reply(error(CROSS_SLOT));
             }
-            if let Some(snapshot) = SnapshotRead::of_exec(&commands, &watched, &routing) {
+            if let Some(snapshot) = SnapshotRead::for_exec(&commands, &watched, &routing) {
                 return Step::Hold(HeldCommand::SnapshotRead(Box::new(snapshot)));
             }
-            return Step::Hold(HeldCommand::Txn(Box::new(CrossGroupTxn::of_write(scripts::exec(
-                watched, commands,
-            )))));
+            return Step::Hold(HeldCommand::Txn(Box::new(CrossGroupTxn::from_write(
+                scripts::exec(watched, commands),
+            ))));
         }
         let slot = slots.first().copied().filter(|_| !spans);
         if let Some(slot) = slot.filter(|_| !is_asking) {

@@ -20,8 +20,8 @@ use crate::host::{
     Pause, PubSub, Redirect, RedisMode, ServerConfig, Telemetry, Topology,
 };
 use crate::routing_table::RoutingTable;
-use crate::subscriptions::{Heard, Subscriptions};
-use crate::tracking::{Tracking, TrackingNews};
+use crate::subscriptions::{Push, Subscriptions};
+use crate::tracking::{Invalidations, Tracking};
 use crate::types::{Ask, Failure, RETENTION_MILLIS};
 
 mod blocking;
@@ -40,7 +40,7 @@ mod users;
 #[derive(Default)]
 struct FakeHost {
     password: Option<&'static [u8]>,
-    described: RefCell<Description>,
+    description: RefCell<Description>,
     routing_table: Arc<RoutingTable>,
     redirect: Redirect,
     cross_slot: CrossSlot,
@@ -50,10 +50,10 @@ struct FakeHost {
     subscriptions: RefCell<Subscriptions>,
     /// The published messages, and the pushes for each connection.
     published: RefCell<Vec<Message>>,
-    heard: RefCell<Vec<(u64, Heard)>>,
+    pushes: RefCell<Vec<(u64, Push)>>,
     pause: Cell<Option<Pause>>,
     /// The `MONITOR` lines, if a monitor is attached.
-    seen: Option<RefCell<Vec<String>>>,
+    monitor_lines: Option<RefCell<Vec<String>>>,
     tracking: RefCell<Tracking>,
     users: RefCell<Arc<Users>>,
 }
@@ -142,7 +142,7 @@ impl AccessControl for FakeHost {
 
 impl ClientRegistry for FakeHost {
     fn update_client(&self, _id: u64, description: &Description) {
-        *self.described.borrow_mut() = description.clone();
+        *self.description.borrow_mut() = description.clone();
     }
 
     fn client_list(&self, _ids: &[u64], _kind: Option<&str>) -> String {
@@ -168,26 +168,26 @@ impl PubSub for FakeHost {
     }
 
     fn publish(&self, message: Message) -> usize {
-        let mut pushes = self.heard.borrow_mut();
+        let mut pushes = self.pushes.borrow_mut();
         let deliver = |connection, push| pushes.push((connection, push));
-        let count = self.subscriptions.borrow().spread(&message, deliver);
+        let count = self.subscriptions.borrow().for_each_match(&message, deliver);
         self.published.borrow_mut().push(message);
         count
     }
 
-    fn with_tracking(&self, f: &mut dyn FnMut(&mut Tracking) -> TrackingNews) {
-        self.heard.borrow_mut().extend(f(&mut self.tracking.borrow_mut()));
+    fn with_tracking(&self, f: &mut dyn FnMut(&mut Tracking) -> Invalidations) {
+        self.pushes.borrow_mut().extend(f(&mut self.tracking.borrow_mut()));
     }
 }
 
 impl Monitoring for FakeHost {
     fn is_monitored(&self) -> bool {
-        self.seen.is_some()
+        self.monitor_lines.is_some()
     }
 
     fn feed_monitors(&self, _id: u64, database: u8, quoted_args: &[u8]) {
         let line = format!("{database}{}", String::from_utf8_lossy(quoted_args));
-        self.seen.iter().for_each(|seen| seen.borrow_mut().push(line.clone()));
+        self.monitor_lines.iter().for_each(|seen| seen.borrow_mut().push(line.clone()));
     }
 }
 
@@ -379,7 +379,7 @@ fn hello_switches_protocol_of_later_replies() {
     let output = client.output();
     assert!(output.starts_with("$-1\r\n%7\r\n"), "{output}");
     assert!(output.ends_with("_\r\n"), "{output}");
-    assert_eq!(client.host.described.borrow().name, "me");
+    assert_eq!(client.host.description.borrow().name, "me");
 }
 
 #[test]
@@ -416,7 +416,7 @@ fn oversized_write_is_rejected() {
 
 /// Fills the pipeline, answers every request with `bytes` bytes, and returns the number of
 /// requests.
-fn window(client: &mut Client, bytes: usize) -> usize {
+fn fill_pipeline(client: &mut Client, bytes: usize) -> usize {
     while client.send("GET k") {}
     let tickets = client.tickets();
     for &ticket in &tickets {
@@ -429,12 +429,12 @@ fn window(client: &mut Client, bytes: usize) -> usize {
 #[test]
 fn large_replies_shrink_the_pipeline() {
     let mut client = Client::new();
-    assert_eq!(window(&mut client, 1 << 20), 64, "initial estimate");
-    assert_eq!(window(&mut client, 1 << 20), 31);
+    assert_eq!(fill_pipeline(&mut client, 1 << 20), 64, "initial estimate");
+    assert_eq!(fill_pipeline(&mut client, 1 << 20), 31);
     for _ in 0..10 {
-        window(&mut client, 100);
+        fill_pipeline(&mut client, 100);
     }
-    assert_eq!(window(&mut client, 100), 1024, "the estimate decays");
+    assert_eq!(fill_pipeline(&mut client, 100), 1024, "the estimate decays");
 }
 
 #[test]

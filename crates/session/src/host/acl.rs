@@ -36,7 +36,7 @@ pub trait AccessControl {
     }
 
     /// Records a denied request in the ACL log.
-    fn log_denial(&self, refused: Refused) {
+    fn log_denial(&self, refused: AclDenial) {
         let _ = refused;
     }
 
@@ -49,7 +49,7 @@ pub trait AccessControl {
 
 /// An ACL log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Refused {
+pub struct AclDenial {
     /// The reason: `command`, `key`, `channel` or `auth`.
     pub reason: &'static str,
     /// The context: `toplevel` or `multi`.

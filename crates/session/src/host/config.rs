@@ -58,7 +58,7 @@ impl Redirect {
     }
 
     /// Parses a name.
-    pub fn named(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         [Self::Auto, Self::Always, Self::Never].into_iter().find(|policy| policy.name() == name)
     }
 }
@@ -83,7 +83,7 @@ impl CrossSlot {
     }
 
     /// Parses a name.
-    pub fn named(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         [Self::Allow, Self::Refuse].into_iter().find(|policy| policy.name() == name)
     }
 }
@@ -111,7 +111,7 @@ impl RedisMode {
     }
 
     /// Parses a name.
-    pub fn named(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         [Self::Auto, Self::Standalone, Self::Cluster].into_iter().find(|mode| mode.name() == name)
     }
 }

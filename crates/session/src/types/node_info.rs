@@ -39,7 +39,7 @@ pub struct NodeInfo {
 impl NodeInfo {
     /// Restores from `known` the fields that a relaying node with an older release may have
     /// dropped.
-    pub fn keep_omitted(&mut self, known: &Self) {
+    pub fn restore_omitted(&mut self, known: &Self) {
         if known.incarnation == self.incarnation {
             self.level = self.level.max(known.level);
             if known.boot == self.boot {
@@ -83,10 +83,10 @@ mod tests {
     fn cluster_ports_survive_relay_but_not_restart() {
         let known = NodeInfo { resp_cluster: "a:7161".into(), ..NodeInfo::default() };
         let mut relayed = NodeInfo::default();
-        relayed.keep_omitted(&known);
+        relayed.restore_omitted(&known);
         assert_eq!(relayed, known);
         let mut restarted = NodeInfo { boot: 1, ..NodeInfo::default() };
-        restarted.keep_omitted(&known);
+        restarted.restore_omitted(&known);
         assert_eq!(restarted.resp_cluster, "");
     }
 }

@@ -37,16 +37,16 @@ pub struct Caller {
 impl Caller {
     /// Returns whether the request is internal: the core issued it, for itself or on behalf of a
     /// peer. The driver passes such answers to `Core::answered` in `kontiki-replica`.
-    pub fn is_inward(self) -> bool {
-        self.connection == Self::INWARD
+    pub fn is_internal(self) -> bool {
+        self.connection == Self::INTERNAL
     }
 
     /// The connection id reserved for internal requests.
-    const INWARD: u64 = u64::MAX;
+    const INTERNAL: u64 = u64::MAX;
 
     /// Returns the caller for a request that the core issues itself.
-    pub fn inward(ticket: u64) -> Self {
-        Self { connection: Self::INWARD, ticket }
+    pub fn internal(ticket: u64) -> Self {
+        Self { connection: Self::INTERNAL, ticket }
     }
 }
 
@@ -54,7 +54,7 @@ impl Caller {
 #[derive(Clone, Debug)]
 pub struct Request {
     /// The id under which the answer is passed to
-    /// [`Connection::answer`](crate::Connection::answer).
+    /// [`Connection::read_response`](crate::Connection::answer).
     pub ticket: u64,
     /// The destination.
     pub to: Target,
@@ -99,7 +99,7 @@ pub const RETENTION_MILLIS: u64 = 30_000;
 
 /// A pending read.
 #[derive(Debug)]
-pub struct Question {
+pub struct PendingRead {
     /// The caller.
     pub caller: Caller,
     /// The read.

@@ -7,14 +7,14 @@ use crate::SlotSet;
 
 /// Size limits of a migration batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Cut {
+pub struct BatchLimits {
     /// Maximum number of slots.
     pub slots_max: usize,
     /// Maximum data size in bytes. A larger slot forms its own batch.
     pub bytes_max: u64,
 }
 
-impl Default for Cut {
+impl Default for BatchLimits {
     /// 256 slots or 64 MiB. Such a batch copies in about a second and leaves few dirty keys for the
     /// cutover.
     fn default() -> Self {
@@ -23,7 +23,11 @@ impl Default for Cut {
 }
 
 /// Splits each part of a plan into batches, in slot order.
-pub fn cut(parts: &[(SlotSet, GroupId)], loads: &Loads, limits: Cut) -> Vec<(SlotSet, GroupId)> {
+pub fn split_into_batches(
+    parts: &[(SlotSet, GroupId)],
+    loads: &Loads,
+    limits: BatchLimits,
+) -> Vec<(SlotSet, GroupId)> {
     let mut batches = Vec::new();
     for (slots, to) in parts {
         let (mut batch, mut count, mut bytes) = (SlotSet::empty(), 0, 0u64);

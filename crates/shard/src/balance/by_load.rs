@@ -9,27 +9,27 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kontiki_types::{GroupId, NodeId};
 
-use super::{Loads, Wishes, as_after, leaders};
+use super::{Loads, Placements, leaders, projected_owners};
 use crate::controller::{Configuration, Move};
 
 /// A swap must reduce the busiest node's load by at least 1/N of the mean node load. Smaller gains
 /// are within sampling noise.
-const WORTH: u64 = 8;
+const GAIN_DIVISOR: u64 = 8;
 
 /// Returns reordered desired placements that balance leader load once the active migrations finish.
 /// Each node keeps its number of leaderships, and departing groups are unchanged. The result is
 /// empty if the gain is small, or if a node in any desired placement is not in `up`.
-pub fn lead_by_work<'a>(
+pub fn balance_leaders_by_load<'a>(
     configuration: &Configuration,
     active: impl Iterator<Item = &'a Move>,
     up: &BTreeSet<NodeId>,
     loads: &Loads,
-) -> Wishes {
+) -> Placements {
     let mut groups = configuration.groups();
     if groups.any(|(_, group)| group.nodes.iter().any(|node| !up.contains(node))) {
-        return Wishes::new();
+        return Placements::new();
     }
-    let (owners, _) = as_after(configuration, active);
+    let (owners, _) = projected_owners(configuration, active);
     let mut work: BTreeMap<GroupId, u64> = BTreeMap::new();
     for (slot, load) in loads {
         if let Some(Some(owner)) = owners.get(usize::from(slot.get())) {
@@ -37,10 +37,10 @@ pub fn lead_by_work<'a>(
         }
     }
     let current = leaders(configuration, up);
-    let mut plan = Plan { configuration, work, leader: current.clone() };
-    while plan.exchange() {}
+    let mut plan = Plan { configuration, group_load: work, leader: current.clone() };
+    while plan.swap_once() {}
     if plan.leader == current {
-        return Wishes::new();
+        return Placements::new();
     }
     let first = |(id, leader): (GroupId, NodeId)| {
         let nodes = &configuration.group(id).filter(|group| !group.is_leaving)?.nodes;
@@ -52,13 +52,13 @@ pub fn lead_by_work<'a>(
 
 struct Plan<'a> {
     configuration: &'a Configuration,
-    work: BTreeMap<GroupId, u64>,
+    group_load: BTreeMap<GroupId, u64>,
     leader: BTreeMap<GroupId, NodeId>,
 }
 
 impl Plan<'_> {
-    fn of(&self, group: GroupId) -> u64 {
-        self.work.get(&group).copied().unwrap_or_default()
+    fn load_of(&self, group: GroupId) -> u64 {
+        self.group_load.get(&group).copied().unwrap_or_default()
     }
 
     fn may_lead(&self, node: NodeId, group: GroupId) -> bool {
@@ -68,32 +68,32 @@ impl Plan<'_> {
 
     /// Swaps one leadership between the busiest node and another node. Returns `false` if no swap
     /// is worthwhile.
-    fn exchange(&mut self) -> bool {
+    fn swap_once(&mut self) -> bool {
         let mut nodes: BTreeMap<NodeId, u64> = BTreeMap::new();
         for (group, leader) in &self.leader {
-            *nodes.entry(*leader).or_default() += self.of(*group);
+            *nodes.entry(*leader).or_default() += self.load_of(*group);
         }
         let Some((&busiest, &max_load)) = nodes.iter().max_by_key(|(node, work)| (**work, **node))
         else {
             return false;
         };
-        let gain_min = (nodes.values().sum::<u64>() / nodes.len() as u64 / WORTH).max(1);
+        let gain_min = (nodes.values().sum::<u64>() / nodes.len() as u64 / GAIN_DIVISOR).max(1);
         let mut best: Option<(u64, GroupId, GroupId, NodeId)> = None;
         for (&other, &other_load) in nodes.iter().filter(|(node, _)| **node != busiest) {
             // The other node's candidate groups, sorted by load.
             let led = self.leader.iter().filter(|(_, leader)| **leader == other);
             let mut theirs: Vec<(u64, GroupId)> = led
-                .map(|(group, _)| (self.of(*group), *group))
+                .map(|(group, _)| (self.load_of(*group), *group))
                 .filter(|(_, group)| self.may_lead(busiest, *group))
                 .collect();
             theirs.sort_unstable();
             let ours = self.leader.iter().filter(|(_, leader)| **leader == busiest);
             for (&mine, _) in ours.filter(|(group, _)| self.may_lead(other, **group)) {
                 // The ideal swap leaves both nodes with equal load.
-                let wanted = self.of(mine).saturating_sub((max_load - other_load) / 2);
+                let wanted = self.load_of(mine).saturating_sub((max_load - other_load) / 2);
                 let position = theirs.partition_point(|(work, _)| *work < wanted);
                 for (work, group) in theirs.iter().skip(position.saturating_sub(1)).take(2) {
-                    let moved = self.of(mine).saturating_sub(*work);
+                    let moved = self.load_of(mine).saturating_sub(*work);
                     let after = (max_load - moved).max(other_load.saturating_add(moved));
                     let candidate = (after, mine, *group, other);
                     if best.is_none_or(|best| candidate < best) {
@@ -128,7 +128,7 @@ mod tests {
             [first].into_iter().chain(others).copied().map(NodeId).collect()
         };
         let groups: Vec<_> = (1..).map(GroupId).zip(preferred.iter().map(nodes)).collect();
-        Controller::founding(&groups).configuration().clone()
+        Controller::bootstrap(&groups).configuration().clone()
     }
 
     fn up(nodes: &[u64]) -> BTreeSet<NodeId> {
@@ -142,14 +142,14 @@ mod tests {
         slots.zip(work).map(|(slot, &work)| (slot, SlotLoad { bytes: 0, work })).collect()
     }
 
-    fn firsts(configuration: &Configuration, placements: &Wishes) -> Vec<u64> {
+    fn preferred_leaders(configuration: &Configuration, placements: &Placements) -> Vec<u64> {
         let desired =
             |id| placements.iter().find(|(group, _)| *group == id).map(|(_, nodes)| nodes);
         let groups = configuration.groups();
         groups.map(|(id, group)| desired(id).unwrap_or(&group.nodes)[0].0).collect()
     }
 
-    fn works(preferred: &[u64], work: &[u64]) -> Vec<u64> {
+    fn node_loads(preferred: &[u64], work: &[u64]) -> Vec<u64> {
         let node_load = |node: &u64| {
             preferred
                 .iter()
@@ -165,13 +165,19 @@ mod tests {
     fn spreads_busy_groups_and_is_stable() {
         let before = configuration(&[1, 1, 1, 2, 2, 2, 3, 3, 3]);
         let work = [900, 900, 900, 10, 10, 10, 10, 10, 10];
-        let placements = lead_by_work(&before, [].iter(), &up(&NODES), &loads(&before, &work));
-        let after = firsts(&before, &placements);
-        assert_eq!(works(&after, &work), [920, 920, 920], "{after:?}");
+        let placements =
+            balance_leaders_by_load(&before, [].iter(), &up(&NODES), &loads(&before, &work));
+        let after = preferred_leaders(&before, &placements);
+        assert_eq!(node_loads(&after, &work), [920, 920, 920], "{after:?}");
         let rebalanced = configuration(&after);
         assert!(
-            lead_by_work(&rebalanced, [].iter(), &up(&NODES), &loads(&rebalanced, &work))
-                .is_empty()
+            balance_leaders_by_load(
+                &rebalanced,
+                [].iter(),
+                &up(&NODES),
+                &loads(&rebalanced, &work)
+            )
+            .is_empty()
         );
         // Leaders derive the same assignment from the new configuration.
         let led = leaders(&rebalanced, &up(&NODES));
@@ -182,11 +188,13 @@ mod tests {
     fn skips_small_gains_and_down_nodes() {
         let current = configuration(&[1, 2, 3, 1, 2, 3]);
         let even = loads(&current, &[100, 95, 104, 98, 101, 99]);
-        assert!(lead_by_work(&current, [].iter(), &up(&NODES), &even).is_empty());
-        assert!(lead_by_work(&current, [].iter(), &up(&NODES), &Loads::new()).is_empty());
+        assert!(balance_leaders_by_load(&current, [].iter(), &up(&NODES), &even).is_empty());
+        assert!(
+            balance_leaders_by_load(&current, [].iter(), &up(&NODES), &Loads::new()).is_empty()
+        );
         let uneven = loads(&current, &[900, 1, 1, 900, 1, 1]);
-        assert!(lead_by_work(&current, [].iter(), &up(&[1, 2]), &uneven).is_empty());
-        assert!(!lead_by_work(&current, [].iter(), &up(&NODES), &uneven).is_empty());
+        assert!(balance_leaders_by_load(&current, [].iter(), &up(&[1, 2]), &uneven).is_empty());
+        assert!(!balance_leaders_by_load(&current, [].iter(), &up(&NODES), &uneven).is_empty());
     }
 
     #[test]
@@ -200,10 +208,10 @@ mod tests {
             let current = configuration(&[1, 2, 3, 1, 2, 3, 1, 2, 3, 1, 2]);
             let work: Vec<u64> = (0..11).map(|_| random_below(1000) * random_below(3)).collect();
             let placements =
-                lead_by_work(&current, [].iter(), &up(&NODES), &loads(&current, &work));
-            let before = works(&firsts(&current, &Wishes::new()), &work);
-            let preferred = firsts(&current, &placements);
-            assert!(works(&preferred, &work).iter().max() <= before.iter().max());
+                balance_leaders_by_load(&current, [].iter(), &up(&NODES), &loads(&current, &work));
+            let before = node_loads(&preferred_leaders(&current, &Placements::new()), &work);
+            let preferred = preferred_leaders(&current, &placements);
+            assert!(node_loads(&preferred, &work).iter().max() <= before.iter().max());
             for node in NODES {
                 let count = preferred.iter().filter(|first| **first == node).count();
                 assert!((3..=4).contains(&count), "{preferred:?}");

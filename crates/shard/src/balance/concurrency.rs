@@ -9,7 +9,7 @@ use crate::controller::{Move, Phase};
 /// pair runs, which bounds the concurrent copies during a rebalance. Opposite directions are
 /// separate pairs. Committed and cancelled migrations always proceed, since they have little work
 /// left.
-pub fn may_go_on<'a>(active: impl Iterator<Item = &'a Move>) -> BTreeSet<MoveId> {
+pub fn runnable_moves<'a>(active: impl Iterator<Item = &'a Move>) -> BTreeSet<MoveId> {
     let mut pairs = BTreeSet::new();
     active
         .filter(|migration| {

@@ -22,7 +22,7 @@ pub fn leaders(configuration: &Configuration, up: &BTreeSet<NodeId>) -> BTreeMap
 
 struct Plan {
     /// Each group's candidate leaders, in order of preference.
-    may: BTreeMap<GroupId, Vec<NodeId>>,
+    candidates: BTreeMap<GroupId, Vec<NodeId>>,
     leader: BTreeMap<GroupId, NodeId>,
     led: BTreeMap<NodeId, BTreeSet<GroupId>>,
 }
@@ -31,7 +31,8 @@ impl Plan {
     /// Assigns each group to its first node, or to the candidate with the fewest leaderships if
     /// that node is down.
     fn new(configuration: &Configuration, up: &BTreeSet<NodeId>) -> Self {
-        let mut plan = Self { may: BTreeMap::new(), leader: BTreeMap::new(), led: BTreeMap::new() };
+        let mut plan =
+            Self { candidates: BTreeMap::new(), leader: BTreeMap::new(), led: BTreeMap::new() };
         let mut orphans = Vec::new();
         for (id, group) in configuration.groups() {
             let nodes: Vec<NodeId> =
@@ -40,17 +41,17 @@ impl Plan {
                 plan.led.entry(*node).or_default();
             }
             match (group.nodes.first(), nodes.first()) {
-                (Some(first), Some(best)) if first == best => plan.give(id, *best),
+                (Some(first), Some(best)) if first == best => plan.assign(id, *best),
                 (_, Some(_)) => orphans.push(id),
                 _ => continue,
             }
-            plan.may.insert(id, nodes);
+            plan.candidates.insert(id, nodes);
         }
         for id in orphans {
-            let nodes = plan.may.get(&id).into_iter().flatten().enumerate();
+            let nodes = plan.candidates.get(&id).into_iter().flatten().enumerate();
             let least = nodes.min_by_key(|(rank, node)| (plan.count(**node), *rank));
             if let Some(node) = least.map(|(_, node)| *node) {
-                plan.give(id, node);
+                plan.assign(id, node);
             }
         }
         plan
@@ -60,7 +61,7 @@ impl Plan {
         self.led.get(&node).map_or(0, BTreeSet::len)
     }
 
-    fn give(&mut self, group: GroupId, to: NodeId) {
+    fn assign(&mut self, group: GroupId, to: NodeId) {
         if let Some(from) = self.leader.insert(group, to)
             && let Some(led) = self.led.get_mut(&from)
         {
@@ -75,8 +76,8 @@ impl Plan {
         let mut busiest: Vec<NodeId> = self.led.keys().copied().collect();
         busiest.sort_by_key(|node| (usize::MAX - self.count(*node), *node));
         for from in busiest {
-            if let Some(steps) = self.way(from) {
-                steps.into_iter().for_each(|(group, to)| self.give(group, to));
+            if let Some(steps) = self.find_chain(from) {
+                steps.into_iter().for_each(|(group, to)| self.assign(group, to));
                 return true;
             }
         }
@@ -85,7 +86,7 @@ impl Plan {
 
     /// Searches breadth-first for a chain from `from` to a node that leads at least two fewer
     /// groups. Returns the transfers as (group, new leader).
-    fn way(&self, from: NodeId) -> Option<Vec<(GroupId, NodeId)>> {
+    fn find_chain(&self, from: NodeId) -> Option<Vec<(GroupId, NodeId)>> {
         let from_count = self.count(from);
         // Parent pointers: the group through which each node was reached, and its current leader.
         let mut reached: BTreeMap<NodeId, Option<(GroupId, NodeId)>> =
@@ -93,13 +94,13 @@ impl Plan {
         let mut next = VecDeque::from([from]);
         while let Some(current) = next.pop_front() {
             for group in self.led.get(&current).into_iter().flatten() {
-                for node in self.may.get(group).into_iter().flatten() {
+                for node in self.candidates.get(group).into_iter().flatten() {
                     if reached.contains_key(node) {
                         continue;
                     }
                     reached.insert(*node, Some((*group, current)));
                     if self.count(*node) + 2 <= from_count {
-                        return Some(Self::steps(&reached, *node));
+                        return Some(Self::trace_chain(&reached, *node));
                     }
                     next.push_back(*node);
                 }
@@ -108,7 +109,7 @@ impl Plan {
         None
     }
 
-    fn steps(
+    fn trace_chain(
         reached: &BTreeMap<NodeId, Option<(GroupId, NodeId)>>,
         end: NodeId,
     ) -> Vec<(GroupId, NodeId)> {
@@ -128,7 +129,7 @@ mod tests {
 
     fn configuration(groups: &[&[u64]]) -> Configuration {
         let groups: Vec<_> = (1..).map(GroupId).zip(groups.iter().map(|ids| nodes(ids))).collect();
-        Controller::founding(&groups).configuration().clone()
+        Controller::bootstrap(&groups).configuration().clone()
     }
 
     fn nodes(ids: &[u64]) -> Vec<NodeId> {

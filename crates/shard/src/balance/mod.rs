@@ -18,14 +18,17 @@ use std::collections::BTreeMap;
 
 use kontiki_types::{GroupId, SLOTS, Slot};
 
-pub use batch::{Cut, cut};
-pub use by_load::lead_by_work;
-pub use concurrency::may_go_on;
+pub use batch::{BatchLimits, split_into_batches};
+pub use by_load::balance_leaders_by_load;
+pub use concurrency::runnable_moves;
 pub use leaders::leaders;
-pub use placement::{Wishes, choose, drain, spread};
+pub use placement::{Placements, choose, drain, spread};
 
 use crate::SlotSet;
 use crate::controller::{Configuration, Move, Phase};
+
+#[doc(hidden)]
+pub use crate::compat::renamed::balance::*;
 
 /// Size and load statistics of a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
@@ -55,7 +58,7 @@ pub fn plan<'a>(
     active: impl Iterator<Item = &'a Move>,
     loads: &Loads,
 ) -> Vec<(SlotSet, GroupId)> {
-    let (owners, is_locked) = as_after(configuration, active);
+    let (owners, is_locked) = projected_owners(configuration, active);
     let staying: Vec<GroupId> =
         configuration.groups().filter(|(_, group)| !group.is_leaving).map(|(id, _)| id).collect();
     if staying.is_empty() {
@@ -105,7 +108,7 @@ pub fn plan<'a>(
             }
             // Aim for a proportional share of the recipient's load deficit.
             let goal = (u128::from(*load_deficit) * count as u128 / *slot_deficit as u128) as u64;
-            let taken = take(&mut account.slots, count, goal, work);
+            let taken = take_window(&mut account.slots, count, goal, work);
             *load_deficit = load_deficit.saturating_sub(taken.iter().map(work).sum());
             *slot_deficit -= count;
             surplus -= count;
@@ -117,7 +120,7 @@ pub fn plan<'a>(
 
 /// Returns each slot's owner after the active migrations finish, and whether a migration locks the
 /// slot.
-fn as_after<'a>(
+fn projected_owners<'a>(
     configuration: &Configuration,
     active: impl Iterator<Item = &'a Move>,
 ) -> (Vec<Option<GroupId>>, Vec<bool>) {
@@ -154,7 +157,12 @@ fn quotas(
 
 /// Removes a window of `count` consecutive elements from `slots` whose total load is closest to
 /// `goal`. Ties go to the window with the fewest gaps, then to the last.
-fn take(slots: &mut Vec<Slot>, count: usize, goal: u64, work: impl Fn(&Slot) -> u64) -> Vec<Slot> {
+fn take_window(
+    slots: &mut Vec<Slot>,
+    count: usize,
+    goal: u64,
+    work: impl Fn(&Slot) -> u64,
+) -> Vec<Slot> {
     // Prefix sums of load and gaps make each window's cost O(1).
     let mut prefix_sums = vec![(0u64, 0usize)];
     for (index, slot) in slots.iter().enumerate() {

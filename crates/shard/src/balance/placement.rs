@@ -10,7 +10,7 @@ use kontiki_types::{GroupId, NodeId};
 use crate::controller::Configuration;
 
 /// New desired placements, by group.
-pub type Wishes = Vec<(GroupId, Vec<NodeId>)>;
+pub type Placements = Vec<(GroupId, Vec<NodeId>)>;
 
 /// Counts the desired replicas on each of `nodes`.
 fn counts(configuration: &Configuration, nodes: &[NodeId]) -> BTreeMap<NodeId, usize> {
@@ -24,7 +24,7 @@ fn counts(configuration: &Configuration, nodes: &[NodeId]) -> BTreeMap<NodeId, u
 }
 
 /// Returns the node outside `group` with the fewest replicas, breaking ties by lowest id.
-fn emptiest(counts: &BTreeMap<NodeId, usize>, group: &[NodeId]) -> Option<NodeId> {
+fn least_loaded(counts: &BTreeMap<NodeId, usize>, group: &[NodeId]) -> Option<NodeId> {
     let free = counts.iter().filter(|(node, _)| !group.contains(node));
     free.min_by_key(|(node, count)| (**count, **node)).map(|(node, _)| *node)
 }
@@ -35,7 +35,7 @@ pub fn choose(configuration: &Configuration, nodes: &[NodeId], replicas: usize) 
     let counts = counts(configuration, nodes);
     let mut chosen = Vec::new();
     while chosen.len() < replicas {
-        let Some(node) = emptiest(&counts, &chosen) else { break };
+        let Some(node) = least_loaded(&counts, &chosen) else { break };
         chosen.push(node);
     }
     let preferred_count = |node: &NodeId| {
@@ -58,12 +58,12 @@ pub fn drain(
     configuration: &Configuration,
     node: NodeId,
     nodes: &[NodeId],
-) -> Result<Wishes, GroupId> {
+) -> Result<Placements, GroupId> {
     let others: Vec<NodeId> = nodes.iter().copied().filter(|other| *other != node).collect();
     let mut counts = counts(configuration, &others);
     let mut placements = Vec::new();
     for (id, group) in configuration.groups().filter(|(_, group)| group.nodes.contains(&node)) {
-        let replacement = emptiest(&counts, &group.nodes).ok_or(id)?;
+        let replacement = least_loaded(&counts, &group.nodes).ok_or(id)?;
         counts.entry(replacement).and_modify(|count| *count += 1);
         let replaced = group.nodes.iter().map(|old| if *old == node { replacement } else { *old });
         placements.push((id, replaced.collect()));
@@ -73,7 +73,7 @@ pub fn drain(
 
 /// Returns placements that balance the replica counts of `nodes` to within one, moving at most one
 /// replica per group.
-pub fn spread(configuration: &Configuration, nodes: &[NodeId]) -> Wishes {
+pub fn spread(configuration: &Configuration, nodes: &[NodeId]) -> Placements {
     let mut counts = counts(configuration, nodes);
     let mut placements = Vec::new();
     for (id, group) in configuration.groups() {
@@ -81,7 +81,7 @@ pub fn spread(configuration: &Configuration, nodes: &[NodeId]) -> Wishes {
         let Some((fullest, max_count)) = hosts.max_by_key(|(node, count)| (*count, *node)) else {
             continue;
         };
-        let Some(replacement) = emptiest(&counts, &group.nodes) else { continue };
+        let Some(replacement) = least_loaded(&counts, &group.nodes) else { continue };
         if counts.get(&replacement).is_none_or(|fewest| *fewest + 1 >= max_count) {
             continue;
         }

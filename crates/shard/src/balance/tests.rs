@@ -33,7 +33,7 @@ impl Cluster {
         groups.map(|(id, _)| (id, configuration.slots_of(Some(id)).len())).collect()
     }
 
-    fn carry_out(&mut self, parts: Vec<(SlotSet, GroupId)>) {
+    fn execute(&mut self, parts: Vec<(SlotSet, GroupId)>) {
         if parts.is_empty() {
             return;
         }
@@ -42,7 +42,7 @@ impl Cluster {
         let reply = self.apply(Op::Plan { at, parts });
         let Reply::Planned { first, .. } = reply else { panic!("{reply:?}") };
         for id in (first.0..first.0 + count).map(crate::MoveId) {
-            let MoveAnswer::UnderWay(migration) = self.controller.answer(id) else { panic!() };
+            let MoveAnswer::UnderWay(migration) = self.controller.move_status(id) else { panic!() };
             if migration.phase == Phase::Planned {
                 self.apply(Op::Commit { tag: migration.tag });
             }
@@ -86,17 +86,17 @@ fn rebalances_on_join_and_leave() {
     let parts = cluster.plan(&Loads::new());
     assert_eq!(parts.iter().map(|(slots, _)| slots.len()).collect::<Vec<_>>(), [8192, 8192]);
     assert!(parts.iter().all(|(slots, _)| slots.ranges().len() == 1));
-    cluster.carry_out(parts);
+    cluster.execute(parts);
     cluster.apply(Op::Join { groups: vec![group(3)] });
     let parts = cluster.plan(&Loads::new());
     assert!(parts.iter().all(|(_, to)| *to == GroupId(3)));
     check(&cluster, &parts);
-    cluster.carry_out(parts);
+    cluster.execute(parts);
     assert_eq!(cluster.counts().into_values().collect::<Vec<_>>(), [5462, 5461, 5461]);
     cluster.apply(Op::Leave { groups: vec![GroupId(1)] });
     let parts = cluster.plan(&Loads::new());
     check(&cluster, &parts);
-    cluster.carry_out(parts);
+    cluster.execute(parts);
     assert_eq!(cluster.counts().into_values().collect::<Vec<_>>(), [8192, 8192]);
     assert!(cluster.plan(&Loads::new()).is_empty());
 }
@@ -115,19 +115,19 @@ fn handles_thousands_of_groups() {
 fn active_migrations_count_at_target() {
     let mut cluster = Cluster::new();
     cluster.apply(Op::Join { groups: vec![group(1), group(2)] });
-    cluster.carry_out(cluster.plan(&Loads::new()));
+    cluster.execute(cluster.plan(&Loads::new()));
     cluster.apply(Op::Join { groups: vec![group(3)] });
     let parts = cluster.plan(&Loads::new());
     cluster.apply(Op::Plan { at: None, parts });
     assert!(cluster.plan(&Loads::new()).is_empty());
-    assert_eq!(may_go_on(cluster.controller.moves()).len(), 2);
+    assert_eq!(runnable_moves(cluster.controller.moves()).len(), 2);
 }
 
 #[test]
 fn selects_slots_by_load() {
     let mut cluster = Cluster::new();
     cluster.apply(Op::Join { groups: vec![group(1)] });
-    cluster.carry_out(cluster.plan(&Loads::new()));
+    cluster.execute(cluster.plan(&Loads::new()));
     cluster.apply(Op::Join { groups: vec![group(2)] });
     // All load is in the first 100 slots.
     let hot = (0..100).filter_map(Slot::new);
@@ -142,14 +142,14 @@ fn selects_slots_by_load() {
 fn batches_respect_limits() {
     let slots = SlotSet::all();
     let parts = [(slots.clone(), GroupId(2))];
-    let even = cut(&parts, &Loads::new(), Cut::default());
+    let even = split_into_batches(&parts, &Loads::new(), BatchLimits::default());
     assert_eq!(even.len(), 64);
     let loads: Loads =
         slots.iter().map(|slot| (slot, SlotLoad { bytes: 30 << 20, work: 0 })).collect();
-    let large = cut(&parts, &loads, Cut::default());
+    let large = split_into_batches(&parts, &loads, BatchLimits::default());
     assert!(large.iter().all(|(slots, _)| slots.len() == 2));
-    let small = Cut { bytes_max: 1, ..Cut::default() };
-    assert!(cut(&parts, &loads, small).iter().all(|(slots, _)| slots.len() == 1));
+    let small = BatchLimits { bytes_max: 1, ..BatchLimits::default() };
+    assert!(split_into_batches(&parts, &loads, small).iter().all(|(slots, _)| slots.len() == 1));
     let rejoined: SlotSet = large.iter().flat_map(|(slots, _)| slots.iter()).collect();
     assert_eq!(rejoined, slots);
 }
@@ -181,9 +181,9 @@ proptest! {
             let parts = cluster.plan(&loads);
             prop_assert_eq!(&parts, &cluster.plan(&loads));
             check(&cluster, &parts);
-            let cut = cut(&parts, &loads, Cut::default());
+            let cut = split_into_batches(&parts, &loads, BatchLimits::default());
             prop_assert!(cut.iter().all(|(slots, _)| slots.len() <= 256));
-            cluster.carry_out(cut);
+            cluster.execute(cut);
             let counts = cluster.counts();
             let (min, max) = (counts.values().min().unwrap(), counts.values().max().unwrap());
             prop_assert!(max - min <= 1, "{counts:?}");

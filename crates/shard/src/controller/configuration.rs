@@ -13,7 +13,7 @@ use crate::{GroupRef, SlotSet};
 const VERSION: u8 = 2;
 
 /// Maximum number of removed-node records. The oldest are discarded first.
-pub const GONE_MAX: usize = 1024;
+pub const REMOVED_NODES_MAX: usize = 1024;
 
 /// The controller's record of a group.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -74,7 +74,7 @@ impl Configuration {
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, BadBytes> {
         let decoded: Self = from_bytes(VERSION, bytes)?;
         let too_many = decoded.groups.len() > GROUPS_MAX
-            || decoded.gone.len() > GONE_MAX
+            || decoded.gone.len() > REMOVED_NODES_MAX
             || decoded.groups.values().any(|group| group.nodes.len() > NODES_PER_GROUP_MAX);
         if too_many {
             return Err(BadBytes::Broken("too many groups or nodes"));
@@ -101,7 +101,7 @@ impl Configuration {
     }
 
     /// Returns whether this incarnation of a node was removed from the cluster.
-    pub fn is_gone(&self, node: NodeId, incarnation: Incarnation) -> bool {
+    pub fn is_removed(&self, node: NodeId, incarnation: Incarnation) -> bool {
         self.gone.contains(&(node, incarnation))
     }
 
@@ -132,7 +132,7 @@ impl Configuration {
     }
 
     /// Returns the common owner of `slots`, or the first slot with a different owner as the error.
-    pub(crate) fn one_owner(&self, slots: &SlotSet) -> Result<Option<GroupId>, Slot> {
+    pub(crate) fn common_owner(&self, slots: &SlotSet) -> Result<Option<GroupId>, Slot> {
         let mut runs = self.owners.within(slots);
         let Some((_, _, owner)) = runs.next() else { return Ok(None) };
         match runs.find(|(_, _, other)| *other != owner) {

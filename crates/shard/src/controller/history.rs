@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 
 use kontiki_types::{Epoch, GroupId, Incarnation, NodeId};
 
-use super::configuration::{Configuration, GONE_MAX, GroupEntry};
+use super::configuration::{Configuration, GroupEntry, REMOVED_NODES_MAX};
 use crate::SlotSet;
 use crate::wire::wire;
 
@@ -76,7 +76,7 @@ impl History {
     }
 
     /// Validates a decoded history.
-    pub(crate) fn is_sound(&self) -> bool {
+    pub(crate) fn is_consistent(&self) -> bool {
         self.at(self.latest.epoch).is_some_and(|replayed| replayed == self.latest)
             && self.changes.len() <= HISTORY_MAX
     }
@@ -95,7 +95,7 @@ impl Change {
             };
         }
         configuration.gone.extend(&self.gone);
-        let excess = configuration.gone.len().saturating_sub(GONE_MAX);
+        let excess = configuration.gone.len().saturating_sub(REMOVED_NODES_MAX);
         configuration.gone.drain(..excess);
     }
 }

@@ -24,7 +24,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use kontiki_types::{Epoch, GroupId, Incarnation, Index, LogTime, NodeId, SLOTS, Slot};
 
 pub use command::{Command, Op, Refusal, Reply, Session, Then, What};
-pub use configuration::{Configuration, GONE_MAX, GroupEntry, Observed};
+pub use configuration::{Configuration, GroupEntry, Observed, REMOVED_NODES_MAX};
 pub use history::HISTORY_MAX;
 pub use moves::{Aborted, Committed, Finished, Move, Phase, Side, Why};
 pub use sessions::{DEADLINE_MAX_MS, SESSIONS_MAX};
@@ -135,8 +135,8 @@ impl Controller {
     }
 
     /// Bootstraps a controller at epoch 1, with the slots divided evenly among `groups` by
-    /// [`founding_slots`].
-    pub fn founding(groups: &[(GroupId, Vec<NodeId>)]) -> Self {
+    /// [`initial_slots`].
+    pub fn bootstrap(groups: &[(GroupId, Vec<NodeId>)]) -> Self {
         let mut controller = Self::new();
         let count = groups.len();
         let slots = groups.iter().enumerate();
@@ -144,7 +144,7 @@ impl Controller {
             Some(GroupEntry { joined: 0, nodes: nodes.clone(), is_leaving: false })
         };
         controller.history.advance(Change {
-            slots: slots.map(|(index, (id, _))| (founding_slots(index, count), *id)).collect(),
+            slots: slots.map(|(index, (id, _))| (initial_slots(index, count), *id)).collect(),
             groups: groups.iter().map(|(id, nodes)| (*id, entry(nodes))).collect(),
             gone: Vec::new(),
         });
@@ -166,11 +166,11 @@ impl Controller {
             }
             return self.reply(index, &command.op);
         };
-        match self.sessions.judge(session, self.log_time) {
+        match self.sessions.check(session, self.log_time) {
             DedupDecision::Answer(reply) => reply,
             DedupDecision::Execute => {
                 let reply = self.reply(index, &command.op);
-                self.sessions.keep(session, &reply);
+                self.sessions.record(session, &reply);
                 reply
             }
         }
@@ -198,7 +198,7 @@ impl Controller {
     }
 
     /// Returns the status of a migration.
-    pub fn answer(&self, id: MoveId) -> MoveAnswer {
+    pub fn move_status(&self, id: MoveId) -> MoveAnswer {
         if let Some(migration) = self.moves.get(&id) {
             return MoveAnswer::UnderWay(migration.clone());
         }
@@ -234,7 +234,7 @@ impl Controller {
         let state: Self = from_checked_bytes(VERSION, bytes)?;
         let known =
             |(id, migration): (&MoveId, &Move)| *id == migration.tag.id && *id <= state.last_move;
-        if !state.history.is_sound() || !state.moves.iter().all(known) {
+        if !state.history.is_consistent() || !state.moves.iter().all(known) {
             return Err(BadBytes::Broken("inconsistent controller state"));
         }
         Ok(state)
@@ -243,7 +243,7 @@ impl Controller {
     fn reply(&mut self, index: Index, op: &Op) -> Reply {
         match self.execute(index, op) {
             Ok(first) => {
-                self.remove_empty_leavers();
+                self.remove_departed_groups();
                 let epoch = self.configuration().epoch;
                 match first {
                     Some(first) => Reply::Planned { first, epoch },
@@ -260,7 +260,7 @@ impl Controller {
             Op::Join { groups } => self.join(index, groups)?,
             Op::Leave { groups } => self.leave(groups)?,
             Op::Want { group, instead_of: expected, nodes } => {
-                self.want(*group, expected, nodes)?
+                self.set_placement(*group, expected, nodes)?
             }
             Op::Observe { group, at, nodes } => {
                 self.check_ref(*group)?;
@@ -273,7 +273,7 @@ impl Controller {
             Op::Commit { tag } => self.commit(*tag)?,
             Op::Abort { tag, then, why: reason } => self.abort(index, *tag, *then, *reason)?,
             Op::Closed { tag, side } => self.close(*tag, *side)?,
-            Op::Forget { node, incarnation } => self.forget(*node, *incarnation)?,
+            Op::Forget { node, incarnation } => self.remove_node(*node, *incarnation)?,
             Op::Split { tag, keep } => self.split(index, *tag, keep)?,
         }
         Ok(None)
@@ -326,7 +326,7 @@ impl Controller {
         Ok(())
     }
 
-    fn want(
+    fn set_placement(
         &mut self,
         group: GroupRef,
         expected: &[NodeId],
@@ -373,7 +373,7 @@ impl Controller {
                     return Err(Refusal::InMove { slot, id: other.tag.id });
                 }
             }
-            let owner = configuration.one_owner(slots);
+            let owner = configuration.common_owner(slots);
             let from = owner.map_err(|slot| Refusal::TwoOwners { slot })?;
             if from == Some(*to) {
                 return Err(Refusal::AlreadyThere { group: *to });
@@ -411,7 +411,7 @@ impl Controller {
     }
 
     /// Returns the migration if `tag` is its current, undecided attempt.
-    fn current(&mut self, tag: Tag) -> Result<&mut Move, Refusal> {
+    fn current_attempt(&mut self, tag: Tag) -> Result<&mut Move, Refusal> {
         let id = tag.id;
         let migration = self.moves.get_mut(&id).ok_or(Refusal::NoMove { id })?;
         let is_current = migration.tag == tag || injected(InjectedBug::CommitOfOldAttempt);
@@ -423,7 +423,7 @@ impl Controller {
     }
 
     fn commit(&mut self, tag: Tag) -> Result<(), Refusal> {
-        let migration = self.current(tag)?;
+        let migration = self.current_attempt(tag)?;
         migration.phase = Phase::Committed;
         let slots = vec![(migration.slots.clone(), migration.to.id)];
         self.history.advance(Change { slots, ..Change::default() });
@@ -432,7 +432,7 @@ impl Controller {
 
     fn abort(&mut self, index: Index, tag: Tag, then: Then, reason: Why) -> Result<(), Refusal> {
         let (epoch, now) = (self.configuration().epoch, self.log_time);
-        let migration = self.current(tag)?;
+        let migration = self.current_attempt(tag)?;
         match then {
             Then::Cancel => migration.phase = Phase::Cancelled { why: reason },
             Then::Retry if migration.tag.attempt.0 >= ATTEMPTS_MAX => {
@@ -456,7 +456,7 @@ impl Controller {
             return Err(Refusal::TooMany { what: What::Moves, most: MOVES_MAX as u64 });
         }
         let last = self.last_move;
-        let migration = self.current(tag)?;
+        let migration = self.current_attempt(tag)?;
         if migration.tag.attempt.0 >= ATTEMPTS_MAX {
             return Err(Refusal::TooMany { what: What::Attempts, most: ATTEMPTS_MAX.into() });
         }
@@ -498,14 +498,14 @@ impl Controller {
         Ok(())
     }
 
-    fn forget(&mut self, node: NodeId, incarnation: Incarnation) -> Result<(), Refusal> {
+    fn remove_node(&mut self, node: NodeId, incarnation: Incarnation) -> Result<(), Refusal> {
         let wanted = self.configuration().groups().map(|(id, group)| (id, &group.nodes));
         let observed = self.observed.iter().map(|(id, observed)| (*id, &observed.nodes));
         let needs = wanted.chain(observed).find(|(_, nodes)| nodes.contains(&node));
         if let Some((group, _)) = needs {
             return Err(Refusal::NodeInUse { node, group });
         }
-        if !self.configuration().is_gone(node, incarnation) {
+        if !self.configuration().is_removed(node, incarnation) {
             let removed = vec![(node, incarnation)];
             self.history.advance(Change { gone: removed, ..Change::default() });
         }
@@ -513,7 +513,7 @@ impl Controller {
     }
 
     /// Removes departing groups that own no slots and take part in no migration.
-    fn remove_empty_leavers(&mut self) {
+    fn remove_departed_groups(&mut self) {
         let configuration = self.configuration();
         let leaving = configuration.groups().filter(|(_, group)| group.is_leaving);
         let removed: Vec<GroupId> = leaving
@@ -542,7 +542,7 @@ impl Controller {
 
 /// Returns the initial slots of group `index` out of `count`: a contiguous range, equal in size to
 /// the others within one slot.
-pub fn founding_slots(index: usize, count: usize) -> SlotSet {
+pub fn initial_slots(index: usize, count: usize) -> SlotSet {
     let first = |index: usize| (usize::from(SLOTS) * index).checked_div(count).unwrap_or_default();
     (first(index)..first(index + 1)).filter_map(|slot| Slot::new(slot.try_into().ok()?)).collect()
 }

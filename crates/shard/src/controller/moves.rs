@@ -152,7 +152,7 @@ impl Move {
 
 impl Committed {
     /// Returns whether the proof is for this attempt.
-    pub(crate) fn is_of(self, tag: Tag) -> bool {
+    pub(crate) fn covers(self, tag: Tag) -> bool {
         self.tag == tag
     }
 
@@ -164,7 +164,7 @@ impl Committed {
 
 impl Aborted {
     /// Returns whether the proof covers this attempt.
-    pub(crate) fn is_of(self, tag: Tag) -> bool {
+    pub(crate) fn covers(self, tag: Tag) -> bool {
         self.id == tag.id && tag.attempt <= self.upto
     }
 

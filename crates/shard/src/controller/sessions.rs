@@ -39,7 +39,7 @@ pub(crate) enum DedupDecision {
 impl Sessions {
     /// Decides whether to execute a request. A completion record expires only after log time passes
     /// its deadline, at which point any retry is rejected anyway.
-    pub(crate) fn judge(&mut self, session: &Session, now: LogTime) -> DedupDecision {
+    pub(crate) fn check(&mut self, session: &Session, now: LogTime) -> DedupDecision {
         self.clients.retain(|_, answered| answered.deadline >= now);
         let known = self.clients.get(&session.client);
         match known {
@@ -60,7 +60,7 @@ impl Sessions {
         }
     }
 
-    pub(crate) fn keep(&mut self, session: &Session, reply: &Reply) {
+    pub(crate) fn record(&mut self, session: &Session, reply: &Reply) {
         let Session { client, seq, deadline } = *session;
         self.clients.insert(client, CompletionRecord { seq, deadline, reply: reply.clone() });
     }

@@ -51,11 +51,11 @@ impl Log {
     }
 
     fn tag(&self, id: MoveId) -> Tag {
-        self.found(id).tag
+        self.migration(id).tag
     }
 
-    fn found(&self, id: MoveId) -> Move {
-        match self.controller.answer(id) {
+    fn migration(&self, id: MoveId) -> Move {
+        match self.controller.move_status(id) {
             MoveAnswer::UnderWay(migration) => migration,
             other => panic!("{id} is not active: {other:?}"),
         }
@@ -65,7 +65,7 @@ impl Log {
         let tag = self.tag(id);
         for side in [Side::Source, Side::Target] {
             // A migration of unowned slots finishes when its target closes it.
-            if matches!(self.controller.answer(id), MoveAnswer::UnderWay(_)) {
+            if matches!(self.controller.move_status(id), MoveAnswer::UnderWay(_)) {
                 assert!(matches!(self.run(Op::Closed { tag, side }), Reply::Done { .. }));
             }
         }
@@ -129,8 +129,8 @@ fn ownership_changes_only_at_commit() {
     log.close(id);
     assert_eq!(log.refusal(Op::Commit { tag }), Refusal::NoMove { id });
     let end = Finished { id, is_done: true, epoch: epoch.next() };
-    assert_eq!(log.controller.answer(id), MoveAnswer::Finished(end));
-    assert_eq!(log.controller.answer(MoveId(99)), MoveAnswer::Unknown);
+    assert_eq!(log.controller.move_status(id), MoveAnswer::Finished(end));
+    assert_eq!(log.controller.move_status(MoveId(99)), MoveAnswer::Unknown);
 }
 
 #[test]
@@ -138,15 +138,15 @@ fn rejects_commit_of_aborted_attempt() {
     let mut log = Log::two_groups();
     let id = log.plan("5", 2);
     let first = log.tag(id);
-    assert_eq!(log.found(id).aborted(), None);
+    assert_eq!(log.migration(id).aborted(), None);
     log.run(Op::Abort { tag: first, then: Then::Retry, why: Why::Late });
     assert_eq!(log.refusal(Op::Commit { tag: first }), Refusal::NotCurrent { id });
-    let second = log.found(id);
-    assert!(second.tag > first && second.aborted().is_some_and(|proof| proof.is_of(first)));
-    assert!(second.aborted().is_some_and(|proof| !proof.is_of(second.tag)));
+    let second = log.migration(id);
+    assert!(second.tag > first && second.aborted().is_some_and(|proof| proof.covers(first)));
+    assert!(second.aborted().is_some_and(|proof| !proof.covers(second.tag)));
     log.run(Op::Abort { tag: second.tag, then: Then::Cancel, why: Why::Asked });
     assert_eq!(log.refusal(Op::Commit { tag: second.tag }), Refusal::NotCurrent { id });
-    assert!(log.found(id).aborted().is_some_and(|proof| proof.is_of(second.tag)));
+    assert!(log.migration(id).aborted().is_some_and(|proof| proof.covers(second.tag)));
     assert_eq!(log.owner(5), Some(GroupId(1)));
 }
 
@@ -154,7 +154,7 @@ fn rejects_commit_of_aborted_attempt() {
 fn split_fences_original_attempt() {
     let mut log = Log::two_groups();
     let id = log.plan("5-9", 2);
-    let original = log.found(id);
+    let original = log.migration(id);
     let slots = |text: &str| text.parse::<SlotSet>().unwrap();
     let split = |keep: &str| Op::Split { tag: original.tag, keep: slots(keep) };
     for invalid in ["5-9", "8-10", "20"] {
@@ -163,10 +163,10 @@ fn split_fences_original_attempt() {
     assert!(matches!(log.run(split("5-6")), Reply::Done { .. }));
     assert_eq!(log.refusal(split("5")), Refusal::NotCurrent { id });
     assert_eq!(log.refusal(Op::Commit { tag: original.tag }), Refusal::NotCurrent { id });
-    let (kept, rest) = (log.found(id), log.found(MoveId(id.0 + 1)));
+    let (kept, rest) = (log.migration(id), log.migration(MoveId(id.0 + 1)));
     assert_eq!((kept.slots.clone(), rest.slots.clone()), (slots("5-6"), slots("7-9")));
     assert_eq!((kept.part_of, rest.part_of), (id, id));
-    assert!(kept.aborted().is_some_and(|proof| proof.is_of(original.tag)));
+    assert!(kept.aborted().is_some_and(|proof| proof.covers(original.tag)));
     assert!(kept.tag > original.tag && rest.tag > original.tag && rest.aborted().is_none());
     assert!(kept.incarnation > original.incarnation && rest.incarnation > original.incarnation);
     // Both halves stay locked and commit independently.
@@ -176,7 +176,7 @@ fn split_fences_original_attempt() {
     log.run(Op::Commit { tag: rest.tag });
     assert_eq!(log.owner(9), Some(GroupId(2)));
     let next = log.plan("20", 2);
-    assert_eq!((next, log.found(next).part_of), (MoveId(id.0 + 2), next));
+    assert_eq!((next, log.migration(next).part_of), (MoveId(id.0 + 2), next));
 }
 
 #[test]
@@ -371,8 +371,8 @@ fn any_op() -> impl Strategy<Value = Op> {
 }
 
 /// Rewrites most tags to name the current attempt.
-fn meant(log: &Log, op: Op) -> Op {
-    let migration = |tag: Tag| match log.controller.answer(tag.id) {
+fn retarget(log: &Log, op: Op) -> Op {
+    let migration = |tag: Tag| match log.controller.move_status(tag.id) {
         MoveAnswer::UnderWay(migration) if tag.epoch.0 > 1 => Some(migration),
         _ => None,
     };
@@ -403,7 +403,7 @@ proptest! {
         let mut seen = vec![log.controller.configuration_at(Epoch(0)).unwrap()];
         seen.push(log.controller.configuration().clone());
         for op in ops {
-            let op = meant(&log, op);
+            let op = retarget(&log, op);
             let before = log.controller.configuration().clone();
             let command = log.command(op.clone());
             let decoded = Command::from_bytes(&command.to_bytes());
@@ -470,7 +470,7 @@ proptest! {
 #[test]
 fn initial_groups_share_slots_evenly() {
     let groups: Vec<_> = (1..=3).map(|id| (GroupId(id), vec![NodeId(u64::from(id))])).collect();
-    let controller = Controller::founding(&groups);
+    let controller = Controller::bootstrap(&groups);
     let configuration = controller.configuration();
     assert_eq!(configuration.epoch(), Epoch(1));
     let counts: Vec<_> =
@@ -478,10 +478,10 @@ fn initial_groups_share_slots_evenly() {
     assert_eq!(counts, [5461, 5461, 5462]);
     assert_eq!(configuration.slots_of(None).len(), 0);
     for (position, (id, _)) in groups.iter().enumerate() {
-        assert_eq!(configuration.slots_of(Some(*id)), founding_slots(position, groups.len()));
+        assert_eq!(configuration.slots_of(Some(*id)), initial_slots(position, groups.len()));
         let group = configuration.group_ref(*id).unwrap();
-        let owned_slots = crate::OwnedSlots::founding(group, &founding_slots(position, 3));
-        assert_eq!(owned_slots.serving(), founding_slots(position, 3));
+        let owned_slots = crate::OwnedSlots::bootstrap(group, &initial_slots(position, 3));
+        assert_eq!(owned_slots.serving(), initial_slots(position, 3));
     }
     assert_eq!(Controller::from_bytes(&controller.to_bytes()), Ok(controller));
 }
@@ -489,7 +489,7 @@ fn initial_groups_share_slots_evenly() {
 #[test]
 fn removes_only_unused_node_incarnation() {
     let groups = [(GroupId(1), vec![NodeId(1), NodeId(2)])];
-    let mut controller = Controller::founding(&groups);
+    let mut controller = Controller::bootstrap(&groups);
     let group = controller.configuration().group_ref(GroupId(1)).unwrap();
     let mut index = 1;
     let mut decide = |controller: &mut Controller, op| {
@@ -513,8 +513,8 @@ fn removes_only_unused_node_incarnation() {
     assert_eq!(decide(&mut controller, forget.clone()), done);
     assert_eq!(decide(&mut controller, forget), done, "removal is idempotent");
     let latest = controller.configuration();
-    assert!(latest.is_gone(NodeId(2), Incarnation(20)));
-    assert!(!latest.is_gone(NodeId(2), Incarnation(21)));
-    assert!(!controller.configuration_at(Epoch(2)).unwrap().is_gone(NodeId(2), Incarnation(20)));
+    assert!(latest.is_removed(NodeId(2), Incarnation(20)));
+    assert!(!latest.is_removed(NodeId(2), Incarnation(21)));
+    assert!(!controller.configuration_at(Epoch(2)).unwrap().is_removed(NodeId(2), Incarnation(20)));
     assert_eq!(Controller::from_bytes(&controller.to_bytes()), Ok(controller));
 }

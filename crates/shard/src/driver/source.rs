@@ -136,7 +136,7 @@ impl<D: SourceData> Source<'_, D> {
             }
         };
         Ok(match import.stage {
-            ImportStage::Open => return self.send_on(export, import, status),
+            ImportStage::Open => return self.next_chunk_step(export, import, status),
             ImportStage::Complete => match complete_step(self.found, status) {
                 Some(step) => step,
                 None => Step::AskController(tag.id),
@@ -147,7 +147,7 @@ impl<D: SourceData> Source<'_, D> {
     }
 
     /// Returns the next step while the target is accepting chunks.
-    fn send_on(
+    fn next_chunk_step(
         &self,
         export: &Export,
         import: &ImportProgress,

@@ -21,7 +21,7 @@ pub(super) trait System: Clone {
 #[derive(Debug)]
 pub(super) struct Explored {
     pub(super) states: usize,
-    pub(super) steps: usize,
+    pub(super) transitions: usize,
     pub(super) finished: usize,
     /// The violation and its shortest counterexample trace.
     pub(super) violation: Option<(String, Vec<String>)>,
@@ -35,7 +35,7 @@ pub(super) fn explore<S: System>(initial: &S, states_max: usize) -> Explored {
     let mut steps: Vec<(u32, u32)> = Vec::new();
     let mut finished: Vec<usize> = Vec::new();
     let mut queue = VecDeque::from([(0, initial.clone())]);
-    let mut explored = Explored { states: 0, steps: 0, finished: 0, violation: None };
+    let mut explored = Explored { states: 0, transitions: 0, finished: 0, violation: None };
     while let Some((id, state)) = queue.pop_front() {
         if let Some(description) = state.violation() {
             explored.violation = Some((description, trace_to(initial, &parents, id)));
@@ -56,7 +56,7 @@ pub(super) fn explore<S: System>(initial: &S, states_max: usize) -> Explored {
         }
     }
     explored.states = ids.len();
-    explored.steps = steps.len();
+    explored.transitions = steps.len();
     explored.finished = finished.len();
     if explored.violation.is_none()
         && let Some(stuck) = first_stuck(ids.len(), &steps, finished)

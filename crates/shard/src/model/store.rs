@@ -8,7 +8,8 @@ use kontiki_types::{Index, LogTime};
 
 use crate::wire::{from_bytes, to_bytes, wire};
 use crate::{
-    BadPayload, Changes, Cursor, Dead, Piece, SlotData, SlotIncarnation, SlotSet, SourceData, Sums,
+    BadPayload, Changes, Cursor, Garbage, Piece, SlotData, SlotIncarnation, SlotSet, SourceData,
+    Sums,
 };
 
 /// The data of one slot incarnation.
@@ -23,17 +24,17 @@ pub(super) struct Content {
 
 /// A group's store.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Default)]
-pub(super) struct Tiny {
+pub(super) struct ModelStore {
     pub(super) live: SlotIncarnation,
     contents: BTreeMap<SlotIncarnation, Content>,
     /// Counts only increments, since no other entry modifies the key.
     applied: Index,
     /// The last entry that modified the key, tracked while the slot is being exported.
     tracked: Option<Index>,
-    pub(super) dead: Vec<Dead>,
+    pub(super) garbage: Vec<Garbage>,
     /// Whether checksums are enabled. Disabling them shows the harm done by bugs that they would
     /// catch.
-    has_sums: bool,
+    has_checksums: bool,
 }
 
 /// A chunk payload.
@@ -44,9 +45,9 @@ enum Payload {
 
 wire!(enum Payload { 1 => Row { value }, 2 => Records { record, low } });
 
-impl Tiny {
+impl ModelStore {
     pub(super) fn new(has_checksums: bool) -> Self {
-        Self { has_sums: has_checksums, ..Self::default() }
+        Self { has_checksums, ..Self::default() }
     }
 
     /// Returns the live incarnation's data.
@@ -75,14 +76,14 @@ impl Tiny {
     }
 
     /// Garbage-collects retired incarnations.
-    pub(super) fn delete_dead(&mut self) {
-        for dead in std::mem::take(&mut self.dead) {
+    pub(super) fn collect_garbage(&mut self) {
+        for dead in std::mem::take(&mut self.garbage) {
             self.contents.retain(|incarnation, _| !dead.covers(*incarnation));
         }
     }
 
-    fn sums_of(&self, content: &Content) -> Sums {
-        if !self.has_sums {
+    fn checksums(&self, content: &Content) -> Sums {
+        if !self.has_checksums {
             return Sums::default();
         }
         let (seq, reply) = content.record.unwrap_or_default();
@@ -91,7 +92,7 @@ impl Tiny {
     }
 }
 
-impl SlotData for Tiny {
+impl SlotData for ModelStore {
     fn track(&mut self, _: &SlotSet) {
         self.tracked = Some(Index(0));
     }
@@ -127,19 +128,19 @@ impl SlotData for Tiny {
     }
 
     fn sums(&self, _: &SlotSet, incarnation: SlotIncarnation) -> Sums {
-        self.sums_of(&self.contents.get(&incarnation).cloned().unwrap_or_default())
+        self.checksums(&self.contents.get(&incarnation).cloned().unwrap_or_default())
     }
 
     fn activate(&mut self, _: &SlotSet, incarnation: SlotIncarnation, _: LogTime) {
         self.live = incarnation;
     }
 
-    fn retire(&mut self, dead: &Dead) {
-        self.dead.push(dead.clone());
+    fn retire(&mut self, dead: &Garbage) {
+        self.garbage.push(dead.clone());
     }
 }
 
-impl SourceData for Tiny {
+impl SourceData for ModelStore {
     type Error = Infallible;
 
     fn applied(&self) -> Index {
@@ -174,6 +175,6 @@ impl SourceData for Tiny {
     }
 
     fn live_sums(&self, _: &SlotSet) -> Result<Sums, Infallible> {
-        Ok(self.sums_of(&self.content()))
+        Ok(self.checksums(&self.content()))
     }
 }

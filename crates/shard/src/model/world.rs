@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, fmt};
 use kontiki_types::{ClientId, GroupId, Index, LogTime, Seq, Slot, Term};
 
 use super::explore::System;
-use super::store::Tiny;
+use super::store::ModelStore;
 use crate::{
     Command, Controller, Entry, Gate, GroupCommand, GroupRef, ImportStage, ImportStatus, Limits,
     Move, MoveId, Op, OwnedSlots, Phase, Session, SlotSet, Source, Step, Tag, Then, Why,
@@ -24,13 +24,13 @@ pub(super) struct Bounds {
     /// Number of aborts, by the driver or an operator.
     pub(super) aborts: u8,
     /// Number of leader changes.
-    pub(super) changes: u8,
+    pub(super) leader_changes: u8,
     /// Number of duplicated messages.
-    pub(super) copies: u8,
+    pub(super) duplicates: u8,
     /// Whether deposed leaders keep running for a while.
-    pub(super) ghosts: bool,
+    pub(super) deposed_leaders: bool,
     /// Whether the slot starts unowned and must first be assigned to group 1.
-    pub(super) is_founded: bool,
+    pub(super) starts_unowned: bool,
     /// Whether catch-up sends all dirty keys before the freeze.
     pub(super) rounds: bool,
     /// Whether leaders may act on stale responses. Otherwise each step reads fresh state.
@@ -70,11 +70,11 @@ impl<T> std::ops::Deref for Shared<T> {
 /// A group's replicated state and its leader's cached responses.
 #[derive(Clone, Hash)]
 struct Replica {
-    holdings: OwnedSlots,
-    data: Tiny,
+    owned_slots: OwnedSlots,
+    data: ModelStore,
     term: Term,
-    known: BTreeMap<MoveId, Move>,
-    seen: BTreeMap<MoveId, ImportStatus>,
+    migrations: BTreeMap<MoveId, Move>,
+    import_statuses: BTreeMap<MoveId, ImportStatus>,
 }
 
 #[derive(Clone, Hash)]
@@ -93,15 +93,15 @@ pub(super) struct World {
     index: u64,
     groups: [Shared<Replica>; 2],
     /// A deposed leader that still considers itself leader, and its group.
-    ghost: Option<(usize, Shared<Replica>)>,
+    deposed: Option<(usize, Shared<Replica>)>,
     /// In-flight messages, sorted by hash.
     messages: Vec<Shared<Message>>,
     /// The sequence number of the client's pending increment.
-    waits_for: u64,
-    left: Bounds,
+    pending_seq: u64,
+    remaining: Bounds,
     bounds: Bounds,
     /// An incorrect reply, as (sequence number, value).
-    wrong: Option<(u64, u64)>,
+    wrong_reply: Option<(u64, u64)>,
 }
 
 /// A transition label, for counterexample traces.
@@ -109,13 +109,13 @@ pub(super) struct World {
 pub(super) enum Label {
     Planned,
     Cancelling,
-    Reads { by: usize, is_ghost: bool, id: MoveId },
-    Steps { by: usize, is_ghost: bool, id: MoveId, is_late: bool },
-    Arrives { at: usize, again: bool },
+    Reads { by: usize, is_deposed: bool, id: MoveId },
+    Steps { by: usize, is_deposed: bool, id: MoveId, is_late: bool },
+    Delivered { at: usize, is_duplicated: bool },
     Increment { to: usize, seq: u64, is_answered: bool },
-    Deletes { by: usize },
+    GarbageCollected { by: usize },
     NewLeader { of: usize },
-    GhostHears,
+    DeposedStepsDown,
 }
 
 const SLOT: Slot = match Slot::new(7) {
@@ -139,33 +139,39 @@ fn slots() -> SlotSet {
 impl World {
     /// Creates the initial state: two groups, with all slots either owned by group 1 or unowned.
     pub(super) fn new(bounds: Bounds, has_checksums: bool) -> Self {
-        let mut controller = match bounds.is_founded {
+        let mut controller = match bounds.starts_unowned {
             true => Controller::new(),
             false => Controller::adopting(GroupId(1), Vec::new()),
         };
-        let first = if bounds.is_founded { 1 } else { 2 };
+        let first = if bounds.starts_unowned { 1 } else { 2 };
         let groups = (first..=2).map(|id| (GroupId(id), Vec::new())).collect();
         controller.apply(Index(JOINED), &request(1, Op::Join { groups }));
-        let group = |number| group(number, bounds.is_founded);
-        let first = match bounds.is_founded {
+        let group = |number| group(number, bounds.starts_unowned);
+        let first = match bounds.starts_unowned {
             true => OwnedSlots::new(group(0)),
-            false => OwnedSlots::of_everything(group(0)),
+            false => OwnedSlots::with_all_slots(group(0)),
         };
         let replica = |owned_slots| {
             let (known, seen) = (BTreeMap::new(), BTreeMap::new());
-            let data = Tiny::new(has_checksums);
-            Shared::new(Replica { holdings: owned_slots, data, term: Term(1), known, seen })
+            let data = ModelStore::new(has_checksums);
+            Shared::new(Replica {
+                owned_slots,
+                data,
+                term: Term(1),
+                migrations: known,
+                import_statuses: seen,
+            })
         };
         Self {
             controller: Shared::new(controller),
             index: JOINED,
             groups: [replica(first), replica(OwnedSlots::new(group(1)))],
-            ghost: None,
+            deposed: None,
             messages: Vec::new(),
-            waits_for: 1,
-            left: bounds,
+            pending_seq: 1,
+            remaining: bounds,
             bounds,
-            wrong: None,
+            wrong_reply: None,
         }
     }
 
@@ -177,9 +183,9 @@ impl World {
         next
     }
 
-    fn with_ghost(&self, change: impl FnOnce(&mut Replica)) -> Self {
+    fn with_deposed(&self, change: impl FnOnce(&mut Replica)) -> Self {
         let mut next = self.clone();
-        if let Some((_, deposed)) = &mut next.ghost {
+        if let Some((_, deposed)) = &mut next.deposed {
             let mut replica = Replica::clone(deposed);
             change(&mut replica);
             *deposed = Shared::new(replica);
@@ -211,9 +217,9 @@ impl World {
     fn operator(&self, out: &mut Vec<(Label, Self)>) {
         let owner = self.controller.configuration().owner(SLOT);
         let to = GroupId(if owner == Some(GroupId(1)) { 2 } else { 1 });
-        if self.left.moves > 0 {
+        if self.remaining.moves > 0 {
             let mut next = self.clone();
-            next.left.moves -= 1;
+            next.remaining.moves -= 1;
             next.index += 1;
             let plan = request(next.index, Op::Plan { at: None, parts: vec![(slots(), to)] });
             let mut controller = Controller::clone(&self.controller);
@@ -222,13 +228,13 @@ impl World {
                 out.push((Label::Planned, next));
             }
         }
-        if self.left.aborts > 0 {
+        if self.remaining.aborts > 0 {
             for migration in
                 self.controller.moves().filter(|migration| migration.phase == Phase::Planned)
             {
                 let abort = Op::Abort { tag: migration.tag, then: Then::Cancel, why: Why::Asked };
                 if let Some(mut next) = self.sent(Message::Controller(abort)) {
-                    next.left.aborts -= 1;
+                    next.remaining.aborts -= 1;
                     out.push((Label::Cancelling, next));
                 }
             }
@@ -239,33 +245,30 @@ impl World {
     fn leader(&self, number: usize, is_deposed: bool, out: &mut Vec<(Label, Self)>) {
         let replica = self.replica(number, is_deposed);
         let with = |change: &dyn Fn(&mut Replica)| match is_deposed {
-            true => self.with_ghost(change),
+            true => self.with_deposed(change),
             false => self.with_group(number, change),
         };
         for migration in self.controller.moves() {
             let id = migration.tag.id;
             if self.bounds.stale_answers {
-                let known = replica.known.get(&id);
+                let known = replica.migrations.get(&id);
                 let may_ask = known.is_none_or(|known| {
                     known != migration
                         && matches!(self.step(replica, known, None, false), Step::Wait)
                 });
                 if may_ask && self.step(replica, migration, None, false) != Step::Over {
                     let change = |replica: &mut Replica| {
-                        replica.known.insert(id, migration.clone());
+                        replica.migrations.insert(id, migration.clone());
                     };
-                    out.push((
-                        Label::Reads { by: number, is_ghost: is_deposed, id },
-                        with(&change),
-                    ));
+                    out.push((Label::Reads { by: number, is_deposed, id }, with(&change)));
                 }
             } else {
                 let status = self.status_at_target(number, migration.tag);
                 self.steps(number, is_deposed, migration, Some(&status), &with, out);
             }
         }
-        for (id, known) in &replica.known {
-            self.steps(number, is_deposed, known, replica.seen.get(id), &with, out);
+        for (id, known) in &replica.migrations {
+            self.steps(number, is_deposed, known, replica.import_statuses.get(id), &with, out);
         }
     }
 
@@ -282,17 +285,14 @@ impl World {
         let id = migration.tag.id;
         let step = self.step(replica, migration, seen, false);
         if let Some(next) = self.execute_step(number, is_deposed, id, &step, with) {
-            out.push((Label::Steps { by: number, is_ghost: is_deposed, id, is_late: false }, next));
+            out.push((Label::Steps { by: number, is_deposed, id, is_late: false }, next));
         }
-        if self.left.aborts > 0 && !is_deposed {
+        if self.remaining.aborts > 0 && !is_deposed {
             let late = self.step(replica, migration, seen, true);
             let next = (late != step).then(|| self.execute_step(number, false, id, &late, with));
             if let Some(mut next) = next.flatten() {
-                next.left.aborts -= 1;
-                out.push((
-                    Label::Steps { by: number, is_ghost: is_deposed, id, is_late: true },
-                    next,
-                ));
+                next.remaining.aborts -= 1;
+                out.push((Label::Steps { by: number, is_deposed, id, is_late: true }, next));
             }
         }
     }
@@ -304,11 +304,11 @@ impl World {
         seen: Option<&ImportStatus>,
         is_late: bool,
     ) -> Step {
-        if migration.to == replica.holdings.group() {
-            return target_step(&replica.holdings, migration);
+        if migration.to == replica.owned_slots.group() {
+            return target_step(&replica.owned_slots, migration);
         }
         let Ok(step) = source_step(&Source {
-            holdings: &replica.holdings,
+            holdings: &replica.owned_slots,
             data: &replica.data,
             term: replica.term,
             clock: LogTime(0),
@@ -326,14 +326,14 @@ impl World {
     }
 
     fn replica(&self, number: usize, is_deposed: bool) -> &Replica {
-        match &self.ghost {
+        match &self.deposed {
             Some((_, deposed)) if is_deposed => deposed,
             _ => &self.groups[number],
         }
     }
 
     fn status_at_target(&self, number: usize, tag: Tag) -> ImportStatus {
-        self.groups[1 - number].holdings.status(tag, &slots(), LogTime(0))
+        self.groups[1 - number].owned_slots.status(tag, &slots(), LogTime(0))
     }
 
     fn execute_step(
@@ -351,31 +351,31 @@ impl World {
             Step::Propose(command) => self.sent(Message::Group(command.clone())),
             Step::Send(command) => {
                 let forget = with(&|replica| {
-                    replica.seen.remove(&id);
+                    replica.import_statuses.remove(&id);
                 });
                 forget.sent(Message::Group(command.clone()))
             }
             Step::Tell(op) => {
                 let forget = with(&|replica| {
-                    replica.known.remove(&id);
+                    replica.migrations.remove(&id);
                 });
                 forget.sent(Message::Controller(op.clone()))
             }
             Step::AskTarget(tag) => {
                 let status = self.status_at_target(number, *tag);
                 Some(with(&|replica| {
-                    replica.seen.insert(id, status.clone());
+                    replica.import_statuses.insert(id, status.clone());
                 }))
             }
             Step::AskController(_) => Some(with(&|replica| {
-                replica.known.remove(&id);
+                replica.migrations.remove(&id);
             })),
             Step::Wait | Step::Over => None,
         }
     }
 
     /// Adds the transitions that deliver a message, with and without duplication.
-    fn arrive(&self, position: usize, out: &mut Vec<(Label, Self)>) {
+    fn deliver(&self, position: usize, out: &mut Vec<(Label, Self)>) {
         let message = self.messages[position].clone();
         let mut remaining = self.clone();
         remaining.messages.remove(position);
@@ -387,7 +387,7 @@ impl World {
                         index: crate::SourceData::applied(&replica.data),
                         time: LogTime(0),
                     };
-                    replica.holdings.apply(entry, command, &mut replica.data);
+                    replica.owned_slots.apply(entry, command, &mut replica.data);
                 })
             }
             Message::Controller(op) => {
@@ -404,36 +404,36 @@ impl World {
                 next
             }
         };
-        if self.left.copies > 0 {
+        if self.remaining.duplicates > 0 {
             let mut duplicated = after.clone();
-            duplicated.left.copies -= 1;
+            duplicated.remaining.duplicates -= 1;
             if !duplicated.has(&message) {
                 duplicated.add(message.clone());
-                out.push((Label::Arrives { at: position, again: true }, duplicated));
+                out.push((Label::Delivered { at: position, is_duplicated: true }, duplicated));
             }
         }
-        out.push((Label::Arrives { at: position, again: false }, after));
+        out.push((Label::Delivered { at: position, is_duplicated: false }, after));
     }
 
     /// Adds the transitions that deliver an increment to a group: either the pending request or a
     /// delayed duplicate.
     fn increment(&self, to: usize, seq: u64, out: &mut Vec<(Label, Self)>) {
-        if self.groups[to].holdings.gate(SLOT) != Gate::Open {
+        if self.groups[to].owned_slots.gate(SLOT) != Gate::Open {
             return;
         }
         let mut reply = None;
         let applied = self.with_group(to, |replica| reply = replica.data.increment(seq));
-        if let Some(value) = reply.filter(|_| seq == self.waits_for) {
+        if let Some(value) = reply.filter(|_| seq == self.pending_seq) {
             let mut answered = applied.clone();
-            answered.waits_for += 1;
-            answered.wrong = (value != seq).then_some((seq, value));
+            answered.pending_seq += 1;
+            answered.wrong_reply = (value != seq).then_some((seq, value));
             out.push((Label::Increment { to, seq, is_answered: true }, answered));
         }
         out.push((Label::Increment { to, seq, is_answered: false }, applied));
     }
 }
 
-fn ghost_of(is_deposed: bool) -> &'static str {
+fn deposed_prefix(is_deposed: bool) -> &'static str {
     if is_deposed { "the deposed leader of " } else { "" }
 }
 
@@ -462,22 +462,27 @@ impl System for World {
         match label {
             Label::Planned => "a migration is planned".into(),
             Label::Cancelling => "an operator requests cancellation".into(),
-            Label::Reads { by, is_ghost: is_deposed, id } => {
-                format!("{}{} reads {id:?} at the controller", ghost_of(is_deposed), by + 1)
+            Label::Reads { by, is_deposed, id } => {
+                format!("{}{} reads {id:?} at the controller", deposed_prefix(is_deposed), by + 1)
             }
-            Label::Steps { by, is_ghost: is_deposed, id, is_late } => {
+            Label::Steps { by, is_deposed, id, is_late } => {
                 let replica = self.replica(by, is_deposed);
                 let fresh = self.controller.moves().find(|migration| migration.tag.id == id);
-                let migration = replica.known.get(&id).or(fresh);
+                let migration = replica.migrations.get(&id).or(fresh);
                 let step = migration.map(|migration| {
                     let status = self.status_at_target(by, migration.tag);
                     let fresh = (!self.bounds.stale_answers).then_some(&status);
-                    self.step(replica, migration, replica.seen.get(&id).or(fresh), is_late)
+                    self.step(
+                        replica,
+                        migration,
+                        replica.import_statuses.get(&id).or(fresh),
+                        is_late,
+                    )
                 });
-                format!("{}{}: {step:?}", ghost_of(is_deposed), by + 1)
+                format!("{}{}: {step:?}", deposed_prefix(is_deposed), by + 1)
             }
-            Label::Arrives { at, again: false } => format!("delivered: {}", message(at)),
-            Label::Arrives { at, again: true } => {
+            Label::Delivered { at, is_duplicated: false } => format!("delivered: {}", message(at)),
+            Label::Delivered { at, is_duplicated: true } => {
                 format!("delivered and duplicated: {}", message(at))
             }
             Label::Increment { to, seq, is_answered: true } => {
@@ -486,9 +491,9 @@ impl System for World {
             Label::Increment { to, seq, is_answered: false } => {
                 format!("increment {seq} arrives at {}, the answer is lost", to + 1)
             }
-            Label::Deletes { by } => format!("{} collects garbage", by + 1),
+            Label::GarbageCollected { by } => format!("{} collects garbage", by + 1),
             Label::NewLeader { of } => format!("{} elects a new leader", of + 1),
-            Label::GhostHears => "the deposed leader steps down".into(),
+            Label::DeposedStepsDown => "the deposed leader steps down".into(),
         }
     }
 
@@ -497,9 +502,9 @@ impl System for World {
         self.controller.hash.hash(&mut hasher);
         self.index.hash(&mut hasher);
         self.groups.each_ref().map(|group| group.hash).hash(&mut hasher);
-        self.ghost.as_ref().map(|(number, deposed)| (*number, deposed.hash)).hash(&mut hasher);
+        self.deposed.as_ref().map(|(number, deposed)| (*number, deposed.hash)).hash(&mut hasher);
         self.messages.iter().for_each(|message| message.hash.hash(&mut hasher));
-        (self.messages.len(), self.waits_for, self.left, self.wrong).hash(&mut hasher);
+        (self.messages.len(), self.pending_seq, self.remaining, self.wrong_reply).hash(&mut hasher);
         hasher.finish()
     }
 
@@ -508,38 +513,38 @@ impl System for World {
         self.operator(&mut out);
         for number in 0..2 {
             self.leader(number, false, &mut out);
-            for seq in 1..=self.waits_for.min(self.bounds.increments) {
+            for seq in 1..=self.pending_seq.min(self.bounds.increments) {
                 self.increment(number, seq, &mut out);
             }
-            if !self.groups[number].data.dead.is_empty() {
-                let next = self.with_group(number, |replica| replica.data.delete_dead());
-                out.push((Label::Deletes { by: number }, next));
+            if !self.groups[number].data.garbage.is_empty() {
+                let next = self.with_group(number, |replica| replica.data.collect_garbage());
+                out.push((Label::GarbageCollected { by: number }, next));
             }
-            if self.left.changes > 0 {
+            if self.remaining.leader_changes > 0 {
                 let mut next = self.with_group(number, Replica::change_leader);
-                next.left.changes -= 1;
-                if self.bounds.ghosts {
-                    next.ghost = Some((number, self.groups[number].clone()));
+                next.remaining.leader_changes -= 1;
+                if self.bounds.deposed_leaders {
+                    next.deposed = Some((number, self.groups[number].clone()));
                 }
                 out.push((Label::NewLeader { of: number }, next));
             }
         }
-        if let Some((number, _)) = self.ghost {
+        if let Some((number, _)) = self.deposed {
             self.leader(number, true, &mut out);
-            let next = Self { ghost: None, ..self.clone() };
-            out.push((Label::GhostHears, next));
+            let next = Self { deposed: None, ..self.clone() };
+            out.push((Label::DeposedStepsDown, next));
         }
         for position in 0..self.messages.len() {
-            self.arrive(position, &mut out);
+            self.deliver(position, &mut out);
         }
         out
     }
 
     fn violation(&self) -> Option<String> {
-        if let Some((seq, value)) = self.wrong {
+        if let Some((seq, value)) = self.wrong_reply {
             return Some(format!("increment {seq} was answered with {value}"));
         }
-        let serves = |number: &usize| self.groups[*number].holdings.serving().contains(SLOT);
+        let serves = |number: &usize| self.groups[*number].owned_slots.serving().contains(SLOT);
         let owners: Vec<usize> = (0..2).filter(serves).collect();
         if let [_, _] = owners[..] {
             return Some("two groups serve the slot".to_string());
@@ -549,8 +554,8 @@ impl System for World {
                 return Some(format!("{} serves the slot of another group", owner + 1));
             }
             let value = self.groups[owner].data.content().value;
-            let acknowledged = self.waits_for - 1;
-            let requested = self.waits_for.min(self.bounds.increments);
+            let acknowledged = self.pending_seq - 1;
+            let requested = self.pending_seq.min(self.bounds.increments);
             if value < acknowledged {
                 return Some(format!("{acknowledged} increments acknowledged, {value} applied"));
             }
@@ -558,22 +563,22 @@ impl System for World {
                 return Some(format!("{requested} increments requested, {value} applied"));
             }
         }
-        let mut imports = self.groups.iter().flat_map(|group| group.holdings.imports());
+        let mut imports = self.groups.iter().flat_map(|group| group.owned_slots.imports());
         let differ = |stage| stage == ImportStage::Failed { why: Why::SumsDiffer };
         imports.any(|import| differ(import.stage)).then(|| "checksum mismatch".to_string())
     }
 
     fn is_finished(&self) -> bool {
         let is_idle = |group: &Shared<Replica>| {
-            let owned_slots = &group.holdings;
+            let owned_slots = &group.owned_slots;
             owned_slots.exports().len() + owned_slots.imports().len() == 0
-                && group.data.dead.is_empty()
+                && group.data.garbage.is_empty()
         };
-        self.waits_for > self.bounds.increments
+        self.pending_seq > self.bounds.increments
             && self.messages.is_empty()
             && self.controller.moves().len() == 0
             && self.groups.iter().all(is_idle)
-            && self.groups.iter().any(|group| group.holdings.gate(SLOT) == Gate::Open)
+            && self.groups.iter().any(|group| group.owned_slots.gate(SLOT) == Gate::Open)
     }
 }
 
@@ -582,9 +587,9 @@ impl Replica {
     /// encoding.
     fn change_leader(&mut self) {
         self.term = self.term.next();
-        self.known.clear();
-        self.seen.clear();
-        let bytes = self.holdings.to_bytes();
-        self.holdings = OwnedSlots::from_bytes(&bytes).expect("the state round-trips");
+        self.migrations.clear();
+        self.import_statuses.clear();
+        let bytes = self.owned_slots.to_bytes();
+        self.owned_slots = OwnedSlots::from_bytes(&bytes).expect("the state round-trips");
     }
 }

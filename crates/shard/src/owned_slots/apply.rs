@@ -3,7 +3,7 @@
 use kontiki_types::{Index, LogTime};
 
 use super::command::{Cursor, GroupCommand, GroupOp, ImportStage, Place, Reached, Verdict, Void};
-use super::data::{Dead, SlotData};
+use super::data::{Garbage, SlotData};
 use super::{Export, Fence, Frozen, Import, OwnedSlots, SKEW_MAX_MS, Stage};
 use crate::controller::{Aborted, Committed, Why};
 use crate::injection::{InjectedBug, injected};
@@ -55,7 +55,7 @@ impl OwnedSlots {
             GroupOp::Activate { cites: proof, slots, incarnation, is_founding }
                 if *is_founding || self.accepts_stale_activation(tag, slots) =>
             {
-                self.found(tag, *proof, slots, *incarnation, data)
+                self.activate_unowned(tag, *proof, slots, *incarnation, data)
             }
             GroupOp::Activate { cites: proof, slots, .. } => {
                 self.activate(tag, *proof, slots, data)
@@ -130,7 +130,7 @@ impl OwnedSlots {
     }
 
     fn drop_slots<D: SlotData>(&mut self, tag: Tag, proof: Committed, data: &mut D) -> Applied {
-        if !proof.is_of(tag) {
+        if !proof.covers(tag) {
             return Err(Void::NotCited);
         }
         let export = self.exports.get(&tag.id).filter(|export| export.tag == tag);
@@ -145,7 +145,7 @@ impl OwnedSlots {
             if let Stage::Frozen { incarnation } = state.stage {
                 let mut slots = SlotSet::empty();
                 slots.push(first, last);
-                data.retire(&Dead::new(slots, incarnation));
+                data.retire(&Garbage::new(slots, incarnation));
             }
         }
         self.set_stage(&export.slots, |_| Stage::Away);
@@ -188,7 +188,7 @@ impl OwnedSlots {
         payload: &[u8],
         data: &mut D,
     ) -> Applied {
-        let import = self.take_place(tag, position)?;
+        let import = self.advance_position(tag, position)?;
         import.reached = progress.clone();
         if data.stage(&import.slots, import.incarnation, payload).is_err() {
             import.stage = ImportStage::Failed { why: Why::Unreadable };
@@ -205,7 +205,7 @@ impl OwnedSlots {
         skew: u64,
         data: &D,
     ) -> Applied {
-        let import = self.take_place(tag, position)?;
+        let import = self.advance_position(tag, position)?;
         let mut staged = data.sums(&import.slots, import.incarnation);
         if injected(InjectedBug::RecordsLeftBehind) {
             staged.records = sent.records;
@@ -223,7 +223,7 @@ impl OwnedSlots {
 
     /// Advances the attempt's open import past `position`, which must be the next chunk in its
     /// sequence or start a later sequence.
-    fn take_place(&mut self, tag: Tag, position: Place) -> Result<&mut Import, Void> {
+    fn advance_position(&mut self, tag: Tag, position: Place) -> Result<&mut Import, Void> {
         let import = self.imports.get_mut(&tag.id).filter(|import| import.tag == tag);
         let import = import.ok_or(Void::Old)?;
         if import.stage != ImportStage::Open {
@@ -244,7 +244,7 @@ impl OwnedSlots {
         slots: &SlotSet,
         data: &mut D,
     ) -> Applied {
-        if !proof.is_of(tag) {
+        if !proof.covers(tag) {
             return Err(Void::NotCited);
         }
         let import = self.imports.get(&tag.id).filter(|import| import.tag == tag);
@@ -258,7 +258,7 @@ impl OwnedSlots {
         Ok(())
     }
 
-    fn found<D: SlotData>(
+    fn activate_unowned<D: SlotData>(
         &mut self,
         tag: Tag,
         proof: Committed,
@@ -266,7 +266,7 @@ impl OwnedSlots {
         incarnation: SlotIncarnation,
         data: &mut D,
     ) -> Applied {
-        if !proof.is_of(tag) {
+        if !proof.covers(tag) {
             return Err(Void::NotCited);
         }
         self.check_new(tag, slots)?;
@@ -300,7 +300,7 @@ impl OwnedSlots {
         self.close_aborted(tag, proof, slots, open.is_some())?;
         if let Some(import) = open {
             self.imports.remove(&tag.id);
-            data.retire(&Dead::new(import.slots, import.incarnation));
+            data.retire(&Garbage::new(import.slots, import.incarnation));
         }
         Ok(())
     }
@@ -313,7 +313,7 @@ impl OwnedSlots {
         slots: &SlotSet,
         is_open: bool,
     ) -> Applied {
-        if !proof.is_of(tag) {
+        if !proof.covers(tag) {
             return Err(Void::NotCited);
         }
         if !is_open && self.is_closed(tag, slots) {
@@ -328,7 +328,7 @@ impl OwnedSlots {
         self.imports.retain(|_, import| {
             let stays = import.slots.first_common(slots).is_none();
             if !stays {
-                data.retire(&Dead::new(import.slots.clone(), import.incarnation));
+                data.retire(&Garbage::new(import.slots.clone(), import.incarnation));
             }
             stays
         });

@@ -59,7 +59,7 @@ pub trait SlotData {
     fn activate(&mut self, slots: &SlotSet, incarnation: SlotIncarnation, time: LogTime);
 
     /// Marks the rows covered by `dead` as garbage, to be deleted later.
-    fn retire(&mut self, dead: &Dead);
+    fn retire(&mut self, dead: &Garbage);
 }
 
 /// A chunk payload that cannot be decoded.
@@ -69,12 +69,12 @@ pub struct BadPayload;
 
 /// Garbage rows: one incarnation of a set of slots (rule "slot incarnations").
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Dead {
+pub struct Garbage {
     slots: SlotSet,
     incarnation: SlotIncarnation,
 }
 
-impl Dead {
+impl Garbage {
     pub(crate) fn new(slots: SlotSet, incarnation: SlotIncarnation) -> Self {
         Self { slots, incarnation }
     }

@@ -24,7 +24,7 @@ pub use command::{
     CHUNK_BYTES_MAX, Cursor, GroupCommand, GroupOp, ImportStage, Place, Reached, Sums, Verdict,
     Void,
 };
-pub use data::{BadPayload, Changes, Dead, Piece, SlotData, SourceData};
+pub use data::{BadPayload, Changes, Garbage, Piece, SlotData, SourceData};
 
 use crate::injection::{InjectedBug, injected};
 use crate::runs::Runs;
@@ -192,16 +192,16 @@ impl OwnedSlots {
     }
 
     /// Creates the state of an unsharded store's group, which serves all slots under incarnation 0.
-    pub fn of_everything(group: GroupRef) -> Self {
+    pub fn with_all_slots(group: GroupRef) -> Self {
         let incarnation = SlotIncarnation(0);
         let state = SlotState { stage: Stage::Serving { incarnation }, mark: Fence::default() };
         Self { slots: Runs::filled(state), ..Self::new(group) }
     }
 
-    /// Creates the same state as [`OwnedSlots::of_everything`], and designates the node that
+    /// Creates the same state as [`OwnedSlots::with_all_slots`], and designates the node that
     /// bootstraps the controller.
     pub fn sharing(group: GroupRef, controller: NodeId) -> Self {
-        Self { controller: Some(controller), ..Self::of_everything(group) }
+        Self { controller: Some(controller), ..Self::with_all_slots(group) }
     }
 
     /// Returns the only node allowed to bootstrap the controller, or `None` if this group does not
@@ -212,7 +212,7 @@ impl OwnedSlots {
 
     /// Creates the state of a group bootstrapped with the controller, which serves `slots` under
     /// incarnation 0.
-    pub fn founding(group: GroupRef, slots: &SlotSet) -> Self {
+    pub fn bootstrap(group: GroupRef, slots: &SlotSet) -> Self {
         let mut owned_slots = Self::new(group);
         let incarnation = SlotIncarnation(0);
         owned_slots

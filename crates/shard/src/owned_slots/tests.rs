@@ -7,14 +7,14 @@ use crate::{Attempt, Command, Session};
 
 /// A mock `SlotData` that records calls.
 #[derive(Default)]
-struct Noted {
+struct MockData {
     staged: usize,
     sums: Sums,
-    dead: Vec<Dead>,
+    dead: Vec<Garbage>,
     activated: Option<LogTime>,
 }
 
-impl SlotData for Noted {
+impl SlotData for MockData {
     fn track(&mut self, _: &SlotSet) {}
     fn untrack(&mut self, _: &SlotSet) {}
     fn freeze(&mut self, _: &SlotSet) {}
@@ -36,22 +36,22 @@ impl SlotData for Noted {
         self.activated = Some(time);
     }
 
-    fn retire(&mut self, dead: &Dead) {
+    fn retire(&mut self, dead: &Garbage) {
         self.dead.push(dead.clone());
     }
 }
 
 /// A controller and two groups, migrating slots 5 to 9 from group 1 to group 2.
-struct Scene {
+struct Fixture {
     controller: Controller,
     index: u64,
     source: OwnedSlots,
     target: OwnedSlots,
-    source_data: Noted,
-    target_data: Noted,
+    source_data: MockData,
+    target_data: MockData,
 }
 
-impl Scene {
+impl Fixture {
     fn new() -> Self {
         let mut controller = Controller::adopting(GroupId(1), Vec::new());
         let join = Op::Join { groups: vec![(GroupId(2), Vec::new())] };
@@ -62,15 +62,15 @@ impl Scene {
         Self {
             controller,
             index: 4,
-            source: OwnedSlots::of_everything(GroupRef { id: GroupId(1), joined: 0 }),
+            source: OwnedSlots::with_all_slots(GroupRef { id: GroupId(1), joined: 0 }),
             target: OwnedSlots::new(GroupRef { id: GroupId(2), joined: 3 }),
-            source_data: Noted::default(),
-            target_data: Noted::default(),
+            source_data: MockData::default(),
+            target_data: MockData::default(),
         }
     }
 
-    fn found(&self) -> Move {
-        match self.controller.answer(MoveId(1)) {
+    fn migration(&self) -> Move {
+        match self.controller.move_status(MoveId(1)) {
             MoveAnswer::UnderWay(migration) => migration,
             other => panic!("{other:?}"),
         }
@@ -83,18 +83,18 @@ impl Scene {
     }
 
     fn at_source(&mut self, op: GroupOp) -> Verdict {
-        let command = GroupCommand { group: self.source.group(), tag: self.found().tag, op };
+        let command = GroupCommand { group: self.source.group(), tag: self.migration().tag, op };
         let entry = Entry { index: Index(10), time: LogTime(500) };
         self.source.apply(entry, &command, &mut self.source_data)
     }
 
     fn at_target(&mut self, op: GroupOp) -> Verdict {
-        let command = GroupCommand { group: self.target.group(), tag: self.found().tag, op };
+        let command = GroupCommand { group: self.target.group(), tag: self.migration().tag, op };
         self.target.apply(entry(500), &command, &mut self.target_data)
     }
 
     fn open(&mut self) {
-        let Move { slots, incarnation, .. } = self.found();
+        let Move { slots, incarnation, .. } = self.migration();
         let export = GroupOp::ExportOpen { slots: slots.clone() };
         assert_eq!(self.at_source(export), Verdict::Done);
         assert_eq!(self.at_target(GroupOp::ImportOpen { slots, incarnation }), Verdict::Done);
@@ -131,7 +131,7 @@ const VOID: fn(Void) -> Verdict = Verdict::Void;
 
 #[test]
 fn slot_is_served_frozen_then_dropped() {
-    let mut fixture = Scene::new();
+    let mut fixture = Fixture::new();
     fixture.open();
     assert_eq!(fixture.source.gate(slot(7)), Gate::Open);
     assert_eq!(fixture.at_source(GroupOp::Freeze), Verdict::Done);
@@ -141,9 +141,9 @@ fn slot_is_served_frozen_then_dropped() {
     assert_eq!(fixture.at_target(chunk(1, 0)), Verdict::Done);
     assert_eq!(fixture.at_target(complete(1, 1, 450)), Verdict::Done);
     assert_eq!(fixture.target.gate(slot(7)), Gate::Away);
-    let tag = fixture.found().tag;
+    let tag = fixture.migration().tag;
     fixture.decide(Op::Commit { tag });
-    let migration = fixture.found();
+    let migration = fixture.migration();
     let proof = migration.committed().unwrap();
     let Move { slots, incarnation, .. } = migration;
     let activate = GroupOp::Activate { cites: proof, slots, incarnation, is_founding: false };
@@ -162,9 +162,9 @@ fn slot_is_served_frozen_then_dropped() {
 
 #[test]
 fn ignores_other_group_generation() {
-    let mut fixture = Scene::new();
+    let mut fixture = Fixture::new();
     let other = GroupRef { joined: 1, ..fixture.source.group() };
-    let migration = fixture.found();
+    let migration = fixture.migration();
     let op = GroupOp::ExportOpen { slots: migration.slots };
     let command = GroupCommand { group: other, tag: migration.tag, op };
     let verdict = fixture.source.apply(entry(0), &command, &mut fixture.source_data);
@@ -173,11 +173,11 @@ fn ignores_other_group_generation() {
 
 #[test]
 fn later_attempt_fences_earlier() {
-    let mut fixture = Scene::new();
-    let first = fixture.found();
+    let mut fixture = Fixture::new();
+    let first = fixture.migration();
     fixture.open();
     fixture.decide(Op::Abort { tag: first.tag, then: Then::Retry, why: Why::Late });
-    let second = fixture.found();
+    let second = fixture.migration();
     let proof = second.aborted().unwrap();
     // The second attempt waits until the first is closed.
     let open = GroupOp::ExportOpen { slots: first.slots.clone() };
@@ -202,7 +202,7 @@ fn later_attempt_fences_earlier() {
 
 #[test]
 fn chunks_apply_in_sequence() {
-    let mut fixture = Scene::new();
+    let mut fixture = Fixture::new();
     fixture.open();
     assert_eq!(fixture.at_target(chunk(3, 1)), VOID(Void::OutOfSequence));
     assert_eq!(fixture.at_target(chunk(3, 0)), Verdict::Done);
@@ -212,8 +212,8 @@ fn chunks_apply_in_sequence() {
     assert_eq!(fixture.at_target(chunk(5, 0)), Verdict::Done);
     assert_eq!(fixture.at_target(chunk(3, 2)), VOID(Void::OutOfSequence));
     assert_eq!(fixture.target_data.staged, 3);
-    let tag = fixture.found().tag;
-    let status = fixture.target.status(tag, &fixture.found().slots, LogTime(9));
+    let tag = fixture.migration().tag;
+    let status = fixture.target.status(tag, &fixture.migration().slots, LogTime(9));
     assert_eq!(status.import.unwrap().next, Place { term: Term(5), number: 1 });
 }
 
@@ -223,7 +223,7 @@ fn chunks_apply_in_sequence() {
 fn new_sequence_fences_old_chunks() {
     let next_sequence = 1 << 32;
     for is_late in [false, true] {
-        let mut fixture = Scene::new();
+        let mut fixture = Fixture::new();
         fixture.open();
         assert_eq!(fixture.at_target(chunk(3, 0)), Verdict::Done);
         if is_late {
@@ -240,7 +240,7 @@ fn new_sequence_fences_old_chunks() {
 
 #[test]
 fn corrupt_chunk_is_ignored_and_undecodable_fails() {
-    let mut fixture = Scene::new();
+    let mut fixture = Fixture::new();
     fixture.open();
     let GroupOp::Chunk { place, reached, payload, checksum } = chunk(1, 0) else { panic!() };
     let damaged =
@@ -263,12 +263,13 @@ fn checksum_mismatch_or_skew_fails_import() {
         (Sums { records: 1, ..Sums::default() }, 500, Why::SumsDiffer),
         (Sums::default(), 0, Why::Skew { millis: 1500 }),
     ] {
-        let mut fixture = Scene::new();
+        let mut fixture = Fixture::new();
         fixture.open();
         fixture.target_data.sums = sums;
         let time = if sent_at == 0 { 1500 } else { 500 };
         let op = complete(1, 0, sent_at);
-        let command = GroupCommand { group: fixture.target.group(), tag: fixture.found().tag, op };
+        let command =
+            GroupCommand { group: fixture.target.group(), tag: fixture.migration().tag, op };
         let verdict = fixture.target.apply(entry(time), &command, &mut fixture.target_data);
         assert_eq!(verdict, Verdict::Done);
         assert_eq!(fixture.target.import(MoveId(1)).unwrap().stage, ImportStage::Failed { why });
@@ -277,11 +278,11 @@ fn checksum_mismatch_or_skew_fails_import() {
 
 #[test]
 fn cancel_closes_unopened_attempt() {
-    let mut fixture = Scene::new();
-    let tag = fixture.found().tag;
+    let mut fixture = Fixture::new();
+    let tag = fixture.migration().tag;
     fixture.decide(Op::Abort { tag, then: Then::Cancel, why: Why::Asked });
-    let Move { slots, incarnation, .. } = fixture.found();
-    let proof = fixture.found().aborted().unwrap();
+    let Move { slots, incarnation, .. } = fixture.migration();
+    let proof = fixture.migration().aborted().unwrap();
     let unfreeze = GroupOp::Unfreeze { cites: proof, slots: slots.clone() };
     assert_eq!(fixture.at_source(unfreeze.clone()), Verdict::Done);
     assert_eq!(fixture.at_source(unfreeze), VOID(Void::Already));
@@ -296,16 +297,16 @@ fn cancel_closes_unopened_attempt() {
     fixture.decide(Op::Closed { tag, side: Side::Source });
     fixture.decide(Op::Closed { tag, side: Side::Target });
     assert!(
-        matches!(fixture.controller.answer(MoveId(1)), MoveAnswer::Finished(end) if !end.is_done)
+        matches!(fixture.controller.move_status(MoveId(1)), MoveAnswer::Finished(end) if !end.is_done)
     );
 }
 
 fn any_state() -> impl Strategy<Value = OwnedSlots> {
     let steps = prop::collection::vec((0..8u8, 0..4u64), 0..12);
     steps.prop_map(|steps| {
-        let mut fixture = Scene::new();
+        let mut fixture = Fixture::new();
         for (action, number) in steps {
-            let Move { slots, incarnation, .. } = fixture.found();
+            let Move { slots, incarnation, .. } = fixture.migration();
             match action {
                 0 => drop(fixture.at_source(GroupOp::ExportOpen { slots })),
                 1 => drop(fixture.at_source(GroupOp::Freeze)),
@@ -382,7 +383,7 @@ proptest! {
         flip in 1..=255u8,
         cut in any::<prop::sample::Index>(),
     ) {
-        let mut fixture = Scene::new();
+        let mut fixture = Fixture::new();
         let command = GroupCommand { group: fixture.source.group(), tag, op };
         let mut bytes = command.to_bytes();
         prop_assert_eq!(GroupCommand::from_bytes(&bytes), Ok(command.clone()));

@@ -14,25 +14,25 @@ pub(super) fn write(operation: &Operation, line: &mut String) {
     match &operation.request {
         Request::Command(words) => {
             let mut words = words.iter();
-            text(words.next().map_or(&[], |word| word), line);
+            write_string(words.next().map_or(&[], |word| word), line);
             line.push_str(",\"key\":");
-            key(words.next(), line);
+            write_key(words.next(), line);
             line.push_str(",\"value\":");
-            list(words, line, |word, line| text(word, line));
+            write_list(words, line, |word, line| write_string(word, line));
         }
         Request::Transaction(commands) => {
             line.push_str("\"EXEC\",\"key\":");
-            key(commands.first().and_then(|words| words.get(1)), line);
+            write_key(commands.first().and_then(|words| words.get(1)), line);
             line.push_str(",\"value\":");
-            list(commands.iter(), line, |words, line| {
-                list(words.iter(), line, |word, line| text(word, line));
+            write_list(commands.iter(), line, |words, line| {
+                write_list(words.iter(), line, |word, line| write_string(word, line));
             });
         }
     }
     line.push_str(",\"output\":");
     match &operation.outcome {
-        Outcome::Known { reply, .. } => output(reply, line),
-        Outcome::Refused { reason, .. } => tagged("refused", reason, line),
+        Outcome::Known { reply, .. } => write_reply(reply, line),
+        Outcome::Refused { reason, .. } => write_tagged("refused", reason, line),
         Outcome::Unknown => line.push_str("null"),
     }
     let _ = write!(line, ",\"call\":{},\"return\":", operation.call);
@@ -44,14 +44,14 @@ pub(super) fn write(operation: &Operation, line: &mut String) {
     }
 }
 
-fn key(key: Option<&Bytes>, line: &mut String) {
+fn write_key(key: Option<&Bytes>, line: &mut String) {
     match key {
-        Some(key) => text(key, line),
+        Some(key) => write_string(key, line),
         None => line.push_str("null"),
     }
 }
 
-fn output(reply: &Reply, line: &mut String) {
+fn write_reply(reply: &Reply, line: &mut String) {
     match reply {
         Reply::Null => line.push_str("null"),
         Reply::Integer(number) => {
@@ -60,30 +60,36 @@ fn output(reply: &Reply, line: &mut String) {
         Reply::Boolean(flag) => {
             let _ = write!(line, "{flag}");
         }
-        Reply::Simple(bytes) | Reply::Bulk(bytes) | Reply::BigNumber(bytes) => text(bytes, line),
-        Reply::Verbatim { text: bytes, .. } => text(bytes, line),
-        Reply::Double(number) => text(number.to_string().as_bytes(), line),
-        Reply::Error(error) => tagged("error", error, line),
-        Reply::Array(items) | Reply::Set(items) | Reply::Push(items) => {
-            list(items.iter(), line, output);
+        Reply::Simple(bytes) | Reply::Bulk(bytes) | Reply::BigNumber(bytes) => {
+            write_string(bytes, line)
         }
-        Reply::Map(pairs) => list(pairs.iter(), line, |(key, value), line| {
+        Reply::Verbatim { text: bytes, .. } => write_string(bytes, line),
+        Reply::Double(number) => write_string(number.to_string().as_bytes(), line),
+        Reply::Error(error) => write_tagged("error", error, line),
+        Reply::Array(items) | Reply::Set(items) | Reply::Push(items) => {
+            write_list(items.iter(), line, write_reply);
+        }
+        Reply::Map(pairs) => write_list(pairs.iter(), line, |(key, value), line| {
             line.push('[');
-            output(key, line);
+            write_reply(key, line);
             line.push(',');
-            output(value, line);
+            write_reply(value, line);
             line.push(']');
         }),
     }
 }
 
-fn tagged(tag: &str, bytes: &[u8], line: &mut String) {
+fn write_tagged(tag: &str, bytes: &[u8], line: &mut String) {
     let _ = write!(line, "{{\"{tag}\":");
-    text(bytes, line);
+    write_string(bytes, line);
     line.push('}');
 }
 
-fn list<T>(items: impl Iterator<Item = T>, line: &mut String, write: impl Fn(T, &mut String)) {
+fn write_list<T>(
+    items: impl Iterator<Item = T>,
+    line: &mut String,
+    write: impl Fn(T, &mut String),
+) {
     line.push('[');
     for (index, item) in items.enumerate() {
         if index > 0 {
@@ -94,7 +100,7 @@ fn list<T>(items: impl Iterator<Item = T>, line: &mut String, write: impl Fn(T, 
     line.push(']');
 }
 
-fn text(bytes: &[u8], line: &mut String) {
+fn write_string(bytes: &[u8], line: &mut String) {
     line.push('"');
     for &byte in bytes {
         match byte {
@@ -113,7 +119,7 @@ fn text(bytes: &[u8], line: &mut String) {
 
 /// Parses an operation from a JSON line.
 pub(super) fn read(line: &str) -> Result<Operation, String> {
-    let value = Value::of(serde_json::from_str(line).map_err(|error| error.to_string())?)?;
+    let value = Value::from_json(serde_json::from_str(line).map_err(|error| error.to_string())?)?;
     let Value::Object(fields) = value else { return Err("not an object".to_owned()) };
     let mut fields = Fields(fields);
     let client = fields.number("client")?;
@@ -168,7 +174,7 @@ fn request(fields: &mut Fields) -> Result<Request, String> {
 fn reply(value: Value) -> Result<Reply, String> {
     Ok(match value {
         Value::Null => Reply::Null,
-        Value::Truth(flag) => Reply::Boolean(flag),
+        Value::Bool(flag) => Reply::Boolean(flag),
         Value::Number(number) => {
             Reply::Integer(i64::try_from(number).map_err(|_| "output is out of range".to_owned())?)
         }
@@ -184,7 +190,7 @@ fn reply(value: Value) -> Result<Reply, String> {
 #[derive(Debug, PartialEq)]
 enum Value {
     Null,
-    Truth(bool),
+    Bool(bool),
     Number(i128),
     Text(Vec<u8>),
     List(Vec<Value>),
@@ -193,11 +199,11 @@ enum Value {
 
 impl Value {
     /// Converts parsed JSON. Numbers must be integers, and each character must fit in a byte.
-    fn of(json: serde_json::Value) -> Result<Self, String> {
+    fn from_json(json: serde_json::Value) -> Result<Self, String> {
         use serde_json::Value as Json;
         Ok(match json {
             Json::Null => Self::Null,
-            Json::Bool(flag) => Self::Truth(flag),
+            Json::Bool(flag) => Self::Bool(flag),
             Json::Number(number) => {
                 Self::Number(number.as_i128().ok_or(format!("{number} is not a whole number"))?)
             }
@@ -206,10 +212,10 @@ impl Value {
                 Self::Text(text.chars().map(byte).collect::<Result<_, _>>()?)
             }
             Json::Array(items) => {
-                Self::List(items.into_iter().map(Self::of).collect::<Result<_, _>>()?)
+                Self::List(items.into_iter().map(Self::from_json).collect::<Result<_, _>>()?)
             }
             Json::Object(fields) => {
-                let field = |(name, value)| Ok((name, Self::of(value)?));
+                let field = |(name, value)| Ok((name, Self::from_json(value)?));
                 Self::Object(fields.into_iter().map(field).collect::<Result<_, String>>()?)
             }
         })

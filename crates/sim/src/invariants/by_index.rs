@@ -28,7 +28,7 @@ impl<T: Copy> ByIndex<T> {
     }
 
     /// Iterates over the values at `first` and above.
-    pub(super) fn from(&self, first: Index) -> impl Iterator<Item = (Index, T)> + '_ {
+    pub(super) fn iter_from(&self, first: Index) -> impl Iterator<Item = (Index, T)> + '_ {
         let values = self.0.iter().enumerate().skip(first.0 as usize);
         values.filter_map(|(position, value)| Some((Index(position as u64), (*value)?)))
     }

@@ -11,13 +11,13 @@ use super::{Checked, Violation};
 #[derive(Debug, Default)]
 pub struct GroupVersion {
     /// The entries that raised the group's version.
-    raised: BTreeMap<Index, ClusterVersion>,
+    raises_by_index: BTreeMap<Index, ClusterVersion>,
 }
 
 impl GroupVersion {
     /// Records that the applied entry at `index` raises the group's version to `version`.
     pub fn raises(&mut self, index: Index, version: ClusterVersion) {
-        self.raised.insert(index, version);
+        self.raises_by_index.insert(index, version);
     }
 
     /// Checks the version `version` of a replica that has applied its log up to `applied`.
@@ -25,7 +25,7 @@ impl GroupVersion {
     /// # Errors
     /// The log prefix implies a different version.
     pub fn has(&self, node: NodeId, applied: Index, version: ClusterVersion) -> Checked {
-        let expected = self.raised.range(..=applied).map(|(_, version)| *version).max();
+        let expected = self.raises_by_index.range(..=applied).map(|(_, version)| *version).max();
         match expected.unwrap_or_default() {
             expected if expected == version => Ok(()),
             expected => Err(Violation::new(

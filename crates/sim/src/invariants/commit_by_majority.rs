@@ -13,7 +13,7 @@ use super::{Checked, Violation};
 #[derive(Debug, Default)]
 pub struct CommitByMajority {
     highest: Index,
-    known: ByMember<Index>,
+    commit_indexes: ByMember<Index>,
 }
 
 /// The leader state that a commit is validated against.
@@ -36,7 +36,7 @@ impl CommitByMajority {
     ///
     /// # Errors
     /// The commit index violates the rule.
-    pub fn knows(
+    pub fn check_commit(
         &mut self,
         member: Member,
         commit: Index,
@@ -44,7 +44,7 @@ impl CommitByMajority {
         term_at: impl Fn(Index) -> Option<Term>,
         is_durable: impl Fn(Member, LogId) -> bool,
     ) -> Checked {
-        let previous = self.known.insert(member, commit).unwrap_or(Index(0));
+        let previous = self.commit_indexes.insert(member, commit).unwrap_or(Index(0));
         if commit < previous {
             return fails(format!(
                 "the commit index of {member} regresses from {previous} to {commit}"
@@ -69,7 +69,7 @@ impl CommitByMajority {
 
     /// Records that `member` has stopped. It may restart with a lower commit index.
     pub fn stops(&mut self, member: Member) {
-        self.known.remove(member);
+        self.commit_indexes.remove(member);
     }
 
     /// Returns the highest index committed so far.

@@ -50,7 +50,7 @@ impl LeaderCompleteness {
         if self.checked.insert(term, member) == Some(member) {
             return Ok(());
         }
-        for (index, (id, commit_term)) in self.committed.from(first()) {
+        for (index, (id, commit_term)) in self.committed.iter_from(first()) {
             if commit_term < term && term_at(index) != Some(id.term) {
                 return fails(format!("{member}, which leads {term}, lacks committed {id}"));
             }

@@ -4,8 +4,6 @@ mod by_index;
 mod by_member;
 mod cluster_version;
 mod commit_by_majority;
-#[doc(hidden)]
-mod compat;
 mod election_safety;
 mod leader_append_only;
 mod leader_completeness;
@@ -31,7 +29,7 @@ pub use state_machine_safety::StateMachineSafety;
 pub use votes::Votes;
 
 #[doc(hidden)]
-pub use compat::*;
+pub use crate::compat::renamed::invariants::*;
 
 /// A violation of a checked property.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -23,7 +23,7 @@ impl ReadIndex {
     ///
     /// # Errors
     /// The read could miss a committed entry.
-    pub fn ready(&mut self, token: u64, index: Index) -> Checked {
+    pub fn check_ready(&mut self, token: u64, index: Index) -> Checked {
         match self.asked.remove(&token) {
             Some(committed) if index < committed => Err(Violation::new(
                 "Linearizable reads",

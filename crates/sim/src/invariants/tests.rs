@@ -14,7 +14,7 @@ fn id(term: u64, index: u64) -> LogId {
 }
 
 #[track_caller]
-fn violates(property: &str, checked: Checked) {
+fn assert_violates(property: &str, checked: Checked) {
     match checked {
         Err(violation) => assert_eq!(violation.property, property),
         Ok(()) => panic!("{property} violation was not detected"),
@@ -27,7 +27,7 @@ fn detects_two_leaders_in_a_term() {
     safety.leads(member(1), Term(1)).unwrap();
     safety.leads(member(2), Term(2)).unwrap();
     safety.leads(member(1), Term(1)).unwrap();
-    violates("Election Safety", safety.leads(member(2), Term(1)));
+    assert_violates("Election Safety", safety.leads(member(2), Term(1)));
 }
 
 #[test]
@@ -35,7 +35,7 @@ fn detects_truncated_leader_log() {
     let mut append_only = LeaderAppendOnly::default();
     append_only.leads(member(1), Term(2), id(2, 5), |_| None).unwrap();
     append_only.leads(member(1), Term(2), id(2, 6), |_| Some(Term(2))).unwrap();
-    violates(
+    assert_violates(
         "Leader Append-Only",
         append_only.leads(member(1), Term(2), id(2, 5), |_| Some(Term(2))),
     );
@@ -45,7 +45,7 @@ fn detects_truncated_leader_log() {
 fn detects_overwritten_leader_entry() {
     let mut append_only = LeaderAppendOnly::default();
     append_only.leads(member(1), Term(3), id(2, 5), |_| None).unwrap();
-    violates(
+    assert_violates(
         "Leader Append-Only",
         append_only.leads(member(1), Term(3), id(3, 6), |_| Some(Term(3))),
     );
@@ -65,8 +65,8 @@ fn detects_conflicting_entry_contents() {
     matching.has(id(2, 5), Term(1), 7).unwrap();
     matching.has(id(2, 5), Term(1), 7).unwrap();
     matching.has(id(3, 5), Term(1), 8).unwrap();
-    violates("Log Matching", matching.has(id(2, 5), Term(1), 8));
-    violates("Log Matching", matching.has(id(3, 5), Term(1), 7));
+    assert_violates("Log Matching", matching.has(id(2, 5), Term(1), 8));
+    assert_violates("Log Matching", matching.has(id(3, 5), Term(1), 7));
 }
 
 #[test]
@@ -74,8 +74,8 @@ fn detects_conflicting_predecessors() {
     let mut matching = LogMatching::default();
     matching.has(id(3, 5), Term(1), 7).unwrap();
     matching.has(id(4, 5), Term(3), 9).unwrap();
-    violates("Log Matching", matching.has(id(3, 5), Term(2), 7));
-    violates("Log Matching", matching.has(id(4, 5), Term(1), 9));
+    assert_violates("Log Matching", matching.has(id(3, 5), Term(2), 7));
+    assert_violates("Log Matching", matching.has(id(4, 5), Term(1), 9));
 }
 
 #[test]
@@ -88,16 +88,22 @@ fn detects_leader_missing_committed_entry() {
     // A leader of an earlier term need not have the entry.
     completeness.leads(member(3), Term(1), || Index(1), |_| None).unwrap();
     let short_log = |at: Index| (at.0 < 2).then_some(Term(1));
-    violates("Leader Completeness", completeness.leads(member(2), Term(3), || Index(1), short_log));
+    assert_violates(
+        "Leader Completeness",
+        completeness.leads(member(2), Term(3), || Index(1), short_log),
+    );
     let other = |_| Some(Term(3));
-    violates("Leader Completeness", completeness.leads(member(2), Term(4), || Index(1), other));
+    assert_violates(
+        "Leader Completeness",
+        completeness.leads(member(2), Term(4), || Index(1), other),
+    );
 }
 
 #[test]
 fn detects_conflicting_commits() {
     let mut completeness = LeaderCompleteness::default();
     completeness.commits(id(1, 1), Term(1)).unwrap();
-    violates("Leader Completeness", completeness.commits(id(2, 1), Term(2)));
+    assert_violates("Leader Completeness", completeness.commits(id(2, 1), Term(2)));
 }
 
 #[test]
@@ -105,15 +111,15 @@ fn detects_conflicting_applies() {
     let mut safety = StateMachineSafety::default();
     safety.applies(Index(4), id(1, 5), 7).unwrap();
     safety.applies(Index(4), id(1, 5), 7).unwrap();
-    violates("State Machine Safety", safety.applies(Index(4), id(2, 5), 7));
-    violates("State Machine Safety", safety.applies(Index(4), id(1, 5), 8));
+    assert_violates("State Machine Safety", safety.applies(Index(4), id(2, 5), 7));
+    assert_violates("State Machine Safety", safety.applies(Index(4), id(1, 5), 8));
 }
 
 #[test]
 fn detects_duplicate_apply_and_gap() {
     let mut safety = StateMachineSafety::default();
-    violates("State Machine Safety", safety.applies(Index(5), id(1, 5), 7));
-    violates("State Machine Safety", safety.applies(Index(3), id(1, 5), 7));
+    assert_violates("State Machine Safety", safety.applies(Index(5), id(1, 5), 7));
+    assert_violates("State Machine Safety", safety.applies(Index(3), id(1, 5), 7));
 }
 
 #[test]
@@ -121,14 +127,14 @@ fn detects_diverged_states() {
     let mut safety = StateMachineSafety::default();
     safety.has_state(Index(5), 1).unwrap();
     safety.has_state(Index(6), 2).unwrap();
-    violates("State Machine Safety", safety.has_state(Index(5), 2));
+    assert_violates("State Machine Safety", safety.has_state(Index(5), 2));
 }
 
 const RULE: &str = "The commit rule";
 
 /// Checks the commit index of `node`, given each member's last durable index. All durable entries
 /// have term 2.
-fn knows(
+fn check_commit(
     rule: &mut CommitByMajority,
     node: u64,
     commit: u64,
@@ -138,37 +144,37 @@ fn knows(
     let membership = Membership::new([1, 2, 3].map(member), []);
     let leading = leader_term.map(|term| Leading { term: Term(term), membership: &membership });
     let is_durable = |voter: Member, id: LogId| disks[voter.node.0 as usize - 1] >= id.index.0;
-    rule.knows(member(node), Index(commit), leading, |_| Some(Term(2)), is_durable)
+    rule.check_commit(member(node), Index(commit), leading, |_| Some(Term(2)), is_durable)
 }
 
 #[test]
 fn detects_commit_without_majority() {
     let mut rule = CommitByMajority::default();
-    knows(&mut rule, 1, 3, Some(2), [3, 3, 0]).unwrap();
-    knows(&mut rule, 2, 3, None, [3, 3, 0]).unwrap();
-    violates(RULE, knows(&mut rule, 1, 4, Some(2), [4, 3, 3]));
+    check_commit(&mut rule, 1, 3, Some(2), [3, 3, 0]).unwrap();
+    check_commit(&mut rule, 2, 3, None, [3, 3, 0]).unwrap();
+    assert_violates(RULE, check_commit(&mut rule, 1, 4, Some(2), [4, 3, 3]));
 }
 
 #[test]
 fn detects_commit_of_older_term() {
     let mut rule = CommitByMajority::default();
-    violates(RULE, knows(&mut rule, 1, 3, Some(3), [3, 3, 3]));
+    assert_violates(RULE, check_commit(&mut rule, 1, 3, Some(3), [3, 3, 3]));
 }
 
 #[test]
 fn detects_commit_by_follower() {
     let mut rule = CommitByMajority::default();
-    violates(RULE, knows(&mut rule, 2, 3, None, [3, 3, 3]));
+    assert_violates(RULE, check_commit(&mut rule, 2, 3, None, [3, 3, 3]));
 }
 
 #[test]
 fn detects_commit_index_regression() {
     let mut rule = CommitByMajority::default();
-    knows(&mut rule, 1, 3, Some(2), [3, 3, 3]).unwrap();
-    violates(RULE, knows(&mut rule, 1, 2, Some(2), [3, 3, 3]));
+    check_commit(&mut rule, 1, 3, Some(2), [3, 3, 3]).unwrap();
+    assert_violates(RULE, check_commit(&mut rule, 1, 2, Some(2), [3, 3, 3]));
     // A restarted member may have a lower commit index.
     rule.stops(member(1));
-    knows(&mut rule, 1, 1, None, [3, 3, 3]).unwrap();
+    check_commit(&mut rule, 1, 1, None, [3, 3, 3]).unwrap();
 }
 
 #[test]
@@ -176,6 +182,6 @@ fn detects_stale_read_index() {
     let mut reads = ReadIndex::default();
     reads.asked(1, Index(4));
     reads.asked(2, Index(4));
-    reads.ready(1, Index(4)).unwrap();
-    violates("Linearizable reads", reads.ready(2, Index(3)));
+    reads.check_ready(1, Index(4)).unwrap();
+    assert_violates("Linearizable reads", reads.check_ready(2, Index(3)));
 }

@@ -17,8 +17,8 @@ use super::{Checked, Violation};
 /// The vote checker for one group.
 #[derive(Debug, Default)]
 pub struct Votes {
-    given: BTreeMap<(Term, Member), Member>,
-    judged: BTreeMap<Term, Member>,
+    votes_cast: BTreeMap<(Term, Member), Member>,
+    checked_leaders: BTreeMap<Term, Member>,
 }
 
 impl Votes {
@@ -27,7 +27,7 @@ impl Votes {
     /// # Errors
     /// The voter has already voted for a different candidate in that term.
     pub fn votes(&mut self, voter: Member, term: Term, candidate: Member) -> Checked {
-        let before = *self.given.entry((term, voter)).or_insert(candidate);
+        let before = *self.votes_cast.entry((term, voter)).or_insert(candidate);
         if before == candidate {
             return Ok(());
         }
@@ -39,10 +39,10 @@ impl Votes {
     /// # Errors
     /// The leader lacks a majority of durable votes.
     pub fn leads(&mut self, leader: Member, term: Term, membership: &Membership) -> Checked {
-        if self.judged.insert(term, leader) == Some(leader) {
+        if self.checked_leaders.insert(term, leader) == Some(leader) {
             return Ok(());
         }
-        let voted = |voter| self.given.get(&(term, voter)) == Some(&leader);
+        let voted = |voter| self.votes_cast.get(&(term, voter)) == Some(&leader);
         if membership.majority(voted) {
             return Ok(());
         }

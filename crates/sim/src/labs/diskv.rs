@@ -76,7 +76,7 @@ fn others(service: &Service, except: &[NodeId]) -> Vec<NodeId> {
 fn set_keys(service: &mut Service, clerk: Clerk, round: u64) -> Checked {
     for index in 0..10 {
         let (key, value) = (format!("key-{index}"), format!("{index} in round {round}"));
-        demand_eq!(service.ask(clerk, &["SET", &key, &value])?, Reply::Ok, "the reply");
+        demand_eq!(service.execute(clerk, &["SET", &key, &value])?, Reply::Ok, "the reply");
     }
     Ok(())
 }
@@ -90,9 +90,9 @@ fn check_keys(service: &mut Service, clerk: Clerk, round: u64) -> Checked {
 }
 
 /// Checks that a `GET` at `node` gets no reply for 3 s.
-fn check_silence(service: &mut Service, node: NodeId) -> Checked {
-    let reader = service.clerk_of(&[node]);
-    service.begin(reader, &[b"GET", b"key-0"])?;
+fn check_no_reply(service: &mut Service, node: NodeId) -> Checked {
+    let reader = service.clerk_for(&[node]);
+    service.send(reader, &[b"GET", b"key-0"])?;
     service.run(3 * SECOND)?;
     service.abandon(reader);
     Ok(())
@@ -104,13 +104,13 @@ fn basic(seed: u64) -> Checked {
     demand_eq!(service.get(clerk, "key-0")?, b"".as_slice(), "a key that was never set");
     for round in 0..5 {
         set_keys(&mut service, clerk, round)?;
-        let appended = service.ask(clerk, &["APPEND", "key-3", "!"])?;
+        let appended = service.execute(clerk, &["APPEND", "key-3", "!"])?;
         demand!(matches!(appended, Reply::Integer(_)), "APPEND returns {appended:?}");
         let expected = format!("3 in round {round}!");
         demand_eq!(service.get(clerk, "key-3")?, expected.as_bytes(), "the value");
-        service.ask(clerk, &["SET", "key-3", &format!("3 in round {round}")])?;
+        service.execute(clerk, &["SET", "key-3", &format!("3 in round {round}")])?;
         for node in service.cluster.node_ids() {
-            let reader = service.clerk_of(&[node]);
+            let reader = service.clerk_for(&[node]);
             check_keys(&mut service, reader, round)?;
         }
     }
@@ -136,7 +136,7 @@ fn move_replica(
 
 fn moves(seed: u64) -> Checked {
     let mut service = with_spares(seed);
-    let clerk = service.clerk_of(&[1, 2, 3].map(NodeId));
+    let clerk = service.clerk_for(&[1, 2, 3].map(NodeId));
     set_keys(&mut service, clerk, 1)?;
     for index in 1..=3 {
         move_replica(&mut service, NodeId(index), NodeId(index + 3), idle)?;
@@ -144,7 +144,7 @@ fn moves(seed: u64) -> Checked {
     for index in 1..=3 {
         service.crash(NodeId(index));
     }
-    let clerk = service.clerk_of(&[4, 5, 6].map(NodeId));
+    let clerk = service.clerk_for(&[4, 5, 6].map(NodeId));
     check_keys(&mut service, clerk, 1)?;
     set_keys(&mut service, clerk, 2)?;
     check_keys(&mut service, clerk, 2)?;
@@ -153,13 +153,13 @@ fn moves(seed: u64) -> Checked {
         service.start(NodeId(index))?;
         service.crash(NodeId(index + 3));
     }
-    check_silence(&mut service, NodeId(seed % 3 + 1))
+    check_no_reply(&mut service, NodeId(seed % 3 + 1))
 }
 
 fn limp(seed: u64) -> Checked {
     let mut service = with_spares(seed);
     let all = [1, 2, 3, 4].map(NodeId);
-    let clerk = service.clerk_of(&all[..3]);
+    let clerk = service.clerk_for(&all[..3]);
     set_keys(&mut service, clerk, 1)?;
     let dead = NodeId(seed % 3 + 1);
     service.crash(dead);
@@ -171,7 +171,7 @@ fn limp(seed: u64) -> Checked {
     service.crash(second);
     let survivors: Vec<_> =
         all.into_iter().filter(|&node| node != dead && node != second).collect();
-    service.turn_to(clerk, &survivors);
+    service.restrict_to(clerk, &survivors);
     check_keys(&mut service, clerk, 2)?;
     set_keys(&mut service, clerk, 3)?;
     check_keys(&mut service, clerk, 3)
@@ -193,7 +193,11 @@ fn concurrent(seed: u64, unreliable: bool) -> Checked {
         ring.rotate_left(1);
     }
     appenders.stop(&mut service)?;
-    demand!(appenders.least() >= 5, "an appender appended {} times only", appenders.least());
+    demand!(
+        appenders.min_appends() >= 5,
+        "an appender appended {} times only",
+        appenders.min_appends()
+    );
     service.make_reliable();
     for &node in ring.iter().take(3) {
         appenders.check(&mut service, &[node])?;
@@ -205,18 +209,18 @@ fn persistence(seed: u64) -> Checked {
     let mut service = Service::new(compacting(3, SMALL_LOG), seed);
     let clerk = service.clerk();
     set_keys(&mut service, clerk, 1)?;
-    service.ask(clerk, &["APPEND", "key-1", "+"])?;
+    service.execute(clerk, &["APPEND", "key-1", "+"])?;
     service.crash_all();
     let reader = service.clerk();
-    service.begin(reader, &[b"GET", b"key-1"])?;
+    service.send(reader, &[b"GET", b"key-1"])?;
     service.run(3 * SECOND)?;
     service.start_all()?;
     demand_eq!(
-        service.finish(reader)?.reply,
+        service.wait_for_reply(reader)?.reply,
         Reply::Bulk("1 in round 1+".into()),
         "the value after the restart"
     );
-    service.ask(clerk, &["SET", "key-1", "1 in round 1"])?;
+    service.execute(clerk, &["SET", "key-1", "1 in round 1"])?;
     check_keys(&mut service, clerk, 1)
 }
 
@@ -230,14 +234,14 @@ fn one_restart(seed: u64) -> Checked {
         set_keys(&mut service, clerk, round as u64 + 1)?;
         service.start(node)?;
         service.run(SECOND)?;
-        let reader = service.clerk_of(&[node]);
+        let reader = service.clerk_for(&[node]);
         check_keys(&mut service, reader, round as u64 + 1)?;
     }
     Ok(())
 }
 
 /// Checks the total live bytes of all nodes against `limit`, before and after a restart.
-fn check_use(service: &mut Service, limit: u64) -> Checked {
+fn check_disk_use(service: &mut Service, limit: u64) -> Checked {
     for restart in [false, true, false] {
         if restart {
             service.crash_all();
@@ -258,9 +262,9 @@ fn disk_use(seed: u64) -> Checked {
     let clerk = service.clerk();
     let value = |index: usize| format!("{index:04}").repeat(250);
     for index in 0..110 {
-        service.ask(clerk, &["SET", "k", &value(index)])?;
+        service.execute(clerk, &["SET", "k", &value(index)])?;
     }
-    check_use(&mut service, 20_000)?;
+    check_disk_use(&mut service, 20_000)?;
     demand_eq!(service.get(clerk, "k")?, value(109).as_bytes(), "the value");
     Ok(())
 }
@@ -271,9 +275,9 @@ fn append_use(seed: u64) -> Checked {
     let part = "x".repeat(1000);
     let appends = 25;
     for _ in 0..appends {
-        service.ask(clerk, &["APPEND", "k", &part])?;
+        service.execute(clerk, &["APPEND", "k", &part])?;
     }
-    check_use(&mut service, 3 * appends * 1000 + 20_000)?;
+    check_disk_use(&mut service, 3 * appends * 1000 + 20_000)?;
     demand_eq!(service.get(clerk, "k")?.len() as u64, appends * 1000, "the length");
     Ok(())
 }
@@ -292,7 +296,7 @@ fn one_lost(seed: u64) -> Checked {
         // The rebuilt node counts towards the quorum, so another node may fail.
         let second = NodeId(node.0 % 3 + 1);
         service.crash(second);
-        let reader = service.clerk_of(&[node]);
+        let reader = service.clerk_for(&[node]);
         check_keys(&mut service, reader, round as u64 + 1)?;
         service.start(second)?;
     }
@@ -313,14 +317,14 @@ fn one_lost_one_down(seed: u64) -> Checked {
     service.start(down)?;
     service.run(SECOND)?;
     for node in service.cluster.node_ids() {
-        let reader = service.clerk_of(&[node]);
+        let reader = service.clerk_for(&[node]);
         check_keys(&mut service, reader, 4)?;
     }
     // With the stale node back, the group tolerates two failures again.
     for node in others(&service, &[down]).into_iter().take(2) {
         service.crash(node);
     }
-    let reader = service.clerk_of(&[down]);
+    let reader = service.clerk_for(&[down]);
     check_keys(&mut service, reader, 4)
 }
 
@@ -341,7 +345,11 @@ fn concurrent_crash(seed: u64) -> Checked {
         }
     }
     appenders.stop(&mut service)?;
-    demand!(appenders.least() >= 20, "an appender appended {} times only", appenders.least());
+    demand!(
+        appenders.min_appends() >= 20,
+        "an appender appended {} times only",
+        appenders.min_appends()
+    );
     for node in service.cluster.node_ids() {
         service.crash(node);
         let rest = others(&service, &[node]);
@@ -359,7 +367,7 @@ fn simultaneous(seed: u64) -> Checked {
     let mut appenders = Appenders::new(&mut service, 1)?;
     for round in 0..50 {
         if round > 0 {
-            appenders.go_on(&mut service)?;
+            appenders.resume(&mut service)?;
         }
         let delay = service.cluster.random().time(Duration::ZERO, Duration::from_millis(60));
         appenders.run(&mut service, delay)?;
@@ -375,7 +383,7 @@ fn simultaneous(seed: u64) -> Checked {
         let nodes = service.cluster.node_ids();
         appenders.check(&mut service, &nodes)?;
     }
-    demand!(appenders.least() >= 50, "only {} appends", appenders.least());
+    demand!(appenders.min_appends() >= 50, "only {} appends", appenders.min_appends());
     Ok(())
 }
 
@@ -395,19 +403,19 @@ fn rejoin_mix1(seed: u64) -> Checked {
     service.wipe(ring(4))?;
     service.start(stale)?;
     for node in [stale, ring(3), ring(4)] {
-        check_silence(&mut service, node)?;
+        check_no_reply(&mut service, node)?;
         demand_eq!(service.cluster.leader(), None, "the leader without a majority");
     }
     service.start(ring(1))?;
     service.start(ring(2))?;
-    let reader = service.clerk_of(&[stale, ring(1), ring(2)]);
+    let reader = service.clerk_for(&[stale, ring(1), ring(2)]);
     check_keys(&mut service, reader, 1)?;
     for node in [ring(3), ring(4)] {
         service.change(ChangeKind::Remove(node), idle)?;
         let incarnation = service.cluster.incarnation(node);
         service.change(ChangeKind::Add(node, incarnation), idle)?;
     }
-    let reader = service.clerk_of(&[ring(3)]);
+    let reader = service.clerk_for(&[ring(3)]);
     check_keys(&mut service, reader, 1)
 }
 
@@ -429,11 +437,11 @@ fn rejoin_mix3(seed: u64) -> Checked {
     service.wipe(ring(2))?;
     service.start(ring(0))?;
     service.start(ring(1))?;
-    check_silence(&mut service, ring(0))?;
+    check_no_reply(&mut service, ring(0))?;
     demand_eq!(service.cluster.leader(), None, "the leader without a majority");
     // Restart an up-to-date node.
     service.start(ring(3))?;
-    let reader = service.clerk_of(&[ring(0), ring(1), ring(3)]);
+    let reader = service.clerk_for(&[ring(0), ring(1), ring(3)]);
     check_keys(&mut service, reader, 10)?;
     set_keys(&mut service, reader, 11)?;
     service.start(ring(4))?;
@@ -441,7 +449,7 @@ fn rejoin_mix3(seed: u64) -> Checked {
     let incarnation = service.cluster.incarnation(ring(2));
     service.change(ChangeKind::Add(ring(2), incarnation), idle)?;
     for node in service.cluster.node_ids() {
-        let reader = service.clerk_of(&[node]);
+        let reader = service.clerk_for(&[node]);
         check_keys(&mut service, reader, 11)?;
     }
     append_all(&mut service, 3, 5)

@@ -24,7 +24,11 @@ pub(super) const SUITE: &[Lab] = &[
     }),
     lab("lab-kvraft-unreliable-one-key", "5 clerks append 10 times to one key, each once", one_key),
     lab("lab-kvraft-speed", "1,000 appends, one after the other, take at most 33.3 ms each", speed),
-    lab("lab-kvraft-speed-snapshots", "the same with a log of at most 8,000 bytes", speed_cutting),
+    lab(
+        "lab-kvraft-speed-snapshots",
+        "the same with a log of at most 8,000 bytes",
+        speed_with_compaction,
+    ),
     lab(
         "lab-kvraft-one-partition",
         "only the majority makes progress; pending calls complete within 3 s of the heal",
@@ -106,18 +110,18 @@ pub(super) fn append_all(service: &mut Service, clerks: usize, appends_each: usi
     let clerks: Vec<_> = (0..clerks).map(|_| service.clerk()).collect();
     let token = |index: usize, turn: usize| format!("x {index} {turn} y");
     for (index, &clerk) in clerks.iter().enumerate() {
-        service.begin(clerk, &[b"APPEND", b"k", token(index, 0).as_bytes()])?;
+        service.send(clerk, &[b"APPEND", b"k", token(index, 0).as_bytes()])?;
     }
     let mut turns = vec![0; clerks.len()];
     let end = service.cluster.now() + Duration::from_secs(120);
     while turns.iter().any(|&turn| turn < appends_each) {
-        match service.next(end)? {
+        match service.next_event(end)? {
             Some(Event::Done(done)) => {
                 let index = clerks.iter().position(|&clerk| clerk == done.clerk).unwrap_or(0);
                 turns[index] += 1;
                 if turns[index] < appends_each {
                     let token = token(index, turns[index]);
-                    service.begin(done.clerk, &[b"APPEND", b"k", token.as_bytes()])?;
+                    service.send(done.clerk, &[b"APPEND", b"k", token.as_bytes()])?;
                 }
             }
             Some(Event::Wake(_)) => {}
@@ -144,7 +148,7 @@ fn speed(seed: u64) -> Checked {
     thousand_appends(&mut Service::new(config(3), seed))
 }
 
-fn speed_cutting(seed: u64) -> Checked {
+fn speed_with_compaction(seed: u64) -> Checked {
     let mut service = Service::new(compacting(3, SMALL_LOG), seed);
     thousand_appends(&mut service)?;
     check_logs(&mut service)
@@ -158,7 +162,7 @@ fn thousand_appends(service: &mut Service) -> Checked {
     let start = service.cluster.now();
     for index in 0..1000 {
         let token = format!("x 0 {index} y");
-        service.ask(clerk, &["APPEND", "x", &token])?;
+        service.execute(clerk, &["APPEND", "x", &token])?;
         value.push_str(&token);
     }
     let elapsed = service.cluster.now().since(start);
@@ -180,7 +184,7 @@ fn check_logs(service: &mut Service) -> Checked {
 fn one_partition(seed: u64) -> Checked {
     let mut service = Service::new(config(5), seed);
     let first = service.clerk();
-    service.ask(first, &["SET", "1", "13"])?;
+    service.execute(first, &["SET", "1", "13"])?;
     let leader = service.leader()?;
     let others: Vec<_> =
         service.cluster.node_ids().into_iter().filter(|&id| id != leader).collect();
@@ -188,20 +192,20 @@ fn one_partition(seed: u64) -> Checked {
     service.cluster.network().partition(&[minority.to_vec(), majority.clone()]);
 
     // The majority makes progress.
-    let majority_clerk = service.clerk_of(&majority);
-    service.ask(majority_clerk, &["SET", "1", "14"])?;
+    let majority_clerk = service.clerk_for(&majority);
+    service.execute(majority_clerk, &["SET", "1", "14"])?;
     demand_eq!(service.get(majority_clerk, "1")?, b"14".as_slice(), "the majority's value");
 
     // The minority does not.
     let minority_clerks: Vec<_> =
-        (0..2).map(|index| service.clerk_of(&minority[index..=index])).collect();
-    let reader = service.clerk_of(&minority);
-    service.begin(minority_clerks[0], &[b"SET", b"1", b"15"])?;
-    service.begin(minority_clerks[1], &[b"APPEND", b"2", b"x"])?;
-    service.begin(reader, &[b"GET", b"1"])?;
+        (0..2).map(|index| service.clerk_for(&minority[index..=index])).collect();
+    let reader = service.clerk_for(&minority);
+    service.send(minority_clerks[0], &[b"SET", b"1", b"15"])?;
+    service.send(minority_clerks[1], &[b"APPEND", b"2", b"x"])?;
+    service.send(reader, &[b"GET", b"1"])?;
     service.run(Duration::from_secs(1))?;
     demand_eq!(service.get(majority_clerk, "1")?, b"14".as_slice(), "the majority's value");
-    service.ask(majority_clerk, &["SET", "1", "16"])?;
+    service.execute(majority_clerk, &["SET", "1", "16"])?;
     demand_eq!(service.get(majority_clerk, "1")?, b"16".as_slice(), "the majority's value");
 
     // The pending requests complete once the partition heals.
@@ -209,7 +213,7 @@ fn one_partition(seed: u64) -> Checked {
     let mut pending = 3;
     let end = service.cluster.now() + Duration::from_secs(3);
     while pending > 0 {
-        match service.next(end)? {
+        match service.next_event(end)? {
             Some(Event::Done(done)) => {
                 pending -= 1;
                 if done.clerk == reader {
@@ -229,32 +233,32 @@ fn one_partition(seed: u64) -> Checked {
 fn snapshot_rpc(seed: u64) -> Checked {
     let mut service = Service::new(compacting(3, SMALL_LOG), seed);
     let clerk = service.clerk();
-    service.ask(clerk, &["SET", "a", "A"])?;
+    service.execute(clerk, &["SET", "a", "A"])?;
     let leader = service.leader()?;
     let [lagging, other] = [1, 2].map(|steps| NodeId((leader.0 - 1 + steps) % 3 + 1));
     service.cluster.network().partition(&[vec![leader, other], vec![lagging]]);
-    let writer = service.clerk_of(&[leader, other]);
+    let writer = service.clerk_for(&[leader, other]);
     for index in 0..50 {
         let key = index.to_string();
-        service.ask(writer, &["SET", &key, &key])?;
+        service.execute(writer, &["SET", &key, &key])?;
     }
     service.run(Duration::from_secs(1))?;
-    service.ask(writer, &["SET", "b", "B"])?;
+    service.execute(writer, &["SET", "b", "B"])?;
     check_logs(&mut service)?;
 
     // Make the lagging node part of the quorum.
     service.cluster.network().partition(&[vec![leader, lagging], vec![other]]);
-    let writer = service.clerk_of(&[leader, lagging]);
-    service.ask(writer, &["SET", "c", "C"])?;
-    service.ask(writer, &["SET", "d", "D"])?;
-    let reader = service.clerk_of(&[lagging]);
+    let writer = service.clerk_for(&[leader, lagging]);
+    service.execute(writer, &["SET", "c", "C"])?;
+    service.execute(writer, &["SET", "d", "D"])?;
+    let reader = service.clerk_for(&[lagging]);
     for (key, value) in [("a", "A"), ("b", "B"), ("1", "1"), ("49", "49"), ("c", "C")] {
         demand_eq!(service.get(reader, key)?, value.as_bytes(), "the lagging node's value");
     }
     let (_, installed) = service.cluster.snapshots(lagging);
     demand!(installed > 0, "{lagging} caught up without a snapshot");
     service.cluster.network().heal();
-    service.ask(clerk, &["SET", "e", "E"])?;
+    service.execute(clerk, &["SET", "e", "E"])?;
     demand_eq!(service.get(clerk, "e")?, b"E".as_slice(), "the final value");
     Ok(())
 }
@@ -264,7 +268,7 @@ fn snapshot_size(seed: u64) -> Checked {
     let clerk = service.clerk();
     for _ in 0..200 {
         for value in ["0", "1"] {
-            service.ask(clerk, &["SET", "x", value])?;
+            service.execute(clerk, &["SET", "x", value])?;
             demand_eq!(service.get(clerk, "x")?, value.as_bytes(), "the value");
         }
     }

@@ -49,9 +49,9 @@ pub(super) const VERSIONED: &[Lab] = &[
         |seed| put_concurrent(&mut Service::new(config(1), seed)),
     ),
     lab("lab-kvsrv1-mem-put-many-clients", "100,000 clients: at most 200 bytes each", |seed| {
-        let mut service = Service::new(large(), seed);
+        let mut service = Service::new(large_value_config(), seed);
         let put = |at: usize| put_if(&at.to_string(), "", 0);
-        let per_client = per_client(&mut service, put)?;
+        let per_client = bytes_per_client(&mut service, put)?;
         demand!(per_client <= 200, "{per_client} bytes for each client");
         Ok(())
     }),
@@ -67,13 +67,13 @@ fn one_key(seed: u64) -> Checked {
 const MIB: usize = 1 << 20;
 
 /// Configures a single node that accepts 10 MiB values and compacts them out of its log.
-fn large() -> StoreConfig {
+fn large_value_config() -> StoreConfig {
     StoreConfig { segment_bytes: 32 << 20, ..compacting(1, 1 << 10) }
 }
 
 fn set(service: &mut Service, clerk: Clerk, key: &str, value: &[u8]) -> Checked {
-    service.begin(clerk, &[b"SET", key.as_bytes(), value])?;
-    demand_eq!(service.finish(clerk)?.reply, Reply::Ok, "the reply");
+    service.send(clerk, &[b"SET", key.as_bytes(), value])?;
+    demand_eq!(service.wait_for_reply(clerk)?.reply, Reply::Ok, "the reply");
     Ok(())
 }
 
@@ -85,7 +85,7 @@ fn live_bytes(service: &mut Service) -> Result<u64, Violation> {
 }
 
 fn mem_get(seed: u64) -> Checked {
-    let mut service = Service::new(large(), seed);
+    let mut service = Service::new(large_value_config(), seed);
     service.make_unreliable();
     let clerks = [service.clerk(), service.clerk()];
     let value = vec![b'x'; 10 * MIB];
@@ -102,7 +102,7 @@ fn mem_get(seed: u64) -> Checked {
 }
 
 fn mem_put(seed: u64) -> Checked {
-    let mut service = Service::new(large(), seed);
+    let mut service = Service::new(large_value_config(), seed);
     let clerks = [service.clerk(), service.clerk()];
     let value = vec![b'x'; 10 * MIB];
     set(&mut service, clerks[0], "k", &value)?;
@@ -119,13 +119,13 @@ fn below_10_mib(service: &mut Service) -> Checked {
 
 /// `APPEND` limits values to 8 MiB, so each append is 4 MiB, a third of the memory bound.
 fn mem_append(seed: u64) -> Checked {
-    let mut service = Service::new(large(), seed);
+    let mut service = Service::new(large_value_config(), seed);
     let clerks = [service.clerk(), service.clerk()];
     let chunk = vec![b'x'; 4 * MIB];
     for (index, clerk) in clerks.into_iter().enumerate() {
-        service.begin(clerk, &[b"APPEND", b"k", &chunk])?;
+        service.send(clerk, &[b"APPEND", b"k", &chunk])?;
         let length = Reply::Integer(((index + 1) * chunk.len()) as i64);
-        demand_eq!(service.finish(clerk)?.reply, length, "the length");
+        demand_eq!(service.wait_for_reply(clerk)?.reply, length, "the length");
     }
     let bytes = live_bytes(&mut service)?;
     demand!(bytes <= 3 * chunk.len() as u64, "{bytes} bytes are kept");
@@ -134,20 +134,23 @@ fn mem_append(seed: u64) -> Checked {
 
 /// Runs one command from each of 100,000 clients, 1,000 at a time. Returns the growth of the live
 /// state per client, in bytes.
-fn per_client(service: &mut Service, command: impl Fn(usize) -> Parsed) -> Result<u64, Violation> {
+fn bytes_per_client(
+    service: &mut Service,
+    command: impl Fn(usize) -> Parsed,
+) -> Result<u64, Violation> {
     const CLIENTS: usize = 100_000;
-    const AT_ONCE: usize = 1000;
+    const BATCH_SIZE: usize = 1000;
     let first = service.clerk();
-    service.ask_command(first, command(0))?;
+    service.execute_command(first, command(0))?;
     let before = live_bytes(service)?;
-    for batch in 0..CLIENTS / AT_ONCE {
-        for index in 0..AT_ONCE {
+    for batch in 0..CLIENTS / BATCH_SIZE {
+        for index in 0..BATCH_SIZE {
             let clerk = service.clerk();
-            service.begin_command(clerk, command(batch * AT_ONCE + index + 1));
+            service.send_command(clerk, command(batch * BATCH_SIZE + index + 1));
         }
         let end = service.cluster.now() + Duration::from_secs(10);
-        for _ in 0..AT_ONCE {
-            if !matches!(service.next(end)?, Some(Event::Done(_))) {
+        for _ in 0..BATCH_SIZE {
+            if !matches!(service.next_event(end)?, Some(Event::Done(_))) {
                 return fails("clients are not answered within 10 s".to_owned());
             }
         }
@@ -160,12 +163,12 @@ fn per_client(service: &mut Service, command: impl Fn(usize) -> Parsed) -> Resul
 }
 
 fn put_many(seed: u64) -> Checked {
-    let mut service = Service::new(large(), seed);
+    let mut service = Service::new(large_value_config(), seed);
     let put = |index: usize| {
         let words = ["SET".into(), index.to_string().into(), Bytes::new()];
         kontiki_kv::command::parse(&words, 0).unwrap_or(DbSize {}.into())
     };
-    let per_client = per_client(&mut service, put)?;
+    let per_client = bytes_per_client(&mut service, put)?;
     demand!(per_client <= 200, "{per_client} bytes for each client");
     // Sanity-check the measurement: each client leaves a key and a completion record.
     demand!(per_client >= 20, "only {per_client} bytes for each client");
@@ -173,19 +176,19 @@ fn put_many(seed: u64) -> Checked {
 }
 
 fn get_many(seed: u64) -> Checked {
-    let mut service = Service::new(large(), seed);
+    let mut service = Service::new(large_value_config(), seed);
     let get = |index: usize| Parsed::from(Get { key: index.to_string().into() });
-    let per_client = per_client(&mut service, get)?;
+    let per_client = bytes_per_client(&mut service, get)?;
     demand!(per_client < 10, "{per_client} bytes for each client");
     Ok(())
 }
 
 fn many_appends(seed: u64) -> Checked {
-    let mut service = Service::new(large(), seed);
+    let mut service = Service::new(large_value_config(), seed);
     let clerk = service.clerk();
     let chunk = "x".repeat(1000);
     for index in 1..=1000 {
-        let reply = service.ask(clerk, &["APPEND", "k", &chunk])?;
+        let reply = service.execute(clerk, &["APPEND", "k", &chunk])?;
         demand_eq!(reply, Reply::Integer(index * 1000), "the length");
     }
     let bytes = live_bytes(&mut service)?;
@@ -231,7 +234,7 @@ fn reliable_put(seed: u64) -> Checked {
     let mut service = Service::new(config(1), seed);
     let clerk = service.clerk();
     let mut put = |value, version| {
-        let reply = service.ask_command(clerk, put_if("k", value, version))?;
+        let reply = service.execute_command(clerk, put_if("k", value, version))?;
         put_result(&reply)
     };
     demand_eq!(put("a", 1)?, Err(0), "a put of version 1 on an absent key");
@@ -239,9 +242,9 @@ fn reliable_put(seed: u64) -> Checked {
     demand_eq!(put("b", 0)?, Err(1), "a create of an existing key");
     demand_eq!(put("b", 1)?, Ok(2), "a put of the current version");
     demand_eq!(put("c", 1)?, Err(2), "a put of an older version");
-    let reply = service.ask_command(clerk, get_with_version("k"))?;
+    let reply = service.execute_command(clerk, get_with_version("k"))?;
     demand_eq!(get_result(&reply)?, (Bytes::from("b"), 2), "value and version");
-    let reply = service.ask_command(clerk, get_with_version("other"))?;
+    let reply = service.execute_command(clerk, get_with_version("other"))?;
     demand_eq!(get_result(&reply)?.1, 0, "the version of an absent key");
     Ok(())
 }
@@ -253,13 +256,13 @@ fn put_concurrent(service: &mut Service) -> Checked {
     let end = service.cluster.now() + Duration::from_secs(1);
     let clerks: Vec<_> = (0..10).map(|_| service.clerk()).collect();
     for &clerk in &clerks {
-        service.begin_command(clerk, get_with_version("k"));
+        service.send_command(clerk, get_with_version("k"));
     }
     let (mut busy, mut successes, mut refused) = (clerks.len(), 0, 0);
     let mut values_by_version = std::collections::BTreeMap::new();
     while busy > 0 {
         let limit = end + Duration::from_secs(30);
-        let Some(Event::Done(done)) = service.next(limit)? else {
+        let Some(Event::Done(done)) = service.next_event(limit)? else {
             return fails(format!("{busy} clients are not answered"));
         };
         let next = match &done.command {
@@ -286,13 +289,13 @@ fn put_concurrent(service: &mut Service) -> Checked {
             }
         };
         if service.cluster.now() < end || matches!(next, Parsed::Write(_)) {
-            service.begin_command(done.clerk, next);
+            service.send_command(done.clerk, next);
         } else {
             busy -= 1;
         }
     }
     demand!(refused > 0, "10 clients never conflicted");
-    let reply = service.ask_command(clerks[0], get_with_version("k"))?;
+    let reply = service.execute_command(clerks[0], get_with_version("k"))?;
     demand_eq!(get_result(&reply)?.1, successes, "the version, by the number of successes");
     Ok(())
 }
@@ -305,15 +308,15 @@ fn unreliable_net(seed: u64) -> Checked {
     let clerk = service.clerk();
     let (mut retried, mut recorder) = (0, HistoryRecorder::default());
     for version in 0..100 {
-        service.begin_command(clerk, put_if("k", &version.to_string(), version));
-        let done = service.finish(clerk)?;
-        recorder.note(&done);
+        service.send_command(clerk, put_if("k", &version.to_string(), version));
+        let done = service.wait_for_reply(clerk)?;
+        recorder.record(&done);
         // The first put also opens the session, so its attempts do not count.
         retried += u64::from(version > 0 && done.attempts > 1);
         demand_eq!(put_result(&done.reply)?, Ok(version as i64 + 1), "the new version");
     }
     demand!(retried > 0, "no message was lost, so no put was retried");
-    let reply = service.ask_command(clerk, get_with_version("k"))?;
+    let reply = service.execute_command(clerk, get_with_version("k"))?;
     demand_eq!(get_result(&reply)?, (Bytes::from("99"), 100), "value and version");
     Ok(())
 }

@@ -37,11 +37,11 @@ const LOCK: &str = "lock";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Client {
-    Pauses,
-    Acquires,
-    LooksAtVersion,
-    Holds(u64),
-    Releases,
+    Idle,
+    Acquiring,
+    ReadingVersion,
+    Holding(u64),
+    Releasing,
 }
 
 fn run(clients: usize, unreliable: bool, seed: u64) -> Checked {
@@ -51,37 +51,37 @@ fn run(clients: usize, unreliable: bool, seed: u64) -> Checked {
         service.make_unreliable();
     }
     let clerks: Vec<Clerk> = (0..clients).map(|_| service.clerk()).collect();
-    let mut states = vec![Client::Pauses; clients];
+    let mut states = vec![Client::Idle; clients];
     let mut holder = None;
     let mut acquisitions = 0;
     let end = service.cluster.now() + Duration::from_secs(2);
     for index in 0..clients {
-        service.wake(Duration::ZERO, index as u64);
+        service.set_timer(Duration::ZERO, index as u64);
     }
     loop {
         let is_finished = service.cluster.now() >= end;
-        if is_finished && states.iter().all(|&state| state == Client::Pauses) {
+        if is_finished && states.iter().all(|&state| state == Client::Idle) {
             break;
         }
         let limit = end + Duration::from_secs(30);
-        let Some(event) = service.next(limit)? else {
+        let Some(event) = service.next_event(limit)? else {
             return fails(format!("{states:?} 30 s after the end"));
         };
         match event {
             Event::Wake(index) => {
                 let index = index as usize;
                 states[index] = match states[index] {
-                    Client::Pauses if is_finished => Client::Pauses,
-                    Client::Pauses => {
+                    Client::Idle if is_finished => Client::Idle,
+                    Client::Idle => {
                         let token = format!("client-{index}");
                         let words = ["SET", LOCK, &token, "NX", "PX", "30000"];
-                        service.begin(clerks[index], &words.map(str::as_bytes))?;
-                        Client::Acquires
+                        service.send(clerks[index], &words.map(str::as_bytes))?;
+                        Client::Acquiring
                     }
-                    Client::Holds(version) => {
+                    Client::Holding(version) => {
                         holder = None;
-                        service.begin_command(clerks[index], release(version));
-                        Client::Releases
+                        service.send_command(clerks[index], release(version));
+                        Client::Releasing
                     }
                     state => return fails(format!("client {index} wakes up in state {state:?}")),
                 };
@@ -89,33 +89,33 @@ fn run(clients: usize, unreliable: bool, seed: u64) -> Checked {
             Event::Done(done) => {
                 let index = clerks.iter().position(|&clerk| clerk == done.clerk).unwrap_or(0);
                 states[index] = match states[index] {
-                    Client::Acquires if done.reply == Reply::Ok => {
+                    Client::Acquiring if done.reply == Reply::Ok => {
                         // The client holds the lock from the time of the reply.
                         demand!(holder.is_none(), "{holder:?} and {index} both hold the lock");
                         holder = Some(index);
                         acquisitions += 1;
                         let key = Bytes::from_static(LOCK.as_bytes());
                         let read = Parsed::Read(Read::GetWithVersion { key });
-                        service.begin_command(clerks[index], read);
-                        Client::LooksAtVersion
+                        service.send_command(clerks[index], read);
+                        Client::ReadingVersion
                     }
-                    Client::Acquires => {
+                    Client::Acquiring => {
                         pause(&mut service, index);
-                        Client::Pauses
+                        Client::Idle
                     }
-                    Client::LooksAtVersion => {
+                    Client::ReadingVersion => {
                         let version = version_of(&done, index)?;
                         pause(&mut service, index);
-                        Client::Holds(version)
+                        Client::Holding(version)
                     }
-                    Client::Releases => {
+                    Client::Releasing => {
                         demand!(
                             matches!(done.reply, Reply::Array(_)),
                             "client {index} held the lock, and its release gives {:?}",
                             done.reply
                         );
                         pause(&mut service, index);
-                        Client::Pauses
+                        Client::Idle
                     }
                     state => {
                         return fails(format!("client {index} gets a reply in state {state:?}"));
@@ -147,5 +147,5 @@ fn version_of(done: &Done, index: usize) -> Result<u64, crate::invariants::Viola
 
 fn pause(service: &mut Service, index: usize) {
     let time = service.cluster.random().between(1, 10);
-    service.wake(Duration::from_millis(time), index as u64);
+    service.set_timer(Duration::from_millis(time), index as u64);
 }

@@ -19,11 +19,11 @@ fn value_survives_leader_crash(seed: u64) -> Result<(), Violation> {
     cluster.crash(leader, Crash::LoseAll);
     cluster.run(Duration::from_secs(2))?;
     let Some(other) = cluster.leader() else { return fails("no leader".to_owned()) };
-    cluster.turn_to(client, other);
-    cluster.take_ended();
+    cluster.reconnect(client, other);
+    cluster.take_completed();
     cluster.call(client, &Call::new(&["GET", "key"]));
     cluster.run(Duration::from_secs(1))?;
-    let ended = cluster.take_ended();
+    let ended = cluster.take_completed();
     let value = ended.last().and_then(CompletedCall::reply);
     demand_eq!(value, Some(&Reply::Bulk("value".into())), "the value");
     Ok(())

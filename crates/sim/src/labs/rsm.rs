@@ -40,7 +40,7 @@ pub(super) const SUITE: &[Lab] = &[
 ];
 
 fn increment(service: &mut Service, clerk: Clerk) -> Result<i64, Violation> {
-    match service.ask(clerk, &["INCR", "n"])? {
+    match service.execute(clerk, &["INCR", "n"])? {
         Reply::Integer(value) => Ok(value),
         other => fails(format!("INCR returns {other:?}")),
     }
@@ -49,7 +49,7 @@ fn increment(service: &mut Service, clerk: Clerk) -> Result<i64, Violation> {
 /// Checks that every node reads `value`, and that all nodes converge to the same state.
 fn check_all(service: &mut Service, value: i64) -> Checked {
     for node in service.cluster.node_ids() {
-        let reader = service.clerk_of(&[node]);
+        let reader = service.clerk_for(&[node]);
         let read = service.get(reader, "n")?;
         demand_eq!(read, value.to_string().as_bytes(), "the counter");
     }
@@ -77,11 +77,11 @@ fn concurrent(seed: u64) -> Checked {
     service.leader()?;
     let clerks: Vec<_> = (0..50).map(|_| service.clerk()).collect();
     for &clerk in &clerks {
-        service.begin(clerk, &[b"INCR", b"n"])?;
+        service.send(clerk, &[b"INCR", b"n"])?;
     }
     let mut results = BTreeSet::new();
     let end = service.cluster.now() + Duration::from_secs(10);
-    while let Some(Event::Done(done)) = service.next(end)? {
+    while let Some(Event::Done(done)) = service.next_event(end)? {
         results.insert(format!("{:?}", done.reply));
         if results.len() == clerks.len() {
             break;
@@ -103,7 +103,7 @@ fn leader_failure(seed: u64) -> Checked {
     let leader = service.leader()?;
     let others = others(&service, leader);
     service.cluster.network().partition(&[vec![leader], others.clone()]);
-    service.turn_to(clerk, &others);
+    service.restrict_to(clerk, &others);
     demand_eq!(increment(&mut service, clerk)?, 2, "the result");
     service.cluster.network().heal();
     demand_eq!(increment(&mut service, clerk)?, 3, "the result");
@@ -119,17 +119,17 @@ fn call_all(service: &mut Service, clients: &[ClientId], call: &Call) -> Checked
 }
 
 /// Waits until `count` calls have completed.
-fn ends(
+fn wait_for_calls(
     service: &mut Service,
     count: usize,
     within: Duration,
 ) -> Result<Vec<CompletedCall>, Violation> {
     let end = service.cluster.now() + within;
-    let mut completed = service.take_ended();
+    let mut completed = service.take_completed();
     while completed.len() < count {
         let slice = Duration::from_millis(10);
         service.run(slice)?;
-        completed.append(&mut service.take_ended());
+        completed.append(&mut service.take_completed());
         demand!(service.cluster.now() <= end, "{} of {count} end in {within:?}", completed.len());
     }
     Ok(completed)
@@ -146,18 +146,18 @@ fn leader_partition(seed: u64) -> Checked {
     let leader = service.leader()?;
     let clients: Vec<_> = (0..100).map(|_| service.cluster.client(leader)).collect();
     call_all(&mut service, &clients, &Call::new(&["WATCH", "n"]))?;
-    ends(&mut service, 100, Duration::from_secs(5))?;
+    wait_for_calls(&mut service, 100, Duration::from_secs(5))?;
     demand_eq!(service.leader()?, leader, "the leader");
     let others = others(&service, leader);
     service.cluster.network().partition(&[vec![leader], others.clone()]);
     call_all(&mut service, &clients, &Call::new(&["MULTI"]).then(&["INCR", "n"]).then(&["EXEC"]))?;
     service.run(Duration::from_secs(1))?;
-    let early = service.take_ended();
+    let early = service.take_completed();
     demand!(early.is_empty(), "{} submits without a majority return", early.len());
-    service.turn_to(clerk, &others);
+    service.restrict_to(clerk, &others);
     demand_eq!(increment(&mut service, clerk)?, 11, "the result at the majority");
     service.cluster.network().heal();
-    for completed in ends(&mut service, 100, Duration::from_secs(1))? {
+    for completed in wait_for_calls(&mut service, 100, Duration::from_secs(1))? {
         demand!(
             matches!(completed.reply(), Some(Redis::Null | Redis::Error(_))),
             "a submit without a majority returns {completed:?}"
@@ -193,7 +193,7 @@ fn shutdown(seed: u64) -> Checked {
     for node in others(&service, survivor) {
         service.crash(node);
     }
-    let completed = ends(&mut service, 100, Duration::from_secs(11))?;
+    let completed = wait_for_calls(&mut service, 100, Duration::from_secs(11))?;
     let acknowledged =
         completed.iter().filter(|completed| matches!(completed.reply(), Some(Redis::Integer(_))));
     let acknowledged = acknowledged.count() as i64;
@@ -222,12 +222,12 @@ fn restart_submit(seed: u64) -> Checked {
     for node in service.cluster.node_ids() {
         service.cluster.crash(node, Crash::LoseAll);
     }
-    let completed = ends(&mut service, 100, Duration::from_secs(11))?;
+    let completed = wait_for_calls(&mut service, 100, Duration::from_secs(11))?;
     service.start_all()?;
     service.leader()?;
     // Submit again at the same nodes. No request may get the result of an earlier one.
     call_all(&mut service, &clients, &Call::new(&["INCR", "n"]))?;
-    let resubmitted = ends(&mut service, 100, Duration::from_secs(11))?;
+    let resubmitted = wait_for_calls(&mut service, 100, Duration::from_secs(11))?;
     let mut results = BTreeSet::new();
     let acknowledged = completed.iter().filter(|completed| completed.whole);
     for completed in acknowledged.chain(&resubmitted) {

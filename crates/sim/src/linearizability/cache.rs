@@ -24,11 +24,11 @@ impl Bits {
         self.0[index / 64] &= !(1 << (index % 64));
     }
 
-    pub(super) fn has(&self, index: usize) -> bool {
+    pub(super) fn contains(&self, index: usize) -> bool {
         self.0[index / 64] & (1 << (index % 64)) != 0
     }
 
-    fn is_within(&self, other: &[u64]) -> bool {
+    fn is_subset_of(&self, other: &[u64]) -> bool {
         self.0.iter().zip(other).all(|(mine, theirs)| mine & !theirs == 0)
     }
 }
@@ -43,7 +43,7 @@ pub(super) struct ConfigurationCache {
     by_number: Vec<Box<[Cell]>>,
     /// For each state and set of required operations, the sets of optional operations that it was
     /// reached with.
-    tried: HashMap<Words, Vec<Words>, Fold>,
+    visited: HashMap<Words, Vec<Words>, Fold>,
     key: Vec<u64>,
     /// The number of recorded configurations.
     pub(super) count: u64,
@@ -85,16 +85,16 @@ impl ConfigurationCache {
         while self.key.len() > 1 && self.key.last() == Some(&0) {
             self.key.pop();
         }
-        match self.tried.get_mut(&self.key[..]) {
+        match self.visited.get_mut(&self.key[..]) {
             Some(sets) => {
                 if sets.iter().any(|set| set.iter().zip(&optional.0).all(|(s, o)| s & !o == 0)) {
                     return false;
                 }
-                sets.retain(|set| !optional.is_within(set));
+                sets.retain(|set| !optional.is_subset_of(set));
                 sets.push(optional.0[..].into());
             }
             None => {
-                self.tried.insert(self.key[..].into(), vec![optional.0[..].into()]);
+                self.visited.insert(self.key[..].into(), vec![optional.0[..].into()]);
             }
         }
         self.count += 1;

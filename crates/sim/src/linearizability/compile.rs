@@ -27,20 +27,20 @@ pub(super) enum Shape {
     /// The sum of the answers.
     Sum,
     /// `OK`, regardless of the answers.
-    Fine,
+    Ok,
 }
 
 /// A command's observed reply, in the model's terms.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Answered {
+pub(super) enum ObservedReply {
     /// One answer per step.
     Each(Vec<Answer>),
     /// The sum of the steps' answers.
     Sum(i64),
     /// `OK`.
-    Fine,
+    Ok,
     /// A reply that the command cannot return in any state.
-    Absurd,
+    Impossible,
 }
 
 /// Compiles the commands of an operation.
@@ -74,7 +74,7 @@ fn command(words: &[Bytes]) -> Option<Command> {
     match (&name[..], &arguments[1..]) {
         (b"GET", []) => single(Step::Get),
         (b"STRLEN", []) => single(Step::Length),
-        (b"TTL" | b"PTTL", []) => single(Step::TimeLeft),
+        (b"TTL" | b"PTTL", []) => single(Step::Ttl),
         (b"MGET", _) => many(Step::Get, Shape::Each),
         (b"EXISTS", _) => many(Step::Exists, Shape::Sum),
         (b"DEL" | b"UNLINK", _) => many(Step::Delete, Shape::Sum),
@@ -87,9 +87,9 @@ fn command(words: &[Bytes]) -> Option<Command> {
             let pairs = arguments.chunks(2);
             let steps =
                 pairs.map(|pair| (pair[0].clone(), plain(&pair[1], SetCondition::Always, false)));
-            Some(Command { steps: steps.collect(), shape: Shape::Fine })
+            Some(Command { steps: steps.collect(), shape: Shape::Ok })
         }
-        (b"GETDEL", []) => single(Step::Take),
+        (b"GETDEL", []) => single(Step::GetDelete),
         (b"INCR", []) => single(Step::Add(1)),
         (b"DECR", []) => single(Step::Add(-1)),
         (b"INCRBY", [by]) => single(Step::Add(number(by)?)),
@@ -170,16 +170,16 @@ fn number(text: &Bytes) -> Option<i64> {
 ///
 /// # Errors
 /// The operation had no effect, so it need not be linearized.
-pub(super) fn answered(
+pub(super) fn observed_replies(
     operation: &Operation,
     commands: &[Command],
-) -> Result<Option<Vec<Answered>>, Refused> {
+) -> Result<Option<Vec<ObservedReply>>, Refused> {
     match &operation.outcome {
         Outcome::Refused { .. } => Err(Refused),
         Outcome::Unknown => Ok(None),
         Outcome::Known { reply, .. } => match (&operation.request, reply) {
             (crate::history::Request::Command(_), reply) => {
-                Ok(Some(commands.iter().map(|command| answer(command, reply)).collect()))
+                Ok(Some(commands.iter().map(|command| observe(command, reply)).collect()))
             }
             // `EXEC` aborted because a watched key changed.
             (_, Reply::Null) => Err(Refused),
@@ -187,10 +187,10 @@ pub(super) fn answered(
                 commands
                     .iter()
                     .zip(replies)
-                    .map(|(compiled, reply)| answer(compiled, reply))
+                    .map(|(compiled, reply)| observe(compiled, reply))
                     .collect(),
             )),
-            (_, _) => Ok(Some(vec![Answered::Absurd; commands.len()])),
+            (_, _) => Ok(Some(vec![ObservedReply::Impossible; commands.len()])),
         },
     }
 }
@@ -199,23 +199,23 @@ pub(super) fn answered(
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Refused;
 
-fn answer(command: &Command, reply: &Reply) -> Answered {
+fn observe(command: &Command, reply: &Reply) -> ObservedReply {
     let is_ok = |bytes: &Bytes| bytes[..] == *b"OK";
     match (command.shape, reply) {
-        (Shape::Fine, Reply::Simple(bytes) | Reply::Bulk(bytes)) if is_ok(bytes) => Answered::Fine,
-        (Shape::Sum, &Reply::Integer(sum)) => Answered::Sum(sum),
+        (Shape::Ok, Reply::Simple(bytes) | Reply::Bulk(bytes)) if is_ok(bytes) => ObservedReply::Ok,
+        (Shape::Sum, &Reply::Integer(sum)) => ObservedReply::Sum(sum),
         (Shape::One, reply) => match (&command.steps[0].1, reply) {
-            (_, Reply::Null) => Answered::Each(vec![Answer::Nil]),
-            (_, Reply::Error(_)) => Answered::Each(vec![Answer::Error]),
-            (Step::TimeLeft, Reply::Integer(0..)) => Answered::Each(vec![Answer::SomeTime]),
-            (_, &Reply::Integer(number)) => Answered::Each(vec![Answer::Integer(number)]),
+            (_, Reply::Null) => ObservedReply::Each(vec![Answer::Nil]),
+            (_, Reply::Error(_)) => ObservedReply::Each(vec![Answer::Error]),
+            (Step::Ttl, Reply::Integer(0..)) => ObservedReply::Each(vec![Answer::AnyTtl]),
+            (_, &Reply::Integer(number)) => ObservedReply::Each(vec![Answer::Integer(number)]),
             // History files do not distinguish a status from a bulk string, so go by the command.
             (
                 Step::Set { get: false, counts: false, .. },
                 Reply::Simple(text) | Reply::Bulk(text),
-            ) if is_ok(text) => Answered::Each(vec![Answer::Ok]),
-            (_, Reply::Bulk(value)) => Answered::Each(vec![Answer::Value(Value::new(value))]),
-            _ => Answered::Absurd,
+            ) if is_ok(text) => ObservedReply::Each(vec![Answer::Ok]),
+            (_, Reply::Bulk(value)) => ObservedReply::Each(vec![Answer::Value(Value::new(value))]),
+            _ => ObservedReply::Impossible,
         },
         (Shape::Each, Reply::Array(items)) if items.len() == command.steps.len() => {
             let answers = items.iter().map(|item| match item {
@@ -223,9 +223,9 @@ fn answer(command: &Command, reply: &Reply) -> Answered {
                 Reply::Bulk(value) => Some(Answer::Value(Value::new(value))),
                 _ => None,
             });
-            answers.collect::<Option<_>>().map_or(Answered::Absurd, Answered::Each)
+            answers.collect::<Option<_>>().map_or(ObservedReply::Impossible, ObservedReply::Each)
         }
-        _ => Answered::Absurd,
+        _ => ObservedReply::Impossible,
     }
 }
 

@@ -138,7 +138,7 @@ impl Verdict {
 
 /// Checks a history for linearizability, starting from an empty store.
 pub fn check(history: &History, budget: &Budget) -> Verdict {
-    let groups = match groups(history) {
+    let groups = match partition_by_keys(history) {
         Ok(groups) => groups,
         Err(no_verdict) => return Verdict::NoVerdict(no_verdict),
     };
@@ -153,7 +153,7 @@ pub fn check(history: &History, budget: &Budget) -> Verdict {
             SearchResult::Order(_) => {}
             SearchResult::NoOrder => return Verdict::Violation(explain(&group, history, budget)),
             // Keep going: a violation in another partition takes precedence.
-            SearchResult::Open(ordered) => {
+            SearchResult::Inconclusive(ordered) => {
                 inconclusive.get_or_insert(NoVerdict::OutOfBudget {
                     keys: problem.keys,
                     operations: problem.required.len(),
@@ -183,7 +183,7 @@ fn search(
     history: &History,
     budget: &Budget,
 ) -> (Problem, SearchResult, u64) {
-    problem.look_ahead(history);
+    problem.build_indexes(history);
     let (result, steps) = search::search(&problem, budget);
     (problem, result, steps)
 }
@@ -202,7 +202,7 @@ fn explain(group: &[Compiled<'_>], history: &History, budget: &Budget) -> Violat
         let middle = (good + bad) / 2;
         match solve(group, returns[middle], history, budget).1 {
             SearchResult::NoOrder => bad = middle,
-            SearchResult::Order(_) | SearchResult::Open(_) => good = middle + 1,
+            SearchResult::Order(_) | SearchResult::Inconclusive(_) => good = middle + 1,
         }
     }
     let until = returns.get(bad).copied().unwrap_or(u64::MAX);
@@ -211,7 +211,7 @@ fn explain(group: &[Compiled<'_>], history: &History, budget: &Budget) -> Violat
     let (problem, result, _) = search(problem, history, budget);
     let Order { operations: order, states } = match result {
         SearchResult::Order(order) => order,
-        SearchResult::NoOrder | SearchResult::Open(_) => Order::default(),
+        SearchResult::NoOrder | SearchResult::Inconclusive(_) => Order::default(),
     };
     let called = group.iter().filter(|compiled| compiled.operation.call <= until);
     let operations = called.map(|compiled| compiled.index).collect();
@@ -221,7 +221,7 @@ fn explain(group: &[Compiled<'_>], history: &History, budget: &Budget) -> Violat
 }
 
 /// Partitions the operations by connected keys, in order of the keys' first appearance.
-fn groups(history: &History) -> Result<Vec<Vec<Compiled<'_>>>, NoVerdict> {
+fn partition_by_keys(history: &History) -> Result<Vec<Vec<Compiled<'_>>>, NoVerdict> {
     let mut compiled = Vec::with_capacity(history.operations.len());
     let mut keys = Keys::default();
     let mut partitions = UnionFind::default();
@@ -231,7 +231,7 @@ fn groups(history: &History) -> Result<Vec<Vec<Compiled<'_>>>, NoVerdict> {
         }
         let commands = compile::commands(operation)
             .map_err(|what| NoVerdict::UnknownCommand { operation: index, what })?;
-        let Ok(answers) = compile::answered(operation, &commands) else { continue };
+        let Ok(answers) = compile::observed_replies(operation, &commands) else { continue };
         let mut first = None;
         for (key, _) in commands.iter().flat_map(|command| &command.steps) {
             let key = keys.number(key);

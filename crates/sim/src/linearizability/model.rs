@@ -34,7 +34,7 @@ pub(super) enum Step {
     Length,
     Exists,
     /// `TTL` and `PTTL`.
-    TimeLeft,
+    Ttl,
     Set {
         value: Value,
         bytes: Bytes,
@@ -47,7 +47,7 @@ pub(super) enum Step {
     },
     Delete,
     /// `GETDEL`.
-    Take,
+    GetDelete,
     Add(i64),
     Append(Bytes),
     Persist,
@@ -83,19 +83,15 @@ pub(super) enum Answer {
     /// An error caused by the stored value.
     Error,
     /// A remaining TTL: any non-negative number.
-    SomeTime,
+    AnyTtl,
 }
 
 impl Step {
     /// Returns whether the step is read-only.
-    pub(super) fn only_reads(&self) -> bool {
+    pub(super) fn is_read_only(&self) -> bool {
         matches!(
             self,
-            Self::Get
-                | Self::Length
-                | Self::Exists
-                | Self::TimeLeft
-                | Self::GetAndExpire(Expiry::Keep)
+            Self::Get | Self::Length | Self::Exists | Self::Ttl | Self::GetAndExpire(Expiry::Keep)
         )
     }
 
@@ -121,11 +117,11 @@ impl Step {
             Self::Get => (cell, value_of(cell)),
             Self::Length => (cell, integer(cell.map_or(0, |live| live.value.length()))),
             Self::Exists => (cell, count(cell.is_some())),
-            Self::TimeLeft => {
+            Self::Ttl => {
                 let answer = match cell {
                     None => Answer::Integer(-2),
                     Some(Live { expires: None, .. }) => Answer::Integer(-1),
-                    Some(_) => Answer::SomeTime,
+                    Some(_) => Answer::AnyTtl,
                 };
                 (cell, answer)
             }
@@ -142,11 +138,11 @@ impl Step {
                     (false, false) => Answer::Nil,
                 };
                 let before = cell.and_then(|live| live.expires);
-                let set = || aged(Live { value: *value, expires: before }, *expiry, expires);
+                let set = || with_expiry(Live { value: *value, expires: before }, *expiry, expires);
                 (if applies { set() } else { cell }, answer)
             }
             Self::Delete => (None, count(cell.is_some())),
-            Self::Take => (None, value_of(cell)),
+            Self::GetDelete => (None, value_of(cell)),
             Self::Add(by) => {
                 let before = cell.map_or(Some(0), |live| live.value.number());
                 let Some(sum) = before.and_then(|before| before.checked_add(*by)) else {
@@ -158,7 +154,7 @@ impl Step {
             }
             Self::Append(bytes) => {
                 let before = cell.unwrap_or(Live { value: Value::EMPTY, expires: None });
-                let value = before.value.then(bytes);
+                let value = before.value.append(bytes);
                 (Some(Live { value, ..before }), integer(value.length()))
             }
             Self::Persist => {
@@ -166,16 +162,16 @@ impl Step {
                 (cell.map(|live| Live { expires: None, ..live }), count(had_ttl))
             }
             Self::Expire(expiry) => {
-                (cell.and_then(|live| aged(live, *expiry, expires)), count(cell.is_some()))
+                (cell.and_then(|live| with_expiry(live, *expiry, expires)), count(cell.is_some()))
             }
             Self::GetAndExpire(expiry) => {
-                (cell.and_then(|live| aged(live, *expiry, expires)), value_of(cell))
+                (cell.and_then(|live| with_expiry(live, *expiry, expires)), value_of(cell))
             }
         }
     }
 }
 
-fn aged(live: Live, expiry: Expiry, expires: impl Fn(Duration) -> ExpiryBounds) -> Cell {
+fn with_expiry(live: Live, expiry: Expiry, expires: impl Fn(Duration) -> ExpiryBounds) -> Cell {
     match expiry {
         Expiry::Keep => Some(live),
         Expiry::Clear => Some(Live { expires: None, ..live }),

@@ -7,7 +7,7 @@ use kontiki_resp::Reply;
 
 use super::Clocks;
 use super::cache::Fold;
-use super::compile::{Answered, Command, Keys, Shape};
+use super::compile::{Command, Keys, ObservedReply, Shape};
 use super::model::{Answer, Cell, Expiry, ExpiryBounds, SetCondition, Step};
 use super::value::Value;
 use crate::history::{History, Operation, Outcome, Request};
@@ -23,16 +23,16 @@ pub(super) struct Problem {
     pub(super) optional: Vec<Op>,
     /// For each append-only key, the longest value that was read. All earlier values are its
     /// prefixes.
-    pub(super) grows_to: Vec<Option<Bytes>>,
+    pub(super) longest_reads: Vec<Option<Bytes>>,
     /// For each append-only key, the length that each required operation observed, in ascending
     /// order.
-    pub(super) found_at: Vec<Vec<(u64, usize)>>,
+    pub(super) observed_lengths: Vec<Vec<(u64, usize)>>,
     /// For each key, the response times of the required operations that overwrite or delete it, in
     /// ascending order.
-    pub(super) ends_at: Vec<Vec<(u64, usize)>>,
+    pub(super) overwrite_times: Vec<Vec<(u64, usize)>>,
     /// For each numbered value, the invocation times of the required operations that read it, in
     /// descending order.
-    pub(super) read_at: Vec<Vec<(u64, usize)>>,
+    pub(super) read_times: Vec<Vec<(u64, usize)>>,
     /// The numbers of the values of traceable keys, which get their values only from `SET`, or
     /// never repeat a value.
     values: HashMap<(usize, Value), usize, Fold>,
@@ -48,23 +48,23 @@ pub(super) struct Op {
     /// The response time, or `u64::MAX` if the outcome is unknown.
     pub(super) returned: u64,
     /// The accessed keys, without duplicates.
-    pub(super) touched: Vec<usize>,
-    pub(super) only_reads: bool,
+    pub(super) keys: Vec<usize>,
+    pub(super) is_read_only: bool,
     /// For an optional operation, an earlier equivalent one, which can be linearized in its place.
-    pub(super) earlier_twin: Option<usize>,
+    pub(super) earlier_equivalent: Option<usize>,
     /// The numbered values that the operation read.
     pub(super) reads: Vec<usize>,
     /// The numbered values that the operation sets.
     pub(super) sets: Vec<usize>,
-    /// The operation's (key, position) pairs in `Problem::found_at`.
-    pub(super) places_found_at: Vec<(usize, usize)>,
-    /// The operation's (key, position) pairs in `Problem::ends_at`.
-    pub(super) places_ends_at: Vec<(usize, usize)>,
+    /// The operation's (key, position) pairs in `Problem::observed_lengths`.
+    pub(super) length_positions: Vec<(usize, usize)>,
+    /// The operation's (key, position) pairs in `Problem::overwrite_times`.
+    pub(super) overwrite_positions: Vec<(usize, usize)>,
     /// Whether the operation affects only later reads of the values that it sets.
-    pub(super) only_sets: bool,
+    pub(super) is_blind_write: bool,
     commands: Vec<Vec<(usize, Step)>>,
     shapes: Vec<Shape>,
-    answers: Option<Vec<Answered>>,
+    answers: Option<Vec<ObservedReply>>,
 }
 
 /// A compiled operation that may have taken effect.
@@ -74,7 +74,7 @@ pub(super) struct Compiled<'a> {
     pub(super) operation: &'a Operation,
     pub(super) commands: Vec<Command>,
     /// The reply to each command, or `None` if the outcome is unknown.
-    pub(super) answers: Option<Vec<Answered>>,
+    pub(super) answers: Option<Vec<ObservedReply>>,
 }
 
 impl Problem {
@@ -94,7 +94,7 @@ impl Problem {
             let op = Op::new(compiled, answered_until, &mut keys);
             if op.answers.is_some() {
                 required.push(op);
-            } else if !op.only_reads {
+            } else if !op.is_read_only {
                 optional.push(op);
             }
         }
@@ -103,7 +103,7 @@ impl Problem {
         for index in 1..optional.len() {
             let twin =
                 (0..index).rev().find(|&earlier| optional[earlier].is_equivalent(&optional[index]));
-            optional[index].earlier_twin = twin;
+            optional[index].earlier_equivalent = twin;
         }
         let has_latest = clocks.behind.is_some()
             && required.iter().chain(&optional).any(|op| op.steps().any(|step| step.1.sets_ttl()));
@@ -114,38 +114,38 @@ impl Problem {
             keys: keys.names,
             required,
             optional,
-            grows_to,
-            found_at,
-            ends_at,
-            read_at: Vec::new(),
+            longest_reads: grows_to,
+            observed_lengths: found_at,
+            overwrite_times: ends_at,
+            read_times: Vec::new(),
             values: HashMap::default(),
             has_latest,
         }
     }
 
     /// Precomputes the lookahead indexes that the search prunes with.
-    pub(super) fn look_ahead(&mut self, history: &History) {
+    pub(super) fn build_indexes(&mut self, history: &History) {
         for key in 0..self.keys.len() {
             if self.all_steps(key, Step::only_appends) {
-                let read = self.required.iter().flat_map(|op| op.values_of(key, history));
-                self.grows_to[key] = read.max_by_key(|value| value.len());
+                let read = self.required.iter().flat_map(|op| op.values_read(key, history));
+                self.longest_reads[key] = read.max_by_key(|value| value.len());
                 let lengths = self.required.iter().enumerate();
                 let lengths =
-                    lengths.filter_map(|(index, op)| Some((op.length_found(key)?, index)));
-                self.found_at[key] = lengths.collect();
-                self.found_at[key].sort_unstable();
+                    lengths.filter_map(|(index, op)| Some((op.observed_length(key)?, index)));
+                self.observed_lengths[key] = lengths.collect();
+                self.observed_lengths[key].sort_unstable();
             }
         }
-        for (key, found_at) in self.found_at.iter().enumerate() {
+        for (key, found_at) in self.observed_lengths.iter().enumerate() {
             for (position, &(_, index)) in found_at.iter().enumerate() {
-                self.required[index].places_found_at.push((key, position));
+                self.required[index].length_positions.push((key, position));
             }
         }
         // Number the values of traceable keys, and mark the blind writes.
         let traceable = |key| {
             self.all_steps(key, Step::only_sets)
                 || self.all_steps(key, Step::only_appends)
-                || self.all_steps(key, Step::only_adds_up)
+                || self.all_steps(key, Step::only_increments)
         };
         let traceable: Vec<bool> = (0..self.keys.len()).map(traceable).collect();
         let is_blind: Vec<bool> =
@@ -159,27 +159,27 @@ impl Problem {
             };
             let only_sets = steps.all(|(key, step)| is_blind[*key] && is_silent(step));
             drop(steps);
-            op.only_sets = only_sets;
+            op.is_blind_write = only_sets;
         }
-        self.look_ahead_for_ends();
+        self.index_overwrites();
     }
 
-    /// Builds `ends_at` and `read_at`.
-    fn look_ahead_for_ends(&mut self) {
-        self.read_at = vec![Vec::new(); self.values.len()];
+    /// Builds `ends_at` and `read_times`.
+    fn index_overwrites(&mut self) {
+        self.read_times = vec![Vec::new(); self.values.len()];
         for (index, op) in self.required.iter().enumerate() {
-            op.reads.iter().for_each(|&value| self.read_at[value].push((op.call, index)));
-            for &key in &op.touched {
+            op.reads.iter().for_each(|&value| self.read_times[value].push((op.call, index)));
+            for &key in &op.keys {
                 if op.steps().any(|(step_key, step)| *step_key == key && step.overwrites()) {
-                    self.ends_at[key].push((op.returned, index));
+                    self.overwrite_times[key].push((op.returned, index));
                 }
             }
         }
-        self.read_at.iter_mut().for_each(|list| list.sort_unstable_by(|a, b| b.cmp(a)));
-        for (key, list) in self.ends_at.iter_mut().enumerate() {
+        self.read_times.iter_mut().for_each(|list| list.sort_unstable_by(|a, b| b.cmp(a)));
+        for (key, list) in self.overwrite_times.iter_mut().enumerate() {
             list.sort_unstable();
             for (position, &(_, index)) in list.iter().enumerate() {
-                self.required[index].places_ends_at.push((key, position));
+                self.required[index].overwrite_positions.push((key, position));
             }
         }
     }
@@ -207,11 +207,11 @@ impl Step {
     }
 
     fn only_reads_plainly(&self) -> bool {
-        matches!(self, Self::Get | Self::Length | Self::Exists | Self::TimeLeft)
+        matches!(self, Self::Get | Self::Length | Self::Exists | Self::Ttl)
     }
 
     /// Returns whether the step is allowed on an increment-only counter.
-    fn only_adds_up(&self) -> bool {
+    fn only_increments(&self) -> bool {
         self.only_reads_plainly() || matches!(self, Self::Add(1..))
     }
 
@@ -235,7 +235,10 @@ impl Step {
     /// Returns whether the step always removes the key's current value, unless it sets the same
     /// value again.
     fn overwrites(&self) -> bool {
-        matches!(self, Self::Set { when: SetCondition::Always, .. } | Self::Delete | Self::Take)
+        matches!(
+            self,
+            Self::Set { when: SetCondition::Always, .. } | Self::Delete | Self::GetDelete
+        )
     }
 
     /// Returns whether the step sets a value without a TTL.
@@ -259,7 +262,7 @@ impl Op {
         let mut touched: Vec<usize> = commands.iter().flatten().map(|step| step.0).collect();
         touched.sort_unstable();
         touched.dedup();
-        let only_reads = commands.iter().flatten().all(|(_, step)| step.only_reads());
+        let only_reads = commands.iter().flatten().all(|(_, step)| step.is_read_only());
         let returned = match answers {
             Some(_) => operation.returned().unwrap_or(u64::MAX),
             None => u64::MAX,
@@ -268,14 +271,14 @@ impl Op {
             index: *index,
             call: operation.call,
             returned,
-            touched,
-            only_reads,
-            earlier_twin: None,
+            keys: touched,
+            is_read_only: only_reads,
+            earlier_equivalent: None,
             reads: Vec::new(),
             sets: Vec::new(),
-            places_found_at: Vec::new(),
-            places_ends_at: Vec::new(),
-            only_sets: false,
+            length_positions: Vec::new(),
+            overwrite_positions: Vec::new(),
+            is_blind_write: false,
             commands,
             shapes,
             answers,
@@ -298,7 +301,8 @@ impl Op {
                 if let Step::Set { value, .. } = step {
                     self.sets.push(number(*key, *value));
                 }
-                if let Some(Answered::Each(items)) = self.answers.as_ref().map(|all| &all[index])
+                if let Some(ObservedReply::Each(items)) =
+                    self.answers.as_ref().map(|all| &all[index])
                     && let Answer::Value(value) = items[position]
                 {
                     self.reads.push(number(*key, value));
@@ -308,13 +312,13 @@ impl Op {
     }
 
     /// Returns the length of `key` before the operation, if its reply reveals it.
-    fn length_found(&self, key: usize) -> Option<u64> {
+    fn observed_length(&self, key: usize) -> Option<u64> {
         let steps = self.commands.iter().enumerate().flat_map(|(command, steps)| {
             steps.iter().enumerate().map(move |(position, step)| (command, position, step))
         });
         let (command, position, (_, step)) =
             steps.into_iter().find(|(_, _, step)| step.0 == key)?;
-        let Answered::Each(items) = &self.answers.as_ref()?[command] else { return None };
+        let ObservedReply::Each(items) = &self.answers.as_ref()?[command] else { return None };
         match (step, items[position]) {
             (Step::Append(bytes), Answer::Integer(after)) => {
                 u64::try_from(after).ok()?.checked_sub(bytes.len() as u64)
@@ -337,7 +341,7 @@ impl Op {
     }
 
     /// Returns the values that the operation read from `key`.
-    fn values_of(&self, key: usize, history: &History) -> Vec<Bytes> {
+    fn values_read(&self, key: usize, history: &History) -> Vec<Bytes> {
         let operation = &history.operations[self.index];
         let Outcome::Known { reply, .. } = &operation.outcome else { return Vec::new() };
         let replies = match (&operation.request, reply) {
@@ -385,8 +389,8 @@ impl Op {
                 let (after, answer) = step.run(cells[*key], |time| self.expires(time, clocks));
                 cells[*key] = after;
                 match expected {
-                    Some(Answered::Each(items)) if items[position] != answer => return None,
-                    Some(Answered::Absurd) => return None,
+                    Some(ObservedReply::Each(items)) if items[position] != answer => return None,
+                    Some(ObservedReply::Impossible) => return None,
                     _ => {}
                 }
                 if let (Shape::Sum, Answer::Integer(number)) = (shape, answer) {
@@ -394,7 +398,7 @@ impl Op {
                 }
             }
             match expected {
-                Some(&Answered::Sum(expected)) if expected != sum => return None,
+                Some(&ObservedReply::Sum(expected)) if expected != sum => return None,
                 _ => {}
             }
         }

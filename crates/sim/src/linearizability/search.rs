@@ -15,7 +15,7 @@
 //! - *Optional operations are tried last*, since none of them has to be placed. Equivalent ones are
 //!   placed in invocation order, because they are interchangeable.
 //! - *An append-only key* is always a prefix of the longest value read from it
-//!   (`Problem::grows_to`), and never longer than an unplaced operation observed it.
+//!   (`Problem::longest_reads`), and never longer than an unplaced operation observed it.
 //! - *A value with unplaced readers* is not overwritten unless an unplaced write can restore it.
 //!   This applies to keys that are only set, only appended to or only incremented. An optional
 //!   `SET` of a value without remaining readers is skipped.
@@ -44,10 +44,10 @@ pub(super) fn search(problem: &Problem, budget: &Budget) -> (SearchResult, u64) 
         steps += search.steps;
         match result {
             SearchResult::Order(_) | SearchResult::NoOrder => return (result, steps),
-            SearchResult::Open(max_placed) => ordered = ordered.max(max_placed),
+            SearchResult::Inconclusive(max_placed) => ordered = ordered.max(max_placed),
         }
     }
-    (SearchResult::Open(ordered), steps)
+    (SearchResult::Inconclusive(ordered), steps)
 }
 
 /// The passes of the search: the limit on consecutive optional operations, and the divisor of the
@@ -64,7 +64,7 @@ pub(super) enum SearchResult {
     NoOrder,
     /// The search was inconclusive. Holds the highest number of required operations that were
     /// placed.
-    Open(usize),
+    Inconclusive(usize),
 }
 
 /// A linearization.
@@ -90,16 +90,16 @@ struct Cursor {
     entry: Option<usize>,
     optional: usize,
     /// A bitmask of the keys that are assumed to have expired.
-    gone: u32,
+    expired: u32,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Placement {
-    which: OpIndex,
-    gone: u32,
+    op_index: OpIndex,
+    expired: u32,
     state_before: u32,
     call_before: u64,
-    row_before: usize,
+    consecutive_before: usize,
     /// The candidate to resume at after backtracking, or `None` if this placement was forced.
     next: Option<Cursor>,
 }
@@ -109,7 +109,7 @@ struct Search<'a> {
     clocks: &'a Clocks,
     budget: &'a Budget,
     list: List,
-    seen: ConfigurationCache,
+    cache: ConfigurationCache,
     required: Bits,
     optional: Bits,
     placed: Vec<Placement>,
@@ -119,24 +119,24 @@ struct Search<'a> {
     /// The latest invocation time among the placed operations, a lower bound on the current time.
     call: u64,
     /// The number of optional operations placed since the last required one.
-    row: usize,
+    consecutive: usize,
     /// The limit on `row`.
-    row_max: usize,
-    /// Whether `row_max` cut off a branch, making the search incomplete.
-    is_cut: bool,
+    consecutive_max: usize,
+    /// Whether `consecutive_max` cut off a branch, making the search incomplete.
+    is_pruned: bool,
     steps: u64,
     steps_max: u64,
     cells: Vec<Cell>,
-    /// For each key, the length of the fully placed prefix of `Problem::found_at`.
-    found: Vec<usize>,
-    /// For each key, the length of the fully placed prefix of `Problem::ends_at`.
-    ended: Vec<usize>,
+    /// For each key, the length of the fully placed prefix of `Problem::observed_lengths`.
+    lengths_placed: Vec<usize>,
+    /// For each key, the length of the fully placed prefix of `Problem::overwrite_times`.
+    overwrites_placed: Vec<usize>,
     /// For each numbered value, the number of unplaced operations that read it (`unread`) and set
     /// it (`unset`).
     unread: Vec<u32>,
     unset: Vec<u32>,
     /// The highest `count` reached.
-    most: usize,
+    max_placed: usize,
 }
 
 impl<'a> Search<'a> {
@@ -162,24 +162,24 @@ impl<'a> Search<'a> {
             clocks: &budget.clocks,
             budget,
             list: List::new(&problem.required),
-            seen: cache,
+            cache,
             required: Bits::new(problem.required.len()),
             optional: Bits::new(problem.optional.len()),
             placed: Vec::new(),
             count: 0,
             state,
             call: 0,
-            row: 0,
-            row_max: consecutive_max,
-            is_cut: false,
+            consecutive: 0,
+            consecutive_max,
+            is_pruned: false,
             steps: 0,
             steps_max,
             cells,
-            found: vec![0; problem.keys.len()],
-            ended: vec![0; problem.keys.len()],
+            lengths_placed: vec![0; problem.keys.len()],
+            overwrites_placed: vec![0; problem.keys.len()],
             unread,
             unset,
-            most: 0,
+            max_placed: 0,
         }
     }
 
@@ -190,8 +190,8 @@ impl<'a> Search<'a> {
             if self.count == self.problem.required.len() {
                 return SearchResult::Order(self.order());
             }
-            if self.steps > self.steps_max || self.seen.count > self.budget.configurations {
-                return SearchResult::Open(self.most);
+            if self.steps > self.steps_max || self.cache.count > self.budget.configurations {
+                return SearchResult::Inconclusive(self.max_placed);
             }
             let placed = match cursor {
                 None => self.forced_placement().or_else(|| self.next(self.start())),
@@ -207,8 +207,8 @@ impl<'a> Search<'a> {
                 None => {
                     cursor = self.backtrack();
                     if cursor.is_none() {
-                        return if self.is_cut {
-                            SearchResult::Open(self.most)
+                        return if self.is_pruned {
+                            SearchResult::Inconclusive(self.max_placed)
                         } else {
                             SearchResult::NoOrder
                         };
@@ -230,7 +230,7 @@ impl<'a> Search<'a> {
     }
 
     fn start(&self) -> Cursor {
-        Cursor { entry: self.list.first(), optional: 0, gone: 0 }
+        Cursor { entry: self.list.first(), optional: 0, expired: 0 }
     }
 
     fn op(&self, op_index: OpIndex) -> &'a Op {
@@ -248,19 +248,19 @@ impl<'a> Search<'a> {
         {
             entry = self.list.after(position);
             let op = self.op(OpIndex::Required(index));
-            let is_read = op.only_reads && (!self.problem.has_latest || op.call <= self.call);
+            let is_read = op.is_read_only && (!self.problem.has_latest || op.call <= self.call);
             if !is_read && !self.is_unobserved(op) {
                 continue;
             }
             self.steps += 1;
             let must = self.expirable(op).1;
-            if must == 0 && self.try_out(op, 0).is_some() {
+            if must == 0 && self.try_run(op, 0).is_some() {
                 return Some(Placement {
-                    which: OpIndex::Required(index),
-                    gone: 0,
+                    op_index: OpIndex::Required(index),
+                    expired: 0,
                     state_before: self.state,
                     call_before: self.call,
-                    row_before: self.row,
+                    consecutive_before: self.consecutive,
                     next: None,
                 });
             }
@@ -271,8 +271,8 @@ impl<'a> Search<'a> {
     /// Returns whether `op` is a blind write, and neither the new value, the current value nor its
     /// expiry can be observed by an unplaced operation.
     fn is_unobserved(&self, op: &Op) -> bool {
-        let [Some(live)] = self.seen.cells(self.state) else { return false };
-        op.only_sets
+        let [Some(live)] = self.cache.cells(self.state) else { return false };
+        op.is_blind_write
             && live.expires.is_none()
             && op.sets.iter().all(|&value| self.unread[value] == 0)
             && self.problem.value(0, live.value).is_some_and(|value| self.unread[value] == 0)
@@ -291,18 +291,18 @@ impl<'a> Search<'a> {
                     if op.call > until {
                         return None;
                     }
-                    let is_unplaced = |twin| !self.optional.has(twin);
+                    let is_unplaced = |twin| !self.optional.contains(twin);
                     let is_useless =
-                        op.only_sets && op.sets.iter().all(|&other| self.unread[other] == 0);
-                    if self.optional.has(cursor.optional)
-                        || op.earlier_twin.is_some_and(is_unplaced)
+                        op.is_blind_write && op.sets.iter().all(|&other| self.unread[other] == 0);
+                    if self.optional.contains(cursor.optional)
+                        || op.earlier_equivalent.is_some_and(is_unplaced)
                         || is_useless
                     {
                         cursor.optional += 1;
                         continue;
                     }
-                    if self.row == self.row_max {
-                        self.is_cut = true;
+                    if self.consecutive == self.consecutive_max {
+                        self.is_pruned = true;
                         return None;
                     }
                     OpIndex::Optional(cursor.optional)
@@ -311,25 +311,25 @@ impl<'a> Search<'a> {
             let op = self.op(op_index);
             let (may, must) = self.expirable(op);
             // Try each subset of the expirable keys that includes all of `must`.
-            while cursor.gone <= may {
-                let expired = cursor.gone;
-                cursor.gone += 1;
+            while cursor.expired <= may {
+                let expired = cursor.expired;
+                cursor.expired += 1;
                 if expired & !may != 0 || must & !expired != 0 {
                     continue;
                 }
                 self.steps += 1;
-                if self.try_out(op, expired).is_some() && self.is_new(op_index) {
+                if self.try_run(op, expired).is_some() && self.is_new(op_index) {
                     return Some(Placement {
-                        which: op_index,
-                        gone: expired,
+                        op_index,
+                        expired,
                         state_before: self.state,
                         call_before: self.call,
-                        row_before: self.row,
+                        consecutive_before: self.consecutive,
                         next: Some(cursor),
                     });
                 }
             }
-            cursor.gone = 0;
+            cursor.expired = 0;
             match cursor.entry {
                 Some(entry) => cursor.entry = self.list.after(entry),
                 None => cursor.optional += 1,
@@ -340,14 +340,14 @@ impl<'a> Search<'a> {
     /// Returns bitmasks of the keys of `op` that may have expired, and that must have, if it runs
     /// next.
     fn expirable(&self, op: &Op) -> (u32, u32) {
-        let cells = self.seen.cells(self.state);
+        let cells = self.cache.cells(self.state);
         let (mut may, mut must) = (0, 0);
-        if op.touched.iter().all(|&key| cells[key].is_none_or(|live| live.expires.is_none())) {
+        if op.keys.iter().all(|&key| cells[key].is_none_or(|live| live.expires.is_none())) {
             return (0, 0);
         }
         let latest = self.list.first_return(&self.problem.required);
         let earliest = self.call.max(op.call);
-        for (bit, &key) in op.touched.iter().enumerate().take(EXPIRABLE_MAX) {
+        for (bit, &key) in op.keys.iter().enumerate().take(EXPIRABLE_MAX) {
             let Some(expires) = cells[key].and_then(|live| live.expires) else { continue };
             may |= u32::from(expires.earliest <= latest) << bit;
             must |= u32::from(expires.latest < earliest) << bit;
@@ -357,22 +357,25 @@ impl<'a> Search<'a> {
 
     /// Runs `op` on a copy of the state, leaving the result in `cells`. Returns `None` if the reply
     /// does not match or the branch is pruned.
-    fn try_out(&mut self, op: &Op, expired: u32) -> Option<()> {
+    fn try_run(&mut self, op: &Op, expired: u32) -> Option<()> {
         self.cells.clear();
-        self.cells.extend_from_slice(self.seen.cells(self.state));
+        self.cells.extend_from_slice(self.cache.cells(self.state));
         expire(&mut self.cells, op, expired);
-        op.run(&mut self.cells, self.clocks, &self.problem.grows_to)?;
-        let leads_nowhere =
-            |key| self.loses(op, key) || self.outgrows(op, key) || self.comes_too_early(op, key);
-        (!op.touched.iter().copied().any(leads_nowhere)).then_some(())
+        op.run(&mut self.cells, self.clocks, &self.problem.longest_reads)?;
+        let leads_nowhere = |key| {
+            self.loses_needed_value(op, key)
+                || self.exceeds_observed_length(op, key)
+                || self.sets_too_early(op, key)
+        };
+        (!op.keys.iter().copied().any(leads_nowhere)).then_some(())
     }
 
     /// Returns whether `op` made `key` longer than an unplaced operation observed it.
-    fn outgrows(&mut self, op: &Op, key: usize) -> bool {
-        let found_at = &self.problem.found_at[key];
+    fn exceeds_observed_length(&mut self, op: &Op, key: usize) -> bool {
+        let found_at = &self.problem.observed_lengths[key];
         let length = self.cells[key].map_or(0, |live| live.value.length());
-        let is_placed = |index: usize| self.required.has(index);
-        let first = &mut self.found[key];
+        let is_placed = |index: usize| self.required.contains(index);
+        let first = &mut self.lengths_placed[key];
         while found_at.get(*first).is_some_and(|&(_, index)| is_placed(index)) {
             *first += 1;
         }
@@ -384,8 +387,8 @@ impl<'a> Search<'a> {
 
     /// Returns whether `op` irrecoverably removed a value of `key` that an unplaced operation must
     /// read.
-    fn loses(&self, op: &Op, key: usize) -> bool {
-        let Some(before) = self.seen.cells(self.state)[key].map(|live| live.value) else {
+    fn loses_needed_value(&self, op: &Op, key: usize) -> bool {
+        let Some(before) = self.cache.cells(self.state)[key].map(|live| live.value) else {
             return false;
         };
         if self.cells[key].is_some_and(|live| live.value == before) {
@@ -399,7 +402,7 @@ impl<'a> Search<'a> {
 
     /// Returns whether `op` left a value in `key` that cannot be restored, and that must be
     /// overwritten before its last read is invoked.
-    fn comes_too_early(&mut self, op: &Op, key: usize) -> bool {
+    fn sets_too_early(&mut self, op: &Op, key: usize) -> bool {
         let Some(live) = self.cells[key] else { return false };
         let Some(value) = self.problem.value(key, live.value) else { return false };
         let own_count =
@@ -408,14 +411,15 @@ impl<'a> Search<'a> {
             return false;
         }
         let required = &self.required;
-        let is_unplaced =
-            |index: usize| !required.has(index) && self.problem.required[index].index != op.index;
+        let is_unplaced = |index: usize| {
+            !required.contains(index) && self.problem.required[index].index != op.index
+        };
         let mut readers =
-            self.problem.read_at[value].iter().filter(|&&(_, index)| is_unplaced(index));
+            self.problem.read_times[value].iter().filter(|&&(_, index)| is_unplaced(index));
         let Some(&(read, _)) = readers.next() else { return false };
-        let ends_at = &self.problem.ends_at[key];
-        let first = &mut self.ended[key];
-        while ends_at.get(*first).is_some_and(|&(_, index)| required.has(index)) {
+        let ends_at = &self.problem.overwrite_times[key];
+        let first = &mut self.overwrites_placed[key];
+        while ends_at.get(*first).is_some_and(|&(_, index)| required.contains(index)) {
             *first += 1;
         }
         let restores = |index: usize| self.problem.required[index].sets.contains(&value);
@@ -427,41 +431,41 @@ impl<'a> Search<'a> {
     /// Returns whether placing `op_index`, with the state in `cells`, gives a configuration worth
     /// exploring.
     fn is_new(&mut self, op_index: OpIndex) -> bool {
-        let state = self.seen.state(&self.cells);
-        let first = self.list.lowest_but(op_index);
+        let state = self.cache.state(&self.cells);
+        let first = self.list.first_except(op_index);
         match op_index {
             OpIndex::Required(index) => {
                 self.required.set(index);
-                let new = self.seen.is_new(state, first, &self.required, &self.optional);
+                let new = self.cache.is_new(state, first, &self.required, &self.optional);
                 self.required.clear(index);
                 new
             }
             OpIndex::Optional(index) => {
                 self.optional.set(index);
-                let new = self.seen.is_new(state, first, &self.required, &self.optional);
+                let new = self.cache.is_new(state, first, &self.required, &self.optional);
                 self.optional.clear(index);
                 new
             }
         }
     }
 
-    /// Places the operation that was last run by `try_out`.
+    /// Places the operation that was last run by `try_run`.
     fn place(&mut self, placed: Placement) {
-        self.state = self.seen.state(&self.cells);
-        let op = self.op(placed.which);
+        self.state = self.cache.state(&self.cells);
+        let op = self.op(placed.op_index);
         self.call = self.call.max(op.call);
         op.reads.iter().for_each(|&value| self.unread[value] -= 1);
         op.sets.iter().for_each(|&value| self.unset[value] -= 1);
-        match placed.which {
+        match placed.op_index {
             OpIndex::Required(index) => {
                 self.required.set(index);
                 self.list.unlink(index);
-                self.row = 0;
+                self.consecutive = 0;
                 self.count += 1;
-                self.most = self.most.max(self.count);
+                self.max_placed = self.max_placed.max(self.count);
             }
             OpIndex::Optional(index) => {
-                self.row += 1;
+                self.consecutive += 1;
                 self.optional.set(index);
             }
         }
@@ -471,17 +475,17 @@ impl<'a> Search<'a> {
     fn unplace(&mut self, placed: Placement) {
         self.state = placed.state_before;
         self.call = placed.call_before;
-        self.row = placed.row_before;
-        let op = self.op(placed.which);
+        self.consecutive = placed.consecutive_before;
+        let op = self.op(placed.op_index);
         op.reads.iter().for_each(|&value| self.unread[value] += 1);
         op.sets.iter().for_each(|&value| self.unset[value] += 1);
-        for &(key, position) in &op.places_found_at {
-            self.found[key] = self.found[key].min(position);
+        for &(key, position) in &op.length_positions {
+            self.lengths_placed[key] = self.lengths_placed[key].min(position);
         }
-        for &(key, position) in &op.places_ends_at {
-            self.ended[key] = self.ended[key].min(position);
+        for &(key, position) in &op.overwrite_positions {
+            self.overwrites_placed[key] = self.overwrites_placed[key].min(position);
         }
-        match placed.which {
+        match placed.op_index {
             OpIndex::Required(index) => {
                 self.required.clear(index);
                 self.list.relink(index);
@@ -497,14 +501,14 @@ impl<'a> Search<'a> {
         let mut texts: Vec<Option<Vec<u8>>> = vec![None; cells.len()];
         let mut order = Order::default();
         for (index, placed) in self.placed.iter().enumerate() {
-            let op = self.op(placed.which);
-            expire(&mut cells, op, placed.gone);
-            for &key in &op.touched {
+            let op = self.op(placed.op_index);
+            expire(&mut cells, op, placed.expired);
+            for &key in &op.keys {
                 let before = texts[key].take().filter(|_| cells[key].is_some());
                 texts[key] = op.text_after(key, before, cells[key], self.clocks);
             }
             // Cannot fail: the operation already ran successfully in this order.
-            let _ = op.run(&mut cells, self.clocks, &self.problem.grows_to);
+            let _ = op.run(&mut cells, self.clocks, &self.problem.longest_reads);
             order.operations.push(op.index);
             if index + STATES_MAX >= self.placed.len() {
                 order.states.push(texts.clone());
@@ -515,7 +519,7 @@ impl<'a> Search<'a> {
 }
 
 fn expire(cells: &mut [Cell], op: &Op, expired: u32) {
-    for (bit, &key) in op.touched.iter().enumerate().take(EXPIRABLE_MAX) {
+    for (bit, &key) in op.keys.iter().enumerate().take(EXPIRABLE_MAX) {
         if expired & 1 << bit != 0 {
             cells[key] = None;
         }
@@ -536,7 +540,7 @@ struct List {
     next: Vec<usize>,
     previous: Vec<usize>,
     /// The entries of each operation's invocation and response.
-    places: Vec<(usize, usize)>,
+    positions: Vec<(usize, usize)>,
 }
 
 impl List {
@@ -560,7 +564,7 @@ impl List {
         let entries = entries.into_iter().map(|(_, is_return, op)| (op, !is_return)).collect();
         let next = (0..count).map(|index| (index + 1) % count).collect();
         let previous = (0..count).map(|index| (index + count - 1) % count).collect();
-        Self { entries, next, previous, places }
+        Self { entries, next, previous, positions: places }
     }
 
     fn end(&self) -> usize {
@@ -593,7 +597,7 @@ impl List {
     }
 
     /// Returns the earliest invoked operation other than `op_index`.
-    fn lowest_but(&self, op_index: OpIndex) -> usize {
+    fn first_except(&self, op_index: OpIndex) -> usize {
         let mut entry = self.first();
         while let Some(index) = entry {
             match self.entries[index] {
@@ -601,11 +605,11 @@ impl List {
                 _ => entry = self.after(index),
             }
         }
-        self.places.len()
+        self.positions.len()
     }
 
     fn unlink(&mut self, op: usize) {
-        let (call, returned) = self.places[op];
+        let (call, returned) = self.positions[op];
         for entry in [call, returned] {
             let (previous, next) = (self.previous[entry], self.next[entry]);
             self.next[previous] = next;
@@ -614,7 +618,7 @@ impl List {
     }
 
     fn relink(&mut self, op: usize) {
-        let (call, returned) = self.places[op];
+        let (call, returned) = self.positions[op];
         for entry in [returned, call] {
             let (previous, next) = (self.previous[entry], self.next[entry]);
             self.next[previous] = entry;

@@ -9,7 +9,7 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Value {
     length: u64,
-    print: [u64; 2],
+    fingerprint: [u64; 2],
     /// The bytes of a string that is short enough to be a number; otherwise zeroes.
     small: [u8; SMALL_MAX],
 }
@@ -18,21 +18,21 @@ pub(super) struct Value {
 const SMALL_MAX: usize = 20;
 
 impl Value {
-    pub(super) const EMPTY: Self = Self { length: 0, print: [0; 2], small: [0; SMALL_MAX] };
+    pub(super) const EMPTY: Self = Self { length: 0, fingerprint: [0; 2], small: [0; SMALL_MAX] };
 
     pub(super) fn new(bytes: &[u8]) -> Self {
-        Self::EMPTY.then(bytes)
+        Self::EMPTY.append(bytes)
     }
 
     /// Returns this string with `bytes` appended.
-    pub(super) fn then(mut self, bytes: &[u8]) -> Self {
+    pub(super) fn append(mut self, bytes: &[u8]) -> Self {
         for &byte in bytes {
             // Add one so that zero bytes count. The two hashes are independent, so computing them
             // in one loop lets the CPU overlap them.
             let digit = u128::from(byte) + 1;
-            let [first, second] = self.print;
+            let [first, second] = self.fingerprint;
             let next = |print, base| reduce(u128::from(print) * u128::from(base) + digit);
-            self.print = [next(first, BASES[0]), next(second, BASES[1])];
+            self.fingerprint = [next(first, BASES[0]), next(second, BASES[1])];
         }
         let before = self.length as usize;
         self.length += bytes.len() as u64;
@@ -75,9 +75,9 @@ mod tests {
     #[test]
     fn fingerprint_ignores_append_boundaries() {
         let long = [7; 300];
-        let parts = Value::new(&long[..13]).then(&long[13..20]).then(&[]).then(&long[20..]);
+        let parts = Value::new(&long[..13]).append(&long[13..20]).append(&[]).append(&long[20..]);
         assert_eq!(parts, Value::new(&long));
-        assert_eq!(Value::new(b"ab"), Value::new(b"a").then(b"b"));
+        assert_eq!(Value::new(b"ab"), Value::new(b"a").append(b"b"));
         assert_ne!(Value::new(b"ab"), Value::new(b"ba"));
         assert_ne!(Value::new(b"\0"), Value::new(b"\0\0"));
         assert_eq!((parts.length(), parts.small()), (300, None));

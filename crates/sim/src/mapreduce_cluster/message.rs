@@ -1,8 +1,8 @@
 //! Messages between the coordinator and the workers.
 
 use kontiki_schedule::{
-    Assignment, AttemptRef, Heard, JobId, MapOutput, Registration, Report, Sign, Verdict,
-    WorkerEpoch, WorkerId,
+    Assignment, AttemptRef, Heartbeat, HeartbeatReply, JobId, MapOutput, Registration, Report,
+    Verdict, WorkerEpoch, WorkerId,
 };
 use kontiki_types::Instant;
 
@@ -10,20 +10,20 @@ use super::toy::Counts;
 
 /// A request to the coordinator.
 #[derive(Clone, Debug)]
-pub(super) enum Ask {
+pub(super) enum Request {
     Submit,
     Register(Registration, Instant),
-    Heartbeat(Sign, Instant),
-    Pull(Sign, u32, Instant),
+    Heartbeat(Heartbeat, Instant),
+    Pull(Heartbeat, u32, Instant),
     Report(WorkerId, WorkerEpoch, AttemptRef, Report),
     Outputs(WorkerId, JobId, u64),
 }
 
 /// A response from the coordinator to a worker. An `Instant` is the send time of the request.
 #[derive(Clone, Debug)]
-pub(super) enum Answer {
-    Registered(Heard, Instant),
-    Heard(Heard, Instant),
+pub(super) enum Response {
+    Registered(HeartbeatReply, Instant),
+    Ack(HeartbeatReply, Instant),
     Unknown,
     Assigned(u64, Vec<Assignment>),
     Verdict(AttemptRef, Verdict),
@@ -34,15 +34,15 @@ pub(super) enum Answer {
 #[derive(Clone, Debug)]
 pub(super) enum Fetch {
     /// Requests a bucket of the map attempt `of`, for the reduce attempt `by`.
-    Ask { of: AttemptRef, bucket: u32, by: AttemptRef },
+    Request { map_attempt: AttemptRef, bucket: u32, reduce_attempt: AttemptRef },
     /// The response; `data` is `None` if the output is missing.
-    Got { of: AttemptRef, by: AttemptRef, data: Option<Got> },
+    Response { map_attempt: AttemptRef, reduce_attempt: AttemptRef, data: Option<Got> },
 }
 
 /// A fetched bucket.
 #[derive(Clone, Debug)]
 pub(super) enum Got {
-    Whole(Counts),
+    Intact(Counts),
     /// The bucket failed its checksum.
-    Damaged,
+    Corrupt,
 }

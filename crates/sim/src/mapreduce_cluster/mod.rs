@@ -68,8 +68,8 @@ fn quiet(seed: u64) -> Result<(), Violation> {
 fn coordinator(seed: u64) -> Result<(), Violation> {
     let faults = Faults { coordinator: true, failures: false, ..Faults::default() };
     let stats = World::new(seed, faults).run()?;
-    demand("No finished map runs again", stats.again == 0, || {
-        format!("{} of {} maps, over {} starts", stats.again, stats.maps, stats.starts)
+    demand("No finished map runs again", stats.reruns == 0, || {
+        format!("{} of {} maps, over {} starts", stats.reruns, stats.maps, stats.starts)
     })
 }
 
@@ -79,7 +79,8 @@ fn coordinator(seed: u64) -> Result<(), Violation> {
 /// # Errors
 /// A property was violated.
 pub fn moments(seed: u64) -> Result<(), Violation> {
-    let faults = Faults { coordinator: true, workers: true, moments: true, ..Faults::default() };
+    let faults =
+        Faults { coordinator: true, workers: true, critical_points: true, ..Faults::default() };
     World::new(seed, faults).run().map(drop)
 }
 

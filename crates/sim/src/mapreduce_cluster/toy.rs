@@ -62,7 +62,7 @@ impl Toy {
     }
 
     /// Returns the total number of input records.
-    pub(super) fn all_records(&self) -> i64 {
+    pub(super) fn total_records(&self) -> i64 {
         self.splits.iter().map(|split| split.len() as i64).sum()
     }
 }

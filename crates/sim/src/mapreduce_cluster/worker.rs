@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kontiki_schedule::{
-    Assignment, AttemptId, AttemptRef, Cause, Counters, Failure, Heard, Held, JobId, MapOutput,
-    Phase, Registration, Report, Running, Sign, Verdict, WorkerEpoch, WorkerId,
+    Assignment, AttemptId, AttemptRef, Cause, Counters, Failure, Heartbeat, HeartbeatReply,
+    HeldOutput, JobId, MapOutput, Phase, Registration, Report, Running, Verdict, WorkerEpoch,
+    WorkerId,
 };
 use kontiki_types::Instant;
 
-use super::message::{Answer, Ask, Fetch, Got};
+use super::message::{Fetch, Got, Request, Response};
 use super::toy::{Counts, Toy};
 use crate::random::Random;
 
@@ -21,7 +22,7 @@ const FETCH_TRIES: u32 = 3;
 /// A side effect requested by a worker.
 #[derive(Debug)]
 pub(super) enum WorkerAction {
-    Ask(Ask),
+    Send(Request),
     Fetch(WorkerId, Fetch),
     /// Commits a task's output by renaming it into place. The grant is valid until the given time.
     Rename(AttemptRef, Counts, Instant),
@@ -32,7 +33,7 @@ pub(super) enum WorkerAction {
 /// The worker's persistent state, which survives restarts.
 #[derive(Debug, Default)]
 pub(super) struct Disk {
-    pub(super) lives: u64,
+    pub(super) start_count: u64,
     /// The map outputs: buckets, counters, and whether the output is corrupt.
     pub(super) outputs: BTreeMap<AttemptRef, (Vec<Counts>, Counters, bool)>,
 }
@@ -50,27 +51,27 @@ enum AttemptState {
     /// The output is waiting for a commit grant.
     Ready {
         output: Counts,
-        ask: Instant,
+        next_request: Instant,
         /// The registration under which the grant was last requested.
-        asked_in: u64,
+        registration: u64,
     },
     /// The grant was received, and the output is being committed.
-    Placing {
+    Committing {
         output: Counts,
         until: Instant,
-        asked_in: u64,
+        registration: u64,
     },
     /// The attempt has ended and is being reported.
     Ended {
         report: Report,
-        ask: Instant,
+        next_request: Instant,
     },
 }
 
 #[derive(Debug)]
 struct Fetching {
     outputs: u64,
-    ask: Instant,
+    next_request: Instant,
     next: u32,
     tries: u32,
     sum: Counts,
@@ -80,7 +81,7 @@ struct Fetching {
 #[derive(Debug)]
 pub(super) struct Worker {
     pub(super) id: WorkerId,
-    pub(super) life: WorkerEpoch,
+    pub(super) epoch: WorkerEpoch,
     pub(super) disk: Disk,
     pub(super) is_up: bool,
     pub(super) paused_until: Instant,
@@ -95,16 +96,16 @@ pub(super) struct Worker {
     next_register: Instant,
     next_heartbeat: Instant,
     /// The start of the lease: the send time of the last acknowledged message.
-    lease_from: Instant,
+    lease_start: Instant,
     pull: Option<(u64, Instant)>,
     running: BTreeMap<AttemptRef, (AttemptState, u64)>,
-    known: BTreeMap<JobId, Known>,
+    known_outputs: BTreeMap<JobId, KnownOutputs>,
     random: Random,
 }
 
 /// A job's known map outputs (the accepted attempt of each map, and its worker), and the position
 /// reached in the coordinator's output list.
-type Known = (BTreeMap<u32, (AttemptId, WorkerId)>, u64);
+type KnownOutputs = (BTreeMap<u32, (AttemptId, WorkerId)>, u64);
 
 const SLOTS: u32 = 2;
 
@@ -112,7 +113,7 @@ impl Worker {
     pub(super) fn new(id: WorkerId, random: Random) -> Self {
         Self {
             id,
-            life: WorkerEpoch(0),
+            epoch: WorkerEpoch(0),
             disk: Disk::default(),
             is_up: false,
             paused_until: Instant(0),
@@ -123,31 +124,31 @@ impl Worker {
             registrations: 0,
             next_register: Instant(0),
             next_heartbeat: Instant(0),
-            lease_from: Instant(0),
+            lease_start: Instant(0),
             pull: None,
             running: BTreeMap::new(),
-            known: BTreeMap::new(),
+            known_outputs: BTreeMap::new(),
             random,
         }
     }
 
     pub(super) fn start(&mut self, now: Instant) {
-        self.disk.lives += 1;
-        self.life = WorkerEpoch(self.disk.lives);
+        self.disk.start_count += 1;
+        self.epoch = WorkerEpoch(self.disk.start_count);
         self.is_up = true;
         self.sequence = 0;
         self.registered = false;
         self.next_register = now;
         self.pull = None;
         self.running.clear();
-        self.known.clear();
+        self.known_outputs.clear();
     }
 
     pub(super) fn kill(&mut self) {
         self.is_up = false;
     }
 
-    fn sign(&mut self) -> Sign {
+    fn sign(&mut self) -> Heartbeat {
         self.sequence += 1;
         let running = self.running.iter().map(|(attempt, (_, progress))| Running {
             attempt: *attempt,
@@ -156,9 +157,9 @@ impl Worker {
             status: String::new(),
             is_probe: false,
         });
-        Sign {
+        Heartbeat {
             worker: self.id,
-            life: self.life,
+            life: self.epoch,
             sequence: self.sequence,
             running: running.collect(),
         }
@@ -172,27 +173,27 @@ impl Worker {
             if now >= self.next_register {
                 self.next_register = now + RETRY;
                 let sign = self.sign();
-                let held = self.disk.outputs.iter().map(|(attempt, (_, counters, _))| Held {
+                let held = self.disk.outputs.iter().map(|(attempt, (_, counters, _))| HeldOutput {
                     attempt: *attempt,
                     counters: counters.clone(),
                 });
                 let address = format!("{}", self.id);
                 let held = held.filter(|held| !self.running.contains_key(&held.attempt)).collect();
                 let registration = Registration { sign, address, slots: SLOTS, held };
-                actions.push(WorkerAction::Ask(Ask::Register(registration, now)));
+                actions.push(WorkerAction::Send(Request::Register(registration, now)));
             }
         } else {
             if now >= self.next_heartbeat {
                 self.next_heartbeat = now + HEARTBEAT;
                 let sign = self.sign();
-                actions.push(WorkerAction::Ask(Ask::Heartbeat(sign, now)));
+                actions.push(WorkerAction::Send(Request::Heartbeat(sign, now)));
             }
             let free = SLOTS.saturating_sub(self.running.len() as u32);
             let has_pull = self.pull.is_some_and(|(_, since)| now.since(since) < PULL_TIMEOUT);
             if free > 0 && !has_pull {
                 let sign = self.sign();
                 self.pull = Some((sign.sequence, now));
-                actions.push(WorkerAction::Ask(Ask::Pull(sign, free, now)));
+                actions.push(WorkerAction::Send(Request::Pull(sign, free, now)));
             }
         }
         for attempt in self.running.keys().copied().collect::<Vec<_>>() {
@@ -209,7 +210,7 @@ impl Worker {
         lease: Duration,
         actions: &mut Vec<WorkerAction>,
     ) {
-        let (id, epoch) = (self.id, self.life);
+        let (id, epoch) = (self.id, self.epoch);
         let Some((state, progress)) = self.running.get_mut(&attempt) else { return };
         *progress += 1;
         match state {
@@ -219,7 +220,7 @@ impl Worker {
                 } else if toy.reduces == 0 {
                     let output = toy.map(attempt.task.number).pop().unwrap_or_default();
                     actions.push(WorkerAction::Mapped(attempt));
-                    *state = AttemptState::Ready { output, ask: now, asked_in: 0 };
+                    *state = AttemptState::Ready { output, next_request: now, registration: 0 };
                     return;
                 } else {
                     let mut counters = Counters::new();
@@ -229,13 +230,17 @@ impl Worker {
                     actions.push(WorkerAction::Mapped(attempt));
                     Report::MapDone(counters)
                 };
-                *state = AttemptState::Ended { report, ask: now };
+                *state = AttemptState::Ended { report, next_request: now };
             }
-            AttemptState::Fetch(fetching) if now >= fetching.ask => {
-                fetching.ask = now + RETRY;
-                let known_outputs = self.known.entry(attempt.job).or_default();
+            AttemptState::Fetch(fetching) if now >= fetching.next_request => {
+                fetching.next_request = now + RETRY;
+                let known_outputs = self.known_outputs.entry(attempt.job).or_default();
                 if known_outputs.1 < fetching.outputs {
-                    actions.push(WorkerAction::Ask(Ask::Outputs(id, attempt.job, known_outputs.1)));
+                    actions.push(WorkerAction::Send(Request::Outputs(
+                        id,
+                        attempt.job,
+                        known_outputs.1,
+                    )));
                     return;
                 }
                 if fetching.next == toy.maps() {
@@ -256,29 +261,38 @@ impl Worker {
                         let bucket = attempt.task.number;
                         actions.push(WorkerAction::Fetch(
                             *holder,
-                            Fetch::Ask { of: map_attempt, bucket, by: attempt },
+                            Fetch::Request { map_attempt, bucket, reduce_attempt: attempt },
                         ));
                     }
                     other => {
                         let from = other.map_or(AttemptId(0), |(from, _)| *from);
                         let cause = Cause::Fetch { map, from, corrupt: false };
-                        *state =
-                            AttemptState::Ended { report: failed("not reached", cause), ask: now };
+                        *state = AttemptState::Ended {
+                            report: failed("not reached", cause),
+                            next_request: now,
+                        };
                     }
                 }
             }
             AttemptState::Reduce { until, output } if now >= *until => {
                 let output = std::mem::take(output);
-                *state = AttemptState::Ready { output, ask: now, asked_in: 0 };
+                *state = AttemptState::Ready { output, next_request: now, registration: 0 };
             }
-            AttemptState::Ready { ask, asked_in, .. } if now >= *ask => {
+            AttemptState::Ready { next_request: ask, registration: asked_in, .. }
+                if now >= *ask =>
+            {
                 (*ask, *asked_in) = (now + RETRY, self.registrations);
-                actions.push(WorkerAction::Ask(Ask::Report(id, epoch, attempt, Report::Ready)));
+                actions.push(WorkerAction::Send(Request::Report(
+                    id,
+                    epoch,
+                    attempt,
+                    Report::Ready,
+                )));
             }
-            AttemptState::Placing { output, until, asked_in } if now >= *until => {
+            AttemptState::Committing { output, until, registration: asked_in } if now >= *until => {
                 let is_same_registration = *asked_in == self.registrations;
                 let output = std::mem::take(output);
-                let valid_until = self.lease_from + lease;
+                let valid_until = self.lease_start + lease;
                 // Check the grant just before the rename. It expires with the lease, and a new
                 // registration does not revive it.
                 if now < valid_until && is_same_registration {
@@ -287,60 +301,68 @@ impl Worker {
                     if toy.reduces == 0 {
                         counters.add("toy", "records", toy.records(attempt.task.number));
                     }
-                    *state = AttemptState::Ended { report: Report::Committed(counters), ask: now };
+                    *state = AttemptState::Ended {
+                        report: Report::Committed(counters),
+                        next_request: now,
+                    };
                     actions.push(WorkerAction::Rename(attempt, output, valid_until));
                 } else {
-                    *state = AttemptState::Ready { output, ask: now, asked_in: 0 };
+                    *state = AttemptState::Ready { output, next_request: now, registration: 0 };
                 }
             }
-            AttemptState::Ended { report, ask } if now >= *ask => {
+            AttemptState::Ended { report, next_request: ask } if now >= *ask => {
                 *ask = now + RETRY;
-                actions.push(WorkerAction::Ask(Ask::Report(id, epoch, attempt, report.clone())));
+                actions.push(WorkerAction::Send(Request::Report(
+                    id,
+                    epoch,
+                    attempt,
+                    report.clone(),
+                )));
             }
             _ => {}
         }
     }
 
-    pub(super) fn answered(&mut self, answer: Answer, now: Instant) {
+    pub(super) fn on_response(&mut self, answer: Response, now: Instant) {
         match answer {
-            Answer::Registered(ack, sent_at) => {
+            Response::Registered(ack, sent_at) => {
                 self.registered = true;
                 self.registrations += 1;
-                self.lease_from = self.lease_from.max(sent_at);
+                self.lease_start = self.lease_start.max(sent_at);
                 self.cancel(&ack);
             }
-            Answer::Heard(ack, sent_at) => {
-                self.lease_from = self.lease_from.max(sent_at);
+            Response::Ack(ack, sent_at) => {
+                self.lease_start = self.lease_start.max(sent_at);
                 self.cancel(&ack);
             }
-            Answer::Unknown => {
+            Response::Unknown => {
                 if self.registered {
                     self.registered = false;
                     self.next_register = now;
                     self.pull = None;
                 }
             }
-            Answer::Assigned(pull, assignments) => {
+            Response::Assigned(pull, assignments) => {
                 if self.pull.is_some_and(|(latest, _)| latest == pull) {
                     self.pull = None;
                     for assignment in assignments {
-                        self.begin(&assignment, now);
+                        self.start_attempt(&assignment, now);
                     }
                 }
             }
-            Answer::Verdict(attempt, verdict) => self.verdict(attempt, verdict, now),
-            Answer::Outputs(job, since, outputs) => self.learn(job, since, outputs),
+            Response::Verdict(attempt, verdict) => self.on_verdict(attempt, verdict, now),
+            Response::Outputs(job, since, outputs) => self.on_map_outputs(job, since, outputs),
         }
     }
 
-    fn cancel(&mut self, ack: &Heard) {
+    fn cancel(&mut self, ack: &HeartbeatReply) {
         for attempt in &ack.cancel {
             self.running.remove(attempt);
             self.disk.outputs.remove(attempt);
         }
     }
 
-    fn begin(&mut self, assignment: &Assignment, now: Instant) {
+    fn start_attempt(&mut self, assignment: &Assignment, now: Instant) {
         let state = match assignment.attempt.task.phase {
             Phase::Map => {
                 let time = self.random.time(Duration::from_millis(50), Duration::from_secs(4));
@@ -348,7 +370,7 @@ impl Worker {
             }
             Phase::Reduce => AttemptState::Fetch(Fetching {
                 outputs: assignment.outputs,
-                ask: now,
+                next_request: now,
                 next: 0,
                 tries: 0,
                 sum: Counts::new(),
@@ -357,9 +379,9 @@ impl Worker {
         self.running.entry(assignment.attempt).or_insert((state, 0));
     }
 
-    fn learn(&mut self, job: JobId, since: u64, outputs: Option<(Vec<MapOutput>, u64)>) {
+    fn on_map_outputs(&mut self, job: JobId, since: u64, outputs: Option<(Vec<MapOutput>, u64)>) {
         let Some((list, next)) = outputs else { return };
-        let known_outputs = self.known.entry(job).or_default();
+        let known_outputs = self.known_outputs.entry(job).or_default();
         if known_outputs.1 != since {
             return;
         }
@@ -371,22 +393,26 @@ impl Worker {
             if attempt.job == job
                 && let AttemptState::Fetch(fetching) = state
             {
-                fetching.ask = Instant(0);
+                fetching.next_request = Instant(0);
             }
         }
     }
 
-    fn verdict(&mut self, attempt: AttemptRef, verdict: Verdict, now: Instant) {
+    fn on_verdict(&mut self, attempt: AttemptRef, verdict: Verdict, now: Instant) {
         let Some((state, _)) = self.running.get_mut(&attempt) else { return };
         match (verdict, state) {
             (Verdict::Accepted, AttemptState::Ended { .. }) => {
                 self.running.remove(&attempt);
             }
             (Verdict::Granted, state @ AttemptState::Ready { .. }) => {
-                if let AttemptState::Ready { output, asked_in, .. } = state {
+                if let AttemptState::Ready { output, registration: asked_in, .. } = state {
                     let (output, asked_in) = (std::mem::take(output), *asked_in);
                     let time = self.random.time(Duration::ZERO, Duration::from_secs(2));
-                    *state = AttemptState::Placing { output, until: now + time, asked_in };
+                    *state = AttemptState::Committing {
+                        output,
+                        until: now + time,
+                        registration: asked_in,
+                    };
                 }
             }
             (Verdict::Superseded, _) => {
@@ -401,26 +427,26 @@ impl Worker {
     }
 
     /// Handles a shuffle request or response from another worker.
-    pub(super) fn fetch(
+    pub(super) fn on_fetch(
         &mut self,
         from: WorkerId,
         fetch: Fetch,
         now: Instant,
     ) -> Option<WorkerAction> {
         match fetch {
-            Fetch::Ask { of: map_attempt, bucket, by: reduce_attempt } => {
+            Fetch::Request { map_attempt, bucket, reduce_attempt } => {
                 let output = self.disk.outputs.get(&map_attempt);
                 let data =
                     output.map(|(buckets, _, is_corrupt)| match buckets.get(bucket as usize) {
-                        Some(counts) if !is_corrupt => Got::Whole(counts.clone()),
-                        _ => Got::Damaged,
+                        Some(counts) if !is_corrupt => Got::Intact(counts.clone()),
+                        _ => Got::Corrupt,
                     });
                 Some(WorkerAction::Fetch(
                     from,
-                    Fetch::Got { of: map_attempt, by: reduce_attempt, data },
+                    Fetch::Response { map_attempt, reduce_attempt, data },
                 ))
             }
-            Fetch::Got { of: map_attempt, by: reduce_attempt, data } => {
+            Fetch::Response { map_attempt, reduce_attempt, data } => {
                 let (state, _) = self.running.get_mut(&reduce_attempt)?;
                 let AttemptState::Fetch(fetching) = state else { return None };
                 let map = map_attempt.task.number;
@@ -428,20 +454,25 @@ impl Worker {
                     return None;
                 }
                 match data {
-                    Some(Got::Whole(counts)) => {
+                    Some(Got::Intact(counts)) => {
                         for (number, count) in counts {
                             *fetching.sum.entry(number).or_default() += count;
                         }
-                        (fetching.next, fetching.tries, fetching.ask) = (map + 1, 0, now);
+                        (fetching.next, fetching.tries, fetching.next_request) = (map + 1, 0, now);
                     }
-                    Some(Got::Damaged) => {
+                    Some(Got::Corrupt) => {
                         let cause = Cause::Fetch { map, from: map_attempt.attempt, corrupt: true };
-                        *state = AttemptState::Ended { report: failed("damaged", cause), ask: now };
+                        *state = AttemptState::Ended {
+                            report: failed("damaged", cause),
+                            next_request: now,
+                        };
                     }
                     None => {
                         let cause = Cause::Fetch { map, from: map_attempt.attempt, corrupt: false };
-                        *state =
-                            AttemptState::Ended { report: failed("not there", cause), ask: now };
+                        *state = AttemptState::Ended {
+                            report: failed("not there", cause),
+                            next_request: now,
+                        };
                     }
                 }
                 None
@@ -450,7 +481,7 @@ impl Worker {
     }
 
     /// Corrupts a random map output on disk.
-    pub(super) fn rot(&mut self) {
+    pub(super) fn corrupt_output(&mut self) {
         let attempts: Vec<_> = self.disk.outputs.keys().copied().collect();
         if let Some(attempt) = self.random.pick(&attempts)
             && let Some(output) = self.disk.outputs.get_mut(attempt)

@@ -10,7 +10,7 @@ use kontiki_schedule::{
 use kontiki_types::{Instant, NodeId};
 
 use super::JOB_TIMEOUT;
-use super::message::{Answer, Ask, Fetch};
+use super::message::{Fetch, Request, Response};
 use super::toy::{Counts, Toy};
 use super::worker::{Worker, WorkerAction};
 use crate::invariants::{Checked, Violation};
@@ -29,7 +29,7 @@ pub(super) struct Faults {
     /// Whether user code fails occasionally.
     pub(super) failures: bool,
     /// Whether the coordinator crashes and workers pause right after a grant or an acceptance.
-    pub(super) moments: bool,
+    pub(super) critical_points: bool,
     /// Not a fault: whether the job is map-only, so that the maps commit its outputs.
     pub(super) maps_only: bool,
 }
@@ -43,7 +43,7 @@ impl Default for Faults {
             rot: false,
             straggler: false,
             failures: true,
-            moments: false,
+            critical_points: false,
             maps_only: false,
         }
     }
@@ -58,7 +58,7 @@ impl Faults {
             rot: true,
             straggler: true,
             failures: true,
-            moments: true,
+            critical_points: true,
             maps_only: false,
         }
     }
@@ -72,7 +72,7 @@ pub(super) struct RunStats {
     /// The number of map attempts that ran to completion.
     pub(super) mapped: u32,
     /// The number of attempts assigned for maps that were already accepted.
-    pub(super) again: u32,
+    pub(super) reruns: u32,
     pub(super) backups: u64,
     /// The number of coordinator starts.
     pub(super) starts: u32,
@@ -82,15 +82,15 @@ pub(super) struct RunStats {
 struct CommittedOutput {
     by: AttemptRef,
     worker: WorkerId,
-    life: WorkerEpoch,
+    epoch: WorkerEpoch,
     /// The time until which the worker considered its grant valid.
     valid_until: Instant,
     counts: Counts,
 }
 
 enum Event {
-    Ask(Ask),
-    Answer(WorkerId, Answer),
+    Request(Request),
+    Response(WorkerId, Response),
     Fetch(WorkerId, WorkerId, Fetch),
     /// A worker's periodic step.
     Step(WorkerId),
@@ -136,15 +136,15 @@ pub(super) struct World {
     disk_free_at: Instant,
     workers: BTreeMap<WorkerId, Worker>,
     /// The job's output directory.
-    finals: BTreeMap<u32, CommittedOutput>,
+    committed: BTreeMap<u32, CommittedOutput>,
     /// The outputs whose commit was acknowledged to their workers.
-    told: BTreeSet<u32>,
+    acknowledged: BTreeSet<u32>,
     job: Option<JobId>,
     done: bool,
     mapped: u32,
     /// The maps whose acceptance was sent to their workers.
     accepted: BTreeSet<u32>,
-    again: u32,
+    reruns: u32,
 }
 
 const STEP: Duration = Duration::from_millis(20);
@@ -169,7 +169,7 @@ impl World {
             // These scenarios count task executions, so disable backup tasks.
             config.backup_percent = 0;
         }
-        if faults.moments {
+        if faults.critical_points {
             // Start backup tasks aggressively, so that attempts race for the grant.
             config.backup_age_min = Duration::from_millis(100);
             (config.backup_percent, config.backups_permille) = (100, 1000);
@@ -202,13 +202,13 @@ impl World {
             writing: VecDeque::new(),
             disk_free_at: Instant(0),
             workers,
-            finals: BTreeMap::new(),
-            told: BTreeSet::new(),
+            committed: BTreeMap::new(),
+            acknowledged: BTreeSet::new(),
             job: None,
             done: false,
             mapped: 0,
             accepted: BTreeSet::new(),
-            again: 0,
+            reruns: 0,
             random,
         }
     }
@@ -236,10 +236,10 @@ impl World {
             self.now = at;
             self.handle_event(event)?;
         }
-        self.seen()
+        self.stats()
     }
 
-    fn seen(&self) -> Result<RunStats, Violation> {
+    fn stats(&self) -> Result<RunStats, Violation> {
         let status = match (&self.scheduler, self.job) {
             (Some(scheduler), Some(job)) => scheduler.job(job, self.now),
             _ => None,
@@ -249,7 +249,7 @@ impl World {
             maps: self.toy.maps(),
             reduces: self.toy.reduces,
             mapped: self.mapped,
-            again: self.again,
+            reruns: self.reruns,
             backups,
             starts: self.starts,
         })
@@ -257,9 +257,9 @@ impl World {
 
     fn handle_event(&mut self, event: Event) -> Checked {
         match event {
-            Event::Ask(request) => self.asked(request),
-            Event::Answer(to, answer) => self.answered(to, answer)?,
-            Event::Fetch(from, to, fetch) => self.fetched(from, to, fetch)?,
+            Event::Request(request) => self.on_request(request),
+            Event::Response(to, answer) => self.on_response(to, answer)?,
+            Event::Fetch(from, to, fetch) => self.on_fetch(from, to, fetch)?,
             Event::Step(id) => self.step(id)?,
             Event::Tick => {
                 if let Some(scheduler) = &mut self.scheduler {
@@ -276,7 +276,7 @@ impl World {
                     scheduler.persisted(receipt);
                 }
             }
-            Event::Fault => self.fault(),
+            Event::Fault => self.inject_fault(),
             Event::WorkerUp(id) => {
                 if let Some(worker) = self.workers.get_mut(&id) {
                     worker.start(self.now);
@@ -286,7 +286,7 @@ impl World {
             Event::CoordinatorUp => self.coordinator_up()?,
             Event::Submit => {
                 if !self.done && self.job.is_none() {
-                    self.ask(NodeId(0), Ask::Submit);
+                    self.send_request(NodeId(0), Request::Submit);
                     self.events.add(self.now + Duration::from_secs(1), Event::Submit);
                 }
             }
@@ -305,10 +305,10 @@ impl World {
                 if self.toy.reduces == 0 { job.maps.done } else { job.reduces.done }
             };
             let done = scheduler.job(job, self.now).map(|job| commits(job) as usize);
-            if done.is_none_or(|done| done < self.told.len()) {
+            if done.is_none_or(|done| done < self.acknowledged.len()) {
                 let message = format!(
                     "{} commits were acknowledged, but {done:?} were recovered",
-                    self.told.len()
+                    self.acknowledged.len()
                 );
                 return Err(Violation::new("Acknowledged commits are durable", message));
             }
@@ -360,24 +360,24 @@ impl World {
                     let done = assignments.iter().map(|assignment| assignment.attempt.task).filter(
                         |task| task.phase == Phase::Map && self.accepted.contains(&task.number),
                     );
-                    self.again += done.count() as u32;
-                    self.answer(worker, Answer::Assigned(pull, assignments));
+                    self.reruns += done.count() as u32;
+                    self.send_response(worker, Response::Assigned(pull, assignments));
                 }
                 Output::Verdict { worker, attempt, verdict } => {
                     if verdict == Verdict::Accepted && attempt.task.phase == Phase::Map {
                         self.accepted.insert(attempt.task.number);
                     }
-                    let placed = self.finals.get(&attempt.task.number);
+                    let placed = self.committed.get(&attempt.task.number);
                     if verdict == Verdict::Accepted
                         && placed.is_some_and(|committed| committed.by == attempt)
                     {
-                        self.told.insert(attempt.task.number);
+                        self.acknowledged.insert(attempt.task.number);
                     }
-                    self.answer(worker, Answer::Verdict(attempt, verdict));
+                    self.send_response(worker, Response::Verdict(attempt, verdict));
                     self.fault_after_verdict(worker, verdict);
                 }
                 Output::Cancel { .. } => {}
-                Output::Ended { job, outcome } => self.ended(job, outcome)?,
+                Output::Ended { job, outcome } => self.on_job_ended(job, outcome)?,
             }
         }
         Ok(())
@@ -386,7 +386,7 @@ impl World {
     /// Injects a fault right after a verdict was sent, when the coordinator may still have unsynced
     /// state to lose.
     fn fault_after_verdict(&mut self, to: WorkerId, verdict: Verdict) {
-        if !self.faults.moments || self.now >= self.faults_until {
+        if !self.faults.critical_points || self.now >= self.faults_until {
             return;
         }
         let is_critical = matches!(verdict, Verdict::Granted | Verdict::Accepted);
@@ -401,14 +401,14 @@ impl World {
         }
     }
 
-    fn ended(&mut self, job: JobId, outcome: Outcome) -> Checked {
+    fn on_job_ended(&mut self, job: JobId, outcome: Outcome) -> Checked {
         if outcome != Outcome::Done {
             return Err(Violation::new("Faults do not fail a job", format!("{outcome:?}")));
         }
         self.done = true;
         for output in 0..self.toy.outputs() {
             let expected = self.toy.expected(output);
-            let found = self.finals.get(&output).map(|placed| &placed.counts);
+            let found = self.committed.get(&output).map(|placed| &placed.counts);
             if found != Some(&expected) {
                 return Err(Violation::new(
                     OUTPUT,
@@ -422,7 +422,7 @@ impl World {
         };
         let outputs = 0..self.toy.outputs();
         let keys: usize = outputs.map(|output| self.toy.expected(output).len()).sum();
-        let expected = (self.toy.all_records(), keys as i64);
+        let expected = (self.toy.total_records(), keys as i64);
         let found = (status.counters.get("toy", "records"), status.counters.get("toy", "keys"));
         if found != expected {
             let message = format!("records and keys are {found:?} and not {expected:?}");
@@ -431,68 +431,68 @@ impl World {
         Ok(())
     }
 
-    fn ask(&mut self, from: NodeId, request: Ask) {
+    fn send_request(&mut self, from: NodeId, request: Request) {
         for at in self.network.send(self.now, from, COORDINATOR, Kind::Request, 100) {
-            self.events.add(at, Event::Ask(request.clone()));
+            self.events.add(at, Event::Request(request.clone()));
         }
     }
 
-    fn answer(&mut self, to: WorkerId, answer: Answer) {
+    fn send_response(&mut self, to: WorkerId, answer: Response) {
         for at in self.network.send(self.now, COORDINATOR, node(to), Kind::Answer, 100) {
-            self.events.add(at, Event::Answer(to, answer.clone()));
+            self.events.add(at, Event::Response(to, answer.clone()));
         }
     }
 
-    fn asked(&mut self, request: Ask) {
+    fn on_request(&mut self, request: Request) {
         let now = self.now;
         let Some(scheduler) = &mut self.scheduler else { return };
         let (worker, answer) = match request {
-            Ask::Submit => {
+            Request::Submit => {
                 let mut spec = JobSpec::new("toy", self.toy.maps(), self.toy.reduces);
                 (spec.token, spec.failures_max) = (self.token, 20);
                 let _ = scheduler.submit(spec, now);
                 return;
             }
-            Ask::Register(registration, sent_at) => {
+            Request::Register(registration, sent_at) => {
                 let worker = registration.sign.worker;
                 // A stale registration gets no response.
                 let Ok(ack) = scheduler.register(registration, now) else { return };
-                (worker, Answer::Registered(ack, sent_at))
+                (worker, Response::Registered(ack, sent_at))
             }
-            Ask::Heartbeat(sign, sent_at) => {
+            Request::Heartbeat(sign, sent_at) => {
                 let ack = scheduler.heartbeat(&sign, now);
-                let ack = ack.map(|ack| Answer::Heard(ack, sent_at));
-                (sign.worker, ack.unwrap_or(Answer::Unknown))
+                let ack = ack.map(|ack| Response::Ack(ack, sent_at));
+                (sign.worker, ack.unwrap_or(Response::Unknown))
             }
-            Ask::Pull(sign, free, sent_at) => {
+            Request::Pull(sign, free, sent_at) => {
                 let ack = scheduler.pull(&sign, free, now);
-                let ack = ack.map(|ack| Answer::Heard(ack, sent_at));
-                (sign.worker, ack.unwrap_or(Answer::Unknown))
+                let ack = ack.map(|ack| Response::Ack(ack, sent_at));
+                (sign.worker, ack.unwrap_or(Response::Unknown))
             }
-            Ask::Report(worker, epoch, attempt, report) => {
+            Request::Report(worker, epoch, attempt, report) => {
                 return scheduler.report(worker, epoch, attempt, report, now);
             }
-            Ask::Outputs(worker, job, since) => {
-                (worker, Answer::Outputs(job, since, scheduler.map_outputs(job, since)))
+            Request::Outputs(worker, job, since) => {
+                (worker, Response::Outputs(job, since, scheduler.map_outputs(job, since)))
             }
         };
-        self.answer(worker, answer);
+        self.send_response(worker, answer);
     }
 
-    fn answered(&mut self, to: WorkerId, answer: Answer) -> Checked {
+    fn on_response(&mut self, to: WorkerId, answer: Response) -> Checked {
         let now = self.now;
         let Some(worker) = self.workers.get_mut(&to).filter(|worker| worker.is_up) else {
             return Ok(());
         };
         if worker.paused_until > now {
-            self.events.add(worker.paused_until, Event::Answer(to, answer));
+            self.events.add(worker.paused_until, Event::Response(to, answer));
             return Ok(());
         }
-        worker.answered(answer, now);
+        worker.on_response(answer, now);
         Ok(())
     }
 
-    fn fetched(&mut self, from: WorkerId, to: WorkerId, fetch: Fetch) -> Checked {
+    fn on_fetch(&mut self, from: WorkerId, to: WorkerId, fetch: Fetch) -> Checked {
         let now = self.now;
         let Some(worker) = self.workers.get_mut(&to).filter(|worker| worker.is_up) else {
             return Ok(());
@@ -501,7 +501,7 @@ impl World {
             self.events.add(worker.paused_until, Event::Fetch(from, to, fetch));
             return Ok(());
         }
-        let actions = worker.fetch(from, fetch, now).into_iter().collect();
+        let actions = worker.on_fetch(from, fetch, now).into_iter().collect();
         self.perform(to, actions)
     }
 
@@ -522,7 +522,7 @@ impl World {
     fn perform(&mut self, by: WorkerId, actions: Vec<WorkerAction>) -> Checked {
         for action in actions {
             match action {
-                WorkerAction::Ask(request) => self.ask(node(by), request),
+                WorkerAction::Send(request) => self.send_request(node(by), request),
                 WorkerAction::Fetch(to, fetch) => {
                     for at in self.network.send(self.now, node(by), node(to), Kind::Request, 100) {
                         self.events.add(at, Event::Fetch(by, to, fetch.clone()));
@@ -552,21 +552,21 @@ impl World {
             return Err(Violation::new("Output is final when a job is done", message));
         }
         let output = by.task.number;
-        if let Some(earlier) = self.finals.get(&output).filter(|earlier| earlier.by != by) {
+        if let Some(earlier) = self.committed.get(&output).filter(|earlier| earlier.by != by) {
             let holder = self.workers.get(&earlier.worker);
-            let is_alive = holder.is_some_and(|holder| holder.is_up && holder.life == earlier.life);
+            let is_alive =
+                holder.is_some_and(|holder| holder.is_up && holder.epoch == earlier.epoch);
             if is_alive && self.now < earlier.valid_until {
                 let message = format!("{by:?} while {:?} had the grant", earlier.by);
                 return Err(Violation::new("One attempt at a time is granted", message));
             }
         }
-        let epoch = self.workers.get(&worker).map_or(WorkerEpoch(0), |worker| worker.life);
-        self.finals
-            .insert(output, CommittedOutput { by, worker, life: epoch, valid_until, counts });
+        let epoch = self.workers.get(&worker).map_or(WorkerEpoch(0), |worker| worker.epoch);
+        self.committed.insert(output, CommittedOutput { by, worker, epoch, valid_until, counts });
         Ok(())
     }
 
-    fn fault(&mut self) {
+    fn inject_fault(&mut self) {
         if self.now >= self.faults_until {
             self.network.set_quality(Quality::good());
             return;
@@ -589,7 +589,7 @@ impl World {
             }
             2 if self.faults.workers && worker.is_up => worker.paused_until = self.now + delay,
             3 | 4 if self.faults.coordinator && self.scheduler.is_some() => self.coordinator_down(),
-            5 if self.faults.rot => worker.rot(),
+            5 if self.faults.rot => worker.corrupt_output(),
             _ => {}
         }
     }

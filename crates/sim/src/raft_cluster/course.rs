@@ -75,7 +75,7 @@ impl RaftCluster {
     pub fn position(&self, id: NodeId, entry: LogId) -> u64 {
         let node = &self.nodes[&id];
         let state = &node.machine.state;
-        state.commands.len() as u64 + node.view.commands(state.index, entry.index)
+        state.commands.len() as u64 + node.shadow_log.commands(state.index, entry.index)
     }
 
     /// Proposes a command at a node. Returns its term and the position that it will have if it

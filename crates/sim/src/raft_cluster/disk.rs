@@ -31,7 +31,7 @@ impl Disk {
     }
 
     /// Disables syncs, so that a crash loses all later writes.
-    pub(super) fn take_sync_out(&mut self) {
+    pub(super) fn disable_sync(&mut self) {
         self.stale = Some(Box::new(self.content.clone()));
     }
 
@@ -59,7 +59,7 @@ impl Disk {
     }
 
     /// Returns whether the entry is in the log or covered by a snapshot.
-    pub(super) fn holds(&self, id: LogId) -> bool {
+    pub(super) fn contains(&self, id: LogId) -> bool {
         self.base_id().index > id.index || self.term_at(id.index) == Some(id.term)
     }
 

@@ -32,7 +32,7 @@ impl Links {
     }
 
     /// Returns whether an in-flight message can still be delivered.
-    pub(super) fn arrives(&self, message: &Message<Command>) -> bool {
+    pub(super) fn can_deliver(&self, message: &Message<Command>) -> bool {
         self.are_connected(message) && self.network.passes(message.from.node, message.to.node)
     }
 

@@ -94,7 +94,7 @@ pub(super) struct Flushed {
 }
 
 impl Flushed {
-    fn of(state: &AppliedState) -> Self {
+    fn from_state(state: &AppliedState) -> Self {
         Self { index: state.index, commands: state.commands.len(), hash: state.hash }
     }
 }
@@ -125,23 +125,23 @@ impl Machine {
 
     /// Flushes the state once `commands` commands have been applied since the last flush. Returns
     /// the index up to which the log may then be compacted.
-    pub(super) fn flush_each(&mut self, commands: Option<u64>) -> Option<Index> {
+    pub(super) fn flush_every(&mut self, commands: Option<u64>) -> Option<Index> {
         let applied = self.state.commands.len() as u64;
         if applied < self.flushed.commands as u64 + commands? {
             return None;
         }
-        self.flushed = Flushed::of(&self.state);
+        self.flushed = Flushed::from_state(&self.state);
         Some(self.flushed.index)
     }
 
     pub(super) fn install(&mut self, state: AppliedState) {
         // By State Machine Safety, the flushed state is a prefix of every later state.
-        self.installed = Some(Flushed::of(&state));
+        self.installed = Some(Flushed::from_state(&state));
         self.state = state;
     }
 
     /// Records that the durable log starts after `base`.
-    pub(super) fn log_begins_after(&mut self, base: Index) {
+    pub(super) fn on_log_base(&mut self, base: Index) {
         if base > self.flushed.index
             && let Some(installed) = self.installed.take()
         {

@@ -33,7 +33,7 @@ use disk::Disk;
 use links::Links;
 use machine::{AppliedState, Machine, hash};
 use nodes::Nodes;
-use shadow_log::View;
+use shadow_log::ShadowLog;
 
 type Core = Raft<Command>;
 type Batch = (GroupId, WriteBatch<Command>);
@@ -87,7 +87,7 @@ struct Node {
     raft: Option<Core>,
     disk: Disk,
     machine: Machine,
-    view: View,
+    shadow_log: ShadowLog,
     waiting: Vec<Batch>,
     in_flight: Vec<Batch>,
     snapshot: Option<(SnapshotMeta, Vec<u8>)>,
@@ -98,7 +98,7 @@ struct Node {
     draining: bool,
     snapshots_installed: u64,
     /// The role, term, commit index and last entry at the last check.
-    seen: Cell<Option<(Role, Term, Index, LogId)>>,
+    last_checked: Cell<Option<(Role, Term, Index, LogId)>>,
 }
 
 enum Event {
@@ -149,7 +149,7 @@ impl RaftCluster {
             raft: None,
             disk: Disk::new(base.clone()),
             machine: Machine::default(),
-            view: View::default(),
+            shadow_log: ShadowLog::default(),
             waiting: Vec::new(),
             in_flight: Vec::new(),
             snapshot: None,
@@ -158,7 +158,7 @@ impl RaftCluster {
             timer: Instant::MAX,
             draining: false,
             snapshots_installed: 0,
-            seen: Cell::new(None),
+            last_checked: Cell::new(None),
         });
         let mut cluster = Self {
             now: Instant(1_000_000),
@@ -251,23 +251,23 @@ impl RaftCluster {
     }
 
     /// Disables syncs on all disks, as an injected bug.
-    pub fn take_sync_out(&mut self) {
+    pub fn disable_sync(&mut self) {
         for node in self.nodes.values_mut() {
-            node.disk.take_sync_out();
+            node.disk.disable_sync();
         }
     }
 
     /// Crashes a node. A random prefix of its in-flight writes becomes durable, and the rest is
     /// lost.
     pub fn crash(&mut self, id: NodeId) {
-        self.note(|| format!("{id} crashes"));
+        self.log_trace(|| format!("{id} crashes"));
         let Some(node) = self.nodes.get_mut(&id) else { return };
         node.generation += 1;
         node.raft = None;
         let survivors = self.random.below(node.in_flight.len() as u64 + 1) as usize;
         node.in_flight.truncate(survivors);
         let Ok(()) = persist(&mut node.disk, &mut node.in_flight, &mut Vec::new());
-        node.machine.log_begins_after(node.disk.base_id().index);
+        node.machine.on_log_base(node.disk.base_id().index);
         node.disk.crash();
         node.machine.crash();
         node.waiting.clear();
@@ -275,7 +275,7 @@ impl RaftCluster {
         node.staged.clear();
         node.timer = Instant::MAX;
         node.draining = false;
-        node.seen.set(None);
+        node.last_checked.set(None);
         self.invariants.commit_by_majority.stops(member(id));
         self.invariants.leader_append_only.stops(member(id));
     }
@@ -285,10 +285,10 @@ impl RaftCluster {
         if self.is_running(id) {
             self.crash(id);
         }
-        self.note(|| format!("{id} starts"));
+        self.log_trace(|| format!("{id} starts"));
         let Some(node) = self.nodes.get_mut(&id) else { return };
         let recovered = node.disk.recovered(node.machine.flushed.index);
-        node.view = View::of(&recovered);
+        node.shadow_log = ShadowLog::from_recovered(&recovered);
         let config = Config { me: node.me, ..self.config.raft.clone() };
         match Raft::new(config, recovered, self.random.number(), self.now) {
             Ok(raft) => node.raft = Some(raft),
@@ -314,7 +314,7 @@ impl RaftCluster {
     }
 
     /// Proposes a command without batching.
-    pub fn propose_alone(&mut self, id: NodeId, command: &[u8]) -> Option<LogId> {
+    pub fn propose_unbatched(&mut self, id: NodeId, command: &[u8]) -> Option<LogId> {
         let now = self.now;
         let raft = self.nodes.get_mut(&id)?.raft.as_mut()?;
         let proposed = raft.propose(now, command.into()).ok()?;
@@ -376,7 +376,7 @@ impl RaftCluster {
         Ok(false)
     }
 
-    fn note(&mut self, line: impl FnOnce() -> String) {
+    fn log_trace(&mut self, line: impl FnOnce() -> String) {
         if let Some(trace) = &mut self.trace {
             trace.push(format!("{} {}", self.now.0, line()));
         }
@@ -387,10 +387,10 @@ impl RaftCluster {
         let now = self.now;
         match event {
             Event::Deliver(message) => {
-                if !self.links.arrives(&message) {
+                if !self.links.can_deliver(&message) {
                     return;
                 }
-                self.note(|| format!("{message:?}"));
+                self.log_trace(|| format!("{message:?}"));
                 let to = message.to.node;
                 if let Some(raft) = self.nodes.get_mut(&to).and_then(|node| node.raft.as_mut()) {
                     raft.receive(now, message);
@@ -399,7 +399,7 @@ impl RaftCluster {
             }
             Event::Written { node, generation } => {
                 if self.nodes.get(&node).is_some_and(|node| node.generation == generation) {
-                    self.written(node);
+                    self.complete_writes(node);
                     self.drain(node);
                 }
             }
@@ -430,7 +430,7 @@ impl RaftCluster {
     }
 
     /// Completes a node's in-flight disk writes.
-    fn written(&mut self, id: NodeId) {
+    fn complete_writes(&mut self, id: NodeId) {
         let now = self.now;
         let Some(node) = self.nodes.get_mut(&id) else { return };
         for HardState { term, vote } in
@@ -443,14 +443,14 @@ impl RaftCluster {
             }
         }
         let Ok(()) = persist(&mut node.disk, &mut node.in_flight, &mut self.receipts);
-        node.machine.log_begins_after(node.disk.base_id().index);
+        node.machine.on_log_base(node.disk.base_id().index);
         if let Some(raft) = &mut node.raft {
             for (_, receipt) in self.receipts.drain(..) {
                 raft.persisted(now, receipt);
             }
         }
         self.receipts.clear();
-        self.note(|| format!("{id} has written"));
+        self.log_trace(|| format!("{id} has written"));
     }
 
     /// Starts writing the queued batches. Returns whether the write completed synchronously.
@@ -461,7 +461,7 @@ impl RaftCluster {
         }
         std::mem::swap(&mut node.in_flight, &mut node.waiting);
         if self.config.disk.1.is_zero() {
-            self.written(id);
+            self.complete_writes(id);
             return true;
         }
         let event = Event::Written { node: id, generation: node.generation };
@@ -504,13 +504,13 @@ impl RaftCluster {
                         self.links.send(now, message, &mut self.schedule);
                     }
                     Some(Output::Write(batch)) => {
-                        node.view.write(&batch, &mut self.invariants.log_matching)?;
+                        node.shadow_log.write(&batch, &mut self.invariants.log_matching)?;
                         node.waiting.push((GROUP, batch));
                     }
                     Some(Output::Apply(entries)) => {
                         node.machine.apply(&entries, &mut self.invariants.state_machine_safety)?;
                         raft.applied(now, node.machine.state.index);
-                        if let Some(upto) = node.machine.flush_each(self.config.snapshot_every) {
+                        if let Some(upto) = node.machine.flush_every(self.config.snapshot_every) {
                             raft.compact(upto);
                         }
                     }
@@ -529,7 +529,7 @@ impl RaftCluster {
         match output {
             Output::ReadReady { token, index } => {
                 self.reads.insert(token, Some(index));
-                self.invariants.read_index.ready(token, index)?;
+                self.invariants.read_index.check_ready(token, index)?;
             }
             Output::ReadFailed { token } => {
                 self.reads.insert(token, None);
@@ -537,7 +537,7 @@ impl RaftCluster {
             }
             Output::Role { role, term, .. } => {
                 let me = node.me;
-                self.note(|| format!("{id} is {role:?} in {term}"));
+                self.log_trace(|| format!("{id} is {role:?} in {term}"));
                 if role == Role::Leader {
                     self.invariants.election_safety.leads(me, term)?;
                     if let Some(raft) = self.nodes.get(&id).and_then(|node| node.raft.as_ref()) {
@@ -578,7 +578,7 @@ impl RaftCluster {
                 node.machine.install(state);
                 node.snapshots_installed += 1;
                 raft.snapshot_installed(now, &meta, true);
-                self.note(|| format!("{id} installs snapshot {}", meta.id));
+                self.log_trace(|| format!("{id} installs snapshot {}", meta.id));
             }
             Output::Removed | Output::Faulted | Output::Mismatch { .. } => {}
             Output::Send(_) | Output::Write(_) | Output::Apply(_) => unreachable!("done above"),
@@ -610,16 +610,16 @@ impl RaftCluster {
         let Some(raft) = &node.raft else { return Ok(()) };
         let (me, term, commit) = (node.me, raft.term(), raft.commit());
         // The properties below depend only on these four values.
-        let observed = (raft.role(), term, commit, node.view.last());
-        let before = node.seen.get();
+        let observed = (raft.role(), term, commit, node.shadow_log.last());
+        let before = node.last_checked.get();
         if before == Some(observed) {
             return Ok(());
         }
-        node.seen.set(Some(observed));
+        node.last_checked.set(Some(observed));
         let invariants = &mut self.invariants;
         let is_leader = raft.role() == Role::Leader;
         if is_leader {
-            let view = &node.view;
+            let view = &node.shadow_log;
             invariants.leader_append_only.leads(me, term, view.last(), |at| view.term_at(at))?;
             invariants.leader_completeness.leads(
                 me,
@@ -637,9 +637,9 @@ impl RaftCluster {
         let leading = is_leader.then(|| Leading { term, membership: raft.membership() });
         let nodes = &self.nodes;
         let is_durable = |member: Member, id: LogId| {
-            nodes.get(&member.node).is_some_and(|node| node.me == member && node.disk.holds(id))
+            nodes.get(&member.node).is_some_and(|node| node.me == member && node.disk.contains(id))
         };
-        invariants.commit_by_majority.knows(
+        invariants.commit_by_majority.check_commit(
             me,
             commit,
             leading,

@@ -11,14 +11,14 @@ use crate::invariants::{Checked, LogMatching};
 
 /// The entry ids in a replica's log.
 #[derive(Debug, Default)]
-pub(super) struct View {
+pub(super) struct ShadowLog {
     base: LogId,
     /// Each entry's id, and whether it is a command.
     entries: VecDeque<(LogId, bool)>,
 }
 
-impl View {
-    pub(super) fn of(recovered: &Recovered<Command>) -> Self {
+impl ShadowLog {
+    pub(super) fn from_recovered(recovered: &Recovered<Command>) -> Self {
         let base = recovered.base.as_ref().map_or(LogId::ZERO, |base| base.id);
         let is_command = |data: &EntryData<_>| matches!(data, EntryData::Command(_));
         let entries =

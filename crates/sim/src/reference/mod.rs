@@ -62,15 +62,15 @@ fn count(number: usize) -> Reply {
     Reply::Integer(number as i64)
 }
 
-fn truth(flag: bool) -> Reply {
+fn boolean(flag: bool) -> Reply {
     count(usize::from(flag))
 }
 
-fn found(value: Option<Bytes>) -> Reply {
+fn bulk_or_null(value: Option<Bytes>) -> Reply {
     value.map_or(Reply::Null, Reply::Bulk)
 }
 
-fn all(values: impl IntoIterator<Item = Bytes>) -> Reply {
+fn bulk_array(values: impl IntoIterator<Item = Bytes>) -> Reply {
     Reply::Array(values.into_iter().map(Reply::Bulk).collect())
 }
 
@@ -106,7 +106,7 @@ typed! {
 
 impl Value {
     /// Returns whether the value is an empty collection, whose key must be deleted.
-    fn is_nothing(&self) -> bool {
+    fn is_empty_collection(&self) -> bool {
         match self {
             Self::Text(_) | Self::Stream(_) => false,
             Self::Hash(hash) => hash.is_empty(),
@@ -140,7 +140,7 @@ impl Store {
             (_, arguments) if name.starts_with('X') => self.on_stream(name, arguments),
             (_, arguments) => self.on_value(name, arguments, choice),
         };
-        self.keys.retain(|_, value| !value.is_nothing());
+        self.keys.retain(|_, value| !value.is_empty_collection());
         answer.unwrap_or_else(|error| error)
     }
 
@@ -157,9 +157,9 @@ impl Store {
                 ok()
             }
             ("COPY", [from, to, _replace]) => {
-                let Some(value) = self.keys.get(from).cloned() else { return Ok(truth(false)) };
+                let Some(value) = self.keys.get(from).cloned() else { return Ok(boolean(false)) };
                 self.keys.insert(to.clone(), value);
-                truth(true)
+                boolean(true)
             }
             ("SET", [key, value]) => {
                 self.keys.insert(key.clone(), Value::Text(value.clone()));
@@ -178,10 +178,12 @@ impl Store {
         let (key, arguments) = arguments.split_first().expect("a key");
         let hash = self.hash(key)?;
         Ok(match (name, arguments) {
-            ("HSET", [field, value]) => truth(hash.insert(field.clone(), value.clone()).is_none()),
-            ("HGET", [field]) => found(hash.get(field).cloned()),
+            ("HSET", [field, value]) => {
+                boolean(hash.insert(field.clone(), value.clone()).is_none())
+            }
+            ("HGET", [field]) => bulk_or_null(hash.get(field).cloned()),
             ("HGETALL", []) => {
-                all(hash.iter().flat_map(|(field, value)| [field.clone(), value.clone()]))
+                bulk_array(hash.iter().flat_map(|(field, value)| [field.clone(), value.clone()]))
             }
             ("HLEN", []) => count(hash.len()),
             ("HDEL", fields) => count(fields.iter().filter_map(|field| hash.remove(field)).count()),
@@ -207,13 +209,13 @@ impl Store {
                 values.iter().for_each(|value| list.push_front(value.clone()));
                 count(list.len())
             }
-            ("LPOP", []) => found(list.pop_front()),
-            ("RPOP", []) => found(list.pop_back()),
+            ("LPOP", []) => bulk_or_null(list.pop_front()),
+            ("RPOP", []) => bulk_or_null(list.pop_back()),
             ("BLPOP", [_]) => {
-                list.pop_front().map_or(Reply::Null, |element| all([key.clone(), element]))
+                list.pop_front().map_or(Reply::Null, |element| bulk_array([key.clone(), element]))
             }
             ("BRPOP", [_]) => {
-                list.pop_back().map_or(Reply::Null, |element| all([key.clone(), element]))
+                list.pop_back().map_or(Reply::Null, |element| bulk_array([key.clone(), element]))
             }
             ("LMOVE" | "BLMOVE", [to, _left, _right, ..]) => {
                 let Some(value) = list.front().cloned() else { return Ok(Reply::Null) };
@@ -222,7 +224,7 @@ impl Store {
                 Reply::Bulk(value)
             }
             ("LLEN", []) => count(list.len()),
-            ("LRANGE", [_, _]) => all(list.iter().cloned()),
+            ("LRANGE", [_, _]) => bulk_array(list.iter().cloned()),
             ("LREM", [_, value]) => {
                 let before = list.len();
                 list.retain(|other| other != value);
@@ -250,14 +252,14 @@ impl Store {
                 count(values.iter().filter(|value| set.insert((*value).clone())).count())
             }
             ("SREM", values) => count(values.iter().filter(|value| set.remove(*value)).count()),
-            ("SISMEMBER", [value]) => truth(set.contains(value)),
+            ("SISMEMBER", [value]) => boolean(set.contains(value)),
             ("SCARD", []) => count(set.len()),
-            ("SMEMBERS", []) => all(set.iter().cloned()),
+            ("SMEMBERS", []) => bulk_array(set.iter().cloned()),
             ("SPOP", []) => {
                 choice.of = set.len().max(1);
                 let value = set.iter().nth(choice.at).cloned();
                 value.iter().for_each(|value| _ = set.remove(value));
-                found(value)
+                bulk_or_null(value)
             }
             ("SMOVE", _) if set.is_empty() => count(0),
             ("SMOVE", [to, value]) => {
@@ -267,7 +269,7 @@ impl Store {
                     self.set(key)?.remove(value);
                     self.set(to)?.insert(value.clone());
                 }
-                truth(is_member)
+                boolean(is_member)
             }
             _ => panic!("unsupported command {name}"),
         })
@@ -282,7 +284,7 @@ impl Store {
         Ok(match (name, arguments) {
             ("ZADD", [score, member]) => {
                 let score = number(score).expect("a number");
-                truth(set.insert(member.clone(), score).is_none())
+                boolean(set.insert(member.clone(), score).is_none())
             }
             ("ZINCRBY", [by, member]) => {
                 let score = set.entry(member.clone()).or_default();
@@ -292,26 +294,26 @@ impl Store {
             ("ZREM", members) => {
                 count(members.iter().filter_map(|member| set.remove(member)).count())
             }
-            ("ZSCORE", [member]) => found(set.get(member).copied().map(text)),
+            ("ZSCORE", [member]) => bulk_or_null(set.get(member).copied().map(text)),
             ("ZRANK", [member]) => {
                 let rank = ranks.iter().position(|(_, other)| other == member);
                 rank.map_or(Reply::Null, count)
             }
             ("ZCARD", []) => count(ranks.len()),
             ("ZRANGE", [_, _, _with_scores]) => {
-                all(ranks.into_iter().flat_map(|(score, member)| [member, text(score)]))
+                bulk_array(ranks.into_iter().flat_map(|(score, member)| [member, text(score)]))
             }
             ("ZPOPMIN", []) => {
                 let first = ranks.into_iter().next();
                 first.iter().for_each(|(_, member)| _ = set.remove(member));
-                all(first.into_iter().flat_map(|(score, member)| [member, text(score)]))
+                bulk_array(first.into_iter().flat_map(|(score, member)| [member, text(score)]))
             }
             ("BZPOPMIN", [_]) => {
                 let Some((score, member)) = ranks.into_iter().next() else {
                     return Ok(Reply::Null);
                 };
                 set.remove(&member);
-                all([key.clone(), member, text(score)])
+                bulk_array([key.clone(), member, text(score)])
             }
             _ => panic!("unsupported command {name}"),
         })
@@ -319,7 +321,7 @@ impl Store {
 }
 
 /// Returns whether a command is read-only.
-fn only_reads(words: &[Bytes]) -> bool {
+fn is_read_only(words: &[Bytes]) -> bool {
     const NAMES: [&str; 18] = [
         "GET",
         "TYPE",
@@ -345,7 +347,7 @@ fn only_reads(words: &[Bytes]) -> bool {
 
 /// Returns whether `reply` matches the model's. Errors are compared by code, and unordered
 /// collections in any order.
-fn agrees(words: &[Bytes], expected: &Reply, reply: &Reply) -> bool {
+fn matches_reply(words: &[Bytes], expected: &Reply, reply: &Reply) -> bool {
     let sorted = |reply: &Reply, size: usize| {
         let Reply::Array(parts) = reply else { return None };
         let mut parts: Vec<String> = parts.chunks(size).map(|chunk| format!("{chunk:?}")).collect();

@@ -9,7 +9,7 @@ use std::collections::HashSet;
 
 use kontiki_resp::Reply;
 
-use super::{Choice, Store, agrees, only_reads};
+use super::{Choice, Store, is_read_only, matches_reply};
 use crate::history::{Operation, Outcome, Request};
 
 /// The maximum number of operations in one search.
@@ -31,7 +31,7 @@ struct Search<'a> {
     operations: Vec<&'a Operation>,
     /// The cutoff time. Later replies are treated as unknown.
     until: u64,
-    tried: HashSet<(u128, Store)>,
+    visited: HashSet<(u128, Store)>,
     steps: u64,
     steps_max: u64,
 }
@@ -50,13 +50,13 @@ fn search_until(operations: &[Operation], until: u64, steps_max: u64) -> Found {
         Outcome::Known { at, .. } if at <= until => true,
         _ => {
             operation.call <= until
-                && !operation.request.commands().iter().all(|item| only_reads(item))
+                && !operation.request.commands().iter().all(|item| is_read_only(item))
         }
     };
     let operations: Vec<_> = operations.iter().filter(is_relevant).collect();
     assert!(operations.len() <= OPERATIONS_MAX, "{} operations", operations.len());
-    let mut search = Search { operations, until, tried: HashSet::new(), steps: 0, steps_max };
-    match search.goes_on(0, &Store::default()) {
+    let mut search = Search { operations, until, visited: HashSet::new(), steps: 0, steps_max };
+    match search.extend(0, &Store::default()) {
         true => Found::Order,
         false if search.steps > steps_max => Found::Open,
         false => Found::None,
@@ -76,7 +76,7 @@ pub fn explain(operations: &[Operation], steps_max: u64) -> String {
         let words: Vec<String> = request
             .commands()
             .iter()
-            .map(|words| words.iter().map(|word| shown(word)).collect::<Vec<_>>().join(" "))
+            .map(|words| words.iter().map(|word| abbreviate(word)).collect::<Vec<_>>().join(" "))
             .collect();
         let outcome = match outcome {
             Outcome::Known { reply, at } if *at == until => {
@@ -91,7 +91,7 @@ pub fn explain(operations: &[Operation], steps_max: u64) -> String {
     lines.collect()
 }
 
-fn shown(word: &[u8]) -> String {
+fn abbreviate(word: &[u8]) -> String {
     let text = String::from_utf8_lossy(word);
     text.chars().take(40).collect::<String>().replace('\n', " ")
 }
@@ -99,7 +99,7 @@ fn shown(word: &[u8]) -> String {
 impl Search<'_> {
     /// Returns whether the partial linearization can be completed. `placed` is the bitset of its
     /// operations, and `store` the resulting state.
-    fn goes_on(&mut self, placed: u128, store: &Store) -> bool {
+    fn extend(&mut self, placed: u128, store: &Store) -> bool {
         let is_unplaced = |index: usize| placed & 1 << index == 0;
         let until = self.until;
         let returned = |operation: &Operation| match operation.outcome {
@@ -115,26 +115,26 @@ impl Search<'_> {
         next.sort_by_key(|&index| returned(self.operations[index]));
         let is_known_read = |index: usize| {
             returned(self.operations[index]) < u64::MAX
-                && self.operations[index].request.commands().iter().all(|item| only_reads(item))
+                && self.operations[index].request.commands().iter().all(|item| is_read_only(item))
         };
         for &index in next.iter().filter(|&&index| is_known_read(index)) {
-            if outcomes(self.operations[index], store, true).next().is_some() {
-                return self.goes_on(placed | 1 << index, store);
+            if successor_states(self.operations[index], store, true).next().is_some() {
+                return self.extend(placed | 1 << index, store);
             }
         }
-        if !self.tried.insert((placed, store.clone())) {
+        if !self.visited.insert((placed, store.clone())) {
             return false;
         }
         for index in next {
             let operation = self.operations[index];
             let is_known = returned(operation) < u64::MAX;
-            for after in outcomes(operation, store, is_known) {
+            for after in successor_states(operation, store, is_known) {
                 self.steps += 1;
                 if self.steps > self.steps_max {
                     return false;
                 }
                 // An unknown operation that changes nothing need not be placed.
-                if (is_known || after != *store) && self.goes_on(placed | 1 << index, &after) {
+                if (is_known || after != *store) && self.extend(placed | 1 << index, &after) {
                     return true;
                 }
             }
@@ -145,7 +145,11 @@ impl Search<'_> {
 
 /// Returns the states that an operation can lead to. With `is_known`, returns only those consistent
 /// with its reply.
-fn outcomes(operation: &Operation, store: &Store, is_known: bool) -> impl Iterator<Item = Store> {
+fn successor_states(
+    operation: &Operation,
+    store: &Store,
+    is_known: bool,
+) -> impl Iterator<Item = Store> {
     let reply = match &operation.outcome {
         Outcome::Known { reply, .. } if is_known => Some(reply),
         _ => None,
@@ -175,7 +179,9 @@ fn run(request: &Request, reply: Option<&Reply>, store: &mut Store, choice: &mut
     request.commands().iter().all(|words| {
         let expected = store.run(words, choice);
         match &mut replies {
-            Some(replies) => replies.next().is_some_and(|reply| agrees(words, &expected, reply)),
+            Some(replies) => {
+                replies.next().is_some_and(|reply| matches_reply(words, &expected, reply))
+            }
             None => true,
         }
     })

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use kontiki_resp::Reply;
 
-use super::{Answer, Store, Value, all, count, error, number, ok, text};
+use super::{Answer, Store, Value, bulk_array, count, error, number, ok, text};
 
 /// The sequence part of an entry id. The time part is always [`FIRST`], so ids do not depend on a
 /// clock.
@@ -42,7 +42,7 @@ fn id(name: &Bytes) -> Id {
 impl Stream {
     fn entry(&self, id: Id) -> Reply {
         let fields = match self.entries.get(&id) {
-            Some((field, value)) => all([field.clone(), value.clone()]),
+            Some((field, value)) => bulk_array([field.clone(), value.clone()]),
             None => Reply::Null,
         };
         Reply::Array(vec![Reply::Bulk(name(id)), fields])
@@ -81,7 +81,7 @@ impl Store {
                 count(self.stream(key, false)?.map_or(0, |existing| existing.entries.len()))
             }
             ("XRANGE", [key, _, _]) => {
-                let Some(stream) = self.stream(key, false)? else { return Ok(all([])) };
+                let Some(stream) = self.stream(key, false)? else { return Ok(bulk_array([])) };
                 Reply::Array(stream.entries.keys().map(|&id| stream.entry(id)).collect())
             }
             ("XDEL", [key, name]) => {
@@ -123,7 +123,7 @@ impl Store {
                     state.pending.keys().copied().partition(exists);
                 state.pending = claimed.iter().map(|id| (*id, consumer.clone())).collect();
                 stream.groups.insert(group.clone(), state);
-                let names = |ids: Vec<Id>| all(ids.into_iter().map(name));
+                let names = |ids: Vec<Id>| bulk_array(ids.into_iter().map(name));
                 let end = Reply::Bulk(Bytes::from_static(b"0-0"));
                 Reply::Array(vec![end, names(claimed), names(deleted)])
             }
@@ -140,7 +140,7 @@ impl Store {
                 });
                 let per_consumer = per_consumer
                     .into_iter()
-                    .map(|(consumer_name, count)| all([consumer_name, text(count)]));
+                    .map(|(consumer_name, count)| bulk_array([consumer_name, text(count)]));
                 let ends = [first, last].map(|id| Reply::Bulk(name(*id)));
                 let [first, last] = ends;
                 Reply::Array(vec![

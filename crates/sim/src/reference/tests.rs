@@ -25,7 +25,7 @@ fn number(number: i64) -> Option<Reply> {
 fn element_is_popped_once() {
     let push = call(1, 2, &["RPUSH", "l", "a"], number(1));
     let pop = |from, reply| call(from, from + 5, &["BLPOP", "l", "0"], reply);
-    let popped = || Some(all(["l".into(), "a".into()]));
+    let popped = || Some(bulk_array(["l".into(), "a".into()]));
     assert_eq!(search(&[push.clone(), pop(3, popped())], STEPS_MAX), Found::Order);
     assert_eq!(search(&[push.clone(), pop(3, popped()), pop(4, None)], STEPS_MAX), Found::Order);
     let twice = [push.clone(), pop(3, popped()), pop(4, popped())];
@@ -42,7 +42,7 @@ fn spop_may_return_any_member() {
         assert_eq!(search(&[add.clone(), pop(bulk(reply))], STEPS_MAX), expected, "{reply}");
     }
     // The outcome of the pop is unknown, so either element may be gone.
-    let left = call(5, 6, &["SMEMBERS", "s"], Some(all(["b".into()])));
+    let left = call(5, 6, &["SMEMBERS", "s"], Some(bulk_array(["b".into()])));
     assert_eq!(search(&[add, pop(None), left], STEPS_MAX), Found::Order);
 }
 
@@ -64,7 +64,7 @@ fn script_is_atomic() {
 #[test]
 fn entry_is_pending_until_acknowledged() {
     let read = ["XREADGROUP", "GROUP", "g", "c", "COUNT", "1", "STREAMS", "q", ">"];
-    let entry = Reply::Array(vec![Reply::Bulk("1-0".into()), all(["f".into(), "v".into()])]);
+    let entry = Reply::Array(vec![Reply::Bulk("1-0".into()), bulk_array(["f".into(), "v".into()])]);
     let delivered = Reply::Array(vec![Reply::Bulk("q".into()), Reply::Array(vec![entry])]);
     let history = |pending| {
         [

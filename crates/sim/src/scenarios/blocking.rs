@@ -16,7 +16,7 @@ use kontiki_types::{ClientId as Session, GroupId, LogTime, NodeId, Seq, Slot};
 
 use crate::invariants::{Checked, Violation};
 use crate::store_cluster::{Call, ClientId, StoreCluster, StoreConfig};
-use crate::swarm::stamped;
+use crate::swarm::session_write;
 
 /// The blocked clients scenario.
 #[derive(Clone, Copy, Debug)]
@@ -29,13 +29,13 @@ const RACE: Duration = Duration::from_millis(1);
 /// The number of entries added to a stream.
 const ENTRIES: usize = 20;
 /// The time limit for delivering an available job or entry.
-const TAKEN_WITHIN: Duration = Duration::from_secs(2);
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The range of gaps between two clients blocking. It exceeds the clock skew between their nodes.
-const APART: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(60));
+const BLOCK_GAP: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(60));
 /// The time for nodes to re-register their blocked clients with a new leader or slot owner.
-const SETTLED: Duration = Duration::from_millis(1500);
+const SETTLE_TIME: Duration = Duration::from_millis(1500);
 /// The time limit for a migration or an election.
-const DONE_WITHIN: Duration = Duration::from_secs(20);
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(20);
 
 fn fails<T>(name: &'static str, message: String) -> Result<T, Violation> {
     Err(Violation::new(name, message))
@@ -49,17 +49,17 @@ impl BlockedClients {
     pub fn run(&self, seed: u64) -> Checked {
         let mut cluster = StoreCluster::new(StoreConfig { shards: 2, ..Default::default() }, seed);
         cluster.run(Duration::from_secs(2))?;
-        (0..ROUNDS).try_for_each(|round| one_round(&mut cluster, round))
+        (0..ROUNDS).try_for_each(|round| run_round(&mut cluster, round))
     }
 }
 
-fn one_round(cluster: &mut StoreCluster, round: u64) -> Checked {
+fn run_round(cluster: &mut StoreCluster, round: u64) -> Checked {
     let queue = format!("jobs{round}");
     let slot = Slot::of(queue.as_bytes());
     let mut workers = Vec::new();
     for _ in 0..cluster.random().between(2, 4) {
-        workers.push(begin_to_wait(cluster, &queue)?);
-        let gap = cluster.random().time(APART.0, APART.1);
+        workers.push(block_on_queue(cluster, &queue)?);
+        let gap = cluster.random().time(BLOCK_GAP.0, BLOCK_GAP.1);
         cluster.run(gap)?;
     }
     let mut down = None;
@@ -68,33 +68,33 @@ fn one_round(cluster: &mut StoreCluster, round: u64) -> Checked {
         1 => crash_leader(cluster, slot, &mut workers)?,
         2 => {
             let (client, node) = workers.remove(0);
-            cluster.turn_to(client, node);
+            cluster.reconnect(client, node);
         }
         3 => down = Some(workers[0].1),
         _ => {}
     }
-    cluster.run(SETTLED)?;
+    cluster.run(SETTLE_TIME)?;
     let leader = group_of(cluster, slot).and_then(|group| cluster.leader_of(group));
     if let Some(node) = down.filter(|node| Some(*node) != leader) {
         // The leader will try to wake this node's clients, and get no response.
         cluster.crash(node, Crash::LoseAll);
         workers.retain(|(_, worker_node)| *worker_node != node);
     }
-    cluster.take_ended();
+    cluster.take_completed();
     for job in 0..workers.len() {
-        one_job(cluster, &queue, job, &mut workers)?;
+        deliver_job(cluster, &queue, job, &mut workers)?;
     }
     if let Some(node) = down.filter(|node| !cluster.is_running(*node)) {
         cluster
             .start(node)
             .map_err(|error| Violation::new("A node starts after a crash", error))?;
-        cluster.run(SETTLED)?;
+        cluster.run(SETTLE_TIME)?;
     }
     for job in 0..RACES {
-        let mut worker = vec![begin_to_wait(cluster, &queue)?];
+        let mut worker = vec![block_on_queue(cluster, &queue)?];
         let gap = cluster.random().time(Duration::ZERO, RACE);
         cluster.run(gap)?;
-        one_job(cluster, &queue, job, &mut worker)?;
+        deliver_job(cluster, &queue, job, &mut worker)?;
     }
     read_stream(cluster, &format!("log{round}"))
 }
@@ -103,12 +103,18 @@ fn group_of(cluster: &StoreCluster, slot: Slot) -> Option<GroupId> {
     cluster.configuration()?.owner(slot)
 }
 
-fn begin_to_wait(cluster: &mut StoreCluster, queue: &str) -> Result<(ClientId, NodeId), Violation> {
-    calls(cluster, &["BLPOP", queue, "0"])
+fn block_on_queue(
+    cluster: &mut StoreCluster,
+    queue: &str,
+) -> Result<(ClientId, NodeId), Violation> {
+    call_from_new_client(cluster, &["BLPOP", queue, "0"])
 }
 
 /// Sends a command from a new client at a random node.
-fn calls(cluster: &mut StoreCluster, words: &[&str]) -> Result<(ClientId, NodeId), Violation> {
+fn call_from_new_client(
+    cluster: &mut StoreCluster,
+    words: &[&str],
+) -> Result<(ClientId, NodeId), Violation> {
     let nodes = cluster.running();
     let node = cluster.random().pick(&nodes).copied().unwrap_or(nodes[0]);
     let client = cluster.client(node);
@@ -130,15 +136,15 @@ fn move_slot(cluster: &mut StoreCluster, slot: Slot, round: u64) -> Checked {
     let Some(to) = to else { return fails("Liveness", "there is one group".to_owned()) };
     let parts = vec![([slot].into_iter().collect(), to)];
     let op = Op::Plan { at: Some(configuration.epoch()), parts };
-    let write = ownership::tell(&Told::Decide { op });
+    let write = ownership::encode_command(&Told::Decide { op });
     let leader = cluster.leader_of(CONTROLLER).unwrap_or(NodeId(1));
     let now = cluster.log_time_in(CONTROLLER, leader).unwrap_or(LogTime(0));
-    let write = stamped(&write, Session::default(), Seq(round + 1), now);
-    cluster.ask_of(Target::Group(CONTROLLER), leader, Ask::Write(write));
+    let write = session_write(&write, Session::default(), Seq(round + 1), now);
+    cluster.request_to(Target::Group(CONTROLLER), leader, Ask::Write(write));
     let has_moved = |cluster: &mut StoreCluster| {
         cluster.configuration().is_some_and(|configuration| configuration.owner(slot) == Some(to))
     };
-    match cluster.run_until(cluster.now() + DONE_WITHIN, has_moved)? {
+    match cluster.run_until(cluster.now() + FAILOVER_TIMEOUT, has_moved)? {
         true => Ok(()),
         false => fails("Liveness", format!("{slot:?} does not move to {to}")),
     }
@@ -159,14 +165,14 @@ fn crash_leader(
     cluster.crash(leader, Crash::LoseAll);
     workers.retain(|(_, node)| *node != leader);
     let has_leader = |cluster: &mut StoreCluster| cluster.leader_of(group).is_some();
-    if !cluster.run_until(cluster.now() + DONE_WITHIN, has_leader)? {
+    if !cluster.run_until(cluster.now() + FAILOVER_TIMEOUT, has_leader)? {
         return fails("Liveness", format!("no leader in {group}"));
     }
     cluster.start(leader).map_err(|error| Violation::new("A node starts after a crash", error))
 }
 
 /// Pushes a job, and checks that the longest-waiting client receives it.
-fn one_job(
+fn deliver_job(
     cluster: &mut StoreCluster,
     queue: &str,
     job: usize,
@@ -178,10 +184,10 @@ fn one_job(
     cluster.call(producer, &Call::new(&["RPUSH", queue, &job]));
     let (first, _) = workers.remove(0);
     let is_delivered =
-        |cluster: &mut StoreCluster| cluster.is_free(first) && cluster.is_free(producer);
-    let in_time = cluster.run_until(cluster.now() + TAKEN_WITHIN, is_delivered)?;
+        |cluster: &mut StoreCluster| cluster.is_idle(first) && cluster.is_idle(producer);
+    let in_time = cluster.run_until(cluster.now() + DELIVERY_TIMEOUT, is_delivered)?;
     for completed in
-        cluster.take_ended().into_iter().filter(|completed| completed.client != producer)
+        cluster.take_completed().into_iter().filter(|completed| completed.client != producer)
     {
         if completed.client != first {
             let message =
@@ -204,17 +210,20 @@ fn one_job(
 /// Adds stream entries one at a time, each racing with a blocking read for it. Another client stays
 /// blocked on a later id throughout, so that every change to the stream triggers a wake-up check.
 fn read_stream(cluster: &mut StoreCluster, stream: &str) -> Checked {
-    calls(cluster, &["XREAD", "BLOCK", "0", "STREAMS", stream, &ENTRIES.to_string()])?;
+    call_from_new_client(
+        cluster,
+        &["XREAD", "BLOCK", "0", "STREAMS", stream, &ENTRIES.to_string()],
+    )?;
     for entry in 1..=ENTRIES {
         let words = ["XADD", stream, &format!("{entry}-0"), "field", "value"];
-        let (producer, _) = calls(cluster, &words)?;
+        let (producer, _) = call_from_new_client(cluster, &words)?;
         let gap = cluster.random().time(Duration::ZERO, RACE);
         cluster.run(gap)?;
         let words = ["XREAD", "BLOCK", "0", "STREAMS", stream, &(entry - 1).to_string()];
-        let (reader, _) = calls(cluster, &words)?;
+        let (reader, _) = call_from_new_client(cluster, &words)?;
         let has_replies =
-            |cluster: &mut StoreCluster| cluster.is_free(reader) && cluster.is_free(producer);
-        if !cluster.run_until(cluster.now() + TAKEN_WITHIN, has_replies)? {
+            |cluster: &mut StoreCluster| cluster.is_idle(reader) && cluster.is_idle(producer);
+        if !cluster.run_until(cluster.now() + DELIVERY_TIMEOUT, has_replies)? {
             return fails("Liveness", format!("no client is woken by entry {entry} of {stream}"));
         }
     }

@@ -23,8 +23,8 @@ const COUNTERS: u64 = 3;
 const LISTS: u64 = 2;
 
 #[derive(Clone, Debug)]
-enum Ask {
-    Raise {
+enum Request {
+    Increment {
         counter: u64,
         above: i64,
     },
@@ -39,7 +39,7 @@ enum Ask {
         second: String,
     },
     /// An increment and an append in one transaction.
-    Both {
+    Transaction {
         counter: u64,
         above: i64,
         list: String,
@@ -56,7 +56,7 @@ struct Counter {
     acknowledged: i64,
     unknown: i64,
     highest: i64,
-    answered: BTreeSet<i64>,
+    returned: BTreeSet<i64>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -76,7 +76,7 @@ struct Register {
 /// The workload's clients and expected state.
 pub struct Load {
     clients: Vec<ClientId>,
-    asks: BTreeMap<ClientId, Ask>,
+    pending: BTreeMap<ClientId, Request>,
     counters: BTreeMap<u64, Counter>,
     lists: BTreeMap<String, BTreeMap<String, AppendOutcome>>,
     /// Maps the second token of each pair to the first.
@@ -109,7 +109,7 @@ impl Load {
         let clients = (0..count).map(|index| cluster.client(nodes[index % nodes.len()])).collect();
         Self {
             clients,
-            asks: BTreeMap::new(),
+            pending: BTreeMap::new(),
             counters: BTreeMap::new(),
             lists: BTreeMap::new(),
             pairs: BTreeMap::new(),
@@ -156,11 +156,11 @@ impl Load {
     /// As [`Load::run`], or a call is still outstanding.
     pub fn finish(&mut self, cluster: &mut StoreCluster, time: Duration) -> Checked {
         let end = cluster.now() + time;
-        while !self.asks.is_empty() && cluster.now() < end {
+        while !self.pending.is_empty() && cluster.now() < end {
             cluster.run(SLICE)?;
             self.collect_replies(cluster)?;
         }
-        match self.asks.len() {
+        match self.pending.len() {
             0 => Ok(()),
             pending => Err(Violation::new(
                 "Every call is answered",
@@ -172,23 +172,23 @@ impl Load {
     fn send(&mut self, cluster: &mut StoreCluster) {
         for index in 0..self.clients.len() {
             let client = self.clients[index];
-            if self.asks.contains_key(&client) {
+            if self.pending.contains_key(&client) {
                 continue;
             }
-            let request = self.next_ask(cluster);
+            let request = self.next_request(cluster);
             let call = self.call(client, &request);
             if cluster.call(client, &call) {
-                self.asks.insert(client, request);
+                self.pending.insert(client, request);
             } else {
                 let running = cluster.running();
                 if let Some(&node) = cluster.random().pick(&running) {
-                    cluster.turn_to(client, node);
+                    cluster.reconnect(client, node);
                 }
             }
         }
     }
 
-    fn next_ask(&mut self, cluster: &mut StoreCluster) -> Ask {
+    fn next_request(&mut self, cluster: &mut StoreCluster) -> Request {
         self.next_number += 1;
         let number = self.next_number;
         let random = cluster.random();
@@ -196,34 +196,38 @@ impl Load {
         let above = self.counters.get(&counter).map_or(0, |counter| counter.highest);
         let list = format!("list:{}:{}", self.chapter, random.below(LISTS));
         match random.below(10) {
-            0..3 => Ask::Raise { counter, above },
-            3..5 => Ask::Append { list, token: format!("{number};") },
-            5 => Ask::Pair { list, first: format!("{number}a;"), second: format!("{number}b;") },
-            6..8 => Ask::Set { number },
-            8 => Ask::Both { counter, above, list, token: format!("{number};") },
-            _ => Ask::Get,
+            0..3 => Request::Increment { counter, above },
+            3..5 => Request::Append { list, token: format!("{number};") },
+            5 => {
+                Request::Pair { list, first: format!("{number}a;"), second: format!("{number}b;") }
+            }
+            6..8 => Request::Set { number },
+            8 => Request::Transaction { counter, above, list, token: format!("{number};") },
+            _ => Request::Get,
         }
     }
 
-    fn call(&self, client: ClientId, request: &Ask) -> Call {
+    fn call(&self, client: ClientId, request: &Request) -> Call {
         match request {
-            Ask::Raise { counter, .. } => Call::new(&["INCR", &counter_key(*counter)]),
-            Ask::Append { list, token } => Call::new(&["APPEND", list, token]),
-            Ask::Pair { list, first, second } => {
+            Request::Increment { counter, .. } => Call::new(&["INCR", &counter_key(*counter)]),
+            Request::Append { list, token } => Call::new(&["APPEND", list, token]),
+            Request::Pair { list, first, second } => {
                 Call::new(&["APPEND", list, first]).then(&["APPEND", list, second])
             }
-            Ask::Both { counter, list, token, .. } => Call::new(&["MULTI"])
+            Request::Transaction { counter, list, token, .. } => Call::new(&["MULTI"])
                 .then(&["INCR", &counter_key(*counter)])
                 .then(&["APPEND", list, token])
                 .then(&["EXEC"]),
-            Ask::Set { number } => Call::new(&["SET", &register_key(client), &number.to_string()]),
-            Ask::Get => Call::new(&["GET", &register_key(client)]),
+            Request::Set { number } => {
+                Call::new(&["SET", &register_key(client), &number.to_string()])
+            }
+            Request::Get => Call::new(&["GET", &register_key(client)]),
         }
     }
 
     fn collect_replies(&mut self, cluster: &mut StoreCluster) -> Checked {
-        for completed in cluster.take_ended() {
-            self.book(&completed)?;
+        for completed in cluster.take_completed() {
+            self.record(&completed)?;
         }
         Ok(())
     }
@@ -232,8 +236,8 @@ impl Load {
     ///
     /// # Errors
     /// The reply is invalid.
-    pub fn book(&mut self, completed: &CompletedCall) -> Checked {
-        let Some(request) = self.asks.remove(&completed.client) else { return Ok(()) };
+    pub fn record(&mut self, completed: &CompletedCall) -> Checked {
+        let Some(request) = self.pending.remove(&completed.client) else { return Ok(()) };
         if completed.is_unknown() {
             self.unknown += 1;
         } else if completed.error().is_some() {
@@ -245,36 +249,36 @@ impl Load {
             }
         }
         match request {
-            Ask::Raise { counter, above } => {
-                self.raised(completed, counter, above, completed.reply())
+            Request::Increment { counter, above } => {
+                self.record_increment(completed, counter, above, completed.reply())
             }
-            Ask::Append { list, token } => {
-                let outcome = fate(completed.reply(), completed.is_unknown())?;
-                self.appended(list, token, outcome);
+            Request::Append { list, token } => {
+                let outcome = append_outcome(completed.reply(), completed.is_unknown())?;
+                self.record_append(list, token, outcome);
                 Ok(())
             }
-            Ask::Pair { list, first, second } => {
+            Request::Pair { list, first, second } => {
                 self.pairs.insert(second.clone(), first.clone());
                 for (index, token) in [first, second].into_iter().enumerate() {
                     let reply = completed.replies.get(index);
                     let unknown =
                         matches!(reply, Some(Reply::Error(line)) if line.starts_with(b"UNKNOWN"));
-                    let outcome = fate(reply, unknown)?;
-                    self.appended(list.clone(), token, outcome);
+                    let outcome = append_outcome(reply, unknown)?;
+                    self.record_append(list.clone(), token, outcome);
                 }
                 Ok(())
             }
-            Ask::Both { counter, above, list, token } => {
+            Request::Transaction { counter, above, list, token } => {
                 let (first, second) = match completed.reply() {
                     Some(Reply::Array(replies)) => (replies.first(), replies.get(1)),
                     _ => (completed.reply(), completed.reply()),
                 };
-                self.raised(completed, counter, above, first)?;
-                let outcome = fate(second, completed.is_unknown())?;
-                self.appended(list, token, outcome);
+                self.record_increment(completed, counter, above, first)?;
+                let outcome = append_outcome(second, completed.is_unknown())?;
+                self.record_append(list, token, outcome);
                 Ok(())
             }
-            Ask::Set { number } => {
+            Request::Set { number } => {
                 let register = self.registers.entry(completed.client).or_default();
                 if completed.is_unknown() {
                     register.unknown.insert(number);
@@ -283,14 +287,14 @@ impl Load {
                 }
                 Ok(())
             }
-            Ask::Get => match completed.reply() {
+            Request::Get => match completed.reply() {
                 Some(Reply::Error(_)) | None => Ok(()),
                 Some(reply) => self.check_register(completed.client, reply),
             },
         }
     }
 
-    fn raised(
+    fn record_increment(
         &mut self,
         completed: &CompletedCall,
         index: u64,
@@ -306,7 +310,7 @@ impl Load {
             Some(&Reply::Integer(value)) => {
                 counter.acknowledged += 1;
                 counter.highest = counter.highest.max(value);
-                if !counter.answered.insert(value) {
+                if !counter.returned.insert(value) {
                     return Err(fails(format!("counter {index} was incremented to {value} twice")));
                 }
                 if value <= above {
@@ -321,7 +325,7 @@ impl Load {
         }
     }
 
-    fn appended(&mut self, list: String, token: String, outcome: AppendOutcome) {
+    fn record_append(&mut self, list: String, token: String, outcome: AppendOutcome) {
         self.lists.entry(list).or_default().insert(token, outcome);
     }
 
@@ -360,15 +364,15 @@ impl Load {
         let call = Call::new(&["GET", key]);
         loop {
             cluster.call(reader, &call);
-            while !cluster.is_free(reader) && cluster.now() < end {
+            while !cluster.is_idle(reader) && cluster.now() < end {
                 cluster.run(SLICE)?;
             }
             let mut answer = None;
-            for completed in cluster.take_ended() {
+            for completed in cluster.take_completed() {
                 if completed.client == reader {
                     answer = completed.reply().cloned();
                 } else {
-                    self.book(&completed)?;
+                    self.record(&completed)?;
                 }
             }
             match answer {
@@ -450,7 +454,7 @@ impl Load {
 }
 
 /// Classifies the reply to an `APPEND`.
-fn fate(reply: Option<&Reply>, is_unknown: bool) -> Result<AppendOutcome, Violation> {
+fn append_outcome(reply: Option<&Reply>, is_unknown: bool) -> Result<AppendOutcome, Violation> {
     match reply {
         None => Ok(AppendOutcome::Unknown),
         _ if is_unknown => Ok(AppendOutcome::Unknown),

@@ -1,8 +1,6 @@
 //! Targeted fault scenarios, with their workloads and final checks.
 
 mod blocking;
-#[doc(hidden)]
-mod compat;
 mod load;
 mod power_loss;
 mod random_faults;
@@ -17,4 +15,4 @@ pub use registers::Registers;
 pub use upgrade::Upgrade;
 
 #[doc(hidden)]
-pub use compat::*;
+pub use crate::compat::renamed::scenarios::*;

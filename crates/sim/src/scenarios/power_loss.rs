@@ -62,14 +62,14 @@ impl PowerLoss {
             cluster.disk(node).set_sync_lies(self.sync_taken_out);
         }
         if self.sync_taken_out {
-            cluster.let_only_clients_judge();
+            cluster.disable_internal_checks();
         }
         let mut load = Load::new(&mut cluster, self.clients);
         for round in 0..self.rounds {
             load.next_chapter();
-            self.load_with_trouble(&mut cluster, &mut load)?;
+            self.run_load_with_crashes(&mut cluster, &mut load)?;
             for &node in &nodes {
-                let crash = self.crash(&mut cluster);
+                let crash = self.pick_crash(&mut cluster);
                 cluster.crash(node, crash);
             }
             self.restart(&mut cluster)?;
@@ -89,7 +89,7 @@ impl PowerLoss {
 
     /// Runs the workload for a random time. Sometimes a single node crashes meanwhile, and may
     /// restart.
-    fn load_with_trouble(
+    fn run_load_with_crashes(
         &self,
         cluster: &mut StoreCluster,
         load: &mut Load,
@@ -98,7 +98,7 @@ impl PowerLoss {
         let time = cluster.random().time(Duration::from_millis(5), Duration::from_millis(150));
         if cluster.random().chance(250) {
             load.run(cluster, time)?;
-            let crash = self.crash(cluster);
+            let crash = self.pick_crash(cluster);
             if let Some(&node) = cluster.random().pick(&nodes) {
                 cluster.crash(node, crash);
                 let time =
@@ -125,7 +125,7 @@ impl PowerLoss {
             let pause = cluster.random().time(Duration::ZERO, Duration::from_millis(500));
             cluster.run(pause)?;
             for node in cluster.node_ids() {
-                let crash = self.crash(cluster);
+                let crash = self.pick_crash(cluster);
                 cluster.crash(node, crash);
             }
             for node in cluster.node_ids() {
@@ -145,7 +145,7 @@ impl PowerLoss {
             .map_err(|error| Violation::new("A node starts after a power loss", error))
     }
 
-    fn crash(&self, cluster: &mut StoreCluster) -> Crash {
+    fn pick_crash(&self, cluster: &mut StoreCluster) -> Crash {
         let random = cluster.random();
         match self.forgets {
             DataLoss::EverythingOrParts if random.chance(500) => Crash::Seed(random.number()),

@@ -34,7 +34,7 @@ impl RandomFaults {
     ///
     /// # Errors
     /// A node fails to start.
-    pub fn strike(&self, cluster: &mut StoreCluster) -> Checked {
+    pub fn inject(&self, cluster: &mut StoreCluster) -> Checked {
         let nodes = cluster.node_ids();
         let random = cluster.random();
         let (Some(&node_a), Some(&node_b)) = (random.pick(&nodes), random.pick(&nodes)) else {

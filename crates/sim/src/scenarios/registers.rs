@@ -14,7 +14,7 @@ const KEYS: u64 = 3;
 /// The workload's clients and their history.
 pub struct Registers {
     clients: Vec<ClientId>,
-    asks: BTreeMap<ClientId, Vec<String>>,
+    pending: BTreeMap<ClientId, Vec<String>>,
     history: History,
     next_value: u64,
 }
@@ -24,7 +24,7 @@ impl Registers {
     pub fn new(cluster: &mut StoreCluster, count: usize) -> Self {
         let nodes = cluster.running();
         let clients = (0..count).map(|index| cluster.client(nodes[index % nodes.len()])).collect();
-        Self { clients, asks: BTreeMap::new(), history: History::default(), next_value: 1 }
+        Self { clients, pending: BTreeMap::new(), history: History::default(), next_value: 1 }
     }
 
     /// Returns the number of recorded operations.
@@ -41,7 +41,7 @@ impl Registers {
         while cluster.now() < end {
             for index in 0..self.clients.len() {
                 let client = self.clients[index];
-                if !self.asks.contains_key(&client) && cluster.random().chance(100) {
+                if !self.pending.contains_key(&client) && cluster.random().chance(100) {
                     self.send(cluster, client);
                 }
             }
@@ -62,18 +62,18 @@ impl Registers {
         };
         let call = Call::new(&words.iter().map(String::as_str).collect::<Vec<_>>());
         if cluster.call(client, &call) {
-            self.asks.insert(client, words);
+            self.pending.insert(client, words);
         } else {
             let running = cluster.running();
             if let Some(&node) = cluster.random().pick(&running) {
-                cluster.turn_to(client, node);
+                cluster.reconnect(client, node);
             }
         }
     }
 
     fn collect_replies(&mut self, cluster: &mut StoreCluster) {
-        for completed in cluster.take_ended() {
-            let Some(words) = self.asks.remove(&completed.client) else { continue };
+        for completed in cluster.take_completed() {
+            let Some(words) = self.pending.remove(&completed.client) else { continue };
             self.history.push(operation(&words, &completed));
         }
     }
@@ -82,14 +82,14 @@ impl Registers {
     ///
     /// # Errors
     /// A call did not complete, the history is not linearizable, or the checker reached no verdict.
-    pub fn judge(&mut self, cluster: &mut StoreCluster, time: Duration) -> Checked {
+    pub fn verify(&mut self, cluster: &mut StoreCluster, time: Duration) -> Checked {
         let end = cluster.now() + time;
-        while !self.asks.is_empty() && cluster.now() < end {
+        while !self.pending.is_empty() && cluster.now() < end {
             cluster.run(SLICE)?;
             self.collect_replies(cluster);
         }
-        if !self.asks.is_empty() {
-            let message = format!("{} calls did not complete", self.asks.len());
+        if !self.pending.is_empty() {
+            let message = format!("{} calls did not complete", self.pending.len());
             return Err(Violation::new("Calls complete", message));
         }
         match check(&self.history, &Budget::default()) {

@@ -21,9 +21,9 @@ pub struct Upgrade {
 }
 
 /// The time limit for hashes to become writable after the last node is upgraded.
-const RISES_WITHIN: Duration = Duration::from_secs(5);
+const UPGRADE_TIMEOUT: Duration = Duration::from_secs(5);
 
-const ANSWERS_WITHIN: Duration = Duration::from_secs(10);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 fn fails<T>(message: String) -> Result<T, Violation> {
     Err(Violation::new("The cluster version rises once all nodes support it", message))
@@ -48,32 +48,32 @@ impl Upgrade {
         nodes.rotate_left(first);
         for (index, &node) in nodes.iter().enumerate() {
             run(&mut cluster, &mut load, 400)?;
-            change(&mut cluster, &mut load, node, ClusterVersion::NEWEST)?;
+            restart_with_version(&mut cluster, &mut load, node, ClusterVersion::NEWEST)?;
             if index + 1 == nodes.len() {
                 break;
             }
             run(&mut cluster, &mut load, 800)?;
-            is_refused(&mut cluster, &mut load, node)?;
+            check_hash_rejected(&mut cluster, &mut load, node)?;
             if cluster.random().chance(300) {
                 // A downgrade is possible until all nodes are upgraded.
-                change(&mut cluster, &mut load, node, ClusterVersion::FIRST)?;
+                restart_with_version(&mut cluster, &mut load, node, ClusterVersion::FIRST)?;
                 run(&mut cluster, &mut load, 400)?;
-                change(&mut cluster, &mut load, node, ClusterVersion::NEWEST)?;
+                restart_with_version(&mut cluster, &mut load, node, ClusterVersion::NEWEST)?;
             }
         }
-        let end = cluster.now() + RISES_WITHIN;
-        while write(&mut cluster, &mut load, nodes[0])?.is_some() {
+        let end = cluster.now() + UPGRADE_TIMEOUT;
+        while write_hash(&mut cluster, &mut load, nodes[0])?.is_some() {
             if cluster.now() >= end {
                 return fails(format!(
-                    "hashes are still rejected {RISES_WITHIN:?} after the last upgrade"
+                    "hashes are still rejected {UPGRADE_TIMEOUT:?} after the last upgrade"
                 ));
             }
             run(&mut cluster, &mut load, 100)?;
         }
         // Restart each node again. After a long downtime, it catches up by snapshot.
         for &node in &nodes {
-            change(&mut cluster, &mut load, node, ClusterVersion::NEWEST)?;
-            if let Some(error) = write(&mut cluster, &mut load, node)? {
+            restart_with_version(&mut cluster, &mut load, node, ClusterVersion::NEWEST)?;
+            if let Some(error) = write_hash(&mut cluster, &mut load, node)? {
                 return fails(format!("{node} refuses a hash again: {error}"));
             }
         }
@@ -95,7 +95,7 @@ fn run(cluster: &mut StoreCluster, load: &mut Load, millis_max: u64) -> Checked 
 }
 
 /// Crashes a node, and later restarts it with support for versions up to `newest`.
-fn change(
+fn restart_with_version(
     cluster: &mut StoreCluster,
     load: &mut Load,
     node: NodeId,
@@ -110,8 +110,8 @@ fn change(
 }
 
 /// Checks that `node` rejects hash commands and names the reason, since an old node remains.
-fn is_refused(cluster: &mut StoreCluster, load: &mut Load, node: NodeId) -> Checked {
-    match write(cluster, load, node)? {
+fn check_hash_rejected(cluster: &mut StoreCluster, load: &mut Load, node: NodeId) -> Checked {
+    match write_hash(cluster, load, node)? {
         Some(error) if error.contains("level") => Ok(()),
         other => fails(format!(
             "{node} answers {other:?} to a hash command, although an old node remains"
@@ -120,7 +120,7 @@ fn is_refused(cluster: &mut StoreCluster, load: &mut Load, node: NodeId) -> Chec
 }
 
 /// Writes a hash, and returns the error, if any.
-fn write(
+fn write_hash(
     cluster: &mut StoreCluster,
     load: &mut Load,
     node: NodeId,
@@ -129,14 +129,14 @@ fn write(
     if !cluster.call(client, &Call::new(&["HSET", "hash", "field", "value"])) {
         return fails(format!("{node} is down"));
     }
-    let end = cluster.now() + ANSWERS_WITHIN;
-    cluster.run_until(end, |cluster| cluster.is_free(client))?;
+    let end = cluster.now() + REPLY_TIMEOUT;
+    cluster.run_until(end, |cluster| cluster.is_idle(client))?;
     let mut error = Some("no answer".to_owned());
-    for completed in cluster.take_ended() {
+    for completed in cluster.take_completed() {
         match completed.client == client {
             true if completed.reply().is_some() => error = completed.error(),
             true => {}
-            false => load.book(&completed)?,
+            false => load.record(&completed)?,
         }
     }
     Ok(error)

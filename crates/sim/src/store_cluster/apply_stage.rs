@@ -4,11 +4,15 @@ use std::cell::Cell;
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use kontiki_apply::{BackgroundJob, Done, Event, LogWork, Stage, Task, Trouble, TroubleKind};
+use kontiki_apply::{
+    BackgroundJob, Event, LogRequest, Outputs, Stage, StageError, StageErrorKind, Task,
+};
 use kontiki_kv::{Access, Base, Machine, MachineError, Store as _, speculate};
 use kontiki_raft::Entries;
 use kontiki_replica::ownership::owned_slots_of;
-use kontiki_replica::{Answer, Caller, Found, Look, Question, Speculation, level_of};
+use kontiki_replica::{
+    Answer, Caller, Inspection, InspectionResult, PendingRead, Speculation, required_version,
+};
 use kontiki_script::Engine;
 use kontiki_storage::disk::SimDisk;
 use kontiki_storage::engine::{GroupStore, MemoryEngine, MemoryStore, Persist};
@@ -17,9 +21,9 @@ use kontiki_types::{ClusterVersion, GroupId, Index, LogId, LogTime, Term};
 /// A request to the apply stage. Requests for one group execute in order.
 pub(super) enum Work {
     Apply { group: GroupId, entries: Entries<Bytes> },
-    Query { group: GroupId, log_time: LogTime, reads: Vec<Question> },
-    Rehearse { group: GroupId, batch: u64, term: Term, log_time: LogTime, writes: Vec<Bytes> },
-    Look { ticket: u64, group: GroupId, look: Box<Look> },
+    Query { group: GroupId, log_time: LogTime, reads: Vec<PendingRead> },
+    Speculate { group: GroupId, batch: u64, term: Term, log_time: LogTime, writes: Vec<Bytes> },
+    Inspect { ticket: u64, group: GroupId, look: Box<Inspection> },
     Task(Task),
 }
 
@@ -28,15 +32,15 @@ pub(super) enum Work {
 pub(super) struct StageOutput {
     pub(super) events: Vec<Event>,
     pub(super) answers: Vec<(Caller, Answer)>,
-    pub(super) log: Vec<LogWork>,
+    pub(super) log: Vec<LogRequest>,
     /// The applied entries: group, id and payload.
     pub(super) applied: Vec<(GroupId, LogId, Option<Bytes>)>,
     /// The results of speculative script execution.
-    pub(super) rehearsed: Vec<(GroupId, Speculation)>,
+    pub(super) speculations: Vec<(GroupId, Speculation)>,
     /// The results of the migration driver's state reads, by ticket.
-    pub(super) looked: Vec<(u64, Option<Found>)>,
+    pub(super) inspections: Vec<(u64, Option<InspectionResult>)>,
     /// The number of installed snapshots that contained a migration in progress.
-    pub(super) installed_in_move: u64,
+    pub(super) installs_in_migration: u64,
 }
 
 pub(super) struct ApplyStage {
@@ -45,7 +49,7 @@ pub(super) struct ApplyStage {
     /// The script engine, created on first use.
     scripts: Option<Engine>,
     /// The highest cluster version that the node supports.
-    newest: ClusterVersion,
+    max_version: ClusterVersion,
     pub(super) snapshots_installed: u64,
     pub(super) snapshots_built: u64,
 }
@@ -56,12 +60,12 @@ const ENTRY_BYTES_MAX: usize = 8 << 20;
 /// The applied state that scripts execute against.
 struct ScriptBase<'a> {
     machine: &'a Machine<MemoryStore>,
-    trouble: Cell<Option<MachineError>>,
+    error: Cell<Option<MachineError>>,
 }
 
 impl Base for ScriptBase<'_> {
     fn look(&self, look: &mut dyn FnMut(&dyn Access, Index)) -> bool {
-        let result = self.machine.look(look).map_err(|error| self.trouble.set(Some(error)));
+        let result = self.machine.inspect(look).map_err(|error| self.error.set(Some(error)));
         result.is_ok()
     }
 }
@@ -72,14 +76,14 @@ impl ApplyStage {
             stage,
             queue: VecDeque::new(),
             scripts: None,
-            newest,
+            max_version: newest,
             snapshots_installed: 0,
             snapshots_built: 0,
         }
     }
 
     /// Silently flips a bit in a key's row, simulating memory or disk corruption on this replica.
-    pub(super) fn rot(&mut self, group: GroupId, key: &[u8]) -> Result<(), String> {
+    pub(super) fn corrupt_row(&mut self, group: GroupId, key: &[u8]) -> Result<(), String> {
         let Some(machine) = self.stage.machines_mut().remove(group) else { return Ok(()) };
         let mut store = machine.into_store();
         let rows = store.range(&[], &[0xff], usize::MAX).map_err(|error| error.to_string())?;
@@ -99,26 +103,26 @@ impl ApplyStage {
     }
 
     /// Executes all queued work.
-    pub(super) fn run(&mut self) -> Result<StageOutput, Trouble> {
+    pub(super) fn run(&mut self) -> Result<StageOutput, StageError> {
         let mut output = StageOutput::default();
         while let Some(work) = self.queue.pop_front() {
-            let mut done = Done::default();
+            let mut done = Outputs::default();
             self.execute(work, &mut done, &mut output)?;
             while let Some(job) = done.errands.pop() {
                 match job {
                     BackgroundJob::Build(building) => done.events.push(building.run(|_| {})?),
                     BackgroundJob::Fill(filling) => {
-                        self.stage.installed(filling.run(), &mut done)?
+                        self.stage.finish_install(filling.run(), &mut done)?
                     }
                     BackgroundJob::Answer(read) => match read.run()? {
-                        answered if answered.0.is_inward() => {
+                        answered if answered.0.is_internal() => {
                             done.events.push(Event::Answered(vec![answered]));
                         }
                         answered => output.answers.push(answered),
                     },
                 }
             }
-            self.count(&done.events, &mut output);
+            self.count_snapshots(&done.events, &mut output);
             output.events.append(&mut done.events);
             output.log.append(&mut done.log);
         }
@@ -140,14 +144,14 @@ impl ApplyStage {
     fn execute(
         &mut self,
         work: Work,
-        done: &mut Done<MemoryEngine, SimDisk>,
+        done: &mut Outputs<MemoryEngine, SimDisk>,
         output: &mut StageOutput,
-    ) -> Result<(), Trouble> {
+    ) -> Result<(), StageError> {
         match work {
             Work::Apply { group, entries } => {
                 let mut batch = Vec::new();
                 self.stage.collect(group, &entries, &mut batch);
-                self.knows(group, &batch)?;
+                self.check_supported(group, &batch)?;
                 let new = self.stage.apply(group, &batch, done)?;
                 output
                     .applied
@@ -159,55 +163,63 @@ impl ApplyStage {
                 let answer = |caller, answer| answers.push((caller, answer));
                 self.stage.query(group, log_time, reads.into_iter(), answer, done)
             }
-            Work::Rehearse { group, batch, term, log_time, writes } => {
+            Work::Speculate { group, batch, term, log_time, writes } => {
                 let Some(machine) = self.stage.machines().get(group) else { return Ok(()) };
                 let engine = match &mut self.scripts {
                     Some(engine) => engine,
                     none => none.insert(Engine::new(log_time.0, ()).expect("memory for scripts")),
                 };
-                let state = ScriptBase { machine, trouble: Cell::new(None) };
+                let state = ScriptBase { machine, error: Cell::new(None) };
                 let (entry, fates) = speculate(&state, engine, log_time, ENTRY_BYTES_MAX, &writes);
-                output.rehearsed.push((group, Speculation { batch, term, entry, fates }));
-                state.trouble.take().map_or(Ok(()), |error| Err(Trouble::of(group, &error)))
+                output.speculations.push((group, Speculation { batch, term, entry, fates }));
+                state
+                    .error
+                    .take()
+                    .map_or(Ok(()), |error| Err(StageError::from_machine_error(group, &error)))
             }
-            Work::Look { ticket, group, look } => {
+            Work::Inspect { ticket, group, look } => {
                 let machine = self.stage.machines_mut().get_mut(group);
-                let found = machine.map(|machine| look.take(machine)).transpose();
-                let found = found.map_err(|error| Trouble::of(group, &error))?;
-                output.looked.push((ticket, found.flatten()));
+                let found = machine.map(|machine| look.run(machine)).transpose();
+                let found = found.map_err(|error| StageError::from_machine_error(group, &error))?;
+                output.inspections.push((ticket, found.flatten()));
                 Ok(())
             }
-            Work::Task(task) => self.stage.carry_out(task, done),
+            Work::Task(task) => self.stage.execute(task, done),
         }
     }
 
     /// Simulates an old release, which stops at an entry that needs a higher cluster version.
-    fn knows(&self, group: GroupId, batch: &[(LogId, Option<Bytes>)]) -> Result<(), Trouble> {
+    fn check_supported(
+        &self,
+        group: GroupId,
+        batch: &[(LogId, Option<Bytes>)],
+    ) -> Result<(), StageError> {
         let required_version =
-            |payload: &Bytes| level_of(payload).unwrap_or(ClusterVersion::NEWEST);
+            |payload: &Bytes| required_version(payload).unwrap_or(ClusterVersion::NEWEST);
         let is_unknown = |payload: &Bytes| {
-            self.newest < ClusterVersion::NEWEST && required_version(payload) > self.newest
+            self.max_version < ClusterVersion::NEWEST
+                && required_version(payload) > self.max_version
         };
         let unknown = batch.iter().find(|(_, payload)| payload.as_ref().is_some_and(is_unknown));
         let Some((id, _)) = unknown else { return Ok(()) };
         let reason =
-            format!("a release with cluster version {} cannot apply entry {id}", self.newest);
-        Err(Trouble { group, reason, kind: TroubleKind::Failure })
+            format!("a release with cluster version {} cannot apply entry {id}", self.max_version);
+        Err(StageError { group, reason, kind: StageErrorKind::Failure })
     }
 
-    fn count(&mut self, events: &[Event], output: &mut StageOutput) {
+    fn count_snapshots(&mut self, events: &[Event], output: &mut StageOutput) {
         for event in events {
             match event {
                 Event::SnapshotBuilt { built: Some(_), .. } => self.snapshots_built += 1,
                 Event::SnapshotInstalled { group, state: Some(_), .. } => {
                     self.snapshots_installed += 1;
                     let machine = self.stage.machines().get(*group);
-                    let ownership = machine.and_then(|machine| machine.steward());
+                    let ownership = machine.and_then(|machine| machine.ownership());
                     let owned_slots =
                         ownership.and_then(|ownership| owned_slots_of(ownership).ok());
                     let migrations = owned_slots
                         .map_or(0, |owned| owned.exports().len() + owned.imports().len());
-                    output.installed_in_move += u64::from(migrations > 0);
+                    output.installs_in_migration += u64::from(migrations > 0);
                 }
                 _ => {}
             }
@@ -217,7 +229,7 @@ impl ApplyStage {
     /// Garbage collects dead rows, as the stage does when idle.
     pub(super) fn collect_garbage(&mut self) -> Result<(), String> {
         for (_, machine) in self.stage.machines_mut().iter_mut() {
-            machine.tidy().map_err(|error| error.to_string())?;
+            machine.run_gc_step().map_err(|error| error.to_string())?;
         }
         Ok(())
     }

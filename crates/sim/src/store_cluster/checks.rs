@@ -16,7 +16,7 @@ use crate::invariants::{
 /// A replica's role, term, commit index and last entry at the last check.
 type ReplicaView = (Role, Term, Index, LogId);
 
-fn shadow<'a>(
+fn shadow_log_of<'a>(
     shadow_logs: &'a [ShadowLog],
     log_indexes: &BTreeMap<Member, usize>,
     member: Member,
@@ -35,20 +35,20 @@ pub(super) struct Checks {
     votes: Votes,
     leases: LeaseExclusivity,
     state_machine_safety: StateMachineSafety,
-    pub(super) level: GroupVersion,
+    pub(super) cluster_version: GroupVersion,
     /// A shadow log for every member that ever existed, since its acknowledgements outlive it.
     shadow_logs: Vec<ShadowLog>,
     /// Each member's index among the shadow logs.
-    places: BTreeMap<Member, usize>,
-    here: BTreeMap<NodeId, OpenReplica>,
+    log_indexes: BTreeMap<Member, usize>,
+    open_replicas: BTreeMap<NodeId, OpenReplica>,
 }
 
 /// The replica that is open on a node.
 struct OpenReplica {
     member: Member,
     /// The index of its shadow log.
-    place: usize,
-    seen: Option<ReplicaView>,
+    log_index: usize,
+    last_checked: Option<ReplicaView>,
 }
 
 impl Checks {
@@ -62,12 +62,12 @@ impl Checks {
     ///
     /// # Errors
     /// Previously durable state is missing.
-    pub(super) fn opens(&mut self, node: NodeId, shadow: ShadowLog) -> Checked {
+    pub(super) fn on_open(&mut self, node: NodeId, shadow: ShadowLog) -> Checked {
         let member = shadow.member;
         self.commit_by_majority.stops(member);
         self.leader_append_only.stops(member);
-        let log_index = *self.places.entry(member).or_insert(self.shadow_logs.len());
-        self.here.insert(node, OpenReplica { member, place: log_index, seen: None });
+        let log_index = *self.log_indexes.entry(member).or_insert(self.shadow_logs.len());
+        self.open_replicas.insert(node, OpenReplica { member, log_index, last_checked: None });
         let before = match self.shadow_logs.get_mut(log_index) {
             Some(existing) => Some(std::mem::replace(existing, shadow)),
             None => {
@@ -78,22 +78,22 @@ impl Checks {
         let Some(now) = self.shadow_logs.get(log_index) else { return Ok(()) };
         now.vote(&mut self.votes)?;
         let Some(before) = before else { return Ok(()) };
-        let lost = before.lost_in(now).map(|id| id.to_string());
-        let lost = lost.or_else(|| before.forgotten_in(now).map(|state| format!("{state:?}")));
+        let lost = before.lost_entry(now).map(|id| id.to_string());
+        let lost = lost.or_else(|| before.lost_hard_state(now).map(|state| format!("{state:?}")));
         let Some(lost) = lost else { return Ok(()) };
         let message = format!("{member} had {lost} on stable storage, and has lost it");
         Err(Violation::new("Synced data survives a restart", message))
     }
 
     /// Records that `node` stopped. Its durable log still counts towards quorums.
-    pub(super) fn stops(&mut self, node: NodeId) {
-        if let Some(OpenReplica { member, .. }) = self.here.remove(&node) {
+    pub(super) fn on_stop(&mut self, node: NodeId) {
+        if let Some(OpenReplica { member, .. }) = self.open_replicas.remove(&node) {
             self.commit_by_majority.stops(member);
             self.leader_append_only.stops(member);
         }
     }
 
-    pub(super) fn leads(&mut self, member: Member, term: Term) -> Checked {
+    pub(super) fn on_leader(&mut self, member: Member, term: Term) -> Checked {
         self.leases.leads(member, term);
         self.election_safety.leads(member, term)
     }
@@ -109,13 +109,14 @@ impl Checks {
     /// Checks that each peer's match index is durable on that peer.
     fn check_peers(&self, raft: &Raft<Bytes>, peers: &[PeerStatus]) -> Checked {
         for peer in peers.iter().filter(|peer| peer.matched > Index(0)) {
-            let (Some(term), Some(shadow)) =
-                (raft.term_at(peer.matched), shadow(&self.shadow_logs, &self.places, peer.member))
-            else {
+            let (Some(term), Some(shadow)) = (
+                raft.term_at(peer.matched),
+                shadow_log_of(&self.shadow_logs, &self.log_indexes, peer.member),
+            ) else {
                 continue;
             };
             let id = LogId::new(term, peer.matched);
-            if !shadow.holds(id) {
+            if !shadow.is_durable(id) {
                 let message =
                     format!("{} is counted as having {id} on disk, but does not", peer.member);
                 return Err(Violation::new("Acknowledged entries are durable", message));
@@ -124,28 +125,31 @@ impl Checks {
         Ok(())
     }
 
-    pub(super) fn writes(&mut self, node: NodeId, change: Change) -> Checked {
-        let shadow = self.here.get(&node).and_then(|open| self.shadow_logs.get_mut(open.place));
+    pub(super) fn on_write(&mut self, node: NodeId, change: Change) -> Checked {
+        let shadow =
+            self.open_replicas.get(&node).and_then(|open| self.shadow_logs.get_mut(open.log_index));
         let Some(shadow) = shadow else { return Ok(()) };
-        shadow.begin(change, &mut self.log_matching)
+        shadow.on_submit(change, &mut self.log_matching)
     }
 
     /// Records that the oldest in-flight batch is durable.
-    pub(super) fn has_written(&mut self, node: NodeId) -> Checked {
-        let shadow = self.here.get(&node).and_then(|open| self.shadow_logs.get_mut(open.place));
-        shadow.map_or(Ok(()), |shadow| shadow.end(&mut self.votes))
+    pub(super) fn on_durable(&mut self, node: NodeId) -> Checked {
+        let shadow =
+            self.open_replicas.get(&node).and_then(|open| self.shadow_logs.get_mut(open.log_index));
+        shadow.map_or(Ok(()), |shadow| shadow.on_durable(&mut self.votes))
     }
 
     /// Checks an entry that `node` applies. It must already be durable in the node's log.
-    pub(super) fn applies(
+    pub(super) fn on_apply(
         &mut self,
         node: NodeId,
         before: Index,
         id: LogId,
         content: u64,
     ) -> Checked {
-        let shadow = self.here.get(&node).and_then(|open| self.shadow_logs.get(open.place));
-        if let Some(shadow) = shadow.filter(|shadow| !shadow.holds(id)) {
+        let shadow =
+            self.open_replicas.get(&node).and_then(|open| self.shadow_logs.get(open.log_index));
+        if let Some(shadow) = shadow.filter(|shadow| !shadow.is_durable(id)) {
             let message = format!("{} applies {id}, which its disk does not have", shadow.member);
             return Err(Violation::new("Applied entries are durable", message));
         }
@@ -153,12 +157,12 @@ impl Checks {
     }
 
     /// Checks the replica on `node`, if it has changed.
-    pub(super) fn look(&mut self, node: NodeId, raft: &Raft<Bytes>) -> Checked {
-        let Some(open) = self.here.get_mut(&node) else { return Ok(()) };
-        let Some(shadow) = self.shadow_logs.get(open.place) else { return Ok(()) };
+    pub(super) fn check_replica(&mut self, node: NodeId, raft: &Raft<Bytes>) -> Checked {
+        let Some(open) = self.open_replicas.get_mut(&node) else { return Ok(()) };
+        let Some(shadow) = self.shadow_logs.get(open.log_index) else { return Ok(()) };
         let (role, term, commit) = (raft.role(), raft.term(), raft.commit());
         let observed = (role, term, commit, shadow.last());
-        let before = open.seen.replace(observed);
+        let before = open.last_checked.replace(observed);
         if before == Some(observed) {
             return Ok(());
         }
@@ -205,12 +209,13 @@ impl Checks {
         let leading = leader_term
             .zip(membership.as_deref())
             .map(|(term, membership)| Leading { term, membership });
-        let (shadow_logs, log_indexes) = (&self.shadow_logs, &self.places);
+        let (shadow_logs, log_indexes) = (&self.shadow_logs, &self.log_indexes);
         let is_durable = |member: Member, id: LogId| {
-            self::shadow(shadow_logs, log_indexes, member).is_some_and(|shadow| shadow.holds(id))
+            self::shadow_log_of(shadow_logs, log_indexes, member)
+                .is_some_and(|shadow| shadow.is_durable(id))
         };
         let term_at = |position| raft.term_at(position);
-        let result = self.commit_by_majority.knows(me, commit, leading, term_at, is_durable);
+        let result = self.commit_by_majority.check_commit(me, commit, leading, term_at, is_durable);
         if result.is_err() {
             // One step may commit and then append a new configuration, which takes effect
             // immediately. Recheck the commit against the previous configuration.
@@ -219,7 +224,7 @@ impl Checks {
                 return result;
             };
             let leading = Some(Leading { term: leader_term, membership });
-            self.commit_by_majority.knows(me, commit, leading, term_at, is_durable)?;
+            self.commit_by_majority.check_commit(me, commit, leading, term_at, is_durable)?;
         }
         for index in highest.0 + 1..=commit.0 {
             if let Some(entry_term) = raft.term_at(Index(index)) {

@@ -10,7 +10,7 @@ use kontiki_types::{GroupId, Instant, LogTime, NodeId};
 
 use kontiki_replica::{Answer, Ask, Target};
 
-use super::{Arrives, Event, GROUP, StoreCluster};
+use super::{Delivery, Event, GROUP, StoreCluster};
 
 /// A simulated client's id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -100,9 +100,9 @@ pub(super) struct Client {
 }
 
 pub(super) struct PendingCall {
-    asked: Instant,
+    started_at: Instant,
     sent: Vec<Instant>,
-    wanted: usize,
+    expected_replies: usize,
     replies: Vec<Reply>,
     times: Vec<Instant>,
 }
@@ -115,7 +115,7 @@ pub(super) struct Session {
 /// A completed native request.
 #[derive(Debug)]
 pub struct CompletedRequest {
-    /// The ticket returned by [`StoreCluster::ask`].
+    /// The ticket returned by [`StoreCluster::request`].
     pub ticket: u64,
     /// The response, or `None` if the connection was lost.
     pub answer: Option<Answer>,
@@ -135,20 +135,20 @@ impl StoreCluster {
     }
 
     /// Reconnects the client to `node`. Its outstanding call ends without further replies.
-    pub fn turn_to(&mut self, client: ClientId, node: NodeId) {
+    pub fn reconnect(&mut self, client: ClientId, node: NodeId) {
         if let Some(state) = self.clients.get_mut(&client) {
             let (old, connection) =
                 (std::mem::replace(&mut state.node, node), state.connection.take());
             if let Some(connection) = connection {
                 self.connections.remove(&(old, connection));
-                self.at(old, |node| node.disconnect(connection));
+                self.with_node(old, |node| node.disconnect(connection));
             }
         }
         self.connection_lost(client);
     }
 
     /// Returns whether the client has no call in flight.
-    pub fn is_free(&self, client: ClientId) -> bool {
+    pub fn is_idle(&self, client: ClientId) -> bool {
         self.clients.get(&client).is_some_and(|client| client.in_flight.is_none())
     }
 
@@ -166,17 +166,18 @@ impl StoreCluster {
         let Some(state) = self.clients.get_mut(&client) else { return false };
         let expected_replies = call.commands.len();
         state.in_flight = Some(PendingCall {
-            asked: now,
+            started_at: now,
             sent: vec![now; expected_replies],
-            wanted: expected_replies,
+            expected_replies,
             replies: Vec::new(),
             times: Vec::new(),
         });
         let (generation, commands) = (state.generation, call.commands.clone());
-        let mut arrives_at = self.client_passes(node) + self.random.time(CLIENT_MIN, CLIENT_MAX);
+        let mut arrives_at =
+            self.client_reachable_at(node) + self.random.time(CLIENT_MIN, CLIENT_MAX);
         let mut send = |commands, at| {
-            let arrives = Arrives::Commands { node, connection, commands };
-            self.schedule.add(at, Event::Client { client, generation, arrives });
+            let arrives = Delivery::Commands { node, connection, commands };
+            self.schedule.add(at, Event::Client { client, generation, delivery: arrives });
         };
         if commands.len() == 1 || self.random.chance(500) {
             send(commands, arrives_at);
@@ -199,13 +200,13 @@ impl StoreCluster {
     }
 
     /// Drains the completed calls.
-    pub fn take_ended(&mut self) -> Vec<CompletedCall> {
-        std::mem::take(&mut self.ended)
+    pub fn take_completed(&mut self) -> Vec<CompletedCall> {
+        std::mem::take(&mut self.completed_calls)
     }
 
     fn connect(&mut self, client: ClientId, node: NodeId) -> Option<u64> {
         let mut connection = None;
-        self.at(node, |node| connection = Some(node.connect()));
+        self.with_node(node, |node| connection = Some(node.connect()));
         let connection = connection?;
         self.connections.insert((node, connection), client);
         let state = self.clients.get_mut(&client)?;
@@ -217,7 +218,7 @@ impl StoreCluster {
 
     /// Returns the time until which a client's commands are delayed, because `node` is paused or
     /// earlier commands are queued.
-    pub(super) fn waits(
+    pub(super) fn delayed_until(
         &mut self,
         client: ClientId,
         generation: u64,
@@ -229,77 +230,77 @@ impl StoreCluster {
         (state.commands_at > self.now).then_some(state.commands_at)
     }
 
-    pub(super) fn client_event(&mut self, client: ClientId, generation: u64, arrives: Arrives) {
+    pub(super) fn on_client_event(&mut self, client: ClientId, generation: u64, arrives: Delivery) {
         let Some(state) =
             self.clients.get_mut(&client).filter(|state| state.generation == generation)
         else {
             return;
         };
         match arrives {
-            Arrives::Commands { node, connection, commands } => {
+            Delivery::Commands { node, connection, commands } => {
                 if state.connection != Some(connection) {
                     return;
                 }
-                self.at(node, |node| {
+                self.with_node(node, |node| {
                     for args in commands {
                         node.command(connection, args);
                     }
                 });
             }
-            Arrives::Reply(reply) => {
+            Delivery::Reply(reply) => {
                 let Some(in_flight) = &mut state.in_flight else { return };
                 in_flight.replies.push(reply);
                 in_flight.times.push(self.now);
-                if in_flight.replies.len() == in_flight.wanted {
-                    self.end(client, true);
+                if in_flight.replies.len() == in_flight.expected_replies {
+                    self.complete_call(client, true);
                 }
             }
         }
     }
 
-    pub(super) fn reply_leaves(&mut self, node: NodeId, client: ClientId, reply: Reply) {
-        let reachable_at = self.client_passes(node);
+    pub(super) fn send_reply(&mut self, node: NodeId, client: ClientId, reply: Reply) {
+        let reachable_at = self.client_reachable_at(node);
         let Some(state) = self.clients.get_mut(&client) else { return };
-        let (generation, arrives) = (state.generation, Arrives::Reply(reply));
+        let (generation, arrives) = (state.generation, Delivery::Reply(reply));
         // A constant delay keeps the replies in order.
         let arrives_at = state.replies_at.max(reachable_at + CLIENT_MIN);
         state.replies_at = arrives_at;
-        self.schedule.add(arrives_at, Event::Client { client, generation, arrives });
+        self.schedule.add(arrives_at, Event::Client { client, generation, delivery: arrives });
     }
 
     /// Returns the earliest time at which a node and its clients can communicate.
-    fn client_passes(&self, node: NodeId) -> Instant {
+    fn client_reachable_at(&self, node: NodeId) -> Instant {
         let until = self.nodes.get(&node).map_or(Instant(0), |node| node.clients_cut_until);
         until.max(self.now)
     }
 
     /// Sends a native request, whose session the caller manages. Returns a ticket, or `None` if the
     /// node is down.
-    pub fn ask(&mut self, node: NodeId, ask: Ask) -> Option<u64> {
-        self.ask_of(Target::Group(GROUP), node, ask)
+    pub fn request(&mut self, node: NodeId, ask: Ask) -> Option<u64> {
+        self.request_to(Target::Group(GROUP), node, ask)
     }
 
-    /// Sends a native request to the given target; see [`StoreCluster::ask`].
-    pub fn ask_of(&mut self, to: Target, node: NodeId, ask: Ask) -> Option<u64> {
+    /// Sends a native request to the given target; see [`StoreCluster::request`].
+    pub fn request_to(&mut self, to: Target, node: NodeId, ask: Ask) -> Option<u64> {
         if !self.is_running(node) {
             return None;
         }
         let ticket = self.next_ticket;
         self.next_ticket += 1;
         self.sessions.insert(ticket, Session { node });
-        let arrives_at = self.client_passes(node) + self.random.time(CLIENT_MIN, CLIENT_MAX);
-        self.schedule.add(arrives_at, Event::Ask { node, ticket, to, ask: Box::new(ask) });
+        let arrives_at = self.client_reachable_at(node) + self.random.time(CLIENT_MIN, CLIENT_MAX);
+        self.schedule.add(arrives_at, Event::Request { node, ticket, to, ask: Box::new(ask) });
         Some(ticket)
     }
 
     /// Abandons a native request.
-    pub fn give_up(&mut self, ticket: u64) {
+    pub fn abandon(&mut self, ticket: u64) {
         self.sessions.remove(&ticket);
     }
 
     /// Drains the completed native requests.
-    pub fn take_answered(&mut self) -> Vec<CompletedRequest> {
-        std::mem::take(&mut self.answered)
+    pub fn take_responses(&mut self) -> Vec<CompletedRequest> {
+        std::mem::take(&mut self.completed_requests)
     }
 
     /// Returns the log time that a running node reports to clients.
@@ -333,33 +334,33 @@ impl StoreCluster {
         Some(if log_time == LogTime(0) { self.clocks(node).1 } else { log_time })
     }
 
-    pub(super) fn ask_arrives(&mut self, node: NodeId, ticket: u64, to: Target, ask: Ask) {
+    pub(super) fn on_request(&mut self, node: NodeId, ticket: u64, to: Target, ask: Ask) {
         if !self.sessions.contains_key(&ticket) {
             return;
         }
         if let Some(at) = self.pause_end(node) {
             let ask = Box::new(ask);
-            return self.schedule.add(at, Event::Ask { node, ticket, to, ask });
+            return self.schedule.add(at, Event::Request { node, ticket, to, ask });
         }
-        self.at(node, |node| node.native(ticket, to, ask));
+        self.with_node(node, |node| node.on_native_request(ticket, to, ask));
     }
 
-    pub(super) fn answer_leaves(&mut self, node: NodeId, ticket: u64, answer: Answer) {
-        let arrives_at = self.client_passes(node) + CLIENT_MIN;
-        self.schedule.add(arrives_at, Event::Answer { ticket, answer: Some(answer) });
+    pub(super) fn send_response(&mut self, node: NodeId, ticket: u64, answer: Answer) {
+        let arrives_at = self.client_reachable_at(node) + CLIENT_MIN;
+        self.schedule.add(arrives_at, Event::Response { ticket, answer: Some(answer) });
     }
 
-    pub(super) fn answer_arrives(&mut self, ticket: u64, answer: Option<Answer>) {
+    pub(super) fn on_response(&mut self, ticket: u64, answer: Option<Answer>) {
         if self.sessions.remove(&ticket).is_some() {
-            self.answered.push(CompletedRequest { ticket, answer, at: self.now });
+            self.completed_requests.push(CompletedRequest { ticket, answer, at: self.now });
         }
     }
 
     /// Fails the outstanding native requests of a node that went down.
-    pub(super) fn sessions_lost(&mut self, node: NodeId) {
+    pub(super) fn fail_sessions(&mut self, node: NodeId) {
         let lost = self.sessions.iter().filter(|(_, session)| session.node == node);
         for ticket in lost.map(|(&ticket, _)| ticket).collect::<Vec<_>>() {
-            self.schedule.add(self.now + CLIENT_MIN, Event::Answer { ticket, answer: None });
+            self.schedule.add(self.now + CLIENT_MIN, Event::Response { ticket, answer: None });
         }
     }
 
@@ -369,16 +370,18 @@ impl StoreCluster {
             // Discard the replies still in flight.
             state.generation += 1;
         }
-        self.end(client, false);
+        self.complete_call(client, false);
     }
 
-    fn end(&mut self, client: ClientId, whole: bool) {
+    fn complete_call(&mut self, client: ClientId, whole: bool) {
         let Some(state) = self.clients.get_mut(&client) else { return };
-        let Some(PendingCall { asked, sent, replies, times, .. }) = state.in_flight.take() else {
+        let Some(PendingCall { started_at: asked, sent, replies, times, .. }) =
+            state.in_flight.take()
+        else {
             return;
         };
         let node = state.node;
-        self.ended.push(CompletedCall {
+        self.completed_calls.push(CompletedCall {
             client,
             node,
             asked,

@@ -13,11 +13,11 @@ const MILLION: i128 = 1_000_000;
 pub(super) struct NodeClock {
     /// The true time at which the monotonic clock read `shows`.
     at: Instant,
-    shows: Instant,
+    reading: Instant,
     /// The drift rate since `at`, in parts per million. Positive is fast.
     ppm: i32,
     /// The wall clock's offset from the monotonic clock, in milliseconds.
-    ahead_ms: i64,
+    offset_ms: i64,
 }
 
 impl NodeClock {
@@ -29,13 +29,13 @@ impl NodeClock {
         } else {
             elapsed * (MILLION + i128::from(self.ppm)) / MILLION
         };
-        self.shows + Duration::from_micros(elapsed as u64)
+        self.reading + Duration::from_micros(elapsed as u64)
     }
 
     /// Reads the wall clock at the true time `now`.
     pub(super) fn wall(&self, now: Instant) -> LogTime {
         let millis = EPOCH_MS + self.monotonic(now).0 / 1000;
-        LogTime(millis.saturating_add_signed(self.ahead_ms))
+        LogTime(millis.saturating_add_signed(self.offset_ms))
     }
 
     /// Converts a duration on the monotonic clock to true time.
@@ -50,12 +50,12 @@ impl NodeClock {
 
     /// Sets the wall clock's offset.
     pub(super) fn set_wall(&mut self, offset_ms: i64) {
-        self.ahead_ms = offset_ms;
+        self.offset_ms = offset_ms;
     }
 
     /// Sets the drift rate from `now` on.
     pub(super) fn drift(&mut self, now: Instant, ppm: i32) {
-        self.shows = self.monotonic(now);
+        self.reading = self.monotonic(now);
         self.at = now;
         self.ppm = ppm;
     }

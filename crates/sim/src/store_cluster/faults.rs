@@ -18,8 +18,8 @@ impl Node {
     ) -> Self {
         Self {
             incarnation,
-            newest: max_version,
-            level: max_version,
+            max_version,
+            cluster_version: max_version,
             disk,
             engine: Some(MemoryEngine::new()),
             running: None,
@@ -29,13 +29,13 @@ impl Node {
             clogged_until: Instant(0),
             clock: super::NodeClock::default(),
             is_excused: false,
-            lacks: BTreeSet::new(),
+            lost_states: BTreeSet::new(),
         }
     }
 
     /// Returns the cluster version of the node's directory, as known to its peers.
-    fn level(&self) -> ClusterVersion {
-        self.running.as_ref().map_or(self.level, |running| running.core.me().level)
+    fn cluster_version(&self) -> ClusterVersion {
+        self.running.as_ref().map_or(self.cluster_version, |running| running.core.me().level)
     }
 }
 
@@ -111,18 +111,18 @@ impl StoreCluster {
     /// Cuts a node's power, or with [`Crash::Kill`] kills its process. The node stays down, and its
     /// clients lose their connections.
     pub fn crash(&mut self, id: NodeId, crash: Crash) {
-        self.note(|| format!("{id} crashes {crash:?}"));
+        self.log_trace(|| format!("{id} crashes {crash:?}"));
         let Some(node) = self.nodes.get_mut(&id) else { return };
         node.generation += 1;
-        node.level = node.level();
+        node.cluster_version = node.cluster_version();
         if let Some(running) = node.running.take() {
             let disk = node.disk.clone();
-            node.engine = Some(running.cut_off(&disk, &mut self.random));
+            node.engine = Some(running.lose_power(&disk, &mut self.random));
         }
         node.disk = node.disk.crash(crash);
         node.paused_until = Instant(0);
         for checks in self.checks.values_mut() {
-            checks.stops(id);
+            checks.on_stop(id);
         }
         let lost: Vec<_> = self
             .connections
@@ -133,12 +133,12 @@ impl StoreCluster {
             self.connections.remove(&key);
             self.connection_lost(client);
         }
-        self.sessions_lost(id);
+        self.fail_sessions(id);
     }
 
     /// Handles a node's fatal error, which is a violation unless the node is excused.
-    pub(super) fn exits(&mut self, id: NodeId, error: String) {
-        self.note(|| format!("{id} ends: {error}"));
+    pub(super) fn on_exit(&mut self, id: NodeId, error: String) {
+        self.log_trace(|| format!("{id} ends: {error}"));
         let Some(node) = self.nodes.get_mut(&id).filter(|node| node.running.is_some()) else {
             return;
         };
@@ -157,8 +157,9 @@ impl StoreCluster {
     /// The node refuses to start.
     pub fn start(&mut self, id: NodeId) -> Result<(), String> {
         let peers = self.nodes.iter().filter(|&(&other, _)| other != id);
-        let info =
-            |(&id, node): (&NodeId, &Node)| startup::info(id, node.incarnation, node.level());
+        let info = |(&id, node): (&NodeId, &Node)| {
+            startup::info(id, node.incarnation, node.cluster_version())
+        };
         let peers = peers.map(info).collect();
         let (now, wall) = self.clocks(id);
         let Some(node) = self.nodes.get_mut(&id) else { return Err(format!("there is no {id}")) };
@@ -166,12 +167,12 @@ impl StoreCluster {
             return Ok(());
         }
         // Clone the engine, so that a failed start does not lose the state.
-        let engine = node.engine.as_ref().map_or_else(MemoryEngine::new, MemoryEngine::clone_whole);
+        let engine = node.engine.as_ref().map_or_else(MemoryEngine::new, MemoryEngine::deep_clone);
         let disk = node.disk.clone();
         let clocks = (now, wall);
-        let lost_states = &node.lacks;
+        let lost_states = &node.lost_states;
         let storage = (disk, engine, lost_states);
-        let version = (id, node.newest);
+        let version = (id, node.max_version);
         let opened = startup::open(&self.config, version, storage, peers, clocks, &mut self.random);
         let mut running = opened.map_err(|error| {
             let seed = self.random.number();
@@ -182,12 +183,12 @@ impl StoreCluster {
             format!("{id} cannot start: {error}")
         })?;
         running.set_clock(now, wall);
-        running.begin();
+        running.start();
         let Some(node) = self.nodes.get_mut(&id) else { return Ok(()) };
         node.engine = None;
         node.running = Some(running);
-        self.note(|| format!("{id} starts"));
-        self.follow_up(id);
+        self.log_trace(|| format!("{id} starts"));
+        self.process_outputs(id);
         Ok(())
     }
 
@@ -195,15 +196,15 @@ impl StoreCluster {
     ///
     /// # Errors
     /// The node is down, or the key does not exist.
-    pub fn rot(&mut self, id: NodeId, group: GroupId, key: &[u8]) -> Result<(), String> {
+    pub fn corrupt_row(&mut self, id: NodeId, group: GroupId, key: &[u8]) -> Result<(), String> {
         let node = self.nodes.get_mut(&id).and_then(|node| node.running.as_mut());
-        node.ok_or("the node is down")?.stage.rot(group, key)
+        node.ok_or("the node is down")?.stage.corrupt_row(group, key)
     }
 
     /// Sets the highest cluster version that the node supports from its next start on.
     pub fn set_version(&mut self, id: NodeId, max_version: ClusterVersion) {
         if let Some(node) = self.nodes.get_mut(&id) {
-            node.newest = max_version;
+            node.max_version = max_version;
         }
     }
 
@@ -212,7 +213,7 @@ impl StoreCluster {
         let Some(node) = self.nodes.get_mut(&id) else { return };
         node.disk = SimDisk::new();
         node.engine = Some(MemoryEngine::new());
-        node.lacks.clear();
+        node.lost_states.clear();
     }
 
     /// Forces the node's next start to scan its whole log, and thus detect any corruption.
@@ -230,8 +231,8 @@ impl StoreCluster {
     pub fn format(&mut self, id: NodeId) -> Result<(), String> {
         let incarnation = Incarnation(self.random.number());
         let Some(node) = self.nodes.get_mut(&id) else { return Ok(()) };
-        startup::format(&node.disk, id, (incarnation, node.newest), &[])?;
-        (node.incarnation, node.level) = (incarnation, node.newest);
+        startup::format(&node.disk, id, (incarnation, node.max_version), &[])?;
+        (node.incarnation, node.cluster_version) = (incarnation, node.max_version);
         node.is_excused = false;
         Ok(())
     }
@@ -242,8 +243,8 @@ impl StoreCluster {
         if let Some(second) = self.nodes.get_mut(&b) {
             std::mem::swap(&mut first.disk, &mut second.disk);
             std::mem::swap(&mut first.engine, &mut second.engine);
-            std::mem::swap(&mut first.lacks, &mut second.lacks);
-            std::mem::swap(&mut first.level, &mut second.level);
+            std::mem::swap(&mut first.lost_states, &mut second.lost_states);
+            std::mem::swap(&mut first.cluster_version, &mut second.cluster_version);
         }
         self.nodes.insert(a, first);
     }

@@ -150,14 +150,14 @@ impl StoreCluster {
         log + self.state_bytes_of(group, node).unwrap_or(0)
     }
 
-    /// Enables or disables the recording of migration steps for [`StoreCluster::take_stepped`].
+    /// Enables or disables the recording of migration steps for [`StoreCluster::take_applied_steps`].
     pub fn watch_for_steps(&mut self, watch: bool) {
         self.watches_steps = watch;
     }
 
     /// Drains the recorded migration steps.
-    pub fn take_stepped(&mut self) -> Vec<AppliedStep> {
-        std::mem::take(&mut self.stepped)
+    pub fn take_applied_steps(&mut self) -> Vec<AppliedStep> {
+        std::mem::take(&mut self.applied_steps)
     }
 
     /// Returns the latest slot configuration that any controller replica has applied.
@@ -168,17 +168,17 @@ impl StoreCluster {
     /// Returns the migrations in progress, according to the controller leader's applied state.
     pub fn moves(&self) -> Option<Vec<Move>> {
         let machine = self.machine(CONTROLLER, self.leader_of(CONTROLLER)?)?;
-        let reply = machine.query(&ownership::ask(&Query::Moves), LogTime(0)).ok()?;
+        let reply = machine.query(&ownership::encode_query(&Query::Moves), LogTime(0)).ok()?;
         let QueryAnswer::Reply(reply) = reply else { return None };
-        match ownership::answered(&reply).ok()? {
+        match ownership::decode_query_reply(&reply).ok()? {
             Answer::Moves { moves } => Some(moves),
             _ => None,
         }
     }
 
     /// Returns the owned slots of a running node's replica, if it has slot ownership state.
-    pub fn holdings(&self, group: GroupId, node: NodeId) -> Option<OwnedSlots> {
-        owned_slots_of(self.machine(group, node)?.steward()?).ok()
+    pub fn owned_slots(&self, group: GroupId, node: NodeId) -> Option<OwnedSlots> {
+        owned_slots_of(self.machine(group, node)?.ownership()?).ok()
     }
 
     /// Records an applied entry if it is a migration step, and this replica is the first to apply
@@ -193,15 +193,17 @@ impl StoreCluster {
         if !self.config.is_sharded() {
             return;
         }
-        let highest = self.newest.entry(group).or_default();
+        let highest = self.highest_applied.entry(group).or_default();
         let is_new = *highest < index;
         *highest = (*highest).max(index);
         if is_new
             && self.watches_steps
-            && let Some((step, tag)) = payload.and_then(MoveStep::of)
+            && let Some((step, tag)) = payload.and_then(MoveStep::from_payload)
         {
-            self.note(|| format!("{node} is the first to apply {step:?} of {group} at {index}"));
-            self.stepped.push(AppliedStep { step, group, node, tag });
+            self.log_trace(|| {
+                format!("{node} is the first to apply {step:?} of {group} at {index}")
+            });
+            self.applied_steps.push(AppliedStep { step, group, node, tag });
         }
     }
 
@@ -211,7 +213,7 @@ impl StoreCluster {
             return;
         }
         let Some(machine) = self.machine(group, node) else { return };
-        let checked = match (kontiki_apply::configuration(group, machine), machine.steward()) {
+        let checked = match (kontiki_apply::configuration(group, machine), machine.ownership()) {
             (Some(configuration), _) => self.ownership.owns(configuration),
             (None, Some(ownership)) => {
                 let (index, owned_slots) = (machine.applied().index, owned_slots_of(ownership));

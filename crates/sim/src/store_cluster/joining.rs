@@ -4,10 +4,10 @@
 //! node that bootstraps a group; the claim protocol by which real nodes agree on it is not
 //! simulated.
 
-use kontiki_apply::notes::FOUNDING_REPLICA;
+use kontiki_apply::notes::INITIAL_REPLICA;
 use kontiki_replica::FIRST_GROUP;
-use kontiki_replica::ownership::{BEGINS_AFTER, Beginning, CONTROLLER};
-use kontiki_replica::placement::{first_replica, life_of};
+use kontiki_replica::ownership::{BEGINS_AFTER, CONTROLLER, InitialOwnership};
+use kontiki_replica::placement::{first_replica, generation_of};
 use kontiki_shard::{Configuration, GroupRef};
 use kontiki_types::{GroupId, Member, NodeId, ReplicaId};
 
@@ -37,14 +37,14 @@ impl StoreCluster {
 
     /// Bootstraps the controller of a previously unsharded store on `node`, which must be the one
     /// designated in the group's log. Does nothing if that has already happened.
-    pub fn begin_controller(&mut self, node: NodeId) {
+    pub fn bootstrap_controller(&mut self, node: NodeId) {
         let nodes = self.leader_of(FIRST_GROUP).and_then(|leader| {
             let membership = self.membership_of(FIRST_GROUP, leader)?;
             Some(membership.voters.iter().map(|voter| voter.node).collect::<Vec<_>>())
         });
         let Some(nodes) = nodes else { return };
-        let beginning = Beginning::AdoptingController { group: FIRST_GROUP, nodes };
-        self.begin(CONTROLLER, node, FOUNDING_REPLICA, beginning);
+        let beginning = InitialOwnership::AdoptingController { group: FIRST_GROUP, nodes };
+        self.bootstrap_replica(CONTROLLER, node, INITIAL_REPLICA, beginning);
     }
 
     /// Returns whether any running node has a replica of the group, of any generation.
@@ -54,11 +54,22 @@ impl StoreCluster {
 
     /// Bootstraps a joined group on `node`, which must be the same in every call. Does nothing if
     /// that has already happened.
-    pub fn begin_group(&mut self, group: GroupRef, node: NodeId) {
-        self.begin(group.id, node, first_replica(group.joined), Beginning::Joined(group));
+    pub fn bootstrap_group(&mut self, group: GroupRef, node: NodeId) {
+        self.bootstrap_replica(
+            group.id,
+            node,
+            first_replica(group.joined),
+            InitialOwnership::Joined(group),
+        );
     }
 
-    fn begin(&mut self, group: GroupId, node: NodeId, replica: ReplicaId, beginning: Beginning) {
+    fn bootstrap_replica(
+        &mut self,
+        group: GroupId,
+        node: NodeId,
+        replica: ReplicaId,
+        beginning: InitialOwnership,
+    ) {
         let Some(running) = self.nodes.get(&node).and_then(|node| node.running.as_ref()) else {
             return;
         };
@@ -66,30 +77,34 @@ impl StoreCluster {
         if has_left || running.core.replica(group).is_some() {
             return;
         }
-        let generation = life_of(replica);
+        let generation = generation_of(replica);
         if self.joined.insert(group, generation) != Some(generation) {
             // A new generation of the group starts a new log, so reset its checks.
             self.checks.insert(group, Checks::beginning_after(BEGINS_AFTER.index));
-            self.newest.remove(&group);
+            self.highest_applied.remove(&group);
             self.ownership.forgets(group);
         }
         let member = Member::new(node, self.incarnation(node), replica);
-        self.note(|| format!("{group} is bootstrapped at {node}"));
-        self.at(node, |node| node.input(Input::Begin { group, member, beginning }));
+        self.log_trace(|| format!("{group} is bootstrapped at {node}"));
+        self.with_node(node, |node| node.input(Input::Bootstrap { group, member, beginning }));
     }
 
     /// Removes the replicas of groups that are no longer in the controller's configuration.
-    pub fn remove_gone(&mut self) {
+    pub fn remove_departed_groups(&mut self) {
         let Some(configuration) = self.ownership.configuration().cloned() else { return };
         for node in self.node_ids() {
-            for (group, member) in self.gone_at(node, &configuration) {
-                self.note(|| format!("{group} has left; removing its replica at {node}"));
-                self.at(node, |node| node.input(Input::Remove { group, member }));
+            for (group, member) in self.departed_replicas(node, &configuration) {
+                self.log_trace(|| format!("{group} has left; removing its replica at {node}"));
+                self.with_node(node, |node| node.input(Input::Remove { group, member }));
             }
         }
     }
 
-    fn gone_at(&self, node: NodeId, configuration: &Configuration) -> Vec<(GroupId, Member)> {
+    fn departed_replicas(
+        &self,
+        node: NodeId,
+        configuration: &Configuration,
+    ) -> Vec<(GroupId, Member)> {
         let running = self.nodes.get(&node).and_then(|node| node.running.as_ref());
         let Some(running) = running else { return Vec::new() };
         let groups = running.stage.stage.machines().keys().filter(|group| *group != CONTROLLER);
@@ -97,7 +112,7 @@ impl StoreCluster {
             groups.filter_map(|group| Some((group, running.core.replica(group)?.status().me)));
         let generation = |group: GroupId| configuration.group(group).map(|entry| entry.joined);
         members
-            .filter(|(group, member)| generation(*group) != Some(life_of(member.replica)))
+            .filter(|(group, member)| generation(*group) != Some(generation_of(member.replica)))
             .collect()
     }
 }

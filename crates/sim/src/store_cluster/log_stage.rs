@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kontiki_apply::{Batches, Event, LogDriver, LogWork, Receipts, carry_out};
+use kontiki_apply::{Batches, Event, LogDriver, LogRequest, Receipts, execute_log_requests};
 use kontiki_raft::{StorageSpace, persist};
 use kontiki_storage::disk::SimDisk;
 use kontiki_storage::log::{Log, LogError};
@@ -43,8 +43,8 @@ pub(super) struct LogStage {
     log: Log<SimDisk>,
     speed: DiskSpeed,
     random: Random,
-    waiting: Vec<LogWork>,
-    in_flight: Vec<LogWork>,
+    waiting: Vec<LogRequest>,
+    in_flight: Vec<LogRequest>,
     /// If non-zero, the duration of the next sync.
     stall: Duration,
     /// The number of batches started, used to detect an idle log.
@@ -98,7 +98,7 @@ impl LogStage {
         }
     }
 
-    pub(super) fn add(&mut self, work: LogWork) {
+    pub(super) fn add(&mut self, work: LogRequest) {
         self.waiting.push(work);
     }
 
@@ -123,7 +123,8 @@ impl LogStage {
     pub(super) fn finish(&mut self) -> Result<Receipts, String> {
         let mut receipts = Receipts::new();
         let work = std::mem::take(&mut self.in_flight);
-        carry_out(self, work.into_iter(), &mut receipts).map_err(|error| error.to_string())?;
+        execute_log_requests(self, work.into_iter(), &mut receipts)
+            .map_err(|error| error.to_string())?;
         match self.log.maintain() {
             // A full disk is harmless here: nothing was written, and maintenance resumes once a
             // segment is freed.
@@ -157,9 +158,9 @@ impl LogStage {
 
     /// Preallocates segments and refreshes the free disk space. Called periodically. Returns the
     /// space status if it changed.
-    pub(super) fn look_for_space(&mut self) -> Option<StorageSpace> {
+    pub(super) fn refresh_space(&mut self) -> Option<StorageSpace> {
         let spares = self.log.spares();
-        if spares.is_wanting() {
+        if spares.needs_fill() {
             // As on a real node, errors are ignored: the log allocates missing segments on demand.
             let _ = spares.fill();
         }
@@ -179,7 +180,7 @@ impl LogStage {
     }
 
     /// Simulates a power loss, usually partway through the in-flight batch.
-    pub(super) fn cut_off(mut self, disk: &SimDisk) {
+    pub(super) fn lose_power(mut self, disk: &SimDisk) {
         if !self.in_flight.is_empty() && self.random.chance(700) {
             disk.cut_power_after(self.random.below(6));
             let _ = self.finish();

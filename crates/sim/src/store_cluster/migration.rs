@@ -1,7 +1,7 @@
 //! A node's simulated migration task, which drives the `Migrator`.
 
 use kontiki_replica::ownership::CONTROLLER;
-use kontiki_replica::{Answer, Found, Migrator, MigratorOutput, NodeInfo};
+use kontiki_replica::{Answer, InspectionResult, Migrator, MigratorOutput, NodeInfo};
 use kontiki_types::{ClientId, GroupId, Instant, LogTime, Term};
 
 use super::StoreConfig;
@@ -15,7 +15,7 @@ pub(super) struct MigrationTask {
     /// Whether the migrator has received input since the last poll.
     has_input: bool,
     /// Whether a poll is scheduled.
-    is_awake: bool,
+    is_poll_scheduled: bool,
     timer: Instant,
 }
 
@@ -25,7 +25,7 @@ impl MigrationTask {
         let client = ClientId { incarnation, boot, connection: SESSION };
         let migrator = config.is_sharded().then(|| Migrator::new(client, config.moves));
         let mut migration =
-            Self { migrator, has_input: false, is_awake: false, timer: Instant::MAX };
+            Self { migrator, has_input: false, is_poll_scheduled: false, timer: Instant::MAX };
         if has_controller {
             migration.ownership_changed(CONTROLLER);
         }
@@ -44,7 +44,7 @@ impl MigrationTask {
     }
 
     /// Reports the term in which this node leads the group, or `None` if it does not.
-    pub(super) fn role(&mut self, group: GroupId, leader_term: Option<Term>) {
+    pub(super) fn on_role(&mut self, group: GroupId, leader_term: Option<Term>) {
         self.notify(|migrator| migrator.role(group, leader_term));
     }
 
@@ -52,36 +52,36 @@ impl MigrationTask {
     pub(super) fn ownership_changed(&mut self, group: GroupId) {
         if group == CONTROLLER {
             self.notify(|migrator| {
-                migrator.set_hears_controller(true);
+                migrator.set_has_controller_replica(true);
                 migrator.controller_changed();
             });
         }
     }
 
     /// Reports that the local replica of the group was closed.
-    pub(super) fn closed(&mut self, group: GroupId) {
-        self.role(group, None);
+    pub(super) fn on_closed(&mut self, group: GroupId) {
+        self.on_role(group, None);
         if group == CONTROLLER {
-            self.notify(|migrator| migrator.set_hears_controller(false));
+            self.notify(|migrator| migrator.set_has_controller_replica(false));
         }
     }
 
-    pub(super) fn answer(&mut self, ticket: u64, answer: Answer) {
+    pub(super) fn on_answer(&mut self, ticket: u64, answer: Answer) {
         self.notify(|migrator| migrator.answer(ticket, answer));
     }
 
-    pub(super) fn looked(&mut self, ticket: u64, found: Option<Found>) {
-        self.notify(|migrator| migrator.looked(ticket, found));
+    pub(super) fn on_inspection(&mut self, ticket: u64, found: Option<InspectionResult>) {
+        self.notify(|migrator| migrator.inspected(ticket, found));
     }
 
     /// Returns whether a poll must be scheduled. Returns `true` only once per poll.
-    pub(super) fn wakes(&mut self) -> bool {
-        self.has_input && !std::mem::replace(&mut self.is_awake, true)
+    pub(super) fn needs_poll(&mut self) -> bool {
+        self.has_input && !std::mem::replace(&mut self.is_poll_scheduled, true)
     }
 
     /// Returns the migrator's pending outputs.
     pub(super) fn poll(&mut self, now: Instant, log_time: LogTime) -> Vec<MigratorOutput> {
-        (self.has_input, self.is_awake) = (false, false);
+        (self.has_input, self.is_poll_scheduled) = (false, false);
         let Some(migrator) = &mut self.migrator else { return Vec::new() };
         migrator.set_time(now, log_time);
         migrator.poll()

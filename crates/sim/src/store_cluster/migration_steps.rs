@@ -63,7 +63,7 @@ impl MoveStep {
 
     /// Returns the migration step in a payload, with the attempt that it names, if any. Returns
     /// `None` for other payloads.
-    pub(super) fn of(payload: &Bytes) -> Option<(Self, Option<Tag>)> {
+    pub(super) fn from_payload(payload: &Bytes) -> Option<(Self, Option<Tag>)> {
         let call = match Proposal::decode(payload).ok()?.body {
             Body::Slots(call) => call,
             Body::Write(request) => match Write::decode(&request.command).ok()? {

@@ -10,8 +10,6 @@ mod apply_stage;
 mod checks;
 mod client;
 mod clock;
-#[doc(hidden)]
-mod compat;
 mod faults;
 mod groups;
 mod host;
@@ -48,7 +46,7 @@ pub use log_stage::DiskSpeed;
 pub use migration_steps::{AppliedStep, MoveStep};
 
 #[doc(hidden)]
-pub use compat::*;
+pub use crate::compat::renamed::store_cluster::*;
 
 use crate::invariants::{Checked, SlotOwnership, Violation};
 use crate::network::{Kind, Network, Quality};
@@ -136,9 +134,9 @@ impl Default for StoreConfig {
 struct Node {
     incarnation: Incarnation,
     /// The highest cluster version that the node supports.
-    newest: ClusterVersion,
+    max_version: ClusterVersion,
     /// The cluster version of its directory, saved while the node is down.
-    level: ClusterVersion,
+    cluster_version: ClusterVersion,
     disk: SimDisk,
     /// The state engine as left by a crash; `None` while the node is running.
     engine: Option<MemoryEngine>,
@@ -155,15 +153,15 @@ struct Node {
     /// Whether the node may exit or fail to start, because its disk was tampered with.
     is_excused: bool,
     /// The groups whose state was corrupted and is not yet restored.
-    lacks: BTreeSet<GroupId>,
+    lost_states: BTreeSet<GroupId>,
 }
 
 enum Event {
     Step { node: NodeId, generation: u64, step: Step },
     Frame { from: NodeId, to: NodeId, frame: Bytes, intact: bool },
-    Client { client: ClientId, generation: u64, arrives: Arrives },
-    Ask { node: NodeId, ticket: u64, to: Target, ask: Box<Ask> },
-    Answer { ticket: u64, answer: Option<Answer> },
+    Client { client: ClientId, generation: u64, delivery: Delivery },
+    Request { node: NodeId, ticket: u64, to: Target, ask: Box<Ask> },
+    Response { ticket: u64, answer: Option<Answer> },
     Alarm(u64),
 }
 
@@ -172,13 +170,13 @@ enum Event {
 pub enum Wakeup {
     /// A timer set by [`StoreCluster::alarm`] fired.
     Alarm(u64),
-    /// Results are ready, for example in [`StoreCluster::take_ended`],
-    /// [`StoreCluster::take_answered`], [`StoreCluster::take_exited`] or
+    /// Results are ready, for example in [`StoreCluster::take_completed`],
+    /// [`StoreCluster::take_responses`], [`StoreCluster::take_exited`] or
     /// [`StoreCluster::take_changed`].
     Something,
 }
 
-enum Arrives {
+enum Delivery {
     /// A client's commands arrive at the node.
     Commands { node: NodeId, connection: u64, commands: Vec<Vec<Bytes>> },
     /// A reply arrives at the client.
@@ -197,26 +195,26 @@ pub struct StoreCluster {
     clients: BTreeMap<ClientId, Client>,
     /// The client behind each node connection.
     connections: BTreeMap<(NodeId, u64), ClientId>,
-    ended: Vec<CompletedCall>,
+    completed_calls: Vec<CompletedCall>,
     sessions: BTreeMap<u64, Session>,
     next_ticket: u64,
-    answered: Vec<CompletedRequest>,
+    completed_requests: Vec<CompletedRequest>,
     exited: Vec<(NodeId, String)>,
-    has_changed: Vec<u64>,
+    completed_changes: Vec<u64>,
     watches_steps: bool,
-    stepped: Vec<AppliedStep>,
+    applied_steps: Vec<AppliedStep>,
     ownership: SlotOwnership,
     /// The groups bootstrapped after the store's creation, with their generations.
     joined: BTreeMap<GroupId, u64>,
     /// Each group's highest applied index on any replica.
-    newest: BTreeMap<GroupId, Index>,
+    highest_applied: BTreeMap<GroupId, Index>,
     watches_installs: bool,
     installing: Vec<NodeId>,
     changes: BTreeMap<u64, Option<Result<(), ChangeFailure>>>,
     next_change: u64,
     checks: BTreeMap<GroupId, Checks>,
     violation: Option<Violation>,
-    only_clients_judge: bool,
+    skips_internal_checks: bool,
     leaders: u64,
     installs_in_move: u64,
     trace_hash: u64,
@@ -234,7 +232,7 @@ impl StoreCluster {
         let all = || ids.iter().copied().zip(incarnations.iter().copied());
         let initial_members: Vec<Member> = all()
             .take(config.voters as usize)
-            .map(|(id, incarnation)| startup::founder(id, incarnation))
+            .map(|(id, incarnation)| startup::initial_member(id, incarnation))
             .collect();
         let groups = config.groups();
         let group_size = config.nodes_of_group as usize;
@@ -266,24 +264,24 @@ impl StoreCluster {
             nodes,
             clients: BTreeMap::new(),
             connections: BTreeMap::new(),
-            ended: Vec::new(),
+            completed_calls: Vec::new(),
             sessions: BTreeMap::new(),
             next_ticket: 1,
-            answered: Vec::new(),
+            completed_requests: Vec::new(),
             exited: Vec::new(),
-            has_changed: Vec::new(),
+            completed_changes: Vec::new(),
             watches_steps: false,
-            stepped: Vec::new(),
+            applied_steps: Vec::new(),
             ownership: SlotOwnership::default(),
             joined: BTreeMap::new(),
-            newest: BTreeMap::new(),
+            highest_applied: BTreeMap::new(),
             watches_installs: false,
             installing: Vec::new(),
             changes: BTreeMap::new(),
             next_change: 1,
             checks,
             violation: None,
-            only_clients_judge: false,
+            skips_internal_checks: false,
             leaders: 0,
             installs_in_move: 0,
             trace_hash: 0,
@@ -302,8 +300,8 @@ impl StoreCluster {
     }
 
     /// Disables the internal invariant checks, to test whether a bug is visible to clients.
-    pub fn let_only_clients_judge(&mut self) {
-        self.only_clients_judge = true;
+    pub fn disable_internal_checks(&mut self) {
+        self.skips_internal_checks = true;
     }
 
     /// Returns the recorded trace.
@@ -347,7 +345,7 @@ impl StoreCluster {
     }
 
     /// Returns whether all nodes are running.
-    pub fn all_run(&self) -> bool {
+    pub fn all_running(&self) -> bool {
         self.nodes.values().all(|node| node.running.is_some())
     }
 
@@ -367,7 +365,7 @@ impl StoreCluster {
         self.next_change += 1;
         self.changes.insert(ticket, None);
         let caller = kontiki_replica::Caller { connection: 0, ticket };
-        self.at(node, |node| node.input(Input::Change { group, caller, kind }));
+        self.with_node(node, |node| node.input(Input::Change { group, caller, kind }));
         ticket
     }
 
@@ -422,12 +420,12 @@ impl StoreCluster {
             if let Some(violation) = self.violation.take() {
                 return Err(violation);
             }
-            if !(self.ended.is_empty()
-                && self.answered.is_empty()
+            if !(self.completed_calls.is_empty()
+                && self.completed_requests.is_empty()
                 && self.exited.is_empty()
-                && self.has_changed.is_empty()
+                && self.completed_changes.is_empty()
                 && self.installing.is_empty()
-                && self.stepped.is_empty())
+                && self.applied_steps.is_empty())
             {
                 return Ok(Some(Wakeup::Something));
             }
@@ -466,7 +464,7 @@ impl StoreCluster {
 
     /// Drains the tickets of completed changes.
     pub fn take_changed(&mut self) -> Vec<u64> {
-        std::mem::take(&mut self.has_changed)
+        std::mem::take(&mut self.completed_changes)
     }
 
     /// Returns a hash of all events so far, for checking that runs are deterministic.
@@ -494,7 +492,7 @@ impl StoreCluster {
         (clock.monotonic(self.now), clock.wall(self.now))
     }
 
-    fn note(&mut self, line: impl FnOnce() -> String) {
+    fn log_trace(&mut self, line: impl FnOnce() -> String) {
         let now = self.now;
         if let Some(trace) = &mut self.trace {
             trace.push(format!("{} {}", now.0, line()));
@@ -515,41 +513,43 @@ impl StoreCluster {
                 if node.running.as_ref().is_none_or(|running| running.is_obsolete(step)) {
                     return;
                 }
-                self.mark(1, id, step.number());
-                self.note(|| format!("{id} {step:?}"));
-                self.at(id, |node| {
+                self.hash_event(1, id, step.number());
+                self.log_trace(|| format!("{id} {step:?}"));
+                self.with_node(id, |node| {
                     if let Err(error) = node.step(step) {
                         node.fail(error);
                     }
                 });
             }
             Event::Frame { from, to, frame, intact } => {
-                self.mark(2, to, frame.len() as u64);
-                self.note(|| format!("{to} receives from {from}: {} bytes", frame.len()));
-                self.at(to, |node| node.input(Input::Frame { from, frame, intact }));
+                self.hash_event(2, to, frame.len() as u64);
+                self.log_trace(|| format!("{to} receives from {from}: {} bytes", frame.len()));
+                self.with_node(to, |node| node.input(Input::Frame { from, frame, intact }));
             }
-            Event::Client { client, generation, arrives } => {
-                if let Arrives::Commands { node, .. } = arrives
-                    && let Some(at) = self.waits(client, generation, node)
+            Event::Client { client, generation, delivery: arrives } => {
+                if let Delivery::Commands { node, .. } = arrives
+                    && let Some(at) = self.delayed_until(client, generation, node)
                 {
-                    return self.schedule.add(at, Event::Client { client, generation, arrives });
+                    return self
+                        .schedule
+                        .add(at, Event::Client { client, generation, delivery: arrives });
                 }
-                self.mark(3, NodeId(client.0), generation);
-                self.client_event(client, generation, arrives);
+                self.hash_event(3, NodeId(client.0), generation);
+                self.on_client_event(client, generation, arrives);
             }
-            Event::Ask { node, ticket, to, ask } => {
-                self.mark(4, node, ticket);
-                self.ask_arrives(node, ticket, to, *ask);
+            Event::Request { node, ticket, to, ask } => {
+                self.hash_event(4, node, ticket);
+                self.on_request(node, ticket, to, *ask);
             }
-            Event::Answer { ticket, answer } => {
-                self.mark(5, NodeId(0), ticket);
-                self.answer_arrives(ticket, answer);
+            Event::Response { ticket, answer } => {
+                self.hash_event(5, NodeId(0), ticket);
+                self.on_response(ticket, answer);
             }
             Event::Alarm(_) => {}
         }
     }
 
-    fn mark(&mut self, kind: u64, node: NodeId, detail: u64) {
+    fn hash_event(&mut self, kind: u64, node: NodeId, detail: u64) {
         let code = kind << 60 ^ node.0 << 48 ^ detail;
         self.trace_hash = mix(mix(self.trace_hash, self.now.0), code);
     }
@@ -560,17 +560,17 @@ impl StoreCluster {
     }
 
     /// Runs `action` on a running node, and processes the resulting outputs.
-    fn at(&mut self, id: NodeId, action: impl FnOnce(&mut Running)) {
+    fn with_node(&mut self, id: NodeId, action: impl FnOnce(&mut Running)) {
         let now = self.now;
         let Some(node) = self.nodes.get_mut(&id) else { return };
         let clock = node.clock;
         let Some(running) = &mut node.running else { return };
         running.set_clock(clock.monotonic(now), clock.wall(now));
         action(running);
-        self.follow_up(id);
+        self.process_outputs(id);
     }
 
-    fn follow_up(&mut self, id: NodeId) {
+    fn process_outputs(&mut self, id: NodeId) {
         let mut outputs = std::mem::take(&mut self.outputs);
         let Some(node) = self.nodes.get_mut(&id) else { return };
         let (generation, incarnation, clock) = (node.generation, node.incarnation, node.clock);
@@ -578,7 +578,7 @@ impl StoreCluster {
         running.take_outputs(&mut outputs);
         for output in outputs.drain(..) {
             match output {
-                NodeOutput::Later(delay, step) => {
+                NodeOutput::Schedule(delay, step) => {
                     self.schedule.add(self.now + delay, Event::Step { node: id, generation, step });
                 }
                 NodeOutput::Timer(deadline, step) => {
@@ -589,13 +589,13 @@ impl StoreCluster {
                 NodeOutput::Frame { to, frame } => self.send(id, to, frame),
                 NodeOutput::Reply { connection, reply } => {
                     if let Some(&client) = self.connections.get(&(id, connection)) {
-                        self.reply_leaves(id, client, reply);
+                        self.send_reply(id, client, reply);
                     }
                 }
-                NodeOutput::Answer { ticket, answer } => self.answer_leaves(id, ticket, answer),
+                NodeOutput::Answer { ticket, answer } => self.send_response(id, ticket, answer),
                 NodeOutput::Changed { ticket, result } => {
                     self.changes.insert(ticket, Some(result));
-                    self.has_changed.push(ticket);
+                    self.completed_changes.push(ticket);
                 }
                 NodeOutput::Role { group, role, term, leader } => {
                     let suffix = if self.config.is_sharded() {
@@ -603,7 +603,9 @@ impl StoreCluster {
                     } else {
                         String::new()
                     };
-                    self.note(|| format!("{id} is {role:?}{suffix} in {term}, led by {leader:?}"));
+                    self.log_trace(|| {
+                        format!("{id} is {role:?}{suffix} in {term}, led by {leader:?}")
+                    });
                     let elected = leader.filter(|leader| {
                         role == Role::Leader
                             && leader.node == id
@@ -611,59 +613,59 @@ impl StoreCluster {
                     });
                     if let Some(leader) = elected {
                         self.leaders += 1;
-                        self.checked(group, |checks| checks.leads(leader, term));
+                        self.check_group(group, |checks| checks.on_leader(leader, term));
                     }
                 }
-                NodeOutput::Writes(group, change) => {
-                    self.checked(group, |checks| checks.writes(id, change));
+                NodeOutput::WriteSubmitted(group, change) => {
+                    self.check_group(group, |checks| checks.on_write(id, change));
                 }
-                NodeOutput::HasWritten(groups) => {
+                NodeOutput::WritesDurable(groups) => {
                     for group in groups {
-                        self.checked(group, |checks| checks.has_written(id));
+                        self.check_group(group, |checks| checks.on_durable(id));
                     }
                 }
-                NodeOutput::Moves(report) => {
-                    self.note(|| format!("{id} moves: {report:?}"));
-                    self.check(adds_up(id, &report));
+                NodeOutput::MigrationReport(report) => {
+                    self.log_trace(|| format!("{id} moves: {report:?}"));
+                    self.check(check_migration_report(id, &report));
                 }
-                NodeOutput::Stewarded(group) => self.check_ownership(id, group),
-                NodeOutput::Lacks => self.give_states(id),
-                NodeOutput::Opens(group, shadow) => {
+                NodeOutput::OwnershipChanged(group) => self.check_ownership(id, group),
+                NodeOutput::StateLost => self.restore_lost_states(id),
+                NodeOutput::Opened(group, shadow) => {
                     if let Some(node) = self.nodes.get_mut(&id) {
-                        node.lacks.remove(&group);
+                        node.lost_states.remove(&group);
                     }
-                    self.checked(group, |checks| checks.opens(id, *shadow));
+                    self.check_group(group, |checks| checks.on_open(id, *shadow));
                 }
                 NodeOutput::Applied { group, before, entry: (entry, payload) } => {
                     let content = shadow_log::payload(payload.as_ref());
                     self.trace_hash = mix(self.trace_hash, content);
                     self.record_step(id, group, entry.index, payload.as_ref());
                     let cluster_version = payload.as_ref().and_then(Proposal::raises_to);
-                    self.checked(group, |checks| {
+                    self.check_group(group, |checks| {
                         if let Some(cluster_version) = cluster_version {
-                            checks.level.raises(entry.index, cluster_version);
+                            checks.cluster_version.raises(entry.index, cluster_version);
                         }
-                        checks.applies(id, before.index, entry, content)
+                        checks.on_apply(id, before.index, entry, content)
                     });
                 }
                 NodeOutput::BadFrame { from, error, intact } => {
-                    self.note(|| format!("{id} rejects a frame from {from}: {error}"));
+                    self.log_trace(|| format!("{id} rejects a frame from {from}: {error}"));
                     if intact {
                         let message = format!("{id} rejects a frame from {from}: {error}");
                         self.check(Err(Violation::new("Intact frames are accepted", message)));
                     }
                 }
-                NodeOutput::Fooled { from } => {
+                NodeOutput::CorruptFrameAccepted { from } => {
                     let message = format!("{id} accepts a corrupt frame from {from}");
                     self.check(Err(Violation::new("Corrupt frames are rejected", message)));
                 }
-                NodeOutput::InstalledInMove(count) => self.installs_in_move += count,
-                NodeOutput::Installs => {
+                NodeOutput::InstalledInMigration(count) => self.installs_in_move += count,
+                NodeOutput::Installing => {
                     if std::mem::take(&mut self.watches_installs) {
                         self.installing.push(id);
                     }
                 }
-                NodeOutput::Failed(error) => self.exits(id, error),
+                NodeOutput::Failed(error) => self.on_exit(id, error),
             }
         }
         self.outputs = outputs;
@@ -673,14 +675,17 @@ impl StoreCluster {
         let mut verdict = Ok(());
         for (&group, checks) in &mut self.checks {
             if let Some(raft) = running.and_then(|running| running.core.replica(group)) {
-                let checked = checks.look(id, raft);
+                let checked = checks.check_replica(id, raft);
                 verdict = verdict.and(checked.and_then(|()| checks.check_lease(raft, now)));
             }
             if let Some(machine) =
                 running.and_then(|running| running.stage.stage.machines().get(group))
             {
-                let cluster_version =
-                    checks.level.has(id, machine.applied().index, machine.level());
+                let cluster_version = checks.cluster_version.has(
+                    id,
+                    machine.applied().index,
+                    machine.cluster_version(),
+                );
                 verdict = verdict.and(cluster_version);
             }
         }
@@ -688,7 +693,7 @@ impl StoreCluster {
     }
 
     /// Runs a check against a group's invariant checkers.
-    fn checked(&mut self, group: GroupId, check: impl FnOnce(&mut Checks) -> Checked) {
+    fn check_group(&mut self, group: GroupId, check: impl FnOnce(&mut Checks) -> Checked) {
         let checked = check(self.checks.entry(group).or_default());
         self.check(checked);
     }
@@ -703,7 +708,7 @@ impl StoreCluster {
             let mut frame = if is_last { std::mem::take(&mut rest) } else { rest.clone() };
             let mut intact = true;
             if let Some(random) = self.network.corrupts() {
-                (frame, intact) = (corrupted(&frame, random), false);
+                (frame, intact) = (corrupt_frame(&frame, random), false);
             }
             self.schedule.add(at, Event::Frame { from, to, frame, intact });
         }
@@ -711,7 +716,7 @@ impl StoreCluster {
 
     fn check(&mut self, checked: Checked) {
         if let Err(violation) = checked
-            && !self.only_clients_judge
+            && !self.skips_internal_checks
         {
             self.violation.get_or_insert(violation);
         }
@@ -720,7 +725,7 @@ impl StoreCluster {
 
 /// Fails if a migration attempt aborted on a checksum mismatch or unreadable data. Transfers are
 /// intact here, so that indicates a bug.
-fn adds_up(node: NodeId, report: &Report) -> Checked {
+fn check_migration_report(node: NodeId, report: &Report) -> Checked {
     match report {
         Report::GivenUp { id, why: why @ (Why::SumsDiffer | Why::Unreadable) } => {
             let message = format!("{node} aborts an attempt of {id}: {why:?}");
@@ -731,7 +736,7 @@ fn adds_up(node: NodeId, report: &Report) -> Checked {
 }
 
 /// Corrupts a frame by truncating it, inverting a run of bytes or flipping a bit.
-fn corrupted(frame: &Bytes, random: &mut Random) -> Bytes {
+fn corrupt_frame(frame: &Bytes, random: &mut Random) -> Bytes {
     let mut bytes = frame.to_vec();
     let offset = random.below(bytes.len() as u64) as usize;
     match random.below(4) {

@@ -7,14 +7,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use kontiki_apply::{Adopted, Event, LogWork, Lost, Task};
+use kontiki_apply::{Event, FetchedSnapshot, LogRequest, LostReplica, Task};
 use kontiki_kv::command::Write;
 use kontiki_kv::{Body, Proposal, Stamp};
 use kontiki_raft::{Role, SnapshotMeta};
-use kontiki_replica::ownership::Beginning;
+use kontiki_replica::ownership::InitialOwnership;
 use kontiki_replica::{
     Answer, Ask, Caller, ChangeFailure, ChangeKind, Connection, ConnectionLimits, Core, Effect,
-    FrameError, MigratorOutput, NodeInfo, Report, Request, RoutingTable, StampedWrite, Target,
+    FrameError, MigratorOutput, NativeTxn, NodeInfo, Report, Request, RoutingTable, Target,
 };
 use kontiki_resp::{Reply, ReplyParse, ReplyParser};
 use kontiki_storage::disk::SimDisk;
@@ -49,10 +49,10 @@ pub(super) enum Input {
         intact: bool,
     },
     /// Bootstraps a joined group or the controller on this node.
-    Begin {
+    Bootstrap {
         group: GroupId,
         member: Member,
-        beginning: Beginning,
+        beginning: InitialOwnership,
     },
     /// Removes the local replica of a departed group.
     Remove {
@@ -103,11 +103,11 @@ impl Step {
 
 /// An output of a node's step, which the cluster executes or checks.
 pub(super) enum NodeOutput {
-    Later(Duration, Step),
+    Schedule(Duration, Step),
     /// Sets a timer for this time on the node's own clock.
     Timer(Instant, Step),
     /// A report from the migrator.
-    Moves(Report),
+    MigrationReport(Report),
     Frame {
         to: NodeId,
         frame: Bytes,
@@ -132,19 +132,19 @@ pub(super) enum NodeOutput {
         leader: Option<Member>,
     },
     /// A batch was submitted to the log.
-    Writes(GroupId, Change),
+    WriteSubmitted(GroupId, Change),
     /// The oldest in-flight batch of each of these groups is durable.
-    HasWritten(Vec<GroupId>),
+    WritesDurable(Vec<GroupId>),
     /// A replica is about to install a snapshot or be removed.
-    Installs,
+    Installing,
     /// The number of installed snapshots that contained a migration in progress.
-    InstalledInMove(u64),
+    InstalledInMigration(u64),
     /// Local replicas have lost their state.
-    Lacks,
+    StateLost,
     /// A replica was opened.
-    Opens(GroupId, Box<ShadowLog>),
+    Opened(GroupId, Box<ShadowLog>),
     /// The replica's slot ownership state was loaded or changed.
-    Stewarded(GroupId),
+    OwnershipChanged(GroupId),
     Applied {
         group: GroupId,
         before: LogId,
@@ -157,7 +157,7 @@ pub(super) enum NodeOutput {
         intact: bool,
     },
     /// A corrupted frame was accepted.
-    Fooled {
+    CorruptFrameAccepted {
         from: NodeId,
     },
     Failed(String),
@@ -166,9 +166,9 @@ pub(super) enum NodeOutput {
 /// A client connection, and the commands that it has not accepted yet.
 struct ClientConnection {
     connection: Connection,
-    unread: VecDeque<Vec<Bytes>>,
+    queued_commands: VecDeque<Vec<Bytes>>,
     /// The deadline of a blocked command.
-    waits_until: Option<Instant>,
+    blocked_until: Option<Instant>,
     parser: ReplyParser,
     output: BytesMut,
 }
@@ -181,26 +181,26 @@ pub(super) struct Running {
     random: Random,
     inbox: Vec<Input>,
     /// A spare buffer that is swapped with the inbox, to reuse both allocations.
-    emptied: Vec<Input>,
-    acting: bool,
+    spare_inbox: Vec<Input>,
+    is_loop_scheduled: bool,
     /// The deadline of the event loop's timer.
     timer: Instant,
-    applying: bool,
+    is_apply_scheduled: bool,
     persisting: BTreeSet<GroupId>,
-    fronts: BTreeMap<u64, ClientConnection>,
+    connections: BTreeMap<u64, ClientConnection>,
     /// The cross-group transactions of native clients, by ticket.
-    stamped: BTreeMap<u64, StampedWrite>,
+    native_txns: BTreeMap<u64, NativeTxn>,
     next_connection: u64,
     clock: (Instant, LogTime),
     /// The time last passed to the core.
-    acted_at: Instant,
+    core_time: Instant,
     /// The routing table that connections use.
     routing_table: Arc<RoutingTable>,
     routing_table_version: u64,
     migration: MigrationTask,
     outputs: Vec<NodeOutput>,
     /// Replicas that are waiting for their state from a peer.
-    pub(super) lost: Vec<Lost>,
+    pub(super) lost: Vec<LostReplica>,
 }
 
 impl Running {
@@ -213,7 +213,8 @@ impl Running {
         random: Random,
         clock: (Instant, LogTime),
     ) -> Self {
-        let (routing_table, routing_table_version) = (Arc::new(core.atlas()), core.atlas_version());
+        let (routing_table, routing_table_version) =
+            (Arc::new(core.routing_table()), core.routing_table_version());
         Self {
             me,
             core,
@@ -221,16 +222,16 @@ impl Running {
             stage,
             random,
             inbox: Vec::new(),
-            emptied: Vec::new(),
-            acting: false,
+            spare_inbox: Vec::new(),
+            is_loop_scheduled: false,
             timer: Instant::MAX,
-            applying: false,
+            is_apply_scheduled: false,
             persisting: BTreeSet::new(),
-            fronts: BTreeMap::new(),
-            stamped: BTreeMap::new(),
+            connections: BTreeMap::new(),
+            native_txns: BTreeMap::new(),
             next_connection: 1,
             clock,
-            acted_at: clock.0,
+            core_time: clock.0,
             routing_table,
             routing_table_version,
             migration,
@@ -244,15 +245,15 @@ impl Running {
     }
 
     /// Reports a replica that was opened at startup.
-    pub(super) fn opens(&mut self, group: GroupId, shadow: ShadowLog) {
-        self.outputs.push(NodeOutput::Opens(group, Box::new(shadow)));
-        self.outputs.push(NodeOutput::Stewarded(group));
+    pub(super) fn report_opened(&mut self, group: GroupId, shadow: ShadowLog) {
+        self.outputs.push(NodeOutput::Opened(group, Box::new(shadow)));
+        self.outputs.push(NodeOutput::OwnershipChanged(group));
     }
 
     /// Schedules the node's first steps.
-    pub(super) fn begin(&mut self) {
+    pub(super) fn start(&mut self) {
         self.wake();
-        self.later(HOUSEKEEPING, Step::Housekeeping);
+        self.schedule(HOUSEKEEPING, Step::Housekeeping);
         self.wake_migration();
     }
 
@@ -270,27 +271,27 @@ impl Running {
         let connection = Connection::new(id, client, true, ConnectionLimits::default());
         let client_connection = ClientConnection {
             connection,
-            unread: VecDeque::new(),
-            waits_until: None,
+            queued_commands: VecDeque::new(),
+            blocked_until: None,
             parser: ReplyParser::default(),
             output: BytesMut::new(),
         };
-        self.fronts.insert(id, client_connection);
+        self.connections.insert(id, client_connection);
         id
     }
 
     /// Closes a client connection. Its outstanding requests continue.
     pub(super) fn disconnect(&mut self, connection: u64) {
-        let Some(mut conn) = self.fronts.remove(&connection) else { return };
+        let Some(mut conn) = self.connections.remove(&connection) else { return };
         let mut requests = Vec::new();
-        conn.connection.leave(&mut requests);
-        self.ask(connection, requests);
+        conn.connection.cancel_blocking(&mut requests);
+        self.submit_requests(connection, requests);
     }
 
     /// Receives a command on a connection.
     pub(super) fn command(&mut self, connection: u64, args: Vec<Bytes>) {
-        if let Some(conn) = self.fronts.get_mut(&connection) {
-            conn.unread.push_back(args);
+        if let Some(conn) = self.connections.get_mut(&connection) {
+            conn.queued_commands.push_back(args);
         }
         self.serve(connection, None);
     }
@@ -301,10 +302,10 @@ impl Running {
     }
 
     fn wake(&mut self) {
-        if !self.acting {
-            self.acting = true;
+        if !self.is_loop_scheduled {
+            self.is_loop_scheduled = true;
             let delay = self.random.time(LOOP_MIN, LOOP_MAX);
-            self.later(delay, Step::Act);
+            self.schedule(delay, Step::Act);
         }
     }
 
@@ -313,8 +314,8 @@ impl Running {
         self.outputs.push(NodeOutput::Failed(error));
     }
 
-    fn later(&mut self, delay: Duration, step: Step) {
-        self.outputs.push(NodeOutput::Later(delay, step));
+    fn schedule(&mut self, delay: Duration, step: Step) {
+        self.outputs.push(NodeOutput::Schedule(delay, step));
     }
 
     /// Returns whether a step is obsolete: a superseded timer, or the seal of a batch that is no
@@ -325,7 +326,7 @@ impl Running {
             Step::Move(deadline) => self.migration.is_obsolete(deadline),
             Step::Seal(batch_number) => self.log.unsealed() != Some(batch_number),
             Step::Waited(connection, at) => {
-                self.fronts.get(&connection).is_none_or(|conn| conn.waits_until != Some(at))
+                self.connections.get(&connection).is_none_or(|conn| conn.blocked_until != Some(at))
             }
             _ => false,
         }
@@ -337,7 +338,7 @@ impl Running {
     /// The node hit a fatal error.
     pub(super) fn step(&mut self, step: Step) -> Result<(), String> {
         match step {
-            Step::Act => self.act(),
+            Step::Act => self.run_event_loop(),
             Step::Timer(deadline) if self.clock.0 < deadline => {
                 // The clock has slowed down since the timer was set.
                 self.outputs.push(NodeOutput::Timer(deadline, step));
@@ -348,18 +349,18 @@ impl Running {
                 self.outputs.push(NodeOutput::Timer(self.timer, Step::Timer(self.timer)));
                 Ok(())
             }
-            Step::Timer(_) => self.act(),
+            Step::Timer(_) => self.run_event_loop(),
             Step::LogDone => {
                 let receipts = self.log.finish()?;
                 let groups = receipts.iter().map(|(group, _)| *group).collect();
-                self.outputs.push(NodeOutput::HasWritten(groups));
+                self.outputs.push(NodeOutput::WritesDurable(groups));
                 for event in self.log.take_events() {
                     self.input(Input::Event(event));
                 }
                 self.input(Input::Event(Event::Persisted(receipts)));
-                self.begin_log();
+                self.schedule_log_write();
                 if let Some(batch_number) = self.log.unsealed() {
-                    self.later(SEAL_AFTER, Step::Seal(batch_number));
+                    self.schedule(SEAL_AFTER, Step::Seal(batch_number));
                 }
                 Ok(())
             }
@@ -385,26 +386,26 @@ impl Running {
                 Ok(())
             }
             Step::Move(_) => {
-                self.move_slots();
+                self.poll_migrator();
                 Ok(())
             }
             Step::Housekeeping => {
                 if self.migration.is_sharded() {
                     self.stage.collect_garbage()?;
                 }
-                if let Some(space) = self.log.look_for_space() {
+                if let Some(space) = self.log.refresh_space() {
                     self.input(Input::Event(Event::StorageSpace(space)));
                 }
-                for group in self.core.outgrown() {
+                for group in self.core.enforce_log_retention() {
                     if self.persisting.insert(group) {
                         let delay = self.random.time(ENGINE_MIN, ENGINE_MAX);
-                        self.later(delay, Step::EnginePersisted(group));
+                        self.schedule(delay, Step::EnginePersisted(group));
                     }
                 }
                 if !self.lost.is_empty() {
-                    self.outputs.push(NodeOutput::Lacks);
+                    self.outputs.push(NodeOutput::StateLost);
                 }
-                self.later(HOUSEKEEPING, Step::Housekeeping);
+                self.schedule(HOUSEKEEPING, Step::Housekeeping);
                 Ok(())
             }
         }
@@ -412,34 +413,34 @@ impl Running {
 
     /// Returns whether the core's deadline has moved into the future, and no input is queued.
     fn has_nothing_due(&self) -> bool {
-        !self.acting && self.inbox.is_empty() && self.core.next_deadline() > self.clock.0
+        !self.is_loop_scheduled && self.inbox.is_empty() && self.core.next_deadline() > self.clock.0
     }
 
     /// Runs one event loop iteration: feeds the queued inputs to the core, ticks it, and dispatches
     /// its effects.
-    fn act(&mut self) -> Result<(), String> {
+    fn run_event_loop(&mut self) -> Result<(), String> {
         let (now, wall) = self.clock;
         let due = self.timer <= now;
-        if !self.acting && !due {
+        if !self.is_loop_scheduled && !due {
             return Ok(());
         }
-        self.acting = false;
+        self.is_loop_scheduled = false;
         if due {
             self.timer = Instant::MAX;
         }
         self.core.set_time(now, wall);
-        self.acted_at = now;
-        let mut inputs = std::mem::replace(&mut self.inbox, std::mem::take(&mut self.emptied));
+        self.core_time = now;
+        let mut inputs = std::mem::replace(&mut self.inbox, std::mem::take(&mut self.spare_inbox));
         for input in inputs.drain(..) {
-            self.take(input)?;
+            self.handle_input(input)?;
         }
-        self.emptied = inputs;
+        self.spare_inbox = inputs;
         self.core.tick();
         let mut effects = Vec::new();
         self.core.flush(&mut effects);
-        if self.routing_table_version != self.core.atlas_version() {
-            self.routing_table_version = self.core.atlas_version();
-            self.routing_table = Arc::new(self.core.atlas());
+        if self.routing_table_version != self.core.routing_table_version() {
+            self.routing_table_version = self.core.routing_table_version();
+            self.routing_table = Arc::new(self.core.routing_table());
         }
         for (to, frame) in self.core.take_frames() {
             self.outputs.push(NodeOutput::Frame { to, frame });
@@ -447,8 +448,8 @@ impl Running {
         for effect in effects {
             self.execute(effect)?;
         }
-        self.begin_log();
-        self.begin_apply();
+        self.schedule_log_write();
+        self.schedule_apply();
         self.wake_migration();
         let deadline = self.core.next_deadline().max(now + Duration::from_micros(1));
         if deadline < self.timer {
@@ -458,14 +459,14 @@ impl Running {
         Ok(())
     }
 
-    fn take(&mut self, input: Input) -> Result<(), String> {
+    fn handle_input(&mut self, input: Input) -> Result<(), String> {
         let core = &mut self.core;
         match input {
             Input::Request { to, caller, ask } => core.request(to, caller, ask),
             Input::Change { group, caller, kind } => core.change(group, caller, kind),
             Input::Frame { from, frame, intact } => match core.receive(from, frame) {
                 Ok(()) if intact => {}
-                Ok(()) => self.outputs.push(NodeOutput::Fooled { from }),
+                Ok(()) => self.outputs.push(NodeOutput::CorruptFrameAccepted { from }),
                 Err(error) => {
                     self.outputs.push(NodeOutput::BadFrame { from, error, intact });
                 }
@@ -474,15 +475,15 @@ impl Running {
                 match &event {
                     Event::Stewarded { group, .. } => self.migration.ownership_changed(*group),
                     Event::Opened(opened) => {
-                        let shadow = ShadowLog::of(opened.raft.me, &opened.recovered);
-                        self.outputs.push(NodeOutput::Opens(opened.group, Box::new(shadow)));
+                        let shadow = ShadowLog::from_recovered(opened.raft.me, &opened.recovered);
+                        self.outputs.push(NodeOutput::Opened(opened.group, Box::new(shadow)));
                     }
-                    Event::Closed { group, .. } => self.migration.closed(*group),
+                    Event::Closed { group, .. } => self.migration.on_closed(*group),
                     _ => {}
                 }
-                event.tell(core).map_err(|error| error.to_string())?;
+                event.deliver(core).map_err(|error| error.to_string())?;
             }
-            Input::Begin { group, member, beginning } => {
+            Input::Bootstrap { group, member, beginning } => {
                 if core.replica(group).is_none() {
                     let task = Task::Begin { group, member, beginning };
                     self.stage.queue.push_back(Work::Task(task));
@@ -497,11 +498,11 @@ impl Running {
         let queue = &mut self.stage.queue;
         match effect {
             Effect::Persist { group, batch } => {
-                self.outputs.push(NodeOutput::Writes(group, Change::of(&batch)));
-                self.log.add(LogWork::Write(group, batch));
+                self.outputs.push(NodeOutput::WriteSubmitted(group, Change::from_batch(&batch)));
+                self.log.add(LogRequest::Write(group, batch));
             }
             Effect::ReadEntries { group, to, from, max } => {
-                self.log.add(LogWork::Read { group, to, from, max });
+                self.log.add(LogRequest::Read { group, to, from, max });
             }
             Effect::Apply { group, entries } => queue.push_back(Work::Apply { group, entries }),
             // The in-memory engine needs no prefetching.
@@ -511,14 +512,14 @@ impl Running {
             }
             // Scripts execute in zero virtual time.
             Effect::Rehearse { group, batch, term, log_time, writes, .. } => {
-                queue.push_back(Work::Rehearse { group, batch, term, log_time, writes });
+                queue.push_back(Work::Speculate { group, batch, term, log_time, writes });
             }
             Effect::Answer { caller, answer } => self.answer(caller, answer),
             Effect::Changed { caller, result } => {
                 self.outputs.push(NodeOutput::Changed { ticket: caller.ticket, result });
             }
             Effect::Role { group, role, term, leader } => {
-                self.migration.role(group, (role == Role::Leader).then_some(term));
+                self.migration.on_role(group, (role == Role::Leader).then_some(term));
                 self.outputs.push(NodeOutput::Role { group, role, term, leader });
             }
             Effect::Limit(limit) => queue.push_back(Work::Task(Task::Limit(limit))),
@@ -538,14 +539,14 @@ impl Running {
                 queue.push_back(Work::Task(Task::WriteChunk { group, meta, offset, data }));
             }
             Effect::InstallSnapshot { group, meta } => {
-                self.outputs.push(NodeOutput::Installs);
+                self.outputs.push(NodeOutput::Installing);
                 queue.push_back(Work::Task(Task::InstallSnapshot { group, meta }));
             }
             Effect::Create { group, member } => {
                 queue.push_back(Work::Task(Task::Create { group, member }));
             }
             Effect::Removed { group, member } => {
-                self.outputs.push(NodeOutput::Installs);
+                self.outputs.push(NodeOutput::Installing);
                 queue.push_back(Work::Task(Task::Remove { group, member }));
             }
             Effect::RaiseDirectory(cluster_version) => {
@@ -571,14 +572,14 @@ impl Running {
 
     /// Schedules a poll of the migrator, if it has new input.
     fn wake_migration(&mut self) {
-        if self.migration.wakes() {
+        if self.migration.needs_poll() {
             let delay = self.random.time(LOOP_MIN, LOOP_MAX);
-            self.later(delay, Step::Move(None));
+            self.schedule(delay, Step::Move(None));
         }
     }
 
     /// Polls the migrator and executes its outputs.
-    fn move_slots(&mut self) {
+    fn poll_migrator(&mut self) {
         let (now, log_time) = (self.clock.0, self.log_time());
         for output in self.migration.poll(now, log_time) {
             match output {
@@ -587,36 +588,38 @@ impl Running {
                     self.input(Input::Request { to: Target::Group(to), caller, ask });
                 }
                 MigratorOutput::Look { ticket, group, mut look } => {
-                    look.set_clock(self.core.stamp(group));
-                    self.stage.queue.push_back(Work::Look { ticket, group, look });
+                    look.set_clock(self.core.next_timestamp(group));
+                    self.stage.queue.push_back(Work::Inspect { ticket, group, look });
                 }
-                MigratorOutput::Slow { group, slots } => self.core.slow(group, slots),
-                MigratorOutput::Hush => self.core.hush(),
-                MigratorOutput::Report(report) => self.outputs.push(NodeOutput::Moves(report)),
+                MigratorOutput::Slow { group, slots } => self.core.throttle(group, slots),
+                MigratorOutput::Hush => self.core.pause_background_io(),
+                MigratorOutput::Report(report) => {
+                    self.outputs.push(NodeOutput::MigrationReport(report))
+                }
             }
         }
-        self.begin_apply();
+        self.schedule_apply();
         if let Some(at) = self.migration.timer(now) {
             self.outputs.push(NodeOutput::Timer(at, Step::Move(Some(at))));
         }
     }
 
-    fn begin_log(&mut self) {
+    fn schedule_log_write(&mut self) {
         if let Some(delay) = self.log.begin() {
-            self.later(delay, Step::LogDone);
+            self.schedule(delay, Step::LogDone);
         }
     }
 
-    fn begin_apply(&mut self) {
-        if !self.applying && !self.stage.queue.is_empty() {
-            self.applying = true;
+    fn schedule_apply(&mut self) {
+        if !self.is_apply_scheduled && !self.stage.queue.is_empty() {
+            self.is_apply_scheduled = true;
             let delay = self.random.time(APPLY_MIN, APPLY_MAX);
-            self.later(delay, Step::Apply);
+            self.schedule(delay, Step::Apply);
         }
     }
 
     fn apply(&mut self) -> Result<(), String> {
-        self.applying = false;
+        self.is_apply_scheduled = false;
         let machines = self.stage.stage.machines().iter();
         let mut before: BTreeMap<_, _> =
             machines.map(|(group, machine)| (group, machine.applied())).collect();
@@ -628,24 +631,24 @@ impl Running {
             self.outputs.push(NodeOutput::Applied { group, before, entry: (id, payload) });
         }
         self.outputs.extend(output.events.iter().filter_map(|event| match event {
-            Event::Stewarded { group, .. } => Some(NodeOutput::Stewarded(*group)),
+            Event::Stewarded { group, .. } => Some(NodeOutput::OwnershipChanged(*group)),
             _ => None,
         }));
-        if output.installed_in_move > 0 {
-            self.outputs.push(NodeOutput::InstalledInMove(output.installed_in_move));
+        if output.installs_in_migration > 0 {
+            self.outputs.push(NodeOutput::InstalledInMigration(output.installs_in_migration));
         }
         for work in output.log {
             self.log.add(work);
         }
-        self.begin_log();
+        self.schedule_log_write();
         for (caller, answer) in output.answers {
             self.answer(caller, answer);
         }
-        for (group, speculation) in output.rehearsed {
-            self.core.rehearsed(group, speculation);
+        for (group, speculation) in output.speculations {
+            self.core.speculation_finished(group, speculation);
         }
-        for (ticket, step) in output.looked {
-            self.migration.looked(ticket, step);
+        for (ticket, step) in output.inspections {
+            self.migration.on_inspection(ticket, step);
         }
         self.wake_migration();
         // As on a real node, do not wake the event loop unless a local write is waiting. The events
@@ -664,24 +667,24 @@ impl Running {
     /// Adopts a peer's snapshot in place of a lost state.
     pub(super) fn adopt(&mut self, group: GroupId, meta: SnapshotMeta) {
         let Some(at) = self.lost.iter().position(|lost| lost.group == group) else { return };
-        let adopted = Adopted { lost: self.lost.remove(at), meta };
+        let adopted = FetchedSnapshot { lost: self.lost.remove(at), meta };
         self.stage.queue.push_back(Work::Task(Task::Adopt(Box::new(adopted))));
-        self.begin_apply();
+        self.schedule_apply();
     }
 
     /// Builds a snapshot for a peer that has lost its state.
     pub(super) fn build_snapshot(&mut self, group: GroupId) {
         self.stage.queue.push_back(Work::Task(Task::BuildSnapshot { group }));
-        self.begin_apply();
+        self.schedule_apply();
     }
 
     fn answer(&mut self, caller: Caller, answer: Answer) {
         if caller.connection == MIGRATOR {
-            self.migration.answer(caller.ticket, answer);
+            self.migration.on_answer(caller.ticket, answer);
             return self.wake_migration();
         }
-        if caller.connection == STAMPED {
-            return self.on_stamped_answer(caller.ticket, answer);
+        if caller.connection == NATIVE_TXN {
+            return self.on_txn_answer(caller.ticket, answer);
         }
         if caller.connection == 0 {
             self.outputs.push(NodeOutput::Answer { ticket: caller.ticket, answer });
@@ -692,12 +695,12 @@ impl Running {
 
     /// Handles a native client's request. A transaction that spans groups runs two-phase commit
     /// with this node as the gateway.
-    pub(super) fn native(&mut self, ticket: u64, to: Target, ask: Ask) {
+    pub(super) fn on_native_request(&mut self, ticket: u64, to: Target, ask: Ask) {
         let Some((write, request_id)) = transaction(&ask) else {
             let caller = Caller { connection: 0, ticket };
             return self.input(Input::Request { to, caller, ask });
         };
-        if let Some(to) = StampedWrite::target(&write, &self.routing_table) {
+        if let Some(to) = NativeTxn::target(&write, &self.routing_table) {
             let caller = Caller { connection: 0, ticket };
             return self.input(Input::Request { to, caller, ask });
         }
@@ -708,28 +711,28 @@ impl Running {
         let (random, mut requests) = (RefCell::new(&mut self.random), Vec::new());
         let host = SimHost::new(&self.core, (self.clock, log_time), random, &self.routing_table);
         let (write, limits) = ((write, request_id), ConnectionLimits::default());
-        let txn = StampedWrite::begin(session, write, limits, &host, &mut requests);
-        self.advance_stamped(ticket, txn, requests);
+        let txn = NativeTxn::begin(session, write, limits, &host, &mut requests);
+        self.advance_txn(ticket, txn, requests);
     }
 
-    fn on_stamped_answer(&mut self, ticket: u64, answer: Answer) {
-        let (client, ticket) = (ticket >> STAMPED_BITS, ticket & ((1 << STAMPED_BITS) - 1));
-        let Some(mut write) = self.stamped.remove(&client) else { return };
+    fn on_txn_answer(&mut self, ticket: u64, answer: Answer) {
+        let (client, ticket) = (ticket >> SUBREQUEST_BITS, ticket & ((1 << SUBREQUEST_BITS) - 1));
+        let Some(mut write) = self.native_txns.remove(&client) else { return };
         let (log_time, mut requests) = (self.log_time(), Vec::new());
         let random = RefCell::new(&mut self.random);
         let host = SimHost::new(&self.core, (self.clock, log_time), random, &self.routing_table);
         write.answer(ticket, answer, &host, &mut requests);
-        self.advance_stamped(client, write, requests);
+        self.advance_txn(client, write, requests);
     }
 
-    fn advance_stamped(&mut self, client: u64, write: StampedWrite, requests: Vec<Request>) {
+    fn advance_txn(&mut self, client: u64, write: NativeTxn, requests: Vec<Request>) {
         if let Some(answer) = write.result() {
             return self.outputs.push(NodeOutput::Answer { ticket: client, answer });
         }
-        self.stamped.insert(client, write);
+        self.native_txns.insert(client, write);
         for Request { ticket, to, ask } in requests {
-            let ticket = client << STAMPED_BITS | ticket;
-            let caller = Caller { connection: STAMPED, ticket };
+            let ticket = client << SUBREQUEST_BITS | ticket;
+            let caller = Caller { connection: NATIVE_TXN, ticket };
             self.input(Input::Request { to, caller, ask });
         }
     }
@@ -741,7 +744,7 @@ impl Running {
         if log_time == LogTime(0) {
             return self.clock.1;
         }
-        let since = self.clock.0.since(self.acted_at).as_millis();
+        let since = self.clock.0.since(self.core_time).as_millis();
         LogTime(log_time.0.saturating_add(u64::try_from(since).unwrap_or(0)))
     }
 
@@ -749,7 +752,7 @@ impl Running {
     /// and sends the replies.
     fn serve(&mut self, id: u64, answer: Option<(u64, Answer)>) {
         let log_time = self.log_time();
-        let Some(conn) = self.fronts.get_mut(&id) else { return };
+        let Some(conn) = self.connections.get_mut(&id) else { return };
         let random = RefCell::new(&mut self.random);
         let host = SimHost::new(&self.core, (self.clock, log_time), random, &self.routing_table);
         let mut requests = Vec::new();
@@ -758,7 +761,7 @@ impl Running {
         }
         conn.connection.tick(&host, &mut requests);
         while conn.connection.accepts()
-            && let Some(args) = conn.unread.pop_front()
+            && let Some(args) = conn.queued_commands.pop_front()
         {
             conn.connection.command(&args, &host, &mut requests);
         }
@@ -768,15 +771,15 @@ impl Running {
             self.outputs.push(NodeOutput::Reply { connection: id, reply });
         }
         let until = conn.connection.deadline();
-        if std::mem::replace(&mut conn.waits_until, until) != until
+        if std::mem::replace(&mut conn.blocked_until, until) != until
             && let Some(at) = until
         {
             self.outputs.push(NodeOutput::Timer(at, Step::Waited(id, at)));
         }
-        self.ask(id, requests);
+        self.submit_requests(id, requests);
     }
 
-    fn ask(&mut self, connection: u64, requests: Vec<Request>) {
+    fn submit_requests(&mut self, connection: u64, requests: Vec<Request>) {
         for Request { ticket, to, ask, .. } in requests {
             self.input(Input::Request { to, caller: Caller { connection, ticket }, ask });
         }
@@ -784,13 +787,13 @@ impl Running {
 
     /// Simulates a power loss. In-flight work of the log or the apply stage takes partial effect,
     /// and a random prefix of the engine's unpersisted commits survives.
-    pub(super) fn cut_off(mut self, disk: &SimDisk, random: &mut Random) -> MemoryEngine {
+    pub(super) fn lose_power(mut self, disk: &SimDisk, random: &mut Random) -> MemoryEngine {
         if self.stage.has_tasks() && random.chance(700) {
             disk.cut_power_after(random.below(8));
             // The node is crashing, so its outputs and errors are irrelevant.
             let _ = self.stage.run();
         } else {
-            self.log.cut_off(disk);
+            self.log.lose_power(disk);
         }
         let engine = self.stage.stage.engine();
         engine.crash(|_, commits| random.below(commits as u64 + 1) as usize)
@@ -813,7 +816,7 @@ impl Running {
 
     /// Returns the sizes that must stay bounded: log segment bytes, queued inputs and connections.
     pub(super) fn sizes(&self) -> (u64, usize, usize) {
-        (self.log.segment_bytes(), self.inbox.len(), self.fronts.len())
+        (self.log.segment_bytes(), self.inbox.len(), self.connections.len())
     }
 }
 
@@ -822,8 +825,8 @@ const MIGRATOR: u64 = u64::MAX - 1;
 
 /// The pseudo connection id of native clients' transactions. Their tickets pack the client's ticket
 /// above the subrequest's.
-const STAMPED: u64 = u64::MAX - 2;
-const STAMPED_BITS: u32 = 20;
+const NATIVE_TXN: u64 = u64::MAX - 2;
+const SUBREQUEST_BITS: u32 = 20;
 const LOOP_MIN: Duration = Duration::from_micros(5);
 const LOOP_MAX: Duration = Duration::from_micros(40);
 const APPLY_MIN: Duration = Duration::from_micros(10);

@@ -20,7 +20,7 @@ pub(super) struct Change {
 }
 
 impl Change {
-    pub(super) fn of(batch: &WriteBatch<Bytes>) -> Self {
+    pub(super) fn from_batch(batch: &WriteBatch<Bytes>) -> Self {
         Self {
             hard_state: batch.hard_state(),
             base: batch.base().map(|base| base.id),
@@ -56,12 +56,12 @@ pub(super) fn payload(payload: Option<&Bytes>) -> u64 {
 
 /// A contiguous sequence of entry ids.
 #[derive(Clone, Debug, Default)]
-struct Run {
+struct EntryIds {
     base: LogId,
     entries: VecDeque<LogId>,
 }
 
-impl Run {
+impl EntryIds {
     fn last(&self) -> LogId {
         self.entries.back().copied().unwrap_or(self.base)
     }
@@ -93,28 +93,22 @@ impl Run {
 #[derive(Debug)]
 pub(super) struct ShadowLog {
     pub(super) member: Member,
-    has: Run,
-    durable: Run,
+    current: EntryIds,
+    durable: EntryIds,
     /// The durable term and vote.
     hard_state: HardState,
     in_flight: VecDeque<Change>,
 }
 
 impl ShadowLog {
-    pub(super) fn of(member: Member, recovered: &Recovered<Bytes>) -> Self {
+    pub(super) fn from_recovered(member: Member, recovered: &Recovered<Bytes>) -> Self {
         let base = recovered.base.as_ref().map_or(LogId::ZERO, |base| base.id);
         let indexes = base.index.0 + 1..=recovered.last().index.0;
         let id = |index| Some(LogId::new(recovered.term_at(Index(index))?, Index(index)));
         let entries = indexes.filter_map(id).collect();
-        let current = Run { base, entries };
+        let current = EntryIds { base, entries };
         let hard_state = recovered.hard_state;
-        Self {
-            member,
-            durable: current.clone(),
-            has: current,
-            hard_state,
-            in_flight: VecDeque::new(),
-        }
+        Self { member, durable: current.clone(), current, hard_state, in_flight: VecDeque::new() }
     }
 
     /// Returns the first entry that was durable in this log and is missing from the recovered log
@@ -122,15 +116,15 @@ impl ShadowLog {
     ///
     /// Entries that an in-flight batch would truncate are exempt, since any part of the batch may
     /// have reached the disk. So is the whole log if a conflicting snapshot replaced it.
-    pub(super) fn lost_in(&self, recovered: &Self) -> Option<LogId> {
-        let base = recovered.has.base;
+    pub(super) fn lost_entry(&self, recovered: &Self) -> Option<LogId> {
+        let base = recovered.current.base;
         if self.durable.get(base.index).is_some_and(|before| before != base) {
             return None;
         }
         let truncated = self.in_flight.iter().filter_map(|change| change.truncate_from).min();
         let is_kept = |id: &LogId| truncated.is_none_or(|from| id.index < from);
         let after = |id: &LogId| id.index > base.index && is_kept(id);
-        let lost = |id: &LogId| recovered.has.get(id.index) != Some(*id);
+        let lost = |id: &LogId| recovered.current.get(id.index) != Some(*id);
         if self.durable.base.index > recovered.last().index {
             return Some(self.durable.base);
         }
@@ -138,7 +132,7 @@ impl ShadowLog {
     }
 
     /// Returns the durable term and vote if the recovered log `recovered` has lost them.
-    pub(super) fn forgotten_in(&self, recovered: &Self) -> Option<HardState> {
+    pub(super) fn lost_hard_state(&self, recovered: &Self) -> Option<HardState> {
         let HardState { term, vote } = self.hard_state;
         let later = recovered.hard_state.term > term;
         let same = recovered.hard_state.term == term
@@ -153,35 +147,35 @@ impl ShadowLog {
     }
 
     pub(super) fn first(&self) -> Index {
-        self.has.base.index.next()
+        self.current.base.index.next()
     }
 
     pub(super) fn last(&self) -> LogId {
-        self.has.last()
+        self.current.last()
     }
 
     pub(super) fn term_at(&self, index: Index) -> Option<Term> {
-        self.has.get(index).map(|id| id.term)
+        self.current.get(index).map(|id| id.term)
     }
 
     /// Returns whether an entry is durable, in the log or in a state that covers it.
-    pub(super) fn holds(&self, id: LogId) -> bool {
+    pub(super) fn is_durable(&self, id: LogId) -> bool {
         id.index <= self.durable.base.index || self.durable.get(id.index) == Some(id)
     }
 
     /// Records a submitted batch, and checks Log Matching.
-    pub(super) fn begin(&mut self, change: Change, matching: &mut LogMatching) -> Checked {
-        self.has.change(&change);
+    pub(super) fn on_submit(&mut self, change: Change, matching: &mut LogMatching) -> Checked {
+        self.current.change(&change);
         for &(id, content) in &change.entries {
-            matching.has(id, self.has.last().term, content)?;
-            self.has.entries.push_back(id);
+            matching.has(id, self.current.last().term, content)?;
+            self.current.entries.push_back(id);
         }
         self.in_flight.push_back(change);
         Ok(())
     }
 
     /// Records that the oldest in-flight batch is durable.
-    pub(super) fn end(&mut self, votes: &mut Votes) -> Checked {
+    pub(super) fn on_durable(&mut self, votes: &mut Votes) -> Checked {
         let Some(change) = self.in_flight.pop_front() else { return Ok(()) };
         if let Some(hard_state) = change.hard_state {
             self.hard_state = hard_state;
@@ -202,13 +196,13 @@ mod tests {
     fn shadow(terms: &[u64]) -> ShadowLog {
         let entries =
             terms.iter().zip(1..).map(|(&term, index)| LogId::new(Term(term), Index(index)));
-        let current = Run { base: LogId::ZERO, entries: entries.collect() };
+        let current = EntryIds { base: LogId::ZERO, entries: entries.collect() };
         let member = Member::new(NodeId(1), Incarnation(1), ReplicaId(1));
         let hard_state = HardState::default();
         ShadowLog {
             member,
             durable: current.clone(),
-            has: current,
+            current,
             hard_state,
             in_flight: VecDeque::new(),
         }
@@ -220,11 +214,11 @@ mod tests {
     fn only_truncated_entries_may_be_lost() {
         let mut before = shadow(&[1, 1, 2]);
         let (cut, replaced) = (shadow(&[1, 1]), shadow(&[1, 1, 3]));
-        assert!(before.lost_in(&cut).is_some() && before.lost_in(&replaced).is_some());
+        assert!(before.lost_entry(&cut).is_some() && before.lost_entry(&replaced).is_some());
         let truncate_from = Some(Index(3));
         let change = Change { hard_state: None, base: None, truncate_from, entries: Vec::new() };
         before.in_flight.push_back(change);
-        assert!(before.lost_in(&cut).is_none() && before.lost_in(&replaced).is_none());
-        assert_eq!(before.lost_in(&shadow(&[1])), Some(LogId::new(Term(1), Index(2))));
+        assert!(before.lost_entry(&cut).is_none() && before.lost_entry(&replaced).is_none());
+        assert_eq!(before.lost_entry(&shadow(&[1])), Some(LogId::new(Term(1), Index(2))));
     }
 }

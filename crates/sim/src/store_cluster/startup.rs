@@ -4,8 +4,10 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-use kontiki_apply::notes::{self, FOUNDING_REPLICA};
-use kontiki_apply::{Found, Opener, Stage, Transfers, Whole, bootstrap_groups, open_log};
+use kontiki_apply::notes::{self, INITIAL_REPLICA};
+use kontiki_apply::{
+    OpenOutcome, OpenedReplica, Opener, Stage, Transfers, bootstrap_groups, open_log,
+};
 use kontiki_replica::ownership::CONTROLLER;
 use kontiki_replica::{Core, NodeInfo, Readiness};
 use kontiki_storage::directory::{Directory, Expected, Format};
@@ -56,21 +58,21 @@ pub(super) fn format(
 ) -> Result<(), StartFailure> {
     let path = Path::new(DIRECTORY);
     let format = Format { cluster: 1, node, incarnation };
-    Directory::format(disk, path, format).map_err(text)?;
+    Directory::format(disk, path, format).map_err(to_failure)?;
     let opened = Directory::open(disk.clone(), path, Expected::default());
-    let mut directory = opened.map_err(text)?;
-    directory.raise_level(cluster_version).map_err(text)?;
+    let mut directory = opened.map_err(to_failure)?;
+    directory.raise_cluster_version(cluster_version).map_err(to_failure)?;
     if !initial_members.is_empty() {
         for (group, initial_members) in initial_members {
-            directory.set_initial(*group, initial_members.clone()).map_err(text)?;
+            directory.set_initial(*group, initial_members.clone()).map_err(to_failure)?;
         }
     }
     Ok(())
 }
 
 /// Returns the initial member on `node`.
-pub(super) fn founder(node: NodeId, incarnation: Incarnation) -> Member {
-    Member::new(node, incarnation, FOUNDING_REPLICA)
+pub(super) fn initial_member(node: NodeId, incarnation: Incarnation) -> Member {
+    Member::new(node, incarnation, INITIAL_REPLICA)
 }
 
 /// Opens the snapshot directory on a node's disk.
@@ -84,7 +86,7 @@ pub(super) fn remove_indexes(disk: &SimDisk) -> Result<(), StartFailure> {
     // A wiped disk has no log.
     for name in disk.list(&path).unwrap_or_default() {
         if is_index(&name) {
-            disk.remove(&path.join(name)).map_err(text)?;
+            disk.remove(&path.join(name)).map_err(to_failure)?;
         }
     }
     Ok(())
@@ -102,23 +104,23 @@ pub(super) fn open(
 ) -> Result<Running, StartFailure> {
     let path = Path::new(DIRECTORY);
     let expected = Expected { node: Some(node), cluster: None };
-    let mut directory = Directory::open(disk.clone(), path, expected).map_err(text)?;
-    if directory.level() > max_version {
-        return Err(format!("the directory has cluster version {}", directory.level()));
+    let mut directory = Directory::open(disk.clone(), path, expected).map_err(to_failure)?;
+    if directory.cluster_version() > max_version {
+        return Err(format!("the directory has cluster version {}", directory.cluster_version()));
     }
     let mut engine = engine;
     let log_config = log_config(config, directory.identity().incarnation, random.number());
     let opened = open_log(disk.clone(), &mut directory, log_config, &engine.applied());
-    let log::Opened { mut log, groups, .. } = opened.map_err(text)?;
-    let snapshots = Snapshots::open(disk, &directory.snapshot_path()).map_err(text)?;
-    let recovered = bootstrap_groups(&mut log, groups, &mut directory).map_err(text)?;
+    let log::Opened { mut log, groups, .. } = opened.map_err(to_failure)?;
+    let snapshots = Snapshots::open(disk, &directory.snapshot_path()).map_err(to_failure)?;
+    let recovered = bootstrap_groups(&mut log, groups, &mut directory).map_err(to_failure)?;
     let identity = directory.identity().clone();
-    let me = info(identity.node, identity.incarnation, directory.level());
+    let me = info(identity.node, identity.incarnation, directory.cluster_version());
     let me = NodeInfo { boot: directory.boots(), level_max: max_version, ..me };
     let mut core = Core::new(me.clone(), config.group.clone(), peers, directory.removed());
     core.set_time(now, wall);
     core.set_reads_slow(config.reads_are_slow);
-    core.begin_with_limit(config.limit);
+    core.init_limit(config.limit);
     // Open each replica. One whose state is lost does not serve until a peer restores it.
     let mut opener = Opener {
         engine: &mut engine,
@@ -129,28 +131,29 @@ pub(super) fn open(
     };
     let (mut replicas, mut shadow_logs, mut lost) = (Vec::new(), Vec::new(), Vec::new());
     for (group, (member, recovered)) in recovered {
-        match opener.open(group, (member, recovered), random.number()).map_err(text)? {
-            Found::Whole(replica) => {
-                shadow_logs.push((group, ShadowLog::of(member, &replica.opened.recovered)));
+        match opener.open(group, (member, recovered), random.number()).map_err(to_failure)? {
+            OpenOutcome::Whole(replica) => {
+                shadow_logs
+                    .push((group, ShadowLog::from_recovered(member, &replica.opened.recovered)));
                 replicas.push(*replica);
             }
-            Found::Lost(replica) if lost_states.contains(&group) => {
+            OpenOutcome::Lost(replica) if lost_states.contains(&group) => {
                 core.withhold(group);
                 lost.push(replica);
             }
-            Found::Lost(_) => return Err(format!("the state of {group} is lost")),
-            Found::Differs => core.withhold(group),
+            OpenOutcome::Lost(_) => return Err(format!("the state of {group} is lost")),
+            OpenOutcome::Differs => core.withhold(group),
         }
     }
-    let initial_configuration = notes::founding_configuration(&directory);
+    let initial_configuration = notes::initial_configuration(&directory);
     let (directory, transfers) =
         (Arc::new(Mutex::new(directory)), Transfers::new(snapshots.clone()));
     let mut stage = Stage::new(engine, transfers, directory, config.raft.clone(), node.0 << 8);
-    for Whole { opened, machine, members } in replicas {
+    for OpenedReplica { opened, machine, members } in replicas {
         stage.add(opened.group, machine, members);
-        core.open(opened).map_err(text)?;
+        core.open(opened).map_err(to_failure)?;
     }
-    stage.forget_outgrown().map_err(text)?;
+    stage.remove_stale_snapshots().map_err(to_failure)?;
     let controller = stage.machines().get(CONTROLLER);
     let has_controller = controller.is_some();
     let configuration = controller
@@ -165,7 +168,7 @@ pub(super) fn open(
     let mut running = Running::new(me, core, log, stage, migration, random.fork(), (now, wall));
     running.lost = lost;
     for (group, shadow) in shadow_logs {
-        running.opens(group, shadow);
+        running.report_opened(group, shadow);
     }
     Ok(running)
 }
@@ -182,6 +185,6 @@ fn log_config(config: &StoreConfig, incarnation: Incarnation, seed: u64) -> LogC
     }
 }
 
-pub(super) fn text(error: impl std::fmt::Display) -> StartFailure {
+pub(super) fn to_failure(error: impl std::fmt::Display) -> StartFailure {
     error.to_string()
 }

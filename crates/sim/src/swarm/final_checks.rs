@@ -35,9 +35,9 @@ const SERVE_WITHIN: Duration = Duration::from_secs(240);
 const SEGMENT_SLACK: u64 = 12;
 /// Extra log bytes allowed for the collections workload, which writes elements of several
 /// kilobytes, some to several groups at once.
-const OF_COLLECTIONS: u64 = 2 << 20;
+const COLLECTIONS_LOG_BYTES: u64 = 2 << 20;
 /// Extra log bytes allowed for the bank workload, whose transactions carry other groups' values.
-const OF_LEDGERS: u64 = 1 << 20;
+const BANK_LOG_BYTES: u64 = 1 << 20;
 /// The limit on a node's queued inputs, given the small number of clients.
 const INPUTS_MAX: usize = 5000;
 
@@ -45,10 +45,10 @@ impl Swarm {
     /// Heals all faults, and waits for the cluster to recover.
     pub(super) fn recover(&mut self) -> Checked {
         self.cluster.watch_for_installs(false);
-        self.end_moves();
+        self.stop_migrations();
         for index in 0..self.plan.faults.len() {
             // Keep faults that are still waiting for their trigger from firing.
-            self.struck[index].tries = u32::MAX / 2;
+            self.active_faults[index].tries = u32::MAX / 2;
             self.end_fault(index);
         }
         for node in self.cluster.node_ids() {
@@ -56,12 +56,12 @@ impl Swarm {
             self.cluster.cut_clients(node, Duration::ZERO);
             self.cluster.clog(node, Duration::ZERO);
             self.cluster.disk(node).set_capacity(u64::MAX / 2);
-            self.cluster.disk(node).mend();
+            self.cluster.disk(node).clear_faults();
             if self.damage_map.suspects.contains(&node) && self.cluster.is_running(node) {
                 // Restart the node, since disk corruption is detected only at startup.
-                self.down(node, Crash::LoseAll);
+                self.take_down(node, Crash::LoseAll);
             }
-            self.set(self.cluster.now(), Alarm::Restart(node));
+            self.set_alarm(self.cluster.now(), Alarm::Restart(node));
         }
         let start = self.cluster.now();
         // Every group must elect a leader, and then all repairs and migrations must finish.
@@ -73,12 +73,13 @@ impl Swarm {
             return liveness(format!("no leader {ELECT_WITHIN:?} after the last fault"));
         }
         let repaired = self.run_until(start + REPAIR_WITHIN, |swarm| {
-            swarm.operator.is_done() && swarm.cluster.all_run() && swarm.moves_are_over()
+            swarm.operator.is_done() && swarm.cluster.all_running() && swarm.migrations_finished()
         })?;
         if !repaired {
             let (goals, running) = (self.operator.goals(), self.cluster.running());
-            let moves = self.slot_admin.as_ref().map_or(&[][..], |slot_admin| slot_admin.left());
-            let pending_groups = self.unsettled();
+            let moves =
+                self.slot_operator.as_ref().map_or(&[][..], |slot_admin| slot_admin.unfinished());
+            let pending_groups = self.pending_groups();
             return liveness(format!(
                 "{REPAIR_WITHIN:?} after the last fault {goals:?} are pending, {running:?} are \
                  running, {moves:?} are migrating, {pending_groups:?} are not bootstrapped or \
@@ -86,10 +87,10 @@ impl Swarm {
             ));
         }
         // The recovered cluster must serve the workload, and then drain.
-        self.queues_are_calm();
+        self.enforce_delivery_timeout();
         self.run_until(self.start + TIME_MIN, |_| false)?;
         let served = |swarm: &Self| swarm.completed >= OPERATIONS_MIN;
-        if !self.is_cut && !self.run_until(self.cluster.now() + SERVE_WITHIN, served)? {
+        if !self.is_reduced && !self.run_until(self.cluster.now() + SERVE_WITHIN, served)? {
             return liveness(format!("only {} operations were served", self.completed));
         }
         self.is_serving = false;
@@ -107,7 +108,7 @@ impl Swarm {
             let lagging = self.lagging().join("; ");
             return liveness(format!("the replicas do not catch up: {lagging}"));
         }
-        self.look()?;
+        self.periodic_check()?;
         self.verify_slots()?;
         let nodes = self.members();
         if nodes.is_empty() {
@@ -122,7 +123,7 @@ impl Swarm {
         self.verify_collections(&nodes)?;
         let budget = Budget {
             steps: LINEARIZABILITY_STEPS,
-            clocks: Clocks { ahead: self.clocks_ahead(), behind: None },
+            clocks: Clocks { ahead: self.clock_skew_max(), behind: None },
             ..Budget::default()
         };
         match linearizability::check(&self.history, &budget) {
@@ -130,7 +131,7 @@ impl Swarm {
             Verdict::NoVerdict(_) => self.no_verdict += 1,
             Verdict::Violation(violation) => {
                 let message = violation.to_string();
-                self.unordered = Some(violation);
+                self.counterexample = Some(violation);
                 return Err(Violation::new("Linearizability", message));
             }
         }
@@ -164,7 +165,7 @@ impl Swarm {
         for group in data_groups(self) {
             let owned = configuration.slots_of(Some(group));
             for node in self.members_of(group) {
-                let Some(owned_slots) = self.cluster.holdings(group, node) else { continue };
+                let Some(owned_slots) = self.cluster.owned_slots(group, node) else { continue };
                 let serving = owned_slots.serving();
                 if serving != owned {
                     let message = format!("{group} at {node} serves {serving}, and has {owned}");
@@ -181,7 +182,7 @@ impl Swarm {
     }
 
     /// Returns how far log time may be ahead of true time, given the clock faults that occurred.
-    fn clocks_ahead(&self) -> Duration {
+    fn clock_skew_max(&self) -> Duration {
         let count = |kind: FaultKind| self.counts[kind.number()];
         if count(FaultKind::WallClockJump) > 1 {
             // A majority of the clocks may have jumped at once.
@@ -198,7 +199,7 @@ impl Swarm {
     /// Returns the voters' nodes, according to the leader. A node whose replica was removed while
     /// it was down may be unaware of that.
     fn members(&self) -> Vec<NodeId> {
-        self.members_of(if self.slot_admin.is_some() { CONTROLLER } else { FIRST_GROUP })
+        self.members_of(if self.slot_operator.is_some() { CONTROLLER } else { FIRST_GROUP })
     }
 
     /// Returns [`Swarm::members`] for `group`.
@@ -236,14 +237,14 @@ impl Swarm {
     fn read(&mut self, node: NodeId, key: &str) -> Result<kontiki_resp::Reply, Violation> {
         let sent_at = self.cluster.now();
         let words = ["GET", key];
-        let reply = self.ask_finally(node, &Call::new(&words))?;
+        let reply = self.final_call(node, &Call::new(&words))?;
         let (number, at) = (self.clients.len(), self.cluster.now());
         self.record(number, Request::command(&words), sent_at, Some(reply.clone()), at)?;
         Ok(reply)
     }
 
     /// Sends a call to `node` with a new client, and waits for a successful reply.
-    pub(super) fn ask_finally(
+    pub(super) fn final_call(
         &mut self,
         node: NodeId,
         call: &Call,
@@ -253,7 +254,7 @@ impl Swarm {
         self.cluster.call(client, call);
         let end = sent_at + READ_WITHIN;
         while self.cluster.now() < end {
-            if self.cluster.is_free(client) {
+            if self.cluster.is_idle(client) {
                 break;
             }
             match self.cluster.wait(end)? {
@@ -261,7 +262,7 @@ impl Swarm {
                     self.handle_alarm(self.alarms[number as usize])?;
                 }
                 Some(_) | None => {
-                    let completed = self.cluster.take_ended();
+                    let completed = self.cluster.take_completed();
                     if let Some(completed) =
                         completed.into_iter().find(|completed| completed.client == client)
                     {
@@ -283,7 +284,7 @@ impl Swarm {
 
     /// Runs the periodic checks: replicas at the same index have the same state, and sizes are
     /// bounded.
-    pub(super) fn look(&mut self) -> Checked {
+    pub(super) fn periodic_check(&mut self) -> Checked {
         let mut states = BTreeMap::new();
         let groups = self.cluster.groups();
         for node in self.cluster.running() {
@@ -305,8 +306,9 @@ impl Swarm {
             let Some((segments, inputs, _)) = self.cluster.sizes(node) else { continue };
             let config = &self.plan.config;
             let retained = config.group.log_keep_bytes * 4 * groups.len() as u64;
-            let collections_slack = if self.plan.of_collections > 0 { OF_COLLECTIONS } else { 0 };
-            let bank_slack = if self.plan.bank_clients > 0 { OF_LEDGERS } else { 0 };
+            let collections_slack =
+                if self.plan.collection_clients > 0 { COLLECTIONS_LOG_BYTES } else { 0 };
+            let bank_slack = if self.plan.bank_clients > 0 { BANK_LOG_BYTES } else { 0 };
             let slack = SEGMENT_SLACK * config.segment_bytes + collections_slack + bank_slack;
             let bound = retained + slack;
             if segments > bound || inputs > INPUTS_MAX {

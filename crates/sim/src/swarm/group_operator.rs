@@ -21,44 +21,44 @@ pub(super) struct GroupBootstrap {
     /// The node on which each joined group is bootstrapped. A claim never changes.
     claims: BTreeMap<GroupRef, (NodeId, Incarnation)>,
     /// The joined groups that are fully replicated.
-    spread: BTreeSet<GroupRef>,
+    replicated: BTreeSet<GroupRef>,
     /// The time at which to enable sharding. The following fields hold the controller's bootstrap
     /// node, whether the group's log has recorded that node, and whether the controller is fully
     /// replicated.
-    shares_at: Option<Instant>,
+    shard_at: Option<Instant>,
     controller: Option<(NodeId, Incarnation)>,
     is_shared: bool,
-    is_controller_spread: bool,
+    is_controller_replicated: bool,
 }
 
 impl GroupBootstrap {
     /// Returns the number of joined groups that are fully replicated.
     pub(super) fn joins(&self) -> u64 {
-        self.spread.len() as u64
+        self.replicated.len() as u64
     }
 
     /// Returns whether losing the disk of `node` could lose a group that is not replicated yet.
     pub(super) fn needs(&self, node: NodeId) -> bool {
-        let mut claims = self.claims.iter().filter(|(group, _)| !self.spread.contains(group));
-        let controller = self.controller.filter(|_| !self.is_controller_spread);
+        let mut claims = self.claims.iter().filter(|(group, _)| !self.replicated.contains(group));
+        let controller = self.controller.filter(|_| !self.is_controller_replicated);
         claims.any(|(_, (claimed, _))| *claimed == node)
             || controller.is_some_and(|(claimed, _)| claimed == node)
     }
 
     /// Schedules sharding to be enabled by time `at`.
-    pub(super) fn share_at(&mut self, at: Instant) {
-        self.shares_at = Some(self.shares_at.map_or(at, |before| before.min(at)));
+    pub(super) fn schedule_sharding(&mut self, at: Instant) {
+        self.shard_at = Some(self.shard_at.map_or(at, |before| before.min(at)));
     }
 
     /// Returns the controller's bootstrap node, once sharding is due. The node's disk must satisfy
     /// `is_healthy`.
-    pub(super) fn shares(
+    pub(super) fn controller_node(
         &mut self,
         now: Instant,
         cluster: &StoreCluster,
         is_healthy: impl Fn(NodeId) -> bool,
     ) -> Option<NodeId> {
-        if self.is_shared || self.shares_at.is_none_or(|at| at > now) {
+        if self.is_shared || self.shard_at.is_none_or(|at| at > now) {
             return None;
         }
         let chosen = self.controller.or_else(|| {
@@ -80,7 +80,7 @@ impl Swarm {
     pub(super) fn free_group(&self) -> Option<GroupId> {
         let configuration = self.cluster.configuration()?;
         let groups: BTreeSet<GroupId> = configuration.groups().map(|(id, _)| id).collect();
-        if groups.len() >= GROUPS_MAX || !self.cluster.all_run() {
+        if groups.len() >= GROUPS_MAX || !self.cluster.all_running() {
             return None;
         }
         let is_free = |id: &GroupId| !groups.contains(id) && !self.cluster.has_any_replica(*id);
@@ -88,14 +88,14 @@ impl Swarm {
     }
 
     /// Bootstraps and replicates joined groups, and removes departed ones.
-    pub(super) fn tend_groups(&mut self) {
-        self.tend_controller();
+    pub(super) fn reconcile_groups(&mut self) {
+        self.reconcile_controller();
         let Some(configuration) = self.cluster.configuration() else { return };
-        self.cluster.remove_gone();
+        self.cluster.remove_departed_groups();
         let joined = configuration.groups().filter(|(_, entry)| entry.joined > 0);
         for (id, entry) in joined {
             let group = GroupRef { id, joined: entry.joined };
-            if self.bootstrap.spread.contains(&group) {
+            if self.bootstrap.replicated.contains(&group) {
                 continue;
             }
             let mut nodes = entry.nodes.iter().copied();
@@ -112,32 +112,37 @@ impl Swarm {
             let Some((node, incarnation)) = claim else { continue };
             self.bootstrap.claims.insert(group, (node, incarnation));
             if self.cluster.incarnation(node) == incarnation {
-                self.cluster.begin_group(group, node);
+                self.cluster.bootstrap_group(group, node);
             }
-            if self.cluster.groups().contains(&id) && self.is_spread(id, CONTROLLER) {
-                self.bootstrap.spread.insert(group);
+            if self.cluster.groups().contains(&id) && self.replicate_group(id, CONTROLLER) {
+                self.bootstrap.replicated.insert(group);
             }
         }
     }
 
     /// Bootstraps and replicates the controller of a store that is enabling sharding.
-    fn tend_controller(&mut self) {
-        let GroupBootstrap { controller, is_shared, is_controller_spread, .. } = self.bootstrap;
+    fn reconcile_controller(&mut self) {
+        let GroupBootstrap {
+            controller,
+            is_shared,
+            is_controller_replicated: is_controller_spread,
+            ..
+        } = self.bootstrap;
         let Some((node, incarnation)) = controller.filter(|_| is_shared && !is_controller_spread)
         else {
             return;
         };
         if self.cluster.incarnation(node) == incarnation {
-            self.cluster.begin_controller(node);
+            self.cluster.bootstrap_controller(node);
         }
         if self.cluster.groups().contains(&CONTROLLER) {
-            self.bootstrap.is_controller_spread = self.is_spread(CONTROLLER, FIRST_GROUP);
+            self.bootstrap.is_controller_replicated = self.replicate_group(CONTROLLER, FIRST_GROUP);
         }
     }
 
     /// Returns whether every node with a replica of `reference` has a replica of `group`, too. Adds
     /// missing replicas.
-    fn is_spread(&mut self, group: GroupId, reference: GroupId) -> bool {
+    fn replicate_group(&mut self, group: GroupId, reference: GroupId) -> bool {
         let voters = |target| {
             let leader = self.cluster.leader_of(target)?;
             let membership = self.cluster.membership_of(target, leader)?;
@@ -163,18 +168,18 @@ impl Swarm {
     }
 
     /// Describes the joined groups that are not yet bootstrapped or fully replicated.
-    pub(super) fn unsettled(&self) -> Vec<String> {
+    pub(super) fn pending_groups(&self) -> Vec<String> {
         let Some(configuration) = self.cluster.configuration() else { return Vec::new() };
         let mut pending = Vec::new();
         if let Some((node, incarnation)) = self.bootstrap.controller
-            && !self.bootstrap.is_controller_spread
+            && !self.bootstrap.is_controller_replicated
         {
             let now = self.cluster.incarnation(node);
             pending.push(format!("the controller of {node} ({incarnation:?}, now {now:?})"));
         }
         for (id, entry) in configuration.groups().filter(|(_, entry)| entry.joined > 0) {
             let group = GroupRef { id, joined: entry.joined };
-            if !self.bootstrap.spread.contains(&group) {
+            if !self.bootstrap.replicated.contains(&group) {
                 let claim = self.bootstrap.claims.get(&group);
                 let now = claim.map(|(node, _)| self.cluster.incarnation(*node));
                 pending.push(format!("{group:?} of {claim:?}, now {now:?}"));

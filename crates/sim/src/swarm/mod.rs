@@ -29,7 +29,7 @@ use kontiki_types::{Instant, NodeId};
 
 pub use nemesis::kinds::{Area, FaultKind};
 pub use plan::OPERATIONS_MIN;
-pub(crate) use session_writes::stamped;
+pub(crate) use session_writes::session_write;
 pub use shrink::{Shrunk, shrink};
 pub use summary::Summary;
 
@@ -129,24 +129,24 @@ pub struct Report {
 /// The action to take when a timer fires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Alarm {
-    FaultBegins(usize),
-    FaultEnds(usize),
+    FaultStart(usize),
+    FaultEnd(usize),
     Restart(NodeId),
     CrashAgain(NodeId),
     Install(NodeId),
     Client(usize, u64),
     Worker(usize, u64),
-    Bookkeeper(usize, u64),
-    Notary(usize, u64),
+    BankClient(usize, u64),
+    NativeBankClient(usize, u64),
     Collection(usize, u64),
     Operator,
-    Mover,
-    Meddle(usize),
-    Look,
+    SlotOperator,
+    AbortMigration(usize),
+    PeriodicCheck,
 }
 
 /// The interval between checks of state hashes and sizes.
-const LOOK: Duration = Duration::from_secs(8);
+const CHECK_INTERVAL: Duration = Duration::from_secs(8);
 
 /// The bound on relative clock drift when leases are enabled.
 const LEASE_DRIFT_PPM: u32 = 10_000;
@@ -157,14 +157,14 @@ struct Swarm {
     cluster: StoreCluster,
     start: Instant,
     alarms: Vec<Alarm>,
-    struck: Vec<ActiveFault>,
+    active_faults: Vec<ActiveFault>,
     /// The node in each role of the fault recipe, once it has started.
-    cast: Vec<NodeId>,
+    roles: Vec<NodeId>,
     counts: [u64; FaultKind::ALL.len()],
     damage_map: DamageMap,
     operator: Operator,
     /// The operator that requests slot migrations, in a sharded store.
-    slot_admin: Option<SlotOperator>,
+    slot_operator: Option<SlotOperator>,
     /// The nemesis that injects faults during migrations.
     migration_nemesis: Option<MigrationNemesis>,
     bootstrap: GroupBootstrap,
@@ -172,12 +172,12 @@ struct Swarm {
     /// The nodes whose disks are currently swapped.
     swapped: BTreeSet<NodeId>,
     /// The time at which the last samples of a jumped wall clock have expired.
-    clocks_right_at: Instant,
+    clocks_settled_at: Instant,
     failed_starts: BTreeMap<NodeId, u32>,
     clients: Vec<Client>,
     is_serving: bool,
     /// Whether the clients or the duration were reduced, which waives the minimum operation count.
-    is_cut: bool,
+    is_reduced: bool,
     strings: StringWorkload,
     queues: Queues,
     bank: Bank,
@@ -189,12 +189,12 @@ struct Swarm {
     crashes: u64,
     linearizable: u64,
     no_verdict: u64,
-    unordered: Option<linearizability::Violation>,
+    counterexample: Option<linearizability::Violation>,
 }
 
 /// Runs one seed.
 pub fn run(seed: u64, config: &SwarmConfig) -> Report {
-    let mut plan = Plan::of(seed, config);
+    let mut plan = Plan::from_seed(seed, config);
     if let Some((connections, sessions)) = config.clients {
         plan.clients = (plan.clients.0.min(connections), plan.clients.1.min(sessions));
     }
@@ -206,7 +206,7 @@ pub fn run(seed: u64, config: &SwarmConfig) -> Report {
     let violation = swarm.run(config).err();
     let faults = swarm.plan.faults.iter().enumerate();
     let plan = faults.map(|(index, fault)| (index, fault.at, fault.kind)).collect();
-    let slot_admin = swarm.slot_admin.as_ref();
+    let slot_admin = swarm.slot_operator.as_ref();
     Report {
         seed,
         nodes,
@@ -221,16 +221,16 @@ pub fn run(seed: u64, config: &SwarmConfig) -> Report {
         no_verdict: swarm.no_verdict,
         trace_hash: swarm.cluster.trace_hash(),
         violation,
-        unordered: swarm.unordered.take(),
+        unordered: swarm.counterexample.take(),
         trace: swarm.cluster.take_trace(),
         history: swarm.history,
         plan,
         installs_in_move: swarm.cluster.installs_in_move(),
-        transactions: swarm.bank.done(),
+        transactions: swarm.bank.completed_count(),
         joins: swarm.bootstrap.joins(),
-        moves: slot_admin.map_or(0, |slot_admin| slot_admin.opened),
+        moves: slot_admin.map_or(0, |slot_admin| slot_admin.accepted_plans),
         steps: slot_admin.map_or([0; MoveStep::ALL.len()], |slot_admin| slot_admin.steps),
-        struck: slot_admin.map_or([0; MoveStep::ALL.len()], |slot_admin| slot_admin.struck),
+        struck: slot_admin.map_or([0; MoveStep::ALL.len()], |slot_admin| slot_admin.faults_at_step),
     }
 }
 
@@ -256,21 +256,21 @@ impl Swarm {
             cluster,
             start,
             alarms: Vec::new(),
-            struck: active_faults,
-            cast: Vec::new(),
+            active_faults,
+            roles: Vec::new(),
             counts: [0; FaultKind::ALL.len()],
             damage_map: DamageMap::default(),
             operator: Operator::default(),
-            slot_admin: None,
+            slot_operator: None,
             migration_nemesis: None,
             bootstrap: GroupBootstrap::default(),
             only_faults: config.only_faults.clone(),
             swapped: BTreeSet::new(),
-            clocks_right_at: Instant(0),
+            clocks_settled_at: Instant(0),
             failed_starts: BTreeMap::new(),
             clients: Vec::new(),
             is_serving: true,
-            is_cut: config.clients.is_some() || config.faults_until.is_some(),
+            is_reduced: config.clients.is_some() || config.faults_until.is_some(),
             strings: StringWorkload::default(),
             queues: Queues::default(),
             bank: Bank::default(),
@@ -282,7 +282,7 @@ impl Swarm {
             crashes: 0,
             linearizable: 0,
             no_verdict: 0,
-            unordered: None,
+            counterexample: None,
         }
     }
 
@@ -290,15 +290,15 @@ impl Swarm {
         for (index, fault) in self.plan.faults.clone().into_iter().enumerate() {
             let is_wanted = config.only_faults.as_ref().is_none_or(|only| only.contains(&index));
             if is_wanted && fault.at < self.plan.faults_until {
-                self.set(self.start + fault.at, Alarm::FaultBegins(index));
+                self.set_alarm(self.start + fault.at, Alarm::FaultStart(index));
             }
         }
-        self.set(self.start + LOOK, Alarm::Look);
+        self.set_alarm(self.start + CHECK_INTERVAL, Alarm::PeriodicCheck);
         self.make_clients();
         self.make_workers();
         self.make_bank_clients();
-        self.make_clients_of_collections();
-        self.begin_moves();
+        self.make_collection_clients();
+        self.start_migrations();
         let until = self.start + self.plan.faults_until;
         self.run_until(until, |_| false)?;
         self.recover()?;
@@ -306,7 +306,7 @@ impl Swarm {
     }
 
     /// Sets a timer.
-    fn set(&mut self, at: Instant, alarm: Alarm) {
+    fn set_alarm(&mut self, at: Instant, alarm: Alarm) {
         self.cluster.alarm(at, self.alarms.len() as u64);
         self.alarms.push(alarm);
     }
@@ -331,8 +331,8 @@ impl Swarm {
 
     fn handle_alarm(&mut self, alarm: Alarm) -> Checked {
         match alarm {
-            Alarm::FaultBegins(index) => self.begin_fault(index),
-            Alarm::FaultEnds(index) => {
+            Alarm::FaultStart(index) => self.begin_fault(index),
+            Alarm::FaultEnd(index) => {
                 self.end_fault(index);
                 Ok(())
             }
@@ -350,11 +350,11 @@ impl Swarm {
                 self.worker_alarm(index, generation);
                 Ok(())
             }
-            Alarm::Notary(index, generation) => {
+            Alarm::NativeBankClient(index, generation) => {
                 self.native_bank_alarm(index, generation);
                 Ok(())
             }
-            Alarm::Bookkeeper(index, generation) => {
+            Alarm::BankClient(index, generation) => {
                 self.bank_alarm(index, generation);
                 Ok(())
             }
@@ -362,49 +362,49 @@ impl Swarm {
                 self.collection_alarm(index, generation);
                 Ok(())
             }
-            Alarm::Operator => self.operate(),
-            Alarm::Mover => {
-                self.move_slots();
+            Alarm::Operator => self.poll_operator(),
+            Alarm::SlotOperator => {
+                self.poll_slot_operator();
                 Ok(())
             }
-            Alarm::Meddle(index) => {
-                self.abort(index);
+            Alarm::AbortMigration(index) => {
+                self.abort_migration(index);
                 Ok(())
             }
-            Alarm::Look => {
-                self.set(self.cluster.now() + LOOK, Alarm::Look);
-                self.look()
+            Alarm::PeriodicCheck => {
+                self.set_alarm(self.cluster.now() + CHECK_INTERVAL, Alarm::PeriodicCheck);
+                self.periodic_check()
             }
         }
     }
 
     fn handle_results(&mut self) -> Checked {
         // Offer each result to the workloads in turn, until its owner consumes it.
-        for completed in self.cluster.take_ended() {
+        for completed in self.cluster.take_completed() {
             let Some(completed) = self.on_queue_reply(completed)? else { continue };
             let Some(completed) = self.on_bank_reply(completed)? else { continue };
             if let Some(completed) = self.on_collection_reply(completed) {
                 self.on_connection_reply(completed)?;
             }
         }
-        for response in self.cluster.take_answered() {
+        for response in self.cluster.take_responses() {
             let Some(response) = self.on_native_bank_reply(response)? else { continue };
             if let Some(response) = self.on_slot_operator_reply(response)? {
                 self.on_session_reply(response)?;
             }
         }
-        for step in self.cluster.take_stepped() {
-            self.slots_stepped(step);
+        for step in self.cluster.take_applied_steps() {
+            self.on_migration_step(step);
         }
         for (node, _) in self.cluster.take_exited() {
             self.crashes += 1;
             let wait = self.cluster.random().time(EXIT_MIN, EXIT_MAX);
-            self.restart_soon(node, wait);
+            self.schedule_restart(node, wait);
         }
         self.cluster.take_changed();
         for node in self.cluster.take_installing() {
             let wait = self.cluster.random().time(Duration::ZERO, INSTALL_MAX);
-            self.set(self.cluster.now() + wait, Alarm::Install(node));
+            self.set_alarm(self.cluster.now() + wait, Alarm::Install(node));
         }
         Ok(())
     }

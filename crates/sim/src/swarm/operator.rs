@@ -27,7 +27,7 @@ pub(super) enum Goal {
 /// The next step towards a goal in one group.
 enum NextStep {
     /// Request this change from this leader.
-    Ask(NodeId, ChangeKind),
+    Request(NodeId, ChangeKind),
     /// Retry later.
     Wait,
     /// The group needs no change.
@@ -39,9 +39,9 @@ enum NextStep {
 pub(super) struct Operator {
     goals: Vec<Goal>,
     /// The ticket and the deadline of the change in flight.
-    asked: Option<(u64, Instant)>,
+    in_flight: Option<(u64, Instant)>,
     /// Whether the next poll is scheduled.
-    is_awake: bool,
+    is_poll_scheduled: bool,
 }
 
 impl Operator {
@@ -51,8 +51,8 @@ impl Operator {
     }
 
     /// Returns whether a change is in flight.
-    pub(super) fn is_asking(&self) -> bool {
-        self.asked.is_some()
+    pub(super) fn has_change_in_flight(&self) -> bool {
+        self.in_flight.is_some()
     }
 
     /// Returns the nodes whose removal is pending or in progress.
@@ -70,15 +70,15 @@ impl Operator {
 }
 
 /// The operator's polling interval.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The timeout after which a change is requested again.
 const TIMEOUT: Duration = Duration::from_secs(4);
 
 impl Swarm {
     /// Schedules a node's restart after `wait`.
-    pub(super) fn restart_soon(&mut self, node: NodeId, wait: Duration) {
+    pub(super) fn schedule_restart(&mut self, node: NodeId, wait: Duration) {
         let at = self.cluster.now() + wait;
-        self.set(at, Alarm::Restart(node));
+        self.set_alarm(at, Alarm::Restart(node));
     }
 
     /// Starts a node. A node whose disk was tampered with may fail to start, and is then retried or
@@ -93,10 +93,10 @@ impl Swarm {
         match ready.and_then(|()| self.cluster.start(node)) {
             Ok(()) => {
                 self.failed_starts.remove(&node);
-                self.damage_map.look(&self.cluster);
+                self.damage_map.refresh(&self.cluster);
                 if self.damage_map.suspects.contains(&node) && self.cluster.is_member(node) {
                     // The whole log was read and found intact.
-                    self.damage_map.is_whole(node);
+                    self.damage_map.mark_intact(node);
                 }
                 Ok(())
             }
@@ -113,7 +113,7 @@ impl Swarm {
                 if *failed > STARTS_MAX {
                     return Err(Violation::new("A node starts once its disk is healthy", error));
                 }
-                self.restart_soon(node, START_AGAIN);
+                self.schedule_restart(node, RESTART_DELAY);
                 Ok(())
             }
         }
@@ -138,8 +138,8 @@ impl Swarm {
     }
 
     fn wake_operator(&mut self) {
-        if !std::mem::replace(&mut self.operator.is_awake, true) {
-            self.set(self.cluster.now() + LOOK, Alarm::Operator);
+        if !std::mem::replace(&mut self.operator.is_poll_scheduled, true) {
+            self.set_alarm(self.cluster.now() + POLL_INTERVAL, Alarm::Operator);
         }
     }
 
@@ -156,7 +156,7 @@ impl Swarm {
         target: NodeId,
         random: &mut Random,
     ) -> bool {
-        let group = self.some_group(random);
+        let group = self.random_group(random);
         let leader = self.cluster.leader_of(group);
         let voters = leader.and_then(|leader| self.cluster.membership_of(group, leader));
         let Some(voters) = voters else { return false };
@@ -201,16 +201,16 @@ impl Swarm {
     }
 
     /// Polls the change in flight, and requests the next step towards the first goal.
-    pub(super) fn operate(&mut self) -> Checked {
-        self.operator.is_awake = false;
+    pub(super) fn poll_operator(&mut self) -> Checked {
+        self.operator.is_poll_scheduled = false;
         let now = self.cluster.now();
-        if let Some((ticket, until)) = self.operator.asked {
+        if let Some((ticket, until)) = self.operator.in_flight {
             if self.cluster.changed(ticket).is_none() && now < until {
                 self.wake_operator();
                 return Ok(());
             }
             let done = matches!(self.cluster.changed(ticket), Some(Ok(())));
-            self.operator.asked = None;
+            self.operator.in_flight = None;
             if matches!(self.operator.goals.first(), Some(Goal::Transfer(..)))
                 && (done || self.cluster.changed(ticket).is_some())
             {
@@ -227,9 +227,9 @@ impl Swarm {
     fn pursue(&mut self, goal: Goal) -> Checked {
         for group in self.cluster.groups() {
             match self.next_change(goal, group) {
-                NextStep::Ask(leader, kind) => {
+                NextStep::Request(leader, kind) => {
                     let ticket = self.cluster.change_of(group, leader, kind);
-                    self.operator.asked = Some((ticket, self.cluster.now() + TIMEOUT));
+                    self.operator.in_flight = Some((ticket, self.cluster.now() + TIMEOUT));
                     return Ok(());
                 }
                 NextStep::Wait => return Ok(()),
@@ -291,15 +291,15 @@ impl Swarm {
             Goal::Remove(_) | Goal::Rebuild(_) => None,
             Goal::Transfer(_, node) => Some(ChangeKind::Transfer(node)),
         };
-        kind.map_or(NextStep::Nothing, |kind| NextStep::Ask(leader, kind))
+        kind.map_or(NextStep::Nothing, |kind| NextStep::Request(leader, kind))
     }
 
     /// Reformats a node whose replicas were removed, and queues its re-addition.
     fn rebuild(&mut self, node: NodeId) -> Checked {
         // The node may have started successfully since the rebuild was queued.
-        self.down(node, Crash::LoseAll);
+        self.take_down(node, Crash::LoseAll);
         self.cluster.wipe(node);
-        self.damage_map.is_replaced(node);
+        self.damage_map.mark_replaced(node);
         self.failed_starts.remove(&node);
         let formatted = self.cluster.format(node);
         formatted.map_err(|error| Violation::new("An empty disk can be formatted", error))?;
@@ -310,6 +310,6 @@ impl Swarm {
 }
 
 /// The retry delay after a failed start.
-const START_AGAIN: Duration = Duration::from_millis(300);
+const RESTART_DELAY: Duration = Duration::from_millis(300);
 /// The maximum number of consecutive failed starts.
 const STARTS_MAX: u32 = 40;

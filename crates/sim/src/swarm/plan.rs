@@ -33,16 +33,16 @@ pub(super) struct Plan {
     /// The number of bank clients.
     pub(super) bank_clients: usize,
     /// The number of collections clients.
-    pub(super) of_collections: usize,
+    pub(super) collection_clients: usize,
     /// The share of read-heavy clients, and the share of reads among their calls, both per
     /// thousand.
-    pub(super) reading: (u64, u64),
+    pub(super) read_mix: (u64, u64),
     pub(super) faults_until: Duration,
     pub(super) seed: u64,
 }
 
 impl Plan {
-    pub(super) fn of(seed: u64, overrides: &SwarmConfig) -> Self {
+    pub(super) fn from_seed(seed: u64, overrides: &SwarmConfig) -> Self {
         let mut random = Random::new(seed ^ 0x5eed);
         // Fork, so that consecutive seeds are uncorrelated.
         let mut random = random.fork();
@@ -65,7 +65,7 @@ impl Plan {
             config.spares = 0;
         }
         if overrides.is_sharded {
-            shard(&mut config, &mut Random::new(seed ^ 0x5a4d));
+            configure_sharding(&mut config, &mut Random::new(seed ^ 0x5a4d));
         }
         let count = if overrides.is_calm { 0 } else { random.between(2, 6) };
         let mut faults: Vec<Fault> =
@@ -114,8 +114,8 @@ impl Plan {
             clients,
             workers,
             bank_clients,
-            of_collections: collection_clients,
-            reading,
+            collection_clients,
+            read_mix: reading,
             faults_until,
             seed,
         }
@@ -150,7 +150,7 @@ fn config(voters: u64, random: &mut Random) -> StoreConfig {
 }
 
 /// Configures a sharded store, with small chunks and batches so that migrations take many steps.
-fn shard(config: &mut StoreConfig, random: &mut Random) {
+fn configure_sharding(config: &mut StoreConfig, random: &mut Random) {
     let mut random = random.fork();
     // Some stores enable sharding online.
     config.may_share = Random::new(!random.clone().number()).chance(150);
@@ -174,7 +174,7 @@ fn shard(config: &mut StoreConfig, random: &mut Random) {
 }
 
 /// The kinds of faults that are injected at migration steps.
-pub(super) const AT_STEPS: &[FaultKind] = {
+pub(super) const MIGRATION_STEP_FAULTS: &[FaultKind] = {
     use FaultKind::*;
     &[
         PowerLoss,
@@ -205,9 +205,9 @@ pub(super) const AT_STEPS: &[FaultKind] = {
 fn fault(is_first: bool, random: &mut Random) -> Fault {
     use FaultKind::*;
     // The first fault removes the leader, so that nearly every seed has a second election.
-    const OUSTS: [FaultKind; 7] =
+    const LEADER_FAULTS: [FaultKind; 7] =
         [Isolation, PowerLoss, TornWrite, Kill, Pause, PartialPowerLoss, LeadershipTransfer];
-    let kinds: &[FaultKind] = if is_first { &OUSTS } else { &FaultKind::ALL };
+    let kinds: &[FaultKind] = if is_first { &LEADER_FAULTS } else { &FaultKind::ALL };
     let kind = random.pick(kinds).copied().unwrap_or(PowerLoss);
     let window = FAULTS_UNTIL - FAULTS_FROM - Duration::from_secs(2);
     let mut length = random.time(Duration::from_millis(200), Duration::from_millis(4500));
@@ -218,11 +218,7 @@ fn fault(is_first: bool, random: &mut Random) -> Fault {
         kind,
         at: FAULTS_FROM + random.time(Duration::ZERO, window),
         length,
-        hits: if is_first || random.chance(450) {
-            FaultTarget::Leader
-        } else {
-            FaultTarget::Anyone
-        },
+        target: if is_first || random.chance(450) { FaultTarget::Leader } else { FaultTarget::Any },
         seed: random.number(),
     }
 }

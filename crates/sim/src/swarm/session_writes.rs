@@ -6,7 +6,12 @@ use kontiki_replica::{RETENTION_MILLIS, SessionWrite};
 use kontiki_types::{ClientId, LogTime, Seq};
 
 /// Wraps `write` as request `seq` of a session that has the replies to all its earlier writes.
-pub(crate) fn stamped(write: &Write, client: ClientId, seq: Seq, now: LogTime) -> SessionWrite {
+pub(crate) fn session_write(
+    write: &Write,
+    client: ClientId,
+    seq: Seq,
+    now: LogTime,
+) -> SessionWrite {
     let mut command = Vec::new();
     write.encode(&mut command);
     let request = WriteRequest {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kontiki_replica::ownership::{self, CONTROLLER};
 use kontiki_replica::{Answer, Ask, FIRST_GROUP, SessionWrite, Target};
-use kontiki_shard::balance::{self, Cut, Loads};
+use kontiki_shard::balance::{self, BatchLimits, Loads};
 use kontiki_shard::{
     Answer as Said, Call, Configuration, GroupRef, Move, Op, Phase, Query, Reply, SlotSet, Then,
     Told, Why,
@@ -15,7 +15,7 @@ use kontiki_types::{ClientId, GroupId, Incarnation, Instant, LogTime, NodeId, Se
 
 use super::nemesis::migration_faults::MigrationNemesis;
 use super::nemesis::planned::{FAULTS_FROM, FAULTS_UNTIL, Fault, FaultTarget};
-use super::session_writes::stamped;
+use super::session_writes::session_write;
 use super::workloads::strings::StringWorkload;
 use super::{Alarm, Swarm, plan};
 use crate::invariants::Violation;
@@ -26,7 +26,7 @@ use crate::store_cluster::{AppliedStep, CompletedRequest, MoveStep};
 #[derive(Clone, Debug)]
 enum OperatorTask {
     /// Migrates the slots `hops` times, often back to their previous owner.
-    Wander { slots: SlotSet, hops: u32, before: Option<GroupId> },
+    Migrate { slots: SlotSet, hops: u32, previous_owner: Option<GroupId> },
     /// Migrates slots between two groups in both directions at once.
     Exchange { pairs: u32 },
     /// Balances the slots across the groups.
@@ -45,8 +45,8 @@ struct PendingRequest {
     ask: RequestKind,
     ticket: Option<u64>,
     /// The time at which to retry at a random node.
-    again: Instant,
-    give_up: Instant,
+    retry_at: Instant,
+    deadline: Instant,
 }
 
 #[derive(Clone, Debug)]
@@ -54,9 +54,9 @@ enum RequestKind {
     /// A query for the controller's overview.
     Overview,
     /// A controller write, for the task at this index.
-    Told(SessionWrite, usize),
+    Decide(SessionWrite, usize),
     /// A write that enables sharding in a single-group store.
-    Share(SessionWrite),
+    EnableSharding(SessionWrite),
 }
 
 /// The slot operator's tasks, session and statistics.
@@ -66,27 +66,27 @@ pub(super) struct SlotOperator {
     session: ClientId,
     seq: u64,
     tasks: Vec<(Instant, OperatorTask)>,
-    sent: Option<PendingRequest>,
+    in_flight: Option<PendingRequest>,
     /// The migrations that were still in progress at the last overview, once all tasks had ended.
-    left: Option<Vec<Move>>,
+    unfinished: Option<Vec<Move>>,
     /// The remaining number of faults to inject at migration steps.
-    strikes: u64,
+    faults_left: u64,
     /// The number of accepted migration plans.
-    pub(super) opened: u64,
+    pub(super) accepted_plans: u64,
     /// The number of occurrences of each step, in the order of [`MoveStep::ALL`].
     pub(super) steps: [u64; MoveStep::ALL.len()],
     /// The number of faults injected at each step.
-    pub(super) struck: [u64; MoveStep::ALL.len()],
+    pub(super) faults_at_step: [u64; MoveStep::ALL.len()],
 }
 
 /// The range of the operator's polling interval.
 const TICK: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(250));
 /// The timeout for one attempt at one node.
-const ATTEMPT: Duration = Duration::from_millis(1200);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(1200);
 /// The retry delay after a failure or a rejection.
-const SOON: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The overall timeout for a request, after which its task is dropped.
-const GIVE_UP: Duration = Duration::from_secs(20);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl SlotOperator {
     pub(super) fn new(seed: u64, start: Instant) -> Self {
@@ -103,14 +103,14 @@ impl SlotOperator {
                 FAULTS_FROM / 2 + random.time(Duration::ZERO, window)
             };
             let task = match random.below(14) {
-                0..6 => wander(&mut random),
+                0..6 => random_migration(&mut random),
                 6..8 => OperatorTask::Exchange { pairs: random.between(1, 3) as u32 },
                 8 => OperatorTask::Rebalance,
                 9 => OperatorTask::Leave,
                 10..12 => OperatorTask::Join,
                 _ => OperatorTask::Cancel,
             };
-            (start + wait, if index == 0 { wander(&mut random) } else { task })
+            (start + wait, if index == 0 { random_migration(&mut random) } else { task })
         });
         let tasks = tasks.collect();
         let strikes = random.between(0, 6);
@@ -119,25 +119,25 @@ impl SlotOperator {
             session,
             seq: 0,
             tasks,
-            sent: None,
-            left: None,
-            strikes,
-            opened: 0,
+            in_flight: None,
+            unfinished: None,
+            faults_left: strikes,
+            accepted_plans: 0,
             steps: [0; MoveStep::ALL.len()],
-            struck: [0; MoveStep::ALL.len()],
+            faults_at_step: [0; MoveStep::ALL.len()],
         }
     }
 
     /// Returns whether all tasks and migrations have ended.
     pub(super) fn is_done(&self) -> bool {
         self.tasks.is_empty()
-            && self.sent.is_none()
-            && self.left.as_ref().is_some_and(|left| left.is_empty())
+            && self.in_flight.is_none()
+            && self.unfinished.as_ref().is_some_and(|left| left.is_empty())
     }
 
     /// Returns the migrations that were in progress at the last overview.
-    pub(super) fn left(&self) -> &[Move] {
-        self.left.as_deref().unwrap_or_default()
+    pub(super) fn unfinished(&self) -> &[Move] {
+        self.unfinished.as_deref().unwrap_or_default()
     }
 
     /// Returns the controller operation for the task at index `index`, if it can run now.
@@ -152,8 +152,8 @@ impl SlotOperator {
         let plan = |parts| Some(Op::Plan { at: Some(configuration.epoch()), parts });
         let (_, task) = self.tasks.get(index)?;
         match task {
-            OperatorTask::Wander { slots, before, .. } => {
-                if moves.iter().any(|other| locks(other) && common(&other.slots, slots)) {
+            OperatorTask::Migrate { slots, previous_owner: before, .. } => {
+                if moves.iter().any(|other| locks(other) && overlaps(&other.slots, slots)) {
                     return None;
                 }
                 let from = configuration.owner(slots.first()?)?;
@@ -176,7 +176,7 @@ impl SlotOperator {
                     let more = random.between(1, 40) as usize;
                     part.extend(slots.iter().skip(random.below(4000) as usize).take(more));
                     let part: SlotSet = part.into_iter().collect();
-                    if part.is_empty() || moves.iter().any(|other| common(&other.slots, &part)) {
+                    if part.is_empty() || moves.iter().any(|other| overlaps(&other.slots, &part)) {
                         return None;
                     }
                     parts.push((part, to));
@@ -185,8 +185,8 @@ impl SlotOperator {
             }
             OperatorTask::Rebalance => {
                 let parts = balance::plan(configuration, moves.iter(), &Loads::new());
-                let cut = Cut { slots_max: 2000, ..Cut::default() };
-                let parts = balance::cut(&parts, &Loads::new(), cut);
+                let cut = BatchLimits { slots_max: 2000, ..BatchLimits::default() };
+                let parts = balance::split_into_batches(&parts, &Loads::new(), cut);
                 if parts.is_empty() { None } else { plan(parts) }
             }
             OperatorTask::Cancel => {
@@ -216,7 +216,7 @@ impl SlotOperator {
             return;
         }
         match (reply, &mut self.tasks[index].1) {
-            (Reply::Planned { .. }, OperatorTask::Wander { hops, .. }) if *hops > 1 => *hops -= 1,
+            (Reply::Planned { .. }, OperatorTask::Migrate { hops, .. }) if *hops > 1 => *hops -= 1,
             (Reply::Planned { .. }, OperatorTask::Exchange { pairs }) if *pairs > 1 => *pairs -= 1,
             (Reply::Done { .. }, OperatorTask::Leave | OperatorTask::Join) => {
                 self.tasks[index].1 = OperatorTask::Rebalance;
@@ -226,11 +226,11 @@ impl SlotOperator {
             }
             // The request lost a race, so retry it.
             (Reply::Refused { .. } | Reply::Unknown | Reply::Busy, _) => {
-                self.tasks[index].0 = now + SOON;
+                self.tasks[index].0 = now + RETRY_DELAY;
             }
         }
         if let Reply::Planned { .. } = reply {
-            self.opened += 1;
+            self.accepted_plans += 1;
         }
     }
 
@@ -239,9 +239,9 @@ impl SlotOperator {
     }
 
     fn call(&mut self, call: &Call, log_time: LogTime) -> SessionWrite {
-        let write = ownership::tell(call);
+        let write = ownership::encode_command(call);
         self.seq += 1;
-        stamped(&write, self.session, Seq(self.seq), log_time)
+        session_write(&write, self.session, Seq(self.seq), log_time)
     }
 }
 
@@ -250,7 +250,7 @@ fn family_slots() -> Vec<Slot> {
     StringWorkload::keys().iter().map(|key| Slot::of(key.as_bytes())).collect()
 }
 
-fn wander(random: &mut Random) -> OperatorTask {
+fn random_migration(random: &mut Random) -> OperatorTask {
     let families = family_slots();
     let mut slots: Vec<Slot> = Vec::new();
     for _ in 0..random.between(1, 3) {
@@ -260,10 +260,10 @@ fn wander(random: &mut Random) -> OperatorTask {
     let first = slots.first().map_or(0, |slot| slot.get());
     slots.extend((first..first.saturating_add(more)).filter_map(Slot::new));
     let slots = slots.into_iter().collect();
-    OperatorTask::Wander { slots, hops: random.between(1, 6) as u32, before: None }
+    OperatorTask::Migrate { slots, hops: random.between(1, 6) as u32, previous_owner: None }
 }
 
-fn common(a: &SlotSet, other: &SlotSet) -> bool {
+fn overlaps(a: &SlotSet, other: &SlotSet) -> bool {
     a.first_common(other).is_some()
 }
 
@@ -284,34 +284,34 @@ fn staying(configuration: &Configuration, except: Option<GroupId>) -> Vec<GroupI
 
 impl Swarm {
     /// Starts the slot operator, in a sharded store.
-    pub(super) fn begin_moves(&mut self) {
+    pub(super) fn start_migrations(&mut self) {
         if self.plan.config.is_sharded() {
-            self.slot_admin = Some(SlotOperator::new(self.plan.seed, self.start));
+            self.slot_operator = Some(SlotOperator::new(self.plan.seed, self.start));
             self.migration_nemesis = Some(MigrationNemesis::new(self.plan.seed));
             if self.plan.config.may_share {
                 let mut random = Random::new(self.plan.seed ^ 0x54a2e);
                 let wait = random.time(Duration::from_millis(500), Duration::from_secs(8));
-                self.bootstrap.share_at(self.start + wait);
+                self.bootstrap.schedule_sharding(self.start + wait);
                 // Migrations need more than one group.
                 let joins =
                     [OperatorTask::Join, OperatorTask::Join].map(|join| (self.start + wait, join));
-                self.slot_admin
+                self.slot_operator
                     .iter_mut()
                     .for_each(|operator| operator.tasks.extend(joins.clone()));
             }
             self.cluster.watch_for_steps(true);
-            self.set(self.start, Alarm::Mover);
+            self.set_alarm(self.start, Alarm::SlotOperator);
         }
     }
 
     /// Drops the pending tasks and stops injecting migration faults, so that the migrations can
     /// finish.
-    pub(super) fn end_moves(&mut self) {
-        if let Some(operator) = &mut self.slot_admin {
+    pub(super) fn stop_migrations(&mut self) {
+        if let Some(operator) = &mut self.slot_operator {
             if self.plan.config.may_share {
-                self.bootstrap.share_at(self.cluster.now());
+                self.bootstrap.schedule_sharding(self.cluster.now());
             }
-            operator.strikes = 0;
+            operator.faults_left = 0;
             self.migration_nemesis = None;
             // A final rebalance drains the groups that are leaving.
             operator.tasks.clear();
@@ -320,19 +320,21 @@ impl Swarm {
     }
 
     /// Returns whether all migrations have ended, and all joined groups are replicated.
-    pub(super) fn moves_are_over(&self) -> bool {
-        self.slot_admin.as_ref().is_none_or(SlotOperator::is_done) && self.unsettled().is_empty()
+    pub(super) fn migrations_finished(&self) -> bool {
+        self.slot_operator.as_ref().is_none_or(SlotOperator::is_done)
+            && self.pending_groups().is_empty()
     }
 
     /// Polls the slot operator.
-    pub(super) fn move_slots(&mut self) {
+    pub(super) fn poll_slot_operator(&mut self) {
         let now = self.cluster.now();
-        self.tend_groups();
-        let Some(operator) = &mut self.slot_admin else { return };
+        self.reconcile_groups();
+        let Some(operator) = &mut self.slot_operator else { return };
         let wait = operator.random.time(TICK.0, TICK.1);
-        let is_idle = operator.sent.is_none();
-        let (again, give_up) = (now, now + GIVE_UP);
-        let sent = |ask| Some(PendingRequest { ask, ticket: None, again, give_up });
+        let is_idle = operator.in_flight.is_none();
+        let (again, give_up) = (now, now + REQUEST_TIMEOUT);
+        let sent =
+            |ask| Some(PendingRequest { ask, ticket: None, retry_at: again, deadline: give_up });
         if self.plan.config.may_share && self.cluster.configuration().is_none() {
             // While faults are active, a node with a tampered disk may fail to start.
             let faults_are_over = self.migration_nemesis.is_none();
@@ -341,48 +343,57 @@ impl Swarm {
                 !cluster.is_excused(node)
                     || faults_are_over && !suspects.contains(&node) && !self.swapped.contains(&node)
             };
-            if is_idle && let Some(node) = self.bootstrap.shares(now, cluster, is_healthy) {
+            if is_idle && let Some(node) = self.bootstrap.controller_node(now, cluster, is_healthy)
+            {
                 let group = GroupRef { id: FIRST_GROUP, joined: 0 };
                 let call = Call::Share { group, controller: node };
                 let log_time = self.cluster.log_time_of(node).unwrap_or(LogTime(0));
-                operator.sent = sent(RequestKind::Share(operator.call(&call, log_time)));
+                operator.in_flight =
+                    sent(RequestKind::EnableSharding(operator.call(&call, log_time)));
             }
         } else if is_idle && !operator.is_done() {
-            operator.sent = sent(RequestKind::Overview);
+            operator.in_flight = sent(RequestKind::Overview);
         }
-        self.send_on();
-        self.set(now + wait, Alarm::Mover);
+        self.send_pending();
+        self.set_alarm(now + wait, Alarm::SlotOperator);
     }
 
     /// Sends or resends the current request, if it is due.
-    fn send_on(&mut self) {
+    fn send_pending(&mut self) {
         let now = self.cluster.now();
         let nodes = self.cluster.node_ids();
-        let Some(operator) = &mut self.slot_admin else { return };
-        let Some(sent) = operator.sent.as_mut().filter(|sent| sent.again <= now) else { return };
+        let Some(operator) = &mut self.slot_operator else { return };
+        let Some(sent) = operator.in_flight.as_mut().filter(|sent| sent.retry_at <= now) else {
+            return;
+        };
         if let Some(ticket) = sent.ticket.take() {
-            self.cluster.give_up(ticket);
+            self.cluster.abandon(ticket);
         }
-        if sent.give_up <= now {
-            if let RequestKind::Told(_, index) = sent.ask
+        if sent.deadline <= now {
+            if let RequestKind::Decide(_, index) = sent.ask
                 && index < operator.tasks.len()
             {
                 operator.tasks.remove(index);
             }
-            operator.sent = None;
+            operator.in_flight = None;
             return;
         }
         let Some(&node) = operator.random.pick(&nodes) else { return };
         let ask = match &sent.ask {
-            RequestKind::Overview => Ask::Read(ownership::ask(&Query::Overview)),
-            RequestKind::Told(write, _) | RequestKind::Share(write) => Ask::Write(write.clone()),
+            RequestKind::Overview => Ask::Read(ownership::encode_query(&Query::Overview)),
+            RequestKind::Decide(write, _) | RequestKind::EnableSharding(write) => {
+                Ask::Write(write.clone())
+            }
         };
-        let group_id =
-            if matches!(sent.ask, RequestKind::Share(_)) { FIRST_GROUP } else { CONTROLLER };
-        sent.again = now + ATTEMPT;
-        sent.ticket = self.cluster.ask_of(Target::Group(group_id), node, ask);
+        let group_id = if matches!(sent.ask, RequestKind::EnableSharding(_)) {
+            FIRST_GROUP
+        } else {
+            CONTROLLER
+        };
+        sent.retry_at = now + ATTEMPT_TIMEOUT;
+        sent.ticket = self.cluster.request_to(Target::Group(group_id), node, ask);
         if sent.ticket.is_none() {
-            sent.again = now + SOON;
+            sent.retry_at = now + RETRY_DELAY;
         }
     }
 
@@ -394,39 +405,39 @@ impl Swarm {
         let now = self.cluster.now();
         let log_time = self.controller_time();
         let free = self.free_group();
-        let Some(operator) = &mut self.slot_admin else { return Ok(Some(response)) };
+        let Some(operator) = &mut self.slot_operator else { return Ok(Some(response)) };
         let matches = |sent: &PendingRequest| sent.ticket == Some(response.ticket);
-        let Some(mut sent) = operator.sent.take_if(|sent| matches(sent)) else {
+        let Some(mut sent) = operator.in_flight.take_if(|sent| matches(sent)) else {
             return Ok(Some(response));
         };
         sent.ticket = None;
         let Some(Answer::Reply(reply)) = &response.answer else {
-            sent.again = now + SOON;
-            operator.sent = Some(sent);
+            sent.retry_at = now + RETRY_DELAY;
+            operator.in_flight = Some(sent);
             return Ok(None);
         };
         let unreadable = |error: ownership::OwnershipError| {
             Violation::new("The controller answers", format!("the operator receives: {error}"))
         };
         match sent.ask {
-            RequestKind::Share(_) => {
+            RequestKind::EnableSharding(_) => {
                 if let Told::Shares { controller: Some(node), .. } =
-                    ownership::told(reply).map_err(unreadable)?
+                    ownership::decode_command_reply(reply).map_err(unreadable)?
                 {
                     self.bootstrap.is_shared(node);
                 }
             }
-            RequestKind::Told(_, index) => {
-                let decision = ownership::told(reply).map_err(unreadable)?;
+            RequestKind::Decide(_, index) => {
+                let decision = ownership::decode_command_reply(reply).map_err(unreadable)?;
                 operator.on_reply(index, &decision, now);
             }
             RequestKind::Overview => {
-                let answer = ownership::answered(reply).map_err(unreadable)?;
+                let answer = ownership::decode_query_reply(reply).map_err(unreadable)?;
                 let Said::Overview { configuration, moves, .. } = answer else {
                     let message = format!("the overview is {answer:?}");
                     return Err(Violation::new("The controller answers", message));
                 };
-                operator.left = None;
+                operator.unfinished = None;
                 let due = (0..operator.tasks.len()).filter(|&index| operator.tasks[index].0 <= now);
                 for index in due.collect::<Vec<_>>() {
                     let Some(op) = operator.decide(index, &configuration, &moves, free) else {
@@ -438,20 +449,26 @@ impl Swarm {
                         continue;
                     };
                     if let Op::Plan { parts, .. } = &op
-                        && let OperatorTask::Wander { before, .. } = &mut operator.tasks[index].1
+                        && let OperatorTask::Migrate { previous_owner: before, .. } =
+                            &mut operator.tasks[index].1
                     {
                         *before = parts[0].0.first().and_then(|slot| configuration.owner(slot));
                     }
                     let write = operator.write(op, log_time);
-                    let (again, give_up) = (now, now + GIVE_UP);
-                    let ask = RequestKind::Told(write, index);
-                    operator.sent = Some(PendingRequest { ask, ticket: None, again, give_up });
+                    let (again, give_up) = (now, now + REQUEST_TIMEOUT);
+                    let ask = RequestKind::Decide(write, index);
+                    operator.in_flight = Some(PendingRequest {
+                        ask,
+                        ticket: None,
+                        retry_at: again,
+                        deadline: give_up,
+                    });
                     break;
                 }
                 if operator.tasks.is_empty() {
-                    operator.left = Some(moves);
+                    operator.unfinished = Some(moves);
                 }
-                self.send_on();
+                self.send_pending();
             }
         }
         Ok(None)
@@ -466,23 +483,23 @@ impl Swarm {
     }
 
     /// Counts a migration step, and possibly injects a fault at it.
-    pub(super) fn slots_stepped(&mut self, applied: AppliedStep) {
+    pub(super) fn on_migration_step(&mut self, applied: AppliedStep) {
         self.trigger_migration_fault(applied);
         let (now, end) = (self.cluster.now(), self.start + self.plan.faults_until);
         let groups = self.cluster.groups();
         let leader = |group| self.cluster.leader_of(group);
-        let Some(operator) = &mut self.slot_admin else { return };
+        let Some(operator) = &mut self.slot_operator else { return };
         let number = applied.step as usize;
         operator.steps[number] += 1;
         let random = &mut operator.random;
-        if operator.strikes == 0
+        if operator.faults_left == 0
             || now + Duration::from_millis(500) > end
-            || !random.chance(STRIKES)
+            || !random.chance(STEP_FAULT_PERMILLE)
         {
             return;
         }
-        operator.strikes -= 1;
-        operator.struck[number] += 1;
+        operator.faults_left -= 1;
+        operator.faults_at_step[number] += 1;
         // Target the leader of the step's group, a random group's leader, or the first node to
         // apply it.
         let target = match random.below(4) {
@@ -490,12 +507,13 @@ impl Swarm {
             2 => random.pick(&groups).copied().and_then(leader),
             _ => None,
         };
-        let kind = random.pick(plan::AT_STEPS).copied().unwrap_or(super::FaultKind::Kill);
+        let kind =
+            random.pick(plan::MIGRATION_STEP_FAULTS).copied().unwrap_or(super::FaultKind::Kill);
         let fault = Fault {
             kind,
             at: now.since(self.start),
             length: random.time(Duration::from_millis(100), Duration::from_millis(3000)),
-            hits: FaultTarget::Node(target.unwrap_or(applied.node)),
+            target: FaultTarget::Node(target.unwrap_or(applied.node)),
             seed: random.number(),
         };
         let wait = match random.below(3) {
@@ -508,4 +526,4 @@ impl Swarm {
 }
 
 /// The rate of faults at migration steps, per thousand, until the run's quota is used up.
-const STRIKES: u64 = 120;
+const STEP_FAULT_PERMILLE: u64 = 120;

@@ -119,7 +119,7 @@ impl Summary {
         self.faults.iter().sum()
     }
 
-    fn of(&self, filter: impl Fn(FaultKind) -> bool) -> u64 {
+    fn count_faults(&self, filter: impl Fn(FaultKind) -> bool) -> u64 {
         let kinds = FaultKind::ALL.into_iter().filter(|&kind| filter(kind));
         kinds.map(|kind| self.faults[kind.number()]).sum()
     }
@@ -183,8 +183,8 @@ impl fmt::Display for Summary {
             self.elections
         )?;
         writeln!(f, "crashes: {}", self.crashes)?;
-        writeln!(f, "partitions: {}", self.of(FaultKind::is_partition))?;
-        writeln!(f, "disk faults: {}", self.of(|kind| kind.area() == Area::Disk))?;
+        writeln!(f, "partitions: {}", self.count_faults(FaultKind::is_partition))?;
+        writeln!(f, "disk faults: {}", self.count_faults(|kind| kind.area() == Area::Disk))?;
         writeln!(f, "linearizable histories: {}", self.linearizable)?;
         writeln!(f, "faults: {}", self.all_faults())?;
         for kind in FaultKind::ALL.into_iter().filter(|_| self.all_faults() > 0) {

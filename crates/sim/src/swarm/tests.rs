@@ -1,6 +1,6 @@
 use super::*;
 
-fn runs(seeds: std::ops::RangeInclusive<u64>) -> Summary {
+fn run_seeds(seeds: std::ops::RangeInclusive<u64>) -> Summary {
     let mut summary = Summary::default();
     for seed in seeds {
         let report = run(seed, &SwarmConfig::default());
@@ -16,7 +16,7 @@ fn runs(seeds: std::ops::RangeInclusive<u64>) -> Summary {
 
 #[test]
 fn first_seeds_pass() {
-    let summary = runs(1..=60);
+    let summary = run_seeds(1..=60);
     assert!(summary.all_faults() >= 60 * 4, "only {} faults", summary.all_faults());
     // A quiesced group may not notice a lost leader until it gets a request.
     assert!(summary.with_election >= 54, "only {} with an election", summary.with_election);

@@ -41,7 +41,7 @@ pub(super) struct Bar {
 }
 
 /// A bar whose lane, row and start are assigned.
-struct Begun {
+struct StartedBar {
     client: u64,
     row: u32,
     x: u32,
@@ -68,7 +68,7 @@ impl Layout {
         }
         events.sort_unstable();
         let mut x = LEFT;
-        let mut started: BTreeMap<usize, Begun> = BTreeMap::new();
+        let mut started: BTreeMap<usize, StartedBar> = BTreeMap::new();
         let mut ended: BTreeMap<usize, u32> = BTreeMap::new();
         // The x position from which each of a client's rows is free, or `None` while it is
         // occupied.
@@ -91,14 +91,14 @@ impl Layout {
                 x = x.max(rows[row].take().unwrap_or(0));
                 let label = label(index);
                 let end = x + 14 + label.chars().count() as u32 * CHARACTER;
-                started.insert(index, Begun { client, row: row as u32, x, end, label });
+                started.insert(index, StartedBar { client, row: row as u32, x, end, label });
             }
             if ticks.last().is_none_or(|last| x >= last.0 + 80) {
                 ticks.push((x, at));
             }
         }
         let until = x;
-        let open = |(index, started): (&usize, &Begun)| match ended.contains_key(index) {
+        let open = |(index, started): (&usize, &StartedBar)| match ended.contains_key(index) {
             true => 0,
             false => started.end,
         };

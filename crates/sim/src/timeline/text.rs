@@ -48,7 +48,7 @@ pub(super) fn millis(nanos: u64) -> String {
 
 /// Formats bytes in about `max` characters. A longer string is elided in the middle, since values
 /// tend to differ at their ends.
-pub(super) fn shown(bytes: &[u8], max: usize) -> String {
+pub(super) fn abbreviate(bytes: &[u8], max: usize) -> String {
     let text = bytes.escape_ascii().to_string();
     if text.len() <= max {
         return text;
@@ -58,9 +58,9 @@ pub(super) fn shown(bytes: &[u8], max: usize) -> String {
 }
 
 /// Formats an operation's request.
-pub(super) fn words(operation: &Operation) -> String {
+pub(super) fn format_request(operation: &Operation) -> String {
     let command = |words: &Vec<Bytes>| {
-        let words: Vec<String> = words.iter().map(|word| shown(word, 40)).collect();
+        let words: Vec<String> = words.iter().map(|word| abbreviate(word, 40)).collect();
         words.join(" ")
     };
     match &operation.request {
@@ -73,23 +73,23 @@ pub(super) fn words(operation: &Operation) -> String {
 }
 
 /// Formats an operation's reply.
-pub(super) fn answer(operation: &Operation) -> String {
+pub(super) fn format_outcome(operation: &Operation) -> String {
     match &operation.outcome {
         Outcome::Unknown => "unknown".to_owned(),
-        Outcome::Refused { reason, .. } => format!("refused: {}", shown(reason, 60)),
-        Outcome::Known { reply, .. } => told_reply(reply),
+        Outcome::Refused { reason, .. } => format!("refused: {}", abbreviate(reason, 60)),
+        Outcome::Known { reply, .. } => format_reply(reply),
     }
 }
 
-fn told_reply(reply: &Reply) -> String {
+fn format_reply(reply: &Reply) -> String {
     match reply {
         Reply::Null => "nil".to_owned(),
         Reply::Integer(number) => number.to_string(),
-        Reply::Simple(text) => shown(text, 60),
-        Reply::Bulk(bytes) => format!("\"{}\"", shown(bytes, 60)),
-        Reply::Error(line) => format!("error {}", shown(line, 60)),
+        Reply::Simple(text) => abbreviate(text, 60),
+        Reply::Bulk(bytes) => format!("\"{}\"", abbreviate(bytes, 60)),
+        Reply::Error(line) => format!("error {}", abbreviate(line, 60)),
         Reply::Array(items) => {
-            let items: Vec<String> = items.iter().map(told_reply).collect();
+            let items: Vec<String> = items.iter().map(format_reply).collect();
             format!("[{}]", items.join(", "))
         }
         other => format!("{other:?}"),
@@ -103,11 +103,11 @@ pub(super) fn label(operation: &Operation, position: Option<usize>) -> String {
         None => text,
     };
     let position = position.map_or(String::new(), |position| format!("#{position} "));
-    format!("{position}{} → {}", short(words(operation)), short(answer(operation)))
+    format!("{position}{} → {}", short(format_request(operation)), short(format_outcome(operation)))
 }
 
 /// Formats a bar's tooltip.
-pub(super) fn told(operation: &Operation, until: u64) -> String {
+pub(super) fn tooltip(operation: &Operation, until: u64) -> String {
     let returned = match operation.returned() {
         Some(at) => Time { at, until }.to_string(),
         None => "never".to_owned(),
@@ -115,14 +115,14 @@ pub(super) fn told(operation: &Operation, until: u64) -> String {
     format!(
         "client {}: {} → {}; called {}, returned {returned}",
         operation.client,
-        words(operation),
-        answer(operation),
+        format_request(operation),
+        format_outcome(operation),
         Time { at: operation.call, until }
     )
 }
 
 /// Returns the key and the value of a completed `GET`.
-pub(super) fn read_of_one_key(operation: &Operation) -> Option<(&Bytes, Option<&[u8]>)> {
+pub(super) fn single_key_read(operation: &Operation) -> Option<(&Bytes, Option<&[u8]>)> {
     let (Request::Command(words), Outcome::Known { reply, .. }) =
         (&operation.request, &operation.outcome)
     else {
@@ -139,7 +139,7 @@ pub(super) fn read_of_one_key(operation: &Operation) -> Option<(&Bytes, Option<&
 
 /// Returns whether an operation's arguments contain this value, which suggests that it wrote the
 /// value.
-pub(super) fn gives(operation: &Operation, value: &[u8]) -> bool {
+pub(super) fn may_have_written(operation: &Operation, value: &[u8]) -> bool {
     operation.request.commands().iter().any(|words| {
         words.iter().skip(2).any(|word| {
             word[..] == *value

@@ -103,7 +103,7 @@ fn disabled_sync_is_detected() {
             let mut cluster = RaftCluster::new(config(3 * seed), seed);
             cluster.check_one_leader()?;
             cluster.agree("the first", 3, true)?;
-            cluster.take_sync_out();
+            cluster.disable_sync();
             for round in 0..20 {
                 cluster.agree(&format!("{round}"), 2, true)?;
                 let nodes = cluster.node_ids();

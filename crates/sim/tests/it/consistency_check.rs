@@ -12,7 +12,7 @@ const SECOND: Duration = Duration::from_secs(1);
 const GROUP: GroupId = GroupId(1);
 
 /// Creates a cluster with a leader and one key, which runs consistency checks every 100 ms.
-fn comparing(seed: u64) -> (StoreCluster, NodeId) {
+fn checking_cluster(seed: u64) -> (StoreCluster, NodeId) {
     let group = GroupConfig { check_interval: SECOND / 10, ..GroupConfig::default() };
     let mut cluster = StoreCluster::new(StoreConfig { group, ..StoreConfig::default() }, seed);
     let end = cluster.now() + 5 * SECOND;
@@ -28,13 +28,13 @@ fn comparing(seed: u64) -> (StoreCluster, NodeId) {
 #[test]
 fn diverged_replica_is_detected() {
     each_seed("diverged_replica_is_detected", 3, |seed| {
-        let (mut cluster, leader) = comparing(seed);
+        let (mut cluster, leader) = checking_cluster(seed);
         let mut load = Load::new(&mut cluster, 4);
         load.run(&mut cluster, 2 * SECOND).expect("no difference yet");
         let followers: Vec<_> =
             cluster.node_ids().into_iter().filter(|node| *node != leader).collect();
         let corrupted = followers[seed as usize % followers.len()];
-        cluster.rot(corrupted, GROUP, b"quiet").expect("the key is there");
+        cluster.corrupt_row(corrupted, GROUP, b"quiet").expect("the key is there");
         let violation =
             load.run(&mut cluster, 5 * SECOND).expect_err("the divergence was not detected");
         let message = violation.to_string();
@@ -45,7 +45,7 @@ fn diverged_replica_is_detected() {
 #[test]
 fn identical_replicas_pass() {
     each_seed("identical_replicas_pass", 2, |seed| {
-        let (mut cluster, _) = comparing(seed);
+        let (mut cluster, _) = checking_cluster(seed);
         let mut load = Load::new(&mut cluster, 8);
         load.run(&mut cluster, 3 * SECOND).expect("no difference");
     });

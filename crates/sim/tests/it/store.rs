@@ -26,7 +26,7 @@ fn cluster(seed: u64) -> StoreCluster {
 }
 
 /// Creates a cluster that compacts its log early.
-fn cutting(spares: u64, seed: u64) -> StoreCluster {
+fn compacting_cluster(spares: u64, seed: u64) -> StoreCluster {
     let group = GroupConfig { log_keep_bytes: 32 << 10, ..GroupConfig::default() };
     StoreCluster::new(StoreConfig { spares, group, ..StoreConfig::default() }, seed)
 }
@@ -39,18 +39,19 @@ fn leader(cluster: &mut StoreCluster) -> NodeId {
 }
 
 /// Sends one call to `node` and waits for it to complete.
-fn ask(cluster: &mut StoreCluster, node: NodeId, words: &[&str]) -> CompletedCall {
+fn call(cluster: &mut StoreCluster, node: NodeId, words: &[&str]) -> CompletedCall {
     let client = cluster.client(node);
     assert!(cluster.call(client, &Call::new(words)), "{node} is down");
     let end = cluster.now() + 30 * SECOND;
-    let free = cluster.run_until(end, |cluster| cluster.is_free(client));
+    let free = cluster.run_until(end, |cluster| cluster.is_idle(client));
     assert_eq!(free, Ok(true), "{words:?} is not answered");
-    let completed = cluster.take_ended().into_iter().find(|completed| completed.client == client);
+    let completed =
+        cluster.take_completed().into_iter().find(|completed| completed.client == client);
     completed.expect("the call has completed")
 }
 
 fn value(cluster: &mut StoreCluster, node: NodeId, key: &str) -> Option<String> {
-    match ask(cluster, node, &["GET", key]).reply() {
+    match call(cluster, node, &["GET", key]).reply() {
         Some(Reply::Bulk(value)) => Some(String::from_utf8_lossy(value).into_owned()),
         Some(Reply::Null) => None,
         other => panic!("GET {key} returns {other:?}"),
@@ -84,7 +85,7 @@ fn follower_replies_on_commit() {
     let follower = cluster.node_ids().into_iter().find(|node| *node != leader).unwrap();
     let script = ["EVAL", "return redis.call('INCR', KEYS[1])", "1", "k"];
     for words in [&["INCR", "k"][..], &script] {
-        let completed = ask(&mut cluster, follower, words);
+        let completed = call(&mut cluster, follower, words);
         let elapsed = completed.at.since(completed.asked);
         assert!(elapsed < heartbeat / 2, "{words:?} is answered after {elapsed:?}");
     }
@@ -150,13 +151,13 @@ fn paused_leader_is_replaced() {
 #[test]
 fn random_faults_keep_writes_exactly_once() {
     run("random_faults_keep_writes_exactly_once", 3, |seed| {
-        let mut cluster = cutting(0, seed);
+        let mut cluster = compacting_cluster(0, seed);
         leader(&mut cluster);
         let mut load = Load::new(&mut cluster, 9);
         let faults = RandomFaults::all();
         for _ in 0..40 {
             load.next_chapter();
-            faults.strike(&mut cluster)?;
+            faults.inject(&mut cluster)?;
             let time = cluster.random().time(Duration::ZERO, Duration::from_millis(400));
             load.run(&mut cluster, time)?;
         }
@@ -174,19 +175,21 @@ fn registers(mut cluster: StoreCluster) -> Checked {
     let mut registers = Registers::new(&mut cluster, 6);
     let faults = RandomFaults::all();
     for _ in 0..25 {
-        faults.strike(&mut cluster)?;
+        faults.inject(&mut cluster)?;
         let time = cluster.random().time(Duration::ZERO, Duration::from_millis(300));
         registers.run(&mut cluster, time)?;
     }
     faults.stop(&mut cluster)?;
     registers.run(&mut cluster, SECOND)?;
     assert!(registers.operations() > 100, "only {}", registers.operations());
-    registers.judge(&mut cluster, 10 * SECOND)
+    registers.verify(&mut cluster, 10 * SECOND)
 }
 
 #[test]
 fn registers_are_linearizable_under_faults() {
-    run("registers_are_linearizable_under_faults", 10, |seed| registers(cutting(0, seed)));
+    run("registers_are_linearizable_under_faults", 10, |seed| {
+        registers(compacting_cluster(0, seed))
+    });
 }
 
 #[test]
@@ -203,7 +206,7 @@ fn minority_serves_no_requests() {
     run("minority_serves_no_requests", 4, |seed| {
         let mut cluster = cluster(seed);
         let first = leader(&mut cluster);
-        assert_eq!(ask(&mut cluster, first, &["SET", "k", "old"]).error(), None);
+        assert_eq!(call(&mut cluster, first, &["SET", "k", "old"]).error(), None);
         // Isolate the leader, and then a follower.
         for isolated in [first, NodeId(first.0 % 3 + 1)] {
             let others: Vec<_> =
@@ -211,9 +214,9 @@ fn minority_serves_no_requests() {
             let connected = others[0];
             cluster.network().partition(&[vec![isolated], others]);
             cluster.run(2 * SECOND)?;
-            assert_eq!(ask(&mut cluster, connected, &["SET", "k", "new"]).error(), None);
+            assert_eq!(call(&mut cluster, connected, &["SET", "k", "new"]).error(), None);
             for words in [&["GET", "k"][..], &["SET", "k", "mine"], &["EXISTS", "k"]] {
-                let completed = ask(&mut cluster, isolated, words);
+                let completed = call(&mut cluster, isolated, words);
                 let elapsed = completed.at.since(completed.asked);
                 let error = completed.error().unwrap_or_else(|| panic!("{words:?}: {completed:?}"));
                 assert!(
@@ -232,7 +235,7 @@ fn minority_serves_no_requests() {
         for node in cluster.node_ids().into_iter().filter(|&id| id != up) {
             cluster.crash(node, Crash::LoseAll);
         }
-        assert!(ask(&mut cluster, up, &["GET", "k"]).error().is_some());
+        assert!(call(&mut cluster, up, &["GET", "k"]).error().is_some());
         Ok(())
     });
 }
@@ -243,8 +246,8 @@ fn keys_expire_by_log_time_across_leaders() {
         let mut cluster = cluster(seed);
         let first = leader(&mut cluster);
         cluster.run(SECOND)?;
-        assert_eq!(ask(&mut cluster, first, &["SET", "short", "v", "PX", "2000"]).error(), None);
-        assert_eq!(ask(&mut cluster, first, &["SET", "long", "v", "EX", "60"]).error(), None);
+        assert_eq!(call(&mut cluster, first, &["SET", "short", "v", "PX", "2000"]).error(), None);
+        assert_eq!(call(&mut cluster, first, &["SET", "long", "v", "EX", "60"]).error(), None);
         // The next leader's wall clock may be arbitrarily wrong.
         for node in cluster.node_ids() {
             if node != first {
@@ -263,7 +266,8 @@ fn keys_expire_by_log_time_across_leaders() {
             assert_eq!(value(&mut cluster, node, "short"), None, "it is too late, on {node}");
             assert_eq!(value(&mut cluster, node, "long").as_deref(), Some("v"), "on {node}");
         }
-        let Some(&Reply::Integer(left)) = ask(&mut cluster, first, &["TTL", "long"]).reply() else {
+        let Some(&Reply::Integer(left)) = call(&mut cluster, first, &["TTL", "long"]).reply()
+        else {
             panic!("TTL is not answered by a number");
         };
         assert!((50..=58).contains(&left), "{left} s left of 60");
@@ -290,7 +294,7 @@ fn change(cluster: &mut StoreCluster, kind: ChangeKind) {
 #[test]
 fn membership_changes_under_load() {
     run("membership_changes_under_load", 2, |seed| {
-        let mut cluster = cutting(1, seed);
+        let mut cluster = compacting_cluster(1, seed);
         leader(&mut cluster);
         let mut load = Load::new(&mut cluster, 0);
         for index in 0..6 {
@@ -328,7 +332,7 @@ fn membership_changes_under_load() {
 }
 
 /// Requests a change, and waits up to `time` for its result.
-fn ask_change(cluster: &mut StoreCluster, kind: ChangeKind, time: Duration) -> Option<bool> {
+fn try_change(cluster: &mut StoreCluster, kind: ChangeKind, time: Duration) -> Option<bool> {
     let leader = leader(cluster);
     let ticket = cluster.change(leader, kind);
     let end = cluster.now() + time;
@@ -342,14 +346,14 @@ fn full_disk_does_not_spin_on_expiry() {
     run("full_disk_does_not_spin_on_expiry", 2, |seed| {
         let mut cluster = cluster(seed);
         let leader = leader(&mut cluster);
-        ask(&mut cluster, leader, &["SET", "key", "value", "PX", "2000"]);
+        call(&mut cluster, leader, &["SET", "key", "value", "PX", "2000"]);
         let used: u64 = cluster.disk(leader).files().iter().map(|(_, bytes)| bytes).sum();
         cluster.disk(leader).set_capacity(used);
         cluster.run(SECOND)?;
         cluster.keep_trace();
         cluster.run(4 * SECOND)?;
         assert_eq!(cluster.leader(), Some(leader));
-        let refused = ask(&mut cluster, leader, &["SET", "other", "value"]);
+        let refused = call(&mut cluster, leader, &["SET", "other", "value"]);
         assert!(refused.error().is_some(), "the disk is not full: {refused:?}");
         let steps = cluster.trace().len();
         assert!(steps < 20_000, "{steps} steps in four seconds without a client");
@@ -365,7 +369,7 @@ fn duplicate_frame_does_not_revive_refused_write() {
         let mut cluster = cluster(seed);
         let leader = leader(&mut cluster);
         let follower = NodeId(leader.0 % 3 + 1);
-        ask(&mut cluster, follower, &["SET", "counter", "0"]);
+        call(&mut cluster, follower, &["SET", "counter", "0"]);
         let used: u64 = cluster.disk(leader).files().iter().map(|(_, bytes)| bytes).sum();
         cluster.disk(leader).set_capacity(used);
         cluster.run(SECOND)?;
@@ -379,12 +383,12 @@ fn duplicate_frame_does_not_revive_refused_write() {
                 cluster.disk(leader).set_capacity(u64::MAX);
             }
             for &client in clients.iter().filter(|_| round < 200) {
-                if cluster.is_free(client) {
+                if cluster.is_idle(client) {
                     cluster.call(client, &Call::new(&["INCR", "counter"]));
                 }
             }
             cluster.run(Duration::from_millis(5))?;
-            for completed in cluster.take_ended() {
+            for completed in cluster.take_completed() {
                 match completed.reply() {
                     Some(Reply::Integer(_)) => written += 1,
                     _ if completed.is_unknown() => unknown += 1,
@@ -392,7 +396,7 @@ fn duplicate_frame_does_not_revive_refused_write() {
                 }
             }
         }
-        assert!(clients.iter().all(|&client| cluster.is_free(client)), "not all are answered");
+        assert!(clients.iter().all(|&client| cluster.is_idle(client)), "not all are answered");
         assert!(refused > 20 && written > 20, "{refused} refused, {written} written");
         let count = value(&mut cluster, follower, "counter").and_then(|text| text.parse().ok());
         let expected = written..=written + unknown;
@@ -413,10 +417,10 @@ fn transfer_to_dead_node_times_out() {
         // Let all followers catch up, so that the leader attempts the transfer.
         cluster.run(SECOND)?;
         cluster.crash(down, Crash::LoseAll);
-        let done = ask_change(&mut cluster, ChangeKind::Transfer(down), 2 * SECOND);
+        let done = try_change(&mut cluster, ChangeKind::Transfer(down), 2 * SECOND);
         assert_eq!(done, Some(false));
         let up = NodeId(6 - down.0 - leader(&mut cluster).0);
-        assert_eq!(ask_change(&mut cluster, ChangeKind::Transfer(up), 2 * SECOND), Some(true));
+        assert_eq!(try_change(&mut cluster, ChangeKind::Transfer(up), 2 * SECOND), Some(true));
         Ok(())
     });
 }
@@ -426,14 +430,14 @@ fn transfer_to_dead_node_times_out() {
 #[test]
 fn pending_addition_can_be_removed() {
     run("pending_addition_can_be_removed", 2, |seed| {
-        let mut cluster = cutting(1, seed);
+        let mut cluster = compacting_cluster(1, seed);
         leader(&mut cluster);
         let (fourth, incarnation) = (NodeId(4), cluster.incarnation(NodeId(4)));
         cluster.crash(fourth, Crash::LoseAll);
         let add = ChangeKind::Add(fourth, incarnation);
-        assert_eq!(ask_change(&mut cluster, add, SECOND), None, "the node is down");
+        assert_eq!(try_change(&mut cluster, add, SECOND), None, "the node is down");
         let remove = ChangeKind::Remove(fourth);
-        assert_eq!(ask_change(&mut cluster, remove, 2 * SECOND), Some(true));
+        assert_eq!(try_change(&mut cluster, remove, 2 * SECOND), Some(true));
         cluster.wipe(fourth);
         cluster.format(fourth).expect("an empty disk");
         cluster.start(fourth).expect("an empty disk");
@@ -448,7 +452,7 @@ fn pending_addition_can_be_removed() {
 #[test]
 fn orphaned_replica_is_replaced() {
     run("orphaned_replica_is_replaced", 3, |seed| {
-        let mut cluster = cutting(1, seed);
+        let mut cluster = compacting_cluster(1, seed);
         let first = leader(&mut cluster);
         let fourth = NodeId(4);
         cluster.run(SECOND)?;
@@ -478,7 +482,7 @@ fn orphaned_replica_is_replaced() {
 #[test]
 fn lagging_follower_gets_snapshot() {
     run("lagging_follower_gets_snapshot", 2, |seed| {
-        let mut cluster = cutting(0, seed);
+        let mut cluster = compacting_cluster(0, seed);
         let leader = leader(&mut cluster);
         let lagging = NodeId(leader.0 % 3 + 1);
         let mut load = Load::new(&mut cluster, 0);
@@ -506,7 +510,7 @@ fn lagging_follower_gets_snapshot() {
 #[test]
 fn lost_state_is_restored_from_peer() {
     run("lost_state_is_restored_from_peer", 1, |seed| {
-        let mut cluster = cutting(0, seed);
+        let mut cluster = compacting_cluster(0, seed);
         let leader = leader(&mut cluster);
         let mut load = Load::new(&mut cluster, 4);
         load.run(&mut cluster, 2 * SECOND)?;
@@ -516,7 +520,10 @@ fn lost_state_is_restored_from_peer() {
         cluster.start(victim).expect("its log is intact");
         assert!(!cluster.is_member(victim), "it serves without a state");
         load.run(&mut cluster, 2 * SECOND)?;
-        assert!(cluster.is_member(victim) && !cluster.lacks_states(), "no peer restored its state");
+        assert!(
+            cluster.is_member(victim) && !cluster.has_lost_states(),
+            "no peer restored its state"
+        );
         load.finish(&mut cluster, 5 * SECOND)?;
         check_states(&mut cluster, &[NodeId(1), NodeId(2), NodeId(3)]);
         Ok(())
@@ -525,14 +532,14 @@ fn lost_state_is_restored_from_peer() {
 
 #[test]
 fn unreadable_state_is_kept() {
-    let mut cluster = cutting(0, 1);
+    let mut cluster = compacting_cluster(0, 1);
     let leader = leader(&mut cluster);
-    ask(&mut cluster, leader, &["SET", "key", "value"]);
+    call(&mut cluster, leader, &["SET", "key", "value"]);
     let node = NodeId(leader.0 % 3 + 1);
     cluster.run(SECOND).expect("no violation");
     let before = cluster.state_hash(node);
     cluster.crash(node, Crash::LoseAll);
-    cluster.refuse_states(node, 2);
+    cluster.fail_state_accesses(node, 2);
     assert!(cluster.start(node).is_err(), "it starts without its state");
     cluster.start(node).expect("the files can be read again");
     cluster.run(SECOND).expect("no violation");
@@ -618,14 +625,14 @@ fn replicas_evict_same_keys_across_crashes() {
                 let nodes = cluster.running();
                 let node = nodes[key % nodes.len()];
                 let words = ["SET", &format!("key:{round}:{key}"), &long, "EX", "9000"];
-                let completed = ask(&mut cluster, node, &words);
+                let completed = call(&mut cluster, node, &words);
                 assert!(completed.error().is_none() || key >= 40, "{:?}", completed.error());
             }
             cluster.start(down).expect("the node restarts");
         }
         cluster.run(SECOND)?;
         check_states(&mut cluster, &[NodeId(1), NodeId(2), NodeId(3)]);
-        let left = ask(&mut cluster, NodeId(1), &["DBSIZE"]);
+        let left = call(&mut cluster, NodeId(1), &["DBSIZE"]);
         let Some(Reply::Integer(left)) = left.reply() else { panic!("{left:?}") };
         assert!((40..=64).contains(left), "{left} keys are left");
         Ok(())
@@ -635,13 +642,13 @@ fn replicas_evict_same_keys_across_crashes() {
 #[test]
 fn store_cluster_is_deterministic() {
     let trace = |seed| {
-        let mut cluster = cutting(0, seed);
+        let mut cluster = compacting_cluster(0, seed);
         leader(&mut cluster);
         cluster.keep_trace();
         let mut load = Load::new(&mut cluster, 5);
         let faults = RandomFaults::all();
         for _ in 0..10 {
-            faults.strike(&mut cluster).expect("no violation");
+            faults.inject(&mut cluster).expect("no violation");
             load.run(&mut cluster, SECOND / 10).expect("no violation");
         }
         cluster.trace().join("\n")

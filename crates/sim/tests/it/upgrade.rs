@@ -3,7 +3,7 @@
 use kontiki_sim::scenarios::Upgrade;
 use kontiki_sim::seeds::each_seed;
 
-fn survives(name: &str, shards: u32) {
+fn run_upgrade(name: &str, shards: u32) {
     each_seed(name, 2, |seed| {
         Upgrade { shards }.run(seed).unwrap_or_else(|violation| panic!("{violation}"));
     });
@@ -11,10 +11,10 @@ fn survives(name: &str, shards: u32) {
 
 #[test]
 fn rolling_upgrade() {
-    survives("rolling_upgrade", 0);
+    run_upgrade("rolling_upgrade", 0);
 }
 
 #[test]
 fn sharded_rolling_upgrade() {
-    survives("sharded_rolling_upgrade", 2);
+    run_upgrade("sharded_rolling_upgrade", 2);
 }

@@ -6,7 +6,7 @@
 //! place.
 //!
 //! A failed read at runtime only raises a suspicion. A state is quarantined only at startup, after
-//! [`flaw_of`] has read it back and confirmed the corruption.
+//! [`find_problem`] has read it back and confirmed the corruption.
 
 use std::fs;
 use std::io::{self, Cursor, ErrorKind};
@@ -22,26 +22,26 @@ use rustix::io::Errno;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::EngineError;
-use super::layout::{CURRENT, CURRENT_BYTES, TABLES, manifest_path, table_path};
+use super::layout::{CURRENT, CURRENT_BYTES, TABLES_DIR, manifest_path, table_path};
 use super::table_file::TableFile;
 
 /// How long to retry a read that fails for lack of file descriptors or memory. Clients are blocked
 /// meanwhile, but a node exit would cost them more.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The delay between retries.
-const PAUSE: Duration = Duration::from_millis(5);
+const RETRY_DELAY: Duration = Duration::from_millis(5);
 
 /// A problem found in a state's files.
 #[derive(Debug)]
-pub(super) enum Flaw {
+pub(super) enum Problem {
     /// Confirmed corruption: the file, the offset if known, and a description.
     Damaged(PathBuf, Option<u64>, String),
     /// A file that cannot be read at the moment.
     Unreadable(PathBuf, io::Error),
 }
 
-impl Flaw {
-    fn of(path: &Path, error: io::Error, missing_detail: &str) -> Self {
+impl Problem {
+    fn from_io(path: &Path, error: io::Error, missing_detail: &str) -> Self {
         let path = path.to_path_buf();
         match error.kind() {
             ErrorKind::NotFound => Self::Damaged(path, None, missing_detail.to_owned()),
@@ -53,8 +53,8 @@ impl Flaw {
     }
 }
 
-/// Returns whether a read error suggests corruption. Only [`flaw_of`] confirms it.
-pub(super) fn is_damage(error: &Error) -> bool {
+/// Returns whether a read error suggests corruption. Only [`find_problem`] confirms it.
+pub(super) fn is_corruption(error: &Error) -> bool {
     if injected(InjectedBug::AnyErrorIsDamage) {
         return true;
     }
@@ -103,7 +103,7 @@ impl RetryDeadline {
             && !injected(InjectedBug::AnyErrorIsDamage)
             && Instant::now() < self.0;
         if retries {
-            thread::sleep(PAUSE);
+            thread::sleep(RETRY_DELAY);
         }
         retries
     }
@@ -121,59 +121,60 @@ pub(super) fn with_retries<T>(mut read: impl FnMut() -> Result<T, Error>) -> Res
 }
 
 /// Returns the current manifest's version and verified content, or `None` if the tree is empty.
-pub(super) fn manifest(tree: &Path) -> Result<Option<(u64, Vec<u8>)>, Flaw> {
+pub(super) fn read_manifest(tree: &Path) -> Result<Option<(u64, Vec<u8>)>, Problem> {
     let current = tree.join(CURRENT);
     let bytes = match fs::read(&current) {
         Err(error) if error.kind() == ErrorKind::NotFound && !has_tables(tree)? => return Ok(None),
-        read => read.map_err(|error| Flaw::of(&current, error, "the file is missing"))?,
+        read => read.map_err(|error| Problem::from_io(&current, error, "the file is missing"))?,
     };
     if bytes.len() != CURRENT_BYTES {
         let detail = format!("{} bytes instead of {CURRENT_BYTES}", bytes.len());
-        return Err(Flaw::Damaged(current, Some(0), detail));
+        return Err(Problem::Damaged(current, Some(0), detail));
     }
     let decode_le = |bytes: &[u8]| {
         bytes.iter().rev().fold(0, |value: u128, byte| value << 8 | u128::from(*byte))
     };
     let version = decode_le(&bytes[..8]) as u64;
     let path = manifest_path(tree, version);
-    let content =
-        fs::read(&path).map_err(|error| Flaw::of(&path, error, "the manifest is missing"))?;
+    let content = fs::read(&path)
+        .map_err(|error| Problem::from_io(&path, error, "the manifest is missing"))?;
     if xxh3_128(&content) != decode_le(&bytes[8..24]) {
         let detail = "manifest checksum mismatch".to_owned();
-        return Err(Flaw::Damaged(path, Some(0), detail));
+        return Err(Problem::Damaged(path, Some(0), detail));
     }
     Ok(Some((version, content)))
 }
 
 /// Returns whether the tree has any tables. `CURRENT` is written before the first table, so it must
 /// exist if there are any.
-fn has_tables(tree: &Path) -> Result<bool, Flaw> {
-    let tables = tree.join(TABLES);
+fn has_tables(tree: &Path) -> Result<bool, Problem> {
+    let tables = tree.join(TABLES_DIR);
     match fs::read_dir(&tables).and_then(|mut names| names.next().transpose()) {
         Ok(first) => Ok(first.is_some()),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
-        Err(error) => Err(Flaw::Unreadable(tables, error)),
+        Err(error) => Err(Problem::Unreadable(tables, error)),
     }
 }
 
 /// Returns the tables that a manifest references, with their file checksums.
-fn tables(tree: &Path, version: u64, manifest: &[u8]) -> Result<Vec<TableFile>, Flaw> {
+fn parse_manifest(tree: &Path, version: u64, manifest: &[u8]) -> Result<Vec<TableFile>, Problem> {
     let parsed = sfa::Reader::from_reader(&mut Cursor::new(manifest)).ok().and_then(|archive| {
         let section = archive.toc().section(b"tables")?;
         let start = usize::try_from(section.pos()).ok()?;
         let end = start.checked_add(usize::try_from(section.len()).ok()?)?;
-        named(manifest.get(start..end)?)
+        parse_table_section(manifest.get(start..end)?)
     });
     // The checksum matched, so an unparsable manifest is from another release and is not corrupt.
     let unknown = || io::Error::new(ErrorKind::InvalidData, "unsupported manifest version");
-    let tables = parsed.ok_or_else(|| Flaw::Unreadable(manifest_path(tree, version), unknown()))?;
+    let tables =
+        parsed.ok_or_else(|| Problem::Unreadable(manifest_path(tree, version), unknown()))?;
     let file = |(id, checksum)| TableFile { path: table_path(tree, id), checksum };
     Ok(tables.into_iter().map(file).collect())
 }
 
 /// Parses a manifest's table section: levels of runs of tables. Each table has an id (8), a
 /// checksum kind (1), a checksum (16) and a sequence number (8).
-fn named(section: &[u8]) -> Option<Vec<(TableId, u128)>> {
+fn parse_table_section(section: &[u8]) -> Option<Vec<(TableId, u128)>> {
     let mut reader = ByteReader::new(section);
     let mut tables = Vec::new();
     let levels = reader.u8()?;
@@ -193,36 +194,36 @@ fn named(section: &[u8]) -> Option<Vec<(TableId, u128)>> {
 }
 
 /// Returns the tables that a state's current manifest references.
-pub(super) fn files(tree: &Path) -> Result<Vec<TableFile>, Flaw> {
-    match manifest(tree)? {
-        Some((version, manifest)) => tables(tree, version, &manifest),
+pub(super) fn list_tables(tree: &Path) -> Result<Vec<TableFile>, Problem> {
+    match read_manifest(tree)? {
+        Some((version, manifest)) => parse_manifest(tree, version, &manifest),
         None => Ok(Vec::new()),
     }
 }
 
 /// Verifies a table file's checksum.
-pub(super) fn table(table: &TableFile) -> Result<(), Flaw> {
+pub(super) fn verify_table(table: &TableFile) -> Result<(), Problem> {
     let read = table.first_damage(|_| {});
-    match read.map_err(|error| Flaw::of(&table.path, error, "the table is missing"))? {
+    match read.map_err(|error| Problem::from_io(&table.path, error, "the table is missing"))? {
         None => Ok(()),
         offset => {
             let detail = "table checksum mismatch".to_owned();
-            Err(Flaw::Damaged(table.path.clone(), offset, detail))
+            Err(Problem::Damaged(table.path.clone(), offset, detail))
         }
     }
 }
 
 /// Reads a whole state and verifies its checksums. Returns `None` if it is intact.
-pub(super) fn flaw_of(tree: &Path) -> Option<Flaw> {
-    let check = || files(tree)?.iter().try_for_each(table);
+pub(super) fn find_problem(tree: &Path) -> Option<Problem> {
+    let check = || list_tables(tree)?.iter().try_for_each(verify_table);
     let deadline = RetryDeadline::new();
     loop {
         match check().err()? {
-            Flaw::Unreadable(path, error) => {
+            Problem::Unreadable(path, error) => {
                 let error = Error::Io(error);
                 if !deadline.should_retry(&error) {
                     let Error::Io(error) = error else { return None };
-                    return Some(Flaw::Unreadable(path, error));
+                    return Some(Problem::Unreadable(path, error));
                 }
             }
             damage => return Some(damage),
@@ -234,14 +235,14 @@ pub(super) fn flaw_of(tree: &Path) -> Option<Flaw> {
 ///
 /// # Errors
 /// Returns [`EngineError::Io`] if the state cannot be read, which leaves its integrity unknown.
-pub(super) fn proof_of(tree: &Path) -> Result<Option<String>, EngineError> {
-    match flaw_of(tree) {
+pub(super) fn find_corruption(tree: &Path) -> Result<Option<String>, EngineError> {
+    match find_problem(tree) {
         None => Ok(None),
-        Some(Flaw::Damaged(path, offset, detail)) => {
+        Some(Problem::Damaged(path, offset, detail)) => {
             let at = offset.map_or(String::new(), |offset| format!(" offset {offset}:"));
             Ok(Some(format!("{}:{at} {detail}", path.display())))
         }
-        Some(Flaw::Unreadable(path, source)) => {
+        Some(Problem::Unreadable(path, source)) => {
             Err(EngineError::Io { action: "read", path, source })
         }
     }

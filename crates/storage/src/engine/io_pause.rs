@@ -14,7 +14,7 @@ use lsm_tree::compaction::{CompactionFilter, ItemAccessor, Verdict};
 /// The interval at which paused work polls for the end of the pause.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// The number of rows that a flush or compaction processes between checks for a pause.
-pub(super) const ROWS: usize = 16;
+pub(super) const ROWS_PER_CHECK: usize = 16;
 
 /// The pause deadline, shared by the requesters and the background work.
 #[derive(Debug)]
@@ -39,13 +39,13 @@ impl IoPause {
         self.until.fetch_max(self.now().saturating_add(micros), Ordering::Relaxed);
     }
 
-    pub(super) fn is_on(&self) -> bool {
+    pub(super) fn is_active(&self) -> bool {
         self.until.load(Ordering::Relaxed) > self.now()
     }
 
     /// Blocks until the pause ends or `is_urgent` returns `true`.
     pub(super) fn wait(&self, is_urgent: impl Fn() -> bool) {
-        while self.is_on() && !is_urgent() {
+        while self.is_active() && !is_urgent() {
             thread::sleep(POLL_INTERVAL);
         }
     }
@@ -73,7 +73,7 @@ struct PauseFilter {
 impl CompactionFilter for PauseFilter {
     fn filter_item(&mut self, _: ItemAccessor<'_>, _: &Context) -> lsm_tree::Result<Verdict> {
         self.rows += 1;
-        if self.rows.is_multiple_of(ROWS) {
+        if self.rows.is_multiple_of(ROWS_PER_CHECK) {
             self.pause.wait(|| false);
         }
         Ok(Verdict::Keep)
@@ -88,10 +88,10 @@ mod tests {
     fn waits_until_deadline_unless_urgent() {
         let pause = IoPause::new();
         pause.wait(|| false);
-        assert!(!pause.is_on());
+        assert!(!pause.is_active());
         pause.extend(Duration::from_secs(3600));
         pause.extend(Duration::from_millis(1));
-        assert!(pause.is_on());
+        assert!(pause.is_active());
         pause.wait(|| true);
         let brief = IoPause::new();
         let start = Instant::now();

@@ -6,15 +6,15 @@ use kontiki_types::GroupId;
 use lsm_tree::TableId;
 
 /// The subdirectory of a tree that holds its tables.
-pub(super) const TABLES: &str = "tables";
+pub(super) const TABLES_DIR: &str = "tables";
 /// The file that points to the current manifest: version (8), the manifest's XXH3-128 (16),
 /// checksum kind (1).
 pub(super) const CURRENT: &str = "current";
 pub(super) const CURRENT_BYTES: usize = 25;
 /// The directory suffix of a tree that is being removed.
-pub(super) const GONE: &str = ".gone";
+pub(super) const REMOVED_SUFFIX: &str = ".gone";
 /// The directory suffix of a quarantined tree, which is kept until its group has a state again.
-pub(super) const DAMAGED: &str = ".damaged";
+pub(super) const QUARANTINE_SUFFIX: &str = ".damaged";
 
 /// Returns the directory name of a group's tree.
 pub(super) fn tree_name(group: GroupId, number: u64) -> String {
@@ -22,14 +22,14 @@ pub(super) fn tree_name(group: GroupId, number: u64) -> String {
 }
 
 /// Parses a [`tree_name`] into the group and the tree number.
-pub(super) fn parse_name(name: &str) -> Option<(GroupId, u64)> {
+pub(super) fn parse_tree_name(name: &str) -> Option<(GroupId, u64)> {
     let (group, number) = name.strip_prefix('g')?.split_once('.')?;
     Some((GroupId(group.parse().ok()?), number.parse().ok()?))
 }
 
 /// Returns the path of a table in the tree at `path`.
 pub(super) fn table_path(path: &Path, id: TableId) -> PathBuf {
-    path.join(TABLES).join(id.to_string())
+    path.join(TABLES_DIR).join(id.to_string())
 }
 
 /// Returns the path of a manifest of the tree at `tree`.

@@ -34,15 +34,17 @@ use self::recovery::{RecoveredTrees, choose_trees};
 use super::budget::Budget;
 use super::layout::tree_name;
 use super::memtable::layer::Layer;
-use super::memtable::overlay::{Batch, EngineCounters, EngineCounts, Overlay};
+use super::memtable::overlay::{EngineCounters, EngineCounts, FlushBatch, Overlay};
 use super::merge::{Merge, Source};
-use super::sst::paced_io::written_out;
+use super::sst::paced_io::with_writeback;
 use super::sst::reader::Reader;
-use super::sst::tables::{APPLIED, OPEN_FILES, ROW, Tables, Tree, Trees, encode_applied};
+use super::sst::tables::{
+    APPLIED_KEY, OPEN_FILES, ROW_PREFIX, Tables, Tree, Trees, encode_applied,
+};
 use super::table_file::TableFile;
 use super::{
-    Compacted, Effort, Engine, EngineError, GroupStore, Persist, Presence, TakenBack, corruption,
-    io_pause,
+    Compacted, Effort, Engine, EngineError, GroupStore, Persist, Presence, RestoreOutcome,
+    corruption, io_pause,
 };
 
 pub use meter::{EngineMeter, EngineUsage};
@@ -55,7 +57,7 @@ const KEY_MAX: usize = 65_500;
 /// stalled commit also waits for a compaction.
 const RUNS_MAX: usize = 24;
 /// How long commits skip flushing after a flush failed on a full disk.
-const FULL_PAUSE: Duration = Duration::from_secs(1);
+const DISK_FULL_BACKOFF: Duration = Duration::from_secs(1);
 
 /// Memory limits of a [`FjallEngine`].
 #[derive(Clone, Copy, Debug)]
@@ -85,11 +87,11 @@ pub struct FjallEngine {
     installing: BTreeMap<GroupId, Tree>,
     /// The highest tree number. Numbers are not reused while the engine is open, so that a late
     /// write to a removed tree cannot reach its successor.
-    last: u64,
+    last_number: u64,
     damaged: BTreeMap<GroupId, Damage>,
     /// States quarantined by earlier startups, and not yet rechecked.
-    aside: BTreeMap<GroupId, Vec<PathBuf>>,
-    budget: Arc<Budget<Shared>>,
+    quarantined: BTreeMap<GroupId, Vec<PathBuf>>,
+    budget: Arc<Budget<GroupShared>>,
     counters: Arc<EngineCounters>,
     /// The time until which commits skip flushing, because the disk was full.
     full_until: Arc<Mutex<Option<Instant>>>,
@@ -98,13 +100,13 @@ pub struct FjallEngine {
 
 /// A group's state in a [`FjallEngine`].
 pub struct FjallStore {
-    shared: Arc<Shared>,
+    shared: Arc<GroupShared>,
 }
 
 /// See [`GroupStore::persister`].
 #[derive(Clone)]
 pub struct FjallPersister {
-    shared: Arc<Shared>,
+    shared: Arc<GroupShared>,
 }
 
 /// A point-in-time view of a [`FjallStore`].
@@ -114,21 +116,21 @@ pub struct FjallView {
     tree: Tree,
     reader: Option<Arc<Reader>>,
     /// The view's sequence number. It sees only rows with lower ones.
-    instant: SeqNo,
+    seqno: SeqNo,
 }
 
-pub(super) struct Shared {
+pub(super) struct GroupShared {
     group: GroupId,
     pub(super) tree: Tree,
     overlay: Mutex<Overlay>,
     /// Serializes flushes.
-    persisting: Mutex<()>,
+    flush_lock: Mutex<()>,
     /// Serializes compactions, which may run concurrently with a flush.
-    compacting: Mutex<()>,
+    compaction_lock: Mutex<()>,
     cache_bytes: usize,
-    budget: Arc<Budget<Shared>>,
+    budget: Arc<Budget<GroupShared>>,
     /// The bytes that this group has charged to the budget.
-    counted: AtomicUsize,
+    charged_bytes: AtomicUsize,
     /// Whether a snapshot is being installed. Flushes must then omit the applied position.
     installing: AtomicBool,
     counters: Arc<EngineCounters>,
@@ -139,7 +141,7 @@ pub(super) struct Shared {
 
 /// See [`Store::page_rows`]. The reference is weak, because collections in the overlay hold one and
 /// would form a cycle.
-struct FjallPages(Weak<Shared>);
+struct FjallPages(Weak<GroupShared>);
 
 impl std::fmt::Debug for FjallPages {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -185,12 +187,12 @@ impl FjallEngine {
         config: FjallConfig,
         open_files: usize,
     ) -> Result<Self, EngineError> {
-        RealDisk.create_dir(path).map_err(io("create", path))?;
+        RealDisk.create_dir(path).map_err(io_error("create", path))?;
         let lock_path = path.join("lock");
-        let lock = RealDisk.lock(&lock_path).map_err(io("lock", &lock_path))?;
+        let lock = RealDisk.lock(&lock_path).map_err(io_error("lock", &lock_path))?;
         let lock = lock.ok_or_else(|| EngineError::Locked(path.to_path_buf()))?;
         let trees = Arc::new(Trees::new(config.block_cache_bytes, open_files));
-        let RecoveredTrees { groups, damaged, aside: quarantined, last: last_number } =
+        let RecoveredTrees { groups, damaged, quarantined, last_number } =
             choose_trees(path, &trees)?;
         Ok(Self {
             path: path.to_path_buf(),
@@ -198,9 +200,9 @@ impl FjallEngine {
             trees,
             groups,
             installing: BTreeMap::new(),
-            last: last_number,
+            last_number,
             damaged,
-            aside: quarantined,
+            quarantined,
             budget: Arc::new(Budget::new(config.overlay_bytes)),
             counters: Arc::default(),
             full_until: Arc::default(),
@@ -213,7 +215,7 @@ impl FjallEngine {
     /// # Errors
     /// Returns I/O errors.
     pub fn discard(path: &Path) -> Result<(), EngineError> {
-        RealDisk.remove_dir(path).map_err(io("remove", path))
+        RealDisk.remove_dir(path).map_err(io_error("remove", path))
     }
 
     /// Returns the engine's directory.
@@ -241,44 +243,44 @@ impl FjallEngine {
         self.groups.values().filter_map(Tree::reader).map(|reader| reader.disk_bytes).sum()
     }
 
-    fn store(
+    fn open_store(
         &self,
         group: GroupId,
         tree: Tree,
         installing: bool,
     ) -> Result<FjallStore, EngineError> {
-        let applied = tree.applied().map_err(|error| match corruption::is_damage(&error) {
+        let applied = tree.applied().map_err(|error| match corruption::is_corruption(&error) {
             true => EngineError::Unusable { path: tree.path.clone(), detail: error.to_string() },
-            false => failed("read", group, &error),
+            false => engine_error("read", group, &error),
         });
         let applied = applied?.unwrap_or(LogId::ZERO);
-        let shared = Shared {
+        let shared = GroupShared {
             group,
             tree,
             overlay: Mutex::new(Overlay::new(applied, self.config.cache_bytes)),
-            persisting: Mutex::new(()),
-            compacting: Mutex::new(()),
+            flush_lock: Mutex::new(()),
+            compaction_lock: Mutex::new(()),
             cache_bytes: self.config.cache_bytes,
             budget: Arc::clone(&self.budget),
-            counted: AtomicUsize::new(0),
+            charged_bytes: AtomicUsize::new(0),
             installing: AtomicBool::new(installing),
             counters: Arc::clone(&self.counters),
             full_until: Arc::clone(&self.full_until),
             page_failure: OnceLock::new(),
         };
         let shared = Arc::new(shared);
-        self.budget.join(&shared);
+        self.budget.register(&shared);
         Ok(FjallStore { shared })
     }
 
-    fn create(&mut self, group: GroupId) -> Tree {
-        self.last += 1;
-        Tree::new(&self.trees, self.path.join(tree_name(group, self.last)), self.last)
+    fn create_tree(&mut self, group: GroupId) -> Tree {
+        self.last_number += 1;
+        Tree::new(&self.trees, self.path.join(tree_name(group, self.last_number)), self.last_number)
     }
 
-    fn remove(tree: Tree) -> Result<(), EngineError> {
+    fn remove_tree(tree: Tree) -> Result<(), EngineError> {
         let path = tree.path.clone();
-        tree.remove().map_err(io("remove", &path))
+        tree.remove().map_err(io_error("remove", &path))
     }
 }
 
@@ -303,50 +305,50 @@ impl Engine for FjallEngine {
     }
 
     fn proof_of_damage(&self, group: GroupId) -> Result<Option<String>, EngineError> {
-        self.proof(group)
+        self.verify_group(group)
     }
 
     fn put_aside(&mut self, group: GroupId) -> Result<Option<PathBuf>, EngineError> {
-        self.move_aside(group)
+        self.quarantine(group)
     }
 
     fn take_back(
         &mut self,
         group: GroupId,
         fits: impl Fn(LogId) -> bool,
-    ) -> Result<TakenBack, EngineError> {
-        self.move_back(group, fits)
+    ) -> Result<RestoreOutcome, EngineError> {
+        self.restore_quarantined(group, fits)
     }
 
     fn forget_aside(&mut self, group: GroupId) -> Result<(), EngineError> {
-        self.remove_aside(group)
+        self.remove_quarantined(group)
     }
 
     fn open_group(&mut self, group: GroupId) -> Result<FjallStore, EngineError> {
         let tree = match self.groups.get(&group) {
             Some(tree) => tree.clone(),
             None => {
-                let tree = self.create(group);
+                let tree = self.create_tree(group);
                 self.groups.insert(group, tree.clone());
                 tree
             }
         };
-        self.store(group, tree, false)
+        self.open_store(group, tree, false)
     }
 
     fn drop_group(&mut self, group: GroupId) -> Result<(), EngineError> {
         for tree in [self.installing.remove(&group), self.groups.remove(&group)] {
-            tree.map_or(Ok(()), Self::remove)?;
+            tree.map_or(Ok(()), Self::remove_tree)?;
         }
         // A later replica of this group must not inherit a quarantined state.
-        self.remove_aside(group)
+        self.remove_quarantined(group)
     }
 
     fn begin_install(&mut self, group: GroupId) -> Result<FjallStore, EngineError> {
-        self.installing.remove(&group).map_or(Ok(()), Self::remove)?;
-        let tree = self.create(group);
+        self.installing.remove(&group).map_or(Ok(()), Self::remove_tree)?;
+        let tree = self.create_tree(group);
         self.installing.insert(group, tree.clone());
-        self.store(group, tree, true)
+        self.open_store(group, tree, true)
     }
 
     fn finish_install(&mut self, group: GroupId, store: &FjallStore) -> Result<(), EngineError> {
@@ -355,42 +357,42 @@ impl Engine for FjallEngine {
         if let Err(error) = store.shared.persist(true) {
             // The position may have reached the disk despite the error, and the next startup would
             // then prefer the new tree. Remove it.
-            self.installing.remove(&group).map_or(Ok(()), Self::remove)?;
+            self.installing.remove(&group).map_or(Ok(()), Self::remove_tree)?;
             return Err(error);
         }
         self.installing.remove(&group);
         if let Some(old) = self.groups.insert(group, store.shared.tree.clone()) {
             // The installation has succeeded regardless, and startup removes a leftover tree.
-            let _ = Self::remove(old);
+            let _ = Self::remove_tree(old);
         }
         Ok(())
     }
 }
 
-impl Shared {
+impl GroupShared {
     fn overlay(&self) -> MutexGuard<'_, Overlay> {
         self.overlay.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns this group's share of the row cache.
     fn cache_limit(&self) -> usize {
-        self.budget.squeezed(self.cache_bytes) / self.budget.members()
+        self.budget.scaled(self.cache_bytes) / self.budget.group_count()
     }
 
     /// Reports the overlay's unflushed bytes to the budget.
-    fn count(&self, overlay: &Overlay) {
+    fn charge_budget(&self, overlay: &Overlay) {
         let bytes = overlay.bytes();
-        self.budget.moved(self.counted.swap(bytes, Ordering::Relaxed), bytes);
+        self.budget.update_usage(self.charged_bytes.swap(bytes, Ordering::Relaxed), bytes);
     }
 
     /// Stalls a write: flushes the largest overlay, unless a concurrent flush has already freed
     /// enough of the budget. Also compacts this tree if it has too many runs.
-    fn make_room(&self) -> Result<(), EngineError> {
-        let bytes = |group: &Self| group.counted.load(Ordering::Relaxed);
+    fn stall(&self) -> Result<(), EngineError> {
+        let bytes = |group: &Self| group.charged_bytes.load(Ordering::Relaxed);
         if let Some(largest) = self.budget.largest(bytes) {
-            let _guard = largest.persisting.lock().unwrap_or_else(PoisonError::into_inner);
+            let _guard = largest.flush_lock.lock().unwrap_or_else(PoisonError::into_inner);
             if self.budget.is_exceeded() {
-                largest.persist_alone(false)?;
+                largest.persist_locked(false)?;
             }
         }
         let runs = || self.tree.reader().map_or(0, |reader| reader.unmerged_runs);
@@ -398,29 +400,29 @@ impl Shared {
         Ok(())
     }
 
-    /// Like [`Shared::make_room`], but tolerates a full disk, which is handled elsewhere. The
+    /// Like [`GroupShared::stall`], but tolerates a full disk, which is handled elsewhere. The
     /// committed data is safe in the log, and a full disk admits few further writes.
-    fn make_room_if_there_is_space(&self) -> Result<(), EngineError> {
+    fn stall_unless_disk_full(&self) -> Result<(), EngineError> {
         let until = || self.full_until.lock().unwrap_or_else(PoisonError::into_inner);
         if until().is_some_and(|until| Instant::now() < until) {
             return Ok(());
         }
-        let result = self.make_room();
+        let result = self.stall();
         let is_full = matches!(result, Err(EngineError::Failed { full: true, .. }));
-        *until() = is_full.then(|| Instant::now() + FULL_PAUSE);
+        *until() = is_full.then(|| Instant::now() + DISK_FULL_BACKOFF);
         if is_full { Ok(()) } else { result }
     }
 
     /// Runs one compaction step, after any that is in progress on another thread.
     fn compact(&self, effort: Effort) -> Result<Compacted, EngineError> {
-        let _guard = self.compacting.lock().unwrap_or_else(PoisonError::into_inner);
-        let outcome = match self.tree.at_work(|| self.tree.compact(effort)) {
+        let _guard = self.compaction_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let outcome = match self.tree.with_writer(|| self.tree.compact(effort)) {
             Err(_) if self.tree.presence.is_gone() => return Ok(Compacted::Nothing),
-            outcome => outcome.map_err(|error| self.merge_failed(&error))?,
+            outcome => outcome.map_err(|error| self.compaction_error(&error))?,
         };
         if matches!(outcome, Compacted::Merged | Compacted::Reclaimed) {
             self.counters.compactions.fetch_add(1, Ordering::Relaxed);
-            self.count_written();
+            self.record_bytes_written();
         }
         if outcome == Compacted::Reclaimed {
             self.counters.reclaims.fetch_add(1, Ordering::Relaxed);
@@ -429,34 +431,36 @@ impl Shared {
     }
 
     /// Converts a compaction error, which may indicate corrupt input tables.
-    fn merge_failed(&self, error: &lsm_tree::Error) -> EngineError {
+    fn compaction_error(&self, error: &lsm_tree::Error) -> EngineError {
         let group = self.group;
-        match corruption::is_damage(error) {
+        match corruption::is_corruption(error) {
             true => {
                 let detail =
                     format!("{}: {}", self.tree.path.display(), corruption::describe(error));
                 EngineError::Damaged { group, detail }
             }
-            false => failed("compact", group, error),
+            false => engine_error("compact", group, error),
         }
     }
 
-    fn count_written(&self) {
+    fn record_bytes_written(&self) {
         if let Some(tables) = self.tree.tables.get() {
-            self.counters.table_bytes_written.fetch_add(tables.written(), Ordering::Relaxed);
+            self.counters
+                .table_bytes_written
+                .fetch_add(tables.take_bytes_written(), Ordering::Relaxed);
         }
     }
 
     fn persist(&self, force: bool) -> Result<LogId, EngineError> {
-        let _guard = self.persisting.lock().unwrap_or_else(PoisonError::into_inner);
-        self.persist_alone(force)
+        let _guard = self.flush_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        self.persist_locked(force)
     }
 
-    fn persist_alone(&self, force: bool) -> Result<LogId, EngineError> {
+    fn persist_locked(&self, force: bool) -> Result<LogId, EngineError> {
         let (batch, persisted) = {
             let mut overlay = self.overlay();
-            let batch = overlay.unpersisted();
-            let forced = force.then(|| Batch { layers: Vec::new(), applied: overlay.applied });
+            let batch = overlay.prepare_flush();
+            let forced = force.then(|| FlushBatch { layers: Vec::new(), applied: overlay.applied });
             (batch.or(forced), overlay.persisted)
         };
         let Some(batch) = batch else { return Ok(persisted) };
@@ -464,8 +468,10 @@ impl Shared {
             Ok(()) => {}
             // The state was dropped, so its data is no longer needed.
             Err(_) if self.tree.presence.is_gone() => return Ok(persisted),
-            Err(Failure::Tables(error)) => return Err(failed("persist", self.group, &error)),
-            Err(Failure::Rows(error)) => {
+            Err(FlushError::Tables(error)) => {
+                return Err(engine_error("persist", self.group, &error));
+            }
+            Err(FlushError::Rows(error)) => {
                 let (group, detail) = (self.group, error.to_string());
                 return Err(EngineError::Failed { action: "persist", group, detail, full: false });
             }
@@ -474,12 +480,12 @@ impl Shared {
         for layer in &batch.layers {
             let mut from = Some(0);
             while let Some(index) = from {
-                from = self.overlay().remember(layer, index);
+                from = self.overlay().cache_flushed_rows(layer, index);
             }
         }
         let mut overlay = self.overlay();
-        overlay.is_persisted(&batch);
-        self.count(&overlay);
+        overlay.finish_flush(&batch);
+        self.charge_budget(&overlay);
         drop(overlay);
         // Dropping many rows is slow, so do it outside the lock.
         let applied = batch.applied;
@@ -487,29 +493,31 @@ impl Shared {
         Ok(applied)
     }
 
-    fn write(&self, batch: &Batch) -> Result<(), Failure> {
-        let tables = self.tree.begin().map_err(Failure::Tables)?;
+    fn write(&self, batch: &FlushBatch) -> Result<(), FlushError> {
+        let tables = self.tree.ensure_created().map_err(FlushError::Tables)?;
         let bytes = batch.layers.iter().map(|layer| layer.bytes as u64).sum();
-        self.tree.at_work(|| {
-            written_out((&tables.tree, &self.tree.path), bytes, || self.write_rows(batch, tables))
+        self.tree.with_writer(|| {
+            with_writeback((&tables.tree, &self.tree.path), bytes, || {
+                self.write_rows(batch, tables)
+            })
         })
     }
 
-    fn write_rows(&self, batch: &Batch, tables: &Tables) -> Result<(), Failure> {
-        let mut ingestion = tables.tree.ingestion().map_err(Failure::Tables)?;
+    fn write_rows(&self, batch: &FlushBatch, tables: &Tables) -> Result<(), FlushError> {
+        let mut ingestion = tables.tree.ingestion().map_err(FlushError::Tables)?;
         if !self.installing.load(Ordering::Acquire) {
             let value = encode_applied(batch.applied);
-            ingestion.write(APPLIED, value.as_slice()).map_err(Failure::Tables)?;
+            ingestion.write(APPLIED_KEY, value.as_slice()).map_err(FlushError::Tables)?;
         }
         let (mut rows, mut bytes) = (0, 0);
-        let mut key = vec![ROW];
-        for row in batch.rows().map_err(Failure::Rows)? {
-            let (row_key, value) = row.map_err(Failure::Rows)?;
+        let mut key = vec![ROW_PREFIX];
+        for row in batch.rows().map_err(FlushError::Rows)? {
+            let (row_key, value) = row.map_err(FlushError::Rows)?;
             key.truncate(1);
             key.extend_from_slice(&row_key);
             rows += 1;
             bytes += key.len();
-            if rows % io_pause::ROWS as u64 == 0 {
+            if rows % io_pause::ROWS_PER_CHECK as u64 == 0 {
                 // Honour a background I/O pause, unless commits are stalled on this flush.
                 self.tree.trees.pause.wait(|| self.budget.is_exceeded());
             }
@@ -521,33 +529,33 @@ impl Shared {
                 }
                 None => ingestion.write_tombstone(key.as_slice()),
             }
-            .map_err(Failure::Tables)?;
+            .map_err(FlushError::Tables)?;
         }
-        ingestion.finish().map_err(Failure::Tables)?;
+        ingestion.finish().map_err(FlushError::Tables)?;
         // Publish the new tables before the rows are dropped from memory.
         tables.publish();
         self.counters.persists.fetch_add(1, Ordering::Relaxed);
         self.counters.rows_persisted.fetch_add(rows, Ordering::Relaxed);
         self.counters.bytes_persisted.fetch_add(bytes as u64, Ordering::Relaxed);
-        self.count_written();
+        self.record_bytes_written();
         Ok(())
     }
 }
 
-enum Failure {
+enum FlushError {
     Tables(lsm_tree::Error),
     Rows(StoreError),
 }
 
-impl From<lsm_tree::Error> for Failure {
+impl From<lsm_tree::Error> for FlushError {
     fn from(error: lsm_tree::Error) -> Self {
         Self::Tables(error)
     }
 }
 
-impl Drop for Shared {
+impl Drop for GroupShared {
     fn drop(&mut self) {
-        self.budget.moved(*self.counted.get_mut(), 0);
+        self.budget.update_usage(*self.charged_bytes.get_mut(), 0);
     }
 }
 
@@ -567,7 +575,7 @@ impl Store for FjallStore {
     }
 
     fn unfolded(&self, key: &[u8], row: &Row) {
-        self.shared.overlay().unfolded(key, row);
+        self.shared.overlay().cache_decoded(key, row);
     }
 
     fn page_rows(&self) -> Option<Arc<dyn PageRows>> {
@@ -592,7 +600,7 @@ impl Store for FjallStore {
         let mut sources = overlay.sources(from, to);
         let tree = &self.shared.tree;
         sources.push(tree.range(tree.reader().as_deref(), from, to, SeqNo::MAX));
-        Merge::new(sources)?.live(limit)
+        Merge::new(sources)?.collect_live(limit)
     }
 
     fn commit(&mut self, batch: &mut WriteSet, applied: LogId) -> Result<(), StoreError> {
@@ -604,18 +612,18 @@ impl Store for FjallStore {
             let mut overlay = self.shared.overlay();
             overlay.commit(batch, applied);
             overlay.cache.set_limit(self.shared.cache_limit());
-            self.shared.count(&overlay);
+            self.shared.charge_budget(&overlay);
         }
-        let group_bytes = self.shared.counted.load(Ordering::Relaxed);
+        let group_bytes = self.shared.charged_bytes.load(Ordering::Relaxed);
         if self.shared.installing.load(Ordering::Acquire)
-            && self.shared.budget.is_in_the_way(group_bytes)
+            && self.shared.budget.exceeds_install_share(group_bytes)
         {
             // Flush early, so that the installation does not stall the writes of live groups.
             self.shared.persist(false).map_err(StoreError::new)?;
         }
         if self.shared.budget.is_exceeded() {
             let started = Instant::now();
-            self.shared.make_room_if_there_is_space().map_err(|error| match error.is_damage() {
+            self.shared.stall_unless_disk_full().map_err(|error| match error.is_damage() {
                 true => StoreError::damage(error),
                 false => StoreError::new(error),
             })?;
@@ -639,7 +647,7 @@ impl Store for FjallStore {
         let tree = self.shared.tree.clone();
         let reader = tree.reader();
         let seqno = tree.open_view();
-        Ok(FjallView { layers, tree, reader, instant: seqno })
+        Ok(FjallView { layers, tree, reader, seqno })
     }
 }
 
@@ -657,7 +665,7 @@ impl Persist for FjallPersister {
     }
 
     fn is_due(&self) -> bool {
-        self.shared.budget.is_due(self.shared.counted.load(Ordering::Relaxed))
+        self.shared.budget.is_due(self.shared.charged_bytes.load(Ordering::Relaxed))
     }
 
     fn persisted(&self) -> LogId {
@@ -678,7 +686,7 @@ impl StoreView for FjallView {
         if let Some(row) = self.layers.iter().find_map(|layer| layer.get(key)) {
             return Ok(row.clone());
         }
-        Ok(self.tree.get(self.reader.as_deref(), key, self.instant)?.map(Row::from))
+        Ok(self.tree.get(self.reader.as_deref(), key, self.seqno)?.map(Row::from))
     }
 
     fn range(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<(Bytes, Row)>, StoreError> {
@@ -687,18 +695,18 @@ impl StoreView for FjallView {
         }
         let mut sources: Vec<Source<'_>> =
             self.layers.iter().map(|layer| layer.range(from, to)).collect();
-        sources.push(self.tree.range(self.reader.as_deref(), from, to, self.instant));
-        Merge::new(sources)?.live(limit)
+        sources.push(self.tree.range(self.reader.as_deref(), from, to, self.seqno));
+        Merge::new(sources)?.collect_live(limit)
     }
 }
 
 impl Drop for FjallView {
     fn drop(&mut self) {
-        self.tree.close_view(self.instant);
+        self.tree.close_view(self.seqno);
     }
 }
 
-fn failed(action: &'static str, group: GroupId, error: &lsm_tree::Error) -> EngineError {
+fn engine_error(action: &'static str, group: GroupId, error: &lsm_tree::Error) -> EngineError {
     let full = corruption::may_succeed_later(error);
     let detail = match error {
         // The caller retries, so omit the operator hint.
@@ -708,7 +716,7 @@ fn failed(action: &'static str, group: GroupId, error: &lsm_tree::Error) -> Engi
     EngineError::Failed { action, group, detail, full }
 }
 
-fn io(action: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> EngineError {
+fn io_error(action: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> EngineError {
     let path = path.to_path_buf();
     move |source| EngineError::Io { action, path, source }
 }

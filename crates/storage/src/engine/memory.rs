@@ -14,7 +14,9 @@ use bytes::Bytes;
 use kontiki_kv::{PageRows, Row, Store, StoreError, StoreView, WriteSet};
 use kontiki_types::{GroupId, LogId};
 
-use super::{Compacted, Effort, Engine, EngineError, GroupStore, Persist, Presence, TakenBack};
+use super::{
+    Compacted, Effort, Engine, EngineError, GroupStore, Persist, Presence, RestoreOutcome,
+};
 
 type Rows = BTreeMap<Bytes, Row>;
 
@@ -23,9 +25,9 @@ type Rows = BTreeMap<Bytes, Row>;
 pub struct MemoryEngine {
     groups: BTreeMap<GroupId, Arc<Mutex<MemoryState>>>,
     installing: BTreeMap<GroupId, Arc<Mutex<MemoryState>>>,
-    aside: BTreeMap<GroupId, Arc<Mutex<MemoryState>>>,
+    quarantined: BTreeMap<GroupId, Arc<Mutex<MemoryState>>>,
     /// The number of upcoming calls that fail. Shared with copies, so that it survives a restart.
-    refusals: Arc<AtomicU32>,
+    injected_failures: Arc<AtomicU32>,
 }
 
 /// A group's state in a [`MemoryEngine`].
@@ -72,7 +74,7 @@ struct MemoryState {
 
 impl MemoryState {
     /// Reduces every row to its encoded bytes, as if it had been read from disk.
-    fn fold(&mut self) {
+    fn encode_rows(&mut self) {
         self.page_failure = None;
         let is_bytes = |row: &Row| matches!(row, Row::Bytes(_));
         if !self.rows.values().all(is_bytes) {
@@ -104,19 +106,19 @@ fn lock(state: &Arc<Mutex<MemoryState>>) -> MutexGuard<'_, MemoryState> {
 }
 
 /// Returns an independent copy of a state.
-fn copy(state: &MemoryState) -> Arc<Mutex<MemoryState>> {
+fn clone_state(state: &MemoryState) -> Arc<Mutex<MemoryState>> {
     Arc::new(Mutex::new(MemoryState { presence: Presence::default(), ..state.clone() }))
 }
 
-fn copies(
+fn clone_states(
     states: &BTreeMap<GroupId, Arc<Mutex<MemoryState>>>,
 ) -> BTreeMap<GroupId, Arc<Mutex<MemoryState>>> {
-    states.iter().map(|(&group, state)| (group, copy(&lock(state)))).collect()
+    states.iter().map(|(&group, state)| (group, clone_state(&lock(state)))).collect()
 }
 
-fn end(state: Option<Arc<Mutex<MemoryState>>>) {
+fn mark_removed(state: Option<Arc<Mutex<MemoryState>>>) {
     if let Some(state) = state {
-        lock(&state).presence.end();
+        lock(&state).presence.mark_gone();
     }
 }
 
@@ -128,18 +130,18 @@ impl MemoryEngine {
 
     /// Returns an independent copy of the engine, including unpersisted commits.
     #[must_use]
-    pub fn clone_whole(&self) -> Self {
+    pub fn deep_clone(&self) -> Self {
         Self {
-            groups: copies(&self.groups),
+            groups: clone_states(&self.groups),
             installing: BTreeMap::new(),
-            aside: copies(&self.aside),
-            refusals: Arc::clone(&self.refusals),
+            quarantined: clone_states(&self.quarantined),
+            injected_failures: Arc::clone(&self.injected_failures),
         }
     }
 
     /// Makes the next `calls` engine calls fail with a transient I/O error.
-    pub fn refuse(&self, calls: u32) {
-        self.refusals.store(calls, Ordering::Relaxed);
+    pub fn inject_failures(&self, calls: u32) {
+        self.injected_failures.store(calls, Ordering::Relaxed);
     }
 
     /// Marks a group's state as corrupt, to be detected at the next startup. Returns whether the
@@ -149,9 +151,9 @@ impl MemoryEngine {
         state.map(|state| lock(state).is_damaged = true).is_some()
     }
 
-    fn call(&self, action: &'static str) -> Result<(), EngineError> {
+    fn maybe_fail(&self, action: &'static str) -> Result<(), EngineError> {
         let decrement = |remaining: u32| remaining.checked_sub(1);
-        match self.refusals.fetch_update(Ordering::Relaxed, Ordering::Relaxed, decrement) {
+        match self.injected_failures.fetch_update(Ordering::Relaxed, Ordering::Relaxed, decrement) {
             Ok(_) => {
                 let source = io::Error::other("injected");
                 Err(EngineError::Io { action, path: PathBuf::from("state"), source })
@@ -167,18 +169,19 @@ impl MemoryEngine {
     pub fn crash(&self, mut keep: impl FnMut(GroupId, usize) -> usize) -> Self {
         let mut groups = BTreeMap::new();
         for (&group, state) in &self.groups {
-            let survivor = copy(&lock(state));
+            let survivor = clone_state(&lock(state));
             let mut state = lock(&survivor);
             let unsynced = state.undo.len();
             state.roll_back(unsynced - keep(group, unsynced).min(unsynced));
             state.undo.clear();
             state.persisted = state.applied;
-            state.fold();
+            state.encode_rows();
             drop(state);
             groups.insert(group, survivor);
         }
-        let (quarantined, refusals) = (copies(&self.aside), Arc::clone(&self.refusals));
-        Self { groups, installing: BTreeMap::new(), aside: quarantined, refusals }
+        let (quarantined, refusals) =
+            (clone_states(&self.quarantined), Arc::clone(&self.injected_failures));
+        Self { groups, installing: BTreeMap::new(), quarantined, injected_failures: refusals }
     }
 }
 
@@ -195,20 +198,20 @@ impl Engine for MemoryEngine {
     }
 
     fn proof_of_damage(&self, group: GroupId) -> Result<Option<String>, EngineError> {
-        self.call("read")?;
+        self.maybe_fail("read")?;
         let is_damaged = self.groups.get(&group).is_some_and(|state| lock(state).is_damaged);
         Ok(is_damaged.then(|| "injected corruption".to_owned()))
     }
 
     fn put_aside(&mut self, group: GroupId) -> Result<Option<PathBuf>, EngineError> {
-        self.call("quarantine")?;
+        self.maybe_fail("quarantine")?;
         let Some(state) = self.groups.remove(&group) else { return Ok(None) };
-        lock(&state).presence.end();
-        let quarantined = copy(&lock(&state));
+        lock(&state).presence.mark_gone();
+        let quarantined = clone_state(&lock(&state));
         if lock(&quarantined).applied == LogId::ZERO {
             return Ok(None);
         }
-        self.aside.insert(group, quarantined);
+        self.quarantined.insert(group, quarantined);
         Ok(Some(PathBuf::from(format!("g{group}.damaged"))))
     }
 
@@ -216,59 +219,59 @@ impl Engine for MemoryEngine {
         &mut self,
         group: GroupId,
         fits: impl Fn(LogId) -> bool,
-    ) -> Result<TakenBack, EngineError> {
+    ) -> Result<RestoreOutcome, EngineError> {
         let has_state = |state: &Arc<Mutex<MemoryState>>| lock(state).applied != LogId::ZERO;
-        let Some(quarantined) = self.aside.get(&group) else { return Ok(TakenBack::No) };
+        let Some(quarantined) = self.quarantined.get(&group) else { return Ok(RestoreOutcome::No) };
         if self.groups.get(&group).is_some_and(has_state) {
-            return Ok(TakenBack::No);
+            return Ok(RestoreOutcome::No);
         }
-        if let Err(error) = self.call("read") {
-            return Ok(TakenBack::Unreadable(error));
+        if let Err(error) = self.maybe_fail("read") {
+            return Ok(RestoreOutcome::Unreadable(error));
         }
         if lock(quarantined).is_damaged || !fits(lock(quarantined).applied) {
-            return Ok(TakenBack::No);
+            return Ok(RestoreOutcome::No);
         }
-        let state = self.aside.remove(&group).unwrap_or_default();
+        let state = self.quarantined.remove(&group).unwrap_or_default();
         self.groups.insert(group, state);
-        Ok(TakenBack::Yes(PathBuf::from(format!("g{group}.damaged"))))
+        Ok(RestoreOutcome::Yes(PathBuf::from(format!("g{group}.damaged"))))
     }
 
     fn forget_aside(&mut self, group: GroupId) -> Result<(), EngineError> {
-        self.aside.remove(&group);
+        self.quarantined.remove(&group);
         Ok(())
     }
 
     fn open_group(&mut self, group: GroupId) -> Result<MemoryStore, EngineError> {
-        self.call("open")?;
+        self.maybe_fail("open")?;
         if self.groups.get(&group).is_some_and(|state| lock(state).is_damaged) {
             let detail = "injected corruption".to_owned();
             return Err(EngineError::Unusable { path: PathBuf::from("state"), detail });
         }
         let state = self.groups.entry(group).or_default();
-        lock(state).fold();
+        lock(state).encode_rows();
         Ok(MemoryStore(Arc::clone(state)))
     }
 
     fn drop_group(&mut self, group: GroupId) -> Result<(), EngineError> {
-        self.call("remove")?;
-        self.aside.remove(&group);
-        end(self.groups.remove(&group));
-        end(self.installing.remove(&group));
+        self.maybe_fail("remove")?;
+        self.quarantined.remove(&group);
+        mark_removed(self.groups.remove(&group));
+        mark_removed(self.installing.remove(&group));
         Ok(())
     }
 
     fn begin_install(&mut self, group: GroupId) -> Result<MemoryStore, EngineError> {
-        self.call("begin")?;
+        self.maybe_fail("begin")?;
         let state = Arc::<Mutex<MemoryState>>::default();
         self.installing.insert(group, Arc::clone(&state));
         Ok(MemoryStore(state))
     }
 
     fn finish_install(&mut self, group: GroupId, store: &MemoryStore) -> Result<(), EngineError> {
-        self.call("install")?;
+        self.maybe_fail("install")?;
         store.persister().persist()?;
         self.installing.remove(&group);
-        end(self.groups.insert(group, Arc::clone(&store.0)));
+        mark_removed(self.groups.insert(group, Arc::clone(&store.0)));
         Ok(())
     }
 }

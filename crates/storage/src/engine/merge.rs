@@ -50,7 +50,7 @@ impl<'a> Merge<'a> {
     }
 
     /// Returns the first `limit` live rows.
-    pub(super) fn live(self, limit: usize) -> Result<Vec<(Bytes, Stored)>, StoreError> {
+    pub(super) fn collect_live(self, limit: usize) -> Result<Vec<(Bytes, Stored)>, StoreError> {
         let rows = self.filter_map(|row| match row {
             Ok((key, row)) => row.map(|row| Ok((key, row))),
             Err(error) => Some(Err(error)),

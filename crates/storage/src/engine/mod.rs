@@ -37,6 +37,9 @@ pub use memtable::overlay::EngineCounts;
 pub use table_file::TableFile;
 pub use verify::{GroupState, link_states, verify_states};
 
+#[doc(hidden)]
+pub use crate::compat::renamed::engine::*;
+
 /// A storage engine for the states of all groups on a node.
 pub trait Engine: Send + 'static {
     /// A single group's state.
@@ -84,7 +87,7 @@ pub trait Engine: Send + 'static {
         &mut self,
         group: GroupId,
         fits: impl Fn(LogId) -> bool,
-    ) -> Result<TakenBack, EngineError>;
+    ) -> Result<RestoreOutcome, EngineError>;
 
     /// Deletes a group's quarantined states. Call it once the group has a working state.
     ///
@@ -179,7 +182,7 @@ impl Presence {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn end(&self) {
+    fn mark_gone(&self) {
         *self.lock() = true;
     }
 }
@@ -200,7 +203,7 @@ pub enum Compacted {
 
 /// The outcome of restoring a quarantined state.
 #[derive(Debug)]
-pub enum TakenBack {
+pub enum RestoreOutcome {
     /// The state was restored from this path.
     Yes(PathBuf),
     /// There is no quarantined state that is intact and matches the log.

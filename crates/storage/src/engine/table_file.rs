@@ -11,10 +11,10 @@ use std::path::PathBuf;
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
 /// The read buffer size.
-const PIECE: usize = 1 << 20;
+const READ_BYTES: usize = 1 << 20;
 /// The size of a block header: magic (4), type (1), XXH3-128 of the data (16), data length (4),
 /// uncompressed length (4), and the low 32 bits of the XXH3-128 of the preceding fields (4).
-const BLOCK_HEADER: usize = 33;
+const BLOCK_HEADER_BYTES: usize = 33;
 const BLOCK_MAGIC: [u8; 4] = *b"LSM\x03";
 
 /// A table file and its expected checksum.
@@ -35,7 +35,7 @@ impl TableFile {
     /// removed.
     pub fn first_damage(&self, mut on_read: impl FnMut(usize)) -> io::Result<Option<u64>> {
         let file = File::open(&self.path)?;
-        let (mut hash, mut offset, mut buffer) = (Xxh3::new(), 0, vec![0; PIECE]);
+        let (mut hash, mut offset, mut buffer) = (Xxh3::new(), 0, vec![0; READ_BYTES]);
         loop {
             match file.read_at(&mut buffer, offset)? {
                 0 => break,
@@ -58,12 +58,12 @@ impl TableFile {
 fn first_bad_block(file: &File) -> io::Result<u64> {
     let mut offset = 0;
     loop {
-        let mut header = [0; BLOCK_HEADER];
+        let mut header = [0; BLOCK_HEADER_BYTES];
         let read = file.read_at(&mut header, offset)?;
-        if read < BLOCK_HEADER || header[..4] != BLOCK_MAGIC {
+        if read < BLOCK_HEADER_BYTES || header[..4] != BLOCK_MAGIC {
             return Ok(offset);
         }
-        let (front, back) = header.split_at(BLOCK_HEADER - 4);
+        let (front, back) = header.split_at(BLOCK_HEADER_BYTES - 4);
         let checksum = xxh3_128(front) as u32;
         let decode_le =
             |bytes: &[u8]| bytes.iter().rev().fold(0, |value, byte| value << 8 | u128::from(*byte));
@@ -72,10 +72,10 @@ fn first_bad_block(file: &File) -> io::Result<u64> {
             return Ok(offset);
         }
         let mut data = vec![0; length];
-        let read = file.read_at(&mut data, offset + BLOCK_HEADER as u64)?;
+        let read = file.read_at(&mut data, offset + BLOCK_HEADER_BYTES as u64)?;
         if read < length || xxh3_128(&data) != decode_le(&front[5..21]) {
             return Ok(offset);
         }
-        offset += (BLOCK_HEADER + length) as u64;
+        offset += (BLOCK_HEADER_BYTES + length) as u64;
     }
 }

@@ -15,10 +15,10 @@ use kontiki_types::{Index, Term};
 
 type Rows = BTreeMap<Bytes, Bytes>;
 
-const ONE: GroupId = GroupId(1);
-const TWO: GroupId = GroupId(2);
+const GROUP_1: GroupId = GroupId(1);
+const GROUP_2: GroupId = GroupId(2);
 
-fn at(index: u64) -> LogId {
+fn log_id(index: u64) -> LogId {
     LogId::new(Term(1 + index / 10), Index(index))
 }
 
@@ -34,28 +34,28 @@ fn delete(key: &str) -> (Bytes, Option<Bytes>) {
     (bytes(key), None)
 }
 
-fn changed(changes: &[(Bytes, Option<Bytes>)]) -> WriteSet {
+fn write_set(changes: &[(Bytes, Option<Bytes>)]) -> WriteSet {
     changes.iter().map(|(key, row)| (key.clone(), row.clone().map(Row::from))).collect()
 }
 
-fn got(row: Result<Option<Row>, StoreError>) -> Option<Bytes> {
+fn unwrap_value(row: Result<Option<Row>, StoreError>) -> Option<Bytes> {
     row.unwrap().map(Row::into_bytes)
 }
 
-fn pairs(rows: Result<Vec<(Bytes, Row)>, StoreError>) -> Vec<(Bytes, Bytes)> {
+fn unwrap_pairs(rows: Result<Vec<(Bytes, Row)>, StoreError>) -> Vec<(Bytes, Bytes)> {
     rows.unwrap().into_iter().map(|(key, row)| (key, row.into_bytes())).collect()
 }
 
 fn commit<S: Store>(store: &mut S, index: u64, changes: &[(Bytes, Option<Bytes>)]) {
-    let mut batch = changed(changes);
-    store.commit(&mut batch, at(index)).unwrap();
+    let mut batch = write_set(changes);
+    store.commit(&mut batch, log_id(index)).unwrap();
     assert!(batch.is_empty());
 }
 
 fn rows<S: Store>(store: &S) -> Rows {
-    pairs(store.range(b"", &[0xff; 40], usize::MAX)).into_iter().collect()
+    unwrap_pairs(store.range(b"", &[0xff; 40], usize::MAX)).into_iter().collect()
 }
 
 fn view_rows(view: &impl StoreView) -> Rows {
-    pairs(view.range(b"", &[0xff; 40], usize::MAX)).into_iter().collect()
+    unwrap_pairs(view.range(b"", &[0xff; 40], usize::MAX)).into_iter().collect()
 }

@@ -12,8 +12,8 @@ use std::sync::Arc;
 
 use kontiki_types::{GroupId, LogId};
 
-use super::corruption::{self, Flaw};
-use super::layout::{DAMAGED, parse_name};
+use super::corruption::{self, Problem};
+use super::layout::{QUARANTINE_SUFFIX, parse_tree_name};
 use super::sst::tables::{OPEN_FILES, Tree, Trees};
 
 /// The verification result for one state directory.
@@ -48,7 +48,7 @@ pub fn verify_states(state: &Path, scratch: &Path) -> io::Result<Vec<GroupState>
     entries.sort_by_key(fs::DirEntry::file_name);
     for entry in entries {
         let name = entry.file_name();
-        let Some((group, number)) = name.to_str().and_then(parse_name) else { continue };
+        let Some((group, number)) = name.to_str().and_then(parse_tree_name) else { continue };
         let (path, links) = (entry.path(), scratch.join(&name));
         link_files(&path, &links)?;
         states.push(verify_state(group, number, path, &links)?);
@@ -66,18 +66,18 @@ fn verify_state(
     let (damage, unread) = (Vec::new(), Vec::new());
     let mut report =
         GroupState { group, number, path, applied: None, tables: 0, bytes: 0, damage, unread };
-    let files = match corruption::files(&report.path) {
+    let files = match corruption::list_tables(&report.path) {
         Ok(files) => files,
         Err(problem) => {
-            report.add(problem);
+            report.add_problem(problem);
             return Ok(report);
         }
     };
     for file in files {
         report.tables += 1;
         report.bytes += fs::metadata(&file.path).map_or(0, |data| data.len());
-        if let Err(problem) = corruption::table(&file) {
-            report.add(problem);
+        if let Err(problem) = corruption::verify_table(&file) {
+            report.add_problem(problem);
         }
     }
     if !report.damage.is_empty() || !report.unread.is_empty() {
@@ -99,10 +99,10 @@ fn verify_state(
 }
 
 impl GroupState {
-    fn add(&mut self, problem: Flaw) {
+    fn add_problem(&mut self, problem: Problem) {
         match problem {
-            Flaw::Damaged(file, offset, detail) => self.damage.push((file, offset, detail)),
-            Flaw::Unreadable(file, error) => self.unread.push((file, error.to_string())),
+            Problem::Damaged(file, offset, detail) => self.damage.push((file, offset, detail)),
+            Problem::Unreadable(file, error) => self.unread.push((file, error.to_string())),
         }
     }
 }
@@ -121,8 +121,8 @@ pub fn link_states(state: &Path, links: &Path) -> io::Result<()> {
     for entry in fs::read_dir(state)? {
         let entry = entry?;
         let name = entry.file_name();
-        let state = name.to_str().map(|name| name.strip_suffix(DAMAGED).unwrap_or(name));
-        if state.and_then(parse_name).is_some() {
+        let state = name.to_str().map(|name| name.strip_suffix(QUARANTINE_SUFFIX).unwrap_or(name));
+        if state.and_then(parse_tree_name).is_some() {
             link_files(&entry.path(), &links.join(name))?;
         }
     }

@@ -117,7 +117,7 @@ impl<S: GroupStore> Node<S> {
 
     /// Proposes consecutive numbers after `proposed` until the power fails, persisting the state
     /// periodically.
-    fn work(&mut self, proposed: &mut u64, acknowledged: &mut Vec<u64>) {
+    fn run_workload(&mut self, proposed: &mut u64, acknowledged: &mut Vec<u64>) {
         for step in 0..80 {
             *proposed += 1;
             let command = Bytes::from(format!("{proposed:200}"));
@@ -148,7 +148,7 @@ fn rows(store: &impl Store) -> BTreeSet<u64> {
     rows.iter().map(|row| std::str::from_utf8(&row.0).unwrap().trim().parse().unwrap()).collect()
 }
 
-fn lives(seed: u64, sync_lies: bool) -> Result<(), String> {
+fn run_boots(seed: u64, sync_lies: bool) -> Result<(), String> {
     let (mut disk, mut engine) = (SimDisk::new(), MemoryEngine::new());
     let (mut acknowledged, mut proposed) = (Vec::new(), 0_u64);
     for boot in 1..12_u64 {
@@ -161,7 +161,7 @@ fn lives(seed: u64, sync_lies: bool) -> Result<(), String> {
         }
         disk.set_sync_lies(sync_lies && boot > 1);
         disk.cut_power_after(40 + seed * 7 % 200);
-        node.work(&mut proposed, &mut acknowledged);
+        node.run_workload(&mut proposed, &mut acknowledged);
         assert!(boot == 1 || node.raft.status().first > Index(1), "the log is never compacted");
         disk = disk.crash(Crash::Seed(seed * 1000 + boot));
         engine = engine.crash(|_, unsynced| (seed + boot) as usize % (unsynced + 1));
@@ -172,7 +172,7 @@ fn lives(seed: u64, sync_lies: bool) -> Result<(), String> {
 #[test]
 fn acknowledged_writes_survive_power_loss() {
     for seed in 0..40 {
-        lives(seed, false).unwrap();
+        run_boots(seed, false).unwrap();
     }
 }
 
@@ -180,7 +180,7 @@ fn acknowledged_writes_survive_power_loss() {
 fn ignored_sync_loses_acknowledged_writes() {
     // A disk that ignores syncs may also lose so much that the log or the state fails to open.
     let detected = (0..10).filter(|&seed| {
-        let result = std::panic::catch_unwind(|| lives(seed, true));
+        let result = std::panic::catch_unwind(|| run_boots(seed, true));
         !matches!(result, Ok(Ok(())))
     });
     assert!(detected.count() > 5);

@@ -16,7 +16,7 @@ use tempfile::TempDir;
 use super::*;
 
 /// The number of boots per seed, each ended by a power loss.
-const LIVES: u64 = 11;
+const BOOTS: u64 = 11;
 const PAGE: usize = 512;
 
 type Files = BTreeMap<String, Vec<u8>>;
@@ -29,12 +29,12 @@ fn open_engine(dir: &TempDir) -> FjallEngine {
     engine
 }
 
-fn files_of(dir: &Path, prefix: &str, files: &mut Files) {
+fn collect_files(dir: &Path, prefix: &str, files: &mut Files) {
     for entry in fs::read_dir(dir).unwrap() {
         let entry = entry.unwrap();
         let name = format!("{prefix}{}", entry.file_name().to_str().unwrap());
         if entry.path().is_dir() {
-            files_of(&entry.path(), &format!("{name}/"), files);
+            collect_files(&entry.path(), &format!("{name}/"), files);
         } else {
             files.insert(name, fs::read(entry.path()).unwrap());
         }
@@ -43,12 +43,12 @@ fn files_of(dir: &Path, prefix: &str, files: &mut Files) {
 
 fn all_files(dir: &TempDir) -> Files {
     let mut files = Files::new();
-    files_of(dir.path(), "", &mut files);
+    collect_files(dir.path(), "", &mut files);
     files
 }
 
 /// Returns a randomly torn version of an unsynced file.
-fn torn(bytes: &[u8], rng: &mut SplitMix64) -> Option<Vec<u8>> {
+fn tear(bytes: &[u8], rng: &mut SplitMix64) -> Option<Vec<u8>> {
     let mut torn = bytes.to_vec();
     match rng.below(4) {
         0 => return None,
@@ -60,7 +60,7 @@ fn torn(bytes: &[u8], rng: &mut SplitMix64) -> Option<Vec<u8>> {
 }
 
 /// Rewrites the directory as if the power had failed during the flush from `old` to `new`.
-fn cut(dir: &TempDir, old: &Files, new: &Files, rng: &mut SplitMix64) {
+fn simulate_power_loss(dir: &TempDir, old: &Files, new: &Files, rng: &mut SplitMix64) {
     let stage = rng.below(4);
     let mut surviving = old.clone();
     for (name, bytes) in new.iter().filter(|(name, bytes)| old.get(*name) != Some(bytes)) {
@@ -76,7 +76,7 @@ fn cut(dir: &TempDir, old: &Files, new: &Files, rng: &mut SplitMix64) {
                 // The rename may have happened if all earlier writes completed.
                 if stage == 2 && rng.below(2) == 0 { Some(bytes.clone()) } else { None }
             }
-            false => torn(bytes, rng),
+            false => tear(bytes, rng),
         };
         content.map(|content| surviving.insert(name.clone(), content));
     }
@@ -88,11 +88,11 @@ fn cut(dir: &TempDir, old: &Files, new: &Files, rng: &mut SplitMix64) {
     }
 }
 
-fn lives_with_files(seed: u64) -> u64 {
+fn run_boots_on_disk(seed: u64) -> u64 {
     let rng = &mut SplitMix64::new(seed);
     let (mut disk, dir) = (SimDisk::new(), tempfile::tempdir().unwrap());
     let (mut acknowledged, mut proposed) = (Vec::new(), 0_u64);
-    for boot in 1..=LIVES {
+    for boot in 1..=BOOTS {
         let mut engine = open_engine(&dir);
         let mut node = Node::start(&disk, &mut engine, boot);
         let commands = rows(&node.store);
@@ -100,22 +100,22 @@ fn lives_with_files(seed: u64) -> u64 {
             acknowledged.iter().filter(|number| !commands.contains(number)).collect();
         assert!(lost.is_empty(), "seed {seed}, boot {boot}: {lost:?} are lost");
         disk.cut_power_after(40 + rng.below(200));
-        node.work(&mut proposed, &mut acknowledged);
+        node.run_workload(&mut proposed, &mut acknowledged);
         let old = all_files(&dir);
         // The power fails during this flush, so its completion is never reported.
         node.store.persister().persist().unwrap();
         drop((node, engine));
         let new = all_files(&dir);
-        cut(&dir, &old, &new, rng);
+        simulate_power_loss(&dir, &old, &new, rng);
         disk = disk.crash(Crash::Seed(seed * 1000 + boot));
     }
-    LIVES
+    BOOTS
 }
 
 // 550 power losses in a release build.
 #[test]
 fn lsm_engine_survives_power_loss() {
     let seeds = if cfg!(debug_assertions) { 6 } else { 50 };
-    let cuts: u64 = (0..seeds).map(lives_with_files).sum();
+    let cuts: u64 = (0..seeds).map(run_boots_on_disk).sum();
     println!("{cuts} power cuts");
 }

@@ -10,25 +10,25 @@ use std::ops::Deref;
 
 use bytes::Bytes;
 
-use super::pages::{Part, Stored};
+use super::pages::{Stored, TreeItem};
 use crate::BadBytes;
 use crate::encoding::{Cursor, put_blob};
 
 /// The maximum inline length, which takes no more space than a [`Bytes`].
-const SHORT: usize = 23;
+const INLINE_MAX: usize = 23;
 
 /// A member, field or value of a collection. See the [module docs](self).
 #[derive(Clone)]
 pub enum Blob {
     /// An inline string: its length and its buffer.
-    Inline(u8, [u8; SHORT]),
+    Inline(u8, [u8; INLINE_MAX]),
     /// A reference-counted string on the heap.
     Heap(Bytes),
 }
 
 impl Blob {
     /// Returns a copy that does not keep the original buffer alive.
-    pub(crate) fn copied(&self) -> Self {
+    pub(crate) fn detached(&self) -> Self {
         match self {
             Self::Inline(..) => self.clone(),
             Self::Heap(bytes) => Self::Heap(Bytes::copy_from_slice(bytes)),
@@ -40,17 +40,17 @@ impl Blob {
     pub(crate) fn take(cursor: &mut Cursor<'_>, encoded: &Bytes) -> Result<Self, BadBytes> {
         let bytes = cursor.blob()?;
         let end = cursor.position();
-        Ok(Self::short(bytes).unwrap_or_else(|| Self::Heap(encoded.slice(end - bytes.len()..end))))
+        Ok(Self::inline(bytes).unwrap_or_else(|| Self::Heap(encoded.slice(end - bytes.len()..end))))
     }
 
-    fn short(bytes: &[u8]) -> Option<Self> {
-        let mut buffer = [0; SHORT];
+    fn inline(bytes: &[u8]) -> Option<Self> {
+        let mut buffer = [0; INLINE_MAX];
         buffer.get_mut(..bytes.len())?.copy_from_slice(bytes);
         Some(Self::Inline(bytes.len() as u8, buffer))
     }
 }
 
-impl Part for Blob {
+impl TreeItem for Blob {
     fn bytes(&self) -> usize {
         self.len() + 2
     }
@@ -62,7 +62,7 @@ impl Stored for Blob {
     }
 
     fn take(cursor: &mut Cursor<'_>, encoded: &Bytes) -> Result<Self, BadBytes> {
-        Ok(Self::take(cursor, encoded)?.copied())
+        Ok(Self::take(cursor, encoded)?.detached())
     }
 }
 
@@ -79,7 +79,7 @@ impl Deref for Blob {
 
 impl From<&Bytes> for Blob {
     fn from(bytes: &Bytes) -> Self {
-        Self::short(bytes).unwrap_or_else(|| Self::Heap(bytes.clone()))
+        Self::inline(bytes).unwrap_or_else(|| Self::Heap(bytes.clone()))
     }
 }
 
@@ -143,11 +143,11 @@ mod tests {
     #[test]
     fn inline_and_heap_blobs_round_trip() {
         let text: Bytes = (0..100).collect::<Vec<u8>>().into();
-        for length in [0, 1, SHORT - 1, SHORT, SHORT + 1, 100] {
+        for length in [0, 1, INLINE_MAX - 1, INLINE_MAX, INLINE_MAX + 1, 100] {
             let bytes = text.slice(..length);
             let blob = Blob::from(&bytes);
             assert_eq!(blob, bytes);
-            assert_eq!((Bytes::from(&blob), blob.copied()), (bytes, blob));
+            assert_eq!((Bytes::from(&blob), blob.detached()), (bytes, blob));
         }
         assert_eq!(size_of::<Blob>(), size_of::<Bytes>());
     }

@@ -6,15 +6,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::blob::Blob;
-use super::pages::{Paged, Pages, Part};
+use super::pages::{Paged, Pages, TreeItem};
 use super::tree::{Items, Tree};
-use super::{Collection, FormLimits, Typed, fitting};
+use super::{Collection, FormLimits, Typed, count_fitting};
 use crate::encoding::{Cursor, put_blob, put_varint};
 use crate::{BadBytes, Kind};
 
 /// The maximum element count and total bytes of a small list. A larger one stays decoded in memory.
 const FEW: usize = 128;
-const SHORT: usize = 4 << 10;
+const SMALL_BYTES_MAX: usize = 4 << 10;
 
 /// The approximate memory overhead per element of a large list.
 const OVERHEAD: usize = 64;
@@ -59,7 +59,7 @@ impl List {
 
     /// Inserts an element at index `at`, which may equal the length.
     pub fn insert(&mut self, at: usize, element: &Bytes) {
-        self.change(element, |elements, element| elements.insert(at, element));
+        self.add_with(element, |elements, element| elements.insert(at, element));
     }
 
     /// Adds an element at an end.
@@ -84,7 +84,7 @@ impl List {
 
     /// Replaces the element at `at`, which must exist.
     pub fn replace(&mut self, at: usize, element: &Bytes) {
-        let removed = self.change(element, |elements, element| elements.replace(at, element));
+        let removed = self.add_with(element, |elements, element| elements.replace(at, element));
         self.bytes -= removed.map_or(0, |removed| removed.len());
     }
 
@@ -107,24 +107,24 @@ impl List {
         let mut removed = indexes.iter().peekable();
         let is_retained = |(at, _): &(usize, &Blob)| removed.next_if_eq(&at).is_none();
         let rest = self.iter().enumerate().filter(is_retained).map(|(_, element)| element.clone());
-        *self = Self::of(rest.collect());
+        *self = Self::from_tree(rest.collect());
     }
 
-    fn of(elements: Tree<Blob>) -> Self {
+    fn from_tree(elements: Tree<Blob>) -> Self {
         let bytes = elements.iter().map(|element| element.len()).sum();
         Self { elements, bytes }
     }
 
     /// Adds an element using `put`. A large list copies its elements, so that they don't keep
     /// request buffers alive.
-    fn change<R>(&mut self, element: &Bytes, put: impl FnOnce(&mut Tree<Blob>, Blob) -> R) -> R {
+    fn add_with<R>(&mut self, element: &Bytes, put: impl FnOnce(&mut Tree<Blob>, Blob) -> R) -> R {
         let was_large = self.is_large();
         let element = Blob::from(element);
-        let element = if was_large { element.copied() } else { element };
+        let element = if was_large { element.detached() } else { element };
         self.bytes += element.len();
         let result = put(&mut self.elements, element);
         if !was_large && self.is_large() {
-            self.elements = self.iter().map(Blob::copied).collect();
+            self.elements = self.iter().map(Blob::detached).collect();
         }
         result
     }
@@ -151,7 +151,7 @@ impl Collection for List {
     }
 
     fn is_large(&self) -> bool {
-        self.len() > FEW || self.bytes > SHORT
+        self.len() > FEW || self.bytes > SMALL_BYTES_MAX
     }
 
     fn is_empty(&self) -> bool {
@@ -174,9 +174,9 @@ impl Collection for List {
 
     fn put_part(&self, from: usize, bytes_max: usize, out: &mut Vec<u8>) -> Option<usize> {
         let rest = self.range(from.min(self.len())..self.len());
-        let end = from + fitting(rest.map(Part::bytes), bytes_max);
+        let end = from + count_fitting(rest.map(TreeItem::bytes), bytes_max);
         let end = end.min(self.len());
-        Self::of(self.range(from.min(end)..end).cloned().collect()).put(out);
+        Self::from_tree(self.range(from.min(end)..end).cloned().collect()).put(out);
         (end < self.len()).then_some(end)
     }
 
@@ -193,11 +193,15 @@ impl Typed for List {
         let mut cursor = Cursor::new(encoded);
         let count = cursor.varint()?;
         let elements = (0..count).map(|_| Blob::take(&mut cursor, encoded));
-        let list = Self::of(elements.collect::<Result<_, _>>()?);
+        let list = Self::from_tree(elements.collect::<Result<_, _>>()?);
         if !cursor.is_empty() {
             return Err(BadBytes::new("list: trailing bytes"));
         }
-        Ok(if list.is_large() { Self::of(list.iter().map(Blob::copied).collect()) } else { list })
+        Ok(if list.is_large() {
+            Self::from_tree(list.iter().map(Blob::detached).collect())
+        } else {
+            list
+        })
     }
 
     fn add_part(&mut self, from: usize, part: &Self) {
@@ -219,7 +223,7 @@ mod tests {
         Bytes::from(text.to_string())
     }
 
-    fn form(list: &List) -> Bytes {
+    fn encode(list: &List) -> Bytes {
         let mut encoded = Vec::new();
         list.put(&mut encoded);
         encoded.into()
@@ -227,7 +231,7 @@ mod tests {
 
     /// Checks the elements and byte count against the model, also after an encoding round trip.
     fn check(list: &List, model: &[Bytes]) -> List {
-        let decoded = List::take(&form(list)).unwrap();
+        let decoded = List::take(&encode(list)).unwrap();
         for list in [list, &decoded] {
             assert!(list.iter().eq(model));
             assert_eq!(list.bytes, model.iter().map(|element| element.len()).sum::<usize>());
@@ -290,7 +294,7 @@ mod tests {
     fn corrupt_input_does_not_panic() {
         let mut list = List::default();
         (0..200).for_each(|number| list.push(End::Right, &bytes(number)));
-        let encoded = form(&list);
+        let encoded = encode(&list);
         for at in 0..encoded.len() {
             assert!(List::take(&encoded.slice(..at)).is_err());
             let mut corrupt = encoded.to_vec();

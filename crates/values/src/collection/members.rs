@@ -7,27 +7,27 @@
 use bytes::Bytes;
 
 use super::blob::Blob;
-use super::pages::{Paged, Pages, Part, Stored};
+use super::pages::{Paged, Pages, Stored, TreeItem};
 use super::tree::Tree;
-use super::{fitting, is_in_small_form};
+use super::{count_fitting, is_in_small_form};
 use crate::BadBytes;
 use crate::checksum::hash64;
 use crate::encoding::{Cursor, put_blob, put_varint};
 
 /// The maximum entry count and length of the small form, after Redis' `hash-max-listpack-entries`
 /// and `hash-max-listpack-value`. A map that exceeds them becomes a tree permanently.
-pub(super) const FEW: usize = 128;
-pub(super) const SHORT: usize = 64;
+pub(super) const SMALL_ENTRIES_MAX: usize = 128;
+pub(super) const SMALL_LENGTH_MAX: usize = 64;
 
 /// The number of bits in a name's hash. Hashes serve as scan cursors, which must be exact as
 /// JavaScript numbers.
-const PLACE_BITS: u32 = 52;
+const HASH_BITS: u32 = 52;
 
 /// The approximate memory overhead per element of a tree.
 const OVERHEAD: usize = 112;
 
 /// The value associated with a name: a hash field's value, a score, or nothing.
-pub trait Companion: Clone + std::fmt::Debug + Send + Sync + 'static {
+pub trait MemberValue: Clone + std::fmt::Debug + Send + Sync + 'static {
     /// Returns the value's length in bytes.
     fn len(&self) -> usize;
 
@@ -40,7 +40,7 @@ pub trait Companion: Clone + std::fmt::Debug + Send + Sync + 'static {
     fn take(cursor: &mut Cursor<'_>, form: &Bytes) -> Result<Self, BadBytes>;
 }
 
-impl Companion for () {
+impl MemberValue for () {
     fn len(&self) -> usize {
         0
     }
@@ -55,7 +55,7 @@ impl Companion for () {
 }
 
 /// Encoded as big-endian IEEE 754 bits.
-impl Companion for f64 {
+impl MemberValue for f64 {
     fn len(&self) -> usize {
         size_of::<Self>()
     }
@@ -73,13 +73,13 @@ impl Companion for f64 {
     }
 }
 
-impl Companion for Blob {
+impl MemberValue for Blob {
     fn len(&self) -> usize {
         <[u8]>::len(self)
     }
 
     fn copied(&self) -> Self {
-        self.copied()
+        self.detached()
     }
 
     fn put(&self, out: &mut Vec<u8>) {
@@ -103,12 +103,12 @@ pub(crate) fn take_blob(cursor: &mut Cursor<'_>, encoded: &Bytes) -> Result<Byte
 #[derive(Clone, Debug)]
 pub enum Members<V> {
     Small(Vec<(Blob, V)>),
-    Large(Many<V>),
+    Large(LargeMap<V>),
 }
 
 /// The large form of [`Members`].
 #[derive(Clone, Debug)]
-pub struct Many<V> {
+pub struct LargeMap<V> {
     /// The elements, ordered by hash and name.
     tree: Tree<Element<V>>,
     bytes: usize,
@@ -122,7 +122,7 @@ struct Element<V> {
 }
 
 fn name_hash(name: &[u8]) -> u64 {
-    hash64(0, name) >> (64 - PLACE_BITS)
+    hash64(0, name) >> (64 - HASH_BITS)
 }
 
 impl<V> Default for Members<V> {
@@ -131,14 +131,16 @@ impl<V> Default for Members<V> {
     }
 }
 
-impl<V: Companion> Members<V> {
+impl<V: MemberValue> Members<V> {
     /// Builds a map from pairs with unique names.
-    pub(crate) fn of(pairs: Vec<(Blob, V)>) -> Self {
-        let is_short = |(name, value): &(Blob, V)| name.len() <= SHORT && value.len() <= SHORT;
-        if pairs.len() <= FEW && pairs.iter().all(is_short) {
+    pub(crate) fn from_pairs(pairs: Vec<(Blob, V)>) -> Self {
+        let is_short = |(name, value): &(Blob, V)| {
+            name.len() <= SMALL_LENGTH_MAX && value.len() <= SMALL_LENGTH_MAX
+        };
+        if pairs.len() <= SMALL_ENTRIES_MAX && pairs.iter().all(is_short) {
             Self::Small(pairs)
         } else {
-            Self::Large(Many::copied(&pairs))
+            Self::Large(LargeMap::from_pairs(&pairs))
         }
     }
 
@@ -162,21 +164,21 @@ impl<V: Companion> Members<V> {
     pub fn insert(&mut self, name: &Bytes, value: impl Into<V>) -> Option<V> {
         let (name, value) = (Blob::from(name), value.into());
         if let Self::Small(entries) = self {
-            if name.len() <= SHORT && value.len() <= SHORT {
+            if name.len() <= SMALL_LENGTH_MAX && value.len() <= SMALL_LENGTH_MAX {
                 if let Some((_, existing)) =
                     entries.iter_mut().find(|(existing, _)| *existing == name)
                 {
                     return Some(std::mem::replace(existing, value));
                 }
-                if entries.len() < FEW {
+                if entries.len() < SMALL_ENTRIES_MAX {
                     entries.push((name, value));
                     return None;
                 }
             }
-            *self = Self::Large(Many::copied(entries));
+            *self = Self::Large(LargeMap::from_pairs(entries));
         }
         match self {
-            Self::Large(tree_map) => tree_map.insert(name.copied(), value.copied()),
+            Self::Large(tree_map) => tree_map.insert(name.detached(), value.copied()),
             Self::Small(_) => None,
         }
     }
@@ -210,10 +212,10 @@ impl<V: Companion> Members<V> {
 
     /// Returns about `count` entries starting at `cursor`, and the next cursor. A scan starts and
     /// ends with cursor 0.
-    pub fn walk(&self, cursor: u64, count: usize) -> (Vec<(&Blob, &V)>, u64) {
+    pub fn scan(&self, cursor: u64, count: usize) -> (Vec<(&Blob, &V)>, u64) {
         match self {
             Self::Small(_) => (self.iter().collect(), 0),
-            Self::Large(tree_map) => tree_map.walk(cursor, count),
+            Self::Large(tree_map) => tree_map.scan(cursor, count),
         }
     }
 
@@ -224,7 +226,7 @@ impl<V: Companion> Members<V> {
 
     /// Returns whether Redis would use its compact encoding under these limits.
     pub(crate) fn is_in_small_form(&self, limits: (u64, u64)) -> bool {
-        let small_limits = self.is_large().then_some((FEW, SHORT));
+        let small_limits = self.is_large().then_some((SMALL_ENTRIES_MAX, SMALL_LENGTH_MAX));
         let length = |(name, value): (&Blob, &V)| name.len().max(value.len());
         let longest = || self.iter().map(length).max().unwrap_or_default();
         is_in_small_form(limits, small_limits, self.len(), longest)
@@ -269,11 +271,11 @@ impl<V: Companion> Members<V> {
         for _ in 0..count {
             pairs.push((Blob::take(cursor, encoded)?, V::take(cursor, encoded)?));
         }
-        Ok(if is_large { Self::Large(Many::copied(&pairs)) } else { Self::Small(pairs) })
+        Ok(if is_large { Self::Large(LargeMap::from_pairs(&pairs)) } else { Self::Small(pairs) })
     }
 }
 
-impl<V: Companion> Members<V> {
+impl<V: MemberValue> Members<V> {
     /// See [`Collection::each_tree`](super::Collection::each_tree).
     pub(crate) fn each_tree(&mut self, visit: &mut dyn FnMut(&mut dyn Paged)) {
         if let Self::Large(tree_map) = self {
@@ -301,9 +303,9 @@ impl<V: Companion> Members<V> {
         };
         let len = self.len();
         let rest = tree_map.tree.range(from.min(len)..len);
-        let end = (from + fitting(rest.map(Part::bytes), bytes_max)).min(len);
+        let end = (from + count_fitting(rest.map(TreeItem::bytes), bytes_max)).min(len);
         let part = tree_map.tree.range(from.min(end)..end).cloned().collect();
-        Self::Large(Many { tree: part, bytes: 0 }).put(out);
+        Self::Large(LargeMap { tree: part, bytes: 0 }).put(out);
         (end < len).then_some(end)
     }
 
@@ -315,11 +317,11 @@ impl<V: Companion> Members<V> {
     }
 
     pub(crate) fn open(trunk: &mut Cursor<'_>, pages: &mut Pages) -> Result<Self, BadBytes> {
-        Many::open(trunk, pages).map(Self::Large)
+        LargeMap::open(trunk, pages).map(Self::Large)
     }
 }
 
-impl<V: Companion> Part for Element<V> {
+impl<V: MemberValue> TreeItem for Element<V> {
     fn bytes(&self) -> usize {
         self.name.len() + self.value.len() + 4
     }
@@ -329,14 +331,14 @@ impl<V: Companion> Part for Element<V> {
     }
 }
 
-impl<V: Companion> Stored for Element<V> {
+impl<V: MemberValue> Stored for Element<V> {
     fn put(&self, out: &mut Vec<u8>) {
         put_blob(out, &self.name);
         self.value.put(out);
     }
 
     fn take(cursor: &mut Cursor<'_>, encoded: &Bytes) -> Result<Self, BadBytes> {
-        let name = Blob::take(cursor, encoded)?.copied();
+        let name = Blob::take(cursor, encoded)?.detached();
         let value = V::take(cursor, encoded)?.copied();
         Ok(Self { hash: name_hash(&name), name, value })
     }
@@ -348,13 +350,15 @@ impl<V> Element<V> {
     }
 }
 
-impl<V: Companion> Many<V> {
-    fn copied(pairs: &[(Blob, V)]) -> Self {
-        Self::of(pairs.iter().map(|(name, value)| (name.copied(), value.copied())).collect())
+impl<V: MemberValue> LargeMap<V> {
+    fn from_pairs(pairs: &[(Blob, V)]) -> Self {
+        Self::from_owned(
+            pairs.iter().map(|(name, value)| (name.detached(), value.copied())).collect(),
+        )
     }
 
     /// Builds a tree from pairs that own their buffers.
-    pub(super) fn of(pairs: Vec<(Blob, V)>) -> Self {
+    pub(super) fn from_owned(pairs: Vec<(Blob, V)>) -> Self {
         let element = |(name, value): (Blob, V)| Element { hash: name_hash(&name), name, value };
         let mut elements: Vec<_> = pairs.into_iter().map(element).collect();
         elements.sort_by(|item, other| (item.hash, &item.name).cmp(&(other.hash, &other.name)));
@@ -418,8 +422,8 @@ impl<V: Companion> Many<V> {
         Some(value)
     }
 
-    /// See [`Members::walk`].
-    pub(super) fn walk(&self, cursor: u64, count: usize) -> (Vec<(&Blob, &V)>, u64) {
+    /// See [`Members::scan`].
+    pub(super) fn scan(&self, cursor: u64, count: usize) -> (Vec<(&Blob, &V)>, u64) {
         let start = self.tree.partition_point_at(cursor, |element| element.hash < cursor);
         let mut entries = Vec::new();
         let mut last = None;
@@ -455,7 +459,7 @@ mod tests {
         Bytes::from(text.to_string())
     }
 
-    fn read_back(members: &Members<Blob>) -> Members<Blob> {
+    fn round_trip(members: &Members<Blob>) -> Members<Blob> {
         let mut encoded = Vec::new();
         members.put(&mut encoded);
         let encoded = Bytes::from(encoded);
@@ -481,7 +485,7 @@ mod tests {
             }
             assert_eq!(members.len(), model.len());
             if step % 97 == 0 {
-                members = read_back(&members);
+                members = round_trip(&members);
                 let mut found: Vec<_> = members.iter().collect();
                 found.sort();
                 assert!(found.into_iter().eq(model.iter()));
@@ -502,10 +506,10 @@ mod tests {
         }
         members.insert(&bytes("a"), bytes(2));
         let names = |members: &Members<Blob>| -> Vec<Bytes> {
-            read_back(members).iter().map(|(name, _)| name.into()).collect()
+            round_trip(members).iter().map(|(name, _)| name.into()).collect()
         };
         assert_eq!(names(&members), ["z", "a", "m"]);
-        members.insert(&bytes("b"), bytes("x".repeat(SHORT + 1)));
+        members.insert(&bytes("b"), bytes("x".repeat(SMALL_LENGTH_MAX + 1)));
         assert!(members.is_large());
         members.remove(b"b");
         assert!(members.is_large(), "a tree never converts back to the small form");
@@ -519,7 +523,7 @@ mod tests {
         }
         let (mut cursor, mut visited, mut steps) = (0, Vec::new(), 0);
         loop {
-            let (entries, next) = members.walk(cursor, 10);
+            let (entries, next) = members.scan(cursor, 10);
             assert!(entries.len() >= 10 || next == 0);
             visited.extend(entries.into_iter().map(|(name, ())| name.clone()));
             cursor = next;

@@ -179,12 +179,12 @@ pub(crate) fn open(
     if !cursor.is_empty() {
         return Err(BadBytes::new("collection header: trailing bytes"));
     }
-    pages.end()?;
+    pages.finish()?;
     Ok(collection)
 }
 
 /// Returns how many leading elements with the given sizes fit into `bytes_max`, but at least one.
-fn fitting(bytes: impl Iterator<Item = usize>, bytes_max: usize) -> usize {
+fn count_fitting(bytes: impl Iterator<Item = usize>, bytes_max: usize) -> usize {
     let mut total = 0;
     let fits = |bytes: &usize| {
         total += bytes;

@@ -10,7 +10,7 @@
 //! - Page contents are a function of the log. The assignment of items to nodes depends only on the
 //!   sequence of changes, not on restarts or on what a replica has in memory.
 //! - A tree updates its pages incrementally only if it derives from the key's current value, which
-//!   the *edition* in its [`Home`] proves. Otherwise it is rewritten under a new generation.
+//!   the *edition* in its [`PageLocation`] proves. Otherwise it is rewritten under a new generation.
 //!
 //! See `docs/design/large-collections.md` for the row format.
 
@@ -22,15 +22,15 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use kontiki_types::injection::{InjectedBug, injected};
 
-use super::tree::link::{Link, NodeRef, Reader};
+use super::tree::link::{Link, LoadNode, NodeRef};
 use super::tree::page_mark::PageMark;
 use super::tree::{Child, Node, Rank, Tree, WIDTH};
-pub use super::tree::{Home, Part};
+pub use super::tree::{PageLocation, TreeItem};
 use crate::BadBytes;
 use crate::encoding::{Cursor, put_varint};
 
 /// An item that can be stored in a page.
-pub trait Stored: Part + Debug + Send + Sync + 'static {
+pub trait Stored: TreeItem + Debug + Send + Sync + 'static {
     /// Appends the encoded item to `out`.
     fn put(&self, out: &mut Vec<u8>);
 
@@ -61,7 +61,7 @@ pub struct PageChange {
 /// A tree whose nodes can have pages.
 pub trait Paged {
     /// Returns the location of the tree's pages, if it has any.
-    fn location(&self) -> Option<Home>;
+    fn location(&self) -> Option<PageLocation>;
 
     /// Returns whether no pages were allocated or freed since the last write.
     fn has_same_pages(&self) -> bool;
@@ -73,7 +73,7 @@ pub trait Paged {
     fn write_whole(&mut self, put: &mut dyn FnMut(PageChange));
 
     /// Records the location of the tree's pages.
-    fn set_location(&mut self, location: Home);
+    fn set_location(&mut self, location: PageLocation);
 
     /// Loads all pages that are not in memory yet.
     fn read_all(&self);
@@ -104,7 +104,7 @@ impl<T: Stored> Page for Node<T> {
         /// The approximate size of a child reference.
         const CHILD: usize = 4;
         match self {
-            Self::Leaf(items) => items.iter().map(Part::bytes).sum(),
+            Self::Leaf(items) => items.iter().map(TreeItem::bytes).sum(),
             Self::Inner(children) => CHILD * children.len(),
         }
     }
@@ -122,9 +122,9 @@ impl<T: Stored> Child<T> {
     /// the tree would otherwise mistake its own dirty pages for clean. That copy may be the source
     /// of a `COPY`, or the value that a rollback restores.
     fn unshare_dirty(&mut self) {
-        if self.mark.is_changed()
+        if self.mark.is_dirty()
             && matches!(&**self.node.get(), Node::Inner(_))
-            && let Node::Inner(children) = self.node.own()
+            && let Node::Inner(children) = self.node.make_mut()
         {
             children.iter_mut().for_each(Self::unshare_dirty);
         }
@@ -133,7 +133,7 @@ impl<T: Stored> Child<T> {
     /// Writes the dirty nodes of this subtree, or `all` of them. Goes bottom-up, because a node
     /// contains its children's page numbers.
     fn write(&self, all: bool, next: &mut u64, put: &mut dyn FnMut(PageChange)) {
-        if !all && !self.mark.is_changed() {
+        if !all && !self.mark.is_dirty() {
             return;
         }
         let current = self.node.get();
@@ -144,7 +144,7 @@ impl<T: Stored> Child<T> {
         let existing_page = self.mark.page();
         let page = existing_page.unwrap_or(*next);
         *next = (*next).max(page + 1);
-        self.mark.write(page);
+        self.mark.mark_clean(page);
         if injected(InjectedBug::PathUnwritten) && existing_page.is_some() && !all && is_inner {
             return;
         }
@@ -153,9 +153,9 @@ impl<T: Stored> Child<T> {
     }
 
     /// Returns the highest page number in this subtree.
-    fn top_page(&self) -> u64 {
+    fn max_page(&self) -> u64 {
         let below = match &**self.node.get() {
-            Node::Inner(children) => children.iter().map(Self::top_page).max(),
+            Node::Inner(children) => children.iter().map(Self::max_page).max(),
             Node::Leaf(_) => None,
         };
         self.mark.page().max(below).unwrap_or_default()
@@ -163,7 +163,7 @@ impl<T: Stored> Child<T> {
 }
 
 impl<T: Stored> Paged for Tree<T> {
-    fn location(&self) -> Option<Home> {
+    fn location(&self) -> Option<PageLocation> {
         self.location
     }
 
@@ -190,12 +190,12 @@ impl<T: Stored> Paged for Tree<T> {
         }
         self.freed_pages.clear();
         self.has_new_nodes = false;
-        self.next_page = self.root.top_page() + 1;
+        self.next_page = self.root.max_page() + 1;
         self.root.unshare_dirty();
         self.root.write(true, &mut self.next_page, put);
     }
 
-    fn set_location(&mut self, location: Home) {
+    fn set_location(&mut self, location: PageLocation) {
         self.location = Some(location);
     }
 
@@ -220,31 +220,31 @@ impl<T: Stored> Tree<T> {
 const TREE_SHIFT: u32 = 56;
 
 /// Combines a tree number and a page number into a collection-wide page number.
-pub(crate) fn numbered(tree: u8, page: u64) -> u64 {
+pub(crate) fn page_number(tree: u8, page: u64) -> u64 {
     u64::from(tree) << TREE_SHIFT | page
 }
 
 /// A lazy loader of pages.
-pub trait Shelf: Debug + Send + Sync {
+pub trait PageLoader: Debug + Send + Sync {
     /// Returns a page by its collection-wide number. If the page cannot be read, reports the error
     /// and returns `None`.
     fn page(&self, number: u64) -> Option<Bytes>;
 
     /// Reports a corrupt page.
-    fn is_damaged(&self, damage: BadBytes);
+    fn report_corruption(&self, damage: BadBytes);
 }
 
 /// The source of a collection's pages.
 pub enum Source {
     /// All pages, preloaded and keyed by number.
-    All(BTreeMap<u64, Bytes>),
+    Preloaded(BTreeMap<u64, Bytes>),
     /// Pages loaded on demand.
-    Shelf(Arc<dyn Shelf>),
+    Lazy(Arc<dyn PageLoader>),
 }
 
 /// The pages of a collection that is being opened.
 pub struct Pages {
-    location: Home,
+    location: PageLocation,
     source: Source,
     /// The number of trees opened so far.
     trees: u8,
@@ -252,7 +252,7 @@ pub struct Pages {
 
 impl Pages {
     /// Prepares to open the collection at `location` from `source`.
-    pub fn new(location: Home, source: Source) -> Self {
+    pub fn new(location: PageLocation, source: Source) -> Self {
         Self { location, source, trees: 0 }
     }
 
@@ -262,13 +262,13 @@ impl Pages {
         let tree = self.trees;
         self.trees += 1;
         let (node, is_loaded) = match &mut self.source {
-            Source::All(rows) => (read_with_all_below(rows, tree, node_ref)?, None),
-            Source::Shelf(loader) => {
+            Source::Preloaded(rows) => (load_subtree(rows, tree, node_ref)?, None),
+            Source::Lazy(loader) => {
                 let reader = Arc::new(NodeLoader { loader: Arc::clone(loader), tree });
-                (Link::unread(node_ref, reader), Some(Arc::default()))
+                (Link::lazy(node_ref, reader), Some(Arc::default()))
             }
         };
-        let root = Child::at(node_ref, node);
+        let root = Child::from_ref(node_ref, node);
         let next_page = cursor.varint()?;
         let location = Some(self.location);
         Ok(Tree {
@@ -282,8 +282,8 @@ impl Pages {
     }
 
     /// Fails if a preloaded page is not referenced by any tree.
-    pub(super) fn end(&self) -> Result<(), BadBytes> {
-        let Source::All(rows) = &self.source else { return Ok(()) };
+    pub(super) fn finish(&self) -> Result<(), BadBytes> {
+        let Source::Preloaded(rows) = &self.source else { return Ok(()) };
         match rows.first_key_value() {
             Some((page, _)) => Err(BadBytes::new(format!("page {page:x} is unreferenced"))),
             None => Ok(()),
@@ -291,45 +291,45 @@ impl Pages {
     }
 }
 
-fn damaged(problem: &str) -> BadBytes {
+fn corrupt_page(problem: &str) -> BadBytes {
     BadBytes::new(format!("page: {problem}"))
 }
 
 /// A lazy loader for the nodes of one tree.
 #[derive(Debug)]
 struct NodeLoader {
-    loader: Arc<dyn Shelf>,
+    loader: Arc<dyn PageLoader>,
     tree: u8,
 }
 
-impl<T: Stored> Reader<T> for NodeLoader {
+impl<T: Stored> LoadNode<T> for NodeLoader {
     fn read(self: Arc<Self>, node_ref: NodeRef) -> Node<T> {
-        let encoded = self.loader.page(numbered(self.tree, node_ref.page));
-        let reader: Arc<dyn Reader<T>> = self.clone();
+        let encoded = self.loader.page(page_number(self.tree, node_ref.page));
+        let reader: Arc<dyn LoadNode<T>> = self.clone();
         let node = encoded.map(|encoded| {
             read_node(&encoded, node_ref, &mut |node_ref| {
-                Ok(Link::unread(node_ref, Arc::clone(&reader)))
+                Ok(Link::lazy(node_ref, Arc::clone(&reader)))
             })
         });
         match node {
             Some(Ok(node)) => return node,
-            Some(Err(error)) => self.loader.is_damaged(error),
+            Some(Err(error)) => self.loader.report_corruption(error),
             None => {}
         }
         Node::Leaf(Vec::new())
     }
 }
 
-fn read_with_all_below<T: Stored>(
+fn load_subtree<T: Stored>(
     rows: &mut BTreeMap<u64, Bytes>,
     tree: u8,
     node_ref: NodeRef,
 ) -> Result<Link<T>, BadBytes> {
     // Remove the page, so that a corrupt tree cannot reference it twice.
-    let encoded = rows.remove(&numbered(tree, node_ref.page)).ok_or_else(|| damaged("missing"))?;
-    let node =
-        read_node(&encoded, node_ref, &mut |node_ref| read_with_all_below(rows, tree, node_ref))?;
-    Ok(Link::Read(Arc::new(node)))
+    let encoded =
+        rows.remove(&page_number(tree, node_ref.page)).ok_or_else(|| corrupt_page("missing"))?;
+    let node = read_node(&encoded, node_ref, &mut |node_ref| load_subtree(rows, tree, node_ref))?;
+    Ok(Link::Loaded(Arc::new(node)))
 }
 
 /// Decodes a node, using `link` to resolve its children.
@@ -341,18 +341,18 @@ fn read_node<T: Stored>(
     /// Deeper than any valid tree, whose item count fits in a word.
     const DEPTH_MAX: usize = 64;
     if node_ref.depth >= DEPTH_MAX {
-        return Err(damaged("tree is too deep or cyclic"));
+        return Err(corrupt_page("tree is too deep or cyclic"));
     }
     let mut cursor = Cursor::new(encoded);
     let is_inner = cursor.u8()? > 0;
     let entry_count = cursor.varint()?;
     let node = if is_inner {
         if entry_count == 0 || entry_count > WIDTH as u64 {
-            return Err(damaged("invalid child count"));
+            return Err(corrupt_page("invalid child count"));
         }
         let children = (0..entry_count).map(|_| {
             let node_ref = NodeRef::take(&mut cursor, node_ref.depth + 1)?;
-            Ok(Child::at(node_ref, link(node_ref)?))
+            Ok(Child::from_ref(node_ref, link(node_ref)?))
         });
         Node::Inner(children.collect::<Result<_, BadBytes>>()?)
     } else {
@@ -360,7 +360,7 @@ fn read_node<T: Stored>(
         Node::Leaf(items.collect::<Result<_, _>>()?)
     };
     if node.count() != node_ref.count || !cursor.is_empty() {
-        return Err(damaged("item count or length mismatch"));
+        return Err(corrupt_page("item count or length mismatch"));
     }
     Ok(node)
 }
@@ -369,17 +369,17 @@ impl NodeRef {
     /// Decodes a child reference written by [`Child::put`].
     fn take(cursor: &mut Cursor<'_>, depth: usize) -> Result<Self, BadBytes> {
         let count = usize::try_from(cursor.varint()?);
-        let count = count.map_err(|_| damaged("item count overflow"))?;
+        let count = count.map_err(|_| corrupt_page("item count overflow"))?;
         Ok(Self { count, page: cursor.varint()?, depth })
     }
 }
 
 impl<T> Child<T> {
-    fn at(node_ref: NodeRef, node: Link<T>) -> Self {
+    fn from_ref(node_ref: NodeRef, node: Link<T>) -> Self {
         Self {
             count: node_ref.count,
             node,
-            mark: PageMark::written(node_ref.page),
+            mark: PageMark::clean(node_ref.page),
             rank: Rank::default(),
         }
     }

@@ -34,7 +34,7 @@ impl Default for Set {
 
 impl Set {
     /// Builds a set from unique members.
-    pub fn of(names: Vec<Bytes>) -> Self {
+    pub fn from_members(names: Vec<Bytes>) -> Self {
         if names.len() <= INTEGERS_MAX
             && let Some(mut integers) =
                 names.iter().map(|name| parse_i64(name)).collect::<Option<Vec<_>>>()
@@ -42,12 +42,12 @@ impl Set {
             integers.sort_unstable();
             return Self::Integers(integers);
         }
-        Self::Names(Members::of(names.into_iter().map(|name| (name.into(), ())).collect()))
+        Self::Names(Members::from_pairs(names.into_iter().map(|name| (name.into(), ())).collect()))
     }
 
     /// Converts the set to the representation that it would have if it were built from scratch.
-    pub fn settled(self) -> Self {
-        if self.len() <= INTEGERS_MAX { Self::of(self.iter().collect()) } else { self }
+    pub fn normalized(self) -> Self {
+        if self.len() <= INTEGERS_MAX { Self::from_members(self.iter().collect()) } else { self }
     }
 
     /// Returns the number of members.
@@ -80,7 +80,7 @@ impl Set {
                 }
                 _ => {
                     let names = integers.iter().map(|number| (format_i64(*number).into(), ()));
-                    *self = Self::Names(Members::of(names.collect()));
+                    *self = Self::Names(Members::from_pairs(names.collect()));
                 }
             }
         }
@@ -120,11 +120,11 @@ impl Set {
 
     /// Returns about `count` members starting at `cursor`, and the next cursor. A scan starts and
     /// ends with cursor 0.
-    pub fn walk(&self, cursor: u64, count: usize) -> (Vec<(Bytes, ())>, u64) {
+    pub fn scan(&self, cursor: u64, count: usize) -> (Vec<(Bytes, ())>, u64) {
         match self {
             Self::Integers(_) => (self.iter().map(|name| (name, ())).collect(), 0),
             Self::Names(names) => {
-                let (members, next) = names.walk(cursor, count);
+                let (members, next) = names.scan(cursor, count);
                 (members.into_iter().map(|(name, ())| (name.into(), ())).collect(), next)
             }
         }
@@ -252,7 +252,7 @@ mod tests {
 
     use super::*;
 
-    fn read_back(set: &Set) -> Set {
+    fn round_trip(set: &Set) -> Set {
         let mut encoded = Vec::new();
         set.put(&mut encoded);
         let decoded = Set::take(&encoded.into()).unwrap();
@@ -278,10 +278,10 @@ mod tests {
                 }
                 assert_eq!(set.contains(&name), model.contains(&name));
                 if step % 97 == 0 {
-                    set = read_back(&set);
+                    set = round_trip(&set);
                     assert_eq!((set.len(), set.iter().collect()), (model.len(), model.clone()));
                     assert!((0..set.len()).map(|at| set.at(at).unwrap()).eq(set.iter()));
-                    let built = Set::of(model.iter().cloned().collect());
+                    let built = Set::from_members(model.iter().cloned().collect());
                     assert_eq!(built.iter().collect::<BTreeSet<_>>(), model);
                 }
             }
@@ -295,12 +295,12 @@ mod tests {
         for number in [5, -3, 100, 7, 0] {
             set.insert(&number.to_string().into());
         }
-        let names = |set: &Set| read_back(set).iter().collect::<Vec<_>>();
+        let names = |set: &Set| round_trip(set).iter().collect::<Vec<_>>();
         assert_eq!(names(&set), ["-3", "0", "5", "7", "100"]);
         assert_eq!(set.encoding(&FormLimits::default()), "intset");
         // Not a canonical integer.
         set.insert(&Bytes::from_static(b"05"));
         assert_eq!(set.encoding(&FormLimits::default()), "hashtable");
-        assert_eq!(Set::of(names(&set)).encoding(&FormLimits::default()), "hashtable");
+        assert_eq!(Set::from_members(names(&set)).encoding(&FormLimits::default()), "hashtable");
     }
 }

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::blob::Blob;
-use super::members::{Companion, FEW, Many, SHORT};
-use super::pages::{Paged, Pages, Part, Stored};
+use super::members::{LargeMap, MemberValue, SMALL_ENTRIES_MAX, SMALL_LENGTH_MAX};
+use super::pages::{Paged, Pages, Stored, TreeItem};
 use super::tree::Tree;
-use super::{Collection, FormLimits, Typed, fitting, is_in_small_form};
+use super::{Collection, FormLimits, Typed, count_fitting, is_in_small_form};
 use crate::encoding::{Cursor, put_blob, put_varint};
 use crate::{BadBytes, Kind};
 
@@ -21,7 +21,7 @@ use crate::{BadBytes, Kind};
 pub struct SortedSet {
     order: Tree<Scored>,
     /// An index from member to score. A small set has none, and is searched linearly.
-    scores: Option<Many<f64>>,
+    scores: Option<LargeMap<f64>>,
 }
 
 /// A member with its score.
@@ -34,7 +34,7 @@ pub struct Scored {
 }
 
 impl Scored {
-    fn order(&self, score: f64, name: &[u8]) -> Ordering {
+    fn compare(&self, score: f64, name: &[u8]) -> Ordering {
         let by_score = self.score.partial_cmp(&score).unwrap_or(Ordering::Equal);
         by_score.then_with(|| self.name[..].cmp(name))
     }
@@ -47,8 +47,8 @@ fn rank(score: f64) -> u64 {
 }
 
 /// Sorts members by score, then by name.
-pub fn in_order(mut members: Vec<Scored>) -> Vec<Scored> {
-    members.sort_by(|a, b| a.order(b.score, &b.name));
+pub fn sort_members(mut members: Vec<Scored>) -> Vec<Scored> {
+    members.sort_by(|a, b| a.compare(b.score, &b.name));
     members
 }
 
@@ -59,33 +59,33 @@ fn unsigned_zero(score: f64) -> f64 {
 
 impl SortedSet {
     /// Builds a set from unique members.
-    pub fn of(members: Vec<Scored>) -> Self {
-        let mut members = in_order(members);
-        let is_large =
-            members.len() > FEW || members.iter().any(|member| member.name.len() > SHORT);
+    pub fn from_members(members: Vec<Scored>) -> Self {
+        let mut members = sort_members(members);
+        let is_large = members.len() > SMALL_ENTRIES_MAX
+            || members.iter().any(|member| member.name.len() > SMALL_LENGTH_MAX);
         if !is_large {
             members.iter_mut().for_each(|member| member.score = unsigned_zero(member.score));
         }
-        Self::ordered(members, is_large)
+        Self::from_sorted(members, is_large)
     }
 
-    fn ordered(members: Vec<Scored>, is_large: bool) -> Self {
+    fn from_sorted(members: Vec<Scored>, is_large: bool) -> Self {
         let mut set = Self { order: members.into_iter().collect(), scores: None };
         if is_large {
-            set.index();
+            set.build_index();
         }
         set
     }
 
     /// Converts a small set to a large one by building the score index.
-    fn index(&mut self) {
+    fn build_index(&mut self) {
         self.order = self
             .order
             .iter()
-            .map(|member| Scored { name: member.name.copied(), ..*member })
+            .map(|member| Scored { name: member.name.detached(), ..*member })
             .collect();
         let pairs = self.order.iter().map(|member| (member.name.clone(), member.score));
-        self.scores = Some(Many::of(pairs.collect()));
+        self.scores = Some(LargeMap::from_owned(pairs.collect()));
     }
 
     /// Returns the number of members.
@@ -107,7 +107,7 @@ impl SortedSet {
     pub fn rank(&self, name: &[u8]) -> Option<usize> {
         match &self.scores {
             Some(scores) => {
-                let position = self.place(*scores.get(name)?, name);
+                let position = self.insertion_point(*scores.get(name)?, name);
                 self.order
                     .get(position)
                     .is_some_and(|member| *member.name == *name)
@@ -117,8 +117,8 @@ impl SortedSet {
         }
     }
 
-    fn place(&self, score: f64, name: &[u8]) -> usize {
-        self.order.partition_point_at(rank(score), |member| member.order(score, name).is_lt())
+    fn insertion_point(&self, score: f64, name: &[u8]) -> usize {
+        self.order.partition_point_at(rank(score), |member| member.compare(score, name).is_lt())
     }
 
     /// Adds a member, or updates its score.
@@ -129,11 +129,13 @@ impl SortedSet {
                 existing.map_or_else(|| Blob::from(name), |existing| existing.name)
             }
             None => {
-                if self.scores.is_none() && (self.len() >= FEW || name.len() > SHORT) {
-                    self.index();
+                if self.scores.is_none()
+                    && (self.len() >= SMALL_ENTRIES_MAX || name.len() > SMALL_LENGTH_MAX)
+                {
+                    self.build_index();
                 }
                 let name = Blob::from(name);
-                if self.is_large() { name.copied() } else { name }
+                if self.is_large() { name.detached() } else { name }
             }
         };
         let score = match &mut self.scores {
@@ -143,7 +145,7 @@ impl SortedSet {
             }
             None => unsigned_zero(score),
         };
-        self.order.insert(self.place(score, &name), Scored { score, name });
+        self.order.insert(self.insertion_point(score, &name), Scored { score, name });
     }
 
     /// Removes a member. Returns false if it does not exist.
@@ -212,9 +214,9 @@ impl SortedSet {
 
     /// Returns about `count` members starting at `cursor`, and the next cursor. A scan starts and
     /// ends with cursor 0.
-    pub fn walk(&self, cursor: u64, count: usize) -> (Vec<(&Blob, &f64)>, u64) {
+    pub fn scan(&self, cursor: u64, count: usize) -> (Vec<(&Blob, &f64)>, u64) {
         match &self.scores {
-            Some(scores) => scores.walk(cursor, count),
+            Some(scores) => scores.scan(cursor, count),
             None => (self.order.iter().map(|member| (&member.name, &member.score)).collect(), 0),
         }
     }
@@ -247,7 +249,7 @@ impl Collection for SortedSet {
     }
 
     fn bytes(&self) -> usize {
-        self.scores.as_ref().map_or_else(|| self.weight(), Many::bytes)
+        self.scores.as_ref().map_or_else(|| self.weight(), LargeMap::bytes)
     }
 
     fn is_large(&self) -> bool {
@@ -259,7 +261,7 @@ impl Collection for SortedSet {
     }
 
     fn encoding(&self, limits: &FormLimits) -> &'static str {
-        let small_limits = self.is_large().then_some((FEW, SHORT));
+        let small_limits = self.is_large().then_some((SMALL_ENTRIES_MAX, SMALL_LENGTH_MAX));
         let longest =
             || self.order.iter().map(|member| member.name.len()).max().unwrap_or_default();
         match is_in_small_form(limits.sorted_set, small_limits, self.len(), longest) {
@@ -286,9 +288,9 @@ impl Collection for SortedSet {
     fn put_part(&self, from: usize, bytes_max: usize, out: &mut Vec<u8>) -> Option<usize> {
         let len = self.len();
         let rest = self.order.range(from.min(len)..len);
-        let end = (from + fitting(rest.map(Part::bytes), bytes_max)).min(len);
+        let end = (from + count_fitting(rest.map(TreeItem::bytes), bytes_max)).min(len);
         let part = self.order.range(from.min(end)..end).cloned().collect();
-        Self::ordered(part, self.is_large()).put(out);
+        Self::from_sorted(part, self.is_large()).put(out);
         (end < len).then_some(end)
     }
 
@@ -312,7 +314,7 @@ impl Typed for SortedSet {
         for _ in 0..count {
             let name = Blob::take(&mut cursor, encoded)?;
             let score = f64::take(&mut cursor, encoded)?;
-            let is_next = |last: &Scored| last.order(score, &name).is_lt();
+            let is_next = |last: &Scored| last.compare(score, &name).is_lt();
             if score.is_nan() || !members.last().is_none_or(is_next) {
                 return Err(BadBytes::new("sorted set: members are not in order"));
             }
@@ -321,7 +323,7 @@ impl Typed for SortedSet {
         if !cursor.is_empty() {
             return Err(BadBytes::new("sorted set: trailing bytes"));
         }
-        Ok(Self::ordered(members, is_large))
+        Ok(Self::from_sorted(members, is_large))
     }
 
     fn add_part(&mut self, _: usize, part: &Self) {
@@ -329,11 +331,11 @@ impl Typed for SortedSet {
     }
 
     fn open(trunk: &mut Cursor<'_>, pages: &mut Pages) -> Result<Self, BadBytes> {
-        Ok(Self { order: pages.tree(trunk)?, scores: Some(Many::open(trunk, pages)?) })
+        Ok(Self { order: pages.tree(trunk)?, scores: Some(LargeMap::open(trunk, pages)?) })
     }
 }
 
-impl Part for Scored {
+impl TreeItem for Scored {
     fn bytes(&self) -> usize {
         self.name.len() + self.score.len() + 2
     }
@@ -350,7 +352,7 @@ impl Stored for Scored {
     }
 
     fn take(cursor: &mut Cursor<'_>, encoded: &Bytes) -> Result<Self, BadBytes> {
-        let name = Blob::take(cursor, encoded)?.copied();
+        let name = Blob::take(cursor, encoded)?.detached();
         Ok(Self { name, score: f64::take(cursor, encoded)? })
     }
 }
@@ -361,7 +363,7 @@ mod tests {
 
     use super::*;
 
-    fn read_back(set: &SortedSet) -> SortedSet {
+    fn round_trip(set: &SortedSet) -> SortedSet {
         let mut encoded = Vec::new();
         set.put(&mut encoded);
         let decoded = SortedSet::take(&encoded.into()).unwrap();
@@ -389,7 +391,7 @@ mod tests {
             }
             assert_eq!(set.score(&name), model.get(&name).copied());
             if step % 97 == 0 {
-                set = read_back(&set);
+                set = round_trip(&set);
                 let mut sorted: Vec<_> = model.clone().into_iter().collect();
                 sorted.sort_by(|member, b| member.1.total_cmp(&b.1).then(member.0.cmp(&b.0)));
                 assert_eq!(pairs(&set), sorted);

@@ -5,13 +5,13 @@
 
 use bytes::Bytes;
 
-use super::reader::{PART_BYTES, Reader};
+use super::reader::{ELEMENT_BYTES, Reader};
 use crate::BadBytes;
 use crate::integer::format_i64;
 
 /// A compact encoding.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Packing {
+pub(super) enum CompactEncoding {
     /// A listpack, used since Redis 7.0.
     ListPack,
     /// A ziplist, the predecessor of the listpack.
@@ -29,38 +29,41 @@ const END: u8 = 0xff;
 
 impl Reader {
     /// Reads a string in a compact encoding, and returns its elements.
-    pub(super) fn unpacked(&mut self, packing: Packing) -> Result<Vec<Bytes>, BadBytes> {
+    pub(super) fn compact_elements(
+        &mut self,
+        packing: CompactEncoding,
+    ) -> Result<Vec<Bytes>, BadBytes> {
         let mut reader = Self::new(self.string()?);
         let mut next = packing.elements(&mut reader)?;
         let mut elements = Vec::new();
         while let Some(element) = next(&mut reader)? {
-            self.spend(PART_BYTES)?;
+            self.charge(ELEMENT_BYTES)?;
             elements.push(element);
         }
         Ok(elements)
     }
 }
 
-impl Packing {
+impl CompactEncoding {
     /// Reads the header, and returns a function that reads the elements.
     fn elements(self, reader: &mut Reader) -> Result<Next, BadBytes> {
         Ok(match self {
             Self::ListPack => {
                 // The length in bytes, and the number of elements.
                 reader.take(4 + 2)?;
-                Box::new(list_pack)
+                Box::new(next_listpack_element)
             }
             Self::ZipList => {
                 // The length in bytes, the offset of the last element, and the number of elements.
                 reader.take(4 + 4 + 2)?;
-                Box::new(zip_list)
+                Box::new(next_ziplist_element)
             }
             Self::ZipMap => {
                 // The number of pairs.
                 reader.take(1)?;
                 let mut is_value = false;
                 Box::new(move |reader| {
-                    let text = zip_map(reader, is_value);
+                    let text = next_zipmap_element(reader, is_value);
                     is_value = !is_value;
                     text
                 })
@@ -74,7 +77,7 @@ impl Packing {
                 Box::new(move |reader| {
                     let Some(rest) = remaining.checked_sub(1) else { return Ok(None) };
                     remaining = rest;
-                    integer(reader, u64::from(width)).map(Some)
+                    read_integer(reader, u64::from(width)).map(Some)
                 })
             }
         })
@@ -82,14 +85,14 @@ impl Packing {
 }
 
 /// Reads a little-endian signed integer of `width` bytes, and formats it in decimal.
-fn integer(reader: &mut Reader, width: u64) -> Result<Bytes, BadBytes> {
+fn read_integer(reader: &mut Reader, width: u64) -> Result<Bytes, BadBytes> {
     let bytes = reader.take(width)?;
     let sign = if bytes.last().is_some_and(|high| *high >= 0x80) { -1 } else { 0 };
     Ok(format_i64(bytes.iter().rev().fold(sign, |number, byte| number << 8 | i64::from(*byte))))
 }
 
-fn list_pack(reader: &mut Reader) -> Result<Option<Bytes>, BadBytes> {
-    let before = reader.left();
+fn next_listpack_element(reader: &mut Reader) -> Result<Option<Bytes>, BadBytes> {
+    let before = reader.remaining();
     let first = reader.byte()?;
     let element = match first {
         END => return Ok(None),
@@ -108,19 +111,19 @@ fn list_pack(reader: &mut Reader) -> Result<Option<Bytes>, BadBytes> {
             let length = u32::from_le_bytes(reader.array()?);
             reader.take(length.into())?
         }
-        0xf1 => integer(reader, 2)?,
-        0xf2 => integer(reader, 3)?,
-        0xf3 => integer(reader, 4)?,
-        0xf4 => integer(reader, 8)?,
+        0xf1 => read_integer(reader, 2)?,
+        0xf2 => read_integer(reader, 3)?,
+        0xf3 => read_integer(reader, 4)?,
+        0xf4 => read_integer(reader, 8)?,
         _ => return Err(BadBytes::new("RDB: unknown listpack encoding")),
     };
-    reader.take(backward_length(before - reader.left()).len() as u64)?;
+    reader.take(encode_backlen(before - reader.remaining()).len() as u64)?;
     Ok(Some(element))
 }
 
 /// Encodes the backlen that follows a listpack element: its length in 7-bit groups, most
 /// significant first. All bytes but the first have the top bit set.
-pub(super) fn backward_length(length: usize) -> Vec<u8> {
+pub(super) fn encode_backlen(length: usize) -> Vec<u8> {
     // Except for one byte, Redis' limit for each size is one lower than necessary.
     let count = match length {
         0..0x80 => 1,
@@ -133,7 +136,7 @@ pub(super) fn backward_length(length: usize) -> Vec<u8> {
     (0..count).rev().map(byte).collect()
 }
 
-fn zip_list(reader: &mut Reader) -> Result<Option<Bytes>, BadBytes> {
+fn next_ziplist_element(reader: &mut Reader) -> Result<Option<Bytes>, BadBytes> {
     match reader.byte()? {
         END => return Ok(None),
         // The previous element's length takes 4 more bytes.
@@ -151,18 +154,18 @@ fn zip_list(reader: &mut Reader) -> Result<Option<Bytes>, BadBytes> {
             let length = u32::from_be_bytes(reader.array()?);
             reader.take(length.into())?
         }
-        0xc0 => integer(reader, 2)?,
-        0xd0 => integer(reader, 4)?,
-        0xe0 => integer(reader, 8)?,
-        0xf0 => integer(reader, 3)?,
-        0xfe => integer(reader, 1)?,
+        0xc0 => read_integer(reader, 2)?,
+        0xd0 => read_integer(reader, 4)?,
+        0xe0 => read_integer(reader, 8)?,
+        0xf0 => read_integer(reader, 3)?,
+        0xfe => read_integer(reader, 1)?,
         0xf1..=0xfd => format_i64(i64::from(first - 0xf1)),
         _ => return Err(BadBytes::new("RDB: unknown ziplist encoding")),
     }))
 }
 
 /// Reads a zipmap field or value. A value may be followed by free space.
-fn zip_map(reader: &mut Reader, is_value: bool) -> Result<Option<Bytes>, BadBytes> {
+fn next_zipmap_element(reader: &mut Reader, is_value: bool) -> Result<Option<Bytes>, BadBytes> {
     let length = match reader.byte()? {
         END => return Ok(None),
         0xfe => u32::from_le_bytes(reader.array()?),

@@ -4,12 +4,12 @@ use crc::{CRC_64_REDIS, Crc};
 
 static CRC: Crc<u64> = Crc::<u64>::new(&CRC_64_REDIS);
 
-pub(super) fn sum(bytes: &[u8]) -> u64 {
+pub(super) fn checksum(bytes: &[u8]) -> u64 {
     CRC.checksum(bytes)
 }
 
 /// Extends the `checksum` of the preceding bytes by `bytes`.
-pub(super) fn add(checksum: u64, bytes: &[u8]) -> u64 {
+pub(super) fn update(checksum: u64, bytes: &[u8]) -> u64 {
     // The crate reflects the initial value, and `checksum` is reflected already.
     let mut digest = CRC.digest_with_initial(checksum.reverse_bits());
     digest.update(bytes);
@@ -20,7 +20,7 @@ pub(super) fn add(checksum: u64, bytes: &[u8]) -> u64 {
 mod tests {
     #[test]
     fn matches_test_vector() {
-        assert_eq!(super::sum(b"123456789"), 0xe9c6_d914_c4b8_d9ca);
-        assert_eq!(super::add(super::sum(b"1234"), b"56789"), 0xe9c6_d914_c4b8_d9ca);
+        assert_eq!(super::checksum(b"123456789"), 0xe9c6_d914_c4b8_d9ca);
+        assert_eq!(super::update(super::checksum(b"1234"), b"56789"), 0xe9c6_d914_c4b8_d9ca);
     }
 }

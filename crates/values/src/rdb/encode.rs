@@ -11,7 +11,7 @@ use crate::collection::stream::Stream;
 use crate::{BadBytes, Kind, Value};
 
 /// Encodes the type and body of a value.
-pub(super) fn value(value: &Value) -> Result<Vec<u8>, BadBytes> {
+pub(super) fn encode_value(value: &Value) -> Result<Vec<u8>, BadBytes> {
     let mut out = Vec::new();
     match value.kind() {
         Kind::String => {
@@ -19,25 +19,25 @@ pub(super) fn value(value: &Value) -> Result<Vec<u8>, BadBytes> {
             put_string(&mut out, &value.to_bytes());
         }
         Kind::List => {
-            let list = typed::<List>(value)?;
-            head(&mut out, types::LIST, list.len());
+            let list = downcast::<List>(value)?;
+            put_header(&mut out, types::LIST, list.len());
             list.iter().for_each(|element| put_string(&mut out, element));
         }
         Kind::Set => {
-            let set = typed::<Set>(value)?;
-            head(&mut out, types::SET, set.len());
+            let set = downcast::<Set>(value)?;
+            put_header(&mut out, types::SET, set.len());
             set.iter().for_each(|member| put_string(&mut out, &member));
         }
         Kind::Hash => {
-            let hash = typed::<Hash>(value)?;
-            head(&mut out, types::HASH, hash.0.len());
+            let hash = downcast::<Hash>(value)?;
+            put_header(&mut out, types::HASH, hash.0.len());
             for text in hash.0.iter().flat_map(|(field, value)| [field, value]) {
                 put_string(&mut out, text);
             }
         }
         Kind::SortedSet => {
-            let set = typed::<SortedSet>(value)?;
-            head(&mut out, types::SORTED_SET, set.len());
+            let set = downcast::<SortedSet>(value)?;
+            put_header(&mut out, types::SORTED_SET, set.len());
             // Write in descending order, so that Redis inserts each member at the head of its
             // skiplist, which is fast.
             for member in set.range(0..set.len()).rev() {
@@ -47,17 +47,17 @@ pub(super) fn value(value: &Value) -> Result<Vec<u8>, BadBytes> {
         }
         Kind::Stream => {
             out.push(types::STREAM_2);
-            stream::put(&typed::<Stream>(value)?, &mut out);
+            stream::put(&downcast::<Stream>(value)?, &mut out);
         }
     }
     Ok(out)
 }
 
-fn typed<C: Typed>(value: &Value) -> Result<C, BadBytes> {
+fn downcast<C: Typed>(value: &Value) -> Result<C, BadBytes> {
     value.typed().unwrap_or_else(|| Err(BadBytes::new("unexpected value type")))
 }
 
-fn head(out: &mut Vec<u8>, value_type: u8, count: usize) {
+fn put_header(out: &mut Vec<u8>, value_type: u8, count: usize) {
     out.push(value_type);
     put_length(out, count as u64);
 }

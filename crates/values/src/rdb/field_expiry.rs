@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 
-use super::compact::Packing;
+use super::compact::CompactEncoding;
 use super::{Reader, types};
 use crate::BadBytes;
 
@@ -36,7 +36,7 @@ pub(super) fn read(
         }
         // A listpack of field, value, expiry (0 for none).
         _ => {
-            let elements = reader.unpacked(Packing::ListPack)?;
+            let elements = reader.compact_elements(CompactEncoding::ListPack)?;
             let (triples, []) = elements.as_chunks::<3>() else {
                 return Err(BadBytes::new("RDB: hash field without a value or an expiry"));
             };

@@ -20,15 +20,15 @@ pub(super) const BUDGET: usize = 2 << 30;
 /// RDB opcodes. An item starts with either an opcode or a value type.
 mod codes {
     pub(super) const VALKEY_SLOT_IMPORT: u8 = 0xf3;
-    pub(super) const SLOT_SIZES: u8 = 0xf4;
+    pub(super) const SLOT_INFO: u8 = 0xf4;
     pub(super) const LIBRARY: u8 = 0xf5;
     pub(super) const MODULE: u8 = 0xf7;
     pub(super) const IDLE: u8 = 0xf8;
     pub(super) const FREQUENCY: u8 = 0xf9;
-    pub(super) const NOTE: u8 = 0xfa;
-    pub(super) const SIZES: u8 = 0xfb;
-    pub(super) const ENDS_AT_MILLISECOND: u8 = 0xfc;
-    pub(super) const ENDS_AT_SECOND: u8 = 0xfd;
+    pub(super) const AUX: u8 = 0xfa;
+    pub(super) const RESIZE_DB: u8 = 0xfb;
+    pub(super) const EXPIRE_TIME_MS: u8 = 0xfc;
+    pub(super) const EXPIRE_TIME: u8 = 0xfd;
     pub(super) const DATABASE: u8 = 0xfe;
     pub(super) const END: u8 = 0xff;
 }
@@ -85,7 +85,7 @@ pub struct Format {
 
 impl Format {
     /// Parses a file header. Returns `None` if it is not an RDB header.
-    pub fn of(header: &[u8; VERSION_BYTES]) -> Option<Self> {
+    pub fn from_header(header: &[u8; VERSION_BYTES]) -> Option<Self> {
         let valkey = header.strip_prefix(b"VALKEY");
         let digits = valkey.or_else(|| header.strip_prefix(b"REDIS"))?;
         let version = std::str::from_utf8(digits).ok()?.parse().ok()?;
@@ -103,8 +103,8 @@ impl Format {
     /// # Errors
     /// Fails if the record is corrupt, or has an unknown type and thus an unknown length.
     pub fn record(self, bytes: &Bytes) -> Result<Option<(Record, Bytes)>, BadBytes> {
-        let mut reader = Reader::new(bytes.clone()).of_valkey(self.is_valkey);
-        reader.allow(BUDGET);
+        let mut reader = Reader::new(bytes.clone()).with_valkey_dialect(self.is_valkey);
+        reader.set_budget(BUDGET);
         match read(&mut reader) {
             Ok(record) => Ok(Some((record, reader.rest()))),
             Err(_) if reader.is_short() => Ok(None),
@@ -115,7 +115,7 @@ impl Format {
 
 /// Returns the version in a file header, or `None` if it is not an RDB header.
 pub fn version(header: &[u8; VERSION_BYTES]) -> Option<u32> {
-    Format::of(header).map(|format| format.version)
+    Format::from_header(header).map(|format| format.version)
 }
 
 /// Parses the item at the start of `bytes` in Redis' dialect, and returns it with the remaining
@@ -131,7 +131,7 @@ pub fn item(bytes: &Bytes) -> Result<Option<(Item, Bytes)>, BadBytes> {
         Record::Unsupported { key, value: Unsupported::Module(name) } => {
             Item::OfModule { key, name }
         }
-        Record::Unsupported { key, value } => return Err(of_key(&key, value)),
+        Record::Unsupported { key, value } => return Err(key_error(&key, value)),
     };
     Ok(Some((item, rest)))
 }
@@ -140,8 +140,8 @@ fn read(reader: &mut Reader) -> Result<Record, BadBytes> {
     let mut ends_at = None;
     let item = loop {
         match reader.byte()? {
-            codes::ENDS_AT_MILLISECOND => ends_at = Some(u64::from_le_bytes(reader.array()?)),
-            codes::ENDS_AT_SECOND => {
+            codes::EXPIRE_TIME_MS => ends_at = Some(u64::from_le_bytes(reader.array()?)),
+            codes::EXPIRE_TIME => {
                 ends_at = Some(u64::from(u32::from_le_bytes(reader.array()?)) * 1000);
             }
             codes::IDLE => drop(reader.length()?),
@@ -153,13 +153,13 @@ fn read(reader: &mut Reader) -> Result<Record, BadBytes> {
                 ));
             }
             types::KEY_METADATA => skip_key_metadata(reader)?,
-            codes::NOTE => {
+            codes::AUX => {
                 reader.skip_string()?;
                 reader.skip_string()?;
                 break Item::Note;
             }
-            codes::SIZES => break skip_numbers(reader, 2)?,
-            codes::SLOT_SIZES => break skip_numbers(reader, 3)?,
+            codes::RESIZE_DB => break skip_numbers(reader, 2)?,
+            codes::SLOT_INFO => break skip_numbers(reader, 3)?,
             codes::MODULE => {
                 // The module id, and a tagged number that selects when to load the data.
                 skip_numbers(reader, 3)?;
@@ -171,7 +171,7 @@ fn read(reader: &mut Reader) -> Result<Record, BadBytes> {
             codes::END => break Item::End,
             value_type => {
                 let key = reader.string()?;
-                match reader.decode(value_type).map_err(|error| of_key(&key, error))? {
+                match reader.decode(value_type).map_err(|error| key_error(&key, error))? {
                     Decoded::Value(value) => break Item::Key { key, value, ends_at },
                     // Redis skips such a key, too.
                     Decoded::Empty => break Item::Note,
@@ -188,6 +188,6 @@ fn skip_numbers(reader: &mut Reader, count: usize) -> Result<Item, BadBytes> {
     Ok(Item::Note)
 }
 
-fn of_key(key: &[u8], error: impl std::fmt::Display) -> BadBytes {
+fn key_error(key: &[u8], error: impl std::fmt::Display) -> BadBytes {
     BadBytes::new(format!("key \"{}\": {error}", key.escape_ascii()))
 }

@@ -8,10 +8,10 @@
 //! ```
 
 /// Decompresses `compressed`. Returns `None` unless it is valid and yields exactly `length` bytes.
-pub(super) fn unpack(compressed: &[u8], length: usize) -> Option<Vec<u8>> {
+pub(super) fn decompress(compressed: &[u8], length: usize) -> Option<Vec<u8>> {
     // The maximum compression ratio, which bounds the allocation for a bogus length.
-    const GAIN_MAX: usize = 88;
-    if length > compressed.len().saturating_mul(GAIN_MAX) {
+    const RATIO_MAX: usize = 88;
+    if length > compressed.len().saturating_mul(RATIO_MAX) {
         return None;
     }
     let mut output = Vec::with_capacity(length);
@@ -42,17 +42,17 @@ pub(super) fn unpack(compressed: &[u8], length: usize) -> Option<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
-    use super::unpack;
+    use super::decompress;
 
     #[test]
     fn handles_overlapping_copies() {
-        assert_eq!(unpack(b"\x01ab\x40\x01\x00c", 7).unwrap(), b"abababc");
-        assert_eq!(unpack(b"\x00a\xe0\xff\x00", 265).unwrap(), vec![b'a'; 265]);
+        assert_eq!(decompress(b"\x01ab\x40\x01\x00c", 7).unwrap(), b"abababc");
+        assert_eq!(decompress(b"\x00a\xe0\xff\x00", 265).unwrap(), vec![b'a'; 265]);
         for (compressed, length) in
             [(&b"\x01a"[..], 2), (b"\x40\x00", 4), (b"\x00a", 2), (b"\x01ab", 1)]
         {
-            assert_eq!(unpack(compressed, length), None);
+            assert_eq!(decompress(compressed, length), None);
         }
-        assert_eq!(unpack(b"\x00a", usize::MAX), None);
+        assert_eq!(decompress(b"\x00a", usize::MAX), None);
     }
 }

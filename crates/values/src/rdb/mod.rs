@@ -33,7 +33,7 @@ use crate::collection::list::{End, List};
 use crate::collection::set::Set;
 use crate::collection::sorted_set::{Scored, SortedSet};
 use crate::{BadBytes, Value};
-use compact::Packing;
+use compact::CompactEncoding;
 pub use file::{Format, Item, Record, VERSION_BYTES, item, version};
 pub use reader::Reader;
 use reader::read_f64;
@@ -107,7 +107,7 @@ impl Decoded {
 
 /// Extends `crc`, the checksum of a file's preceding bytes, by `bytes`.
 pub fn checksum(crc: u64, bytes: &[u8]) -> u64 {
-    crc64::add(crc, bytes)
+    crc64::update(crc, bytes)
 }
 
 /// Serializes a value as a `DUMP` payload.
@@ -115,13 +115,13 @@ pub fn checksum(crc: u64, bytes: &[u8]) -> u64 {
 /// # Errors
 /// Fails if the value is a collection whose stored bytes are corrupt.
 pub fn dump(value: &Value) -> Result<Bytes, BadBytes> {
-    encode::value(value).map(seal)
+    encode::encode_value(value).map(seal)
 }
 
 /// Turns `content` into a payload by appending the version and checksum.
 pub fn seal(mut content: Vec<u8>) -> Bytes {
     content.extend_from_slice(&VERSION.to_le_bytes());
-    let crc = crc64::sum(&content);
+    let crc = crc64::checksum(&content);
     content.extend_from_slice(&crc.to_le_bytes());
     content.into()
 }
@@ -131,8 +131,9 @@ pub fn open(payload: &Bytes) -> Option<Reader> {
     let body = payload.len().checked_sub(FOOTER_BYTES)?;
     let (content, crc) = payload.split_last_chunk::<8>()?;
     let version = u16::from_le_bytes([content[body], content[body + 1]]);
-    let reader = Reader::new(payload.slice(..body)).of_valkey(version >= VALKEY_VERSION_MIN);
-    (u64::from_le_bytes(*crc) == crc64::sum(content)).then_some(reader)
+    let reader =
+        Reader::new(payload.slice(..body)).with_valkey_dialect(version >= VALKEY_VERSION_MIN);
+    (u64::from_le_bytes(*crc) == crc64::checksum(content)).then_some(reader)
 }
 
 /// Decodes the value in a `DUMP` payload.
@@ -141,7 +142,7 @@ pub fn open(payload: &Bytes) -> Option<Reader> {
 /// Fails if the payload is corrupt, or its value is [`Unsupported`] or of an unknown type.
 pub fn value(payload: &Bytes) -> Result<Value, BadBytes> {
     let mut reader = open(payload).ok_or_else(|| BadBytes::new("RDB: checksum mismatch"))?;
-    reader.allow(file::BUDGET);
+    reader.set_budget(file::BUDGET);
     reader.payload()?.into_value()
 }
 
@@ -173,15 +174,15 @@ impl Reader {
             types::LIST => {
                 let count = self.length()?;
                 let elements = (0..count).map(|_| self.string());
-                list(elements.collect::<Result<_, _>>()?)
+                build_list(elements.collect::<Result<_, _>>()?)
             }
-            types::LIST_ZIP_LIST => list(self.unpacked(Packing::ZipList)?),
+            types::LIST_ZIP_LIST => build_list(self.compact_elements(CompactEncoding::ZipList)?),
             types::LIST_OF_ZIP_LISTS => {
                 let mut elements = Vec::new();
                 for _ in 0..self.length()? {
-                    elements.extend(self.unpacked(Packing::ZipList)?);
+                    elements.extend(self.compact_elements(CompactEncoding::ZipList)?);
                 }
-                list(elements)
+                build_list(elements)
             }
             types::LIST_OF_LIST_PACKS => {
                 const PLAIN: u64 = 1;
@@ -189,41 +190,51 @@ impl Reader {
                 for _ in 0..self.length()? {
                     match self.length()? {
                         PLAIN => elements.push(self.string()?),
-                        _ => elements.extend(self.unpacked(Packing::ListPack)?),
+                        _ => elements.extend(self.compact_elements(CompactEncoding::ListPack)?),
                     }
                 }
-                list(elements)
+                build_list(elements)
             }
             types::SET => {
                 let count = self.length()?;
                 let members = (0..count).map(|_| self.string());
-                set(members.collect::<Result<_, _>>()?)
+                build_set(members.collect::<Result<_, _>>()?)
             }
-            types::SET_INT_SET => set(self.unpacked(Packing::IntSet)?),
-            types::SET_LIST_PACK => set(self.unpacked(Packing::ListPack)?),
+            types::SET_INT_SET => build_set(self.compact_elements(CompactEncoding::IntSet)?),
+            types::SET_LIST_PACK => build_set(self.compact_elements(CompactEncoding::ListPack)?),
             types::HASH => {
                 let count = self.length()?;
                 let pairs = (0..count).map(|_| Ok((self.string()?, self.string()?)));
-                hash(pairs.collect::<Result<_, BadBytes>>()?)
+                build_hash(pairs.collect::<Result<_, BadBytes>>()?)
             }
-            types::HASH_ZIP_MAP => hash(pairs(self.unpacked(Packing::ZipMap)?)?),
-            types::HASH_ZIP_LIST => hash(pairs(self.unpacked(Packing::ZipList)?)?),
-            types::HASH_LIST_PACK => hash(pairs(self.unpacked(Packing::ListPack)?)?),
+            types::HASH_ZIP_MAP => {
+                build_hash(into_pairs(self.compact_elements(CompactEncoding::ZipMap)?)?)
+            }
+            types::HASH_ZIP_LIST => {
+                build_hash(into_pairs(self.compact_elements(CompactEncoding::ZipList)?)?)
+            }
+            types::HASH_LIST_PACK => {
+                build_hash(into_pairs(self.compact_elements(CompactEncoding::ListPack)?)?)
+            }
             types::SORTED_SET => {
                 let count = self.length()?;
                 let members = (0..count).map(|_| Ok((self.string()?, self.double()?)));
-                sorted_set(members.collect::<Result<_, BadBytes>>()?)
+                build_sorted_set(members.collect::<Result<_, BadBytes>>()?)
             }
             types::SORTED_SET_TEXT => {
                 let count = self.length()?;
                 let members = (0..count).map(|_| Ok((self.string()?, self.double_text()?)));
-                sorted_set(members.collect::<Result<_, BadBytes>>()?)
+                build_sorted_set(members.collect::<Result<_, BadBytes>>()?)
             }
-            types::SORTED_SET_ZIP_LIST => scored(pairs(self.unpacked(Packing::ZipList)?)?),
-            types::SORTED_SET_LIST_PACK => scored(pairs(self.unpacked(Packing::ListPack)?)?),
+            types::SORTED_SET_ZIP_LIST => build_sorted_set_from_text(into_pairs(
+                self.compact_elements(CompactEncoding::ZipList)?,
+            )?),
+            types::SORTED_SET_LIST_PACK => build_sorted_set_from_text(into_pairs(
+                self.compact_elements(CompactEncoding::ListPack)?,
+            )?),
             types::HASH_TTL_PRERELEASE..=types::HASH_TTL_LIST_PACK => {
                 match field_expiry::read(self, value_type)? {
-                    Some(fields) => hash(fields),
+                    Some(fields) => build_hash(fields),
                     None => Ok(Decoded::Unsupported(Unsupported::FieldExpiry)),
                 }
             }
@@ -245,53 +256,53 @@ impl Reader {
     }
 }
 
-fn filled<C: Typed>(collection: &C) -> Decoded {
+fn decoded_collection<C: Typed>(collection: &C) -> Decoded {
     if collection.is_empty() { Decoded::Empty } else { Decoded::Value(Value::of(collection)) }
 }
 
-fn list(elements: Vec<Bytes>) -> Result<Decoded, BadBytes> {
+fn build_list(elements: Vec<Bytes>) -> Result<Decoded, BadBytes> {
     let mut list = List::default();
     elements.iter().for_each(|element| list.push(End::Right, element));
-    Ok(filled(&list))
+    Ok(decoded_collection(&list))
 }
 
-fn set(members: Vec<Bytes>) -> Result<Decoded, BadBytes> {
+fn build_set(members: Vec<Bytes>) -> Result<Decoded, BadBytes> {
     let mut set = Set::default();
     let is_new = members.iter().all(|member| set.insert(member));
-    if is_new { Ok(filled(&set)) } else { twice() }
+    if is_new { Ok(decoded_collection(&set)) } else { duplicate_error() }
 }
 
-fn hash(fields: Vec<(Bytes, Bytes)>) -> Result<Decoded, BadBytes> {
+fn build_hash(fields: Vec<(Bytes, Bytes)>) -> Result<Decoded, BadBytes> {
     let mut hash = Hash::default();
     let is_new = fields.into_iter().all(|(field, value)| hash.0.insert(&field, value).is_none());
-    if is_new { Ok(filled(&hash)) } else { twice() }
+    if is_new { Ok(decoded_collection(&hash)) } else { duplicate_error() }
 }
 
-fn sorted_set(members: Vec<(Bytes, f64)>) -> Result<Decoded, BadBytes> {
+fn build_sorted_set(members: Vec<(Bytes, f64)>) -> Result<Decoded, BadBytes> {
     if members.iter().any(|(_, score)| score.is_nan()) {
         return Err(BadBytes::new("RDB: score is not a number"));
     }
     let mut names: Vec<&Bytes> = members.iter().map(|(name, _)| name).collect();
     names.sort_unstable();
     if !names.is_sorted_by(|previous, next| previous < next) {
-        return twice();
+        return duplicate_error();
     }
     let members = members.into_iter().map(|(name, score)| Scored { score, name: name.into() });
-    Ok(filled(&SortedSet::of(members.collect())))
+    Ok(decoded_collection(&SortedSet::from_members(members.collect())))
 }
 
-fn twice<T>() -> Result<T, BadBytes> {
+fn duplicate_error<T>() -> Result<T, BadBytes> {
     Err(BadBytes::new("RDB: duplicate field or member"))
 }
 
 /// Builds a sorted set from members with scores as text.
-fn scored(members: Vec<(Bytes, Bytes)>) -> Result<Decoded, BadBytes> {
+fn build_sorted_set_from_text(members: Vec<(Bytes, Bytes)>) -> Result<Decoded, BadBytes> {
     let scored = |(name, score): (Bytes, Bytes)| read_f64(&score).map(|score| (name, score));
     let members = members.into_iter().map(scored).collect::<Option<_>>();
-    sorted_set(members.ok_or_else(|| BadBytes::new("RDB: score is not a number"))?)
+    build_sorted_set(members.ok_or_else(|| BadBytes::new("RDB: score is not a number"))?)
 }
 
-fn pairs(elements: Vec<Bytes>) -> Result<Vec<(Bytes, Bytes)>, BadBytes> {
+fn into_pairs(elements: Vec<Bytes>) -> Result<Vec<(Bytes, Bytes)>, BadBytes> {
     let (pairs, rest) = elements.as_chunks::<2>();
     if !rest.is_empty() {
         return Err(BadBytes::new("RDB: field or member without a value"));

@@ -10,7 +10,7 @@ use crate::integer::format_i64;
 const BUDGET: usize = 64 << 20;
 
 /// The approximate memory overhead per decoded element.
-pub(super) const PART_BYTES: usize = size_of::<Bytes>();
+pub(super) const ELEMENT_BYTES: usize = size_of::<Bytes>();
 
 /// A reader over an RDB file or payload, with a memory budget for each value.
 #[derive(Clone, Debug)]
@@ -24,7 +24,7 @@ pub struct Reader {
 
 /// A length, or the id of a special string encoding.
 enum Length {
-    Of(u64),
+    Plain(u64),
     Special(u8),
 }
 
@@ -35,7 +35,7 @@ impl Reader {
     }
 
     /// Selects Valkey's or Redis's meaning for the types and opcodes above those that both share.
-    pub(super) fn of_valkey(self, is_valkey: bool) -> Self {
+    pub(super) fn with_valkey_dialect(self, is_valkey: bool) -> Self {
         Self { is_valkey, ..self }
     }
 
@@ -44,7 +44,7 @@ impl Reader {
     }
 
     /// Sets the memory budget per value.
-    pub(super) fn allow(&mut self, bytes: usize) {
+    pub(super) fn set_budget(&mut self, bytes: usize) {
         (self.budget, self.budget_max) = (bytes, bytes);
     }
 
@@ -64,7 +64,7 @@ impl Reader {
     }
 
     /// Returns the number of remaining bytes.
-    pub(super) fn left(&self) -> usize {
+    pub(super) fn remaining(&self) -> usize {
         self.rest.len()
     }
 
@@ -103,11 +103,11 @@ impl Reader {
     fn any_length(&mut self) -> Result<Length, BadBytes> {
         let first = self.byte()?;
         Ok(match (first >> 6, first) {
-            (0, _) => Length::Of(first.into()),
-            (1, _) => Length::Of(u16::from_be_bytes([first & 0x3f, self.byte()?]).into()),
+            (0, _) => Length::Plain(first.into()),
+            (1, _) => Length::Plain(u16::from_be_bytes([first & 0x3f, self.byte()?]).into()),
             (3, _) => Length::Special(first & 0x3f),
-            (_, 0x80) => Length::Of(u32::from_be_bytes(self.array()?).into()),
-            (_, 0x81) => Length::Of(u64::from_be_bytes(self.array()?)),
+            (_, 0x80) => Length::Plain(u32::from_be_bytes(self.array()?).into()),
+            (_, 0x81) => Length::Plain(u64::from_be_bytes(self.array()?)),
             _ => return Err(BadBytes::new("RDB: unknown length encoding")),
         })
     }
@@ -118,7 +118,7 @@ impl Reader {
     /// Fails if the input is truncated or not a length.
     pub fn length(&mut self) -> Result<u64, BadBytes> {
         match self.any_length()? {
-            Length::Of(length) => Ok(length),
+            Length::Plain(length) => Ok(length),
             Length::Special(_) => Err(BadBytes::new("RDB: expected a length, found a string")),
         }
     }
@@ -129,27 +129,27 @@ impl Reader {
     /// Fails if the string is malformed or exceeds the budget.
     pub fn string(&mut self) -> Result<Bytes, BadBytes> {
         let string = match self.any_length()? {
-            Length::Of(length) => self.take(length)?,
+            Length::Plain(length) => self.take(length)?,
             Length::Special(0) => format_i64(i8::from_le_bytes(self.array()?).into()),
             Length::Special(1) => format_i64(i16::from_le_bytes(self.array()?).into()),
             Length::Special(2) => format_i64(i32::from_le_bytes(self.array()?).into()),
             Length::Special(3) => {
                 let (compressed, length) = (self.length()?, self.length()?);
                 let length = usize::try_from(length).unwrap_or(usize::MAX);
-                self.spend(length)?;
-                let text = lzf::unpack(&self.take(compressed)?, length);
+                self.charge(length)?;
+                let text = lzf::decompress(&self.take(compressed)?, length);
                 text.ok_or_else(|| BadBytes::new("RDB: corrupt LZF string"))?.into()
             }
             Length::Special(_) => return Err(BadBytes::new("RDB: unknown string encoding")),
         };
-        self.spend(PART_BYTES)?;
+        self.charge(ELEMENT_BYTES)?;
         Ok(string)
     }
 
     /// Skips a string without decompressing it.
     pub(super) fn skip_string(&mut self) -> Result<(), BadBytes> {
         let stored = match self.any_length()? {
-            Length::Of(length) => length,
+            Length::Plain(length) => length,
             Length::Special(width @ 0..=2) => 1 << width,
             Length::Special(3) => (self.length()?, self.length()?).0,
             Length::Special(_) => return Err(BadBytes::new("RDB: unknown string encoding")),
@@ -158,7 +158,7 @@ impl Reader {
     }
 
     /// Charges `bytes` of memory to the budget.
-    pub(super) fn spend(&mut self, bytes: usize) -> Result<(), BadBytes> {
+    pub(super) fn charge(&mut self, bytes: usize) -> Result<(), BadBytes> {
         let remaining = self.budget.checked_sub(bytes);
         self.budget = remaining.ok_or_else(|| BadBytes::new("RDB: value too large"))?;
         Ok(())

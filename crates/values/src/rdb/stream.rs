@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::compact::{Packing, backward_length};
+use super::compact::{CompactEncoding, encode_backlen};
 use super::writer::{put_length, put_string};
 use super::{Reader, types};
 use crate::BadBytes;
@@ -38,32 +38,32 @@ pub(super) fn read(reader: &mut Reader, value_type: u8) -> Result<Stream, BadByt
     let mut stream = Stream::default();
     for _ in 0..reader.length()? {
         let key = reader.string()?;
-        let first = id(&mut Reader::new(key))?;
-        let elements = reader.unpacked(Packing::ListPack)?;
-        block(reader, &mut stream, first, &mut elements.into_iter())?;
+        let first = read_raw_id(&mut Reader::new(key))?;
+        let elements = reader.compact_elements(CompactEncoding::ListPack)?;
+        read_block(reader, &mut stream, first, &mut elements.into_iter())?;
     }
     let length = reader.length()?;
     if length != stream.len() as u64 {
         return Err(BadBytes::new("RDB: stream length mismatch"));
     }
-    let last = numbers(reader)?;
-    if stream.top().is_some_and(|top| top > last) {
+    let last = read_id(reader)?;
+    if stream.last_entry_id().is_some_and(|top| top > last) {
         return Err(BadBytes::new("RDB: stream entry id exceeds the last id"));
     }
     (stream.last, stream.added) = (last, length);
     if value_type != types::STREAM {
         // Skip the first id, which follows from the entries.
-        numbers(reader)?;
-        stream.deleted = numbers(reader)?;
+        read_id(reader)?;
+        stream.deleted = read_id(reader)?;
         stream.added = reader.length()?;
         if i64::try_from(stream.added).is_err() {
             return Err(BadBytes::new("RDB: a stream's count of added entries is out of range"));
         }
     }
     for _ in 0..reader.length()? {
-        let mut group = group(reader, value_type)?;
+        let mut group = read_group(reader, value_type)?;
         if value_type == types::STREAM {
-            group.read = stream.number(group.last);
+            group.read = stream.ordinal(group.last);
         }
         if stream.group(&group.name).is_some() {
             return Err(BadBytes::new("RDB: duplicate consumer group"));
@@ -79,44 +79,45 @@ pub(super) fn read(reader: &mut Reader, value_type: u8) -> Result<Stream, BadByt
 /// Skips the deduplication state of `XADD IDMP`. No command of Kontiki would read it.
 fn skip_producers(reader: &mut Reader) -> Result<(), BadBytes> {
     // The retention time and count for message ids.
-    numbers(reader)?;
+    read_id(reader)?;
     for _ in 0..reader.length()? {
         reader.skip_string()?;
         for _ in 0..reader.length()? {
             reader.skip_string()?;
-            numbers(reader)?;
+            read_id(reader)?;
         }
     }
     // The counts of added entries and of duplicates.
-    numbers(reader).map(drop)
+    read_id(reader).map(drop)
 }
 
 /// Reads a raw 16-byte id.
-fn id(reader: &mut Reader) -> Result<Id, BadBytes> {
+fn read_raw_id(reader: &mut Reader) -> Result<Id, BadBytes> {
     Ok(Id::new(u64::from_be_bytes(reader.array()?), u64::from_be_bytes(reader.array()?)))
 }
 
 /// Reads an id stored as two length-encoded numbers.
-fn numbers(reader: &mut Reader) -> Result<Id, BadBytes> {
+fn read_id(reader: &mut Reader) -> Result<Id, BadBytes> {
     Ok(Id::new(reader.length()?, reader.length()?))
 }
 
 /// Appends the entries of a block to the stream.
-fn block(
+fn read_block(
     reader: &mut Reader,
     stream: &mut Stream,
     first: Id,
     elements: &mut impl Iterator<Item = Bytes>,
 ) -> Result<(), BadBytes> {
     let corrupt = || BadBytes::new("RDB: corrupt stream listpack");
-    let entries = number(elements)?.checked_add(number(elements)?).ok_or_else(corrupt)?;
-    let count = number(elements)?;
+    let entries =
+        next_integer(elements)?.checked_add(next_integer(elements)?).ok_or_else(corrupt)?;
+    let count = next_integer(elements)?;
     let fields: Vec<Bytes> = (0..count).map_while(|_| elements.next()).collect();
-    number(elements)?;
+    next_integer(elements)?;
     for _ in 0..entries {
-        let flags = number(elements)?;
-        let ms = first.ms().wrapping_add_signed(number(elements)?);
-        let id = Id::new(ms, first.seq().wrapping_add_signed(number(elements)?));
+        let flags = next_integer(elements)?;
+        let ms = first.ms().wrapping_add_signed(next_integer(elements)?);
+        let id = Id::new(ms, first.seq().wrapping_add_signed(next_integer(elements)?));
         let mut value = || elements.next().ok_or_else(corrupt);
         let pairs = if flags & HAS_SAME_FIELDS != 0 {
             let pair = |field: &Bytes| Ok((field.clone(), value()?));
@@ -125,45 +126,45 @@ fn block(
             let count = parse_i64(&value()?).ok_or_else(corrupt)?;
             (0..count).map(|_| Ok((value()?, value()?))).collect::<Result<Vec<_>, _>>()?
         };
-        number(elements)?;
+        next_integer(elements)?;
         if flags & IS_DELETED == 0 {
             if id <= stream.last || pairs.is_empty() {
                 return Err(corrupt());
             }
             // Each entry gets a copy of the block's fields, so charge for them.
-            reader.spend(pairs.iter().map(|(field, value)| field.len() + value.len()).sum())?;
+            reader.charge(pairs.iter().map(|(field, value)| field.len() + value.len()).sum())?;
             stream.append(id, &pairs);
         }
     }
     Ok(())
 }
 
-fn number(elements: &mut impl Iterator<Item = Bytes>) -> Result<i64, BadBytes> {
+fn next_integer(elements: &mut impl Iterator<Item = Bytes>) -> Result<i64, BadBytes> {
     let number = elements.next().and_then(|element| parse_i64(&element));
     number.ok_or_else(|| BadBytes::new("RDB: expected an integer in a stream listpack"))
 }
 
-fn group(reader: &mut Reader, value_type: u8) -> Result<Group, BadBytes> {
-    let (name, last) = (reader.string()?, numbers(reader)?);
+fn read_group(reader: &mut Reader, value_type: u8) -> Result<Group, BadBytes> {
+    let (name, last) = (reader.string()?, read_id(reader)?);
     let read = match value_type {
         types::STREAM => None,
         // A negative count means unknown.
         _ => Some(reader.length()?.cast_signed()).filter(|read| *read >= 0),
     };
-    reader.spend(MEMBER_BYTES)?;
+    reader.charge(MEMBER_BYTES)?;
     let mut group = Group::new(&name, last, read);
     let mut deliveries = BTreeMap::new();
     for _ in 0..reader.length()? {
-        let id = id(reader)?;
-        deliveries.insert(id, (time(reader)?, reader.length()?.cast_signed()));
+        let id = read_raw_id(reader)?;
+        deliveries.insert(id, (read_time(reader)?, reader.length()?.cast_signed()));
     }
     for _ in 0..reader.length()? {
         let consumer = reader.string()?;
-        let seen = time(reader)?;
+        let seen = read_time(reader)?;
         if value_type >= types::STREAM_3 {
-            time(reader)?;
+            read_time(reader)?;
         }
-        reader.spend(MEMBER_BYTES)?;
+        reader.charge(MEMBER_BYTES)?;
         if !group.create_consumer(&consumer, seen) {
             return Err(BadBytes::new("RDB: duplicate consumer"));
         }
@@ -191,19 +192,19 @@ fn assign(
     deliveries: &mut BTreeMap<Id, (u64, i64)>,
 ) -> Result<(), BadBytes> {
     for _ in 0..reader.length()? {
-        let id = id(reader)?;
+        let id = read_raw_id(reader)?;
         let delivery = deliveries.remove(&id);
         let (delivered_at, delivery_count) =
             delivery.ok_or_else(|| BadBytes::new("RDB: an unknown pending entry"))?;
         // Each entry looks its consumer up by name, so a long name multiplies the work.
-        reader.spend(consumer.len())?;
-        group.set(Pending { id, consumer: consumer.clone(), given: delivered_at, delivery_count });
+        reader.charge(consumer.len())?;
+        group.set(Pending { id, consumer: consumer.clone(), delivered_at, delivery_count });
     }
     Ok(())
 }
 
 /// Reads a time in milliseconds since the Unix epoch.
-fn time(reader: &mut Reader) -> Result<u64, BadBytes> {
+fn read_time(reader: &mut Reader) -> Result<u64, BadBytes> {
     reader.array().map(u64::from_le_bytes)
 }
 
@@ -215,23 +216,23 @@ pub(super) fn put(stream: &Stream, out: &mut Vec<u8>) {
         let block: Vec<&Entry> = entries.by_ref().take(length).collect();
         let first = block.first().map_or(Id::ZERO, |entry| entry.id);
         put_length(out, 16);
-        put_id(out, first);
-        put_string(out, &pack(first, &block));
+        put_raw_id(out, first);
+        put_string(out, &encode_block(first, &block));
     }
     put_length(out, stream.len() as u64);
     for id in [stream.last, stream.first().unwrap_or_default(), stream.deleted] {
-        put_numbers(out, id);
+        put_encoded_id(out, id);
     }
     put_length(out, stream.added);
     put_length(out, stream.groups().len() as u64);
     for group in stream.groups().iter() {
         put_string(out, &group.name);
-        put_numbers(out, group.last);
+        put_encoded_id(out, group.last);
         put_length(out, group.read.unwrap_or(-1).cast_unsigned());
         put_length(out, group.pending().len() as u64);
         for pending in group.pending().iter() {
-            put_id(out, pending.id);
-            out.extend(pending.given.to_le_bytes());
+            put_raw_id(out, pending.id);
+            out.extend(pending.delivered_at.to_le_bytes());
             put_length(out, pending.delivery_count.cast_unsigned());
         }
         put_length(out, group.consumers().len() as u64);
@@ -239,26 +240,26 @@ pub(super) fn put(stream: &Stream, out: &mut Vec<u8>) {
             put_string(out, &consumer.name);
             out.extend(consumer.seen.to_le_bytes());
             put_length(out, consumer.pending.len() as u64);
-            consumer.pending.iter().for_each(|id| put_id(out, *id));
+            consumer.pending.iter().for_each(|id| put_raw_id(out, *id));
         }
     }
 }
 
-fn put_id(out: &mut Vec<u8>, id: Id) {
+fn put_raw_id(out: &mut Vec<u8>, id: Id) {
     out.extend(id.ms().to_be_bytes());
     out.extend(id.seq().to_be_bytes());
 }
 
-fn put_numbers(out: &mut Vec<u8>, id: Id) {
+fn put_encoded_id(out: &mut Vec<u8>, id: Id) {
     put_length(out, id.ms());
     put_length(out, id.seq());
 }
 
 /// Encodes the entries of a block as a listpack.
-fn pack(first: Id, entries: &[&Entry]) -> Bytes {
-    let fields = |entry: &Entry| entry.words().step_by(2).collect::<Vec<_>>();
+fn encode_block(first: Id, entries: &[&Entry]) -> Bytes {
+    let fields = |entry: &Entry| entry.fields_and_values().step_by(2).collect::<Vec<_>>();
     let shared = entries.first().map_or(Vec::new(), |entry| fields(entry));
-    let mut pack = Pack::default();
+    let mut pack = ListpackBuilder::default();
     pack.numbers([entries.len() as i64, 0, shared.len() as i64]);
     shared.iter().for_each(|field| pack.text(field));
     pack.numbers([0]);
@@ -267,7 +268,7 @@ fn pack(first: Id, entries: &[&Entry]) -> Bytes {
         let ms = entry.id.ms().wrapping_sub(first.ms()).cast_signed();
         let seq = entry.id.seq().wrapping_sub(first.seq()).cast_signed();
         pack.numbers([if has_same_fields { HAS_SAME_FIELDS } else { 0 }, ms, seq]);
-        let words: Vec<Bytes> = entry.words().collect();
+        let words: Vec<Bytes> = entry.fields_and_values().collect();
         let count = words.len() as i64 / 2;
         if has_same_fields {
             words.iter().skip(1).step_by(2).for_each(|value| pack.text(value));
@@ -283,16 +284,16 @@ fn pack(first: Id, entries: &[&Entry]) -> Bytes {
 
 /// A listpack builder.
 #[derive(Default)]
-struct Pack {
+struct ListpackBuilder {
     elements: Vec<u8>,
     count: usize,
 }
 
-impl Pack {
+impl ListpackBuilder {
     fn element(&mut self, parts: &[&[u8]]) {
         let length = parts.iter().map(|part| part.len()).sum();
         parts.iter().for_each(|part| self.elements.extend_from_slice(part));
-        self.elements.extend(backward_length(length));
+        self.elements.extend(encode_backlen(length));
         self.count += 1;
     }
 

@@ -78,7 +78,7 @@ fn rejects_wrong_checksum() {
 
 fn sealed(content: &[u8], version: u16) -> Bytes {
     let versioned = [content, &version.to_le_bytes()].concat();
-    [&versioned[..], &crc64::sum(&versioned).to_le_bytes()].concat().into()
+    [&versioned[..], &crc64::checksum(&versioned).to_le_bytes()].concat().into()
 }
 
 #[test]
@@ -147,7 +147,8 @@ fn rejects_stream_overflow_and_amplification() {
 
 #[test]
 fn opcodes_depend_on_dialect() {
-    let (redis, valkey) = (Format::of(b"REDIS0013").unwrap(), Format::of(b"VALKEY080").unwrap());
+    let (redis, valkey) =
+        (Format::from_header(b"REDIS0013").unwrap(), Format::from_header(b"VALKEY080").unwrap());
     let first = |format: Format, bytes: &'static [u8]| {
         let (record, rest) = format.record(&Bytes::from_static(bytes))?.expect("a whole record");
         assert!(rest.is_empty());

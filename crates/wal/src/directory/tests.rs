@@ -94,13 +94,13 @@ fn cluster_version_never_decreases() {
     };
     assert_eq!(first_line(&disk), "kontiki-directory 1");
     let mut directory = open(&disk).unwrap();
-    assert_eq!(directory.level(), ClusterVersion::FIRST);
-    directory.raise_level(ClusterVersion::NEWEST).unwrap();
-    directory.raise_level(ClusterVersion::FIRST).unwrap();
+    assert_eq!(directory.cluster_version(), ClusterVersion::FIRST);
+    directory.raise_cluster_version(ClusterVersion::NEWEST).unwrap();
+    directory.raise_cluster_version(ClusterVersion::FIRST).unwrap();
     drop(directory);
     let disk = disk.crash(Crash::LoseAll);
     assert_eq!(first_line(&disk), "kontiki-directory 3");
-    assert_eq!(open(&disk).unwrap().level(), ClusterVersion::NEWEST);
+    assert_eq!(open(&disk).unwrap().cluster_version(), ClusterVersion::NEWEST);
 }
 
 #[test]
@@ -166,7 +166,7 @@ fn notes_survive_restart() {
 
 #[test]
 fn rejects_malformed_lines() {
-    let good = open(&formatted()).unwrap().state.lines();
+    let good = open(&formatted()).unwrap().state.to_lines();
     assert!(NodeMetadata::parse(ClusterVersion::FIRST, &good[1..]).is_some());
     for line in [
         "",

@@ -16,7 +16,7 @@ pub struct ReadOnlyDisk;
 #[derive(Debug)]
 pub struct ReadOnlyFile(fs::File);
 
-fn refused<T>() -> io::Result<T> {
+fn read_only_error<T>() -> io::Result<T> {
     Err(io::ErrorKind::ReadOnlyFilesystem.into())
 }
 
@@ -25,7 +25,7 @@ impl Disk for ReadOnlyDisk {
     type Lock = ();
 
     fn create(&self, _: &Path) -> io::Result<ReadOnlyFile> {
-        refused()
+        read_only_error()
     }
 
     fn open(&self, path: &Path) -> io::Result<ReadOnlyFile> {
@@ -37,19 +37,19 @@ impl Disk for ReadOnlyDisk {
     }
 
     fn rename(&self, _: &Path, _: &Path) -> io::Result<()> {
-        refused()
+        read_only_error()
     }
 
     fn remove(&self, _: &Path) -> io::Result<()> {
-        refused()
+        read_only_error()
     }
 
     fn remove_dir(&self, _: &Path) -> io::Result<()> {
-        refused()
+        read_only_error()
     }
 
     fn create_dir(&self, _: &Path) -> io::Result<()> {
-        refused()
+        read_only_error()
     }
 
     fn list(&self, path: &Path) -> io::Result<Vec<String>> {
@@ -57,7 +57,7 @@ impl Disk for ReadOnlyDisk {
     }
 
     fn sync_dir(&self, _: &Path) -> io::Result<()> {
-        refused()
+        read_only_error()
     }
 
     fn free_space(&self, path: &Path) -> io::Result<u64> {
@@ -65,7 +65,7 @@ impl Disk for ReadOnlyDisk {
     }
 
     fn lock(&self, _: &Path) -> io::Result<Option<()>> {
-        refused()
+        read_only_error()
     }
 }
 
@@ -75,15 +75,15 @@ impl File for ReadOnlyFile {
     }
 
     fn write_at(&self, _: &[u8], _: u64) -> io::Result<()> {
-        refused()
+        read_only_error()
     }
 
     fn preallocate(&self, _: u64) -> io::Result<()> {
-        refused()
+        read_only_error()
     }
 
     fn set_len(&self, _: u64) -> io::Result<()> {
-        refused()
+        read_only_error()
     }
 
     fn len(&self) -> io::Result<u64> {
@@ -91,6 +91,6 @@ impl File for ReadOnlyFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        refused()
+        read_only_error()
     }
 }

@@ -25,7 +25,7 @@ pub struct RealFile(fs::File);
 pub struct RealLock(#[expect(dead_code, reason = "held for its lock")] fs::File);
 
 /// The chunk size for writing zeros: large enough for throughput, small enough for memory.
-const ZEROS: usize = 1 << 20;
+const ZERO_CHUNK_BYTES: usize = 1 << 20;
 /// The unit of `st_blocks`.
 const BLOCK: u64 = 512;
 /// The alignment of buffers, offsets and lengths that satisfies direct I/O on all disks.
@@ -154,8 +154,8 @@ impl File for RealFile {
             reserved => reserved?,
         }
         if self.0.metadata()?.blocks().saturating_mul(BLOCK) < length {
-            let noise = noise(ZEROS);
-            self.write_pieces(&noise, length, || self.0.sync_data())?;
+            let noise = noise(ZERO_CHUNK_BYTES);
+            self.write_chunks(&noise, length, || self.0.sync_data())?;
         }
         self.0.sync_all()
     }
@@ -204,9 +204,9 @@ impl RealFile {
         use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
         let flags = fcntl_getfl(&self.0)?;
         fcntl_setfl(&self.0, flags | OFlags::DIRECT)?;
-        let zeros = vec![0; ZEROS + ALIGNMENT];
+        let zeros = vec![0; ZERO_CHUNK_BYTES + ALIGNMENT];
         let start = zeros.as_ptr().align_offset(ALIGNMENT).min(ALIGNMENT);
-        let written = self.write_pieces(&zeros[start..start + ZEROS], length, || Ok(()));
+        let written = self.write_chunks(&zeros[start..start + ZERO_CHUNK_BYTES], length, || Ok(()));
         fcntl_setfl(&self.0, flags)?;
         written
     }
@@ -218,10 +218,10 @@ impl RealFile {
 
     fn write_zeros(&self, length: u64) -> io::Result<()> {
         // Sync each chunk, since one large sync would stall the log's syncs.
-        self.write_pieces(&vec![0; ZEROS], length, || self.0.sync_data())
+        self.write_chunks(&vec![0; ZERO_CHUNK_BYTES], length, || self.0.sync_data())
     }
 
-    fn write_pieces(
+    fn write_chunks(
         &self,
         chunk: &[u8],
         length: u64,

@@ -23,7 +23,7 @@ use content::Content;
 /// A simulated disk. Clones are handles to the same disk and boot.
 #[derive(Clone)]
 pub struct SimDisk {
-    world: Arc<Mutex<World>>,
+    state: Arc<Mutex<DiskState>>,
     boot: u64,
 }
 
@@ -68,7 +68,7 @@ pub enum Fault {
     Stall(Duration),
 }
 
-struct World {
+struct DiskState {
     boot: u64,
     files: BTreeMap<u64, Content>,
     names: BTreeMap<PathBuf, u64>,
@@ -83,7 +83,7 @@ struct World {
     sync_lies: bool,
     syncs: u64,
     stalled: Duration,
-    fuse: Option<u64>,
+    operations_until_power_cut: Option<u64>,
 }
 
 #[derive(Clone)]
@@ -120,7 +120,7 @@ impl Default for SimDisk {
 impl SimDisk {
     /// Creates an empty disk of unlimited capacity.
     pub fn new() -> Self {
-        let state = World {
+        let state = DiskState {
             boot: 0,
             files: BTreeMap::new(),
             names: BTreeMap::new(),
@@ -135,25 +135,25 @@ impl SimDisk {
             sync_lies: false,
             syncs: 0,
             stalled: Duration::ZERO,
-            fuse: None,
+            operations_until_power_cut: None,
         };
-        Self { world: Arc::new(Mutex::new(state)), boot: 0 }
+        Self { state: Arc::new(Mutex::new(state)), boot: 0 }
     }
 
     /// Simulates a crash: invalidates all handles, and discards unsynced data as `crash` specifies.
     /// Returns a handle for the next process.
     #[must_use]
     pub fn crash(&self, crash: Crash) -> Self {
-        let mut state = self.any_boot();
+        let mut state = self.lock_state();
         state.crash(crash);
-        Self { world: Arc::clone(&self.world), boot: state.boot }
+        Self { state: Arc::clone(&self.state), boot: state.boot }
     }
 
     /// Returns an independent copy of the disk, including its unsynced state.
     #[must_use]
     pub fn fork(&self) -> Self {
-        let state = self.any_boot();
-        let copy = World {
+        let state = self.lock_state();
+        let copy = DiskState {
             boot: state.boot,
             files: state.files.clone(),
             names: state.names.clone(),
@@ -168,60 +168,60 @@ impl SimDisk {
             sync_lies: state.sync_lies,
             syncs: state.syncs,
             stalled: state.stalled,
-            fuse: state.fuse,
+            operations_until_power_cut: state.operations_until_power_cut,
         };
         let boot = copy.boot;
-        Self { world: Arc::new(Mutex::new(copy)), boot }
+        Self { state: Arc::new(Mutex::new(copy)), boot }
     }
 
     /// Injects a fault.
     pub fn inject(&self, fault: Fault) {
-        self.any_boot().faults.push(fault);
+        self.lock_state().faults.push(fault);
     }
 
     /// Cancels the injected faults that have not fired yet.
-    pub fn mend(&self) {
-        self.any_boot().faults.clear();
+    pub fn clear_faults(&self) {
+        self.lock_state().faults.clear();
     }
 
     /// Limits the total size of all files. Writes beyond it fail with `ENOSPC`.
     pub fn set_capacity(&self, bytes: u64) {
-        self.any_boot().capacity = bytes;
+        self.lock_state().capacity = bytes;
     }
 
     /// Sets whether to emulate a copy-on-write file system, where overwrites also need free space.
     /// A write that runs out of space may be partially applied.
     pub fn set_copy_on_write(&self, copies: bool) {
-        self.any_boot().copies_on_write = copies;
+        self.lock_state().copies_on_write = copies;
     }
 
     /// Sets whether syncs succeed without making anything durable. Tests inject this bug to show
     /// that they would detect a missing sync.
     pub fn set_sync_lies(&self, lies: bool) {
-        self.any_boot().sync_lies = lies;
+        self.lock_state().sync_lies = lies;
     }
 
     /// Returns the number of file syncs requested.
     pub fn syncs(&self) -> u64 {
-        self.any_boot().syncs
+        self.lock_state().syncs
     }
 
     /// Returns the total stall time since the last call. A simulator adds it to its clock.
     pub fn take_stall(&self) -> Duration {
-        std::mem::take(&mut self.any_boot().stalled)
+        std::mem::take(&mut self.lock_state().stalled)
     }
 
     /// Simulates bit rot by durably changing stored bytes. Returns `false` if the file does not
     /// exist or ends before `offset`.
     pub fn rot(&self, path: &Path, offset: u64, change: impl FnOnce(&mut [u8])) -> bool {
-        let mut state = self.any_boot();
+        let mut state = self.lock_state();
         let Some(&id) = state.names.get(path) else { return false };
         state.files.get_mut(&id).is_some_and(|content| content.rot(offset, change))
     }
 
     /// Durably truncates a file, to simulate corruption. Returns `false` if it does not exist.
     pub fn cut(&self, path: &Path, length: u64) -> bool {
-        let mut state = self.any_boot();
+        let mut state = self.lock_state();
         let Some(&id) = state.names.get(path) else { return false };
         let Some(content) = state.files.get_mut(&id) else { return false };
         content.set_len(length);
@@ -232,19 +232,19 @@ impl SimDisk {
     /// Cuts the power after `operations` more modifying operations. All later ones fail, until the
     /// disk [crashes](SimDisk::crash).
     pub fn cut_power_after(&self, operations: u64) {
-        self.any_boot().fuse = Some(operations);
+        self.lock_state().operations_until_power_cut = Some(operations);
     }
 
     /// Returns a file's readable contents, durable or not.
     pub fn contents(&self, path: &Path) -> Option<Vec<u8>> {
-        let state = self.any_boot();
+        let state = self.lock_state();
         Some(state.files.get(state.names.get(path)?)?.bytes().to_vec())
     }
 
     /// Durably replaces a file's contents, to simulate corruption. Returns `false` if it does not
     /// exist.
     pub fn overwrite(&self, path: &Path, bytes: Vec<u8>) -> bool {
-        let mut state = self.any_boot();
+        let mut state = self.lock_state();
         let Some(&id) = state.names.get(path) else { return false };
         state.files.insert(id, Content::durable(bytes));
         true
@@ -252,17 +252,17 @@ impl SimDisk {
 
     /// Returns all files with their lengths, sorted by path.
     pub fn files(&self) -> Vec<(PathBuf, u64)> {
-        let state = self.any_boot();
+        let state = self.lock_state();
         let length = |id| state.files.get(id).map_or(0, Content::len);
         state.names.iter().map(|(path, id)| (path.clone(), length(id))).collect()
     }
 
-    fn any_boot(&self) -> MutexGuard<'_, World> {
-        self.world.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_state(&self) -> MutexGuard<'_, DiskState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn alive(&self) -> io::Result<MutexGuard<'_, World>> {
-        let state = self.any_boot();
+    fn lock_for_read(&self) -> io::Result<MutexGuard<'_, DiskState>> {
+        let state = self.lock_state();
         if state.boot == self.boot {
             Ok(state)
         } else {
@@ -271,9 +271,9 @@ impl SimDisk {
     }
 
     /// Like `alive`, for a modifying operation, which counts towards a scheduled power cut.
-    fn powered(&self) -> io::Result<MutexGuard<'_, World>> {
-        let mut state = self.alive()?;
-        if let Some(fuse) = &mut state.fuse {
+    fn lock_for_write(&self) -> io::Result<MutexGuard<'_, DiskState>> {
+        let mut state = self.lock_for_read()?;
+        if let Some(fuse) = &mut state.operations_until_power_cut {
             if *fuse == 0 {
                 return Err(io::Error::other("the power is off"));
             }
@@ -283,10 +283,10 @@ impl SimDisk {
     }
 }
 
-impl World {
+impl DiskState {
     fn crash(&mut self, crash: Crash) {
         self.boot += 1;
-        self.fuse = None;
+        self.operations_until_power_cut = None;
         self.locks.clear();
         self.faults.clear();
         if let Crash::Kill(seed) = crash {
@@ -309,11 +309,11 @@ impl World {
             change.apply(&mut self.durable_names);
         }
         self.names = self.durable_names.clone();
-        self.collect();
+        self.collect_garbage();
         for content in self.files.values_mut() {
             match (&mut random, crash) {
                 (Some(random), _) => content.crash(random),
-                (None, Crash::KeepAll) => content.sync_everything(),
+                (None, Crash::KeepAll) => content.sync_all(),
                 (None, _) => content.lose_unsynced(),
             }
         }
@@ -325,7 +325,7 @@ impl World {
     }
 
     /// Drops the files that no current, durable or pending name refers to.
-    fn collect(&mut self) {
+    fn collect_garbage(&mut self) {
         let created = self.changes.iter().filter_map(|(_, change)| match change {
             NameChange::Create(_, id) => Some(*id),
             NameChange::Rename(..) | NameChange::Remove(_) => None,
@@ -335,7 +335,7 @@ impl World {
         self.files.retain(|id, _| reachable.contains(id));
     }
 
-    fn room(&self, additional: u64) -> io::Result<()> {
+    fn check_space(&self, additional: u64) -> io::Result<()> {
         if additional == 0 || self.used().saturating_add(additional) <= self.capacity {
             Ok(())
         } else {
@@ -359,7 +359,7 @@ impl World {
     }
 }
 
-fn injected(operation: &str) -> io::Error {
+fn injected_error(operation: &str) -> io::Error {
     io::Error::other(format!("injected {operation} error"))
 }
 
@@ -368,7 +368,7 @@ impl Disk for SimDisk {
     type Lock = SimLock;
 
     fn create(&self, path: &Path) -> io::Result<SimFile> {
-        let mut state = self.powered()?;
+        let mut state = self.lock_for_write()?;
         if state.names.contains_key(path) {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
@@ -380,18 +380,18 @@ impl Disk for SimDisk {
     }
 
     fn open(&self, path: &Path) -> io::Result<SimFile> {
-        let state = self.alive()?;
+        let state = self.lock_for_read()?;
         let id = *state.names.get(path).ok_or(io::ErrorKind::NotFound)?;
         Ok(SimFile { disk: self.clone(), id })
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
-        let state = self.alive()?;
+        let state = self.lock_for_read()?;
         Ok(state.names.contains_key(path) || state.directories.contains(path))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let mut state = self.powered()?;
+        let mut state = self.lock_for_write()?;
         if !state.names.contains_key(from) {
             return Err(io::ErrorKind::NotFound.into());
         }
@@ -400,7 +400,7 @@ impl Disk for SimDisk {
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        let mut state = self.powered()?;
+        let mut state = self.lock_for_write()?;
         if !state.names.contains_key(path) {
             return Err(io::ErrorKind::NotFound.into());
         }
@@ -409,7 +409,7 @@ impl Disk for SimDisk {
     }
 
     fn remove_dir(&self, path: &Path) -> io::Result<()> {
-        let mut state = self.powered()?;
+        let mut state = self.lock_for_write()?;
         let children: Vec<PathBuf> =
             state.names.keys().filter(|name| name.starts_with(path)).cloned().collect();
         for name in children {
@@ -420,7 +420,7 @@ impl Disk for SimDisk {
     }
 
     fn create_dir(&self, path: &Path) -> io::Result<()> {
-        let mut state = self.alive()?;
+        let mut state = self.lock_for_read()?;
         for ancestor in path.ancestors() {
             state.directories.insert(ancestor.to_path_buf());
         }
@@ -428,7 +428,7 @@ impl Disk for SimDisk {
     }
 
     fn list(&self, path: &Path) -> io::Result<Vec<String>> {
-        let state = self.alive()?;
+        let state = self.lock_for_read()?;
         if !state.directories.contains(path) {
             return Err(io::ErrorKind::NotFound.into());
         }
@@ -441,7 +441,7 @@ impl Disk for SimDisk {
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        let mut state = self.powered()?;
+        let mut state = self.lock_for_write()?;
         if state.sync_lies {
             return Ok(());
         }
@@ -453,17 +453,17 @@ impl Disk for SimDisk {
                 state.changes.push((directory, change));
             }
         }
-        state.collect();
+        state.collect_garbage();
         Ok(())
     }
 
     fn free_space(&self, _path: &Path) -> io::Result<u64> {
-        let state = self.alive()?;
+        let state = self.lock_for_read()?;
         Ok(state.capacity.saturating_sub(state.used()))
     }
 
     fn lock(&self, path: &Path) -> io::Result<Option<SimLock>> {
-        let mut state = self.alive()?;
+        let mut state = self.lock_for_read()?;
         let free = state.locks.insert(path.to_path_buf());
         Ok(free.then(|| SimLock { disk: self.clone(), path: path.to_path_buf() }))
     }
@@ -471,31 +471,31 @@ impl Disk for SimDisk {
 
 impl Drop for SimLock {
     fn drop(&mut self) {
-        if let Ok(mut state) = self.disk.alive() {
+        if let Ok(mut state) = self.disk.lock_for_read() {
             state.locks.remove(&self.path);
         }
     }
 }
 
 impl SimFile {
-    fn grow(state: &mut World, id: u64, length: u64) -> io::Result<()> {
+    fn check_growth(state: &mut DiskState, id: u64, length: u64) -> io::Result<()> {
         let current_length = state.content(id)?.len();
-        state.room(length.saturating_sub(current_length))
+        state.check_space(length.saturating_sub(current_length))
     }
 }
 
 impl File for SimFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        let mut state = self.disk.alive()?;
+        let mut state = self.disk.lock_for_read()?;
         if state.take_fault(|fault| *fault == Fault::Read).is_some() {
-            return Err(injected("read"));
+            return Err(injected_error("read"));
         }
         Ok(state.content(self.id)?.read(buffer, offset))
     }
 
     fn write_at(&self, data: &[u8], offset: u64) -> io::Result<()> {
-        let mut state = self.disk.powered()?;
-        Self::grow(&mut state, self.id, offset + data.len() as u64)?;
+        let mut state = self.disk.lock_for_write()?;
+        Self::check_growth(&mut state, self.id, offset + data.len() as u64)?;
         let free = state.capacity.saturating_sub(state.used());
         if state.copies_on_write && free < data.len() as u64 {
             let fits = usize::try_from(free).unwrap_or(0);
@@ -504,15 +504,15 @@ impl File for SimFile {
         }
         if state.take_fault(|fault| *fault == Fault::Write).is_some() {
             state.content(self.id)?.write(&data[..data.len() / 2], offset);
-            return Err(injected("write"));
+            return Err(injected_error("write"));
         }
         state.content(self.id)?.write(data, offset);
         Ok(())
     }
 
     fn preallocate(&self, length: u64) -> io::Result<()> {
-        let mut state = self.disk.powered()?;
-        Self::grow(&mut state, self.id, length)?;
+        let mut state = self.disk.lock_for_write()?;
+        Self::check_growth(&mut state, self.id, length)?;
         let content = state.content(self.id)?;
         content.set_len(0);
         content.set_len(length);
@@ -521,18 +521,18 @@ impl File for SimFile {
     }
 
     fn set_len(&self, length: u64) -> io::Result<()> {
-        let mut state = self.disk.powered()?;
-        Self::grow(&mut state, self.id, length)?;
+        let mut state = self.disk.lock_for_write()?;
+        Self::check_growth(&mut state, self.id, length)?;
         state.content(self.id)?.set_len(length);
         Ok(())
     }
 
     fn len(&self) -> io::Result<u64> {
-        Ok(self.disk.alive()?.content(self.id)?.len())
+        Ok(self.disk.lock_for_read()?.content(self.id)?.len())
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        let mut state = self.disk.powered()?;
+        let mut state = self.disk.lock_for_write()?;
         state.syncs += 1;
         if let Some(Fault::Stall(time)) = state.take_fault(|fault| matches!(fault, Fault::Stall(_)))
         {
@@ -540,7 +540,7 @@ impl File for SimFile {
         }
         if state.take_fault(|fault| *fault == Fault::Sync).is_some() {
             state.content(self.id)?.fail_sync();
-            return Err(injected("sync"));
+            return Err(injected_error("sync"));
         }
         if !state.sync_lies {
             state.content(self.id)?.sync();

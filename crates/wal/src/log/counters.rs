@@ -53,27 +53,27 @@ impl Counters {
         }
     }
 
-    pub(super) fn synced(&self, duration: Duration) {
+    pub(super) fn record_sync(&self, duration: Duration) {
         self.syncs.fetch_add(1, Ordering::Relaxed);
         let nanos = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
         self.sync_nanos.fetch_add(nanos, Ordering::Relaxed);
     }
 
-    pub(super) fn wrote(&self, bytes: u64) {
+    pub(super) fn record_write(&self, bytes: u64) {
         self.frames.fetch_add(1, Ordering::Relaxed);
         self.bytes_written.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    pub(super) fn rewrote(&self, bytes: u64) {
+    pub(super) fn record_rewrite(&self, bytes: u64) {
         self.bytes_rewritten.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    pub(super) fn began_segment(&self, recycled: bool) {
+    pub(super) fn record_new_segment(&self, recycled: bool) {
         let counter = if recycled { &self.segments_recycled } else { &self.segments_allocated };
         counter.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(super) fn freed_segment(&self) {
+    pub(super) fn record_freed_segment(&self) {
         self.segments_freed.fetch_add(1, Ordering::Relaxed);
     }
 }

@@ -84,7 +84,7 @@ impl Live<'_> {
 }
 
 impl Groups {
-    /// Creates an empty index that also retains entry contents, for [`Groups::recovered`].
+    /// Creates an empty index that also retains entry contents, for [`Groups::finish_recovery`].
     pub(super) fn recovering() -> Self {
         Self { recovering: true, ..Self::default() }
     }
@@ -95,24 +95,24 @@ impl Groups {
             let record = record.map_err(|_| "malformed record in a frame with a valid CRC")?;
             let bytes = u32::try_from(record.bytes).unwrap_or(u32::MAX);
             let location = RecordLocation::new(segment, offset, bytes);
-            self.record(record, location)?;
+            self.apply_record(record, location)?;
         }
         Ok(())
     }
 
-    pub(super) fn record(
+    pub(super) fn apply_record(
         &mut self,
         record: Record,
         location: RecordLocation,
     ) -> Result<(), String> {
         let group = record.group;
         match (record.body, record.rewritten) {
-            (Body::HardState(state), false) => self.hard_state(group, state, location),
+            (Body::HardState(state), false) => self.set_hard_state(group, state, location),
             (Body::HardState(state), true) => self.fill_hard_state(group, state, location),
-            (Body::Base(base), false) => self.base(group, base, location),
+            (Body::Base(base), false) => self.set_base(group, base, location),
             (Body::Base(base), true) => self.fill_base(group, base, location),
             (Body::Truncate(from), _) => self.truncate(group, from),
-            (Body::Entry(entry), false) => self.entry(group, &entry, location)?,
+            (Body::Entry(entry), false) => self.append(group, &entry, location)?,
             (Body::Entry(entry), true) => self.fill_entry(group, entry, location)?,
             (Body::Forget, _) => self.forget(group),
         }
@@ -120,7 +120,7 @@ impl Groups {
     }
 
     /// Sets the hard state of `group`.
-    pub(super) fn hard_state(
+    pub(super) fn set_hard_state(
         &mut self,
         group: GroupId,
         state: HardState,
@@ -130,17 +130,17 @@ impl Groups {
         let location = RecordLocation { bytes, ..location };
         let mut live = Live(&mut self.live);
         live.add(location);
-        let group = self.groups.of(group);
+        let group = self.groups.get_or_default(group);
         if let Some((_, old)) = group.hard_state.replace((state, location)) {
             live.remove(old);
         }
     }
 
     /// Sets the base of `group`, and drops the entries that it makes obsolete.
-    pub(super) fn base(&mut self, group: GroupId, base: Base, location: RecordLocation) {
+    pub(super) fn set_base(&mut self, group: GroupId, base: Base, location: RecordLocation) {
         let mut live = Live(&mut self.live);
         live.add(location);
-        let group = self.groups.of(group);
+        let group = self.groups.get_or_default(group);
         group.start_after(base.id, &mut live);
         if let Some((_, old)) = group.base.replace((base, location)) {
             live.remove(old);
@@ -150,11 +150,11 @@ impl Groups {
     /// Drops the entries of `group` at and after `from`.
     pub(super) fn truncate(&mut self, group: GroupId, from: Index) {
         let mut live = Live(&mut self.live);
-        self.groups.of(group).truncate(from.get(), &mut live);
+        self.groups.get_or_default(group).truncate(from.get(), &mut live);
     }
 
     /// Appends an entry to `group`, replacing any entries at and after its index.
-    pub(super) fn entry(
+    pub(super) fn append(
         &mut self,
         group: GroupId,
         entry: &Entry<Bytes>,
@@ -162,12 +162,12 @@ impl Groups {
     ) -> Result<(), String> {
         let (index, term) = (entry.id.index.get(), entry.id.term);
         let mut live = Live(&mut self.live);
-        let group = self.groups.of(group);
+        let group = self.groups.get_or_default(group);
         if group.base.as_ref().is_some_and(|(base, _)| index <= base.id.index.get()) {
             return Ok(());
         }
         group.truncate(index, &mut live);
-        group.make_slot(index, self.recovering)?;
+        group.ensure_slot(index, self.recovering)?;
         group.put(
             index,
             Slot { term, location },
@@ -177,9 +177,9 @@ impl Groups {
         Ok(())
     }
 
-    /// Replays an original or copied-forward entry from a segment index, like [`Groups::entry`] but
-    /// without its content. The content is loaded later if needed; see [`Groups::missing`].
-    pub(super) fn entry_at(
+    /// Replays an original or copied-forward entry from a segment index, like [`Groups::append`] but
+    /// without its content. The content is loaded later if needed; see [`Groups::unloaded_frames`].
+    pub(super) fn append_indexed(
         &mut self,
         group: GroupId,
         id: LogId,
@@ -188,14 +188,14 @@ impl Groups {
     ) -> Result<(), String> {
         let (index, term) = (id.index.get(), id.term);
         let mut live = Live(&mut self.live);
-        let group = self.groups.of(group);
+        let group = self.groups.get_or_default(group);
         if group.base.as_ref().is_some_and(|(base, _)| index <= base.id.index.get()) {
             return Ok(());
         }
         if !rewritten {
             group.truncate(index, &mut live);
         }
-        group.make_slot(index, self.recovering)?;
+        group.ensure_slot(index, self.recovering)?;
         let present = group.slot(index).copied().unwrap_or_default();
         if present.location.bytes == 0 || present.term == term {
             group.put(index, Slot { term, location }, None, &mut live);
@@ -217,7 +217,7 @@ impl Groups {
     // identical record, but never overrides a different one.
     fn fill_hard_state(&mut self, group: GroupId, state: HardState, location: RecordLocation) {
         let mut live = Live(&mut self.live);
-        let group = self.groups.of(group);
+        let group = self.groups.get_or_default(group);
         match &mut group.hard_state {
             Some((present, _)) if *present != state => {}
             present => {
@@ -231,7 +231,7 @@ impl Groups {
 
     fn fill_base(&mut self, group: GroupId, base: Base, location: RecordLocation) {
         let mut live = Live(&mut self.live);
-        let group = self.groups.of(group);
+        let group = self.groups.get_or_default(group);
         match &group.base {
             Some((present, _)) if *present != base => {}
             _ => {
@@ -252,11 +252,11 @@ impl Groups {
     ) -> Result<(), String> {
         let (index, term) = (entry.id.index.get(), entry.id.term);
         let mut live = Live(&mut self.live);
-        let group = self.groups.of(group);
+        let group = self.groups.get_or_default(group);
         if group.base.as_ref().is_some_and(|(base, _)| index <= base.id.index.get()) {
             return Ok(());
         }
-        group.make_slot(index, self.recovering)?;
+        group.ensure_slot(index, self.recovering)?;
         let present = group.slot(index).copied().unwrap_or_default();
         if present.location.bytes == 0 || present.term == term {
             group.put(index, Slot { term, location }, self.recovering.then_some(entry), &mut live);
@@ -271,7 +271,7 @@ impl Groups {
     }
 
     /// Returns whether the live entry `id` of `group` is in the same frame as `location`.
-    pub(super) fn has(&self, group: GroupId, id: LogId, location: RecordLocation) -> bool {
+    pub(super) fn contains_at(&self, group: GroupId, id: LogId, location: RecordLocation) -> bool {
         let slot = self.groups.get(group).and_then(|group| group.slot(id.index.get()));
         slot.is_some_and(|slot| {
             slot.term == id.term
@@ -337,12 +337,12 @@ impl Groups {
         Ok(())
     }
 
-    /// Returns the frame offsets, by segment, of the entries that [`Groups::recovered`] needs and
+    /// Returns the frame offsets, by segment, of the entries that [`Groups::finish_recovery`] needs and
     /// that are not loaded yet. Entries covered by `applied` are not needed.
-    pub(super) fn missing(&self, applied: &Applied) -> BTreeMap<u64, BTreeSet<u32>> {
+    pub(super) fn unloaded_frames(&self, applied: &Applied) -> BTreeMap<u64, BTreeSet<u32>> {
         let mut missing: BTreeMap<u64, BTreeSet<u32>> = BTreeMap::new();
         for (id, group) in self.groups.iter() {
-            let stored = group.stored(applied.get(&id));
+            let stored = group.applied_count(applied.get(&id));
             for (entry, slot) in group.entries.iter().zip(&group.slots).skip(stored) {
                 if entry.is_none() {
                     missing.entry(slot.location.segment).or_default().insert(slot.location.offset);
@@ -353,8 +353,13 @@ impl Groups {
     }
 
     /// Stores the content of an entry read from the frame at `location`, if that is its live copy.
-    pub(super) fn found(&mut self, group: GroupId, entry: Entry<Bytes>, location: RecordLocation) {
-        if !self.has(group, entry.id, location) {
+    pub(super) fn load_entry(
+        &mut self,
+        group: GroupId,
+        entry: Entry<Bytes>,
+        location: RecordLocation,
+    ) {
+        if !self.contains_at(group, entry.id, location) {
             return;
         }
         let Some(group) = self.groups.get_mut(group) else { return };
@@ -367,11 +372,14 @@ impl Groups {
 
     /// Ends recovery and returns each group's state. Entries covered by `applied` are returned only
     /// as metadata.
-    pub(super) fn recovered(&mut self, applied: &Applied) -> BTreeMap<GroupId, Recovered<Bytes>> {
+    pub(super) fn finish_recovery(
+        &mut self,
+        applied: &Applied,
+    ) -> BTreeMap<GroupId, Recovered<Bytes>> {
         self.recovering = false;
         let mut recovered = BTreeMap::new();
         for (id, group) in self.groups.iter_mut() {
-            let stored = group.stored(applied.get(&id));
+            let stored = group.applied_count(applied.get(&id));
             let base = group.base.as_ref().map(|(base, _)| base.clone());
             let applied = base.as_ref().map_or(Index(0), |base| base.id.index);
             let hard_state = group.hard_state.map(|(state, _)| state).unwrap_or_default();
@@ -435,7 +443,7 @@ impl Group {
     }
 
     /// Ensures that `index` has a slot, adding holes if it is not adjacent to the existing ones.
-    fn make_slot(&mut self, index: u64, recovering: bool) -> Result<(), String> {
+    fn ensure_slot(&mut self, index: u64, recovering: bool) -> Result<(), String> {
         if self.slots.is_empty() {
             self.first = index;
         }
@@ -473,7 +481,7 @@ impl Group {
 
     /// Returns the number of leading entries that `applied` covers, or 0 if it does not match the
     /// log.
-    fn stored(&self, applied: Option<&LogId>) -> usize {
+    fn applied_count(&self, applied: Option<&LogId>) -> usize {
         let Some(applied) = applied else { return 0 };
         let index = applied.index.get();
         match self.slot(index) {

@@ -42,7 +42,7 @@ pub(super) struct IndexExtent {
 #[derive(Default)]
 pub(super) struct Builder {
     items: Vec<u8>,
-    frame: u64,
+    frame_offset: u64,
     run: Run,
     sizes: Vec<u8>,
     oldest: u64,
@@ -62,10 +62,10 @@ struct Run {
 
 impl Builder {
     /// Adds the valid frame at `offset`.
-    pub(super) fn frame(&mut self, offset: u64, frame: &super::frame::Frame, body: &[u8]) {
+    pub(super) fn add_frame(&mut self, offset: u64, frame: &super::frame::Frame, body: &[u8]) {
         self.items.push(FRAME);
-        put_varint(&mut self.items, offset - self.frame);
-        self.frame = offset;
+        put_varint(&mut self.items, offset - self.frame_offset);
+        self.frame_offset = offset;
         for (head, record) in heads(body) {
             let Head { rewritten, group, entry } = head;
             let Some((term, index)) = entry else {
@@ -176,7 +176,7 @@ impl SegmentIndex {
                     let record = Decoder::new(encoded).next()?.ok()?;
                     let bytes = u32::try_from(length).ok()?;
                     if let Err(error) =
-                        groups.record(record, RecordLocation::new(segment, offset, bytes))
+                        groups.apply_record(record, RecordLocation::new(segment, offset, bytes))
                     {
                         return Some(Err(error));
                     }
@@ -190,7 +190,7 @@ impl SegmentIndex {
                         let id = LogId::new(term, Index(index));
                         let location = RecordLocation::new(segment, offset, bytes);
                         let rewritten = kind == ENTRIES_REWRITTEN;
-                        if let Err(error) = groups.entry_at(group, id, rewritten, location) {
+                        if let Err(error) = groups.append_indexed(group, id, rewritten, location) {
                             return Some(Err(error));
                         }
                     }

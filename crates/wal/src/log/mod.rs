@@ -84,10 +84,10 @@ const BUFFER_MAX: usize = 4 << 20;
 /// The room for further frames in a short segment, which is used when the disk cannot fit a full
 /// one.
 const SHORT_SEGMENT: u64 = 1 << 20;
-/// The last `1 / SPENT_PART` of the reserve is only for votes, no-ops and configurations.
-const SPENT_PART: u64 = 4;
+/// The last `1 / CRITICAL_RESERVE_DIVISOR` of the reserve is only for votes, no-ops and configurations.
+const CRITICAL_RESERVE_DIVISOR: u64 = 4;
 /// Maximum number of groups created per frame.
-const CREATED_AT_ONCE: usize = 256;
+const GROUPS_PER_FRAME_MAX: usize = 256;
 
 /// Write-ahead log configuration.
 #[derive(Clone)]
@@ -183,8 +183,8 @@ pub struct Log<D: Disk> {
     config: LogConfig,
     groups: Groups,
     /// The closed active segments, oldest first.
-    old: VecDeque<Closed>,
-    current: Current<D::File>,
+    closed: VecDeque<ClosedSegment>,
+    current: CurrentSegment<D::File>,
     pool: SparePool<D>,
     /// The sequence number of the last frame written, followed by its CRC.
     sequence: u64,
@@ -192,13 +192,13 @@ pub struct Log<D: Disk> {
     /// The highest synced sequence number.
     synced: u64,
     /// The highest watermark that is itself durable.
-    marked: u64,
+    durable_watermark: u64,
     /// The sequence number of the last frame with records.
     last_records: u64,
     buffer: Vec<u8>,
     sizes: Vec<u32>,
     counters: Arc<Counters>,
-    cleaner: Option<CopyForward<D::File>>,
+    copy_pass: Option<CopyForward<D::File>>,
     full: bool,
     /// The file system's free space at the last check.
     free: u64,
@@ -207,14 +207,14 @@ pub struct Log<D: Disk> {
 }
 
 /// A segment that is no longer appended to.
-struct Closed {
+struct ClosedSegment {
     number: u64,
     generation: u64,
     capacity: u64,
     end: u64,
 }
 
-struct Current<F> {
+struct CurrentSegment<F> {
     file: F,
     path: PathBuf,
     number: u64,
@@ -294,7 +294,7 @@ impl<D: Disk> Log<D> {
     /// # Errors
     /// See [`StableStorage::write_and_sync`].
     pub fn create_groups(&mut self, groups: &[(GroupId, Base)]) -> Result<(), LogError> {
-        for chunk in groups.chunks(CREATED_AT_ONCE) {
+        for chunk in groups.chunks(GROUPS_PER_FRAME_MAX) {
             let update = |base: &Base| Update { base: Some(base.clone()), ..Update::default() };
             let updates: Vec<_> = chunk.iter().map(|(id, base)| (*id, update(base))).collect();
             self.write(&updates)?;
@@ -314,7 +314,7 @@ impl<D: Disk> Log<D> {
     /// Returns whether the last batch is durable but no later frame attests to it yet. The node
     /// then writes a seal once the log has been idle for 20 ms.
     pub fn is_unsealed(&self) -> bool {
-        self.last_records > self.marked
+        self.last_records > self.durable_watermark
     }
 
     /// Writes a seal, an empty frame which attests that all earlier frames are durable, unless the
@@ -352,17 +352,17 @@ impl<D: Disk> Log<D> {
 
     /// Returns the closed segments, for background verification.
     pub fn closed_segments(&self) -> Vec<SegmentFile> {
-        let file = |closed: &Closed| SegmentFile {
+        let file = |closed: &ClosedSegment| SegmentFile {
             path: self.directory.join(segment::name(closed.number)),
             generation: closed.generation,
             end: closed.end,
         };
-        self.old.iter().map(file).collect()
+        self.closed.iter().map(file).collect()
     }
 
     /// Returns the log's disk usage, without any I/O.
     pub fn space(&self) -> Space {
-        let old: u64 = self.old.iter().map(|segment| segment.capacity).sum();
+        let old: u64 = self.closed.iter().map(|segment| segment.capacity).sum();
         Space {
             segments: old + self.current.capacity,
             live: self.groups.live_total(),
@@ -381,7 +381,7 @@ impl<D: Disk> Log<D> {
     /// the reserve needs one, because that blocks writes.
     pub fn refresh_space(&mut self) -> bool {
         let reserve = self.reserve();
-        if self.available() < reserve && self.pool.is_wanting() {
+        if self.available() < reserve && self.pool.needs_fill() {
             let _ = self.pool.fill();
         }
         self.free = self.disk.free_space(&self.directory).unwrap_or(u64::MAX);
@@ -395,7 +395,7 @@ impl<D: Disk> Log<D> {
         let remaining = self.available().saturating_add(self.free);
         if !self.full {
             StorageSpace::Enough
-        } else if remaining >= self.reserve() / SPENT_PART {
+        } else if remaining >= self.reserve() / CRITICAL_RESERVE_DIVISOR {
             StorageSpace::Reserved
         } else {
             StorageSpace::Spent
@@ -412,7 +412,7 @@ impl<D: Disk> Log<D> {
     }
 
     fn oldest(&self) -> u64 {
-        self.old.front().map_or(self.current.number, |segment| segment.number)
+        self.closed.front().map_or(self.current.number, |segment| segment.number)
     }
 
     /// Writes one frame without syncing it.
@@ -481,17 +481,17 @@ impl<D: Disk> Log<D> {
                 self.groups.forget(group);
             }
             if let Some(state) = part.hard_state() {
-                self.groups.hard_state(group, state, location());
+                self.groups.set_hard_state(group, state, location());
             }
             if let Some(base) = part.base() {
-                self.groups.base(group, base.clone(), location());
+                self.groups.set_base(group, base.clone(), location());
             }
             if let Some(from) = part.truncate_from() {
                 location();
                 self.groups.truncate(group, from);
             }
             for entry in part.entries() {
-                let appended = self.groups.entry(group, entry, location());
+                let appended = self.groups.append(group, entry, location());
                 assert!(appended.is_ok(), "the log of {group} jumps to entry {}", entry.id);
             }
         }
@@ -526,11 +526,11 @@ impl<D: Disk> Log<D> {
             Err(error) if is_full(&error) => return Err(self.no_space(size)),
             written => self.check(written, "write")?,
         }
-        self.counters.wrote(self.buffer.len() as u64);
+        self.counters.record_write(self.buffer.len() as u64);
         self.buffer.truncate(length);
         let offset = self.current.end;
         let frame = Frame { crc, length: (length - frame::HEADER) as u32, ..frame };
-        self.current.index.frame(offset, &frame, &self.buffer[frame::HEADER..]);
+        self.current.index.add_frame(offset, &frame, &self.buffer[frame::HEADER..]);
         self.current.end += size;
         self.sequence += 1;
         self.crc = crc;
@@ -557,9 +557,9 @@ impl<D: Disk> Log<D> {
                 synced = Ok(());
             }
             self.check(synced, "sync")?;
-            self.counters.synced(start.elapsed());
+            self.counters.record_sync(start.elapsed());
             // This sync made the previous watermark durable.
-            self.marked = self.synced;
+            self.durable_watermark = self.synced;
             self.synced = self.sequence;
         }
         Ok(())
@@ -579,7 +579,7 @@ impl<D: Disk> Log<D> {
         };
         let (disk, directory, config) = (&self.disk, &self.directory, &self.config);
         let factory = SegmentFactory { disk, directory, config, pool: &self.pool };
-        let next = match factory.begin(header, frame, &[], &self.counters) {
+        let next = match factory.create(header, frame, &[], &self.counters) {
             Ok(next) => next,
             Err(OpenError::Io { source, .. }) if is_full(&source) => {
                 return Err(self.no_space(self.config.capacity_min(frame)));
@@ -594,12 +594,12 @@ impl<D: Disk> Log<D> {
             }
         };
         let last = std::mem::replace(&mut self.current, next);
-        self.marked = self.synced;
-        let Current { number, generation, capacity, end, index, .. } = last;
+        self.durable_watermark = self.synced;
+        let CurrentSegment { number, generation, capacity, end, index, .. } = last;
         if let Some(index) = index.finish(number, generation) {
             self.write_index(number, &index);
         }
-        self.old.push_back(Closed { number, generation, capacity, end });
+        self.closed.push_back(ClosedSegment { number, generation, capacity, end });
         Ok(())
     }
 
@@ -643,7 +643,7 @@ struct SegmentFactory<'a, D: Disk> {
 
 /// The segment created by recovery, with the sequence number and CRC of its last frame.
 struct RecoverySegment<F> {
-    current: Current<F>,
+    current: CurrentSegment<F>,
     sequence: u64,
     crc: u32,
 }
@@ -654,13 +654,13 @@ impl<D: Disk> SegmentFactory<'_, D> {
     ///
     /// # Errors
     /// If the disk is full, nothing has changed.
-    fn begin(
+    fn create(
         &self,
         header: segment::Header,
         needed: u64,
         frames: &[u8],
         counters: &Counters,
-    ) -> Result<Current<D::File>, OpenError> {
+    ) -> Result<CurrentSegment<D::File>, OpenError> {
         let (full_size, min_size) =
             (self.config.capacity(needed), self.config.capacity_min(needed));
         let taken = match self.pool.take(full_size) {
@@ -671,7 +671,8 @@ impl<D: Disk> SegmentFactory<'_, D> {
         };
         let (capacity, (spare, file, recycled)) =
             taken.map_err(open_error("allocate", self.directory))?;
-        let current = self.fill(segment::Header { capacity, ..header }, frames, (&spare, file));
+        let current =
+            self.initialize(segment::Header { capacity, ..header }, frames, (&spare, file));
         if matches!(&current, Err(OpenError::Io { source, .. }) if is_full(source)) {
             // The file has left the pool, so remove it rather than leak it.
             self.disk.remove(&spare).map_err(open_error("remove", &spare))?;
@@ -684,17 +685,17 @@ impl<D: Disk> SegmentFactory<'_, D> {
             let error = if is_full { io::Error::other(error.to_string()) } else { error };
             open_error("sync", self.directory)(error)
         })?;
-        counters.began_segment(recycled);
+        counters.record_new_segment(recycled);
         Ok(current)
     }
 
     /// Writes and syncs the start of the segment, then renames the spare file into place.
-    fn fill(
+    fn initialize(
         &self,
         header: segment::Header,
         frames: &[u8],
         (spare, file): (&Path, D::File),
-    ) -> Result<Current<D::File>, OpenError> {
+    ) -> Result<CurrentSegment<D::File>, OpenError> {
         let mark = SyncMark { generation: header.generation, durable: header.durable };
         let mut start = vec![0; segment::PAGE];
         let mark = mark.encode();
@@ -709,12 +710,12 @@ impl<D: Disk> SegmentFactory<'_, D> {
         self.disk.rename(spare, &path).map_err(open_error("rename", spare))?;
         let (number, generation, capacity) = (header.number, header.generation, header.capacity);
         let index = Builder::default();
-        Ok(Current { file, path, number, generation, capacity, end, index })
+        Ok(CurrentSegment { file, path, number, generation, capacity, end, index })
     }
 
     /// Creates the first segment after recovery. It holds a copy of the frames that were not known
     /// to be durable, followed by a seal.
-    fn begin_with(
+    fn create_with_tail(
         &self,
         header: segment::Header,
         tail: &VecDeque<TailFrame>,
@@ -743,11 +744,11 @@ impl<D: Disk> SegmentFactory<'_, D> {
             };
             crc = frame.seal(&mut buffer);
             let frame = Frame { crc, length: body.len() as u32, ..frame };
-            index.frame((segment::START + frames.len()) as u64, &frame, &body);
+            index.add_frame((segment::START + frames.len()) as u64, &frame, &body);
             buffer.resize(frame::padded(buffer.len()), 0);
             frames.extend_from_slice(&buffer);
         }
-        let current = self.begin(header, frames.len() as u64, &frames, counters)?;
-        Ok(RecoverySegment { current: Current { index, ..current }, sequence, crc })
+        let current = self.create(header, frames.len() as u64, &frames, counters)?;
+        Ok(RecoverySegment { current: CurrentSegment { index, ..current }, sequence, crc })
     }
 }

@@ -17,7 +17,7 @@ use super::pool::SparePool;
 use super::read::SegmentReader;
 use super::record::{Body, Decoder};
 use super::scan::{self, Indexes, Scan, TailFrame, io as open_error};
-use super::{Closed, Log, LogConfig, SegmentFactory, index, segment};
+use super::{ClosedSegment, Log, LogConfig, SegmentFactory, index, segment};
 use crate::disk::{Disk, File};
 
 /// The result of opening a log.
@@ -72,7 +72,7 @@ impl<D: Disk> Log<D> {
         let incarnation = config.incarnation.get();
         let read = |indexes| {
             let scan = scan::scan(&disk, directory, incarnation, indexes)?;
-            complete(&disk, directory, scan, applied)
+            finish_scan(&disk, directory, scan, applied)
         };
         let indexes = if applied.is_empty() { Indexes::Ignored } else { Indexes::Used };
         let scan = match read(indexes) {
@@ -82,7 +82,7 @@ impl<D: Disk> Log<D> {
         };
         let Scan { mut groups, segments, mut durable, mut durable_crc, mut tail, bytes_read } =
             scan;
-        let recovered = groups.recovered(applied);
+        let recovered = groups.finish_recovery(applied);
         let number = next_number(&segments);
         if let Some(last) = tail.back()
             && injected(InjectedBug::TailTrusted)
@@ -110,7 +110,7 @@ impl<D: Disk> Log<D> {
         let counters = Arc::<Counters>::default();
         let factory = SegmentFactory { disk: &disk, directory, config: &config, pool: &pool };
         // Rewrite and sync the tail, which may exist only in the page cache.
-        let recovery_segment = factory.begin_with(header, &tail, &counters)?;
+        let recovery_segment = factory.create_with_tail(header, &tail, &counters)?;
         let mut missing = Vec::new();
         let mut closed = std::collections::VecDeque::new();
         for segment in segments {
@@ -118,25 +118,25 @@ impl<D: Disk> Log<D> {
             missing.extend(index.map(|index| (header.number, index)));
             let (number, generation, capacity) =
                 (header.number, header.generation, header.capacity);
-            closed.push_back(Closed { number, generation, capacity, end });
+            closed.push_back(ClosedSegment { number, generation, capacity, end });
         }
         let log = Self {
             current: recovery_segment.current,
             sequence: recovery_segment.sequence,
             crc: recovery_segment.crc,
             synced: recovery_segment.sequence,
-            marked: recovery_segment.sequence,
+            durable_watermark: recovery_segment.sequence,
             last_records: recovery_segment.sequence,
             directory: directory.to_path_buf(),
             groups,
-            old: closed,
+            closed,
             pool,
             disk,
             config,
             buffer: Vec::new(),
             sizes: Vec::new(),
             counters,
-            cleaner: None,
+            copy_pass: None,
             full: false,
             free: u64::MAX,
             failed: false,
@@ -186,7 +186,7 @@ impl<D: Disk> Log<D> {
         let Ok(names) = self.disk.list(&self.directory) else { return };
         for name in names {
             let is_stray = index::number(&name)
-                .is_some_and(|number| !self.old.iter().any(|closed| closed.number == number));
+                .is_some_and(|number| !self.closed.iter().any(|closed| closed.number == number));
             if is_stray {
                 let _ = self.disk.remove(&self.directory.join(name));
             }
@@ -200,7 +200,7 @@ fn next_number(segments: &[scan::Segment]) -> u64 {
 
 /// Completes a scan: replays the unconfirmed tail, checks the invariants, and loads the entries
 /// after `applied` that the indexes skipped.
-fn complete<D: Disk>(
+fn finish_scan<D: Disk>(
     disk: &D,
     directory: &Path,
     mut scan: Scan,
@@ -228,7 +228,7 @@ fn complete<D: Disk>(
         LogError::Corrupt(corruption) => OpenError::Corrupt(corruption),
         other => corrupt(other.to_string()),
     };
-    for (number, frames) in scan.groups.missing(applied) {
+    for (number, frames) in scan.groups.unloaded_frames(applied) {
         let Some(&segment) = segments.get(&number) else { continue };
         let mut reader =
             SegmentReader::open(disk, directory, number, segment).map_err(unreadable)?;
@@ -238,13 +238,13 @@ fn complete<D: Disk>(
             for record in Decoder::new(body) {
                 let record = record.map_err(|_| corrupt("malformed log record".to_owned()))?;
                 if let Body::Entry(entry) = record.body {
-                    scan.groups.found(record.group, entry, location);
+                    scan.groups.load_entry(record.group, entry, location);
                 }
             }
         }
         scan.bytes_read += reader.bytes_read;
     }
-    if !scan.groups.missing(applied).is_empty() {
+    if !scan.groups.unloaded_frames(applied).is_empty() {
         return Err(corrupt("indexed entries are missing from their frames".to_owned()));
     }
     Ok(scan)

@@ -16,7 +16,7 @@ pub struct SparePool<D: Disk> {
     disk: D,
     directory: PathBuf,
     segment_bytes: u64,
-    wanted: usize,
+    target_count: usize,
     /// The free space that must remain after allocating a spare.
     free_min: u64,
     state: Arc<Mutex<PoolState>>,
@@ -36,7 +36,7 @@ impl<D: Disk> Clone for SparePool<D> {
             disk: self.disk.clone(),
             directory: self.directory.clone(),
             segment_bytes: self.segment_bytes,
-            wanted: self.wanted,
+            target_count: self.target_count,
             free_min: self.free_min,
             state: Arc::clone(&self.state),
             filling: Arc::clone(&self.filling),
@@ -72,7 +72,7 @@ impl<D: Disk> SparePool<D> {
             disk: disk.clone(),
             directory: directory.to_path_buf(),
             segment_bytes,
-            wanted,
+            target_count: wanted,
             free_min,
             state: Arc::new(Mutex::new(state)),
             filling: Arc::default(),
@@ -86,12 +86,12 @@ impl<D: Disk> SparePool<D> {
     }
 
     /// Returns whether the pool is empty, so that [`SparePool::fill`] is due.
-    pub fn is_wanting(&self) -> bool {
+    pub fn needs_fill(&self) -> bool {
         self.ready() == 0
     }
 
     /// Blocks until [`SparePool::fill`] is due, or `timeout` elapses.
-    pub fn wait_until_wanting(&self, timeout: Duration) {
+    pub fn wait_until_empty(&self, timeout: Duration) {
         let state = self.state();
         let waited = self.taken.wait_timeout_while(state, timeout, |state| !state.ready.is_empty());
         drop(waited.unwrap_or_else(PoisonError::into_inner));
@@ -105,7 +105,7 @@ impl<D: Disk> SparePool<D> {
     /// Returns [`io::ErrorKind::StorageFull`] or another I/O error, leaving no file behind.
     pub fn fill(&self) -> io::Result<()> {
         let _guard = self.filling.lock().unwrap_or_else(PoisonError::into_inner);
-        if !self.is_wanting() {
+        if !self.needs_fill() {
             return Ok(());
         }
         let name = self.allocate(self.segment_bytes, self.free_min)?;
@@ -135,12 +135,12 @@ impl<D: Disk> SparePool<D> {
         bytes: u64,
         disk_is_full: bool,
     ) -> io::Result<()> {
-        let wanted = if disk_is_full { 1 } else { self.wanted };
+        let wanted = if disk_is_full { 1 } else { self.target_count };
         if bytes != self.segment_bytes || self.ready() >= wanted {
             self.disk.remove(path)?;
             return self.disk.sync_dir(&self.directory);
         }
-        let name = self.name();
+        let name = self.next_name();
         match self.disk.rename(path, &self.directory.join(&name)) {
             // Unlike a rename, an unlink needs no space.
             Err(error) if is_full(&error) => {
@@ -159,7 +159,7 @@ impl<D: Disk> SparePool<D> {
         if self.disk.free_space(&self.directory)? < bytes.saturating_add(free_min) {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        let name = self.name();
+        let name = self.next_name();
         let path = self.directory.join(&name);
         let file = self.disk.create(&path)?;
         match file.preallocate(bytes) {
@@ -171,7 +171,7 @@ impl<D: Disk> SparePool<D> {
         }
     }
 
-    fn name(&self) -> String {
+    fn next_name(&self) -> String {
         let mut state = self.state();
         state.next += 1;
         segment::spare_name(state.next - 1)

@@ -42,14 +42,14 @@ impl<D: Disk> Log<D> {
         {
             let mut reader = match cached_reader.take() {
                 Some(reader) if reader.segment == location.segment => reader,
-                _ => self.piece(location.segment)?,
+                _ => self.open_segment(location.segment)?,
             };
             let before = next;
             for record in Decoder::new(reader.body_at(u64::from(location.offset))?) {
-                let record = record.map_err(|_| reader.damaged(location))?;
+                let record = record.map_err(|_| reader.corrupt_record(location))?;
                 let Body::Entry(entry) = record.body else { continue };
                 let is_wanted = (record.group, entry.id.index) == (group, next)
-                    && self.groups.has(group, entry.id, location)
+                    && self.groups.contains_at(group, entry.id, location)
                     && (bytes < bytes_max || entries.is_empty());
                 if is_wanted {
                     bytes += record.bytes;
@@ -58,15 +58,15 @@ impl<D: Disk> Log<D> {
                 }
             }
             if next == before {
-                return Err(reader.damaged(location));
+                return Err(reader.corrupt_record(location));
             }
             cached_reader = Some(reader);
         }
         Ok(entries)
     }
 
-    fn piece(&self, number: u64) -> Result<SegmentReader<D::File>, LogError> {
-        let old = self.old.iter().find(|segment| segment.number == number);
+    fn open_segment(&self, number: u64) -> Result<SegmentReader<D::File>, LogError> {
+        let old = self.closed.iter().find(|segment| segment.number == number);
         let (generation, end) = old
             .map_or((self.current.generation, self.current.end), |old| (old.generation, old.end));
         SegmentReader::open(&self.disk, &self.directory, number, (generation, end))
@@ -97,7 +97,7 @@ impl<F: File> SegmentReader<F> {
         (generation, end): (u64, u64),
     ) -> Result<Self, LogError> {
         let path = directory.join(segment::name(number));
-        let file = disk.open(&path).map_err(|source| failed(&path, source))?;
+        let file = disk.open(&path).map_err(|source| read_error(&path, source))?;
         let (start, bytes, bytes_read) = (0, Bytes::new(), 0);
         Ok(Self { file, path, segment: number, generation, end, start, bytes, bytes_read })
     }
@@ -107,21 +107,21 @@ impl<F: File> SegmentReader<F> {
         if self.available(offset) < frame::HEADER as u64 {
             self.load(offset, READ_AHEAD)?;
         }
-        let header = Frame::header(self.from(offset), self.generation);
-        let header = header.ok_or_else(|| self.damaged_at(offset))?;
+        let header = Frame::header(self.buffered_from(offset), self.generation);
+        let header = header.ok_or_else(|| self.corrupt_frame(offset))?;
         if self.available(offset) < header.size() {
             self.load(offset, header.size().max(READ_AHEAD))?;
         }
-        let parsed = Frame::parse(self.from(offset), self.generation);
-        let (_, body) = parsed.ok_or_else(|| self.damaged_at(offset))?;
+        let parsed = Frame::parse(self.buffered_from(offset), self.generation);
+        let (_, body) = parsed.ok_or_else(|| self.corrupt_frame(offset))?;
         Ok(self.bytes.slice_ref(body))
     }
 
     fn available(&self, offset: u64) -> u64 {
-        self.from(offset).len() as u64
+        self.buffered_from(offset).len() as u64
     }
 
-    fn from(&self, offset: u64) -> &[u8] {
+    fn buffered_from(&self, offset: u64) -> &[u8] {
         let at = offset.checked_sub(self.start).and_then(|at| usize::try_from(at).ok());
         at.and_then(|at| self.bytes.get(at..)).unwrap_or(&[])
     }
@@ -131,21 +131,21 @@ impl<F: File> SegmentReader<F> {
         let length = length.min(self.end.saturating_sub(offset));
         let mut bytes = vec![0; usize::try_from(length).unwrap_or(0)];
         let read = self.file.read_exact_at(&mut bytes, offset);
-        read.map_err(|source| failed(&self.path, source))?;
+        read.map_err(|source| read_error(&self.path, source))?;
         self.bytes_read += length;
         (self.start, self.bytes) = (offset, bytes.into());
         Ok(())
     }
 
-    fn damaged(&self, location: RecordLocation) -> LogError {
-        self.damaged_at(u64::from(location.offset))
+    fn corrupt_record(&self, location: RecordLocation) -> LogError {
+        self.corrupt_frame(u64::from(location.offset))
     }
 
-    fn damaged_at(&self, offset: u64) -> LogError {
+    fn corrupt_frame(&self, offset: u64) -> LogError {
         corrupt(&self.path, offset, "a log frame is corrupt")
     }
 }
 
-fn failed(path: &Path, source: std::io::Error) -> LogError {
+fn read_error(path: &Path, source: std::io::Error) -> LogError {
     LogError::Io { action: "read", path: path.to_path_buf(), source }
 }

@@ -11,7 +11,7 @@ use super::error::{Corruption, LogError};
 use super::frame::{self, Frame};
 use super::record::{Body, Decoder, Encoder, Record};
 use super::segment::{self, Header};
-use super::{Closed, Log, index};
+use super::{ClosedSegment, Log, index};
 use crate::disk::{Disk, File};
 
 /// The number of bytes copied forward per step, which bounds the delay for writes.
@@ -41,7 +41,7 @@ impl<D: Disk> Log<D> {
     /// See [`write_and_sync`](kontiki_raft::StableStorage::write_and_sync). Also returns
     /// [`LogError::Corrupt`] if a frame to be copied is corrupt.
     pub fn maintain(&mut self) -> Result<bool, LogError> {
-        let Some(oldest) = self.old.front() else { return Ok(false) };
+        let Some(oldest) = self.closed.front() else { return Ok(false) };
         if self.groups.live(oldest.number) == 0 {
             self.free_oldest()?;
         } else if self.excess() > SLACK_SEGMENTS * self.config.capacity(0) {
@@ -63,15 +63,15 @@ impl<D: Disk> Log<D> {
     }
 
     fn free_oldest(&mut self) -> Result<(), LogError> {
-        let Some(oldest) = self.old.pop_front() else { return Ok(()) };
+        let Some(oldest) = self.closed.pop_front() else { return Ok(()) };
         // The seal records that the segment is no longer needed, and attests that the records
         // replacing it are durable. If they were in the last frame, recovery could mistake them for
         // a torn write and need the old segment.
         if let Err(error) = self.write_seal() {
-            self.old.push_front(oldest);
+            self.closed.push_front(oldest);
             return Err(error);
         }
-        self.cleaner = None;
+        self.copy_pass = None;
         self.groups.drop_segment(oldest.number);
         let path = self.directory.join(segment::name(oldest.number));
         let _ = self.disk.remove(&self.directory.join(index::name(oldest.number)));
@@ -79,12 +79,13 @@ impl<D: Disk> Log<D> {
             self.failed = true;
             LogError::Io { action: "free", path, source }
         })?;
-        self.counters.freed_segment();
+        self.counters.record_freed_segment();
         Ok(())
     }
 
     fn copy_forward(&mut self) -> Result<(), LogError> {
-        let Some(mut pass) = self.cleaner.take().map_or_else(|| self.cleaner(), |c| Ok(Some(c)))?
+        let Some(mut pass) =
+            self.copy_pass.take().map_or_else(|| self.start_copy_pass(), |c| Ok(Some(c)))?
         else {
             return Ok(());
         };
@@ -101,7 +102,7 @@ impl<D: Disk> Log<D> {
         let is_done = pass.at >= pass.end;
         if !records.is_empty() {
             self.write_copies(&records)?;
-            self.counters.rewrote(bytes as u64);
+            self.counters.record_rewrite(bytes as u64);
         }
         assert!(
             !is_done || self.groups.live(pass.number) == 0,
@@ -109,7 +110,7 @@ impl<D: Disk> Log<D> {
             self.groups.live(pass.number),
             pass.number
         );
-        self.cleaner = (!is_done).then_some(pass);
+        self.copy_pass = (!is_done).then_some(pass);
         Ok(())
     }
 
@@ -134,8 +135,8 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
-    fn cleaner(&self) -> Result<Option<CopyForward<D::File>>, LogError> {
-        let Some(&Closed { number, end, .. }) = self.old.front() else { return Ok(None) };
+    fn start_copy_pass(&self) -> Result<Option<CopyForward<D::File>>, LogError> {
+        let Some(&ClosedSegment { number, end, .. }) = self.closed.front() else { return Ok(None) };
         let path = self.directory.join(segment::name(number));
         let io = |source| LogError::Io { action: "read", path: path.clone(), source };
         let file = self.disk.open(&path).map_err(io)?;

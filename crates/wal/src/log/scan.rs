@@ -81,7 +81,7 @@ struct Scanner<'a> {
     /// Index builders for the scanned segments, fed with durable frames only.
     builders: BTreeMap<u64, Builder>,
     bytes_read: u64,
-    broken: Option<ChainBreak>,
+    chain_break: Option<ChainBreak>,
     /// Each group's first entry after the break, for reporting lost entries.
     index_after: BTreeMap<GroupId, Index>,
 }
@@ -100,7 +100,7 @@ pub(super) fn scan<D: Disk>(
     incarnation: u64,
     indexes: Indexes,
 ) -> Result<Scan, OpenError> {
-    let headers = headers(disk, directory, incarnation)?;
+    let headers = read_headers(disk, directory, incarnation)?;
     let first = headers.first().map_or((0, 0), |first| (first.follows, first.follows_crc));
     let marks = headers.iter().map(|header| header.durable.max(header.follows));
     let mut scanner = Scanner {
@@ -114,7 +114,7 @@ pub(super) fn scan<D: Disk>(
         tail: VecDeque::new(),
         builders: BTreeMap::new(),
         bytes_read: 0,
-        broken: None,
+        chain_break: None,
         index_after: BTreeMap::new(),
     };
     // Compute each segment's last valid sequence number. A segment created by recovery invalidates
@@ -137,14 +137,14 @@ pub(super) fn scan<D: Disk>(
             && let Some(index) = read_index(disk, directory, header.number)
             && Some(index.covered.last) == ends_with
             && index.covered.last.0 <= limit
-            && scanner.indexed(&header, &index)?
+            && scanner.replay_index(&header, &index)?
         {
             segments.push(Segment { header, end: index.covered.end, index: None });
             continue;
         }
         let bytes = read_file(&file, SEGMENT_MAX).map_err(io("read", &path))?;
         scanner.bytes_read += bytes.len() as u64;
-        let end = scanner.segment(&header, &bytes, limit)?;
+        let end = scanner.scan_segment(&header, &bytes, limit)?;
         segments.push(Segment { header, end, index: None });
     }
     scanner.finish(segments)
@@ -157,7 +157,12 @@ fn read_index<D: Disk>(disk: &D, directory: &Path, number: u64) -> Option<Segmen
 }
 
 impl Scanner<'_> {
-    fn segment(&mut self, header: &Header, bytes: &[u8], limit: u64) -> Result<u64, OpenError> {
+    fn scan_segment(
+        &mut self,
+        header: &Header,
+        bytes: &[u8],
+        limit: u64,
+    ) -> Result<u64, OpenError> {
         let mut at = segment::START;
         if bytes.len() as u64 != header.capacity {
             let detail = format!("the file should have {} bytes", header.capacity);
@@ -168,11 +173,11 @@ impl Scanner<'_> {
         }
         let mark = SyncMark::highest(&bytes[..segment::PAGE], header.generation);
         self.highest = self.highest.max(mark.unwrap_or(0));
-        if self.broken.is_none() && self.last != (header.follows, header.follows_crc) {
+        if self.chain_break.is_none() && self.last != (header.follows, header.follows_crc) {
             let sequence = header.follows.min(self.last.0 + 1);
-            self.broken = Some(ChainBreak { segment: header.number, offset: 0, sequence });
+            self.chain_break = Some(ChainBreak { segment: header.number, offset: 0, sequence });
         }
-        while self.broken.is_none() && self.last.0 < limit {
+        while self.chain_break.is_none() && self.last.0 < limit {
             let parsed = bytes.get(at..).and_then(|rest| Frame::parse(rest, header.generation));
             match parsed {
                 Some((frame, body)) if self.continues(&frame) => {
@@ -181,12 +186,12 @@ impl Scanner<'_> {
                 }
                 _ => {
                     let (segment, sequence) = (header.number, self.last.0 + 1);
-                    self.broken = Some(ChainBreak { segment, offset: at as u64, sequence });
+                    self.chain_break = Some(ChainBreak { segment, offset: at as u64, sequence });
                 }
             }
         }
-        if self.broken.is_some() {
-            self.beyond(header, bytes, at);
+        if self.chain_break.is_some() {
+            self.scan_past_break(header, bytes, at);
         }
         Ok(at as u64)
     }
@@ -194,19 +199,19 @@ impl Scanner<'_> {
     /// Replays a segment from its index, which the caller has matched to the next segment's header.
     /// Returns `false` if the index does not belong to this segment and generation. All indexed
     /// frames were durable when the next segment was created.
-    fn indexed(&mut self, header: &Header, index: &SegmentIndex) -> Result<bool, OpenError> {
+    fn replay_index(&mut self, header: &Header, index: &SegmentIndex) -> Result<bool, OpenError> {
         let covered = &index.covered;
         let matches_segment = (covered.number, covered.generation)
             == (header.number, header.generation)
             && (segment::START as u64..=header.capacity).contains(&covered.end)
             && self.last == (header.follows, header.follows_crc)
-            && self.broken.is_none()
+            && self.chain_break.is_none()
             && covered.last.0 > header.follows;
         if !matches_segment {
             return Ok(false);
         }
         let number = header.number;
-        self.mark(header.follows).map_err(|detail| self.corrupt(number, 0, detail))?;
+        self.raise_watermark(header.follows).map_err(|detail| self.corrupt(number, 0, detail))?;
         self.bytes_read += index.bytes();
         index.replay(&mut self.groups).map_err(|detail| self.corrupt(number, 0, detail))?;
         self.last = covered.last;
@@ -230,18 +235,18 @@ impl Scanner<'_> {
         self.oldest = self.oldest.max(frame.oldest);
         let body = Bytes::copy_from_slice(body);
         self.tail.push_back(TailFrame { frame: *frame, segment, offset, body });
-        self.mark(frame.durable).map_err(|detail| self.corrupt(segment, offset, detail))
+        self.raise_watermark(frame.durable).map_err(|detail| self.corrupt(segment, offset, detail))
     }
 
     /// Raises the watermark to `durable`, and replays the frames up to it.
-    fn mark(&mut self, durable: u64) -> Result<(), String> {
+    fn raise_watermark(&mut self, durable: u64) -> Result<(), String> {
         self.durable = self.durable.max(durable);
         while let Some(first) = self.tail.front()
             && first.frame.sequence <= self.durable
         {
             self.durable_crc = first.frame.crc;
             let builder = self.builders.entry(first.segment).or_default();
-            builder.frame(first.offset, &first.frame, &first.body);
+            builder.add_frame(first.offset, &first.frame, &first.body);
             self.groups.replay(first.segment, first.offset, first.body.clone())?;
             self.tail.pop_front();
         }
@@ -250,7 +255,7 @@ impl Scanner<'_> {
 
     /// Probes every aligned offset after a break for intact frames, which may raise the watermark
     /// and reveal the lost entries.
-    fn beyond(&mut self, header: &Header, bytes: &[u8], from: usize) {
+    fn scan_past_break(&mut self, header: &Header, bytes: &[u8], from: usize) {
         let mut at = frame::next_magic(bytes, from);
         while at + frame::HEADER <= bytes.len() {
             match Frame::parse(&bytes[at..], header.generation) {
@@ -276,7 +281,7 @@ impl Scanner<'_> {
             (watermark, self.durable) = (watermark.min(self.last.0), self.durable.min(self.last.0));
         }
         // A break at or below the watermark is corruption. Above it, it is a torn tail.
-        if let Some(broken) = self.broken.take()
+        if let Some(broken) = self.chain_break.take()
             && broken.sequence <= watermark
         {
             let detail = format!(
@@ -292,7 +297,7 @@ impl Scanner<'_> {
             return Err(self.corrupt(self.oldest, 0, detail));
         }
         let last = segments.last().map_or(0, |segment| segment.header.number);
-        self.mark(watermark).map_err(|detail| self.corrupt(last, 0, detail))?;
+        self.raise_watermark(watermark).map_err(|detail| self.corrupt(last, 0, detail))?;
         let mut segments = segments;
         for Segment { header, index, .. } in &mut segments {
             let builder = self.builders.remove(&header.number);
@@ -332,7 +337,7 @@ impl Scanner<'_> {
 
 /// Reads all segment headers in order, and checks that they are intact, consecutive and from this
 /// data directory.
-fn headers<D: Disk>(
+fn read_headers<D: Disk>(
     disk: &D,
     directory: &Path,
     incarnation: u64,
@@ -345,7 +350,7 @@ fn headers<D: Disk>(
             && number != previous.number + 1
         {
             let missing = directory.join(segment::name(previous.number + 1));
-            return Err(damaged(&missing, "the segment is missing"));
+            return Err(corrupt_header(&missing, "the segment is missing"));
         }
         let header = read_header(disk, &path)?;
         if header.incarnation != incarnation {
@@ -353,7 +358,7 @@ fn headers<D: Disk>(
             return Err(OpenError::Foreign { path, found, expected: incarnation });
         }
         if header.number != number {
-            return Err(damaged(&path, "the segment number does not match the file name"));
+            return Err(corrupt_header(&path, "the segment number does not match the file name"));
         }
         headers.push(header);
     }
@@ -366,19 +371,19 @@ fn read_header<D: Disk>(disk: &D, path: &Path) -> Result<Header, OpenError> {
     // A file gets this name only after its header is durable, so a short file is not a torn write.
     match file.read_exact_at(&mut page, segment::HEADER as u64) {
         Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => {
-            return Err(damaged(path, "the segment header is truncated"));
+            return Err(corrupt_header(path, "the segment header is truncated"));
         }
         result => result.map_err(io("read", path))?,
     }
     Header::decode(&page).map_err(|bad| match bad {
-        BadHeader::Damaged => damaged(path, "the header of the segment is damaged"),
+        BadHeader::Damaged => corrupt_header(path, "the header of the segment is damaged"),
         BadHeader::Version(found) => {
             OpenError::Version { path: path.to_path_buf(), found, supported: segment::LOG_VERSION }
         }
     })
 }
 
-fn damaged(file: &Path, detail: &str) -> OpenError {
+fn corrupt_header(file: &Path, detail: &str) -> OpenError {
     let (file, detail) = (file.to_path_buf(), detail.to_owned());
     let offset = segment::HEADER as u64;
     OpenError::Corrupt(Box::new(Corruption { file, offset, detail, lost: Vec::new() }))

@@ -38,8 +38,8 @@ impl SegmentFile {
             };
             let Some(size) = frame_size else {
                 // The file may have been recycled during the read.
-                let is_same_generation =
-                    header(disk, self)?.is_none_or(|generation| generation == self.generation);
+                let is_same_generation = read_generation(disk, self)?
+                    .is_none_or(|generation| generation == self.generation);
                 return if is_same_generation { Ok(Some(offset)) } else { Err(recycled_error()) };
             };
             offset += size;
@@ -68,7 +68,7 @@ fn recycled_error() -> io::Error {
 
 /// Returns the generation of the file now at the segment's path, or `None` if its header is
 /// corrupt.
-fn header<D: Disk>(disk: &D, segment: &SegmentFile) -> io::Result<Option<u64>> {
+fn read_generation<D: Disk>(disk: &D, segment: &SegmentFile) -> io::Result<Option<u64>> {
     let mut page = vec![0; segment::PAGE];
     match disk.open(&segment.path)?.read_exact_at(&mut page, segment::HEADER as u64) {
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),

@@ -41,7 +41,7 @@ fn config(segment_bytes: u64) -> LogConfig {
 }
 
 /// Returns a configuration with deterministic generations that differ between boots.
-fn config_of_life(segment_bytes: u64, boot: u64) -> LogConfig {
+fn config_for_boot(segment_bytes: u64, boot: u64) -> LogConfig {
     let next = AtomicU64::new(0);
     let random = move || (boot << 32) + next.fetch_add(1, Ordering::Relaxed);
     LogConfig { random: Arc::new(random), ..config(segment_bytes) }

@@ -58,7 +58,7 @@ pub fn inspect_log<D: Disk>(
         scan.groups.replay(frame.segment, frame.offset, frame.body.clone()).map_err(corrupt)?;
     }
     scan.groups.check().map_err(corrupt)?;
-    let recovered = scan.groups.recovered(&Applied::new());
+    let recovered = scan.groups.finish_recovery(&Applied::new());
     let report = LogReport {
         segments: scan.segments.len() as u64,
         durable: scan.durable,

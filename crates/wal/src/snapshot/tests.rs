@@ -85,7 +85,7 @@ fn transfer_round_trips() {
 }
 
 /// Receives `bytes` more bytes, then drops the receiver as if its process had been killed.
-fn half_received(disk: &SimDisk, reader: &mut SnapshotReader<SimDisk>, bytes: usize) {
+fn receive_partially(disk: &SimDisk, reader: &mut SnapshotReader<SimDisk>, bytes: usize) {
     let mut receiver = open(disk).resume(ONE, reader.meta().clone()).unwrap();
     let offset = receiver.offset();
     receiver.write_chunk(offset, &reader.read_chunk(offset, bytes).unwrap()).unwrap();
@@ -96,12 +96,12 @@ fn transfer_resumes_after_kill() {
     let (from, to) = (SimDisk::new(), SimDisk::new());
     let meta = build(&open(&from), 9, &content(5 * CONTENT + 77));
     let mut reader = open(&from).read(ONE, id(9)).unwrap();
-    half_received(&to, &mut reader, 2 * CONTENT + 500);
+    receive_partially(&to, &mut reader, 2 * CONTENT + 500);
     // Complete blocks survive. The buffered remainder is lost.
     let resumed = open(&to).resume(ONE, meta.clone()).unwrap();
     assert_eq!(resumed.offset(), 2 * CONTENT as u64);
     drop(resumed);
-    half_received(&to, &mut reader, CONTENT);
+    receive_partially(&to, &mut reader, CONTENT);
     let mut receiver = open(&to).resume(ONE, meta.clone()).unwrap();
     assert_eq!(receiver.offset(), 3 * CONTENT as u64);
     // The sender restarts at offset 0, and skips ahead to the receiver's offset.
@@ -109,7 +109,7 @@ fn transfer_resumes_after_kill() {
     send(&mut reader, &mut receiver, 70_000);
     assert_eq!(receiver.finish().unwrap(), meta);
     assert_eq!(open(&to.crash(Crash::LoseAll)).list(ONE).unwrap(), [meta]);
-    assert!(to.files().iter().all(|file| !file.0.to_string_lossy().ends_with(ARRIVING)));
+    assert!(to.files().iter().all(|file| !file.0.to_string_lossy().ends_with(PARTIAL_SUFFIX)));
 }
 
 /// A transfer completes correctly, whatever part of it survived a power loss.
@@ -119,7 +119,7 @@ fn transfer_completes_after_power_cut() {
         let (from, to) = (SimDisk::new(), SimDisk::new());
         let meta = build(&open(&from), 9, &content(6 * CONTENT));
         let mut reader = open(&from).read(ONE, id(9)).unwrap();
-        half_received(&to, &mut reader, 4 * CONTENT);
+        receive_partially(&to, &mut reader, 4 * CONTENT);
         let to = to.crash(Crash::Seed(seed));
         let mut receiver = open(&to).resume(ONE, meta.clone()).unwrap();
         assert!(receiver.offset() <= 4 * CONTENT as u64);
@@ -134,7 +134,7 @@ fn resume_stops_at_corrupt_block() {
     let (from, to) = (SimDisk::new(), SimDisk::new());
     let meta = build(&open(&from), 9, &content(6 * CONTENT));
     let mut reader = open(&from).read(ONE, id(9)).unwrap();
-    half_received(&to, &mut reader, 4 * CONTENT);
+    receive_partially(&to, &mut reader, 4 * CONTENT);
     let file = directory().join("snap-1-3-9.arriving");
     let mut bytes = to.contents(&file).unwrap();
     bytes[HEADER + 2 * BLOCK + 100] ^= 1;
@@ -152,7 +152,7 @@ fn different_snapshot_restarts_transfer() {
     build(&open(&from), 9, &content(3 * CONTENT));
     let other = build(&open(&from), 12, &content(3 * CONTENT + 5));
     let mut reader = open(&from).read(ONE, id(9)).unwrap();
-    half_received(&to, &mut reader, 2 * CONTENT);
+    receive_partially(&to, &mut reader, 2 * CONTENT);
     // A snapshot of the same entry with other content is a different snapshot.
     let changed = SnapshotMeta { hash: 7, ..reader.meta().clone() };
     assert_eq!(open(&to).resume(ONE, changed.clone()).unwrap().offset(), 0);
@@ -161,10 +161,10 @@ fn different_snapshot_restarts_transfer() {
     drop(receiver);
     let partial = |disk: &SimDisk| -> Vec<String> {
         let names = disk.list(directory()).unwrap().into_iter();
-        names.filter(|name| name.ends_with(ARRIVING)).collect()
+        names.filter(|name| name.ends_with(PARTIAL_SUFFIX)).collect()
     };
     assert_eq!(partial(&to), ["snap-1-3-12.arriving"]);
-    open(&to).retain_arriving(|group, id| group == ONE && id.index > Index(11)).unwrap();
+    open(&to).retain_partial(|group, id| group == ONE && id.index > Index(11)).unwrap();
     assert_eq!(partial(&to).len(), 1);
     open(&to).clean(ONE, id(12)).unwrap();
     assert!(partial(&to).is_empty());

@@ -17,31 +17,35 @@ use crate::command::{Parsed, Read, Write};
 
 impl Parsed {
     /// Returns the cluster version that a group needs to execute the command.
-    pub fn level(&self) -> ClusterVersion {
+    pub fn min_cluster_version(&self) -> ClusterVersion {
         match self {
-            Self::Read(read) => read.level(),
-            Self::Write(write) => write.level(),
+            Self::Read(read) => read.min_cluster_version(),
+            Self::Write(write) => write.min_cluster_version(),
         }
     }
 
     /// Downgrades the command to an encoding that `version` supports, if one exists.
     #[must_use]
-    pub fn at_level(self, version: ClusterVersion) -> Self {
-        if version == ClusterVersion::FIRST { first_form(self) } else { self }
+    pub fn downgrade_to(self, version: ClusterVersion) -> Self {
+        if version == ClusterVersion::FIRST { downgrade_to_version_1(self) } else { self }
     }
 }
 
 impl Write {
     /// Returns the cluster version that a group needs to execute the command. Slot ownership
     /// commands are opaque here, so only the ownership component knows their real requirement.
-    pub fn level(&self) -> ClusterVersion {
+    pub fn min_cluster_version(&self) -> ClusterVersion {
         let required = match self {
-            Self::Data(command) => tags::write_level(command.tag()),
-            Self::Exec { commands, .. } | Self::Transaction { commands, .. } => highest(commands),
+            Self::Data(command) => tags::write_cluster_version(command.tag()),
+            Self::Exec { commands, .. } | Self::Transaction { commands, .. } => {
+                highest_version(commands)
+            }
             Self::PutIfVersion { .. } | Self::FlushSlots { .. } | Self::Steward { .. } => {
                 ClusterVersion::FIRST
             }
-            Self::InDatabase { write, .. } => write.level().max(ClusterVersion::SECOND),
+            Self::InDatabase { write, .. } => {
+                write.min_cluster_version().max(ClusterVersion::SECOND)
+            }
             // Older replicas would ignore the part.
             Self::PutForm { before, .. } if *before >= PENDING_PARTS as u64 => {
                 ClusterVersion::THIRD
@@ -54,9 +58,9 @@ impl Write {
 
 impl Read {
     /// Returns the cluster version that a group needs to execute the command.
-    pub fn level(&self) -> ClusterVersion {
+    pub fn min_cluster_version(&self) -> ClusterVersion {
         let required = match self {
-            Self::Data(command) => tags::read_level(command.tag()),
+            Self::Data(command) => tags::read_cluster_version(command.tag()),
             Self::Answer(reply) => version_of_reply(reply),
             Self::IfLive { .. }
             | Self::Versions { .. }
@@ -67,11 +71,13 @@ impl Read {
             Self::IfKind { .. } | Self::Unsettled {} | Self::Values { .. } => {
                 ClusterVersion::SECOND
             }
-            Self::InDatabase { read, .. } => read.level().max(ClusterVersion::SECOND),
+            Self::InDatabase { read, .. } => read.min_cluster_version().max(ClusterVersion::SECOND),
             Self::Ready { attempts: commands, .. }
             | Self::Wait { attempts: commands, .. }
             | Self::Begin { reads: commands }
-            | Self::Dated { reads: commands, .. } => highest(commands).max(ClusterVersion::SECOND),
+            | Self::Dated { reads: commands, .. } => {
+                highest_version(commands).max(ClusterVersion::SECOND)
+            }
         };
         required.max(version_of_keys(|visit| self.each_key(visit)))
     }
@@ -88,8 +94,8 @@ fn version_of_keys<'a>(each_key: impl FnOnce(&mut dyn FnMut(&'a Bytes))) -> Clus
     version
 }
 
-fn highest(commands: &[Parsed]) -> ClusterVersion {
-    commands.iter().map(Parsed::level).max().unwrap_or_default()
+fn highest_version(commands: &[Parsed]) -> ClusterVersion {
+    commands.iter().map(Parsed::min_cluster_version).max().unwrap_or_default()
 }
 
 fn version_of_reply(reply: &Reply) -> ClusterVersion {
@@ -124,15 +130,15 @@ fn version_of_reply(reply: &Reply) -> ClusterVersion {
 /// Downgrades a command to its version 1 encoding. Some requests got a new encoding when value
 /// types and databases were added. The old one is equivalent while all values are strings in one
 /// database.
-fn first_form(command: Parsed) -> Parsed {
+fn downgrade_to_version_1(command: Parsed) -> Parsed {
     if let (Some(0), command) = command.clone().of_database() {
-        return first_form(command);
+        return downgrade_to_version_1(command);
     }
     if let Parsed::Read(Read::IfKind { key, kind: Kind::String, live, absent }) = command {
         return Parsed::Read(Read::IfLive { key, live, absent });
     }
     if let Some(object_use @ ObjectUse { key, .. }) = command.data() {
-        let (key, live) = (key.clone(), object_use.answer(None));
+        let (key, live) = (key.clone(), object_use.reply(None));
         return Parsed::Read(Read::IfLive { key, live, absent: Reply::Nil });
     }
     if let Some(RefusedLcs { refusal, .. }) = command.data() {
@@ -154,7 +160,7 @@ mod tests {
     use super::*;
     use crate::command::parse_in;
 
-    fn parsed(line: &str) -> Parsed {
+    fn parse_line(line: &str) -> Parsed {
         let words: Vec<Bytes> =
             line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
         parse_in(0, &words, 0).unwrap()
@@ -163,12 +169,16 @@ mod tests {
     #[test]
     fn strings_need_version_1_and_hashes_version_2() {
         for line in ["SET k v", "GET k", "DEL k", "SCAN 0", "SCAN 0 MATCH a* COUNT 5", "TYPE k"] {
-            assert_eq!(parsed(line).level(), ClusterVersion::FIRST, "{line}");
-            assert_eq!(parsed(line).at_level(ClusterVersion::FIRST), parsed(line), "{line}");
+            assert_eq!(parse_line(line).min_cluster_version(), ClusterVersion::FIRST, "{line}");
+            assert_eq!(
+                parse_line(line).downgrade_to(ClusterVersion::FIRST),
+                parse_line(line),
+                "{line}"
+            );
         }
         for line in ["HSET k f v", "HGET k f", "HSCAN k 0 COUNT x"] {
             assert_eq!(
-                parsed(line).at_level(ClusterVersion::FIRST).level(),
+                parse_line(line).downgrade_to(ClusterVersion::FIRST).min_cluster_version(),
                 ClusterVersion::SECOND,
                 "{line}"
             );
@@ -178,20 +188,20 @@ mod tests {
     #[test]
     fn other_databases_need_version_2() {
         let words = [&b"SET"[..], b"k", b"v"].map(Bytes::from_static);
-        let set = |database| parse_in(database, &words, 0).unwrap().level();
+        let set = |database| parse_in(database, &words, 0).unwrap().min_cluster_version();
         assert_eq!((set(0), set(1)), (ClusterVersion::FIRST, ClusterVersion::SECOND));
     }
 
     #[test]
     fn transaction_needs_highest_command_version() {
         let exec = |lines: &[&str]| {
-            let commands = lines.iter().map(|line| parsed(line)).collect();
-            Write::Exec { watched: Vec::new(), commands }.level()
+            let commands = lines.iter().map(|line| parse_line(line)).collect();
+            Write::Exec { watched: Vec::new(), commands }.min_cluster_version()
         };
         assert_eq!(exec(&["SET k v", "GET k"]), ClusterVersion::FIRST);
         assert_eq!(exec(&["SET k v", "HGET k f"]), ClusterVersion::SECOND);
         let pairs = Reply::Array(vec![Reply::Nil, Reply::Pairs(Vec::new())]);
-        assert_eq!(Read::Answer(pairs).level(), ClusterVersion::SECOND);
+        assert_eq!(Read::Answer(pairs).min_cluster_version(), ClusterVersion::SECOND);
     }
 
     #[test]
@@ -201,14 +211,25 @@ mod tests {
             ("SCAN 7 COUNT 5 TYPE hash", "SCAN 7 COUNT 5 TYPE nosuch"),
         ];
         for (line, old) in cases {
-            assert!(parsed(line).level() > ClusterVersion::FIRST, "{line}");
-            assert_eq!(parsed(line).at_level(ClusterVersion::FIRST), parsed(old), "{line}");
-            assert_eq!(parsed(line).at_level(ClusterVersion::NEWEST), parsed(line), "{line}");
+            assert!(parse_line(line).min_cluster_version() > ClusterVersion::FIRST, "{line}");
+            assert_eq!(
+                parse_line(line).downgrade_to(ClusterVersion::FIRST),
+                parse_line(old),
+                "{line}"
+            );
+            assert_eq!(
+                parse_line(line).downgrade_to(ClusterVersion::NEWEST),
+                parse_line(line),
+                "{line}"
+            );
         }
-        assert!(parsed("FLUSHDB").level() > ClusterVersion::FIRST);
-        assert_eq!(parsed("FLUSHDB").at_level(ClusterVersion::FIRST), parsed("FLUSHALL"));
+        assert!(parse_line("FLUSHDB").min_cluster_version() > ClusterVersion::FIRST);
+        assert_eq!(
+            parse_line("FLUSHDB").downgrade_to(ClusterVersion::FIRST),
+            parse_line("FLUSHALL")
+        );
         for line in ["BITCOUNT k 1 x", "LCS a b FOO"] {
-            let command = parsed(line).at_level(ClusterVersion::FIRST);
+            let command = parse_line(line).downgrade_to(ClusterVersion::FIRST);
             assert!(
                 matches!(command, Parsed::Read(Read::IfLive { .. } | Read::Answer(_))),
                 "{line}"

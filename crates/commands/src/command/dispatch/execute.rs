@@ -51,7 +51,7 @@ impl Write {
                 put_form(state, key, (*kind, form), *expires, *before)
             }
             // The state machine intercepts ownership commands and 2PC steps before dispatch.
-            Self::Steward { .. } | Self::Joint { .. } => no_steward(),
+            Self::Steward { .. } | Self::Joint { .. } => not_sharded_error(),
         }
     }
 }
@@ -91,7 +91,7 @@ impl Read {
             Self::KeysOfSlots { slots, pattern, limit } => {
                 slot_ranges::keys(state, slots, pattern.as_deref(), *limit).unwrap_or_else(identity)
             }
-            Self::Versions { keys } => versions(state, keys.iter()),
+            Self::Versions { keys } => versions_reply(state, keys.iter()),
             Self::Dated { reads, .. } => {
                 let mut keys = Vec::new();
                 self.each_key(&mut |key| keys.push(key));
@@ -101,17 +101,17 @@ impl Read {
                 });
                 Reply::Array(vec![
                     Reply::Array(replies.collect()),
-                    versions(state, keys.into_iter()),
+                    versions_reply(state, keys.into_iter()),
                 ])
             }
             Self::Values { keys } => {
-                values(state, keys).map_or_else(identity, |values| values.reply())
+                export_values(state, keys).map_or_else(identity, |values| values.reply())
             }
-            Self::Ready { attempts, .. } => blocking::ready(state, attempts),
-            Self::Begin { reads } => blocking::begin(state, reads),
+            Self::Ready { attempts, .. } => blocking::check_ready(state, attempts),
+            Self::Begin { reads } => blocking::begin_reads(state, reads),
             Self::Wait { .. } => Reply::Nil,
             Self::GetWithVersion { key } => get_with_version(state, key),
-            Self::Steward { .. } | Self::Unsettled {} => no_steward(),
+            Self::Steward { .. } | Self::Unsettled {} => not_sharded_error(),
         }
     }
 }
@@ -133,7 +133,7 @@ impl Read {
 }
 
 /// Returns the error for a slot ownership command in a group that has no ownership component.
-pub fn no_steward() -> Reply {
+pub fn not_sharded_error() -> Reply {
     Reply::Error(Bytes::from_static(b"ERR this group is not part of a sharded store"))
 }
 
@@ -142,17 +142,17 @@ fn exec(state: &mut dyn AccessMut, watched: &[(Bytes, u64)], commands: &[Parsed]
     if has_changed && !injected(InjectedBug::WatchIgnored) {
         return Reply::NilArray;
     }
-    run(state, commands)
+    execute_all(state, commands)
 }
 
 fn transaction(state: &mut dyn AccessMut, compare: &[(Bytes, u64)], commands: &[Parsed]) -> Reply {
     if compare.iter().any(|(key, version)| live_version(state, key) != *version) {
         return Reply::NilArray;
     }
-    run(state, commands)
+    execute_all(state, commands)
 }
 
-fn run(state: &mut dyn AccessMut, commands: &[Parsed]) -> Reply {
+fn execute_all(state: &mut dyn AccessMut, commands: &[Parsed]) -> Reply {
     let mut replies = Vec::with_capacity(commands.len());
     for command in commands {
         replies.push(match command {
@@ -166,7 +166,7 @@ fn run(state: &mut dyn AccessMut, commands: &[Parsed]) -> Reply {
     Reply::Array(replies)
 }
 
-fn values(state: &dyn Access, keys: &[Bytes]) -> Result<Values, Reply> {
+fn export_values(state: &dyn Access, keys: &[Bytes]) -> Result<Values, Reply> {
     let export = |key: &Bytes| {
         let Some(record) = state.look_up(key) else { return Ok(None) };
         state.meter().hold(logical_bytes(&record.value))?;
@@ -183,7 +183,7 @@ fn put_if_version(state: &mut dyn AccessMut, key: &[u8], value: &Bytes, version:
         state.tell(EventClass::String, "set", key);
     }
     let version = if matches { state.version(key) } else { current };
-    Reply::Array(vec![Reply::Integer(i64::from(matches)), number(version)])
+    Reply::Array(vec![Reply::Integer(i64::from(matches)), version_reply(version)])
 }
 
 fn put_form(
@@ -211,23 +211,23 @@ fn put_form(
     }
     let value = match value {
         Ok(value) => value,
-        Err(error) => return error::made(&[b"ERR ", error.to_string().as_bytes()]),
+        Err(error) => return error::concat(&[b"ERR ", error.to_string().as_bytes()]),
     };
     state.put_value(key, value, Some(LogTime(expires)).filter(|at| at.0 > 0));
     Reply::Ok
 }
 
-fn versions<'a>(state: &dyn Access, keys: impl Iterator<Item = &'a Bytes>) -> Reply {
-    Reply::Array(keys.map(|key| number(state.version(key))).collect())
+fn versions_reply<'a>(state: &dyn Access, keys: impl Iterator<Item = &'a Bytes>) -> Reply {
+    Reply::Array(keys.map(|key| version_reply(state.version(key))).collect())
 }
 
 fn get_with_version(state: &dyn Access, key: &[u8]) -> Reply {
     Reply::Array(match state.look_up(key) {
         Some(Record { value: Value::String(value), version, .. }) => {
-            vec![Reply::Bulk(value), number(version)]
+            vec![Reply::Bulk(value), version_reply(version)]
         }
         Some(_) => return error::fixed(error::WRONG_TYPE),
-        None => vec![Reply::Nil, number(0)],
+        None => vec![Reply::Nil, version_reply(0)],
     })
 }
 
@@ -237,6 +237,6 @@ fn live_version(state: &dyn Access, key: &[u8]) -> u64 {
 }
 
 /// Encodes a version as a reply, reinterpreting its bits as a signed integer.
-fn number(version: u64) -> Reply {
+fn version_reply(version: u64) -> Reply {
     Reply::Integer(version.cast_signed())
 }

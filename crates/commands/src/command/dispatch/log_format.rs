@@ -57,7 +57,7 @@ tagged!(Write, "write", {
     26 => PutForm { key, kind, form, expires, before }
     150 => InDatabase { database, write }
     230 => Joint { step }
-} else Data tags::write);
+} else Data tags::write_decoder);
 
 tagged!(Read, "read", {
     1 => Answer { 0: reply }
@@ -75,7 +75,7 @@ tagged!(Read, "read", {
     230 => Unsettled {}
     231 => Dated { reads, watched }
     232 => Values { keys }
-} else Data tags::read);
+} else Data tags::read_decoder);
 
 /// The encoding of a command nested in a transaction.
 impl Field for Parsed {
@@ -93,7 +93,7 @@ impl Field for Parsed {
     }
 
     fn take(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        reader.deeper(|reader| match reader.byte()? {
+        reader.nested(|reader| match reader.byte()? {
             0 => match Read::take(reader)? {
                 Read::Steward { .. } => Err(DecodeError::TooDeep),
                 read => Ok(Self::Read(read)),
@@ -111,7 +111,7 @@ impl Field for Parsed {
 }
 
 /// The spare capacity that a [`CommandList`] reserves before each push. Most commands fit in it.
-const ROOM_BYTES: usize = 64;
+const SPARE_BYTES: usize = 64;
 
 /// A sequence of encoded commands. MULTI queues its commands in this compact form until EXEC.
 #[derive(Clone, Debug, Default)]
@@ -124,9 +124,9 @@ impl CommandList {
     /// Appends a command. Transactions such as [`Write::Exec`], 2PC steps and slot ownership
     /// commands cannot be nested in a list.
     pub fn push(&mut self, command: &Parsed) {
-        if self.bytes.capacity() - self.bytes.len() < ROOM_BYTES {
+        if self.bytes.capacity() - self.bytes.len() < SPARE_BYTES {
             // Grow by a quarter instead of doubling, since lists can be large and numerous.
-            self.bytes.reserve_exact(ROOM_BYTES + self.bytes.len() / 4);
+            self.bytes.reserve_exact(SPARE_BYTES + self.bytes.len() / 4);
         }
         command.put(&mut self.bytes);
         self.len += 1;

@@ -17,14 +17,14 @@ const TRANSACTION_TAGS: [u8; 2] = [20, 21];
 
 /// A transaction with more commands than this can spend its whole budget on individually small
 /// values.
-const MANY: usize = 128;
+const SHORT_TRANSACTION_MAX: usize = 128;
 
 impl Write {
     /// Returns whether an encoded write may be, or may contain, a long write.
     pub(crate) fn may_take_long(encoded: &[u8]) -> bool {
         encoded.get(1).is_some_and(|tag| tags::is_long(*tag) || TRANSACTION_TAGS.contains(tag))
             || TxnStep::is_encoded_decision(encoded)
-            || TxnStep::is_encoded_hold(encoded)
+            || TxnStep::is_encoded_prepare(encoded)
     }
 
     /// Estimates the bytes of values that the write processes, given each key's size by `weight`.
@@ -42,7 +42,9 @@ impl Write {
                     return usize::MAX;
                 }
             }
-            Self::Exec { commands, .. } if commands.len() > MANY => return usize::MAX,
+            Self::Exec { commands, .. } if commands.len() > SHORT_TRANSACTION_MAX => {
+                return usize::MAX;
+            }
             Self::Exec { commands, .. } | Self::Transaction { commands, .. } => {
                 for command in commands {
                     match command {

@@ -213,10 +213,10 @@ impl Write {
     }
 
     /// Returns whether the write may turn entire slots into garbage that needs collecting.
-    pub fn leaves_litter(&self) -> bool {
+    pub fn leaves_garbage(&self) -> bool {
         match self {
             Self::FlushSlots { .. } => true,
-            Self::InDatabase { write, .. } => write.leaves_litter(),
+            Self::InDatabase { write, .. } => write.leaves_garbage(),
             _ => self.is_flush(),
         }
     }
@@ -286,7 +286,7 @@ impl Read {
             Self::IfLive { .. } | Self::IfKind { .. } | Self::Ready { .. } | Self::Wait { .. } => {
                 Cost::Lookup
             }
-            Self::Versions { keys } => Cost::of_lookups(keys.len()).max(Cost::Value),
+            Self::Versions { keys } => Cost::for_lookups(keys.len()).max(Cost::Value),
             Self::KeysOfSlots { .. } => Cost::Long,
             Self::Dated { reads, .. } => {
                 let cost = |read: &Parsed| match read {
@@ -361,14 +361,14 @@ mod tests {
 
     const NOW: LogTime = LogTime(1_000_000);
 
-    fn parsed(line: &str) -> Parsed {
+    fn parse_line(line: &str) -> Parsed {
         let arguments: Vec<Bytes> =
             line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
         parse(&arguments, 0).unwrap()
     }
 
-    fn frees(line: &str) -> bool {
-        matches!(parsed(line), Parsed::Write(write) if write.only_frees(NOW))
+    fn only_frees(line: &str) -> bool {
+        matches!(parse_line(line), Parsed::Write(write) if write.only_frees(NOW))
     }
 
     #[test]
@@ -386,7 +386,7 @@ mod tests {
             "PEXPIREAT a 1000000",
             "GETEX a PXAT 1000000",
         ] {
-            assert!(frees(line), "{line}");
+            assert!(only_frees(line), "{line}");
         }
         for line in [
             "SET a b",
@@ -402,14 +402,14 @@ mod tests {
             "SETRANGE a 0 b",
             "BITOP AND a b c",
         ] {
-            assert!(!frees(line), "{line}");
+            assert!(!only_frees(line), "{line}");
         }
     }
 
     #[test]
     fn detects_delete_only_transactions() {
         let exec = |lines: &[&str]| {
-            let commands = lines.iter().map(|line| parsed(line)).collect();
+            let commands = lines.iter().map(|line| parse_line(line)).collect();
             Write::Exec { watched: Vec::new(), commands }.only_frees(NOW)
         };
         assert!(exec(&["GET a", "DEL a", "EXPIRE b 0"]));

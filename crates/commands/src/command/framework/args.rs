@@ -54,19 +54,19 @@ impl<'a> Args<'a> {
 
     /// Parses the argument at `index` as an integer.
     pub(crate) fn integer(&self, index: usize) -> Result<i64, Reply> {
-        integer(&self.words[index])
+        parse_integer(&self.words[index])
     }
 }
 
 /// Parses an integer argument.
-pub(crate) fn integer(argument: &Bytes) -> Result<i64, Reply> {
+pub(crate) fn parse_integer(argument: &Bytes) -> Result<i64, Reply> {
     text::parse_i64(argument).ok_or_else(|| error::fixed(error::NOT_AN_INTEGER))
 }
 
 /// Parses a database index.
-pub(crate) fn database(argument: &Bytes) -> Result<u8, Reply> {
-    let number =
-        i32::try_from(integer(argument)?).map_err(|_| error::fixed(error::NOT_A_SMALL_INTEGER))?;
+pub(crate) fn parse_database(argument: &Bytes) -> Result<u8, Reply> {
+    let number = i32::try_from(parse_integer(argument)?)
+        .map_err(|_| error::fixed(error::NOT_A_SMALL_INTEGER))?;
     let database = u8::try_from(number).ok().filter(|number| *number < DATABASES);
     database.ok_or_else(|| error::fixed(error::DATABASE))
 }
@@ -82,7 +82,7 @@ pub(crate) fn fail(text: &'static str) -> Result<Parsed, Reply> {
 
 /// Parses a cursor like C's `strtoul`: digits with an optional sign, or an empty string. Negative
 /// values wrap around.
-pub(crate) fn cursor(text: &[u8]) -> Option<u64> {
+pub(crate) fn parse_cursor(text: &[u8]) -> Option<u64> {
     let (negative, digits) = match text {
         [] => return Some(0),
         [b'-', digits @ ..] => (true, digits),

@@ -41,7 +41,7 @@ pub(crate) type BlockingParser = fn(&Args<'_>) -> Result<Option<Blocking>, Reply
 
 /// Returns how many blocked clients each attempt could serve now, as a [`Reply::Integer`]. An
 /// attempt that would fail yields -1.
-pub(crate) fn ready(state: &dyn Access, attempts: &[Parsed]) -> Reply {
+pub(crate) fn check_ready(state: &dyn Access, attempts: &[Parsed]) -> Reply {
     let count = |attempt: &Parsed| {
         let count = match attempt {
             Parsed::Read(read) => read.ready(state),
@@ -55,7 +55,7 @@ pub(crate) fn ready(state: &dyn Access, attempts: &[Parsed]) -> Reply {
 /// Starts blocking reads. Returns for each read a one-element array of its reply or, if it found
 /// nothing, the set of encoded attempts to retry
 /// ([`ReadCommand::awaited_from_now`](crate::command::ReadCommand::awaited_from_now)).
-pub(crate) fn begin(state: &dyn Access, reads: &[Parsed]) -> Reply {
+pub(crate) fn begin_reads(state: &dyn Access, reads: &[Parsed]) -> Reply {
     let begin = |read: &Parsed| {
         let Parsed::Read(read) = read else { return Reply::Nil };
         match read.execute(state) {
@@ -74,7 +74,7 @@ pub(crate) fn begin(state: &dyn Access, reads: &[Parsed]) -> Reply {
 }
 
 /// Parses a timeout in seconds, and returns it in milliseconds.
-pub(crate) fn timeout(argument: Option<&Bytes>) -> Result<u64, Reply> {
+pub(crate) fn parse_timeout(argument: Option<&Bytes>) -> Result<u64, Reply> {
     const NOT_A_TIMEOUT: &str = "ERR timeout is not a float or out of range";
     let seconds = argument.and_then(|argument| text::parse_f64(argument));
     let millis = (seconds.ok_or_else(|| error::fixed(NOT_A_TIMEOUT))? * 1000.0).ceil();

@@ -192,10 +192,10 @@ impl Entry {
 
     /// Returns the subcommand called `name`, ignoring case.
     pub fn subcommand(&'static self, name: &[u8]) -> Option<&'static Self> {
-        self.subcommand_place(name).map(|position| &self.subcommands[position])
+        self.subcommand_index(name).map(|position| &self.subcommands[position])
     }
 
-    pub(crate) fn subcommand_place(&self, name: &[u8]) -> Option<usize> {
+    pub(crate) fn subcommand_index(&self, name: &[u8]) -> Option<usize> {
         let prefix_len = self.name.len() + 1;
         let mut subcommands = self.subcommands.iter();
         subcommands.position(|sub| sub.name.as_bytes()[prefix_len..].eq_ignore_ascii_case(name))
@@ -274,11 +274,11 @@ impl KeySpec {
 
     /// Returns the keys of a request.
     pub(crate) fn keys<'a>(&self, args: &'a [Bytes]) -> impl Iterator<Item = &'a Bytes> {
-        self.places(args).filter_map(|at| args.get(at))
+        self.positions(args).filter_map(|at| args.get(at))
     }
 
     /// Returns the positions of the keys.
-    pub(crate) fn places(&self, args: &[Bytes]) -> impl Iterator<Item = usize> + use<> {
+    pub(crate) fn positions(&self, args: &[Bytes]) -> impl Iterator<Item = usize> + use<> {
         let (first, last, step) = self.span(args).unwrap_or((1, 0, 1));
         (first..=last).step_by(step)
     }
@@ -289,8 +289,8 @@ impl KeySpec {
             Begin::Index(at) => at,
             Begin::Keyword(word, from) => match self.find {
                 // The keyword ends the options, which start right after the command name.
-                Find::Range { last: ..0, .. } => after_each(args, word, 1, OPERANDS).next()?,
-                _ => after_each(args, word, from, OPERANDS).last()?,
+                Find::Range { last: ..0, .. } => positions_after(args, word, 1, OPERANDS).next()?,
+                _ => positions_after(args, word, from, OPERANDS).last()?,
             },
             Begin::Unknown => 0,
         };
@@ -310,7 +310,7 @@ impl KeySpec {
             }
             Find::Unknown => return None,
             Find::Option { word, from, others } => {
-                let position = after_each(args, word, from, others).last()?;
+                let position = positions_after(args, word, from, others).last()?;
                 (position, position, 1)
             }
         };
@@ -325,7 +325,7 @@ const OPERANDS: &[(&str, usize)] =
 
 /// Returns the position after each occurrence of the option `word`, skipping the operands of
 /// `others`.
-fn after_each<'a>(
+fn positions_after<'a>(
     args: &'a [Bytes],
     word: &'a str,
     from: usize,

@@ -62,10 +62,10 @@ pub(crate) const GT_LT_AND_NX: &str =
 pub(crate) const INCR_PAIRS: &str = "ERR INCR option supports a single increment-element pair";
 pub(crate) const SCORE_NAN: &str = "ERR resulting score is not a number (NaN)";
 pub(crate) const SCORE_RANGE: &str = "ERR min or max is not a float";
-pub(crate) const NAME_RANGE: &str = "ERR min or max not valid string range item";
+pub(crate) const LEX_RANGE: &str = "ERR min or max not valid string range item";
 pub(crate) const LIMIT_BY_RANK: &str = "ERR syntax error, LIMIT is only supported in combination \
      with either BYSCORE or BYLEX";
-pub(crate) const SCORES_BY_NAME: &str =
+pub(crate) const SCORES_BY_LEX: &str =
     "ERR syntax error, WITHSCORES not supported in combination with BYLEX";
 pub(crate) const TOO_MANY_KEYS: &str = "ERR Number of keys can't be greater than number of args";
 pub(crate) const LIMIT_NEGATIVE: &str = "ERR LIMIT can't be negative";
@@ -85,7 +85,7 @@ pub(crate) const SORT_GET: &str = "ERR GET option of SORT denied in cluster mode
 pub(crate) const SORT_NUMBER: &str = "ERR One or more scores can't be converted into double";
 
 pub(crate) const NO_HYPERLOGLOG: &str = "WRONGTYPE Key is not a valid HyperLogLog string value.";
-pub(crate) const DAMAGED_HYPERLOGLOG: &str = "INVALIDOBJ Corrupted HLL object detected";
+pub(crate) const CORRUPT_HYPERLOGLOG: &str = "INVALIDOBJ Corrupted HLL object detected";
 pub(crate) const NO_SPECIFIED_KEY: &str = "ERR The specified key does not exist";
 pub(crate) const NOT_SPARSE: &str = "ERR HLL encoding is not sparse";
 pub(crate) const SELF_TEST: &str = "ERR TESTFAILED estimates are not close";
@@ -99,9 +99,9 @@ pub(crate) const NEGATIVE_BOX: &str = "ERR height or width cannot be negative";
 pub(crate) const GEO_COUNT: &str = "ERR COUNT must be > 0";
 pub(crate) const ANY_WITHOUT_COUNT: &str = "ERR the ANY argument requires COUNT argument";
 pub(crate) const NO_SUCH_MEMBER: &str = "ERR could not decode requested zset member";
-pub(crate) const SEARCH_STORE_SHOWS: &str =
+pub(crate) const SEARCH_STORE_WITH_OPTIONS: &str =
     "ERR GEOSEARCHSTORE is not compatible with WITHDIST, WITHHASH and WITHCOORD options";
-pub(crate) const RADIUS_STORE_SHOWS: &str =
+pub(crate) const RADIUS_STORE_WITH_OPTIONS: &str =
     "ERR STORE option in GEORADIUS is not compatible with WITHDIST, WITHHASH and WITHCOORD options";
 
 pub(crate) const BUSY_KEY: &str = "BUSYKEY Target key name already exists.";
@@ -117,7 +117,7 @@ pub(crate) fn fixed(text: &'static str) -> Reply {
 }
 
 /// Returns an error reply concatenated from `parts`.
-pub(crate) fn made(parts: &[&[u8]]) -> Reply {
+pub(crate) fn concat(parts: &[&[u8]]) -> Reply {
     let mut text = Vec::with_capacity(parts.iter().map(|part| part.len()).sum());
     for part in parts {
         // A RESP error is a single line, even if it echoes client input.
@@ -131,61 +131,61 @@ pub(crate) fn made(parts: &[&[u8]]) -> Reply {
 /// Returns the error for a wrong number of arguments. `command` is the name in the
 /// [table](crate::table), such as `object|encoding` for a subcommand.
 pub fn wrong_arity(command: &str) -> Reply {
-    made(&[b"ERR wrong number of arguments for '", command.as_bytes(), b"' command"])
+    concat(&[b"ERR wrong number of arguments for '", command.as_bytes(), b"' command"])
 }
 
 /// Returns the error for a multi-key sorted set command without input keys.
 pub(crate) fn no_sorted_sets(command: &str) -> Reply {
-    made(&[b"ERR at least 1 input key is needed for '", command.as_bytes(), b"' command"])
+    concat(&[b"ERR at least 1 input key is needed for '", command.as_bytes(), b"' command"])
 }
 
 /// Returns the error for a TTL that is not positive, or is too large.
 pub(crate) fn expire_time(command: &str) -> Reply {
-    made(&[b"ERR invalid expire time in '", command.as_bytes(), b"' command"])
+    concat(&[b"ERR invalid expire time in '", command.as_bytes(), b"' command"])
 }
 
 /// Returns the error for an unknown option of the EXPIRE family.
 pub(crate) fn unsupported_option(option: &[u8]) -> Reply {
-    made(&[b"ERR Unsupported option ", shown(option, usize::MAX)])
+    concat(&[b"ERR Unsupported option ", truncate(option, usize::MAX)])
 }
 
 /// Returns the error for a subcommand that is not in the table.
 pub(crate) fn unknown_subcommand(command: &str, name: &[u8]) -> Reply {
     let container = command.to_ascii_uppercase();
-    let name = shown(name, SHOWN_MAX);
-    made(&[b"ERR unknown subcommand '", name, b"'. Try ", container.as_bytes(), b" HELP."])
+    let name = truncate(name, ECHO_BYTES_MAX);
+    concat(&[b"ERR unknown subcommand '", name, b"'. Try ", container.as_bytes(), b" HELP."])
 }
 
 /// Returns the error for a subcommand with unrecognised arguments.
 pub fn wrong_subcommand(command: &str, name: &[u8]) -> Reply {
     let container = command.to_ascii_uppercase();
-    let name = shown(name, SHOWN_MAX);
+    let name = truncate(name, ECHO_BYTES_MAX);
     let text = b"ERR unknown subcommand or wrong number of arguments for '";
-    made(&[text, name, b"'. Try ", container.as_bytes(), b" HELP."])
+    concat(&[text, name, b"'. Try ", container.as_bytes(), b" HELP."])
 }
 
 /// Returns the error for a command that is not in the [table](crate::table). The error echoes about
 /// 128 bytes of the arguments.
 pub fn unknown(args: &[Bytes]) -> Reply {
-    let name = args.first().map_or(&[][..], |name| shown(name, SHOWN_MAX));
+    let name = args.first().map_or(&[][..], |name| truncate(name, ECHO_BYTES_MAX));
     let mut rest = Vec::new();
     for arg in args.iter().skip(1) {
-        if rest.len() >= SHOWN_MAX {
+        if rest.len() >= ECHO_BYTES_MAX {
             break;
         }
-        let bytes_max = SHOWN_MAX - rest.len();
+        let bytes_max = ECHO_BYTES_MAX - rest.len();
         rest.push(b'\'');
-        rest.extend_from_slice(shown(arg, bytes_max));
+        rest.extend_from_slice(truncate(arg, bytes_max));
         rest.extend_from_slice(b"' ");
     }
-    made(&[b"ERR unknown command '", name, b"', with args beginning with: ", &rest])
+    concat(&[b"ERR unknown command '", name, b"', with args beginning with: ", &rest])
 }
 
 /// The most bytes of client input that an error echoes.
-const SHOWN_MAX: usize = 128;
+const ECHO_BYTES_MAX: usize = 128;
 
 /// Truncates `text` to `bytes_max` bytes, and at the first NUL byte as C's `printf` does.
-pub(crate) fn shown(text: &[u8], bytes_max: usize) -> &[u8] {
+pub(crate) fn truncate(text: &[u8], bytes_max: usize) -> &[u8] {
     let prefix = &text[..text.len().min(bytes_max)];
     &prefix[..prefix.iter().position(|&byte| byte == 0).unwrap_or(prefix.len())]
 }

@@ -10,6 +10,6 @@ pub(crate) fn length(bytes: usize) -> Reply {
 }
 
 /// Strips the database prefix from a stored key.
-pub(crate) fn name(key: &Bytes) -> Bytes {
+pub(crate) fn key_name(key: &Bytes) -> Bytes {
     key.slice_ref(split_key(key).1)
 }

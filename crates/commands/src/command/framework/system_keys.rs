@@ -9,4 +9,4 @@ pub(crate) static FUNCTIONS_KEY: Bytes = Bytes::from_static(b"\xffdb\xfe\xfd\x10
 pub(crate) static USERS_KEY: Bytes = Bytes::from_static(b"\xffdb\xfe\xfd\x10users");
 
 /// The system keys, which survive FLUSHALL.
-pub static LASTING: [&Bytes; 2] = [&FUNCTIONS_KEY, &USERS_KEY];
+pub static SYSTEM_KEYS: [&Bytes; 2] = [&FUNCTIONS_KEY, &USERS_KEY];

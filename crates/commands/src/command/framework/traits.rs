@@ -179,7 +179,7 @@ pub enum Cost {
 
 impl Cost {
     /// Returns the cost of looking up this many keys.
-    pub(crate) fn of_lookups(keys: usize) -> Self {
+    pub(crate) fn for_lookups(keys: usize) -> Self {
         const FEW: usize = 64;
         if keys <= FEW { Self::Lookup } else { Self::Long }
     }

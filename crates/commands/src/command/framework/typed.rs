@@ -15,8 +15,8 @@ use crate::command::{Parsed, Read};
 use crate::{Access, AccessMut, Record};
 
 /// Returns the string at `key`, for a write command.
-pub(crate) fn string(state: &dyn Access, key: &[u8]) -> Result<Option<Record<Bytes>>, Reply> {
-    state.get(key).map(only_string).transpose()
+pub(crate) fn get_string(state: &dyn Access, key: &[u8]) -> Result<Option<Record<Bytes>>, Reply> {
+    state.get(key).map(require_string).transpose()
 }
 
 /// Returns the string at `key`, for a read command. Counts a keyspace hit or miss.
@@ -24,7 +24,7 @@ pub(crate) fn look_up_string(
     state: &dyn Access,
     key: &[u8],
 ) -> Result<Option<Record<Bytes>>, Reply> {
-    state.look_up(key).map(only_string).transpose()
+    state.look_up(key).map(require_string).transpose()
 }
 
 /// Returns a command that replies `live` if `key` holds a string, and `absent` if it does not
@@ -33,7 +33,7 @@ pub(crate) fn if_string(key: Bytes, live: Reply, absent: Reply) -> Parsed {
     Parsed::Read(Read::IfKind { key, kind: Kind::String, live, absent })
 }
 
-fn only_string(record: Record) -> Result<Record<Bytes>, Reply> {
+fn require_string(record: Record) -> Result<Record<Bytes>, Reply> {
     let Record { value, expires, version } = record;
     match value {
         Value::String(value) => Ok(Record { value, expires, version }),
@@ -42,17 +42,17 @@ fn only_string(record: Record) -> Result<Record<Bytes>, Reply> {
 }
 
 /// Returns the collection at `key` and its expiry, for a write command.
-pub(crate) fn collection<C: Typed>(
+pub(crate) fn get_collection<C: Typed>(
     state: &dyn Access,
     key: &[u8],
 ) -> Result<Option<(C, Option<LogTime>)>, Reply> {
     let Some(record) = state.get(key) else { return Ok(None) };
-    Ok(Some((typed(state, &record.value)?, record.expires)))
+    Ok(Some((downcast(state, &record.value)?, record.expires)))
 }
 
 /// Returns the collection at `key`, for a read command. Counts a keyspace hit or miss.
 pub(crate) fn look_up<C: Typed>(state: &dyn Access, key: &[u8]) -> Result<Option<C>, Reply> {
-    state.look_up(key).map(|record| typed(state, &record.value)).transpose()
+    state.look_up(key).map(|record| downcast(state, &record.value)).transpose()
 }
 
 /// Converts an element to a bulk string reply.
@@ -62,7 +62,7 @@ pub(crate) fn bulk(element: &Blob) -> Reply {
 
 /// Downcasts a value to the collection type `C`. A corrupt value is reported to the state, and
 /// reads as empty.
-pub(crate) fn typed<C: Typed>(state: &dyn Access, value: &Value) -> Result<C, Reply> {
+pub(crate) fn downcast<C: Typed>(state: &dyn Access, value: &Value) -> Result<C, Reply> {
     let decoded = value.typed::<C>().ok_or_else(|| error::fixed(error::WRONG_TYPE))?;
     Ok(decoded.unwrap_or_else(|error| {
         state.is_damaged(error);
@@ -70,9 +70,9 @@ pub(crate) fn typed<C: Typed>(state: &dyn Access, value: &Value) -> Result<C, Re
     }))
 }
 
-/// Writes back a collection obtained from [`collection`]. Deletes the key if the collection is
+/// Writes back a collection obtained from [`get_collection`]. Deletes the key if the collection is
 /// empty, unless its type allows that.
-pub(crate) fn keep<C: Typed>(
+pub(crate) fn write_back<C: Typed>(
     state: &mut dyn AccessMut,
     key: &[u8],
     value: &C,
@@ -85,15 +85,15 @@ pub(crate) fn keep<C: Typed>(
     }
 }
 
-/// Writes back a collection like [`keep`], but fails if it has outgrown the size limit.
-pub(crate) fn grown<C: Typed>(
+/// Writes back a collection like [`write_back`], but fails if it has outgrown the size limit.
+pub(crate) fn write_back_checked<C: Typed>(
     state: &mut dyn AccessMut,
     key: &[u8],
     value: &C,
     expires: Option<LogTime>,
 ) -> Result<(), Reply> {
-    fits(value)?;
-    keep(state, key, value, expires);
+    check_size(value)?;
+    write_back(state, key, value, expires);
     Ok(())
 }
 
@@ -103,9 +103,9 @@ pub(crate) fn store<C: Typed>(
     key: &[u8],
     value: &C,
 ) -> Result<(), Reply> {
-    fits(value)?;
+    check_size(value)?;
     state.meter().copy(key, &Value::of(value))?;
-    keep(state, key, value, None);
+    write_back(state, key, value, None);
     Ok(())
 }
 
@@ -115,7 +115,7 @@ pub(crate) fn store<C: Typed>(
 /// A large collection is modified in place, since a copy would cost more than most updates.
 /// `update` may therefore replace elements but must not reduce their number, and must not fail
 /// after a modification.
-pub(crate) fn extend<C: Typed, T>(
+pub(crate) fn update_in_place<C: Typed, T>(
     state: &mut dyn AccessMut,
     key: &[u8],
     update: impl FnOnce(&mut C) -> Result<(T, bool), Reply>,
@@ -138,20 +138,20 @@ pub(crate) fn extend<C: Typed, T>(
         }
         Some(Record { value, expires, .. }) => {
             state.give_back(key, value.clone());
-            (typed(state, &value)?, expires)
+            (downcast(state, &value)?, expires)
         }
         None => (C::default(), None),
     };
     let mut value: C = value;
     let (output, has_changed) = update(&mut value)?;
     if has_changed {
-        grown(state, key, &value, expires)?;
+        write_back_checked(state, key, &value, expires)?;
     }
     Ok(output)
 }
 
 /// Fails if a collection exceeds its size limit.
-pub(crate) fn fits<C: Typed>(value: &C) -> Result<(), Reply> {
+pub(crate) fn check_size<C: Typed>(value: &C) -> Result<(), Reply> {
     if value.bytes() > C::BYTES_MAX {
         return Err(error::fixed(error::COLLECTION_TOO_LARGE));
     }

@@ -6,7 +6,7 @@ use kontiki_values::Reply;
 use kontiki_values::codec::tagged;
 
 use crate::Access;
-use crate::command::framework::args::integer;
+use crate::command::framework::args::parse_integer;
 use crate::command::framework::error;
 
 /// An absolute or relative expiry time.
@@ -25,12 +25,12 @@ impl Deadline {
     pub(crate) fn millis(self, state: &dyn Access) -> i64 {
         match self {
             Self::At(at) => at,
-            Self::In(span) => signed(state.now()).saturating_add(span),
+            Self::In(span) => signed_millis(state.now()).saturating_add(span),
         }
     }
 
     /// Returns whether the deadline deletes its key immediately if applied at `now` or later.
-    pub(crate) fn is_over(self, now: LogTime) -> bool {
+    pub(crate) fn has_passed(self, now: LogTime) -> bool {
         match self {
             Self::In(span) => span <= 0,
             Self::At(at) => u64::try_from(at).unwrap_or(0) <= now.millis(),
@@ -39,7 +39,7 @@ impl Deadline {
 }
 
 /// Converts a log time to signed milliseconds, for TTL arithmetic.
-pub(crate) fn signed(time: LogTime) -> i64 {
+pub(crate) fn signed_millis(time: LogTime) -> i64 {
     i64::try_from(time.millis()).unwrap_or(i64::MAX)
 }
 
@@ -75,13 +75,13 @@ impl ResolvedExpiry {
 pub(crate) const LOG_TIME_MAX: i64 = 1 << 45;
 
 /// Parses the operand of EX, PX, EXAT or PXAT, which must be positive.
-pub(crate) fn deadline(
+pub(crate) fn parse_deadline(
     argument: &Bytes,
     seconds: bool,
     absolute: bool,
     command: &'static str,
 ) -> Result<Deadline, Reply> {
-    let time = integer(argument)?;
+    let time = parse_integer(argument)?;
     let millis = if seconds { time.checked_mul(1000) } else { Some(time) };
     match millis {
         Some(at @ 1..) if absolute => Ok(Deadline::At(at)),
@@ -99,7 +99,7 @@ pub(crate) enum ExpiryOption {
 }
 
 impl ExpiryOption {
-    pub(crate) fn named(argument: &Bytes) -> Option<Self> {
+    pub(crate) fn from_name(argument: &Bytes) -> Option<Self> {
         const OPTIONS: [(&str, ExpiryOption); 6] = [
             ("EX", ExpiryOption::Time { seconds: true, absolute: false }),
             ("PX", ExpiryOption::Time { seconds: false, absolute: false }),
@@ -149,7 +149,7 @@ impl<'a> ExpiryOptions<'a> {
         match (self.option, self.argument) {
             (Some(ExpiryOption::Keep), _) => Ok(Expiry::Keep),
             (Some(ExpiryOption::Time { seconds, absolute }), Some(argument)) => {
-                deadline(argument, seconds, absolute, command).map(Expiry::Until)
+                parse_deadline(argument, seconds, absolute, command).map(Expiry::Until)
             }
             _ => Ok(Expiry::Clear),
         }

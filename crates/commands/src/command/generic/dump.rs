@@ -7,7 +7,7 @@ use kontiki_values::{Kind, Reply, Value};
 use super::deadline::{Deadline, ResolvedExpiry};
 use super::keys::put_as_new;
 use crate::budget::logical_bytes;
-use crate::command::framework::args::{Args, integer, is};
+use crate::command::framework::args::{Args, is, parse_integer};
 use crate::command::framework::declare::{LARGE, ReadCommand, WriteCommand, command};
 use crate::command::framework::entry::{Category, Entry, Flag, Group, KeySpec};
 use crate::command::framework::error;
@@ -56,7 +56,7 @@ const RESTORE: Entry = Entry::new("restore", -4, Group::Generic, "2.6.0")
     .categories(&[Category::Keyspace, Category::Dangerous])
     .keys(&[KeySpec::new("OW update", 1, 0, 1)])
     .syntax("key ttl# serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds#] [FREQ frequency#]")
-    .parses_to::<Restore>(restore)
+    .parses_to::<Restore>(parse_restore)
     .doc(
         "O(N) in the length of the value",
         "Creates a key from a DUMP payload of Kontiki, Redis up to 8.8, or Valkey.",
@@ -78,7 +78,7 @@ command! {
     }
 }
 
-fn restore(args: &Args<'_>) -> Result<Parsed, Reply> {
+fn parse_restore(args: &Args<'_>) -> Result<Parsed, Reply> {
     let (mut replaces, mut is_absolute, mut idle, mut frequency) = (false, false, None, None);
     let mut rest = &args[4..];
     while let Some((option, tail)) = rest.split_first() {
@@ -92,11 +92,11 @@ fn restore(args: &Args<'_>) -> Result<Parsed, Reply> {
                 tail
             }
             [seconds, tail @ ..] if is(option, "IDLETIME") && frequency.is_none() => {
-                idle = Some(bounded(seconds, i64::MAX, error::IDLE_TIME)?);
+                idle = Some(parse_bounded(seconds, i64::MAX, error::IDLE_TIME)?);
                 tail
             }
             [number, tail @ ..] if is(option, "FREQ") && idle.is_none() => {
-                frequency = Some(bounded(number, 255, error::FREQUENCY)?);
+                frequency = Some(parse_bounded(number, 255, error::FREQUENCY)?);
                 tail
             }
             _ => return Err(error::fixed(error::SYNTAX)),
@@ -104,9 +104,9 @@ fn restore(args: &Args<'_>) -> Result<Parsed, Reply> {
     }
     let key = args.at(1);
     let deadline = |millis| if is_absolute { Deadline::At(millis) } else { Deadline::In(millis) };
-    let ends = bounded(&args[2], i64::MAX, error::TIME_TO_LIVE);
-    let value =
-        ends.and_then(|millis| Ok((value(&args[3])?, (millis > 0).then(|| deadline(millis)))));
+    let ends = parse_bounded(&args[2], i64::MAX, error::TIME_TO_LIVE);
+    let value = ends
+        .and_then(|millis| Ok((decode_payload(&args[3])?, (millis > 0).then(|| deadline(millis)))));
     match value {
         Ok((value, ends)) => {
             let (kind, form) = (value.kind(), value.to_bytes());
@@ -121,19 +121,19 @@ fn restore(args: &Args<'_>) -> Result<Parsed, Reply> {
 }
 
 /// Parses an integer in `0..=max`.
-fn bounded(argument: &Bytes, max: i64, message: &'static str) -> Result<i64, Reply> {
-    let number = integer(argument)?;
+fn parse_bounded(argument: &Bytes, max: i64, message: &'static str) -> Result<i64, Reply> {
+    let number = parse_integer(argument)?;
     if (0..=max).contains(&number) { Ok(number) } else { Err(error::fixed(message)) }
 }
 
 /// Decodes the value in a DUMP payload.
-fn value(payload: &Bytes) -> Result<Value, Reply> {
+fn decode_payload(payload: &Bytes) -> Result<Value, Reply> {
     let mut reader = rdb::open(payload).ok_or_else(|| error::fixed(error::PAYLOAD))?;
     let value = match reader.payload() {
         Ok(Decoded::Value(value)) => value,
         Ok(Decoded::Unsupported(unsupported)) => {
             let reason = format!(": Kontiki cannot store {unsupported}");
-            return Err(error::made(&[error::BAD_DATA.as_bytes(), reason.as_bytes()]));
+            return Err(error::concat(&[error::BAD_DATA.as_bytes(), reason.as_bytes()]));
         }
         Ok(Decoded::Empty) | Err(_) => return Err(error::fixed(error::BAD_DATA)),
     };

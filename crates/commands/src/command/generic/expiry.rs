@@ -5,7 +5,7 @@ use kontiki_types::LogTime;
 use kontiki_values::Reply;
 use kontiki_values::codec::{DecodeError, Field, Reader, tagged};
 
-use super::deadline::{Deadline, LOG_TIME_MAX, ResolvedExpiry, signed};
+use super::deadline::{Deadline, LOG_TIME_MAX, ResolvedExpiry, signed_millis};
 use crate::command::Parsed;
 use crate::command::framework::args::{Args, is};
 use crate::command::framework::declare::{Cost, ReadCommand, WriteCommand, command};
@@ -21,7 +21,7 @@ const EXPIRE: Entry = Entry::new("expire", -3, Group::Generic, "1.0.0")
     .categories(&[Category::Keyspace])
     .keys(&[KeySpec::new("RW update", 1, 0, 1)])
     .syntax("key seconds [condition:NX|XX|GT|LT]")
-    .parses_to::<Expire>(|args| expire(args, true, false, "expire"))
+    .parses_to::<Expire>(|args| parse_expire(args, true, false, "expire"))
     .doc("O(1)", "Sets a key's TTL in seconds.");
 
 const EXPIREAT: Entry = Entry::new("expireat", -3, Group::Generic, "1.2.0")
@@ -29,7 +29,7 @@ const EXPIREAT: Entry = Entry::new("expireat", -3, Group::Generic, "1.2.0")
     .categories(&[Category::Keyspace])
     .keys(&[KeySpec::new("RW update", 1, 0, 1)])
     .syntax("key unix-time-seconds [condition:NX|XX|GT|LT]")
-    .parses_to::<Expire>(|args| expire(args, true, true, "expireat"))
+    .parses_to::<Expire>(|args| parse_expire(args, true, true, "expireat"))
     .doc("O(1)", "Sets a key to expire at a Unix time in seconds.");
 
 const PEXPIRE: Entry = Entry::new("pexpire", -3, Group::Generic, "2.6.0")
@@ -37,7 +37,7 @@ const PEXPIRE: Entry = Entry::new("pexpire", -3, Group::Generic, "2.6.0")
     .categories(&[Category::Keyspace])
     .keys(&[KeySpec::new("RW update", 1, 0, 1)])
     .syntax("key milliseconds [condition:NX|XX|GT|LT]")
-    .parses_to::<Expire>(|args| expire(args, false, false, "pexpire"))
+    .parses_to::<Expire>(|args| parse_expire(args, false, false, "pexpire"))
     .doc("O(1)", "Sets a key's TTL in milliseconds.");
 
 const PEXPIREAT: Entry = Entry::new("pexpireat", -3, Group::Generic, "2.6.0")
@@ -45,7 +45,7 @@ const PEXPIREAT: Entry = Entry::new("pexpireat", -3, Group::Generic, "2.6.0")
     .categories(&[Category::Keyspace])
     .keys(&[KeySpec::new("RW update", 1, 0, 1)])
     .syntax("key unix-time-milliseconds [condition:NX|XX|GT|LT]")
-    .parses_to::<Expire>(|args| expire(args, false, true, "pexpireat"))
+    .parses_to::<Expire>(|args| parse_expire(args, false, true, "pexpireat"))
     .doc("O(1)", "Sets a key to expire at a Unix time in milliseconds.");
 
 command! {
@@ -88,7 +88,7 @@ impl WriteCommand for Expire {
         let Self { key, deadline, condition } = self;
         let Some(record) = state.get(key) else { return Ok(Reply::Integer(0)) };
         let at = deadline.millis(state);
-        let current = record.expires.map(signed);
+        let current = record.expires.map(signed_millis);
         let is_rejected = condition.if_none && current.is_some()
             || condition.if_some && current.is_none()
             || condition.if_later && current.is_none_or(|current| at <= current)
@@ -96,17 +96,17 @@ impl WriteCommand for Expire {
         if is_rejected {
             return Ok(Reply::Integer(0));
         }
-        end(state, key, *deadline);
+        apply_deadline(state, key, *deadline);
         Ok(Reply::Integer(1))
     }
 
     fn only_frees(&self, now: LogTime) -> bool {
-        self.deadline.is_over(now)
+        self.deadline.has_passed(now)
     }
 }
 
 /// Sets a live key's expiry, or deletes the key if `deadline` has passed.
-pub(crate) fn end(state: &mut dyn AccessMut, key: &[u8], deadline: Deadline) {
+pub(crate) fn apply_deadline(state: &mut dyn AccessMut, key: &[u8], deadline: Deadline) {
     match ResolvedExpiry::resolve(state, deadline) {
         ResolvedExpiry::Expired => {
             state.delete(key);
@@ -118,8 +118,13 @@ pub(crate) fn end(state: &mut dyn AccessMut, key: &[u8], deadline: Deadline) {
     }
 }
 
-fn expire(args: &Args<'_>, seconds: bool, absolute: bool, command: &str) -> Result<Parsed, Reply> {
-    let condition = condition(&args[3..])?;
+fn parse_expire(
+    args: &Args<'_>,
+    seconds: bool,
+    absolute: bool,
+    command: &str,
+) -> Result<Parsed, Reply> {
+    let condition = parse_condition(&args[3..])?;
     let time = args.integer(2)?;
     let millis = if seconds { time.checked_mul(1000) } else { Some(time) };
     let deadline = match millis {
@@ -130,7 +135,7 @@ fn expire(args: &Args<'_>, seconds: bool, absolute: bool, command: &str) -> Resu
     Ok(Expire { key: args.at(1), deadline, condition }.into())
 }
 
-fn condition(args: &[Bytes]) -> Result<ExpireCondition, Reply> {
+fn parse_condition(args: &[Bytes]) -> Result<ExpireCondition, Reply> {
     let mut condition = ExpireCondition::default();
     for argument in args {
         let flag = if is(argument, "NX") {
@@ -185,7 +190,7 @@ const EXPIRETIME: Entry = Entry::new("expiretime", 2, Group::Generic, "7.0.0")
     .categories(&[Category::Keyspace])
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .syntax("key")
-    .parses_to::<Ttl>(|args| ttl(args, TimeUnit::Seconds, true))
+    .parses_to::<Ttl>(|args| parse_ttl(args, TimeUnit::Seconds, true))
     .doc("O(1)", "Returns a key's expiry as a Unix time in seconds.");
 
 const PEXPIRETIME: Entry = Entry::new("pexpiretime", 2, Group::Generic, "7.0.0")
@@ -193,7 +198,7 @@ const PEXPIRETIME: Entry = Entry::new("pexpiretime", 2, Group::Generic, "7.0.0")
     .categories(&[Category::Keyspace])
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .syntax("key")
-    .parses_to::<Ttl>(|args| ttl(args, TimeUnit::Milliseconds, true))
+    .parses_to::<Ttl>(|args| parse_ttl(args, TimeUnit::Milliseconds, true))
     .doc("O(1)", "Returns a key's expiry as a Unix time in milliseconds.");
 
 const PTTL: Entry = Entry::new("pttl", 2, Group::Generic, "2.6.0")
@@ -202,7 +207,7 @@ const PTTL: Entry = Entry::new("pttl", 2, Group::Generic, "2.6.0")
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .tips(&["nondeterministic_output"])
     .syntax("key")
-    .parses_to::<Ttl>(|args| ttl(args, TimeUnit::Milliseconds, false))
+    .parses_to::<Ttl>(|args| parse_ttl(args, TimeUnit::Milliseconds, false))
     .doc("O(1)", "Returns a key's remaining TTL in milliseconds.");
 
 const TTL: Entry = Entry::new("ttl", 2, Group::Generic, "1.0.0")
@@ -211,7 +216,7 @@ const TTL: Entry = Entry::new("ttl", 2, Group::Generic, "1.0.0")
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .tips(&["nondeterministic_output"])
     .syntax("key")
-    .parses_to::<Ttl>(|args| ttl(args, TimeUnit::Seconds, false))
+    .parses_to::<Ttl>(|args| parse_ttl(args, TimeUnit::Seconds, false))
     .doc("O(1)", "Returns a key's remaining TTL in seconds.");
 
 command! {
@@ -242,8 +247,8 @@ impl ReadCommand for Ttl {
         const NO_EXPIRY: i64 = -1;
         let Some(record) = state.look_at(&self.key) else { return Ok(Reply::Integer(NO_KEY)) };
         let Some(expires) = record.expires else { return Ok(Reply::Integer(NO_EXPIRY)) };
-        let from = if self.absolute { 0 } else { signed(state.now()) };
-        let millis = signed(expires) - from;
+        let from = if self.absolute { 0 } else { signed_millis(state.now()) };
+        let millis = signed_millis(expires) - from;
         Ok(Reply::Integer(match self.unit {
             TimeUnit::Milliseconds => millis,
             TimeUnit::Seconds => millis.saturating_add(500) / 1000,
@@ -259,6 +264,6 @@ impl ReadCommand for Ttl {
     }
 }
 
-fn ttl(args: &Args<'_>, unit: TimeUnit, absolute: bool) -> Result<Parsed, Reply> {
+fn parse_ttl(args: &Args<'_>, unit: TimeUnit, absolute: bool) -> Result<Parsed, Reply> {
     Ok(Ttl { key: args.at(1), unit, absolute }.into())
 }

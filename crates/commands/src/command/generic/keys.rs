@@ -23,7 +23,7 @@ const COPY: Entry = Entry::new("copy", -3, Group::Generic, "6.2.0")
     .categories(&[Category::Keyspace])
     .keys(&[KeySpec::new("RO access", 1, 0, 1), KeySpec::new("OW update", 2, 0, 1)])
     .syntax("source destination [DB destination-db] [REPLACE]")
-    .parses_to::<Copy>(copy)
+    .parses_to::<Copy>(parse_copy)
     .doc("O(N) in the length of the value", "Copies a key's value and TTL to another key.");
 
 command! {
@@ -62,7 +62,7 @@ pub(crate) fn put_as_new(state: &mut dyn AccessMut, key: &[u8], record: Record) 
     state.put_value(key, record.value, record.expires);
 }
 
-fn copy(args: &Args<'_>) -> Result<Parsed, Reply> {
+fn parse_copy(args: &Args<'_>) -> Result<Parsed, Reply> {
     let (mut to, mut replace) = (args.at(2), false);
     let mut rest = args[3..].iter();
     while let Some(argument) = rest.next() {
@@ -71,7 +71,7 @@ fn copy(args: &Args<'_>) -> Result<Parsed, Reply> {
         } else if is(argument, "DB")
             && let Some(database) = rest.next()
         {
-            to = in_other(&to, crate::command::framework::args::database(database)?);
+            to = in_database(&to, crate::command::framework::args::parse_database(database)?);
         } else {
             return fail(error::SYNTAX);
         }
@@ -83,7 +83,7 @@ fn copy(args: &Args<'_>) -> Result<Parsed, Reply> {
 }
 
 /// Returns the stored key with the same name in another database.
-fn in_other(key: &Bytes, database: u8) -> Bytes {
+fn in_database(key: &Bytes, database: u8) -> Bytes {
     key_in(database, split_key(key).1).into()
 }
 
@@ -93,7 +93,7 @@ const MOVE: Entry = Entry::new("move", 3, Group::Generic, "1.0.0")
     .keys(&[KeySpec::new("RW access update", 1, 0, 1)])
     .syntax("key db")
     .parses_to::<Move>(|args| {
-        let to = in_other(&args[1], crate::command::framework::args::database(&args[2])?);
+        let to = in_database(&args[1], crate::command::framework::args::parse_database(&args[2])?);
         if args[1] == to {
             return fail(error::SAME_OBJECT);
         }
@@ -193,7 +193,7 @@ impl ReadCommand for Exists {
     }
 
     fn cost(&self) -> Cost {
-        Cost::of_lookups(self.keys.len())
+        Cost::for_lookups(self.keys.len())
     }
 
     fn spread(&self) -> Spread {
@@ -296,7 +296,7 @@ const OBJECT: Entry = Entry::new("object", -2, Group::Generic, "2.2.3")
             .keys(&[KeySpec::new("RO", 2, 0, 1)])
             .tips(&["nondeterministic_output"])
             .syntax("key")
-            .parses_to::<ObjectUse>(|args| object_use(args, true))
+            .parses_to::<ObjectUse>(|args| parse_object_use(args, true))
             .doc("O(1)", "Returns a key's LFU counter. Requires an LFU `maxmemory-policy`."),
         Entry::new("object|help", 2, Group::Generic, "6.2.0")
             .flags(&[Flag::Loading, Flag::Stale])
@@ -308,7 +308,7 @@ const OBJECT: Entry = Entry::new("object", -2, Group::Generic, "2.2.3")
             .keys(&[KeySpec::new("RO", 2, 0, 1)])
             .tips(&["nondeterministic_output"])
             .syntax("key")
-            .parses_to::<ObjectUse>(|args| object_use(args, false))
+            .parses_to::<ObjectUse>(|args| parse_object_use(args, false))
             .doc(
                 "O(1)",
                 "Returns a key's idle time in seconds under an LRU `maxmemory-policy`, and 0 \
@@ -320,7 +320,7 @@ const OBJECT: Entry = Entry::new("object", -2, Group::Generic, "2.2.3")
             .keys(&[KeySpec::new("RO", 2, 0, 1)])
             .tips(&["nondeterministic_output"])
             .syntax("key")
-            .parser(|args| of_live(args, Reply::Integer(1)))
+            .parser(|args| reply_if_live(args, Reply::Integer(1)))
             .doc("O(1)", "Returns 1, because values are not shared."),
     ]);
 
@@ -344,18 +344,18 @@ command! {
 
 impl ReadCommand for ObjectEncoding {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
-        Ok(encoding(state, &self.key, &FormLimits::default()))
+        Ok(encoding_reply(state, &self.key, &FormLimits::default()))
     }
 }
 
 impl ReadCommand for EncodingBy {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         let &Self { hash, sorted_set, integers, .. } = self;
-        Ok(encoding(state, &self.key, &FormLimits { hash, sorted_set, integers }))
+        Ok(encoding_reply(state, &self.key, &FormLimits { hash, sorted_set, integers }))
     }
 }
 
-fn encoding(state: &dyn Access, key: &[u8], limits: &FormLimits) -> Reply {
+fn encoding_reply(state: &dyn Access, key: &[u8], limits: &FormLimits) -> Reply {
     state.look_at(key).map_or(Reply::Nil, |record| {
         let name = match &record.value {
             Value::String(value) if text::parse_i64(value).is_some() => "int",
@@ -379,13 +379,13 @@ command! {
     read 181 since SECOND: ObjectUse [key] { key: Bytes, counts: bool }
 }
 
-fn object_use(args: &Args<'_>, counts: bool) -> Result<Parsed, Reply> {
+fn parse_object_use(args: &Args<'_>, counts: bool) -> Result<Parsed, Reply> {
     Ok(ObjectUse { key: args.at(2), counts }.into())
 }
 
 impl ObjectUse {
     /// Returns the reply for a live key with this access statistic.
-    pub(crate) fn answer(&self, statistic: Option<Used>) -> Reply {
+    pub(crate) fn reply(&self, statistic: Option<Used>) -> Reply {
         match (statistic, self.counts) {
             (Some(Used::Often(count)), true) => Reply::Integer(count.into()),
             (Some(Used::Often(_)), false) => error::fixed(error::NO_IDLE_TIME),
@@ -399,7 +399,7 @@ impl ObjectUse {
 impl ReadCommand for ObjectUse {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         let is_live = state.look_at(&self.key).is_some();
-        Ok(if is_live { self.answer(state.used(&self.key)) } else { Reply::Nil })
+        Ok(if is_live { self.reply(state.used(&self.key)) } else { Reply::Nil })
     }
 }
 
@@ -407,7 +407,7 @@ impl Parsed {
     /// Attaches the node's encoding thresholds to an OBJECT ENCODING. Returns other commands
     /// unchanged.
     #[must_use]
-    pub fn by_limits(self, limits: impl FnOnce() -> FormLimits) -> Self {
+    pub fn with_encoding_limits(self, limits: impl FnOnce() -> FormLimits) -> Self {
         let Self::Read(read) = &self else { return self };
         let Some(ObjectEncoding { key }) = read.data() else { return self };
         let FormLimits { hash, sorted_set, integers } = match limits() {
@@ -420,7 +420,7 @@ impl Parsed {
 }
 
 /// Builds an OBJECT subcommand that has the same reply for every live key.
-fn of_live(args: &Args<'_>, live: Reply) -> Result<Parsed, Reply> {
+fn reply_if_live(args: &Args<'_>, live: Reply) -> Result<Parsed, Reply> {
     Ok(Parsed::Read(Read::IfLive { key: args.at(2), live, absent: Reply::Nil }))
 }
 
@@ -444,7 +444,7 @@ const MEMORY: Entry = Entry::new("memory", -2, Group::Server, "4.0.0")
             .flags(&[Flag::Readonly])
             .keys(&[KeySpec::new("RO", 2, 0, 1)])
             .syntax("key [SAMPLES count]")
-            .parses_to::<MemoryUsage>(memory_usage)
+            .parses_to::<MemoryUsage>(parse_memory_usage)
             .doc("O(1)", "Returns a key's approximate size in bytes."),
     ]);
 
@@ -464,13 +464,13 @@ impl ReadCommand for MemoryUsage {
     }
 }
 
-fn memory_usage(args: &Args<'_>) -> Result<Parsed, Reply> {
+fn parse_memory_usage(args: &Args<'_>) -> Result<Parsed, Reply> {
     let mut rest = args[3..].iter();
     while let Some(argument) = rest.next() {
         let Some(samples) = rest.next().filter(|_| is(argument, "SAMPLES")) else {
             return fail(error::SYNTAX);
         };
-        if crate::command::framework::args::integer(samples)? < 0 {
+        if crate::command::framework::args::parse_integer(samples)? < 0 {
             return fail(error::SYNTAX);
         }
     }

@@ -6,13 +6,13 @@ use kontiki_values::position::ScanPosition;
 use kontiki_values::{Kind, Reply};
 
 use crate::budget::SLOT_TABLE_STEPS;
-use crate::command::framework::args::{Args, cursor, fail, integer, is};
+use crate::command::framework::args::{Args, fail, is, parse_cursor, parse_integer};
 use crate::command::framework::declare::{Cost, ReadCommand, Spread, WriteCommand, command};
 use crate::command::framework::entry::{Category, Entry, Flag, Group};
 use crate::command::framework::error;
-use crate::command::framework::reply::name;
+use crate::command::framework::reply::key_name;
 use crate::command::slot_ranges::list_key;
-use crate::command::txn::swap_db::{self, Share, still_key};
+use crate::command::txn::swap_db::{self, SwapShare, group_lock_key};
 use crate::command::{Parsed, glob};
 use crate::{Access, AccessMut};
 
@@ -46,7 +46,7 @@ const FLUSHALL: Entry = Entry::new("flushall", -1, Group::Server, "1.0.0")
     .categories(&[Category::Dangerous, Category::Keyspace])
     .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
     .syntax("[flush_type:ASYNC|SYNC]")
-    .parses_to::<Flush>(flush)
+    .parses_to::<Flush>(parse_flush)
     .doc("O(N) in the number of keys", "Deletes all keys in all databases.")
     .differs("In a sharded cluster, the flush is not atomic across groups.");
 
@@ -55,7 +55,7 @@ const FLUSHDB: Entry = Entry::new("flushdb", -1, Group::Server, "1.0.0")
     .categories(&[Category::Dangerous, Category::Keyspace])
     .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
     .syntax("[flush_type:ASYNC|SYNC]")
-    .parses_to::<Flush>(flush)
+    .parses_to::<Flush>(parse_flush)
     .doc("O(N) in the number of keys", "Deletes all keys in the selected database.")
     .differs("In a sharded cluster, the flush is not atomic across groups.");
 
@@ -83,7 +83,7 @@ impl WriteCommand for Flush {
     }
 }
 
-fn flush(args: &Args<'_>) -> Result<Parsed, Reply> {
+fn parse_flush(args: &Args<'_>) -> Result<Parsed, Reply> {
     match &args[1..] {
         [] => Ok(Flush {}.into()),
         [mode] if is(mode, "ASYNC") || is(mode, "SYNC") => Ok(Flush {}.into()),
@@ -121,7 +121,7 @@ impl ReadCommand for Keys {
         let keys = usize::try_from(state.len()).unwrap_or(usize::MAX);
         state.meter().scan_elements(&PAGE_MARK, keys, 0)?;
         while let Some(position) = from {
-            let (keys, next) = step(state, position, KEYS_PAGE);
+            let (keys, next) = scan_page(state, position, KEYS_PAGE);
             for key in &keys {
                 list_key(state.meter(), Some(&self.pattern), key, &mut matches)?;
             }
@@ -158,22 +158,22 @@ command! {
     }
 }
 
-/// The maximum number of samples per RANDOMKEY. `DRAW_STEP` advances the seed between samples.
-const DRAWS_MAX: u64 = 16;
-const DRAW_STEP: u64 = 0x9e37_79b9_7f4a_7c15;
+/// The maximum number of samples per RANDOMKEY. `SEED_STEP` advances the seed between samples.
+const SAMPLES_MAX: u64 = 16;
+const SEED_STEP: u64 = 0x9e37_79b9_7f4a_7c15;
 
 impl ReadCommand for RandomKey {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         state.meter().work(SLOT_TABLE_STEPS)?;
         // The sampled key may be in a frozen or migrated slot, so try a few times.
         let sample =
-            |nth: u64| state.random_key(self.choice.wrapping_add(nth.wrapping_mul(DRAW_STEP)));
+            |nth: u64| state.random_key(self.choice.wrapping_add(nth.wrapping_mul(SEED_STEP)));
         let is_served = |key: &Bytes| {
             let slot = Slot::of(key);
             state.first_unserved(slot, slot).is_none()
         };
-        let mut samples = (0..DRAWS_MAX).map_while(sample);
-        Ok(samples.find(is_served).map_or(Reply::Nil, |key| Reply::Bulk(name(&key))))
+        let mut samples = (0..SAMPLES_MAX).map_while(sample);
+        Ok(samples.find(is_served).map_or(Reply::Nil, |key| Reply::Bulk(key_name(&key))))
     }
 
     fn cost(&self) -> Cost {
@@ -190,7 +190,7 @@ const SCAN: Entry = Entry::new("scan", -2, Group::Generic, "2.8.0")
     .categories(&[Category::Keyspace])
     .tips(&["nondeterministic_output", "request_policy:special"])
     .syntax("cursor [MATCH pattern] [COUNT count] [TYPE type]")
-    .parses_to::<Scan>(scan)
+    .parses_to::<Scan>(parse_scan)
     .also::<ScanKind>()
     .doc("O(COUNT) for each call", "Iterates over the keys with a cursor.");
 
@@ -282,19 +282,19 @@ command! {
 
 impl SwapDb {
     /// Returns the reserved key with this number, which serves as a group-wide lock
-    /// ([`still_key`]).
+    /// ([`group_lock_key`]).
     pub fn key(&self, number: u32) -> Bytes {
-        still_key(number, [self.one, self.other])
+        group_lock_key(number, [self.one, self.other])
     }
 }
 
 impl WriteCommand for SwapDb {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
         let databases = [self.one, self.other];
-        let share = Share::of(state, databases);
-        swap_db::refusal([&share]).map_or(Ok(()), Err)?;
+        let share = SwapShare::of(state, databases);
+        swap_db::validation_error([&share]).map_or(Ok(()), Err)?;
         share.charge(state, databases)?;
-        share.exchange(state, databases);
+        share.swap(state, databases);
         Ok(Reply::Ok)
     }
 }
@@ -306,7 +306,7 @@ const SCAN_COUNT_MAX: u64 = 1 << 16;
 impl ReadCommand for Scan {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         let Self { from, pattern, count, other_type } = self;
-        scanned(state, *from, *count, pattern.as_ref(), |_| !other_type)
+        scan_reply(state, *from, *count, pattern.as_ref(), |_| !other_type)
     }
 
     fn cost(&self) -> Cost {
@@ -327,7 +327,7 @@ impl ReadCommand for ScanKind {
         let Self { from, pattern, count, kind } = self;
         let is_wanted =
             |key: &Bytes| state.get(key).is_some_and(|record| record.value.kind() == *kind);
-        scanned(state, *from, *count, pattern.as_ref(), is_wanted)
+        scan_reply(state, *from, *count, pattern.as_ref(), is_wanted)
     }
 
     fn cost(&self) -> Cost {
@@ -344,14 +344,14 @@ impl ReadCommand for ScanKind {
 }
 
 /// Executes one SCAN call, returning the keys that pass `pattern` and `is_wanted`.
-fn scanned(
+fn scan_reply(
     state: &dyn Access,
     from: ScanPosition,
     count: u64,
     pattern: Option<&Bytes>,
     is_wanted: impl Fn(&Bytes) -> bool,
 ) -> Result<Reply, Reply> {
-    let (mut keys, mut next) = step(state, from, count.clamp(1, SCAN_COUNT_MAX) as usize);
+    let (mut keys, mut next) = scan_page(state, from, count.clamp(1, SCAN_COUNT_MAX) as usize);
     // Stop at the first slot that this group does not serve. Its owner continues from the cursor.
     let last = next.map_or(ScanPosition::LAST, |next| next).slot();
     if let Some(end) = state.first_unserved(from.slot(), last) {
@@ -361,8 +361,10 @@ fn scanned(
     let (meter, mut matches) = (state.meter(), Vec::new());
     meter.scan_elements(&PAGE_MARK, keys.len(), 0)?;
     for key in &keys {
-        if glob::selects(meter, pattern.map(AsRef::as_ref), &name(key))? && is_wanted(key) {
-            matches.push(meter.element(Reply::Bulk(name(key)))?);
+        if glob::matches_optional(meter, pattern.map(AsRef::as_ref), &key_name(key))?
+            && is_wanted(key)
+        {
+            matches.push(meter.element(Reply::Bulk(key_name(key)))?);
         }
     }
     let cursor = next.map_or(0, ScanPosition::cursor);
@@ -371,7 +373,7 @@ fn scanned(
 
 /// Returns about `count` keys starting at `from`, and the next position. Keys that share a position
 /// are never split across calls.
-fn step(
+fn scan_page(
     state: &dyn Access,
     from: ScanPosition,
     count: usize,
@@ -394,15 +396,15 @@ fn step(
     }
 }
 
-fn scan(args: &Args<'_>) -> Result<Parsed, Reply> {
-    let cursor = cursor(&args[1]).ok_or_else(|| error::fixed(error::INVALID_CURSOR))?;
+fn parse_scan(args: &Args<'_>) -> Result<Parsed, Reply> {
+    let cursor = parse_cursor(&args[1]).ok_or_else(|| error::fixed(error::INVALID_CURSOR))?;
     let from = ScanPosition::from_cursor(cursor);
     let (mut pattern, mut count, mut kind) = (None, 10, None);
     let mut rest = args[2..].iter();
     while let Some(argument) = rest.next() {
         let Some(value) = rest.next() else { return fail(error::SYNTAX) };
         if is(argument, "COUNT") {
-            count = match integer(value)? {
+            count = match parse_integer(value)? {
                 count @ 1.. => count.unsigned_abs(),
                 _ => return fail(error::SYNTAX),
             };

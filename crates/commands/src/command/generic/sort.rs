@@ -15,12 +15,12 @@ use kontiki_values::{Kind, Reply, Value};
 
 use crate::budget::{ELEMENT_BYTES, ELEMENT_STEPS, STORE_PASSES};
 use crate::command::Parsed;
-use crate::command::framework::args::{Args, fail, integer, is};
+use crate::command::framework::args::{Args, fail, is, parse_integer};
 use crate::command::framework::declare::{Cost, LARGE, ReadCommand, WriteCommand, command};
 use crate::command::framework::entry::{Begin, Category, Entry, Find, Flag, Group, KeySpec};
 use crate::command::framework::error;
 use crate::command::framework::reply::length;
-use crate::command::framework::typed::{store, typed};
+use crate::command::framework::typed::{downcast, store};
 use crate::command::numeric::text;
 use crate::{Access, AccessMut, EventClass};
 
@@ -53,7 +53,7 @@ const SORT: Entry = Entry::new("sort", -2, Group::Generic, "1.0.0")
         "key [BY pattern] [offset_count:LIMIT offset# count#] [GET pattern...] [order:ASC|DESC] [ALPHA] \
          [STORE destination]",
     )
-    .parses_to::<Sort>(|args| sort(args, true))
+    .parses_to::<Sort>(|args| parse_sort(args, true))
     .also::<SortStore>()
     .doc(
         "O(N+M*log(M)) for N elements, of which M are answered",
@@ -68,7 +68,7 @@ const SORT_RO: Entry = Entry::new("sort_ro", -2, Group::Generic, "7.0.0")
     .syntax(
         "key [BY pattern] [offset_count:LIMIT offset# count#] [GET pattern...] [order:ASC|DESC] [ALPHA]",
     )
-    .parses_to::<Sort>(|args| sort(args, false))
+    .parses_to::<Sort>(|args| parse_sort(args, false))
     .doc("O(N+M*log(M)) for N elements, of which M are answered", "Read-only variant of SORT.")
     .differs(OTHER_SLOTS);
 
@@ -104,7 +104,7 @@ pub struct Sorting {
 
 fields!(Sorting { by, gets, offset, count, is_descending, is_alphabetic });
 
-fn sort(args: &Args<'_>, may_store: bool) -> Result<Parsed, Reply> {
+fn parse_sort(args: &Args<'_>, may_store: bool) -> Result<Parsed, Reply> {
     let mut how = Sorting {
         by: None,
         gets: Vec::new(),
@@ -122,7 +122,7 @@ fn sort(args: &Args<'_>, may_store: bool) -> Result<Parsed, Reply> {
             _ if is(option, "DESC") => how.is_descending = true,
             _ if is(option, "ALPHA") => how.is_alphabetic = true,
             [offset, count, tail @ ..] if is(option, "LIMIT") => {
-                (how.offset, how.count) = (integer(offset)?, integer(count)?);
+                (how.offset, how.count) = (parse_integer(offset)?, parse_integer(count)?);
                 rest = tail;
             }
             [key, tail @ ..] if may_store && is(option, "STORE") => {
@@ -148,7 +148,7 @@ fn sort(args: &Args<'_>, may_store: bool) -> Result<Parsed, Reply> {
 
 impl ReadCommand for Sort {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
-        let values = self.how.answers(state, &self.key, false)?;
+        let values = self.how.output_values(state, &self.key, false)?;
         state
             .meter()
             .collect(values.map(|value| value.map_or(Reply::Nil, Reply::Bulk)))
@@ -169,7 +169,7 @@ impl ReadCommand for Sort {
 impl WriteCommand for SortStore {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
         let mut list = List::default();
-        for value in self.how.answers(state, &self.key, true)? {
+        for value in self.how.output_values(state, &self.key, true)? {
             let value = value.unwrap_or_default();
             state.meter().work(value.len() as u64 / 4)?;
             list.push(End::Right, &value);
@@ -217,21 +217,21 @@ struct SortItem {
 
 impl Sorting {
     /// Returns the values to reply with or store.
-    fn answers<'a>(
+    fn output_values<'a>(
         &'a self,
         state: &'a dyn Access,
         key: &'a [u8],
         is_stored: bool,
     ) -> Result<impl Iterator<Item = Option<Bytes>> + 'a, Reply> {
-        self.refuse_other_slots(state, key)?;
-        let elements = self.sorted(state, key, is_stored)?;
+        self.reject_other_slots(state, key)?;
+        let elements = self.sorted_elements(state, key, is_stored)?;
         // Each pattern costs a lookup per element. The first few are covered by the free scans.
         let lookup = |pattern: &Bytes| ELEMENT_STEPS + pattern.len().min(SHORT_NAME_BYTES) as u64;
         let patterns = self.gets.iter().map(lookup);
         let steps = patterns.map(|steps| steps.saturating_mul(elements.len() as u64));
         steps.into_iter().try_for_each(|steps| state.meter().scan(key, steps))?;
         let project = move |element: &Bytes, nth: usize| match self.gets.get(nth) {
-            Some(pattern) => look_up_by(state, key, pattern, element, is_stored),
+            Some(pattern) => resolve_pattern(state, key, pattern, element, is_stored),
             None => Some(element.clone()),
         };
         let per_element = self.gets.len().max(1);
@@ -242,7 +242,7 @@ impl Sorting {
 
     /// Rejects patterns that may reach other groups' keys, which this group cannot read. The
     /// outcome must not depend on the elements.
-    fn refuse_other_slots(&self, state: &dyn Access, key: &[u8]) -> Result<(), Reply> {
+    fn reject_other_slots(&self, state: &dyn Access, key: &[u8]) -> Result<(), Reply> {
         let by = self.by.iter().find(|pattern| may_leave_slot(pattern, key));
         let get = self.gets.iter().find(|pattern| may_leave_slot(pattern, key));
         if by.or(get).is_none() || state.finds_all() {
@@ -252,8 +252,13 @@ impl Sorting {
     }
 
     /// Returns the sorted elements, after applying LIMIT.
-    fn sorted(&self, state: &dyn Access, key: &[u8], is_stored: bool) -> Result<Vec<Bytes>, Reply> {
-        let (kind, mut elements) = elements(state, key)?;
+    fn sorted_elements(
+        &self,
+        state: &dyn Access,
+        key: &[u8],
+        is_stored: bool,
+    ) -> Result<Vec<Bytes>, Reply> {
+        let (kind, mut elements) = load_elements(state, key)?;
         let has_star = |pattern: &&Bytes| pattern.contains(&b'*');
         // A BY pattern without `*` skips sorting. A set has no inherent order, so it is sorted
         // anyway.
@@ -265,17 +270,17 @@ impl Sorting {
         if !skips_sort || kind == Kind::Set {
             let items = elements.into_iter().map(|element| {
                 let value = match by {
-                    Some(by) => look_up_by(state, key, by, &element, is_stored),
+                    Some(by) => resolve_pattern(state, key, by, &element, is_stored),
                     None => Some(element.clone()),
                 };
                 if by.is_some() {
                     state.meter().hold(value.as_ref().map_or(0, Bytes::len) as u64)?;
                 }
                 let number = match &value {
-                    Some(value) if !is_alphabetic => as_number(value)?,
+                    Some(value) if !is_alphabetic => parse_sort_key(value)?,
                     _ => 0.0,
                 };
-                let text = value.map(|text| if is_stored { text } else { as_in_c(&text) });
+                let text = value.map(|text| if is_stored { text } else { truncate_at_nul(&text) });
                 Ok(SortItem { element, number, text })
             });
             let mut items = items.collect::<Result<Vec<_>, Reply>>()?;
@@ -303,7 +308,7 @@ impl Sorting {
 }
 
 /// Returns the elements of a list, set or sorted set.
-fn elements(state: &dyn Access, key: &[u8]) -> Result<(Kind, Vec<Bytes>), Reply> {
+fn load_elements(state: &dyn Access, key: &[u8]) -> Result<(Kind, Vec<Bytes>), Reply> {
     let Some(record) = state.look_up(key) else { return Ok((Kind::List, Vec::new())) };
     let kind = record.value.kind();
     let charge = |len: usize, bytes: usize| {
@@ -312,19 +317,19 @@ fn elements(state: &dyn Access, key: &[u8]) -> Result<(Kind, Vec<Bytes>), Reply>
     };
     let elements = match kind {
         Kind::List => {
-            let list = typed::<List>(state, &record.value)?;
+            let list = downcast::<List>(state, &record.value)?;
             // Unlike sets, lists have no size limit.
             state.meter().hold(list.bytes() as u64)?;
             charge(list.len(), list.bytes())?;
             list.iter().map(Bytes::from).collect()
         }
         Kind::Set => {
-            let set = typed::<Set>(state, &record.value)?;
+            let set = downcast::<Set>(state, &record.value)?;
             charge(set.len(), set.bytes())?;
             set.iter().collect()
         }
         _ => {
-            let set = typed::<SortedSet>(state, &record.value)?;
+            let set = downcast::<SortedSet>(state, &record.value)?;
             charge(set.len(), set.bytes())?;
             set.range(0..set.len()).map(|member| Bytes::from(&member.name)).collect()
         }
@@ -340,7 +345,7 @@ const STEPS_PER_NAME_BYTE: u64 = 4;
 
 /// Resolves a pattern for one element: `#` is the element itself, `w_*` the string at the key
 /// formed by substituting the element, and `w_*->field` a field of the hash at that key.
-fn look_up_by(
+fn resolve_pattern(
     state: &dyn Access,
     key: &[u8],
     pattern: &[u8],
@@ -369,21 +374,21 @@ fn look_up_by(
     match (value, field) {
         (Value::String(value), None) => Some(value),
         (value, Some(field)) if value.kind() == Kind::Hash => {
-            typed::<Hash>(state, &value).ok()?.0.get(field).map(Bytes::from)
+            downcast::<Hash>(state, &value).ok()?.0.get(field).map(Bytes::from)
         }
         _ => None,
     }
 }
 
 /// Truncates `text` at its first NUL byte, like a C string.
-fn as_in_c(text: &Bytes) -> Bytes {
+fn truncate_at_nul(text: &Bytes) -> Bytes {
     let end = CStr::from_bytes_until_nul(text).map_or(text.len(), CStr::count_bytes);
     text.slice(..end)
 }
 
 /// Parses a sort key like C's `strtod`. Leading whitespace is allowed, and an empty string is 0.
-fn as_number(text: &Bytes) -> Result<f64, Reply> {
-    let text = as_in_c(text);
+fn parse_sort_key(text: &Bytes) -> Result<f64, Reply> {
+    let text = truncate_at_nul(text);
     let space = |byte: &u8| matches!(byte, b' ' | b'\t'..=b'\r');
     let start = text.iter().position(|byte| !space(byte)).unwrap_or(0);
     if text.is_empty() {

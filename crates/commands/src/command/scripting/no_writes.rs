@@ -6,10 +6,13 @@ use super::functions::{Function, Library, libraries_of};
 use super::scripts;
 use crate::command::{Read, Write};
 
+#[doc(hidden)]
+pub use crate::compat::renamed::command_scripting_no_writes::*;
+
 const NO_WRITES: &str = "no-writes";
 
 /// Returns whether a script's shebang line declares `no-writes`.
-pub fn is_said_by(text: &[u8]) -> bool {
+pub fn is_declared_in(text: &[u8]) -> bool {
     let line = text.split(|byte| *byte == b'\n').next().unwrap_or_default();
     let flags = |word: &[u8]| {
         let flags = word.strip_prefix(b"flags=");
@@ -22,14 +25,14 @@ pub fn is_said_by(text: &[u8]) -> bool {
 
 /// Returns the read that fetches the script or library, for a call that refers to it only by SHA-1
 /// or name.
-pub fn question(call: &Write) -> Option<Read> {
+pub fn source_query(call: &Write) -> Option<Read> {
     scripts::text_of(call).or_else(|| libraries_of(call))
 }
 
-/// Returns whether the script or function in the reply to [`question`] declares `no-writes`.
-pub fn is_answered_by(call: &Write, reply: &Reply) -> bool {
+/// Returns whether the script or function in the reply to [`source_query`] declares `no-writes`.
+pub fn is_declared_in_reply(call: &Write, reply: &Reply) -> bool {
     match reply {
-        Reply::Bulk(text) => is_said_by(text),
+        Reply::Bulk(text) => is_declared_in(text),
         Reply::Array(libraries) => {
             let Some(call) = call.data::<super::functions::Fcall>() else { return false };
             let [Reply::Bulk(library)] = &libraries[..] else { return false };
@@ -55,7 +58,7 @@ mod tests {
             ("return 'flags=no-writes'", false),
             ("#!lua\n-- flags=no-writes", false),
         ] {
-            assert_eq!(is_said_by(text.as_bytes()), expected, "{text}");
+            assert_eq!(is_declared_in(text.as_bytes()), expected, "{text}");
         }
     }
 }

@@ -19,7 +19,7 @@ use crate::{Access, AccessMut, TxnStep, sha1_hex};
 pub(crate) const COMMANDS: &[&Entry] = &[&EVAL, &EVAL_RO, &EVALSHA, &EVALSHA_RO, &SCRIPT];
 
 /// Returns the specification of the keys that follow `numkeys`.
-pub(crate) const fn counted(flags: &'static str) -> KeySpec {
+pub(crate) const fn numkeys_spec(flags: &'static str) -> KeySpec {
     KeySpec { flags, begin: Begin::Index(2), find: Find::Count { at: 0, first: 1, step: 1 } }
 }
 
@@ -42,7 +42,7 @@ const DIFFERS: &str = "A script is aborted with an error after 5 seconds. In a s
 /// The prefix of the internal error for scripts that need keys or scripts from other groups. An
 /// encoded [`Lacked`] follows. Nothing was written. The gateway intercepts the error and reruns the
 /// scripts, so clients never see it.
-const ELSEWHERE: &[u8] = b"ELSEWHERE ";
+const MISSING_PREFIX: &[u8] = b"ELSEWHERE ";
 
 /// The error for a pipelined script that accesses an undeclared key of another group. It cannot be
 /// rerun, because the connection's later commands are already in flight.
@@ -52,9 +52,9 @@ pub const CROSS_SLOT: &str = "ERR a script that others follow in a pipeline has 
 const EVAL: Entry = Entry::new("eval", -3, Group::Scripting, "2.6.0")
     .flags(FLAGS)
     .categories(&[Category::Scripting])
-    .keys(&[counted("RW access update")])
+    .keys(&[numkeys_spec("RW access update")])
     .syntax("script numkeys [key...] [arg...]")
-    .parses_to::<Eval>(|args| eval(args, Source::Text(args.at(1)), false))
+    .parses_to::<Eval>(|args| parse_eval(args, Source::Text(args.at(1)), false))
     .also::<ExecScripts>()
     .doc("as the script", "Runs a Lua script.")
     .differs(DIFFERS);
@@ -62,9 +62,9 @@ const EVAL: Entry = Entry::new("eval", -3, Group::Scripting, "2.6.0")
 const EVAL_RO: Entry = Entry::new("eval_ro", -3, Group::Scripting, "7.0.0")
     .flags(FLAGS_RO)
     .categories(&[Category::Scripting])
-    .keys(&[counted("RO access")])
+    .keys(&[numkeys_spec("RO access")])
     .syntax("script numkeys [key...] [arg...]")
-    .parses_to::<Eval>(|args| eval(args, Source::Text(args.at(1)), true))
+    .parses_to::<Eval>(|args| parse_eval(args, Source::Text(args.at(1)), true))
     .also::<KeepScript>()
     .doc("as the script", "Runs a read-only Lua script.")
     .differs(DIFFERS);
@@ -72,9 +72,9 @@ const EVAL_RO: Entry = Entry::new("eval_ro", -3, Group::Scripting, "7.0.0")
 const EVALSHA: Entry = Entry::new("evalsha", -3, Group::Scripting, "2.6.0")
     .flags(FLAGS)
     .categories(&[Category::Scripting])
-    .keys(&[counted("RW access update")])
+    .keys(&[numkeys_spec("RW access update")])
     .syntax("sha1 numkeys [key...] [arg...]")
-    .parses_to::<Eval>(|args| eval(args, loaded(&args[1])?, false))
+    .parses_to::<Eval>(|args| parse_eval(args, parse_sha1(&args[1])?, false))
     .also::<ScriptText>()
     .doc("as the script", "Runs a cached Lua script by its SHA-1.")
     .differs(DIFFERS);
@@ -82,9 +82,9 @@ const EVALSHA: Entry = Entry::new("evalsha", -3, Group::Scripting, "2.6.0")
 const EVALSHA_RO: Entry = Entry::new("evalsha_ro", -3, Group::Scripting, "7.0.0")
     .flags(FLAGS_RO)
     .categories(&[Category::Scripting])
-    .keys(&[counted("RO access")])
+    .keys(&[numkeys_spec("RO access")])
     .syntax("sha1 numkeys [key...] [arg...]")
-    .parses_to::<Eval>(|args| eval(args, loaded(&args[1])?, true))
+    .parses_to::<Eval>(|args| parse_eval(args, parse_sha1(&args[1])?, true))
     .doc("as the script", "Runs a cached, read-only Lua script by its SHA-1.")
     .differs(DIFFERS);
 
@@ -95,7 +95,7 @@ const SCRIPT: Entry = Entry::new("script", -2, Group::Scripting, "2.6.0")
             .flags(&[Flag::Noscript])
             .categories(&[Category::Scripting])
             .syntax("(mode:YES|SYNC|NO)")
-            .parser(debug)
+            .parser(parse_debug)
             .doc("O(1)", "Disables script debugging.")
             .differs("There is no debugger, so `YES` and `SYNC` are rejected."),
         Entry::new("script|exists", -3, Group::Scripting, "2.6.0")
@@ -202,8 +202,9 @@ command! {
 }
 
 /// Returns whether an encoded write must be executed by a [`Speculation`](crate::Speculation).
-pub(crate) fn is_rehearsed(encoded: &[u8]) -> bool {
-    encoded.get(1).copied().is_some_and(is_speculative_tag) || TxnStep::is_rehearsed(encoded)
+pub(crate) fn needs_speculation(encoded: &[u8]) -> bool {
+    encoded.get(1).copied().is_some_and(is_speculative_tag)
+        || TxnStep::is_encoded_speculative(encoded)
 }
 
 fn is_speculative_tag(tag: u8) -> bool {
@@ -234,7 +235,7 @@ pub fn text_of(write: &Write) -> Option<Read> {
 /// Inlines `text` into each of the write's calls to the script with this SHA-1.
 #[must_use]
 pub fn with_text(write: &Write, sha1: &Bytes, text: &Bytes) -> Write {
-    with_calls(write, |script: &Eval| match &script.source {
+    map_calls(write, |script: &Eval| match &script.source {
         Source::Known(cached) if cached == sha1 => {
             Eval { source: Source::Text(text.clone()), ..script.clone() }
         }
@@ -243,7 +244,7 @@ pub fn with_text(write: &Write, sha1: &Bytes, text: &Bytes) -> Write {
 }
 
 /// Returns the write with each command of type `C` mapped through `map`.
-pub(crate) fn with_calls<C>(write: &Write, mut map: impl FnMut(&C) -> C) -> Write
+pub(crate) fn map_calls<C>(write: &Write, mut map: impl FnMut(&C) -> C) -> Write
 where
     C: Into<Parsed> + Into<Write> + 'static,
 {
@@ -275,7 +276,7 @@ pub struct Lacked {
 impl Lacked {
     /// Encodes `self` as an internal error reply.
     pub fn reply(self) -> Reply {
-        let mut line = ELSEWHERE.to_vec();
+        let mut line = MISSING_PREFIX.to_vec();
         for names in [self.keys, self.scripts] {
             Vec::from_iter(names).put(&mut line);
         }
@@ -285,7 +286,7 @@ impl Lacked {
     /// Decodes [`Lacked::reply`]. Returns `None` for any other reply.
     pub fn read(reply: &Reply) -> Option<Self> {
         let Reply::Error(line) = reply else { return None };
-        let line = line.starts_with(ELSEWHERE).then(|| line.slice(ELSEWHERE.len()..))?;
+        let line = line.starts_with(MISSING_PREFIX).then(|| line.slice(MISSING_PREFIX.len()..))?;
         let mut reader = Reader::new(&line);
         let mut names = || Vec::take(&mut reader).ok().map(BTreeSet::from_iter);
         Some(Self { keys: names()?, scripts: names()? })
@@ -322,14 +323,14 @@ tagged!(Source, "script source", { 0 => Text { 0: text } 1 => Known { 0: sum } }
 /// The error for a script that is not cached.
 pub const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
 
-fn loaded(sha1: &Bytes) -> Result<Source, Reply> {
+fn parse_sha1(sha1: &Bytes) -> Result<Source, Reply> {
     match sha1.len() {
         40 => Ok(Source::Known(sha1.to_ascii_lowercase().into())),
         _ => Err(error::fixed(NO_SCRIPT)),
     }
 }
 
-fn eval(args: &Args<'_>, source: Source, only_reads: bool) -> Result<Parsed, Reply> {
+fn parse_eval(args: &Args<'_>, source: Source, only_reads: bool) -> Result<Parsed, Reply> {
     let keys = text::parse_i64(&args[2]).ok_or_else(|| error::fixed(error::NOT_AN_INTEGER))?;
     if keys > args.len() as i64 - 3 {
         return fail("ERR Number of keys can't be greater than number of args");
@@ -341,7 +342,7 @@ fn eval(args: &Args<'_>, source: Source, only_reads: bool) -> Result<Parsed, Rep
     Ok(Eval { source, keys, args, only_reads, database: 0, user: None }.into())
 }
 
-fn debug(args: &Args<'_>) -> Result<Parsed, Reply> {
+fn parse_debug(args: &Args<'_>) -> Result<Parsed, Reply> {
     match &args[2] {
         mode if is(mode, "NO") => Ok(Parsed::Read(Read::Answer(Reply::Ok))),
         mode if is(mode, "YES") || is(mode, "SYNC") => {
@@ -352,19 +353,19 @@ fn debug(args: &Args<'_>) -> Result<Parsed, Reply> {
 }
 
 /// Returns the error for a script that reaches the apply path. Replicas never run scripts there.
-pub fn not_rehearsed() -> Result<Reply, Reply> {
+pub fn not_speculated_error() -> Result<Reply, Reply> {
     Err(error::fixed("ERR a script was not run by the leader of its group"))
 }
 
 impl WriteCommand for Eval {
     fn execute(&self, _: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        not_rehearsed()
+        not_speculated_error()
     }
 }
 
 impl WriteCommand for ExecScripts {
     fn execute(&self, _: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        not_rehearsed()
+        not_speculated_error()
     }
 }
 
@@ -374,7 +375,7 @@ impl WriteCommand for ScriptLoad {
     }
 
     fn execute(&self, _: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        not_rehearsed()
+        not_speculated_error()
     }
 }
 
@@ -384,7 +385,7 @@ impl WriteCommand for ScriptKill {
     }
 
     fn execute(&self, _: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        not_rehearsed()
+        not_speculated_error()
     }
 }
 

@@ -14,18 +14,18 @@ pub(crate) const COMMANDS: &[&Entry] = &[
     &UNSUBSCRIBE,
 ];
 
-const SUBSCRIBING: &[Flag] = &[Flag::Pubsub, Flag::Noscript, Flag::Loading, Flag::Stale];
-const PUBLISHING: &[Flag] = &[Flag::Pubsub, Flag::Loading, Flag::Stale, Flag::Fast];
-const ASKING: &[Flag] = &[Flag::Pubsub, Flag::Loading, Flag::Stale];
+const SUBSCRIBE_FLAGS: &[Flag] = &[Flag::Pubsub, Flag::Noscript, Flag::Loading, Flag::Stale];
+const PUBLISH_FLAGS: &[Flag] = &[Flag::Pubsub, Flag::Loading, Flag::Stale, Flag::Fast];
+const INTROSPECTION_FLAGS: &[Flag] = &[Flag::Pubsub, Flag::Loading, Flag::Stale];
 
 const PSUBSCRIBE: Entry = Entry::new("psubscribe", -2, Group::Pubsub, "2.0.0")
-    .flags(SUBSCRIBING)
+    .flags(SUBSCRIBE_FLAGS)
     .categories(&[Category::Pubsub])
     .syntax("(pattern:pattern)...")
     .doc("O(N) in the number of patterns", "Subscribes to the channels that match glob patterns.");
 
 const PUBLISH: Entry = Entry::new("publish", 3, Group::Pubsub, "2.0.0")
-    .flags(PUBLISHING)
+    .flags(PUBLISH_FLAGS)
     .categories(&[Category::Pubsub])
     .syntax("channel message")
     .doc(
@@ -41,7 +41,7 @@ const PUBSUB: Entry = Entry::new("pubsub", -2, Group::Pubsub, "2.8.0")
     .doc("by subcommand", "Inspects this node's subscriptions.")
     .subcommands(&[
         Entry::new("pubsub|channels", -2, Group::Pubsub, "2.8.0")
-            .flags(ASKING)
+            .flags(INTROSPECTION_FLAGS)
             .categories(&[Category::Pubsub])
             .syntax("[pattern]")
             .doc("O(N) in the number of channels", "Lists the channels that have subscribers."),
@@ -49,16 +49,16 @@ const PUBSUB: Entry = Entry::new("pubsub", -2, Group::Pubsub, "2.8.0")
             .flags(&[Flag::Loading, Flag::Stale])
             .doc("O(1)", "Lists the subcommands of PUBSUB."),
         Entry::new("pubsub|numpat", 2, Group::Pubsub, "2.8.0")
-            .flags(ASKING)
+            .flags(INTROSPECTION_FLAGS)
             .categories(&[Category::Pubsub])
             .doc("O(1)", "Counts the patterns that have subscribers."),
         Entry::new("pubsub|numsub", -2, Group::Pubsub, "2.8.0")
-            .flags(ASKING)
+            .flags(INTROSPECTION_FLAGS)
             .categories(&[Category::Pubsub])
             .syntax("[channel...]")
             .doc("O(N) in the number of channels named", "Counts the subscribers of channels."),
         Entry::new("pubsub|shardchannels", -2, Group::Pubsub, "7.0.0")
-            .flags(ASKING)
+            .flags(INTROSPECTION_FLAGS)
             .categories(&[Category::Pubsub])
             .syntax("[pattern]")
             .doc(
@@ -66,7 +66,7 @@ const PUBSUB: Entry = Entry::new("pubsub", -2, Group::Pubsub, "2.8.0")
                 "Lists the shard channels that have subscribers.",
             ),
         Entry::new("pubsub|shardnumsub", -2, Group::Pubsub, "7.0.0")
-            .flags(ASKING)
+            .flags(INTROSPECTION_FLAGS)
             .categories(&[Category::Pubsub])
             .syntax("[shardchannel...]")
             .doc(
@@ -76,13 +76,13 @@ const PUBSUB: Entry = Entry::new("pubsub", -2, Group::Pubsub, "2.8.0")
     ]);
 
 const PUNSUBSCRIBE: Entry = Entry::new("punsubscribe", -1, Group::Pubsub, "2.0.0")
-    .flags(SUBSCRIBING)
+    .flags(SUBSCRIBE_FLAGS)
     .categories(&[Category::Pubsub])
     .syntax("[pattern...]")
     .doc("O(N) in the number of patterns", "Unsubscribes from the given patterns, or from all.");
 
 const SPUBLISH: Entry = Entry::new("spublish", 3, Group::Pubsub, "7.0.0")
-    .flags(PUBLISHING)
+    .flags(PUBLISH_FLAGS)
     .categories(&[Category::Pubsub])
     .keys(&[KeySpec::new("not_key", 1, 0, 1)])
     .syntax("shardchannel message")
@@ -90,7 +90,7 @@ const SPUBLISH: Entry = Entry::new("spublish", 3, Group::Pubsub, "7.0.0")
     .differs("Accepted by any node, regardless of the channel's slot.");
 
 const SSUBSCRIBE: Entry = Entry::new("ssubscribe", -2, Group::Pubsub, "7.0.0")
-    .flags(SUBSCRIBING)
+    .flags(SUBSCRIBE_FLAGS)
     .categories(&[Category::Pubsub])
     .keys(&[KeySpec::new("not_key", 1, -1, 1)])
     .syntax("shardchannel...")
@@ -98,14 +98,14 @@ const SSUBSCRIBE: Entry = Entry::new("ssubscribe", -2, Group::Pubsub, "7.0.0")
     .differs("Accepted by any node, regardless of the channels' slots.");
 
 const SUBSCRIBE: Entry = Entry::new("subscribe", -2, Group::Pubsub, "2.0.0")
-    .flags(SUBSCRIBING)
+    .flags(SUBSCRIBE_FLAGS)
     .categories(&[Category::Pubsub])
     .syntax("channel...")
     .doc("O(N) in the number of channels", "Subscribes to channels.")
     .differs("Rejected inside `MULTI`, like all commands that subscribe or unsubscribe.");
 
 const SUNSUBSCRIBE: Entry = Entry::new("sunsubscribe", -1, Group::Pubsub, "7.0.0")
-    .flags(SUBSCRIBING)
+    .flags(SUBSCRIBE_FLAGS)
     .categories(&[Category::Pubsub])
     .keys(&[KeySpec::new("not_key", 1, -1, 1)])
     .syntax("[shardchannel...]")
@@ -115,7 +115,7 @@ const SUNSUBSCRIBE: Entry = Entry::new("sunsubscribe", -1, Group::Pubsub, "7.0.0
     );
 
 const UNSUBSCRIBE: Entry = Entry::new("unsubscribe", -1, Group::Pubsub, "2.0.0")
-    .flags(SUBSCRIBING)
+    .flags(SUBSCRIBE_FLAGS)
     .categories(&[Category::Pubsub])
     .syntax("[channel...]")
     .doc("O(N) in the number of channels", "Unsubscribes from the given channels, or from all.");

@@ -28,9 +28,9 @@ pub fn command(args: &[Bytes]) -> Reply {
             let describe = |name: &Bytes| lookup_full(name).map_or(Reply::Nil, info);
             Reply::Array(rest.iter().map(describe).collect())
         }
-        "command|docs" if rest.is_empty() => Reply::Map(all().map(documented).collect()),
+        "command|docs" if rest.is_empty() => Reply::Map(all().map(docs_entry).collect()),
         "command|docs" => {
-            Reply::Map(rest.iter().filter_map(|name| lookup_full(name)).map(documented).collect())
+            Reply::Map(rest.iter().filter_map(|name| lookup_full(name)).map(docs_entry).collect())
         }
         "command|list" => list(rest),
         "command|getkeys" => match keys_of(rest) {
@@ -117,7 +117,7 @@ fn key_spec(spec: &'static KeySpec) -> Reply {
     ])
 }
 
-fn documented(entry: &'static Entry) -> (Reply, Reply) {
+fn docs_entry(entry: &'static Entry) -> (Reply, Reply) {
     let mut fields = vec![
         (bulk("summary"), bulk(entry.summary)),
         (bulk("since"), bulk(entry.since)),
@@ -128,7 +128,7 @@ fn documented(entry: &'static Entry) -> (Reply, Reply) {
         fields.push((bulk("arguments"), Reply::Array(syntax::arguments(entry.syntax))));
     }
     if !entry.subcommands.is_empty() {
-        let subcommands = entry.subcommands.iter().map(documented).collect();
+        let subcommands = entry.subcommands.iter().map(docs_entry).collect();
         fields.push((bulk("subcommands"), Reply::Map(subcommands)));
     }
     (bulk(entry.name), Reply::Map(fields))
@@ -148,7 +148,7 @@ pub(in crate::command) fn key_flags(args: &[Bytes], spec: &KeySpec) -> &'static 
 
 fn list(args: &[Bytes]) -> Reply {
     let names: Vec<&'static str> = match args {
-        [] => filtered(|_| true),
+        [] => filter_names(|_| true),
         [filter, kind, value] if filter.eq_ignore_ascii_case(b"FILTERBY") => {
             if kind.eq_ignore_ascii_case(b"MODULE") {
                 // There are no modules.
@@ -157,10 +157,10 @@ fn list(args: &[Bytes]) -> Reply {
                 let has_name = |category: &Category| {
                     category.word().as_bytes()[1..].eq_ignore_ascii_case(value)
                 };
-                filtered(|entry| entry.categories_all().any(|category| has_name(&category)))
+                filter_names(|entry| entry.categories_all().any(|category| has_name(&category)))
             } else if kind.eq_ignore_ascii_case(b"PATTERN") {
                 let pattern = value.to_ascii_lowercase();
-                filtered(|entry| glob::matches(&pattern, entry.name.as_bytes()))
+                filter_names(|entry| glob::matches(&pattern, entry.name.as_bytes()))
             } else {
                 return error::fixed(error::SYNTAX);
             }
@@ -171,7 +171,7 @@ fn list(args: &[Bytes]) -> Reply {
 }
 
 /// Returns the names of the commands and subcommands that pass `predicate`.
-fn filtered(predicate: impl Fn(&Entry) -> bool) -> Vec<&'static str> {
+fn filter_names(predicate: impl Fn(&Entry) -> bool) -> Vec<&'static str> {
     let with_subcommands = all().flat_map(|entry| std::iter::once(entry).chain(entry.subcommands));
     with_subcommands.filter(|entry| predicate(entry)).map(|entry| entry.name).collect()
 }

@@ -11,7 +11,7 @@ const BUCKETS: usize = 512;
 static INDEX: [Option<(CommandId, &Entry)>; BUCKETS] = build(TABLES);
 
 /// All entries by id. Each command is followed by its subcommands.
-static NUMBERED: [Option<&Entry>; CommandId::END] = number();
+static ENTRIES_BY_ID: [Option<&Entry>; CommandId::END] = build_entries_by_id();
 
 /// A dense index of a command or subcommand, for per-command arrays.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,13 +31,13 @@ impl CommandId {
 
     /// Returns all ids with their entries, in table order.
     pub fn all() -> impl Iterator<Item = (Self, &'static Entry)> {
-        (0..).map(Self).zip(NUMBERED.iter().map_while(|entry| *entry))
+        (0..).map(Self).zip(ENTRIES_BY_ID.iter().map_while(|entry| *entry))
     }
 
     /// Returns the table entry.
     pub fn entry(self) -> &'static Entry {
         // Ids are only created for existing entries.
-        NUMBERED[self.place()].unwrap_or(TABLES[0][0])
+        ENTRIES_BY_ID[self.place()].unwrap_or(TABLES[0][0])
     }
 
     /// Returns the index in the table.
@@ -46,7 +46,7 @@ impl CommandId {
     }
 
     fn subcommand(self, entry: &'static Entry, name: &[u8]) -> Option<Self> {
-        let index = entry.subcommand_place(name)?;
+        let index = entry.subcommand_index(name)?;
         Some(Self(self.0 + 1 + index as u16))
     }
 }
@@ -92,7 +92,7 @@ pub(super) const fn build(
             let entry = tables[table][at];
             let mut bucket = hash(entry.name.as_bytes());
             while let Some((_, other)) = index[bucket] {
-                assert!(!same(other.name, entry.name), "a command is declared twice");
+                assert!(!str_eq(other.name, entry.name), "a command is declared twice");
                 bucket = (bucket + 1) % BUCKETS;
             }
             index[bucket] = Some((CommandId(id), entry));
@@ -104,7 +104,7 @@ pub(super) const fn build(
     index
 }
 
-const fn number() -> [Option<&'static Entry>; CommandId::END] {
+const fn build_entries_by_id() -> [Option<&'static Entry>; CommandId::END] {
     let mut entries: [Option<&'static Entry>; CommandId::END] = [None; CommandId::END];
     let (mut table, mut id) = (0, 0);
     while table < TABLES.len() {
@@ -127,7 +127,7 @@ const fn number() -> [Option<&'static Entry>; CommandId::END] {
 }
 
 /// Compares two strings in a `const` context.
-pub(super) const fn same(left: &str, right: &str) -> bool {
+pub(super) const fn str_eq(left: &str, right: &str) -> bool {
     let (left, right) = (left.as_bytes(), right.as_bytes());
     let mut at = 0;
     while at < left.len() && at < right.len() && left[at] == right[at] {

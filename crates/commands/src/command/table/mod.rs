@@ -34,6 +34,9 @@ use super::scripting::scripts::Eval;
 use crate::command::{Parsed, Read};
 use kontiki_values::Reply;
 
+#[doc(hidden)]
+pub use crate::compat::renamed::command_table::*;
+
 /// Returns all top-level commands. Subcommands are nested in their containers.
 pub fn all() -> impl Iterator<Item = &'static Entry> {
     super::TABLES.iter().flat_map(|table| table.iter().copied())
@@ -102,9 +105,9 @@ pub fn parse_in(database: u8, args: &[Bytes], choice: u64) -> Result<Parsed, Rep
     let entry = resolve(args)?;
     let parsed = match database {
         0 => parse(args, choice)?,
-        _ => parse(&kept_in(database, entry, args), choice)?,
+        _ => parse(&with_stored_keys(database, entry, args), choice)?,
     };
-    validate::keys(entry, args, &parsed)?;
+    validate::check_keys(entry, args, &parsed)?;
     if let Some(script) = parsed.data::<Eval>().filter(|_| database > 0) {
         return Ok(Eval { database, ..script.clone() }.into());
     }
@@ -120,11 +123,11 @@ pub fn parse_in(database: u8, args: &[Bytes], choice: u64) -> Result<Parsed, Rep
 
 /// Returns the request with its keys in stored form. A script's keys are left as the client sent
 /// them.
-pub fn kept_in(database: u8, entry: &Entry, args: &[Bytes]) -> Vec<Bytes> {
+pub fn with_stored_keys(database: u8, entry: &Entry, args: &[Bytes]) -> Vec<Bytes> {
     let mut args = args.to_vec();
     if database > 0 && entry.group != Group::Scripting {
         let positions: Vec<usize> =
-            entry.key_specs.iter().flat_map(|spec| spec.places(&args)).collect();
+            entry.key_specs.iter().flat_map(|spec| spec.positions(&args)).collect();
         for position in positions {
             if let Some(key) = args.get_mut(position) {
                 *key = key_in(database, key).into();

@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use super::{Entry, Group, all, syntax};
 
-const HEAD: &str = "\
+const PREAMBLE: &str = "\
 # Commands
 
 Kontiki implements the Redis commands below. Their arguments, replies and error messages match Redis 7.0, except as
@@ -17,7 +17,7 @@ This page is generated from the command table. To update it, run
 
 /// Renders all commands as Markdown, by group.
 pub fn page() -> String {
-    let mut page = HEAD.to_owned();
+    let mut page = PREAMBLE.to_owned();
     for group in Group::ALL {
         // List the subcommands of a container in place of the container itself.
         let mut entries: Vec<&Entry> = all()

@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 use kontiki_types::ClusterVersion;
 use kontiki_values::codec::{DecodeError, Reader};
 
-use super::index::same;
+use super::index::str_eq;
 use super::{CommandId, Entry, Flag};
 use crate::command::framework::declare::{CommandEncoding, Decoder};
 use crate::command::{Read, TABLES, Write};
@@ -17,7 +17,7 @@ type WriteDecoder = fn(&mut Reader<'_>) -> Result<Write, DecodeError>;
 static ENCODINGS: [[Option<CommandEncoding>; 256]; 2] = build(TABLES);
 
 /// Returns the decoder of the read with this tag.
-pub(crate) fn read(tag: u8) -> Option<ReadDecoder> {
+pub(crate) fn read_decoder(tag: u8) -> Option<ReadDecoder> {
     match ENCODINGS[0][usize::from(tag)]?.decoder {
         Decoder::Read(decode) => Some(decode),
         Decoder::Write(_) => None,
@@ -25,7 +25,7 @@ pub(crate) fn read(tag: u8) -> Option<ReadDecoder> {
 }
 
 /// Returns the decoder of the write with this tag.
-pub(crate) fn write(tag: u8) -> Option<WriteDecoder> {
+pub(crate) fn write_decoder(tag: u8) -> Option<WriteDecoder> {
     match ENCODINGS[1][usize::from(tag)]?.decoder {
         Decoder::Write(decode) => Some(decode),
         Decoder::Read(_) => None,
@@ -33,12 +33,12 @@ pub(crate) fn write(tag: u8) -> Option<WriteDecoder> {
 }
 
 /// Returns the cluster version that introduced the read with this tag.
-pub(crate) fn read_level(tag: u8) -> ClusterVersion {
+pub(crate) fn read_cluster_version(tag: u8) -> ClusterVersion {
     ENCODINGS[0][usize::from(tag)].map_or(ClusterVersion::NEWEST, |encoding| encoding.since)
 }
 
 /// Returns the cluster version that introduced the write with this tag.
-pub(crate) fn write_level(tag: u8) -> ClusterVersion {
+pub(crate) fn write_cluster_version(tag: u8) -> ClusterVersion {
     ENCODINGS[1][usize::from(tag)].map_or(ClusterVersion::NEWEST, |encoding| encoding.since)
 }
 
@@ -96,7 +96,7 @@ const fn add(
     };
     let slot = &mut encodings[kind][encoding.tag as usize];
     if let Some(other) = slot {
-        assert!(same(other.name, encoding.name), "two commands have the same tag in the log");
+        assert!(str_eq(other.name, encoding.name), "two commands have the same tag in the log");
     }
     *slot = Some(encoding);
 }

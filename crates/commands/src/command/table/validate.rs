@@ -14,7 +14,7 @@ use crate::command::Parsed;
 use crate::{KEY_BYTES_MAX, check_client_key, check_existing_key};
 
 /// Validates the keys of a request, which was parsed as `command`.
-pub(super) fn keys(entry: &Entry, args: &[Bytes], command: &Parsed) -> Result<(), Reply> {
+pub(super) fn check_keys(entry: &Entry, args: &[Bytes], command: &Parsed) -> Result<(), Reply> {
     if args.iter().all(|argument| argument.len() <= KEY_BYTES_MAX && !is_reserved(argument)) {
         return Ok(());
     }

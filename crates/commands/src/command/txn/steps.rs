@@ -230,7 +230,7 @@ tagged!(TxnStep, "two-phase commit step", {
 
 impl TxnStep {
     /// Returns whether an encoded write is a [`TxnStep::Rehearse`].
-    pub(crate) fn is_rehearsed(encoded: &[u8]) -> bool {
+    pub(crate) fn is_encoded_speculative(encoded: &[u8]) -> bool {
         matches!(encoded, [_, Self::TAG, 6, ..])
     }
 
@@ -240,12 +240,12 @@ impl TxnStep {
     }
 
     /// Returns whether an encoded write is a [`TxnStep::Hold`].
-    pub(crate) fn is_encoded_hold(encoded: &[u8]) -> bool {
+    pub(crate) fn is_encoded_prepare(encoded: &[u8]) -> bool {
         matches!(encoded, [_, Self::TAG, 1, ..])
     }
 
     /// Returns the commit request of a [`TxnStep::Rehearse`].
-    pub(crate) fn rehearsed(&self) -> Option<&Decision> {
+    pub(crate) fn speculative_decision(&self) -> Option<&Decision> {
         if let Self::Rehearse(decision) = self { Some(decision) } else { None }
     }
 
@@ -319,19 +319,19 @@ impl Values {
     /// # Errors
     /// [`BadBytes`] for any other reply.
     pub fn read(reply: &Reply) -> Result<Self, BadBytes> {
-        read(reply).map(Self)
+        decode_reply(reply).map(Self)
     }
 
     /// Encodes the values as a reply.
     pub fn reply(&self) -> Reply {
-        written(&self.0)
+        encode_reply(&self.0)
     }
 }
 
 impl Unresolved {
     /// Encodes `self` as a reply.
     pub fn reply(&self) -> Reply {
-        written(self)
+        encode_reply(self)
     }
 
     /// Decodes [`Unresolved::reply`].
@@ -339,30 +339,30 @@ impl Unresolved {
     /// # Errors
     /// [`BadBytes`] for any other reply.
     pub fn read(reply: &Reply) -> Result<Self, BadBytes> {
-        read(reply)
+        decode_reply(reply)
     }
 }
 
-fn written(field: &impl Field) -> Reply {
-    Reply::Bulk(written_bytes(field))
+fn encode_reply(field: &impl Field) -> Reply {
+    Reply::Bulk(encode_field(field))
 }
 
-/// Encodes a field. [`whole`] decodes it.
-pub fn written_bytes(field: &impl Field) -> Bytes {
+/// Encodes a field. [`decode_field`] decodes it.
+pub fn encode_field(field: &impl Field) -> Bytes {
     let mut bytes = Vec::new();
     field.put(&mut bytes);
     bytes.into()
 }
 
-fn read<T: Field>(reply: &Reply) -> Result<T, BadBytes> {
+fn decode_reply<T: Field>(reply: &Reply) -> Result<T, BadBytes> {
     match reply {
-        Reply::Bulk(bytes) => whole(bytes),
+        Reply::Bulk(bytes) => decode_field(bytes),
         _ => Err(BadBytes::new("cross-group transaction: unexpected reply")),
     }
 }
 
 /// Decodes a field that spans all of `bytes`.
-pub fn whole<T: Field>(bytes: &Bytes) -> Result<T, BadBytes> {
+pub fn decode_field<T: Field>(bytes: &Bytes) -> Result<T, BadBytes> {
     let mut reader = Reader::new(bytes);
     let value = T::take(&mut reader)
         .map_err(|error| BadBytes::new(format!("cross-group transaction: {error}")))?;

@@ -6,7 +6,7 @@ use kontiki_values::codec::{DecodeError, Field, Reader, fields, tagged};
 
 use super::bits::{self, bit_at, mask};
 use super::strings::{padded, value_and_expiry};
-use crate::command::framework::args::{fail, integer, is};
+use crate::command::framework::args::{fail, is, parse_integer};
 use crate::command::framework::declare::{ReadCommand, WriteCommand, command};
 use crate::command::framework::entry::{Category, Entry, Flag, Group, KeySpec};
 use crate::command::framework::error;
@@ -22,7 +22,7 @@ const BITFIELD: Entry = Entry::new("bitfield", -2, Group::Bitmap, "3.2.0")
     .keys(&[KeySpec::new("RW access update variable_flags", 1, 0, 1)])
     .syntax("key [operation:GET encoding offset|[OVERFLOW overflow] SET encoding offset value|[OVERFLOW overflow] INCRBY encoding offset increment]...")
     .parses_to::<BitField>(|args| {
-        let (key, ops) = (args.at(1), steps(&args[2..])?);
+        let (key, ops) = (args.at(1), parse_ops(&args[2..])?);
         Ok(if only_reads(&ops) { BitFieldRo { key, ops }.into() } else { BitField { key, ops }.into() })
     })
     .doc(
@@ -41,7 +41,7 @@ const BITFIELD_RO: Entry = Entry::new("bitfield_ro", -2, Group::Bitmap, "6.0.0")
     .categories(&[Category::Bitmap])
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .syntax("key [encoding_offset:GET encoding offset]...")
-    .parses_to::<BitFieldRo>(|args| match steps(&args[2..])? {
+    .parses_to::<BitFieldRo>(|args| match parse_ops(&args[2..])? {
         ops if only_reads(&ops) => Ok(BitFieldRo { key: args.at(1), ops }.into()),
         _ => fail(error::BITFIELD_READ_ONLY),
     })
@@ -135,29 +135,29 @@ fn only_reads(ops: &[BitFieldOp]) -> bool {
     ops.iter().all(|op| op.action == BitFieldAction::Get)
 }
 
-fn steps(mut args: &[Bytes]) -> Result<Vec<BitFieldOp>, Reply> {
+fn parse_ops(mut args: &[Bytes]) -> Result<Vec<BitFieldOp>, Reply> {
     let mut ops = Vec::new();
     let mut overflow = Overflow::Wrap;
     while let Some((name, rest)) = args.split_first() {
         args = match rest {
             [integer, offset, rest @ ..] if is(name, "GET") => {
-                ops.push(place(integer, offset)?);
+                ops.push(parse_field(integer, offset)?);
                 rest
             }
             [integer, offset, value, rest @ ..] if is(name, "SET") => {
-                let op = place(integer, offset)?;
-                let action = BitFieldAction::Set(self::integer(value)?, overflow);
+                let op = parse_field(integer, offset)?;
+                let action = BitFieldAction::Set(self::parse_integer(value)?, overflow);
                 ops.push(BitFieldOp { action, ..op });
                 rest
             }
             [integer, offset, value, rest @ ..] if is(name, "INCRBY") => {
-                let op = place(integer, offset)?;
-                let action = BitFieldAction::IncrBy(self::integer(value)?, overflow);
+                let op = parse_field(integer, offset)?;
+                let action = BitFieldAction::IncrBy(self::parse_integer(value)?, overflow);
                 ops.push(BitFieldOp { action, ..op });
                 rest
             }
             [rule, rest @ ..] if is(name, "OVERFLOW") => {
-                overflow = overflow_rule(rule)?;
+                overflow = parse_overflow(rule)?;
                 rest
             }
             _ => return Err(error::fixed(error::SYNTAX)),
@@ -166,17 +166,17 @@ fn steps(mut args: &[Bytes]) -> Result<Vec<BitFieldOp>, Reply> {
     Ok(ops)
 }
 
-fn place(integer: &Bytes, offset: &Bytes) -> Result<BitFieldOp, Reply> {
-    let integer = integer_type(integer).ok_or_else(|| error::fixed(error::BITFIELD_TYPE))?;
+fn parse_field(integer: &Bytes, offset: &Bytes) -> Result<BitFieldOp, Reply> {
+    let integer = parse_integer_type(integer).ok_or_else(|| error::fixed(error::BITFIELD_TYPE))?;
     let offset = match offset.as_ref() {
-        [b'#', count @ ..] => bits::offset(count, u64::from(integer.bits())),
-        offset => bits::offset(offset, 1),
+        [b'#', count @ ..] => bits::parse_scaled_offset(count, u64::from(integer.bits())),
+        offset => bits::parse_scaled_offset(offset, 1),
     };
     let offset = offset.ok_or_else(|| error::fixed(error::BIT_OFFSET))?;
     Ok(BitFieldOp { integer, offset, action: BitFieldAction::Get })
 }
 
-fn integer_type(argument: &[u8]) -> Option<IntegerType> {
+fn parse_integer_type(argument: &[u8]) -> Option<IntegerType> {
     let (signed, bits) = match argument {
         [b'i', bits @ ..] => (true, bits),
         [b'u', bits @ ..] => (false, bits),
@@ -185,7 +185,7 @@ fn integer_type(argument: &[u8]) -> Option<IntegerType> {
     IntegerType::new(signed, u8::try_from(text::parse_i64(bits)?).ok()?)
 }
 
-fn overflow_rule(argument: &Bytes) -> Result<Overflow, Reply> {
+fn parse_overflow(argument: &Bytes) -> Result<Overflow, Reply> {
     const RULES: [(&str, Overflow); 3] =
         [("WRAP", Overflow::Wrap), ("SAT", Overflow::Saturate), ("FAIL", Overflow::Fail)];
     let rule = RULES.iter().find(|(name, _)| is(argument, name)).map(|&(_, rule)| rule);
@@ -214,7 +214,7 @@ impl WriteCommand for BitField {
         let mut emits_event = false;
         let mut replies = Vec::with_capacity(ops.len());
         for op in ops {
-            let (reply, written) = step(&mut value, op);
+            let (reply, written) = execute_op(&mut value, op);
             emits_event |= written.is_some_and(|has_changed| has_changed || has_grown);
             replies.push(reply);
         }
@@ -229,7 +229,7 @@ impl WriteCommand for BitField {
 }
 
 /// Executes one operation. Returns its reply and, if it wrote, whether the integer changed.
-fn step(value: &mut [u8], op: &BitFieldOp) -> (Reply, Option<bool>) {
+fn execute_op(value: &mut [u8], op: &BitFieldOp) -> (Reply, Option<bool>) {
     let before = get(value, op);
     let (requested, overflow) = match op.action {
         BitFieldAction::Get => return (Reply::Integer(before as i64), None),

@@ -5,7 +5,7 @@ use kontiki_values::Reply;
 use kontiki_values::codec::{fields, tagged};
 
 use super::strings::{clamp, padded, value_and_expiry};
-use crate::command::framework::args::{Args, fail, integer, is};
+use crate::command::framework::args::{Args, fail, is, parse_integer};
 use crate::command::framework::declare::{Cost, ReadCommand, WriteCommand, command};
 use crate::command::framework::entry::{Category, Entry, Flag, Group, KeySpec};
 use crate::command::framework::error;
@@ -22,9 +22,9 @@ const GETBIT: Entry = Entry::new("getbit", 3, Group::Bitmap, "2.2.0")
     .categories(&[Category::Bitmap])
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .syntax("key offset")
-    .parses_to::<GetBit>(
-        |args| Ok(GetBit { key: args.at(1), offset: bit_offset(&args[2])? }.into()),
-    )
+    .parses_to::<GetBit>(|args| {
+        Ok(GetBit { key: args.at(1), offset: parse_bit_offset(&args[2])? }.into())
+    })
     .doc("O(1)", "Returns the bit at an offset.");
 
 command! {
@@ -57,13 +57,13 @@ pub(crate) fn mask(offset: u64) -> u8 {
 
 /// Parses a bit offset and multiplies it by `scale`. Returns `None` if it is invalid, or beyond the
 /// maximum value size.
-pub(crate) fn offset(argument: &[u8], scale: u64) -> Option<u64> {
+pub(crate) fn parse_scaled_offset(argument: &[u8], scale: u64) -> Option<u64> {
     let position = u64::try_from(text::parse_i64(argument)?).ok()?.checked_mul(scale)?;
     (position >> 3 < MAX_VALUE_BYTES as u64).then_some(position)
 }
 
-fn bit_offset(argument: &Bytes) -> Result<u64, Reply> {
-    offset(argument, 1).ok_or_else(|| error::fixed(error::BIT_OFFSET))
+fn parse_bit_offset(argument: &Bytes) -> Result<u64, Reply> {
+    parse_scaled_offset(argument, 1).ok_or_else(|| error::fixed(error::BIT_OFFSET))
 }
 
 const SETBIT: Entry = Entry::new("setbit", 4, Group::Bitmap, "2.2.0")
@@ -71,7 +71,7 @@ const SETBIT: Entry = Entry::new("setbit", 4, Group::Bitmap, "2.2.0")
     .categories(&[Category::Bitmap])
     .keys(&[KeySpec::new("RW access update", 1, 0, 1)])
     .syntax("key offset value#")
-    .parses_to::<SetBit>(setbit)
+    .parses_to::<SetBit>(parse_setbit)
     .doc("O(N) in the length of the value", "Sets or clears the bit at an offset.")
     .differs("Strings are limited to 8 MiB.");
 
@@ -97,8 +97,8 @@ impl WriteCommand for SetBit {
     }
 }
 
-fn setbit(args: &Args<'_>) -> Result<Parsed, Reply> {
-    let offset = bit_offset(&args[2])?;
+fn parse_setbit(args: &Args<'_>) -> Result<Parsed, Reply> {
+    let offset = parse_bit_offset(&args[2])?;
     match text::parse_i64(&args[3]) {
         Some(bit @ 0..=1) => Ok(SetBit { key: args.at(1), offset, bit: bit == 1 }.into()),
         _ => fail(error::BIT_VALUE),
@@ -129,7 +129,7 @@ pub enum BitUnit {
 
 tagged!(BitUnit, "unit", { 0 => Byte {} 1 => Bit {} });
 
-fn bit_unit(argument: Option<&Bytes>) -> Result<BitUnit, Reply> {
+fn parse_unit(argument: Option<&Bytes>) -> Result<BitUnit, Reply> {
     match argument {
         None => Ok(BitUnit::Byte),
         Some(argument) if is(argument, "BYTE") => Ok(BitUnit::Byte),
@@ -156,7 +156,7 @@ impl ResolvedRange {
 /// Bytes that a bitwise operation processes per budget step.
 const BYTES_PER_STEP: u64 = 2;
 
-fn part(range: Option<BitRange>, length: usize) -> Option<ResolvedRange> {
+fn resolve_range(range: Option<BitRange>, length: usize) -> Option<ResolvedRange> {
     let range = range.unwrap_or(BitRange { start: 0, end: -1, unit: BitUnit::Byte });
     match range.unit {
         BitUnit::Byte => {
@@ -177,7 +177,7 @@ const BITCOUNT: Entry = Entry::new("bitcount", -2, Group::Bitmap, "2.6.0")
     .categories(&[Category::Bitmap])
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .syntax("key [index:start end [index_unit:BYTE|BIT]]")
-    .parses_to::<BitCount>(bitcount)
+    .parses_to::<BitCount>(parse_bitcount)
     .doc("O(N) in the length of the part", "Counts the set bits in a string, or in a range of it.");
 
 command! {
@@ -196,7 +196,7 @@ impl ReadCommand for BitCount {
         if range.is_some_and(|range| range.start < 0 && range.end < 0 && range.start > range.end) {
             return Ok(Reply::Integer(0));
         }
-        let part = part(*range, record.value.len());
+        let part = resolve_range(*range, record.value.len());
         state.meter().scan(key, part.as_ref().map_or(0, ResolvedRange::steps))?;
         let count = part.map_or(0, |part| {
             let bytes = &record.value[part.first..=part.last];
@@ -211,12 +211,12 @@ impl ReadCommand for BitCount {
     }
 }
 
-fn bitcount(args: &Args<'_>) -> Result<Parsed, Reply> {
+fn parse_bitcount(args: &Args<'_>) -> Result<Parsed, Reply> {
     let key = args.at(1);
     let range = match &args[2..] {
         [] => Ok(None),
-        [start, end] => range(start, end, None).map(Some),
-        [start, end, unit] => range(start, end, Some(unit)).map(Some),
+        [start, end] => parse_range(start, end, None).map(Some),
+        [start, end, unit] => parse_range(start, end, Some(unit)).map(Some),
         _ => Err(error::fixed(error::SYNTAX)),
     };
     Ok(match range {
@@ -226,11 +226,11 @@ fn bitcount(args: &Args<'_>) -> Result<Parsed, Reply> {
     })
 }
 
-fn range(start: &Bytes, end: &Bytes, unit: Option<&Bytes>) -> Result<BitRange, Reply> {
-    let (start, end) = (integer(start)?, integer(end)?);
+fn parse_range(start: &Bytes, end: &Bytes, unit: Option<&Bytes>) -> Result<BitRange, Reply> {
+    let (start, end) = (parse_integer(start)?, parse_integer(end)?);
     // Such a range is empty in every string, and Redis then does not validate the unit.
     let unit = unit.filter(|_| start >= 0 || end >= 0 || start <= end);
-    Ok(BitRange { start, end, unit: bit_unit(unit)? })
+    Ok(BitRange { start, end, unit: parse_unit(unit)? })
 }
 
 const BITPOS: Entry = Entry::new("bitpos", -3, Group::Bitmap, "2.8.7")
@@ -238,7 +238,7 @@ const BITPOS: Entry = Entry::new("bitpos", -3, Group::Bitmap, "2.8.7")
     .categories(&[Category::Bitmap])
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .syntax("key bit [index:start [end_index:end [index_unit:BYTE|BIT]]]")
-    .parses_to::<BitPos>(bitpos)
+    .parses_to::<BitPos>(parse_bitpos)
     .doc("O(N) in the length of the part", "Returns the position of the first set or clear bit.");
 
 command! {
@@ -258,11 +258,11 @@ command! {
 impl ReadCommand for BitPos {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         let Self { key, bit, range, bounded } = self;
-        const NOWHERE: Reply = Reply::Integer(-1);
+        const NOT_FOUND: Reply = Reply::Integer(-1);
         let Some(record) = look_up_string(state, key)? else {
             return Ok(Reply::Integer(if *bit { -1 } else { 0 }));
         };
-        let Some(part) = part(*range, record.value.len()) else { return Ok(NOWHERE) };
+        let Some(part) = resolve_range(*range, record.value.len()) else { return Ok(NOT_FOUND) };
         let found = (part.first..=part.last).find_map(|at| {
             let byte = record.value[at];
             let mut hits = if *bit { byte } else { !byte };
@@ -278,19 +278,19 @@ impl ReadCommand for BitPos {
         state.meter().scan(key, ResolvedRange { last, ..part }.steps())?;
         Ok(match found {
             Some(position) => length(position),
-            None if *bit || *bounded => NOWHERE,
+            None if *bit || *bounded => NOT_FOUND,
             None => length(record.value.len() * 8),
         })
     }
 }
 
-fn bitpos(args: &Args<'_>) -> Result<Parsed, Reply> {
+fn parse_bitpos(args: &Args<'_>) -> Result<Parsed, Reply> {
     let key = args.at(1);
     let bit = match args.integer(2)? {
         bit @ 0..=1 => bit == 1,
         _ => return fail(error::BIT_ARGUMENT),
     };
-    Ok(match search_range(&args[3..]) {
+    Ok(match parse_search_range(&args[3..]) {
         Ok((range, bounded)) => BitPos { key, bit, range, bounded }.into(),
         // Redis checks the key before the range.
         Err(live) => {
@@ -300,14 +300,14 @@ fn bitpos(args: &Args<'_>) -> Result<Parsed, Reply> {
     })
 }
 
-fn search_range(args: &[Bytes]) -> Result<(Option<BitRange>, bool), Reply> {
+fn parse_search_range(args: &[Bytes]) -> Result<(Option<BitRange>, bool), Reply> {
     let Some(start) = args.first() else { return Ok((None, false)) };
     if args.len() > 3 {
         return Err(error::fixed(error::SYNTAX));
     }
-    let start = integer(start)?;
-    let unit = bit_unit(args.get(2))?;
-    let end = args.get(1).map_or(Ok(-1), integer)?;
+    let start = parse_integer(start)?;
+    let unit = parse_unit(args.get(2))?;
+    let end = args.get(1).map_or(Ok(-1), parse_integer)?;
     Ok((Some(BitRange { start, end, unit }), args.len() > 1))
 }
 
@@ -316,7 +316,7 @@ const BITOP: Entry = Entry::new("bitop", -4, Group::Bitmap, "2.6.0")
     .categories(&[Category::Bitmap])
     .keys(&[KeySpec::new("OW update", 2, 0, 1), KeySpec::new("RO access", 3, -1, 1)])
     .syntax("operation destkey key...")
-    .parses_to::<BitOp>(bitop)
+    .parses_to::<BitOp>(parse_bitop)
     .doc(
         "O(N) in the length of the longest value",
         "Stores the bitwise AND, OR, XOR or NOT of strings.",
@@ -405,7 +405,7 @@ fn combine_words(result: &mut [u8], operand: &[u8], operation: impl Fn(u128, u12
     }
 }
 
-fn bitop(args: &Args<'_>) -> Result<Parsed, Reply> {
+fn parse_bitop(args: &Args<'_>) -> Result<Parsed, Reply> {
     const OPERATIONS: [(&str, BitOperation); 4] = [
         ("AND", BitOperation::And),
         ("OR", BitOperation::Or),

@@ -5,7 +5,7 @@ use kontiki_values::codec::fields;
 use kontiki_values::{Kind, Reply};
 
 use crate::Meter;
-use crate::command::framework::args::{Args, cursor, integer, is};
+use crate::command::framework::args::{Args, is, parse_cursor, parse_integer};
 use crate::command::framework::error;
 use crate::command::{Parsed, Read, glob};
 
@@ -23,29 +23,29 @@ pub struct Walk {
 fields!(Walk { cursor, pattern, count });
 
 /// Parses the cursor, which is the request's third argument, and the options after it.
-pub(crate) fn walk(
+pub(crate) fn parse_scan(
     args: &Args<'_>,
     kind: Kind,
     command: impl FnOnce(Walk) -> Parsed,
 ) -> Result<Parsed, Reply> {
-    let cursor = cursor(&args[2]).ok_or_else(|| error::fixed(error::INVALID_CURSOR))?;
-    Ok(match options(args) {
+    let cursor = parse_cursor(&args[2]).ok_or_else(|| error::fixed(error::INVALID_CURSOR))?;
+    Ok(match parse_options(args) {
         Ok((pattern, count)) => command(Walk { cursor, pattern, count }),
         // Redis checks the key before the options.
         Err(live) => {
-            let absent = answer(0, Vec::new());
+            let absent = cursor_reply(0, Vec::new());
             Parsed::Read(Read::IfKind { key: args.at(1), kind, live, absent })
         }
     })
 }
 
-fn options(args: &Args<'_>) -> Result<(Option<Bytes>, u64), Reply> {
+fn parse_options(args: &Args<'_>) -> Result<(Option<Bytes>, u64), Reply> {
     let (mut pattern, mut count) = (None, 10);
     let mut rest = args[3..].iter();
     while let Some(argument) = rest.next() {
         let value = rest.next().ok_or_else(|| error::fixed(error::SYNTAX))?;
         if is(argument, "COUNT") {
-            count = match integer(value)? {
+            count = match parse_integer(value)? {
                 count @ 1.. => count.unsigned_abs(),
                 _ => return Err(error::fixed(error::SYNTAX)),
             };
@@ -73,14 +73,14 @@ pub(crate) fn scan_reply<N: AsRef<[u8]> + Into<Bytes>, V>(
     meter.scan_elements(key, elements.len(), bytes)?;
     let mut replies = Vec::new();
     for (name, value) in elements {
-        if glob::selects(meter, walk.pattern.as_deref(), name.as_ref())? {
+        if glob::matches_optional(meter, walk.pattern.as_deref(), name.as_ref())? {
             replies.push(meter.element(Reply::Bulk(name.into()))?);
             push_value(value, &mut replies);
         }
     }
-    Ok(answer(next, replies))
+    Ok(cursor_reply(next, replies))
 }
 
-fn answer(next: u64, replies: Vec<Reply>) -> Reply {
+fn cursor_reply(next: u64, replies: Vec<Reply>) -> Reply {
     Reply::Array(vec![Reply::Bulk(next.to_string().into()), Reply::Array(replies)])
 }

@@ -5,14 +5,16 @@ use kontiki_values::codec::tagged;
 use kontiki_values::collection::hash::Hash;
 use kontiki_values::{Kind, Reply};
 
-use super::element_scan::{Walk, scan_reply, walk};
-use super::sampling::{Draw, charged_draw, draw_options};
+use super::element_scan::{Walk, parse_scan, scan_reply};
+use super::sampling::{Draw, parse_sample_options, sample_metered};
 use crate::command::framework::args::{Args, fail};
 use crate::command::framework::declare::{Cost, LARGE, ReadCommand, WriteCommand, command};
 use crate::command::framework::entry::{Category, Entry, Flag, Group, KeySpec};
 use crate::command::framework::error;
 use crate::command::framework::reply::length;
-use crate::command::framework::typed::{bulk, collection, extend, keep, look_up};
+use crate::command::framework::typed::{
+    bulk, get_collection, look_up, update_in_place, write_back,
+};
 use crate::command::numeric::text;
 use crate::command::{Extended, Parsed};
 use crate::{Access, AccessMut, EventClass};
@@ -51,13 +53,13 @@ command! {
 
 impl WriteCommand for HDel {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let Some((mut hash, expires)) = collection::<Hash>(state, &self.key)? else {
+        let Some((mut hash, expires)) = get_collection::<Hash>(state, &self.key)? else {
             return Ok(Reply::Integer(0));
         };
         let removed = self.fields.iter().filter(|field| hash.0.remove(field).is_some()).count();
         if removed > 0 {
             state.tell(EventClass::Hash, "hdel", &self.key);
-            keep(state, &self.key, &hash, expires);
+            write_back(state, &self.key, &hash, expires);
         }
         Ok(length(removed))
     }
@@ -72,7 +74,7 @@ const HEXISTS: Entry = Entry::new("hexists", 3, Group::Hash, "2.0.0")
     .categories(&[Category::Hash])
     .keys(&[KeySpec::new("RO", 1, 0, 1)])
     .syntax("key field")
-    .parses_to::<HLook>(|args| look(args, FieldFact::Exists))
+    .parses_to::<HLook>(|args| parse_lookup(args, FieldFact::Exists))
     .doc("O(1)", "Checks whether a hash has a field.");
 
 const HGET: Entry = Entry::new("hget", 3, Group::Hash, "2.0.0")
@@ -80,7 +82,7 @@ const HGET: Entry = Entry::new("hget", 3, Group::Hash, "2.0.0")
     .categories(&[Category::Hash])
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .syntax("key field")
-    .parses_to::<HLook>(|args| look(args, FieldFact::Value))
+    .parses_to::<HLook>(|args| parse_lookup(args, FieldFact::Value))
     .doc("O(1)", "Returns the value of a hash field.");
 
 const HSTRLEN: Entry = Entry::new("hstrlen", 3, Group::Hash, "3.2.0")
@@ -88,7 +90,7 @@ const HSTRLEN: Entry = Entry::new("hstrlen", 3, Group::Hash, "3.2.0")
     .categories(&[Category::Hash])
     .keys(&[KeySpec::new("RO", 1, 0, 1)])
     .syntax("key field")
-    .parses_to::<HLook>(|args| look(args, FieldFact::Length))
+    .parses_to::<HLook>(|args| parse_lookup(args, FieldFact::Length))
     .doc("O(1)", "Returns the length of a hash field's value.");
 
 command! {
@@ -114,7 +116,7 @@ pub enum FieldFact {
 
 tagged!(FieldFact, "hash field property", { 0 => Value {} 1 => Exists {} 2 => Length {} });
 
-fn look(args: &Args<'_>, fact: FieldFact) -> Result<Parsed, Reply> {
+fn parse_lookup(args: &Args<'_>, fact: FieldFact) -> Result<Parsed, Reply> {
     Ok(HLook { key: args.at(1), field: args.at(2), fact }.into())
 }
 
@@ -184,7 +186,7 @@ const HGETALL: Entry = Entry::new("hgetall", 2, Group::Hash, "2.0.0")
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .tips(&["nondeterministic_output_order"])
     .syntax("key")
-    .parses_to::<HGetAll>(|args| all(args, HashPart::Pairs))
+    .parses_to::<HGetAll>(|args| parse_getall(args, HashPart::Pairs))
     .doc("O(N) in the number of fields", "Returns all fields of a hash with their values.");
 
 const HKEYS: Entry = Entry::new("hkeys", 2, Group::Hash, "2.0.0")
@@ -193,7 +195,7 @@ const HKEYS: Entry = Entry::new("hkeys", 2, Group::Hash, "2.0.0")
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .tips(&["nondeterministic_output_order"])
     .syntax("key")
-    .parses_to::<HGetAll>(|args| all(args, HashPart::Fields))
+    .parses_to::<HGetAll>(|args| parse_getall(args, HashPart::Fields))
     .doc("O(N) in the number of fields", "Returns all field names of a hash.");
 
 const HVALS: Entry = Entry::new("hvals", 2, Group::Hash, "2.0.0")
@@ -202,7 +204,7 @@ const HVALS: Entry = Entry::new("hvals", 2, Group::Hash, "2.0.0")
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .tips(&["nondeterministic_output_order"])
     .syntax("key")
-    .parses_to::<HGetAll>(|args| all(args, HashPart::Values))
+    .parses_to::<HGetAll>(|args| parse_getall(args, HashPart::Values))
     .doc("O(N) in the number of fields", "Returns all values of a hash.");
 
 command! {
@@ -227,7 +229,7 @@ pub enum HashPart {
 
 tagged!(HashPart, "hash selection", { 0 => Pairs {} 1 => Fields {} 2 => Values {} });
 
-fn all(args: &Args<'_>, part: HashPart) -> Result<Parsed, Reply> {
+fn parse_getall(args: &Args<'_>, part: HashPart) -> Result<Parsed, Reply> {
     Ok(HGetAll { key: args.at(1), part }.into())
 }
 
@@ -252,7 +254,7 @@ const HSET: Entry = Entry::new("hset", -4, Group::Hash, "2.0.0")
     .categories(&[Category::Hash])
     .keys(&[KeySpec::new("RW update", 1, 0, 1)])
     .syntax("key (field_value:field value)...")
-    .parses_to::<HSet>(|args| set(args, false, "hset"))
+    .parses_to::<HSet>(|args| parse_set(args, false, "hset"))
     .doc("O(N) in the number of fields given", "Sets fields of a hash.");
 
 const HMSET: Entry = Entry::new("hmset", -4, Group::Hash, "2.0.0")
@@ -260,7 +262,7 @@ const HMSET: Entry = Entry::new("hmset", -4, Group::Hash, "2.0.0")
     .categories(&[Category::Hash])
     .keys(&[KeySpec::new("RW update", 1, 0, 1)])
     .syntax("key (field_value:field value)...")
-    .parses_to::<HSet>(|args| set(args, true, "hmset"))
+    .parses_to::<HSet>(|args| parse_set(args, true, "hmset"))
     .doc("O(N) in the number of fields given", "Sets fields like HSET, but returns OK.");
 
 command! {
@@ -273,7 +275,7 @@ command! {
     }
 }
 
-fn set(args: &Args<'_>, is_silent: bool, command: &str) -> Result<Parsed, Reply> {
+fn parse_set(args: &Args<'_>, is_silent: bool, command: &str) -> Result<Parsed, Reply> {
     if !args.len().is_multiple_of(2) {
         return Err(error::wrong_arity(command));
     }
@@ -283,7 +285,7 @@ fn set(args: &Args<'_>, is_silent: bool, command: &str) -> Result<Parsed, Reply>
 
 impl WriteCommand for HSet {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let added = extend(state, &self.key, |hash: &mut Hash| {
+        let added = update_in_place(state, &self.key, |hash: &mut Hash| {
             let is_new =
                 |(field, value): &&(Bytes, Bytes)| hash.0.insert(field, value.clone()).is_none();
             Ok((self.pairs.iter().filter(is_new).count(), true))
@@ -310,7 +312,7 @@ command! {
 
 impl WriteCommand for HSetNx {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let is_new = extend(state, &self.key, |hash: &mut Hash| {
+        let is_new = update_in_place(state, &self.key, |hash: &mut Hash| {
             let is_new = hash.0.get(&self.field).is_none();
             if is_new {
                 hash.0.insert(&self.field, self.value.clone());
@@ -341,7 +343,7 @@ command! {
 
 impl WriteCommand for HIncrBy {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let sum = extend(state, &self.key, |hash: &mut Hash| {
+        let sum = update_in_place(state, &self.key, |hash: &mut Hash| {
             let before = match hash.0.get(&self.field) {
                 None => 0,
                 Some(text) => {
@@ -376,7 +378,7 @@ command! {
 
 impl WriteCommand for HIncrByFloat {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let text = extend(state, &self.key, |hash: &mut Hash| {
+        let text = update_in_place(state, &self.key, |hash: &mut Hash| {
             let before = match hash.0.get(&self.field) {
                 None => Extended::ZERO,
                 Some(text) => {
@@ -402,7 +404,7 @@ const HSCAN: Entry = Entry::new("hscan", -3, Group::Hash, "2.8.0")
     .syntax("key cursor [MATCH pattern] [COUNT count]")
     .parses_to::<HScan>(|args| {
         let key = args.at(1);
-        walk(args, Kind::Hash, |walk| HScan { key: key.clone(), walk }.into())
+        parse_scan(args, Kind::Hash, |walk| HScan { key: key.clone(), walk }.into())
     })
     .doc("O(COUNT) for each call", "Iterates over the fields of a hash with a cursor.");
 
@@ -414,7 +416,7 @@ command! {
 impl ReadCommand for HScan {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         let hash = look_up::<Hash>(state, &self.key)?.unwrap_or_default();
-        let step = |cursor, count| hash.0.walk(cursor, count);
+        let step = |cursor, count| hash.0.scan(cursor, count);
         scan_reply(state.meter(), (&self.key, &self.walk), step, |value, replies| {
             replies.push(bulk(value))
         })
@@ -427,7 +429,7 @@ const HRANDFIELD: Entry = Entry::new("hrandfield", -2, Group::Hash, "6.2.0")
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .tips(&["nondeterministic_output"])
     .syntax("key [options:count [WITHVALUES]]")
-    .parses_to::<HRandField>(random_field)
+    .parses_to::<HRandField>(parse_random_field)
     .doc("O(N) in the number of fields answered", "Returns random fields of a hash.");
 
 command! {
@@ -440,15 +442,15 @@ command! {
     }
 }
 
-fn random_field(args: &Args<'_>) -> Result<Parsed, Reply> {
-    let (draw, with_values) = draw_options(args, "WITHVALUES")?;
+fn parse_random_field(args: &Args<'_>) -> Result<Parsed, Reply> {
+    let (draw, with_values) = parse_sample_options(args, "WITHVALUES")?;
     Ok(HRandField { key: args.at(1), draw, with_values }.into())
 }
 
 impl ReadCommand for HRandField {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         let hash = look_up::<Hash>(state, &self.key)?.unwrap_or_default();
-        let indexes = charged_draw(state.meter(), &self.key, &self.draw, hash.0.len())?;
+        let indexes = sample_metered(state.meter(), &self.key, &self.draw, hash.0.len())?;
         let sample = indexes.into_iter().filter_map(|at| hash.0.at(at));
         Ok(match (self.draw.count, self.with_values) {
             (None, _) => sample.into_iter().next().map_or(Reply::Nil, |(field, _)| bulk(field)),

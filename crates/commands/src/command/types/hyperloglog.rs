@@ -6,13 +6,13 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 use kontiki_values::Reply;
 use kontiki_values::codec::tagged;
-use kontiki_values::hyperloglog::{HyperLogLog, Unfit, estimate};
+use kontiki_values::hyperloglog::{HllError, HyperLogLog, estimate};
 
 use crate::command::framework::args::{Args, fail, is};
 use crate::command::framework::declare::{ReadCommand, WriteCommand, command};
 use crate::command::framework::entry::{Category, Entry, Flag, Group, KeySpec};
 use crate::command::framework::error;
-use crate::command::framework::typed::{look_up_string, string};
+use crate::command::framework::typed::{get_string, look_up_string};
 use crate::command::{Parsed, Read};
 use crate::{Access, AccessMut, EventClass, Record};
 
@@ -32,25 +32,25 @@ command! {
 }
 
 /// Decodes the HyperLogLog in a string value.
-fn read(record: &Record<Bytes>) -> Result<HyperLogLog, Reply> {
+fn decode(record: &Record<Bytes>) -> Result<HyperLogLog, Reply> {
     HyperLogLog::read(&record.value).map_err(|error| {
         error::fixed(match error {
-            Unfit::WrongType => error::NO_HYPERLOGLOG,
-            Unfit::Corrupt => error::DAMAGED_HYPERLOGLOG,
+            HllError::WrongType => error::NO_HYPERLOGLOG,
+            HllError::Corrupt => error::CORRUPT_HYPERLOGLOG,
         })
     })
 }
 
 impl WriteCommand for PfAdd {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let record = string(state, &self.key)?;
-        let mut sketch = record.as_ref().map(read).transpose()?.unwrap_or_default();
+        let record = get_string(state, &self.key)?;
+        let mut sketch = record.as_ref().map(decode).transpose()?.unwrap_or_default();
         let mut has_changed = record.is_none();
         for element in &self.elements {
             has_changed |= sketch.add(element);
         }
         if has_changed {
-            sketch.touch();
+            sketch.invalidate_cache();
             state.put(&self.key, sketch.to_bytes(), record.and_then(|record| record.expires));
             state.tell(EventClass::String, "pfadd", &self.key);
         }
@@ -77,10 +77,10 @@ command! {
 
 impl ReadCommand for PfCount {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
-        let sketch = |key| look_up_string(state, key)?.as_ref().map(read).transpose();
+        let sketch = |key| look_up_string(state, key)?.as_ref().map(decode).transpose();
         state.meter().work(self.keys.len() as u64 * MERGE_STEPS)?;
         if let [key] = &self.keys[..] {
-            return Ok(number(sketch(key)?.map_or(0, |sketch| sketch.count())));
+            return Ok(count_reply(sketch(key)?.map_or(0, |sketch| sketch.count())));
         }
         let mut values = Vec::new();
         for key in distinct(&self.keys) {
@@ -88,7 +88,7 @@ impl ReadCommand for PfCount {
                 sketch.merge_into(&mut values);
             }
         }
-        Ok(number(estimate(&values)))
+        Ok(count_reply(estimate(&values)))
     }
 }
 
@@ -101,7 +101,7 @@ fn distinct(keys: &[Bytes]) -> impl Iterator<Item = &Bytes> {
     keys.iter().filter(move |key| seen.insert(*key))
 }
 
-fn number(count: u64) -> Reply {
+fn count_reply(count: u64) -> Reply {
     Reply::Integer(i64::try_from(count).unwrap_or(i64::MAX))
 }
 
@@ -121,12 +121,12 @@ command! {
 impl WriteCommand for PfMerge {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
         state.meter().work((1 + self.keys.len() as u64) * MERGE_STEPS)?;
-        let record = string(state, &self.to)?;
-        let mut sketch = record.as_ref().map(read).transpose()?.unwrap_or_default();
+        let record = get_string(state, &self.to)?;
+        let mut sketch = record.as_ref().map(decode).transpose()?.unwrap_or_default();
         let (mut values, mut is_dense) = (sketch.values(), !sketch.is_sparse());
         for key in distinct(&self.keys) {
-            if let Some(record) = string(state, key)? {
-                let other = read(&record)?;
+            if let Some(record) = get_string(state, key)? {
+                let other = decode(&record)?;
                 is_dense |= !other.is_sparse();
                 other.merge_into(&mut values);
             }
@@ -146,7 +146,7 @@ const PFDEBUG: Entry = Entry::new("pfdebug", 3, Group::HyperLogLog, "2.8.9")
     .categories(&[Category::HyperLogLog])
     .keys(&[KeySpec::new("RW access", 2, 0, 1)])
     .syntax("subcommand key")
-    .parses_to::<PfDebug>(debug)
+    .parses_to::<PfDebug>(parse_debug)
     .also::<PfToDense>()
     .doc("O(1)", "Inspects a HyperLogLog's registers: GETREG, DECODE, ENCODING, TODENSE.");
 
@@ -184,7 +184,7 @@ command! {
     }
 }
 
-fn debug(args: &Args<'_>) -> Result<Parsed, Reply> {
+fn parse_debug(args: &Args<'_>) -> Result<Parsed, Reply> {
     let key = args.at(2);
     let question = match &args[1] {
         word if is(word, "TODENSE") => {
@@ -194,9 +194,9 @@ fn debug(args: &Args<'_>) -> Result<Parsed, Reply> {
         word if is(word, "DECODE") => PfQuestion::Runs,
         word if is(word, "ENCODING") => PfQuestion::Form,
         word => {
-            let word = error::shown(word, usize::MAX);
+            let word = error::truncate(word, usize::MAX);
             PfQuestion::Unknown {
-                refusal: error::made(&[b"ERR Unknown PFDEBUG subcommand '", word, b"'"]),
+                refusal: error::concat(&[b"ERR Unknown PFDEBUG subcommand '", word, b"'"]),
             }
         }
     };
@@ -204,14 +204,14 @@ fn debug(args: &Args<'_>) -> Result<Parsed, Reply> {
 }
 
 /// Returns the HyperLogLog that PFDEBUG inspects. The key must exist.
-fn debugged(state: &dyn Access, key: &[u8]) -> Result<(HyperLogLog, Record<Bytes>), Reply> {
-    let record = string(state, key)?.ok_or_else(|| error::fixed(error::NO_SPECIFIED_KEY))?;
-    Ok((read(&record)?, record))
+fn load_for_debug(state: &dyn Access, key: &[u8]) -> Result<(HyperLogLog, Record<Bytes>), Reply> {
+    let record = get_string(state, key)?.ok_or_else(|| error::fixed(error::NO_SPECIFIED_KEY))?;
+    Ok((decode(&record)?, record))
 }
 
 impl ReadCommand for PfDebug {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
-        let (sketch, _) = debugged(state, &self.key)?;
+        let (sketch, _) = load_for_debug(state, &self.key)?;
         Ok(match &self.question {
             PfQuestion::Runs => {
                 let runs = sketch.runs().ok_or_else(|| error::fixed(error::NOT_SPARSE))?;
@@ -231,7 +231,7 @@ impl ReadCommand for PfDebug {
 
 impl WriteCommand for PfToDense {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let (mut sketch, record) = debugged(state, &self.key)?;
+        let (mut sketch, record) = load_for_debug(state, &self.key)?;
         let is_sparse = sketch.is_sparse();
         if is_sparse {
             sketch.make_dense();
@@ -251,14 +251,14 @@ const PFSELFTEST: Entry = Entry::new("pfselftest", 1, Group::HyperLogLog, "2.8.9
     .parser(|_| {
         // Cache the result, which never changes: parsing runs on a thread that serves other
         // clients.
-        static WORKS: LazyLock<bool> = LazyLock::new(works);
-        if *WORKS { Ok(Parsed::Read(Read::Answer(Reply::Ok))) } else { fail(error::SELF_TEST) }
+        static PASSED: LazyLock<bool> = LazyLock::new(self_test);
+        if *PASSED { Ok(Parsed::Read(Read::Answer(Reply::Ok))) } else { fail(error::SELF_TEST) }
     })
     .doc("O(1)", "Tests the accuracy of HyperLogLog estimates.");
 
 /// Returns whether the sparse and dense encodings agree, and estimate a few thousand elements
 /// accurately enough.
-fn works() -> bool {
+fn self_test() -> bool {
     let (mut sparse, mut dense) = (HyperLogLog::default(), HyperLogLog::default());
     dense.make_dense();
     (1..=4096_u64).all(|number| {

@@ -9,7 +9,7 @@ use kontiki_values::Reply;
 use kontiki_values::codec::tagged;
 
 use crate::Access;
-use crate::command::framework::args::{Args, integer, is};
+use crate::command::framework::args::{Args, is, parse_integer};
 use crate::command::framework::declare::{Cost, ReadCommand, command};
 use crate::command::framework::entry::{Category, Entry, Flag, Group, KeySpec};
 use crate::command::framework::typed::look_up_string;
@@ -24,7 +24,7 @@ const LCS: Entry = Entry::new("lcs", -3, Group::String, "7.0.0")
     .syntax("key1 key2 [LEN] [IDX] [MINMATCHLEN len] [WITHMATCHLEN]")
     .parses_to::<Lcs>(|args| {
         let (first, second) = (args.at(1), args.at(2));
-        Ok(match output(args) {
+        Ok(match parse_output(args) {
             Ok(output) => Lcs { first, second, output }.into(),
             Err(refusal) => RefusedLcs { first, second, refusal }.into(),
         })
@@ -67,7 +67,7 @@ tagged!(LcsOutput, "LCS output", {
     2 => Indexes { min_length, with_length }
 });
 
-fn output(args: &Args<'_>) -> Result<LcsOutput, Reply> {
+fn parse_output(args: &Args<'_>) -> Result<LcsOutput, Reply> {
     let (mut length, mut indexes, mut with_length) = (false, false, false);
     let mut min_length = 0;
     let mut rest = args[3..].iter();
@@ -81,7 +81,7 @@ fn output(args: &Args<'_>) -> Result<LcsOutput, Reply> {
         } else if is(argument, "MINMATCHLEN")
             && let Some(argument) = rest.next()
         {
-            min_length = integer(argument)?.max(0).unsigned_abs();
+            min_length = parse_integer(argument)?.max(0).unsigned_abs();
         } else {
             return Err(error::fixed(error::SYNTAX));
         }
@@ -101,25 +101,25 @@ command! {
 
 impl ReadCommand for RefusedLcs {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
-        value(state, &self.first)?;
-        value(state, &self.second)?;
+        string_at(state, &self.first)?;
+        string_at(state, &self.second)?;
         Err(self.refusal.clone())
     }
 }
 
-fn value(state: &dyn Access, key: &[u8]) -> Result<Bytes, Reply> {
+fn string_at(state: &dyn Access, key: &[u8]) -> Result<Bytes, Reply> {
     let record = look_up_string(state, key).map_err(|_| error::fixed(error::LCS_TYPE))?;
     Ok(record.map_or(Bytes::new(), |record| record.value))
 }
 
 impl ReadCommand for Lcs {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
-        let (first, second) = (value(state, &self.first)?, value(state, &self.second)?);
+        let (first, second) = (string_at(state, &self.first)?, string_at(state, &self.second)?);
         let cells = (first.len() as u64).saturating_mul(second.len() as u64);
         if cells <= CELLS_MAX as u64 {
             state.meter().work(2 * cells)?;
         }
-        Ok(common(&first, &second, self.output))
+        Ok(lcs_reply(&first, &second, self.output))
     }
 
     fn cost(&self) -> Cost {
@@ -135,20 +135,20 @@ impl ReadCommand for Lcs {
 /// The maximum table size. Redis uses four bytes per cell, and at most 512 MiB.
 const CELLS_MAX: usize = (512 << 20) / 4;
 
-fn common(first: &[u8], second: &[u8], output: LcsOutput) -> Reply {
+fn lcs_reply(first: &[u8], second: &[u8], output: LcsOutput) -> Reply {
     let cells = (first.len() + 1).checked_mul(second.len() + 1);
     if cells.is_none_or(|cells| cells > CELLS_MAX) {
         return error::fixed(error::LCS_TOO_LARGE);
     }
     if output == LcsOutput::Length {
-        return Reply::Integer(i64::from(table(first, second, |_, _| {})));
+        return Reply::Integer(i64::from(fill_table(first, second, |_, _| {})));
     }
     let mut up = Bits::new(first.len() * second.len());
-    let length = table(first, second, |row, column| up.set(row * second.len() + column));
-    let runs = runs(first, second, &up);
+    let length = fill_table(first, second, |row, column| up.set(row * second.len() + column));
+    let runs = backtrack(first, second, &up);
     match output {
         LcsOutput::Indexes { min_length, with_length } => {
-            indexes(&runs, i64::from(length), min_length, with_length)
+            indexes_reply(&runs, i64::from(length), min_length, with_length)
         }
         _ => {
             let mut sequence = Vec::with_capacity(length as usize);
@@ -162,7 +162,7 @@ fn common(first: &[u8], second: &[u8], output: LcsOutput) -> Reply {
 
 /// Returns the length of the longest common subsequence. Calls `goes_up` for each mismatching cell
 /// (row in `first`, column in `second`) from which the backtrack moves up.
-fn table(first: &[u8], second: &[u8], mut goes_up: impl FnMut(usize, usize)) -> u32 {
+fn fill_table(first: &[u8], second: &[u8], mut goes_up: impl FnMut(usize, usize)) -> u32 {
     let mut above = vec![0_u32; second.len() + 1];
     let mut row = above.clone();
     for (at, byte) in first.iter().enumerate() {
@@ -189,7 +189,7 @@ struct LcsMatch {
 }
 
 /// Backtracks through the table, and returns the matches from last to first.
-fn runs(first: &[u8], second: &[u8], up: &Bits) -> Vec<LcsMatch> {
+fn backtrack(first: &[u8], second: &[u8], up: &Bits) -> Vec<LcsMatch> {
     let mut runs: Vec<LcsMatch> = Vec::new();
     let (mut row, mut column) = (first.len(), second.len());
     while row > 0 && column > 0 {
@@ -211,7 +211,7 @@ fn runs(first: &[u8], second: &[u8], up: &Bits) -> Vec<LcsMatch> {
     runs
 }
 
-fn indexes(runs: &[LcsMatch], length: i64, min_length: u64, with_length: bool) -> Reply {
+fn indexes_reply(runs: &[LcsMatch], length: i64, min_length: u64, with_length: bool) -> Reply {
     let range = |start: usize, length: usize| {
         Reply::Array(vec![reply::length(start), reply::length(start + length - 1)])
     };

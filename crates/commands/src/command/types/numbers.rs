@@ -7,7 +7,7 @@ use crate::command::framework::args::{Args, fail};
 use crate::command::framework::declare::{WriteCommand, command};
 use crate::command::framework::entry::{Category, Entry, Flag, Group, KeySpec};
 use crate::command::framework::error;
-use crate::command::framework::typed::{if_string, string};
+use crate::command::framework::typed::{get_string, if_string};
 use crate::command::numeric::text;
 use crate::command::{Extended, Parsed};
 use crate::{AccessMut, EventClass};
@@ -27,10 +27,10 @@ const DECRBY: Entry = Entry::new("decrby", 3, Group::String, "1.0.0")
     .categories(&[Category::String])
     .keys(&[KeySpec::new("RW access update", 1, 0, 1)])
     .syntax("key decrement")
-    .parses_to::<IncrBy>(decrby)
+    .parses_to::<IncrBy>(parse_decrby)
     .doc("O(1)", "Decrements an integer by a given amount.");
 
-fn decrby(args: &Args<'_>) -> Result<Parsed, Reply> {
+fn parse_decrby(args: &Args<'_>) -> Result<Parsed, Reply> {
     match args.integer(2)?.checked_neg() {
         Some(by) => Ok(IncrBy { key: args.at(1), by }.into()),
         None => fail(error::DECREMENT_OVERFLOW),
@@ -60,7 +60,7 @@ command! {
 
 impl WriteCommand for IncrBy {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let (before, expires) = match string(state, &self.key)? {
+        let (before, expires) = match get_string(state, &self.key)? {
             None => (0, None),
             Some(record) => match text::parse_i64(&record.value) {
                 Some(before) => (before, record.expires),
@@ -81,7 +81,7 @@ const INCRBYFLOAT: Entry = Entry::new("incrbyfloat", 3, Group::String, "2.6.0")
     .categories(&[Category::String])
     .keys(&[KeySpec::new("RW access update", 1, 0, 1)])
     .syntax("key increment%")
-    .parses_to::<IncrByFloat>(incrbyfloat)
+    .parses_to::<IncrByFloat>(parse_incrbyfloat)
     .doc("O(1)", "Increments a number by a float.");
 
 command! {
@@ -91,7 +91,7 @@ command! {
 
 impl WriteCommand for IncrByFloat {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let (before, expires) = match string(state, &self.key)? {
+        let (before, expires) = match get_string(state, &self.key)? {
             None => (Extended::ZERO, None),
             Some(record) => match Extended::parse(&record.value) {
                 Some(before) => (before, record.expires),
@@ -109,7 +109,7 @@ impl WriteCommand for IncrByFloat {
     }
 }
 
-fn incrbyfloat(args: &Args<'_>) -> Result<Parsed, Reply> {
+fn parse_incrbyfloat(args: &Args<'_>) -> Result<Parsed, Reply> {
     match Extended::parse(&args[2]) {
         Some(by) => Ok(IncrByFloat { key: args.at(1), by }.into()),
         // Redis checks the key's type before the increment.

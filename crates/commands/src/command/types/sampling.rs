@@ -11,7 +11,7 @@ use kontiki_values::codec::fields;
 
 use crate::Meter;
 use crate::budget::ELEMENT_STEPS;
-use crate::command::framework::args::{Args, integer, is};
+use crate::command::framework::args::{Args, is, parse_integer};
 use crate::command::framework::error;
 use crate::command::{FEW, LARGE};
 
@@ -28,8 +28,8 @@ pub struct Draw {
 fields!(Draw { count, seed });
 
 /// Parses a sample size.
-pub(crate) fn draw_count(argument: &Bytes) -> Result<i64, Reply> {
-    match integer(argument)? {
+pub(crate) fn parse_sample_count(argument: &Bytes) -> Result<i64, Reply> {
+    match parse_integer(argument)? {
         i64::MIN => Err(error::fixed(error::COUNT_RANGE)),
         count => Ok(count),
     }
@@ -61,8 +61,8 @@ impl Draw {
 
 /// Parses `key [count [word]]`. Returns the sample, and whether `word` (WITHVALUES or WITHSCORES)
 /// was given.
-pub(crate) fn draw_options(args: &Args<'_>, word: &str) -> Result<(Draw, bool), Reply> {
-    let count = args.get(2).map(draw_count).transpose()?;
+pub(crate) fn parse_sample_options(args: &Args<'_>, word: &str) -> Result<(Draw, bool), Reply> {
+    let count = args.get(2).map(parse_sample_count).transpose()?;
     let in_pairs = match args.get(3..).unwrap_or_default() {
         [] => false,
         [option] if is(option, word) => true,
@@ -75,7 +75,7 @@ pub(crate) fn draw_options(args: &Args<'_>, word: &str) -> Result<(Draw, bool), 
 const REPEATED_MAX: i64 = 1 << 20;
 
 /// Samples indexes into the `len` elements of `key`, and charges the lookups.
-pub(crate) fn charged_draw(
+pub(crate) fn sample_metered(
     meter: Meter<'_>,
     key: &[u8],
     request: &Draw,
@@ -87,11 +87,11 @@ pub(crate) fn charged_draw(
     };
     meter.hold(drawn * size_of::<usize>() as u64)?;
     meter.scan(key, drawn * ELEMENT_STEPS)?;
-    Ok(draw(request, len))
+    Ok(sample_indexes(request, len))
 }
 
 /// Returns the sampled indexes, each below `len`.
-fn draw(draw: &Draw, len: usize) -> Vec<usize> {
+fn sample_indexes(draw: &Draw, len: usize) -> Vec<usize> {
     if len == 0 {
         return Vec::new();
     }
@@ -100,12 +100,12 @@ fn draw(draw: &Draw, len: usize) -> Vec<usize> {
         None => vec![nth(0)],
         Some(count @ ..0) => (0..count.unsigned_abs()).map(nth).collect(),
         Some(count) if count as u64 >= len as u64 => (0..len).collect(),
-        Some(count) => different(nth, count as usize, len),
+        Some(count) => sample_distinct(nth, count as usize, len),
     }
 }
 
 /// Returns `count` distinct, uniformly chosen indexes below `len`, which must exceed `count`.
-fn different(nth: impl Fn(u64) -> usize, count: usize, len: usize) -> Vec<usize> {
+fn sample_distinct(nth: impl Fn(u64) -> usize, count: usize, len: usize) -> Vec<usize> {
     // Rejection sampling slows down as the set fills, so sample the complement if that is smaller.
     let is_sparse = count <= len / 2;
     let target = if is_sparse { count } else { len - count };
@@ -130,24 +130,24 @@ mod tests {
         for len in [1, 2, 10, 500] {
             for count in [0, 1, 5, len as i64 - 1, len as i64, 1000] {
                 for seed in 0..20 {
-                    let drawn = draw(&Draw { count: Some(count), seed }, len);
+                    let drawn = sample_indexes(&Draw { count: Some(count), seed }, len);
                     assert_eq!(drawn.len() as i64, count.min(len as i64));
                     assert!(drawn.iter().all(|at| *at < len));
                     let distinct: BTreeSet<_> = drawn.iter().collect();
                     assert_eq!(distinct.len(), drawn.len());
-                    let repeated = draw(&Draw { count: Some(-count), seed }, len);
+                    let repeated = sample_indexes(&Draw { count: Some(-count), seed }, len);
                     assert_eq!(repeated.len() as i64, count);
                 }
             }
         }
-        assert!(draw(&Draw { count: None, seed: 1 }, 0).is_empty());
+        assert!(sample_indexes(&Draw { count: None, seed: 1 }, 0).is_empty());
     }
 
     #[test]
     fn sampling_is_uniform() {
         let mut counts = [0; 10];
         for seed in 0..10_000 {
-            for at in draw(&Draw { count: Some(3), seed }, 10) {
+            for at in sample_indexes(&Draw { count: Some(3), seed }, 10) {
                 counts[at] += 1;
             }
         }

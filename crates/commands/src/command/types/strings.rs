@@ -12,11 +12,11 @@ use crate::command::framework::declare::{
 use crate::command::framework::entry::{Category, Entry, Flag, Group, KeySpec};
 use crate::command::framework::error;
 use crate::command::framework::reply::length;
-use crate::command::framework::typed::{if_string, look_up_string, string};
+use crate::command::framework::typed::{get_string, if_string, look_up_string};
 use crate::command::generic::deadline::{
-    Expiry, ExpiryOption, ExpiryOptions, ResolvedExpiry, deadline,
+    Expiry, ExpiryOption, ExpiryOptions, ResolvedExpiry, parse_deadline,
 };
-use crate::command::generic::expiry::end;
+use crate::command::generic::expiry::apply_deadline;
 use crate::command::{MAX_VALUE_BYTES, Parsed};
 use crate::{Access, AccessMut, EventClass};
 
@@ -42,7 +42,7 @@ command! {
 impl WriteCommand for Append {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
         let Self { key, value } = self;
-        let Some(record) = string(state, key)? else {
+        let Some(record) = get_string(state, key)? else {
             state.put(key, value.clone(), None);
             state.tell(EventClass::String, "append", key);
             return Ok(length(value.len()));
@@ -75,7 +75,7 @@ command! {
 
 impl ReadCommand for Get {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
-        value(state, &self.key)
+        string_reply(state, &self.key)
     }
 
     fn cost(&self) -> Cost {
@@ -98,7 +98,7 @@ command! {
 
 impl WriteCommand for GetDel {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let reply = value(state, &self.key)?;
+        let reply = string_reply(state, &self.key)?;
         state.delete(&self.key);
         Ok(reply)
     }
@@ -113,7 +113,7 @@ const GETEX: Entry = Entry::new("getex", -2, Group::String, "6.2.0")
     .categories(&[Category::String])
     .keys(&[KeySpec::new("RW access update", 1, 0, 1)])
     .syntax("key [expiration:EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|PERSIST]")
-    .parses_to::<GetEx>(getex)
+    .parses_to::<GetEx>(parse_getex)
     .doc("O(1)", "Returns the string at a key and changes its TTL.");
 
 command! {
@@ -137,21 +137,21 @@ impl WriteCommand for GetEx {
                     state.tell(EventClass::Generic, "persist", key);
                 }
             }
-            Expiry::Until(deadline) => end(state, key, *deadline),
+            Expiry::Until(deadline) => apply_deadline(state, key, *deadline),
         }
         Ok(Reply::Bulk(record.value))
     }
 
     fn only_frees(&self, now: LogTime) -> bool {
-        matches!(self.expiry, Expiry::Until(deadline) if deadline.is_over(now))
+        matches!(self.expiry, Expiry::Until(deadline) if deadline.has_passed(now))
     }
 }
 
-fn getex(args: &Args<'_>) -> Result<Parsed, Reply> {
+fn parse_getex(args: &Args<'_>) -> Result<Parsed, Reply> {
     let mut options = ExpiryOptions::default();
     let mut rest = args[2..].iter();
     while let Some(argument) = rest.next() {
-        match ExpiryOption::named(argument) {
+        match ExpiryOption::from_name(argument) {
             None | Some(ExpiryOption::Keep) => return fail(error::SYNTAX),
             Some(option) => options.take(option, &mut rest)?,
         }
@@ -171,7 +171,7 @@ const GETRANGE: Entry = Entry::new("getrange", 4, Group::String, "2.4.0")
     .categories(&[Category::String])
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .syntax("key start end")
-    .parses_to::<GetRange>(getrange)
+    .parses_to::<GetRange>(parse_getrange)
     .doc("O(N) in the length of the answer", "Returns a byte range of a string.");
 
 command! {
@@ -203,7 +203,7 @@ impl ReadCommand for GetRange {
     }
 }
 
-fn getrange(args: &Args<'_>) -> Result<Parsed, Reply> {
+fn parse_getrange(args: &Args<'_>) -> Result<Parsed, Reply> {
     Ok(GetRange { key: args.at(1), start: args.integer(2)?, end: args.integer(3)? }.into())
 }
 
@@ -232,12 +232,12 @@ command! {
 impl ReadCommand for MGet {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         // MGET returns nil for a value of another type.
-        let value = |key: &Bytes| value(state, key).unwrap_or(Reply::Nil);
+        let value = |key: &Bytes| string_reply(state, key).unwrap_or(Reply::Nil);
         Ok(Reply::Array(state.meter().collect(self.keys.iter().map(value))?))
     }
 
     fn cost(&self) -> Cost {
-        Cost::of_lookups(self.keys.len())
+        Cost::for_lookups(self.keys.len())
     }
 
     fn spread(&self) -> Spread {
@@ -251,7 +251,7 @@ const MSET: Entry = Entry::new("mset", -3, Group::String, "1.0.1")
     .keys(&[KeySpec::new("OW update", 1, -1, 2)])
     .tips(&["request_policy:multi_shard", "response_policy:all_succeeded"])
     .syntax("(key_value:key value)...")
-    .parses_to::<MSet>(|args| Ok(MSet { pairs: pairs(args, "mset")? }.into()))
+    .parses_to::<MSet>(|args| Ok(MSet { pairs: parse_pairs(args, "mset")? }.into()))
     .doc("O(N) in the number of keys", "Sets several strings atomically.");
 
 command! {
@@ -276,7 +276,7 @@ const MSETNX: Entry = Entry::new("msetnx", -3, Group::String, "1.0.1")
     .keys(&[KeySpec::new("OW insert", 1, -1, 2)])
     .tips(&["request_policy:multi_shard", "response_policy:agg_min"])
     .syntax("(key_value:key value)...")
-    .parses_to::<MSetNx>(|args| Ok(MSetNx { pairs: pairs(args, "msetnx")? }.into()))
+    .parses_to::<MSetNx>(|args| Ok(MSetNx { pairs: parse_pairs(args, "msetnx")? }.into()))
     .doc("O(N) in the number of keys", "Sets several strings if none of the keys exists.");
 
 command! {
@@ -298,7 +298,7 @@ impl WriteCommand for MSetNx {
     }
 }
 
-fn pairs(args: &Args<'_>, command: &str) -> Result<Vec<(Bytes, Bytes)>, Reply> {
+fn parse_pairs(args: &Args<'_>, command: &str) -> Result<Vec<(Bytes, Bytes)>, Reply> {
     if args.len().is_multiple_of(2) {
         return Err(error::wrong_arity(command));
     }
@@ -317,7 +317,7 @@ const PSETEX: Entry = Entry::new("psetex", 4, Group::String, "2.6.0")
     .categories(&[Category::String])
     .keys(&[KeySpec::new("OW update", 1, 0, 1)])
     .syntax("key milliseconds value")
-    .parses_to::<Set>(|args| set_for(args, false, "psetex"))
+    .parses_to::<Set>(|args| parse_setex(args, false, "psetex"))
     .doc("O(1)", "Sets a string with a TTL in milliseconds.");
 
 const SET: Entry = Entry::new("set", -3, Group::String, "1.0.0")
@@ -325,7 +325,7 @@ const SET: Entry = Entry::new("set", -3, Group::String, "1.0.0")
     .categories(&[Category::String])
     .keys(&[KeySpec::new("RW access update variable_flags", 1, 0, 1)])
     .syntax("key value [condition:NX|XX] [GET] [expiration:EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|KEEPTTL]")
-    .parses_to::<Set>(set)
+    .parses_to::<Set>(parse_set)
     .doc("O(1)", "Sets a key to a string, optionally with a condition or a TTL.");
 
 command! {
@@ -422,7 +422,7 @@ impl WriteCommand for Set {
     }
 }
 
-fn set(args: &Args<'_>) -> Result<Parsed, Reply> {
+fn parse_set(args: &Args<'_>) -> Result<Parsed, Reply> {
     let mut set = Set::new(args.at(1), args.at(2));
     let mut options = ExpiryOptions::default();
     let mut rest = args[3..].iter();
@@ -434,7 +434,7 @@ fn set(args: &Args<'_>) -> Result<Parsed, Reply> {
         } else if argument.eq_ignore_ascii_case(b"GET") {
             set.get = true;
         } else {
-            match ExpiryOption::named(argument) {
+            match ExpiryOption::from_name(argument) {
                 None | Some(ExpiryOption::Persist) => return fail(error::SYNTAX),
                 Some(option) => options.take(option, &mut rest)?,
             }
@@ -449,11 +449,11 @@ const SETEX: Entry = Entry::new("setex", 4, Group::String, "2.0.0")
     .categories(&[Category::String])
     .keys(&[KeySpec::new("OW update", 1, 0, 1)])
     .syntax("key seconds value")
-    .parses_to::<Set>(|args| set_for(args, true, "setex"))
+    .parses_to::<Set>(|args| parse_setex(args, true, "setex"))
     .doc("O(1)", "Sets a string with a TTL in seconds.");
 
-fn set_for(args: &Args<'_>, seconds: bool, command: &'static str) -> Result<Parsed, Reply> {
-    let expiry = Expiry::Until(deadline(&args[2], seconds, false, command)?);
+fn parse_setex(args: &Args<'_>, seconds: bool, command: &'static str) -> Result<Parsed, Reply> {
+    let expiry = Expiry::Until(parse_deadline(&args[2], seconds, false, command)?);
     Ok(Set { expiry, ..Set::new(args.at(1), args.at(3)) }.into())
 }
 
@@ -486,7 +486,7 @@ const SETRANGE: Entry = Entry::new("setrange", 4, Group::String, "2.2.0")
     .categories(&[Category::String])
     .keys(&[KeySpec::new("RW update", 1, 0, 1)])
     .syntax("key offset value")
-    .parses_to::<SetRange>(setrange)
+    .parses_to::<SetRange>(parse_setrange)
     .doc("O(N) in the length of the value", "Overwrites a string from an offset.")
     .differs("Strings are limited to 8 MiB.");
 
@@ -520,7 +520,7 @@ impl WriteCommand for SetRange {
     }
 }
 
-fn setrange(args: &Args<'_>) -> Result<Parsed, Reply> {
+fn parse_setrange(args: &Args<'_>) -> Result<Parsed, Reply> {
     match u64::try_from(args.integer(2)?) {
         Ok(offset) => Ok(SetRange { key: args.at(1), offset, value: args.at(3) }.into()),
         Err(_) => fail(error::OFFSET_RANGE),
@@ -555,11 +555,11 @@ const SUBSTR: Entry = Entry::new("substr", 4, Group::String, "1.0.0")
     .categories(&[Category::String])
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .syntax("key start end")
-    .parses_to::<GetRange>(getrange)
+    .parses_to::<GetRange>(parse_getrange)
     .doc("O(N) in the length of the answer", "Older name of GETRANGE.");
 
 /// Returns the string at `key` as a reply, or nil if the key is absent.
-fn value(state: &dyn Access, key: &[u8]) -> Result<Reply, Reply> {
+fn string_reply(state: &dyn Access, key: &[u8]) -> Result<Reply, Reply> {
     Ok(look_up_string(state, key)?.map_or(Reply::Nil, |record| Reply::Bulk(record.value)))
 }
 
@@ -568,7 +568,7 @@ pub(crate) fn value_and_expiry(
     state: &dyn Access,
     key: &[u8],
 ) -> Result<(Bytes, Option<LogTime>), Reply> {
-    let record = string(state, key)?;
+    let record = get_string(state, key)?;
     Ok(record.map_or((Bytes::new(), None), |record| (record.value, record.expires)))
 }
 

@@ -17,16 +17,16 @@ const VERSION: u8 = 1;
 /// Maximum size of a frame body, which holds one page of a view or a single larger key-value pair.
 const BODY_MAX: u32 = 64 << 20;
 
-const HEAD: u8 = 1;
+const HEADER: u8 = 1;
 const ROWS: u8 = 2;
 const END: u8 = 3;
 /// Like `ROWS`, with a type tag per value. Written only if some value is not a string, so that
 /// older releases can read any backup whose data they support.
-const ROWS_OF_ANY_KIND: u8 = 4;
+const TYPED_ROWS: u8 = 4;
 
 /// The backup header, which identifies its source.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Head {
+pub(super) struct Header {
     pub(super) cluster: u64,
     /// Unix time in milliseconds, by the clock of the machine that wrote the backup.
     pub(super) taken_at_ms: u64,
@@ -62,7 +62,7 @@ pub(super) struct Writer<W> {
 }
 
 impl<W: Write> Writer<W> {
-    pub(super) fn begin(mut file: W, header: &Head) -> io::Result<Self> {
+    pub(super) fn new(mut file: W, header: &Header) -> io::Result<Self> {
         file.write_all(MAGIC)?;
         file.write_all(&[VERSION])?;
         let mut writer = Self { file, next: 0, totals: Totals::default() };
@@ -74,11 +74,11 @@ impl<W: Write> Writer<W> {
             body.extend_from_slice(&group.to_le_bytes());
             body.extend_from_slice(&applied.to_le_bytes());
         }
-        writer.frame(HEAD, &body)?;
+        writer.write_frame(HEADER, &body)?;
         Ok(writer)
     }
 
-    pub(super) fn rows(&mut self, rows: &[AnyRow]) -> io::Result<()> {
+    pub(super) fn write_rows(&mut self, rows: &[AnyRow]) -> io::Result<()> {
         let mut raw = Vec::new();
         let are_strings = rows.iter().all(|row| row.kind == 0);
         for AnyRow { row: Row { key, value, expires_at_ms }, kind } in rows {
@@ -92,20 +92,20 @@ impl<W: Write> Writer<W> {
             raw.extend_from_slice(value);
         }
         self.totals.count(rows);
-        let kind = if are_strings { ROWS } else { ROWS_OF_ANY_KIND };
-        self.frame(kind, &lz4_flex::block::compress_prepend_size(&raw))
+        let kind = if are_strings { ROWS } else { TYPED_ROWS };
+        self.write_frame(kind, &lz4_flex::block::compress_prepend_size(&raw))
     }
 
     /// Writes the end frame and flushes. The caller must sync the file.
-    pub(super) fn end(mut self) -> io::Result<(W, Totals)> {
+    pub(super) fn finish(mut self) -> io::Result<(W, Totals)> {
         let mut body = self.totals.keys.to_le_bytes().to_vec();
         body.extend_from_slice(&self.totals.bytes.to_le_bytes());
-        self.frame(END, &body)?;
+        self.write_frame(END, &body)?;
         self.file.flush()?;
         Ok((self.file, self.totals))
     }
 
-    fn frame(&mut self, kind: u8, body: &[u8]) -> io::Result<()> {
+    fn write_frame(&mut self, kind: u8, body: &[u8]) -> io::Result<()> {
         self.file.write_all(&length(body)?.to_le_bytes())?;
         self.file.write_all(&checksum(self.next, kind, body).to_le_bytes())?;
         self.file.write_all(&[kind])?;
@@ -133,13 +133,13 @@ pub(super) enum BackupError {
     #[error("read failed: {0}")]
     Io(#[from] io::Error),
     #[error("not a Kontiki backup: wrong magic number")]
-    Foreign,
+    BadMagic,
     #[error("unsupported format version {0}: this release reads version {VERSION}")]
     Version(u8),
     #[error("truncated at byte {0}, before the end frame")]
-    Cut(u64),
+    Truncated(u64),
     #[error("corrupt: the frame at byte {at} {problem}")]
-    Altered { at: u64, problem: &'static str },
+    Corrupt { at: u64, problem: &'static str },
 }
 
 /// A backup reader. Every returned row has passed its checksum, but the file is only known to be
@@ -154,37 +154,37 @@ pub(super) struct Reader<R> {
 }
 
 impl<R: Read> Reader<R> {
-    pub(super) fn begin(mut file: R) -> Result<(Self, Head), BackupError> {
+    pub(super) fn open(mut file: R) -> Result<(Self, Header), BackupError> {
         let mut start = Vec::new();
         (&mut file).take(MAGIC.len() as u64 + 1).read_to_end(&mut start)?;
         let version = match start.split_at_checked(MAGIC.len()) {
             Some((magic, [version])) if magic == MAGIC => *version,
-            Some((magic, [])) if magic == MAGIC => return Err(BackupError::Cut(7)),
-            _ => return Err(BackupError::Foreign),
+            Some((magic, [])) if magic == MAGIC => return Err(BackupError::Truncated(7)),
+            _ => return Err(BackupError::BadMagic),
         };
         if version != VERSION {
             return Err(BackupError::Version(version));
         }
         let at = start.len() as u64;
         let mut reader = Self { file, next: 0, at, totals: Totals::default(), is_ended: false };
-        let (kind, body) = reader.frame()?;
-        let header = (kind == HEAD).then(|| read_head(&body)).flatten();
+        let (kind, body) = reader.read_frame()?;
+        let header = (kind == HEADER).then(|| decode_header(&body)).flatten();
         let problem = "is not a backup header";
-        let header = header.ok_or(BackupError::Altered { at, problem })?;
+        let header = header.ok_or(BackupError::Corrupt { at, problem })?;
         Ok((reader, header))
     }
 
     /// Returns the next frame's rows, or `None` after a valid end frame.
-    pub(super) fn rows(&mut self) -> Result<Option<Vec<AnyRow>>, BackupError> {
+    pub(super) fn next_rows(&mut self) -> Result<Option<Vec<AnyRow>>, BackupError> {
         if self.is_ended {
             return Ok(None);
         }
         let at = self.at;
-        let corrupt = |problem| BackupError::Altered { at, problem };
-        match self.frame()? {
-            (kind @ (ROWS | ROWS_OF_ANY_KIND), body) => {
+        let corrupt = |problem| BackupError::Corrupt { at, problem };
+        match self.read_frame()? {
+            (kind @ (ROWS | TYPED_ROWS), body) => {
                 let rows =
-                    unpack(body, kind == ROWS_OF_ANY_KIND).ok_or(corrupt("has malformed rows"))?;
+                    decode_rows(body, kind == TYPED_ROWS).ok_or(corrupt("has malformed rows"))?;
                 self.totals.count(&rows);
                 Ok(Some(rows))
             }
@@ -210,23 +210,23 @@ impl<R: Read> Reader<R> {
         self.totals
     }
 
-    fn frame(&mut self) -> Result<(u8, Bytes), BackupError> {
+    fn read_frame(&mut self) -> Result<(u8, Bytes), BackupError> {
         let mut header = Vec::new();
         (&mut self.file).take(9).read_to_end(&mut header)?;
         let mut cursor = ByteReader::new(&header);
-        let truncated = BackupError::Cut(self.at + header.len() as u64);
+        let truncated = BackupError::Truncated(self.at + header.len() as u64);
         let (Some(length), Some(crc), Some(kind)) = (cursor.u32_le(), cursor.u32_le(), cursor.u8())
         else {
             return Err(truncated);
         };
-        let corrupt = |problem| BackupError::Altered { at: self.at, problem };
+        let corrupt = |problem| BackupError::Corrupt { at: self.at, problem };
         if length > BODY_MAX {
             return Err(corrupt("exceeds the maximum frame size"));
         }
         let mut body = Vec::new();
         (&mut self.file).take(length.into()).read_to_end(&mut body)?;
         if body.len() as u64 != u64::from(length) {
-            return Err(BackupError::Cut(self.at + 9 + body.len() as u64));
+            return Err(BackupError::Truncated(self.at + 9 + body.len() as u64));
         }
         if checksum(self.next, kind, &body) != crc {
             return Err(corrupt("has a checksum mismatch"));
@@ -237,7 +237,7 @@ impl<R: Read> Reader<R> {
     }
 }
 
-fn read_head(body: &[u8]) -> Option<Head> {
+fn decode_header(body: &[u8]) -> Option<Header> {
     let mut cursor = ByteReader::new(body);
     let mut number = || cursor.u64_le();
     let (cluster, taken_at_ms, epoch) = (number()?, number()?, number()?);
@@ -245,10 +245,10 @@ fn read_head(body: &[u8]) -> Option<Head> {
     while !cursor.is_empty() {
         groups.push((cursor.u32_le()?, cursor.u64_le()?));
     }
-    Some(Head { cluster, taken_at_ms, epoch, groups })
+    Some(Header { cluster, taken_at_ms, epoch, groups })
 }
 
-fn unpack(body: Bytes, has_kinds: bool) -> Option<Vec<AnyRow>> {
+fn decode_rows(body: Bytes, has_kinds: bool) -> Option<Vec<AnyRow>> {
     let (claimed_length, compressed) = lz4_flex::block::uncompressed_size(&body).ok()?;
     if claimed_length > BODY_MAX as usize {
         return None;
@@ -275,8 +275,8 @@ mod tests {
 
     use super::*;
 
-    fn head() -> Head {
-        Head { cluster: 7, taken_at_ms: 8, epoch: 9, groups: vec![(1, 100), (2, 200)] }
+    fn head() -> Header {
+        Header { cluster: 7, taken_at_ms: 8, epoch: 9, groups: vec![(1, 100), (2, 200)] }
     }
 
     fn row(key: &str, value: &[u8], expires_at_ms: Option<u64>) -> AnyRow {
@@ -292,20 +292,20 @@ mod tests {
         ]
     }
 
-    fn written() -> Vec<u8> {
-        let mut writer = Writer::begin(Vec::new(), &head()).unwrap();
+    fn sample_backup() -> Vec<u8> {
+        let mut writer = Writer::new(Vec::new(), &head()).unwrap();
         for page in pages() {
-            writer.rows(&page).unwrap();
+            writer.write_rows(&page).unwrap();
         }
-        let (file, totals) = writer.end().unwrap();
+        let (file, totals) = writer.finish().unwrap();
         assert_eq!(totals, Totals { keys: 4, bytes: 5010 });
         file
     }
 
-    fn read(file: &[u8]) -> Result<(Head, Vec<Vec<AnyRow>>), BackupError> {
-        let (mut reader, head) = Reader::begin(file)?;
+    fn read(file: &[u8]) -> Result<(Header, Vec<Vec<AnyRow>>), BackupError> {
+        let (mut reader, head) = Reader::open(file)?;
         let mut pages = Vec::new();
-        while let Some(rows) = reader.rows()? {
+        while let Some(rows) = reader.next_rows()? {
             pages.push(rows);
         }
         Ok((head, pages))
@@ -313,16 +313,16 @@ mod tests {
 
     #[test]
     fn backup_round_trips() {
-        assert_eq!(read(&written()).unwrap(), (head(), pages()));
+        assert_eq!(read(&sample_backup()).unwrap(), (head(), pages()));
     }
 
     #[test]
     fn all_value_types_round_trip() {
         let row = |kind| AnyRow { kind, ..row("key", b"form", Some(9)) };
         let pages = [vec![row(5), row(0)], vec![row(0)], vec![row(6)]];
-        let mut writer = Writer::begin(Vec::new(), &head()).unwrap();
-        pages.iter().for_each(|page| writer.rows(page).unwrap());
-        let (file, _) = writer.end().unwrap();
+        let mut writer = Writer::new(Vec::new(), &head()).unwrap();
+        pages.iter().for_each(|page| writer.write_rows(page).unwrap());
+        let (file, _) = writer.finish().unwrap();
         assert_eq!(read(&file).unwrap(), (head(), pages.to_vec()));
     }
 
@@ -330,7 +330,7 @@ mod tests {
     fn reads_version_1_golden_file() {
         let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/version-1.backup");
         if std::env::var_os("KONTIKI_REWRITE").is_some() {
-            std::fs::write(&golden, written()).unwrap();
+            std::fs::write(&golden, sample_backup()).unwrap();
         }
         let file = std::fs::read(&golden).unwrap();
         assert_eq!(read(&file).unwrap(), (head(), pages()));
@@ -338,23 +338,23 @@ mod tests {
 
     #[test]
     fn rejects_truncated_file() {
-        let file = written();
+        let file = sample_backup();
         for end in 0..file.len() {
             let error = read(&file[..end]).unwrap_err();
             let is_expected = match error {
-                BackupError::Foreign => end < MAGIC.len(),
-                BackupError::Cut(at) => at == end as u64,
+                BackupError::BadMagic => end < MAGIC.len(),
+                BackupError::Truncated(at) => at == end as u64,
                 _ => false,
             };
             assert!(is_expected, "{end}: {error}");
         }
         let more = [&file[..], b"x"].concat();
-        assert!(matches!(read(&more), Err(BackupError::Altered { .. })));
+        assert!(matches!(read(&more), Err(BackupError::Corrupt { .. })));
     }
 
     #[test]
     fn detects_any_bit_flip() {
-        let file = written();
+        let file = sample_backup();
         for at in 0..file.len() {
             for bit in 0..8 {
                 let mut corrupt = file.clone();
@@ -367,26 +367,26 @@ mod tests {
     #[test]
     fn rejects_reordered_frames() {
         let rows = |text: &str| {
-            let mut writer = Writer::begin(Vec::new(), &head()).unwrap();
+            let mut writer = Writer::new(Vec::new(), &head()).unwrap();
             let start = writer.file.len();
-            writer.rows(&[row(text, b"", None)]).unwrap();
+            writer.write_rows(&[row(text, b"", None)]).unwrap();
             (start, writer)
         };
         let (start, mut writer) = rows("a");
         let first = writer.file[start..].to_vec();
-        writer.rows(&[row("b", b"", None)]).unwrap();
+        writer.write_rows(&[row("b", b"", None)]).unwrap();
         // Replace the second frame with a copy of the first.
         let second = start + first.len()..;
         writer.file.splice(second, first);
-        let (file, _) = writer.end().unwrap();
+        let (file, _) = writer.finish().unwrap();
         let error = read(&file).unwrap_err();
-        assert!(matches!(error, BackupError::Altered { .. }), "{error}");
+        assert!(matches!(error, BackupError::Corrupt { .. }), "{error}");
     }
 
     proptest! {
         #[test]
         fn arbitrary_bytes_do_not_panic(tail in prop::collection::vec(any::<u8>(), 0..200)) {
-            let mut file = written();
+            let mut file = sample_backup();
             file.truncate(8);
             file.extend_from_slice(&tail);
             prop_assert!(read(&file).is_err());

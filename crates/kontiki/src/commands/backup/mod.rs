@@ -23,7 +23,7 @@ use tokio::task::JoinSet;
 use crate::cli::BackupArgs;
 use crate::commands::bulk::{PAGE_BYTES, connect, runtime};
 use crate::connect::client_error;
-use file::{Head, Totals, Writer};
+use file::{Header, Totals, Writer};
 
 pub(crate) use restore::run as restore;
 pub(crate) use salvage::run as recover_with_loss;
@@ -38,7 +38,7 @@ pub(crate) fn backup(args: &BackupArgs) -> Result<()> {
     runtime()?.block_on(async {
         let client = connect(&args.address.connector()?).await?;
         let partial = with_suffix(&args.file, "partial");
-        let written = write(&client, &partial).await;
+        let written = write_backup(&client, &partial).await;
         let (totals, groups) = match written {
             Ok(written) => written,
             Err(error) => {
@@ -57,7 +57,7 @@ pub(crate) fn backup(args: &BackupArgs) -> Result<()> {
 }
 
 /// Writes and syncs the backup. Returns its totals and the number of groups.
-async fn write(client: &Client, path: &Path) -> Result<(Totals, usize)> {
+async fn write_backup(client: &Client, path: &Path) -> Result<(Totals, usize)> {
     let views = client
         .open_views()
         .await
@@ -69,7 +69,7 @@ async fn write(client: &Client, path: &Path) -> Result<(Totals, usize)> {
              cross-group transaction"
         );
     }
-    let header = Head {
+    let header = Header {
         cluster: client.status().await.map_err(client_error)?.cluster_id,
         taken_at_ms: SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis() as u64,
         epoch: views.groups.first().map_or(0, |view| view.opened.epoch),
@@ -77,7 +77,7 @@ async fn write(client: &Client, path: &Path) -> Result<(Totals, usize)> {
     };
     let file = create_private(path).with_context(|| format!("cannot write {}", path.display()))?;
     let context = || format!("cannot write {}", path.display());
-    let mut writer = Writer::begin(BufWriter::new(file), &header).with_context(context)?;
+    let mut writer = Writer::new(BufWriter::new(file), &header).with_context(context)?;
 
     let (sender, mut pages) = mpsc::channel::<Vec<AnyRow>>(READERS);
     let mut pending_views = views.groups.clone();
@@ -86,10 +86,10 @@ async fn write(client: &Client, path: &Path) -> Result<(Totals, usize)> {
         while readers.len() < READERS
             && let Some(view) = pending_views.pop()
         {
-            readers.spawn(read(view, sender.clone()));
+            readers.spawn(read_view(view, sender.clone()));
         }
         tokio::select! {
-            Some(rows) = pages.recv() => writer.rows(&rows).with_context(context)?,
+            Some(rows) = pages.recv() => writer.write_rows(&rows).with_context(context)?,
             joined = readers.join_next() => match joined {
                 Some(read) => read??,
                 None => break,
@@ -99,15 +99,15 @@ async fn write(client: &Client, path: &Path) -> Result<(Totals, usize)> {
     // All readers have finished. Drop the last sender, so that draining the queue terminates.
     drop(sender);
     while let Some(rows) = pages.recv().await {
-        writer.rows(&rows).with_context(context)?;
+        writer.write_rows(&rows).with_context(context)?;
     }
-    let (file, totals) = writer.end().with_context(context)?;
+    let (file, totals) = writer.finish().with_context(context)?;
     file.into_inner().map_err(|error| error.into_error()).with_context(context)?.sync_all()?;
     Ok((totals, views.groups.len()))
 }
 
 /// Reads a view to its end, and sends its pages to the writer.
-async fn read(view: GroupView, pages: mpsc::Sender<Vec<AnyRow>>) -> Result<()> {
+async fn read_view(view: GroupView, pages: mpsc::Sender<Vec<AnyRow>>) -> Result<()> {
     let GroupView { group, address, node, opened } = view;
     let mut after: Option<Bytes> = None;
     loop {

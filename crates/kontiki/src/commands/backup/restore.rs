@@ -10,14 +10,14 @@ use std::process::{Child, Command, Stdio};
 use anyhow::{Context, Result, bail};
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::file::{Head, Reader, Totals};
+use super::file::{Header, Reader, Totals};
 use super::{sync_parent, with_suffix};
 use crate::cli::RestoreArgs;
-use crate::commands::bulk::{BulkLoader, runtime, show};
+use crate::commands::bulk::{BulkLoader, runtime, show_progress};
 use crate::connect::{Connector, NODE_VARIABLES};
 
 pub(crate) fn run(args: &RestoreArgs) -> Result<()> {
-    let (header, totals) = check(&args.file)?;
+    let (header, totals) = verify_file(&args.file)?;
     let Totals { keys, bytes } = totals;
     let taken_at = header.taken_at_ms / 1000;
     if args.check {
@@ -31,8 +31,10 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<()> {
         return Ok(());
     }
     match &args.dir {
-        Some(dir) => into_directory(args, dir, totals)?,
-        None => runtime()?.block_on(into_store(args, &args.address.connector()?, totals))?,
+        Some(dir) => restore_into_dir(args, dir, totals)?,
+        None => {
+            runtime()?.block_on(restore_into_store(args, &args.address.connector()?, totals))?
+        }
     }
     println!("{keys} keys, {bytes} bytes are restored");
     if let Some(dir) = &args.dir {
@@ -42,36 +44,40 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<()> {
 }
 
 /// Verifies the whole file, and returns its header and totals.
-fn check(path: &Path) -> Result<(Head, Totals)> {
+fn verify_file(path: &Path) -> Result<(Header, Totals)> {
     let context = || format!("the backup {} cannot be used", path.display());
     let (mut reader, header) = open(path)?;
-    while reader.rows().with_context(context)?.is_some() {}
+    while reader.next_rows().with_context(context)?.is_some() {}
     Ok((header, reader.totals()))
 }
 
-fn open(path: &Path) -> Result<(Reader<BufReader<File>>, Head)> {
+fn open(path: &Path) -> Result<(Reader<BufReader<File>>, Header)> {
     let file = File::open(path).with_context(|| format!("cannot open {}", path.display()))?;
-    let opened = Reader::begin(BufReader::with_capacity(1 << 20, file));
+    let opened = Reader::open(BufReader::with_capacity(1 << 20, file));
     opened.with_context(|| format!("the backup {} cannot be used", path.display()))
 }
 
 /// Loads the backup into a running store.
-async fn into_store(args: &RestoreArgs, connector: &Connector, totals: Totals) -> Result<()> {
+async fn restore_into_store(
+    args: &RestoreArgs,
+    connector: &Connector,
+    totals: Totals,
+) -> Result<()> {
     let partial_hint =
         "the backup was only partly restored\nhint: restore again with --replace or --mirror";
-    let mut loader = BulkLoader::begin(connector, &args.overwrite, partial_hint).await?;
+    let mut loader = BulkLoader::open(connector, &args.overwrite, partial_hint).await?;
     let (mut reader, _) = open(&args.file)?;
-    while let Some(rows) = reader.rows()? {
+    while let Some(rows) = reader.next_rows()? {
         let written = loader.add(rows).await?;
-        show(&format!("{written} of {} keys", totals.keys));
+        show_progress(&format!("{written} of {} keys", totals.keys));
     }
-    loader.end(None).await?;
+    loader.finish(None).await?;
     Ok(())
 }
 
 /// Restores into a new local cluster. Its directory is renamed to `dir` only once the restore is
 /// complete.
-fn into_directory(args: &RestoreArgs, dir: &Path, totals: Totals) -> Result<()> {
+fn restore_into_dir(args: &RestoreArgs, dir: &Path, totals: Totals) -> Result<()> {
     let staging = with_suffix(dir, "restoring");
     for path in [dir, &staging] {
         if path.exists() {
@@ -85,7 +91,7 @@ fn into_directory(args: &RestoreArgs, dir: &Path, totals: Totals) -> Result<()> 
     let mut cluster = TemporaryCluster::start(args, &staging)?;
     let connector =
         Connector::local(&cluster.address).with_min_timeout(args.address.call_timeout());
-    runtime()?.block_on(into_store(args, &connector, totals))?;
+    runtime()?.block_on(restore_into_store(args, &connector, totals))?;
     cluster.stop()?;
     fs::rename(&staging, dir)
         .with_context(|| format!("cannot rename the directory to {}", dir.display()))?;

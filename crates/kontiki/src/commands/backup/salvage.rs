@@ -11,7 +11,7 @@ use anyhow::{Context, Result, bail};
 use kontiki_client::{AnyRow, Row};
 use kontiki_node::salvage::{KeyRow, Salvage};
 
-use super::file::{Head, Totals, Writer};
+use super::file::{Header, Totals, Writer};
 use super::{create_private, sync_parent, with_suffix};
 use crate::cli::SalvageArgs;
 
@@ -66,7 +66,7 @@ fn recover(args: &SalvageArgs, scratch: &Path) -> Result<Totals> {
             missing.len()
         );
     }
-    let header = Head {
+    let header = Header {
         cluster: salvage.cluster(),
         taken_at_ms: SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis() as u64,
         epoch: salvage.epoch(),
@@ -75,10 +75,10 @@ fn recover(args: &SalvageArgs, scratch: &Path) -> Result<Totals> {
     let partial = with_suffix(&args.file, "partial");
     let context = || format!("cannot write {}", partial.display());
     let mut writer =
-        Writer::begin(BufWriter::new(create_private(&partial).with_context(context)?), &header)
+        Writer::new(BufWriter::new(create_private(&partial).with_context(context)?), &header)
             .with_context(context)?;
-    salvage.read(|rows| writer.rows(&rows.into_iter().map(as_row).collect::<Vec<_>>()))?;
-    let (file, totals) = writer.end().with_context(context)?;
+    salvage.read(|rows| writer.write_rows(&rows.into_iter().map(as_row).collect::<Vec<_>>()))?;
+    let (file, totals) = writer.finish().with_context(context)?;
     file.into_inner().map_err(|error| error.into_error()).with_context(context)?.sync_all()?;
     fs::rename(&partial, &args.file)
         .with_context(|| format!("cannot rename the backup to {}", args.file.display()))?;

@@ -19,24 +19,22 @@ const ITEM_MAX: usize = 1 << 30;
 const CHECKSUM_BYTES: usize = 8;
 
 /// Validates the whole file, counting importable keys and recording skipped ones.
-pub(super) fn read(path: &Path, summary: &mut ImportSummary) -> Result<()> {
-    let mut dump = Dump::open(path)?;
+pub(super) fn validate(path: &Path, summary: &mut ImportSummary) -> Result<()> {
+    let mut dump = RdbReader::open(path)?;
     let mut database = 0;
     loop {
         match dump.next()? {
             Record::Item(Item::Key { key, value, ends_at: expires_at }) => {
-                summary.key(database, &key, &value, expires_at);
+                summary.convert_key(database, &key, &value, expires_at);
             }
             Record::Unsupported { key, value } => {
-                summary.leave_out(database, &key, &value.to_string())
+                summary.skip_key(database, &key, &value.to_string())
             }
             Record::Item(Item::Library(text)) => {
-                summary.leave_out_library(
-                    text.split(|byte| *byte == b'\n').next().unwrap_or_default(),
-                );
+                summary.skip_library(text.split(|byte| *byte == b'\n').next().unwrap_or_default());
             }
             Record::Item(Item::Database(number)) => database = number,
-            Record::Item(Item::End) => return dump.end(),
+            Record::Item(Item::End) => return dump.verify_trailer(),
             Record::Item(_) => {}
         }
     }
@@ -44,7 +42,7 @@ pub(super) fn read(path: &Path, summary: &mut ImportSummary) -> Result<()> {
 
 /// Imports the keys of a file that `read` has validated.
 pub(super) async fn copy(path: &Path, keys: u64, loader: &mut BulkLoader) -> Result<()> {
-    let mut dump = Dump::open(path)?;
+    let mut dump = RdbReader::open(path)?;
     let (mut summary, mut buffer, mut database) =
         (ImportSummary::default(), RowBuffer::default(), 0);
     let progress_suffix = format!("of {keys} keys");
@@ -52,36 +50,36 @@ pub(super) async fn copy(path: &Path, keys: u64, loader: &mut BulkLoader) -> Res
         let Record::Item(item) = dump.next()? else { continue };
         match item {
             Item::Key { key, value, ends_at: expires_at } => {
-                let rows = summary.key(database, &key, &value, expires_at);
+                let rows = summary.convert_key(database, &key, &value, expires_at);
                 buffer.add(rows, &progress_suffix, loader).await?;
             }
             Item::Database(number) => database = number,
-            Item::End => return buffer.write(&progress_suffix, loader).await,
+            Item::End => return buffer.flush(&progress_suffix, loader).await,
             _ => {}
         }
     }
 }
 
 /// A streaming RDB reader.
-struct Dump {
+struct RdbReader {
     file: File,
     name: String,
     format: Format,
     /// Buffered input that has not been parsed yet.
-    bytes: Bytes,
-    is_at_end: bool,
+    buffer: Bytes,
+    is_eof: bool,
     /// Running checksum of the parsed input.
-    sum: u64,
+    checksum: u64,
 }
 
-impl Dump {
+impl RdbReader {
     fn open(path: &Path) -> Result<Self> {
         let name = path.display().to_string();
         let mut file = File::open(path).with_context(|| format!("cannot open {name}"))?;
         let mut header = Vec::new();
         let read = file.by_ref().take(VERSION_BYTES as u64).read_to_end(&mut header);
         read.with_context(|| format!("cannot read {name}"))?;
-        let Some(format) = header.first_chunk().and_then(Format::of) else {
+        let Some(format) = header.first_chunk().and_then(Format::from_header) else {
             bail!(
                 "{name} is not an RDB file: it does not start with REDIS or VALKEY and a \
                  version\nhint: an append-only directory contains one, NAME.base.rdb; `redis-cli \
@@ -89,41 +87,41 @@ impl Dump {
             );
         };
         let checksum = rdb::checksum(0, &header);
-        Ok(Self { file, name, format, bytes: Bytes::new(), is_at_end: false, sum: checksum })
+        Ok(Self { file, name, format, buffer: Bytes::new(), is_eof: false, checksum })
     }
 
     fn next(&mut self) -> Result<Record> {
         loop {
-            let parsed = self.format.record(&self.bytes);
+            let parsed = self.format.record(&self.buffer);
             match parsed.with_context(|| format!("{} cannot be read", self.name))? {
                 Some((record, rest)) => {
-                    self.pass(self.bytes.len() - rest.len());
+                    self.consume(self.buffer.len() - rest.len());
                     return Ok(record);
                 }
-                None if self.is_at_end => {
+                None if self.is_eof => {
                     bail!("{} is truncated: it ends in the middle of a key", self.name)
                 }
-                None if self.bytes.len() > ITEM_MAX => {
+                None if self.buffer.len() > ITEM_MAX => {
                     bail!("{} is damaged, or has a value of more than 1 GiB", self.name)
                 }
-                None => self.read_on()?,
+                None => self.fill_buffer()?,
             }
         }
     }
 
     /// Verifies the trailing checksum, and that no data follows it. A checksum of 0 means that the
     /// server had checksums disabled.
-    fn end(&mut self) -> Result<()> {
-        while !self.is_at_end && self.bytes.len() <= CHECKSUM_BYTES {
-            self.read_on()?;
+    fn verify_trailer(&mut self) -> Result<()> {
+        while !self.is_eof && self.buffer.len() <= CHECKSUM_BYTES {
+            self.fill_buffer()?;
         }
-        let mut rest = &self.bytes[..];
+        let mut rest = &self.buffer[..];
         if self.format.has_checksum() {
             let Some((checksum, trailing)) = rest.split_first_chunk::<CHECKSUM_BYTES>() else {
                 bail!("{} is truncated: the checksum is missing", self.name);
             };
             let checksum = u64::from_le_bytes(*checksum);
-            if checksum != 0 && checksum != self.sum {
+            if checksum != 0 && checksum != self.checksum {
                 bail!("{} is corrupt: checksum mismatch", self.name);
             }
             rest = trailing;
@@ -138,18 +136,18 @@ impl Dump {
         Ok(())
     }
 
-    fn pass(&mut self, length: usize) {
-        self.sum = rdb::checksum(self.sum, &self.bytes.split_to(length));
+    fn consume(&mut self, length: usize) {
+        self.checksum = rdb::checksum(self.checksum, &self.buffer.split_to(length));
     }
 
     /// Reads more input, at least doubling the buffer unless the file ends.
-    fn read_on(&mut self) -> Result<()> {
-        let wanted = self.bytes.len().max(CHUNK);
-        let mut bytes = Vec::with_capacity(self.bytes.len() + wanted);
-        bytes.extend_from_slice(&self.bytes);
+    fn fill_buffer(&mut self) -> Result<()> {
+        let wanted = self.buffer.len().max(CHUNK);
+        let mut bytes = Vec::with_capacity(self.buffer.len() + wanted);
+        bytes.extend_from_slice(&self.buffer);
         let read = self.file.by_ref().take(wanted as u64).read_to_end(&mut bytes);
-        self.is_at_end = read.with_context(|| format!("cannot read {}", self.name))? < wanted;
-        self.bytes = bytes.into();
+        self.is_eof = read.with_context(|| format!("cannot read {}", self.name))? < wanted;
+        self.buffer = bytes.into();
         Ok(())
     }
 }

@@ -23,14 +23,14 @@ const PIPELINE_BYTES: usize = 8 << 20;
 #[derive(Debug, PartialEq)]
 pub(super) struct Server {
     address: String,
-    login: Vec<Bytes>,
+    credentials: Vec<Bytes>,
     /// The database to import, or `None` for all.
     database: Option<u64>,
 }
 
 impl Server {
     /// Parses a `redis://` URL. Returns `None` if the text is not a URL.
-    pub(super) fn named(url: &str) -> Result<Option<Self>> {
+    pub(super) fn from_url(url: &str) -> Result<Option<Self>> {
         let Some((scheme, rest)) = url.split_once("://") else { return Ok(None) };
         if scheme.eq_ignore_ascii_case("rediss") {
             bail!(
@@ -51,9 +51,9 @@ impl Server {
         let host = if host.is_empty() { "localhost" } else { host };
         let address = if has_port { host.to_owned() } else { format!("{host}:6379") };
         let (user, password) = credentials.split_once(':').unwrap_or(("", credentials));
-        let words = [user, password].map(unescaped);
+        let words = [user, password].map(percent_decode);
         let credentials = words.into_iter().filter(|word| !word.is_empty()).collect();
-        Ok(Some(Self { address, login: credentials, database }))
+        Ok(Some(Self { address, credentials, database }))
     }
 
     /// Returns the database that the URL selects, or `None` for all.
@@ -70,9 +70,9 @@ impl Server {
         loader: &mut BulkLoader,
     ) -> Result<()> {
         let mut redis = Connection::open(&self.address).await?;
-        if !self.login.is_empty() {
-            let credentials = [&[Bytes::from_static(b"AUTH")], &self.login[..]].concat();
-            redis.ask(&[credentials]).await?;
+        if !self.credentials.is_empty() {
+            let credentials = [&[Bytes::from_static(b"AUTH")], &self.credentials[..]].concat();
+            redis.call(&[credentials]).await?;
         }
         if is_mirror && redis.is_cluster_node().await? {
             bail!(
@@ -83,7 +83,7 @@ impl Server {
         }
         // Function libraries are server-wide, so a single-database import does not report them.
         if self.database.is_none() {
-            redis.libraries().await?.iter().for_each(|name| summary.leave_out_library(name));
+            redis.libraries().await?.iter().for_each(|name| summary.skip_library(name));
         }
         let databases = match self.database {
             Some(only) => vec![only],
@@ -91,11 +91,11 @@ impl Server {
         };
         let mut buffer = RowBuffer::default();
         for database in databases {
-            redis.ask(&[words(&["SELECT", &database.to_string()])]).await?;
+            redis.call(&[words(&["SELECT", &database.to_string()])]).await?;
             let (mut cursor, mut depth) = (Bytes::from_static(b"0"), 16);
             loop {
                 let scan = words(&["SCAN", &String::from_utf8_lossy(&cursor), "COUNT", "1000"]);
-                let Some(Reply::Array(page)) = redis.ask(&[scan]).await?.pop() else {
+                let Some(Reply::Array(page)) = redis.call(&[scan]).await?.pop() else {
                     bail!("{} sent a malformed reply to SCAN", self.address);
                 };
                 let [Reply::Bulk(next), Reply::Array(keys)] = &page[..] else {
@@ -104,7 +104,8 @@ impl Server {
                 let mut keys = keys.iter().filter_map(bulk).peekable();
                 while keys.peek().is_some() {
                     let batch: Vec<Bytes> = keys.by_ref().take(depth).collect();
-                    let bytes = redis.take(database, &batch, summary, &mut buffer, loader).await?;
+                    let bytes =
+                        redis.import_keys(database, &batch, summary, &mut buffer, loader).await?;
                     // Adapt the pipeline depth to the value size, at most doubling it.
                     let fitting = batch.len() * PIPELINE_BYTES / bytes.max(1);
                     depth = fitting.clamp(1, PIPELINE_KEYS.min(2 * depth));
@@ -115,12 +116,12 @@ impl Server {
                 }
             }
         }
-        buffer.write("keys", loader).await
+        buffer.flush("keys", loader).await
     }
 }
 
 /// Percent-decodes a URL component.
-fn unescaped(text: &str) -> Bytes {
+fn percent_decode(text: &str) -> Bytes {
     let mut rest = text.as_bytes();
     let mut decoded = Vec::new();
     while let Some((byte, tail)) = rest.split_first() {
@@ -168,8 +169,8 @@ impl Connection {
     }
 
     /// Sends commands and returns their replies. Fails if any reply is an error.
-    async fn ask(&mut self, commands: &[Vec<Bytes>]) -> Result<Vec<Reply>> {
-        let replies = self.exchange(commands).await?;
+    async fn call(&mut self, commands: &[Vec<Bytes>]) -> Result<Vec<Reply>> {
+        let replies = self.pipeline(commands).await?;
         for (command, reply) in commands.iter().zip(&replies) {
             if let Reply::Error(error) = reply {
                 let name = command.first().cloned().unwrap_or_default();
@@ -181,7 +182,7 @@ impl Connection {
     }
 
     /// Sends commands and returns their replies, including errors.
-    async fn exchange(&mut self, commands: &[Vec<Bytes>]) -> Result<Vec<Reply>> {
+    async fn pipeline(&mut self, commands: &[Vec<Bytes>]) -> Result<Vec<Reply>> {
         let mut out = BytesMut::new();
         commands.iter().for_each(|command| encode_request(&mut out, command));
         self.stream
@@ -210,7 +211,7 @@ impl Connection {
 
     /// Returns whether the server is a Redis Cluster node. Tolerates a proxy that rejects `INFO`.
     async fn is_cluster_node(&mut self) -> Result<bool> {
-        let info = self.exchange(&[words(&["INFO", "server"])]).await?;
+        let info = self.pipeline(&[words(&["INFO", "server"])]).await?;
         let text = info.first().and_then(bulk).unwrap_or_default();
         let is_cluster = |line| matches!(line, "redis_mode:cluster" | "server_mode:cluster");
         Ok(String::from_utf8_lossy(&text).lines().any(is_cluster))
@@ -219,7 +220,7 @@ impl Connection {
     /// Returns the names of the function libraries, or none if the server rejects `FUNCTION LIST`,
     /// as Redis before 7.0 does.
     async fn libraries(&mut self) -> Result<Vec<Bytes>> {
-        let reply = self.exchange(&[words(&["FUNCTION", "LIST"])]).await?.pop();
+        let reply = self.pipeline(&[words(&["FUNCTION", "LIST"])]).await?.pop();
         let Some(Reply::Array(libraries)) = reply else { return Ok(Vec::new()) };
         // Each entry starts with "library_name", followed by the name.
         let name = |library: &Reply| match library {
@@ -231,7 +232,7 @@ impl Connection {
 
     /// Returns the non-empty databases.
     async fn databases(&mut self) -> Result<Vec<u64>> {
-        let info = self.ask(&[words(&["INFO", "keyspace"])]).await?;
+        let info = self.call(&[words(&["INFO", "keyspace"])]).await?;
         let text = match info.first() {
             Some(Reply::Bulk(text) | Reply::Verbatim { text, .. }) => String::from_utf8_lossy(text),
             _ => bail!("{} sent a malformed reply to INFO keyspace", self.address),
@@ -241,7 +242,7 @@ impl Connection {
     }
 
     /// Fetches and imports these keys. Returns the total size of their `DUMP` payloads.
-    async fn take(
+    async fn import_keys(
         &mut self,
         database: u64,
         keys: &[Bytes],
@@ -251,7 +252,7 @@ impl Connection {
     ) -> Result<usize> {
         let command = |name: &'static str| move |key: &Bytes| vec![name.into(), key.clone()];
         let commands = keys.iter().flat_map(|key| [command("DUMP")(key), command("PTTL")(key)]);
-        let replies = self.ask(&commands.collect::<Vec<_>>()).await?;
+        let replies = self.call(&commands.collect::<Vec<_>>()).await?;
         let now = SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis() as u64;
         let mut bytes = 0;
         for (key, reply) in keys.iter().zip(replies.as_chunks::<2>().0) {
@@ -262,10 +263,10 @@ impl Connection {
             let expires_at = u64::try_from(*ttl).ok().map(|ttl| now + ttl.max(1));
             match rdb::value(payload) {
                 Ok(value) => {
-                    let rows = summary.key(database, key, &value, expires_at);
+                    let rows = summary.convert_key(database, key, &value, expires_at);
                     buffer.add(rows, "keys", loader).await?;
                 }
-                Err(error) => summary.leave_out(database, key, &error.to_string()),
+                Err(error) => summary.skip_key(database, key, &error.to_string()),
             }
         }
         Ok(bytes)
@@ -278,10 +279,10 @@ mod tests {
 
     #[test]
     fn parses_redis_urls() {
-        let server = |url| Server::named(url).unwrap().unwrap();
+        let server = |url| Server::from_url(url).unwrap().unwrap();
         let expected = |address: &str, credentials: &[&str], database| Server {
             address: address.to_owned(),
-            login: words(credentials),
+            credentials: words(credentials),
             database,
         };
         assert_eq!(server("redis://localhost"), expected("localhost:6379", &[], None));
@@ -291,9 +292,9 @@ mod tests {
             server("redis://me:p:w@[::1]:7/0"),
             expected("[::1]:7", &["me", "p:w"], Some(0))
         );
-        assert!(Server::named("dump.rdb").unwrap().is_none());
+        assert!(Server::from_url("dump.rdb").unwrap().is_none());
         for invalid in ["rediss://h", "http://h", "redis://h/x"] {
-            assert!(Server::named(invalid).is_err(), "{invalid}");
+            assert!(Server::from_url(invalid).is_err(), "{invalid}");
         }
     }
 }

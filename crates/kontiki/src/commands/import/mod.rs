@@ -14,21 +14,21 @@ use kontiki_kv::{KeyRow, Reply, Value, check_client_key};
 use kontiki_types::{DATABASES, LogTime, key_in};
 
 use crate::cli::ImportArgs;
-use crate::commands::bulk::{BulkLoader, runtime, show};
+use crate::commands::bulk::{BulkLoader, runtime, show_progress};
 
 /// Buffered rows are flushed when they reach this count or this size.
-const ROWS: usize = 512;
-const BYTES: usize = 4 << 20;
+const FLUSH_ROWS: usize = 512;
+const FLUSH_BYTES: usize = 4 << 20;
 /// Upper bound on the size of a write, excluding its key and value.
 const ENTRY_OVERHEAD_BYTES: usize = 256;
 /// Longer keys are truncated in the list of skipped keys.
 const KEY_BYTES_SHOWN: usize = 1024;
 
 pub(crate) fn run(args: &ImportArgs) -> Result<()> {
-    let server = live::Server::named(&args.from)?;
+    let server = live::Server::from_url(&args.from)?;
     let mut summary = ImportSummary::default();
     if server.is_none() {
-        file::read(args.from.as_ref(), &mut summary)?;
+        file::validate(args.from.as_ref(), &mut summary)?;
     }
     if args.check {
         if server.is_some() {
@@ -40,12 +40,12 @@ pub(crate) fn run(args: &ImportArgs) -> Result<()> {
         let hint =
             "the keys were only partly imported\nhint: import again with --mirror or --replace";
         let mut loader =
-            BulkLoader::begin(&args.address.connector()?, &args.overwrite, hint).await?;
+            BulkLoader::open(&args.address.connector()?, &args.overwrite, hint).await?;
         match &server {
             Some(server) => server.copy(args.overwrite.mirror, &mut summary, &mut loader).await?,
             None => file::copy(args.from.as_ref(), summary.keys, &mut loader).await?,
         }
-        loader.end(server.as_ref().and_then(live::Server::database)).await
+        loader.finish(server.as_ref().and_then(live::Server::database)).await
     })?;
     summary.report(&format!("{keys} keys are imported"), args.allow_partial)
 }
@@ -56,12 +56,12 @@ struct ImportSummary {
     /// Number of importable keys.
     keys: u64,
     /// Skipped keys and libraries, each with its reason.
-    left_out: Vec<String>,
+    skipped: Vec<String>,
 }
 
 impl ImportSummary {
     /// Converts a key to rows. If it cannot be imported, records the reason and returns no rows.
-    fn key(
+    fn convert_key(
         &mut self,
         database: u64,
         key: &Bytes,
@@ -70,16 +70,16 @@ impl ImportSummary {
     ) -> Vec<AnyRow> {
         let stored_key = u8::try_from(database).ok().filter(|database| *database < DATABASES);
         let Some(stored_key) = stored_key.map(|database| Bytes::from(key_in(database, key))) else {
-            self.leave_out(database, key, &format!("there are {DATABASES} databases"));
+            self.skip_key(database, key, &format!("there are {DATABASES} databases"));
             return Vec::new();
         };
         if let Err(Reply::Error(line)) = check_client_key(key) {
             let line = String::from_utf8_lossy(&line);
-            self.leave_out(database, key, line.trim_start_matches("ERR "));
+            self.skip_key(database, key, line.trim_start_matches("ERR "));
             return Vec::new();
         }
-        if let Some(reason) = KeyRow::misfit(key, value) {
-            self.leave_out(database, key, &reason);
+        if let Some(reason) = KeyRow::size_limit_error(key, value) {
+            self.skip_key(database, key, &reason);
             return Vec::new();
         }
         // Zero would mean that the key never expires.
@@ -94,22 +94,22 @@ impl ImportSummary {
         if rows.iter().any(|any_row| any_row.kind != 0 && any_row.row.value.len() > part_bytes_max)
         {
             let reason = "an element, or the consumer groups of a stream, of 8 MiB or more";
-            self.leave_out(database, key, reason);
+            self.skip_key(database, key, reason);
             return Vec::new();
         }
         self.keys += 1;
         rows
     }
 
-    fn leave_out(&mut self, database: u64, key: &[u8], reason: &str) {
+    fn skip_key(&mut self, database: u64, key: &[u8], reason: &str) {
         let prefix = key.get(..KEY_BYTES_SHOWN).unwrap_or(key);
         let ellipsis = if prefix.len() < key.len() { "..." } else { "" };
         let key = prefix.escape_ascii();
-        self.left_out.push(format!("key \"{key}\"{ellipsis} of database {database}: {reason}"));
+        self.skipped.push(format!("key \"{key}\"{ellipsis} of database {database}: {reason}"));
     }
 
-    fn leave_out_library(&mut self, name: &[u8]) {
-        self.left_out.push(format!("functions, for FUNCTION LOAD: {}", name.escape_ascii()));
+    fn skip_library(&mut self, name: &[u8]) {
+        self.skipped.push(format!("functions, for FUNCTION LOAD: {}", name.escape_ascii()));
     }
 
     /// Prints the skipped items and a summary.
@@ -117,8 +117,8 @@ impl ImportSummary {
     /// # Errors
     /// Items were skipped, and `allow_partial` is not set.
     fn report(&self, summary: &str, allow_partial: bool) -> Result<()> {
-        self.left_out.iter().for_each(|line| println!("left out: {line}"));
-        let count = self.left_out.len();
+        self.skipped.iter().for_each(|line| println!("left out: {line}"));
+        let count = self.skipped.len();
         println!("{summary}, {count} left out");
         if count > 0 && !allow_partial {
             bail!(
@@ -150,16 +150,16 @@ impl RowBuffer {
             .map(|any_row| any_row.row.key.len() + any_row.row.value.len())
             .sum::<usize>();
         self.rows.extend(rows);
-        if self.rows.len() < ROWS && self.bytes < BYTES {
+        if self.rows.len() < FLUSH_ROWS && self.bytes < FLUSH_BYTES {
             return Ok(());
         }
-        self.write(progress_suffix, loader).await
+        self.flush(progress_suffix, loader).await
     }
 
-    async fn write(&mut self, progress_suffix: &str, loader: &mut BulkLoader) -> Result<()> {
+    async fn flush(&mut self, progress_suffix: &str, loader: &mut BulkLoader) -> Result<()> {
         let Self { rows, .. } = std::mem::take(self);
         let written = loader.add(rows).await?;
-        show(&format!("{written} {progress_suffix}"));
+        show_progress(&format!("{written} {progress_suffix}"));
         Ok(())
     }
 }

@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use anyhow::{Result, bail};
-use kontiki_node::{Bootstrapped, founded, is_formatted};
+use kontiki_node::{Bootstrapped, initial_layout, is_formatted};
 use kontiki_types::NodeId;
 
 use crate::cli::UpArgs;
@@ -19,44 +19,44 @@ const NODES_MAX: u64 = 9;
 
 /// The topology to start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Shape {
+pub(super) struct Topology {
     pub(super) nodes: u64,
     pub(super) groups: usize,
     pub(super) replicas: usize,
 }
 
-impl Shape {
+impl Topology {
     /// Returns the topology of the store in `--dir`, or of a new store. Rejects flags that
     /// contradict an existing store.
-    pub(super) fn of(args: &UpArgs) -> Result<Self> {
-        match ExistingStore::look(&args.dir)? {
-            Some(existing) => existing.shape(args),
-            None => new(args),
+    pub(super) fn resolve(args: &UpArgs) -> Result<Self> {
+        match ExistingStore::detect(&args.dir)? {
+            Some(existing) => existing.topology(args),
+            None => new_topology(args),
         }
     }
 }
 
-fn new(args: &UpArgs) -> Result<Shape> {
+fn new_topology(args: &UpArgs) -> Result<Topology> {
     let nodes = args.nodes.unwrap_or(NODES);
     let replicas = args.replicas.unwrap_or(REPLICAS.min(nodes));
     if replicas > nodes {
         bail!("--replicas {replicas} on {nodes} nodes\nhint: at most one replica per node");
     }
     let groups = args.groups.unwrap_or(GROUPS) as usize;
-    Ok(Shape { nodes, groups, replicas: replicas as usize })
+    Ok(Topology { nodes, groups, replicas: replicas as usize })
 }
 
 /// An existing store in `--dir`.
 struct ExistingStore {
     dir: String,
     /// The highest node id that has a data directory.
-    last: u64,
+    last_node: u64,
     /// The bootstrap configuration, or `None` if no initial member's directory remains.
-    founded: Option<Bootstrapped>,
+    bootstrap: Option<Bootstrapped>,
 }
 
 impl ExistingStore {
-    fn look(dir: &Path) -> Result<Option<Self>> {
+    fn detect(dir: &Path) -> Result<Option<Self>> {
         let path = |id: u64| dir.join(format!("node-{id}"));
         let mut formatted = Vec::new();
         for id in 1..=NODES_MAX {
@@ -68,15 +68,15 @@ impl ExistingStore {
         let mut bootstrap = None;
         for id in formatted {
             bootstrap = match bootstrap {
-                None => founded(&path(id))?,
+                None => initial_layout(&path(id))?,
                 bootstrap => bootstrap,
             };
         }
-        Ok(Some(Self { dir: dir.display().to_string(), last, founded: bootstrap }))
+        Ok(Some(Self { dir: dir.display().to_string(), last_node: last, bootstrap }))
     }
 
-    fn shape(&self, args: &UpArgs) -> Result<Shape> {
-        let Self { dir, founded: bootstrap, .. } = self;
+    fn topology(&self, args: &UpArgs) -> Result<Topology> {
+        let Self { dir, bootstrap, .. } = self;
         let nodes = self.nodes(args.nodes)?;
         let (groups, replicas) = match bootstrap {
             Some(bootstrap) => (bootstrap.groups, bootstrap.replicas),
@@ -107,14 +107,14 @@ impl ExistingStore {
                  {replicas}\nhint: omit --replicas, or choose another --dir"
             );
         }
-        Ok(Shape { nodes, groups, replicas })
+        Ok(Topology { nodes, groups, replicas })
     }
 
     /// Returns the node count. It includes initial members that lost their directory, for which
     /// `up` later prints a warning.
     fn nodes(&self, requested: Option<u64>) -> Result<u64> {
-        let initial_members = self.founded.iter().flat_map(|bootstrap| &bootstrap.nodes);
-        let last = initial_members.map(|NodeId(id)| *id).max().unwrap_or(0).max(self.last);
+        let initial_members = self.bootstrap.iter().flat_map(|bootstrap| &bootstrap.nodes);
+        let last = initial_members.map(|NodeId(id)| *id).max().unwrap_or(0).max(self.last_node);
         match requested {
             Some(requested) if requested != last => bail!(
                 "--nodes {requested}, but the store in {} has {last}\nhint: omit --nodes, and use \
@@ -133,14 +133,14 @@ mod tests {
     use super::*;
     use crate::cli::{Cli, Command};
 
-    fn resolve(dir: &Path, words: &[&str]) -> Result<Shape> {
+    fn resolve(dir: &Path, words: &[&str]) -> Result<Topology> {
         let path = dir.to_str().expect("text");
         let words = ["kontiki", "up", "--dir", path].into_iter().chain(words.iter().copied());
         let Command::Up(args) = Cli::try_parse_from(words)?.command else { bail!("not up") };
-        Shape::of(&args)
+        Topology::resolve(&args)
     }
 
-    fn make(dir: &Path, nodes: u64, replicas: usize, groups: usize) {
+    fn format_store(dir: &Path, nodes: u64, replicas: usize, groups: usize) {
         let paths: Vec<_> =
             (1..=nodes).map(|id| (NodeId(id), dir.join(format!("node-{id}")))).collect();
         let nodes: Vec<_> = paths.iter().map(|(id, path)| (*id, path.as_path())).collect();
@@ -150,7 +150,7 @@ mod tests {
     #[test]
     fn new_store_uses_flags_or_defaults() {
         let dir = tempfile::tempdir().expect("create temp dir");
-        let expected = |nodes, groups, replicas| Shape { nodes, groups, replicas };
+        let expected = |nodes, groups, replicas| Topology { nodes, groups, replicas };
         assert_eq!(resolve(dir.path(), &[]).expect("new"), expected(3, 3, 3));
         assert_eq!(resolve(dir.path(), &["--groups", "1"]).expect("new"), expected(3, 1, 3));
         assert_eq!(resolve(dir.path(), &["--nodes", "1"]).expect("new"), expected(1, 3, 1));
@@ -162,8 +162,8 @@ mod tests {
     #[test]
     fn existing_store_keeps_its_topology() {
         let dir = tempfile::tempdir().expect("create temp dir");
-        make(dir.path(), 5, 3, 1);
-        let existing = Shape { nodes: 5, groups: 1, replicas: 3 };
+        format_store(dir.path(), 5, 3, 1);
+        let existing = Topology { nodes: 5, groups: 1, replicas: 3 };
         assert_eq!(resolve(dir.path(), &[]).expect("exists"), existing);
         let same = ["--nodes", "5", "--groups", "1", "--replicas", "3"];
         assert_eq!(resolve(dir.path(), &same).expect("exists"), existing);
@@ -180,7 +180,7 @@ mod tests {
     #[test]
     fn counts_initial_member_without_directory() {
         let dir = tempfile::tempdir().expect("create temp dir");
-        make(dir.path(), 3, 3, 3);
+        format_store(dir.path(), 3, 3, 3);
         std::fs::remove_dir_all(dir.path().join("node-3")).expect("removed");
         assert_eq!(resolve(dir.path(), &[]).expect("exists").nodes, 3);
     }

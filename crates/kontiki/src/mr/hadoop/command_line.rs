@@ -2,12 +2,12 @@
 
 use anyhow::{Context, Result, anyhow, bail};
 
-use super::paths::list;
+use super::paths::split_list;
 use super::settings::Settings;
 
 /// A parsed command line.
 #[derive(Debug, Default)]
-pub(super) struct Line {
+pub(super) struct CommandLine {
     pub(super) inputs: Vec<String>,
     pub(super) output: String,
     pub(super) mapper: Option<String>,
@@ -17,7 +17,7 @@ pub(super) struct Line {
     /// `-files`: URIs, which may end in `#NAME`.
     pub(super) files: Vec<String>,
     /// `-file`: local paths.
-    pub(super) packed: Vec<String>,
+    pub(super) local_files: Vec<String>,
     pub(super) environment: Vec<(String, String)>,
     pub(super) settings: Settings,
     /// Whether paths without a scheme are local.
@@ -28,7 +28,7 @@ pub(super) struct Line {
 }
 
 /// Unsupported options, each with a reason or an alternative.
-const REFUSED: [(&str, &str); 11] = [
+const UNSUPPORTED: [(&str, &str); 11] = [
     ("archives", "pass the archive's files with -files"),
     ("cacheArchive", "pass the archive's files with -files"),
     ("libjars", "Java classes cannot be run"),
@@ -43,7 +43,7 @@ const REFUSED: [(&str, &str); 11] = [
 ];
 
 /// Options that take all values up to the next option.
-const LISTS: [&str; 3] = ["input", "file", "cacheFile"];
+const LIST_OPTIONS: [&str; 3] = ["input", "file", "cacheFile"];
 
 const FLAGS: [&str; 3] = ["verbose", "debug", "lazyOutput"];
 
@@ -70,7 +70,7 @@ Usage: kontiki mr streaming OPTION...
 
 KONTIKI_HDFS names the local directory that holds HDFS paths.";
 
-impl Line {
+impl CommandLine {
     /// Parses the arguments that follow `hadoop jar hadoop-streaming.jar`.
     pub(super) fn parse(words: &[String]) -> Result<Self> {
         let mut line = Self::default();
@@ -88,31 +88,33 @@ impl Line {
                 line.lazy_output |= option == "lazyOutput";
                 continue;
             }
-            if let Some((_, alternative)) = REFUSED.iter().find(|(name, _)| *name == option) {
+            if let Some((_, alternative)) = UNSUPPORTED.iter().find(|(name, _)| *name == option) {
                 bail!("-{option} is not supported: {alternative}");
             }
             let value = words.next().ok_or_else(|| anyhow!("-{option} needs a value"))?;
-            line.take(option, value)?;
-            while LISTS.contains(&option)
+            line.set_option(option, value)?;
+            while LIST_OPTIONS.contains(&option)
                 && let Some(more) = words.next_if(|word| !word.starts_with('-'))
             {
-                line.take(option, more)?;
+                line.set_option(option, more)?;
             }
         }
-        line.complete()
+        line.validate()
     }
 
-    fn take(&mut self, option: &str, value: &str) -> Result<()> {
+    fn set_option(&mut self, option: &str, value: &str) -> Result<()> {
         let text = || Some(value.to_owned());
         match option {
-            "input" => self.inputs.extend(list(value).into_iter().map(str::to_owned)),
+            "input" => self.inputs.extend(split_list(value).into_iter().map(str::to_owned)),
             "output" => value.clone_into(&mut self.output),
             "mapper" => self.mapper = text(),
             "combiner" => self.combiner = text(),
             "reducer" => self.reducer = text(),
             "partitioner" => self.partitioner = text(),
-            "files" | "cacheFile" => self.files.extend(list(value).into_iter().map(str::to_owned)),
-            "file" => self.packed.push(value.to_owned()),
+            "files" | "cacheFile" => {
+                self.files.extend(split_list(value).into_iter().map(str::to_owned))
+            }
+            "file" => self.local_files.push(value.to_owned()),
             "numReduceTasks" => self.settings.set("mapreduce.job.reduces", value),
             "D" | "jobconf" => self.settings.add(value)?,
             "cmdenv" => {
@@ -123,9 +125,9 @@ impl Line {
                 self.environment.push((name.to_owned(), value.to_owned()));
             }
             "inputformat" => {
-                one_of(option, value, &["TextInputFormat", "KeyValueTextInputFormat"])?
+                check_class(option, value, &["TextInputFormat", "KeyValueTextInputFormat"])?
             }
-            "outputformat" => one_of(option, value, &["TextOutputFormat"])?,
+            "outputformat" => check_class(option, value, &["TextOutputFormat"])?,
             "fs" | "dfs" => self.is_local = value == "local" || value.starts_with("file:"),
             "jt" if value.contains("://") => self.coordinator = text(),
             "jt" if value == "local" => {}
@@ -139,7 +141,7 @@ impl Line {
         Ok(())
     }
 
-    fn complete(mut self) -> Result<Self> {
+    fn validate(mut self) -> Result<Self> {
         if self.inputs.is_empty() {
             bail!("-input is missing");
         }
@@ -154,7 +156,7 @@ impl Line {
     }
 }
 
-fn one_of(option: &str, class: &str, supported: &[&str]) -> Result<()> {
+fn check_class(option: &str, class: &str, supported: &[&str]) -> Result<()> {
     if supported.contains(&class.rsplit('.').next().unwrap_or(class)) {
         return Ok(());
     }
@@ -163,7 +165,7 @@ fn one_of(option: &str, class: &str, supported: &[&str]) -> Result<()> {
 
 /// Returns the unqualified name if the command is a Java class, such as
 /// `org.apache.hadoop.mapred.lib.IdentityMapper`.
-pub(super) fn class(command: &str) -> Option<&str> {
+pub(super) fn java_class(command: &str) -> Option<&str> {
     let (package, name) = command.rsplit_once('.')?;
     let is_package = package.contains('.')
         && package.split('.').all(|part| part.starts_with(|c: char| c.is_ascii_lowercase()))
@@ -174,7 +176,7 @@ pub(super) fn class(command: &str) -> Option<&str> {
 }
 
 /// Splits a command into words as Hadoop does: at spaces and quotes, without a shell.
-pub(super) fn words(command: &str) -> Vec<&str> {
+pub(super) fn split_words(command: &str) -> Vec<&str> {
     let (mut words, mut start, mut quote) = (Vec::new(), 0, None);
     for (at, character) in command.char_indices() {
         match (quote, character) {
@@ -195,9 +197,9 @@ pub(super) fn words(command: &str) -> Vec<&str> {
 mod tests {
     use super::*;
 
-    fn parse(line: &str) -> Result<Line> {
+    fn parse(line: &str) -> Result<CommandLine> {
         let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
-        Line::parse(&words)
+        CommandLine::parse(&words)
     }
 
     #[test]
@@ -210,7 +212,7 @@ mod tests {
         let line = line.expect("a line");
         assert_eq!(line.inputs, ["/a", "/b{1,2}", "/c", "/d"]);
         assert_eq!(
-            (line.files, line.packed),
+            (line.files, line.local_files),
             (vec!["a.py#b.py".into(), "c".into()], vec!["/x/y.sh".into()])
         );
         assert_eq!(line.environment, [("A".to_owned(), "b=c".to_owned())]);
@@ -246,16 +248,16 @@ mod tests {
             ("x 'it''s'", &["x", "it", "s"]),
             ("x '\"'", &["x", "\""]),
         ] {
-            assert_eq!(words(command), expected);
+            assert_eq!(split_words(command), expected);
         }
     }
 
     #[test]
     fn recognizes_java_classes() {
         let lib = "org.apache.hadoop.mapred.lib.IdentityMapper";
-        assert_eq!(class(lib), Some("IdentityMapper"));
+        assert_eq!(java_class(lib), Some("IdentityMapper"));
         for command in ["map.py", "./a.b.C", "a.b.sh", "/bin/cat", "com.Main x", "IdentityMapper"] {
-            assert_eq!(class(command), None, "{command}");
+            assert_eq!(java_class(command), None, "{command}");
         }
     }
 }

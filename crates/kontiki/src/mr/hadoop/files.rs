@@ -10,8 +10,8 @@ use anyhow::{Context, Result, bail};
 
 use super::AlreadyReported;
 use super::paths::{Paths, ResolvedPath};
-use super::report::date;
 use super::report::print_stderr;
+use super::report::to_utc_date;
 
 pub(super) const USAGE: &str = "\
 -mkdir [-p] | -put [-f] | -get | -ls [-R] | -cat | -rm [-r] [-f] | -mv | -touchz | -du [-s] | -test -[edfz]";
@@ -48,11 +48,11 @@ pub(super) fn run(words: &[&str]) -> Result<()> {
         name => (name, ""),
     };
     args.options += implied_options;
-    let resolver = Paths::of_environment()?;
+    let resolver = Paths::from_env()?;
     let mut failed = false;
     let mut report_error = |result: Result<()>| {
         if let Err(error) = result {
-            print_stderr(format_args!("{name}: {}", crate::chain(&error)));
+            print_stderr(format_args!("{name}: {}", crate::error_chain(&error)));
             failed = true;
         }
     };
@@ -63,14 +63,14 @@ pub(super) fn run(words: &[&str]) -> Result<()> {
         }
     }
     match name {
-        "put" | "get" | "mv" => report_error(move_all(&resolver, name, &args)),
+        "put" | "get" | "mv" => report_error(transfer(&resolver, name, &args)),
         "test" => {
             let is_true = test(&resolver, &args)?;
             return if is_true { Ok(()) } else { Err(AlreadyReported.into()) };
         }
         "mkdir" | "ls" | "cat" | "rm" | "touchz" | "du" => {
             for path in &args.paths {
-                report_error(one(&resolver, name, &args, path));
+                report_error(run_on_path(&resolver, name, &args, path));
             }
         }
         _ => bail!("-{name}: Unknown command\nhint: the supported commands are {USAGE}"),
@@ -78,23 +78,23 @@ pub(super) fn run(words: &[&str]) -> Result<()> {
     if failed { Err(AlreadyReported.into()) } else { Ok(()) }
 }
 
-fn one(resolver: &Paths, name: &str, args: &FsArgs<'_>, path: &str) -> Result<()> {
+fn run_on_path(resolver: &Paths, name: &str, args: &FsArgs<'_>, path: &str) -> Result<()> {
     match name {
-        "mkdir" => return make(&resolver.one(path)?, args.has('p')),
-        "touchz" => return touch(&resolver.one(path)?),
+        "mkdir" => return mkdir(&resolver.resolve(path)?, args.has('p')),
+        "touchz" => return touch(&resolver.resolve(path)?),
         _ => {}
     }
-    let matched = match resolver.all(path) {
+    let matched = match resolver.glob(path) {
         Err(_) if name == "rm" && args.has('f') => return Ok(()),
         matched => matched?,
     };
     for matched in matched {
         if name == "rm" && resolver.is_root(&matched.path) {
-            bail!("`{}': cannot remove the root", matched.shown);
+            bail!("`{}': cannot remove the root", matched.display);
         }
         match name {
             "ls" => list(&matched, args)?,
-            "du" => usage(&matched, args.has('s'))?,
+            "du" => disk_usage(&matched, args.has('s'))?,
             "cat" => cat(&matched)?,
             _ => remove(&matched, args.has('r') || args.has('R'))?,
         }
@@ -102,7 +102,7 @@ fn one(resolver: &Paths, name: &str, args: &FsArgs<'_>, path: &str) -> Result<()
     Ok(())
 }
 
-fn make(dir: &ResolvedPath, with_parents: bool) -> Result<()> {
+fn mkdir(dir: &ResolvedPath, with_parents: bool) -> Result<()> {
     let result = match with_parents {
         true => fs::create_dir_all(&dir.path),
         false => fs::create_dir(&dir.path),
@@ -112,7 +112,7 @@ fn make(dir: &ResolvedPath, with_parents: bool) -> Result<()> {
 
 fn touch(file: &ResolvedPath) -> Result<()> {
     if fs::metadata(&file.path).is_ok_and(|metadata| metadata.len() > 0 || metadata.is_dir()) {
-        bail!("`{}': Not a zero-length file", file.shown);
+        bail!("`{}': Not a zero-length file", file.display);
     }
     File::create(&file.path).map(drop).map_err(|error| hadoop_error(&error, file))
 }
@@ -125,22 +125,26 @@ fn hadoop_error(error: &io::Error, path: &ResolvedPath) -> anyhow::Error {
         io::ErrorKind::IsADirectory => "Is a directory".to_owned(),
         _ => error.to_string(),
     };
-    anyhow::anyhow!("`{}': {message}", path.shown)
+    anyhow::anyhow!("`{}': {message}", path.display)
 }
 
 /// Returns the display path of a directory entry.
-fn below(dir: &ResolvedPath, name: &OsStr) -> String {
-    let slash = if dir.shown.ends_with('/') { "" } else { "/" };
-    format!("{}{slash}{}", dir.shown, name.display())
+fn child_display_path(dir: &ResolvedPath, name: &OsStr) -> String {
+    let slash = if dir.display.ends_with('/') { "" } else { "/" };
+    format!("{}{slash}{}", dir.display, name.display())
 }
 
-fn children(dir: &ResolvedPath) -> Result<Vec<ResolvedPath>> {
+fn list_children(dir: &ResolvedPath) -> Result<Vec<ResolvedPath>> {
     let listing = fs::read_dir(&dir.path).map_err(|error| hadoop_error(&error, dir))?;
     let listing = listing.map(|entry| {
         let entry = entry?;
         let name = entry.file_name();
-        let shown = if dir.shown == "." { name.display().to_string() } else { below(dir, &name) };
-        Ok(ResolvedPath { path: entry.path(), shown })
+        let shown = if dir.display == "." {
+            name.display().to_string()
+        } else {
+            child_display_path(dir, &name)
+        };
+        Ok(ResolvedPath { path: entry.path(), display: shown })
     });
     let mut entries =
         listing.collect::<io::Result<Vec<_>>>().map_err(|error| hadoop_error(&error, dir))?;
@@ -155,16 +159,16 @@ fn list(entry: &ResolvedPath, args: &FsArgs<'_>) -> Result<()> {
     // follow those found while listing.
     let is_dir = entry.path.is_dir();
     if !is_dir || args.has('d') {
-        return print(entry, &metadata);
+        return print_entry(entry, &metadata);
     }
-    let entries = children(entry)?;
+    let entries = list_children(entry)?;
     if !args.has('R') && !entries.is_empty() {
-        out(format_args!("Found {} items\n", entries.len()))?;
+        print_stdout(format_args!("Found {} items\n", entries.len()))?;
     }
     for child in entries {
         let metadata =
             fs::symlink_metadata(&child.path).map_err(|error| hadoop_error(&error, &child))?;
-        print(&child, &metadata)?;
+        print_entry(&child, &metadata)?;
         if args.has('R') && metadata.is_dir() {
             list(&child, args)?;
         }
@@ -172,7 +176,7 @@ fn list(entry: &ResolvedPath, args: &FsArgs<'_>) -> Result<()> {
     Ok(())
 }
 
-fn print(entry: &ResolvedPath, metadata: &Metadata) -> Result<()> {
+fn print_entry(entry: &ResolvedPath, metadata: &Metadata) -> Result<()> {
     let kind = if metadata.is_dir() { 'd' } else { '-' };
     let permissions: String = (0..9)
         .map(
@@ -180,47 +184,48 @@ fn print(entry: &ResolvedPath, metadata: &Metadata) -> Result<()> {
         )
         .collect();
     let (replicas, bytes) = if metadata.is_dir() { ("-", 0) } else { ("1", metadata.len()) };
-    let [year, month, day, hour, minute, _] = date(metadata.mtime());
-    let (owner, group) = (name("/etc/passwd", metadata.uid()), name("/etc/group", metadata.gid()));
-    out(format_args!(
+    let [year, month, day, hour, minute, _] = to_utc_date(metadata.mtime());
+    let (owner, group) =
+        (lookup_name("/etc/passwd", metadata.uid()), lookup_name("/etc/group", metadata.gid()));
+    print_stdout(format_args!(
         "{kind}{permissions}   {replicas} {owner} {group} {bytes:>10} {year}-{month:02}-{day:02} \
          {hour:02}:{minute:02} {}\n",
-        entry.shown
+        entry.display
     ))
 }
 
 /// Returns the name of a user or group, falling back to its id.
-fn name(database: &str, id: u32) -> String {
+fn lookup_name(database: &str, id: u32) -> String {
     let database = fs::read_to_string(database).unwrap_or_default();
     let id = id.to_string();
     let entry = database.lines().find(|line| line.split(':').nth(2) == Some(&id));
     entry.and_then(|line| line.split(':').next()).unwrap_or(&id).to_owned()
 }
 
-fn size(path: &Path) -> io::Result<u64> {
+fn total_size(path: &Path) -> io::Result<u64> {
     let metadata = fs::symlink_metadata(path)?;
     if !metadata.is_dir() {
         return Ok(metadata.len());
     }
-    fs::read_dir(path)?.map(|entry| size(&entry?.path())).sum()
+    fs::read_dir(path)?.map(|entry| total_size(&entry?.path())).sum()
 }
 
-fn usage(entry: &ResolvedPath, summarize: bool) -> Result<()> {
+fn disk_usage(entry: &ResolvedPath, summarize: bool) -> Result<()> {
     let entries = match !summarize && entry.path.is_dir() {
-        true => children(entry)?,
+        true => list_children(entry)?,
         false => vec![entry.clone()],
     };
     for entry in entries {
-        let bytes = size(&entry.path).map_err(|error| hadoop_error(&error, &entry))?;
+        let bytes = total_size(&entry.path).map_err(|error| hadoop_error(&error, &entry))?;
         // The second column includes all replicas, and there is only one.
-        out(format_args!("{bytes}  {bytes}  {}\n", entry.shown))?;
+        print_stdout(format_args!("{bytes}  {bytes}  {}\n", entry.display))?;
     }
     Ok(())
 }
 
 fn cat(entry: &ResolvedPath) -> Result<()> {
     if entry.path.is_dir() {
-        bail!("`{}': Is a directory", entry.shown);
+        bail!("`{}': Is a directory", entry.display);
     }
     let mut file = File::open(&entry.path).map_err(|error| hadoop_error(&error, entry))?;
     match io::copy(&mut file, &mut stdout().lock()) {
@@ -233,18 +238,18 @@ fn remove(entry: &ResolvedPath, recursive: bool) -> Result<()> {
     let metadata =
         fs::symlink_metadata(&entry.path).map_err(|error| hadoop_error(&error, entry))?;
     let removed = match (metadata.is_dir(), recursive) {
-        (true, false) => bail!("`{}': Is a directory", entry.shown),
+        (true, false) => bail!("`{}': Is a directory", entry.display),
         // This removes symlinks, not their targets.
         (true, true) => fs::remove_dir_all(&entry.path),
         (false, _) => fs::remove_file(&entry.path),
     };
     removed.map_err(|error| hadoop_error(&error, entry))?;
-    out(format_args!("Deleted {}\n", entry.shown))
+    print_stdout(format_args!("Deleted {}\n", entry.display))
 }
 
 fn test(resolver: &Paths, args: &FsArgs<'_>) -> Result<bool> {
     let path = args.paths.first().copied().unwrap_or_default();
-    let Ok(matched) = resolver.all(path) else { return Ok(false) };
+    let Ok(matched) = resolver.glob(path) else { return Ok(false) };
     let metadata = matched.first().and_then(|matched| fs::metadata(&matched.path).ok());
     Ok(metadata.is_some_and(|metadata| match args.options.as_str() {
         "d" => metadata.is_dir(),
@@ -257,7 +262,7 @@ fn test(resolver: &Paths, args: &FsArgs<'_>) -> Result<bool> {
 
 /// Implements `put`, `get` and `mv`. The last path is the destination. If it is a directory, the
 /// sources are placed inside it.
-fn move_all(resolver: &Paths, name: &str, args: &FsArgs<'_>) -> Result<()> {
+fn transfer(resolver: &Paths, name: &str, args: &FsArgs<'_>) -> Result<()> {
     let (to, from) = match args.paths.split_last() {
         Some((to, from)) if !from.is_empty() => (*to, from),
         Some((source, _)) if name == "put" => (".", std::slice::from_ref(source)),
@@ -265,27 +270,29 @@ fn move_all(resolver: &Paths, name: &str, args: &FsArgs<'_>) -> Result<()> {
     };
     let local = |path: &str| ResolvedPath {
         path: path.strip_prefix("file://").unwrap_or(path).into(),
-        shown: path.to_owned(),
+        display: path.to_owned(),
     };
-    let to = if name == "get" { local(to) } else { resolver.one(to)? };
+    let to = if name == "get" { local(to) } else { resolver.resolve(to)? };
     let mut sources = Vec::new();
     for from in from {
         match name {
             "put" => sources.push(local(from)),
-            _ => sources.extend(resolver.all(from)?),
+            _ => sources.extend(resolver.glob(from)?),
         }
     }
     let is_into_dir = to.path.is_dir();
     if sources.len() > 1 && !is_into_dir {
-        bail!("`{}': No such file or directory", to.shown);
+        bail!("`{}': No such file or directory", to.display);
     }
     for from in sources {
         let target = match from.path.file_name().filter(|_| is_into_dir) {
-            Some(name) => ResolvedPath { path: to.path.join(name), shown: below(&to, name) },
+            Some(name) => {
+                ResolvedPath { path: to.path.join(name), display: child_display_path(&to, name) }
+            }
             None => to.clone(),
         };
         if fs::symlink_metadata(&target.path).is_ok() && !args.has('f') {
-            bail!("`{}': File exists", target.shown);
+            bail!("`{}': File exists", target.display);
         }
         match name {
             "mv" => {
@@ -301,15 +308,18 @@ fn move_all(resolver: &Paths, name: &str, args: &FsArgs<'_>) -> Result<()> {
 fn copy(from: &ResolvedPath, to: &ResolvedPath) -> Result<()> {
     if from.path.is_dir() {
         fs::create_dir_all(&to.path).map_err(|error| hadoop_error(&error, to))?;
-        for child in children(from)? {
+        for child in list_children(from)? {
             let name = child.path.file_name().context("a name")?;
-            copy(&child, &ResolvedPath { path: to.path.join(name), shown: below(to, name) })?;
+            copy(
+                &child,
+                &ResolvedPath { path: to.path.join(name), display: child_display_path(to, name) },
+            )?;
         }
         return Ok(());
     }
     let name = to.path.file_name().unwrap_or_default().display();
     let temporary = to.path.with_file_name(format!(".{name}._COPYING_"));
-    let copied = match from.shown.as_str() {
+    let copied = match from.display.as_str() {
         "-" => {
             File::create(&temporary).and_then(|mut file| io::copy(&mut stdin().lock(), &mut file))
         }
@@ -325,7 +335,7 @@ fn copy(from: &ResolvedPath, to: &ResolvedPath) -> Result<()> {
 }
 
 /// Writes to stdout, ignoring a broken pipe.
-fn out(text: std::fmt::Arguments<'_>) -> Result<()> {
+fn print_stdout(text: std::fmt::Arguments<'_>) -> Result<()> {
     match stdout().write_fmt(text) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error.into()),
         _ => Ok(()),

@@ -13,11 +13,11 @@ use kontiki_mapreduce::streaming::{
     check_command,
 };
 
-use super::command_line::{Line, USAGE, class, words};
+use super::command_line::{CommandLine, USAGE, java_class, split_words};
 use super::paths::Paths;
 use super::report::print_stderr;
 use super::{AlreadyReported, report};
-use crate::mr::cat::in_order;
+use crate::mr::cat::list_outputs;
 use crate::mr::front_end::{FrontEndJob, JobStats};
 use crate::mr::output_lock::is_incomplete;
 use crate::mr::{OutputNames, RunArgs};
@@ -46,8 +46,8 @@ impl FrontEndJob for Job {
 
     fn report_stats(&self, stats: JobStats<'_>) {
         match stats {
-            JobStats::Local(summary) => report::of_summary(summary),
-            JobStats::Cluster(status) => report::of_status(status),
+            JobStats::Local(summary) => report::log_local_counters(summary),
+            JobStats::Cluster(status) => report::log_cluster_counters(status),
         }
     }
 }
@@ -61,30 +61,30 @@ pub(super) fn run(options: &[String]) -> Result<()> {
         return Ok(());
     }
     let id = job_id();
-    let (args, output) = match planned(options, &id) {
+    let (args, output) = match plan_job(options, &id) {
         Ok(planned) => planned,
-        Err(error) => return not_done(&crate::chain(&error)),
+        Err(error) => return report_failure(&crate::error_chain(&error)),
     };
     report::log("INFO", "mapreduce.Job", &format!("Running job: {id}"));
     if let Err(error) = crate::mr::run::run(&args) {
         if error.is::<crate::mr::Interrupted>() {
             return Err(error);
         }
-        let error = crate::chain(&error);
+        let error = crate::error_chain(&error);
         let attempt = format!("{}_{}_0", id.replacen("job", "attempt", 1), failed_task(&error));
         let failed = format!("Task Id : {attempt}, Status : FAILED\n{error}");
         report::log("INFO", "mapreduce.Job", &failed);
-        return not_done("Job not successful!");
+        return report_failure("Job not successful!");
     }
     if options.iter().any(|option| option.ends_with("-lazyOutput")) {
-        remove_empty(&args.output)?;
+        remove_empty_outputs(&args.output)?;
     }
     report::log("INFO", "mapreduce.Job", &format!("Job {id} completed successfully"));
     report::log("INFO", "streaming.StreamJob", &format!("Output directory: {output}"));
     Ok(())
 }
 
-fn not_done(message: &str) -> Result<()> {
+fn report_failure(message: &str) -> Result<()> {
     report::log("ERROR", "streaming.StreamJob", message);
     print_stderr(format_args!("Streaming Command Failed!"));
     Err(AlreadyReported.into())
@@ -105,27 +105,27 @@ fn job_id() -> String {
 }
 
 /// Returns the `mr run` arguments for a command line, and the output path as it was written.
-fn planned(options: &[String], id: &str) -> Result<(RunArgs, String)> {
-    let line = Line::parse(options)?;
-    let mut paths = Paths::of_environment()?;
+fn plan_job(options: &[String], id: &str) -> Result<(RunArgs, String)> {
+    let line = CommandLine::parse(options)?;
+    let mut paths = Paths::from_env()?;
     if line.is_local {
         paths.prefer_local();
     }
-    let mut args = defaults()?;
+    let mut args = default_args()?;
     args.input = Vec::new();
     for input in &line.inputs {
-        match url(input) {
+        match object_url(input) {
             Some(url) => args.input.push(url.into()),
             None => {
-                let resolved = paths.all(input).with_context(|| format!("-input {input}"))?;
+                let resolved = paths.glob(input).with_context(|| format!("-input {input}"))?;
                 args.input
                     .extend(resolved.into_iter().map(|resolved| resolved.path.into_os_string()));
             }
         }
     }
-    args.output = match url(&line.output) {
+    args.output = match object_url(&line.output) {
         Some(url) => url.into(),
-        None => new_folder(&paths, &line.output)?,
+        None => resolve_output_dir(&paths, &line.output)?,
     };
     let reduces = line.settings.number("mapreduce.job.reduces")?.unwrap_or(1);
     args.reduces = Some(reduces);
@@ -136,13 +136,13 @@ fn planned(options: &[String], id: &str) -> Result<(RunArgs, String)> {
         args.attempts = attempts;
     }
     args.coordinator.clone_from(&line.coordinator);
-    let commands = commands(&line, &paths, reduces, id, &args.output)?;
+    let commands = build_commands(&line, &paths, reduces, id, &args.output)?;
     args.front_end = Some(Box::new(Job { commands, paths }));
     Ok((args, line.output))
 }
 
 /// Returns the default `mr run` arguments.
-fn defaults() -> Result<RunArgs> {
+fn default_args() -> Result<RunArgs> {
     let command = RunArgs::augment_args(clap::Command::new("run"));
     let matches = command.try_get_matches_from(["run", "wc", "--input", "x", "--output", "x"])?;
     let mut args = RunArgs::from_arg_matches(&matches)?;
@@ -151,14 +151,14 @@ fn defaults() -> Result<RunArgs> {
 }
 
 /// Returns the normalized `s3://` URL, if the path refers to an object store.
-fn url(path: &str) -> Option<String> {
+fn object_url(path: &str) -> Option<String> {
     let (scheme, rest) = path.split_once("://")?;
     ["s3", "s3a", "s3n"].contains(&scheme).then(|| format!("s3://{rest}"))
 }
 
 /// Resolves the output directory, which must not exist unless a killed run left it behind.
-fn new_folder(paths: &Paths, output: &str) -> Result<PathBuf> {
-    let dir = paths.one(output).with_context(|| format!("-output {output}"))?.path;
+fn resolve_output_dir(paths: &Paths, output: &str) -> Result<PathBuf> {
+    let dir = paths.resolve(output).with_context(|| format!("-output {output}"))?.path;
     if fs::symlink_metadata(&dir).is_ok() && !is_incomplete(&dir) {
         bail!("Output directory {output} already exists");
     }
@@ -166,8 +166,8 @@ fn new_folder(paths: &Paths, output: &str) -> Result<PathBuf> {
 }
 
 /// Removes empty output files, for `-lazyOutput`.
-fn remove_empty(dir: &Path) -> Result<()> {
-    for output in in_order(dir)? {
+fn remove_empty_outputs(dir: &Path) -> Result<()> {
+    for output in list_outputs(dir)? {
         let output = path_of(&output);
         if fs::metadata(output).is_ok_and(|output| output.len() == 0) {
             fs::remove_file(output).context("cannot remove an empty output")?;
@@ -176,12 +176,18 @@ fn remove_empty(dir: &Path) -> Result<()> {
     Ok(())
 }
 
-fn commands(line: &Line, paths: &Paths, reduces: u32, id: &str, output: &Path) -> Result<Commands> {
+fn build_commands(
+    line: &CommandLine,
+    paths: &Paths,
+    reduces: u32,
+    id: &str,
+    output: &Path,
+) -> Result<Commands> {
     let settings = &line.settings;
-    let files = shipped(line, paths)?;
+    let files = read_shipped_files(line, paths)?;
     let command = |option: &str, command: &Option<String>| {
         let Some(command) = command else { return Ok("cat".to_owned()) };
-        match class(command) {
+        match java_class(command) {
             Some("IdentityMapper" | "IdentityReducer") => return Ok("cat".to_owned()),
             Some("ValueAggregatorReducer") => return Ok(AGGREGATE.to_owned()),
             Some(_) => bail!("-{option} {command} is a Java class; only commands are supported"),
@@ -190,7 +196,7 @@ fn commands(line: &Line, paths: &Paths, reduces: u32, id: &str, output: &Path) -
             }
             None => {}
         }
-        let mut words: Vec<&str> = words(command);
+        let mut words: Vec<&str> = split_words(command);
         if words.contains(&"|") {
             bail!(
                 "-{option} {command}: as in Hadoop, commands run without a shell; use sh -c \
@@ -199,16 +205,17 @@ fn commands(line: &Line, paths: &Paths, reduces: u32, id: &str, output: &Path) -
         }
         let program = words.first_mut().ok_or_else(|| anyhow!("-{option} is empty"))?;
         // Shipped files are in the command's working directory.
-        let local_file = line.packed.iter().find(|local_file| is_same(local_file, program));
+        let local_file =
+            line.local_files.iter().find(|local_file| is_same_file(local_file, program));
         if let Some(name) = local_file.and_then(|local_file| local_file.rsplit('/').next()) {
             *program = name;
         }
-        if !files.iter().any(|file| file.is_meant_by(program)) {
+        if !files.iter().any(|file| file.is_run_by(program)) {
             check_command(program).map_err(|error| anyhow!("-{option}: {error}"))?;
         }
-        Ok(words.iter().map(|word| quoted(word)).collect::<Vec<_>>().join(" "))
+        Ok(words.iter().map(|word| shell_quote(word)).collect::<Vec<_>>().join(" "))
     };
-    let combiner = line.combiner.as_ref().filter(|combiner| class(combiner).is_none());
+    let combiner = line.combiner.as_ref().filter(|combiner| java_class(combiner).is_none());
     let combiner = combiner.map(|_| command("combiner", &line.combiner)).transpose()?;
     let key_fields = settings.number("stream.num.map.output.key.fields")?.unwrap_or(1);
     let separator = |name: &str| settings.get(name).unwrap_or("\t").as_bytes().to_vec();
@@ -217,7 +224,7 @@ fn commands(line: &Line, paths: &Paths, reduces: u32, id: &str, output: &Path) -
         key_fields,
         reduce_input: separator("stream.reduce.input.field.separator"),
     };
-    let mut environment = settings.variables();
+    let mut environment = settings.to_env();
     let mut set = |name: &str, value: &str| environment.push((name.to_owned(), value.to_owned()));
     set(HADOOP, "true");
     if settings.get("mapreduce.task.timeout").is_none() {
@@ -228,7 +235,7 @@ fn commands(line: &Line, paths: &Paths, reduces: u32, id: &str, output: &Path) -
     for name in ["mapreduce_output_fileoutputformat_outputdir", "mapred_output_dir"] {
         set(name, &output.to_string_lossy());
     }
-    if let Some(order) = order(line)? {
+    if let Some(order) = key_order(line)? {
         set(ORDER, &order);
     }
     environment.extend(line.environment.iter().cloned());
@@ -244,7 +251,7 @@ fn commands(line: &Line, paths: &Paths, reduces: u32, id: &str, output: &Path) -
 }
 
 /// Reads the files to ship with the job, and marks them executable.
-fn shipped(line: &Line, paths: &Paths) -> Result<Vec<ShippedFile>> {
+fn read_shipped_files(line: &CommandLine, paths: &Paths) -> Result<Vec<ShippedFile>> {
     let mut files_to_ship: Vec<(PathBuf, Option<&str>)> = Vec::new();
     for uri in &line.files {
         let (path, name) = match uri.rsplit_once('#') {
@@ -252,23 +259,23 @@ fn shipped(line: &Line, paths: &Paths) -> Result<Vec<ShippedFile>> {
             None => (uri.as_str(), None),
         };
         // A path without a scheme is always local here, regardless of the default file system.
-        let path = if path.contains(':') { paths.one(path)?.path } else { path.into() };
+        let path = if path.contains(':') { paths.resolve(path)?.path } else { path.into() };
         files_to_ship.push((path, name));
     }
-    files_to_ship.extend(line.packed.iter().map(|path| (path.into(), None)));
+    files_to_ship.extend(line.local_files.iter().map(|path| (path.into(), None)));
     let files =
         ShippedFile::read_as(files_to_ship.iter().map(|(path, name)| (path.as_path(), *name)));
     let files = files.map_err(|error| anyhow!(error))?;
     Ok(files.into_iter().map(ShippedFile::executable).collect())
 }
 
-fn is_same(a: &str, b: &str) -> bool {
+fn is_same_file(a: &str, b: &str) -> bool {
     let path = |path: &str| fs::canonicalize(path).ok();
     path(a).is_some_and(|a| path(b) == Some(a))
 }
 
 /// Quotes a word for the shell.
-fn quoted(word: &str) -> String {
+fn shell_quote(word: &str) -> String {
     let is_plain = |c: char| c.is_alphanumeric() || "/._-+=:,@%".contains(c);
     match word.chars().all(is_plain) {
         true => word.to_owned(),
@@ -276,7 +283,7 @@ fn quoted(word: &str) -> String {
     }
 }
 
-fn partitioning(line: &Line) -> Result<Partitioning> {
+fn partitioning(line: &CommandLine) -> Result<Partitioning> {
     let setting = line.settings.get("mapreduce.job.partitioner.class");
     let Some(class) = line.partitioner.as_deref().or(setting) else {
         return Ok(Partitioning::Key);
@@ -300,7 +307,7 @@ fn partitioning(line: &Line) -> Result<Partitioning> {
 }
 
 /// Returns the key comparator's options, or `None` for byte order.
-fn order(line: &Line) -> Result<Option<String>> {
+fn key_order(line: &CommandLine) -> Result<Option<String>> {
     let name = "mapreduce.job.output.key.comparator.class";
     let Some(class) = line.settings.get(name) else { return Ok(None) };
     match class.rsplit('.').next() {

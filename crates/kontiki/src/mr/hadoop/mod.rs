@@ -61,7 +61,7 @@ pub(crate) fn arguments() -> Vec<OsString> {
     arguments
 }
 
-fn text(words: &[OsString]) -> Result<Vec<String>> {
+fn to_strings(words: &[OsString]) -> Result<Vec<String>> {
     let text = |word: &OsString| match word.to_str() {
         Some(word) => Ok(word.to_owned()),
         None => bail!("{} is not UTF-8", word.display()),
@@ -71,12 +71,12 @@ fn text(words: &[OsString]) -> Result<Vec<String>> {
 
 /// Runs `mr streaming`.
 pub(super) fn streaming(args: &StreamingLineArgs) -> Result<()> {
-    job::run(&text(&args.options)?)
+    job::run(&to_strings(&args.options)?)
 }
 
 /// Runs `mr hadoop`.
 pub(super) fn run(args: &HadoopArgs) -> Result<()> {
-    let words = text(&args.words)?;
+    let words = to_strings(&args.words)?;
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     match words.as_slice() {
         ["version" | "-version" | "--version", ..] => {

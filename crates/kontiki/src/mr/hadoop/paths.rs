@@ -19,7 +19,7 @@ pub(super) struct Paths {
     /// The HDFS root directory, if configured.
     hdfs: Option<PathBuf>,
     /// Whether paths without a scheme refer to HDFS.
-    plain_is_hdfs: bool,
+    default_is_hdfs: bool,
     user: String,
 }
 
@@ -28,7 +28,7 @@ pub(super) struct Paths {
 pub(super) struct ResolvedPath {
     pub(super) path: PathBuf,
     /// The Hadoop-style path, for messages and for programs that parse the output of `fs`.
-    pub(super) shown: String,
+    pub(super) display: String,
 }
 
 /// A parsed path.
@@ -46,7 +46,7 @@ struct ParsedPath {
 impl Paths {
     /// Creates a resolver from the environment. Without `KONTIKI_HDFS`, paths without a scheme are
     /// local, as in an unconfigured Hadoop.
-    pub(super) fn of_environment() -> Result<Self> {
+    pub(super) fn from_env() -> Result<Self> {
         let hdfs = match std::env::var_os(ROOT_VARIABLE).filter(|dir| !dir.is_empty()) {
             None => None,
             Some(dir) => {
@@ -64,15 +64,19 @@ impl Paths {
         let user = names.iter().find_map(|name| std::env::var(name).ok());
         let user = user.filter(|user| !user.is_empty() && !user.contains('/') && user != "..");
         let plain_is_hdfs = hdfs.is_some();
-        Ok(Self { hdfs, plain_is_hdfs, user: user.unwrap_or_else(|| "root".to_owned()) })
+        Ok(Self {
+            hdfs,
+            default_is_hdfs: plain_is_hdfs,
+            user: user.unwrap_or_else(|| "root".to_owned()),
+        })
     }
 
     /// Treats paths without a scheme as local, regardless of the environment.
     pub(super) fn prefer_local(&mut self) {
-        self.plain_is_hdfs = false;
+        self.default_is_hdfs = false;
     }
 
-    fn parsed(&self, text: &str) -> Result<ParsedPath> {
+    fn parse(&self, text: &str) -> Result<ParsedPath> {
         let (scheme, rest) = match text.split_once(':') {
             Some((scheme @ ("hdfs" | "file" | "viewfs"), rest)) => (scheme, rest),
             Some((scheme, rest)) if rest.starts_with("//") => {
@@ -84,7 +88,7 @@ impl Paths {
             Some(rest) if !scheme.is_empty() => rest.split_at(rest.find('/').unwrap_or(rest.len())),
             _ => ("", rest),
         };
-        let is_hdfs = if scheme.is_empty() { self.plain_is_hdfs } else { scheme != "file" };
+        let is_hdfs = if scheme.is_empty() { self.default_is_hdfs } else { scheme != "file" };
         let is_relative = !path.starts_with('/') && scheme.is_empty();
         let scheme = match scheme {
             "" => String::new(),
@@ -115,27 +119,27 @@ impl Paths {
     }
 
     /// Resolves a path, which need not exist.
-    pub(super) fn one(&self, text: &str) -> Result<ResolvedPath> {
-        let parsed = self.parsed(text)?;
-        stays_in(&parsed.root, &parsed.path, text)?;
-        Ok(ResolvedPath { path: parsed.path, shown: text.to_owned() })
+    pub(super) fn resolve(&self, text: &str) -> Result<ResolvedPath> {
+        let parsed = self.parse(text)?;
+        check_contained(&parsed.root, &parsed.path, text)?;
+        Ok(ResolvedPath { path: parsed.path, display: text.to_owned() })
     }
 
     /// Returns the existing paths that a path or glob pattern matches, in byte order.
-    pub(super) fn all(&self, text: &str) -> Result<Vec<ResolvedPath>> {
+    pub(super) fn glob(&self, text: &str) -> Result<Vec<ResolvedPath>> {
         let mut matched = Vec::new();
-        for text in braces(text) {
-            let parsed = self.parsed(&text)?;
+        for text in expand_braces(text) {
+            let parsed = self.parse(&text)?;
             let exists = fs::symlink_metadata(&parsed.path).is_ok();
             if exists || !text.contains(['*', '?', '[']) {
                 if !exists {
                     bail!("`{text}': No such file or directory");
                 }
-                matched.push(self.one(&text)?);
+                matched.push(self.resolve(&text)?);
                 continue;
             }
             let rest = parsed.path.strip_prefix(&parsed.root).unwrap_or(&parsed.path);
-            let pattern = literally(&parsed.root).join(rest);
+            let pattern = escape_glob(&parsed.root).join(rest);
             let found = expand(pattern.as_os_str().as_bytes())
                 .with_context(|| format!("`{text}': cannot expand the pattern"))?;
             if found.is_empty() {
@@ -143,9 +147,9 @@ impl Paths {
             }
             for path in found {
                 let path = PathBuf::from(OsString::from_vec(path));
-                let display = parsed.show(&path);
-                stays_in(&parsed.root, &path, &display)?;
-                matched.push(ResolvedPath { path, shown: display });
+                let display = parsed.display_path(&path);
+                check_contained(&parsed.root, &path, &display)?;
+                matched.push(ResolvedPath { path, display });
             }
         }
         Ok(matched)
@@ -160,7 +164,7 @@ impl Paths {
     pub(super) fn check(&self, file: &Path) -> Result<()> {
         match &self.hdfs {
             Some(root) if file.starts_with(root) => {
-                stays_in(root, file, &file.display().to_string())
+                check_contained(root, file, &file.display().to_string())
             }
             _ => Ok(()),
         }
@@ -168,7 +172,7 @@ impl Paths {
 }
 
 impl ParsedPath {
-    fn show(&self, path: &Path) -> String {
+    fn display_path(&self, path: &Path) -> String {
         let relative_to = |dir: &Path| path.strip_prefix(dir).ok().map(Path::display);
         match relative_to(&self.home).filter(|_| self.is_relative) {
             Some(rest) => rest.to_string(),
@@ -181,7 +185,7 @@ impl ParsedPath {
 }
 
 /// Checks that no symlink in `path` escapes `root`. The path's last components need not exist.
-fn stays_in(root: &Path, path: &Path, display: &str) -> Result<()> {
+fn check_contained(root: &Path, path: &Path, display: &str) -> Result<()> {
     let mut ancestors = path.ancestors();
     let exists = |path: &&Path| match fs::symlink_metadata(path) {
         Err(error) => !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory),
@@ -197,7 +201,7 @@ fn stays_in(root: &Path, path: &Path, display: &str) -> Result<()> {
 }
 
 /// Escapes a path for use in a glob pattern.
-fn literally(path: &Path) -> PathBuf {
+fn escape_glob(path: &Path) -> PathBuf {
     let mut pattern = Vec::new();
     for byte in path.as_os_str().as_bytes() {
         match byte {
@@ -209,7 +213,7 @@ fn literally(path: &Path) -> PathBuf {
 }
 
 /// Splits a comma-separated list. Commas inside braces belong to a pattern.
-pub(super) fn list(text: &str) -> Vec<&str> {
+pub(super) fn split_list(text: &str) -> Vec<&str> {
     let mut depth = 0_u32;
     let parts = text.split(|character| {
         match character {
@@ -223,7 +227,7 @@ pub(super) fn list(text: &str) -> Vec<&str> {
 }
 
 /// Expands braces: `a{b,c}` becomes `ab` and `ac`.
-fn braces(text: &str) -> Vec<String> {
+fn expand_braces(text: &str) -> Vec<String> {
     let parts = || {
         let open = text.find('{')?;
         let mut depth = 0;
@@ -234,8 +238,9 @@ fn braces(text: &str) -> Vec<String> {
         Some((text.get(..open)?, text.get(open + 1..open + close)?, text.get(open + close + 1..)?))
     };
     let Some((before, inner, after)) = parts() else { return vec![text.to_owned()] };
-    let expansions =
-        list(inner).into_iter().flat_map(|choice| braces(&format!("{before}{choice}{after}")));
+    let expansions = split_list(inner)
+        .into_iter()
+        .flat_map(|choice| expand_braces(&format!("{before}{choice}{after}")));
     expansions.collect()
 }
 
@@ -246,7 +251,7 @@ mod tests {
     use super::*;
 
     fn paths(root: &Path) -> Paths {
-        Paths { hdfs: Some(root.to_owned()), plain_is_hdfs: true, user: "ann".to_owned() }
+        Paths { hdfs: Some(root.to_owned()), default_is_hdfs: true, user: "ann".to_owned() }
     }
 
     #[test]
@@ -272,7 +277,7 @@ mod tests {
             ("/a/in/b", "a/in/b"),
             ("/a/new/deep", "a/new/deep"),
         ] {
-            assert_eq!(paths.one(text).expect(text).path, root.join(target), "{text}");
+            assert_eq!(paths.resolve(text).expect(text).path, root.join(target), "{text}");
         }
         for bad in [
             "/..",
@@ -285,12 +290,12 @@ mod tests {
             "hdfs://..",
             "gs://bucket/x",
         ] {
-            let found = paths.one(bad);
+            let found = paths.resolve(bad);
             assert!(found.is_err() || found.is_ok_and(|it| it.path == root), "{bad}");
         }
-        assert!(paths.all("/a/out/*").is_err() && paths.all("/a/*").is_err());
+        assert!(paths.glob("/a/out/*").is_err() && paths.glob("/a/*").is_err());
         let all = |text: &str| -> Vec<String> {
-            paths.all(text).expect(text).into_iter().map(|found| found.shown).collect()
+            paths.glob(text).expect(text).into_iter().map(|found| found.display).collect()
         };
         assert_eq!(all("hdfs:///a/p*"), ["hdfs:///a/part-0"]);
         assert_eq!(all("/{a/part-0,user}"), ["/a/part-0", "/user"]);
@@ -299,16 +304,16 @@ mod tests {
         assert_eq!(all("*"), ["x"]);
         let outside = dir.join("outside/secret");
         let local = format!("file://{}", outside.display());
-        assert_eq!(paths.one(&local).expect("a file").path, outside);
-        let none = Paths { hdfs: None, plain_is_hdfs: false, user: "ann".to_owned() };
-        assert!(none.one("hdfs:///a").is_err());
-        assert_eq!(none.one("/tmp").expect("a file").path, Path::new("/tmp"));
+        assert_eq!(paths.resolve(&local).expect("a file").path, outside);
+        let none = Paths { hdfs: None, default_is_hdfs: false, user: "ann".to_owned() };
+        assert!(none.resolve("hdfs:///a").is_err());
+        assert_eq!(none.resolve("/tmp").expect("a file").path, Path::new("/tmp"));
     }
 
     #[test]
     fn splits_lists_and_expands_braces() {
-        assert_eq!(list("a,{b,c}d,,e"), ["a", "{b,c}d", "e"]);
-        assert_eq!(braces("x{a,b{1,2}}y"), ["xay", "xb1y", "xb2y"]);
-        assert_eq!(braces("x{a"), ["x{a"]);
+        assert_eq!(split_list("a,{b,c}d,,e"), ["a", "{b,c}d", "e"]);
+        assert_eq!(expand_braces("x{a,b{1,2}}y"), ["xay", "xb1y", "xb2y"]);
+        assert_eq!(expand_braces("x{a"), ["x{a"]);
     }
 }

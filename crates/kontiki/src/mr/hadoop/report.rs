@@ -6,10 +6,10 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use kontiki_mapreduce::local::Summary;
 use kontiki_mapreduce::rpc::proto::JobStatus;
 
-use crate::mr::report::users;
+use crate::mr::report::user_counters;
 
 /// Converts a Unix time to the year, month, day, hour, minute and second in UTC.
-pub(super) fn date(seconds: i64) -> [i64; 6] {
+pub(super) fn to_utc_date(seconds: i64) -> [i64; 6] {
     let (days, second) = (seconds.div_euclid(86_400), seconds.rem_euclid(86_400));
     // Count years from March, so that a leap day is the last day of its year.
     let days = days + 719_468;
@@ -32,7 +32,7 @@ pub(super) fn print_stderr(line: std::fmt::Arguments<'_>) {
 /// Prints a line in Hadoop's log format.
 pub(super) fn log(level: &str, logger: &str, message: &str) {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let [year, month, day, hour, minute, second] = date(now.as_secs() as i64);
+    let [year, month, day, hour, minute, second] = to_utc_date(now.as_secs() as i64);
     let milliseconds = now.subsec_millis();
     print_stderr(format_args!(
         "{year}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02},{milliseconds:03} {level} {logger}: \
@@ -44,7 +44,7 @@ pub(super) fn log(level: &str, logger: &str, message: &str) {
 type FrameworkCounters = [(&'static str, i64); 8];
 
 /// Logs the counters of a local job.
-pub(super) fn of_summary(summary: &Summary) {
+pub(super) fn log_local_counters(summary: &Summary) {
     let (map, reduce) = (&summary.map, &summary.reduce);
     let framework = [
         ("Map input records", map.input_records),
@@ -57,11 +57,11 @@ pub(super) fn of_summary(summary: &Summary) {
         ("Spilled Records", map.records),
     ];
     let framework = framework.map(|(name, sum)| (name, i64::try_from(sum).unwrap_or(i64::MAX)));
-    log_counters(&framework, users(summary));
+    log_counters(&framework, user_counters(summary));
 }
 
 /// Logs the counters of a job that a coordinator ran.
-pub(super) fn of_status(status: &JobStatus) {
+pub(super) fn log_cluster_counters(status: &JobStatus) {
     let all_counters = status.counters.iter();
     let builtin = |name: &str| {
         let found =
@@ -90,10 +90,10 @@ fn log_counters<'a>(
     framework: &FrameworkCounters,
     user_defined: impl Iterator<Item = (&'a str, &'a str, i64)>,
 ) {
-    log("INFO", "mapreduce.Job", &counters(framework, user_defined));
+    log("INFO", "mapreduce.Job", &format_counters(framework, user_defined));
 }
 
-fn counters<'a>(
+fn format_counters<'a>(
     framework: &FrameworkCounters,
     user_defined: impl Iterator<Item = (&'a str, &'a str, i64)>,
 ) -> String {
@@ -126,10 +126,11 @@ mod tests {
             (1_798_761_599, [2026, 12, 31, 23, 59, 59]),
             (-1, [1969, 12, 31, 23, 59, 59]),
         ] {
-            assert_eq!(date(seconds), expected);
+            assert_eq!(to_utc_date(seconds), expected);
         }
         let framework = [("Map input records", 1); 8];
-        let text = counters(&framework, [("g", "a", 2), ("g", "b", -3), ("h", "a", 4)].into_iter());
+        let text =
+            format_counters(&framework, [("g", "a", 2), ("g", "b", -3), ("h", "a", 4)].into_iter());
         assert!(
             text.starts_with("Counters: 11\n\tMap-Reduce Framework\n\t\tMap input records=1\n")
         );

@@ -36,7 +36,7 @@ const RENAMED: [(&str, &str); 26] = [
 
 /// Properties that would change the output but are unsupported: the name, the only accepted values,
 /// and the reason.
-const REFUSED: [(&str, &[&str], &str); 6] = [
+const UNSUPPORTED: [(&str, &[&str], &str); 6] = [
     ("mapreduce.output.fileoutputformat.compress", &["false"], "output compression is unavailable"),
     ("stream.map.input", &["text"], "commands read and write text"),
     ("stream.map.output", &["text"], "commands read and write text"),
@@ -82,7 +82,7 @@ impl Settings {
 
     /// Rejects unsupported property values.
     pub(super) fn check(&self) -> Result<()> {
-        for (name, accepted, reason) in REFUSED {
+        for (name, accepted, reason) in UNSUPPORTED {
             if let Some(value) = self.get(name)
                 && !accepted.contains(&value.to_lowercase().as_str())
             {
@@ -94,7 +94,7 @@ impl Settings {
 
     /// Returns all properties as the environment variables that Hadoop passes to commands, under
     /// both old and new names.
-    pub(super) fn variables(&self) -> Vec<(String, String)> {
+    pub(super) fn to_env(&self) -> Vec<(String, String)> {
         let deprecated = |name: &String| {
             RENAMED
                 .iter()
@@ -122,7 +122,7 @@ mod tests {
         settings.add("mapred.reduce.tasks=3").expect("a setting");
         settings.add("my.own-one=a=b").expect("a setting");
         assert_eq!(settings.number::<u32>("mapreduce.job.reduces").expect("a number"), Some(3));
-        let variables = settings.variables();
+        let variables = settings.to_env();
         for (name, value) in
             [("mapred_reduce_tasks", "3"), ("mapreduce_job_reduces", "3"), ("my_own_one", "a=b")]
         {

@@ -28,7 +28,7 @@ struct Replica(Machine<MemStore>);
 impl Replica {
     fn with_fixture() -> Self {
         let mut replica = Self(Machine::open(MemStore::new()).expect("an empty store"));
-        replica.apply(&Proposal::level(LogTime(1_800_000_000_000), ClusterVersion::NEWEST));
+        replica.apply(&Proposal::upgrade(LogTime(1_800_000_000_000), ClusterVersion::NEWEST));
         for request in fixture::own_keys() {
             replica.execute(&request, 0);
         }
@@ -46,7 +46,8 @@ impl Replica {
         let now = self.0.log_time();
         match parse_in(0, request, choice) {
             Err(error) => error,
-            Ok(Parsed::Read(read)) => match self.0.ask(&read, now).expect("no damage") {
+            Ok(Parsed::Read(read)) => match self.0.query_or_offload(&read, now).expect("no damage")
+            {
                 Asked::Answer(QueryAnswer::Reply(reply)) => reply,
                 Asked::Answer(other) => panic!("{other:?}"),
                 Asked::Aside(aside) => aside.answer().expect("no damage"),

@@ -26,7 +26,7 @@ fn survives_random_worker_kills() {
         kills += 1;
     }
     let report = slow_job.check(&mut run);
-    figure("survives_random_worker_kills", kills);
+    figure("workers_killed_at_random", kills);
     println!("{kills} kills: {report}");
 }
 

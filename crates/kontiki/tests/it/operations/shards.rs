@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use kontiki_kv::still_key;
+use kontiki_kv::group_lock_key;
 use kontiki_types::Slot;
 
 use crate::support::{Client, Cluster, temp_dir, until};
@@ -159,7 +159,7 @@ fn keyspace_commands_are_complete_during_migration() {
     let keys: Vec<String> = (0..KEYS).map(|number| format!("key:{number}")).collect();
     let mget: Vec<&str> = ["MGET"].into_iter().chain(keys.iter().map(String::as_str)).collect();
     // Migrate the key with which SWAPDB locks group 1, along with some of the client's keys.
-    let mut locks = (0..).map(|number| Slot::of(&still_key(number, [0, 1])).get());
+    let mut locks = (0..).map(|number| Slot::of(&group_lock_key(number, [0, 1])).get());
     let lock = locks.find(|slot| *slot <= 5460).expect("a slot of group 1");
     let slots = format!("{}-{}", lock.saturating_sub(200), (lock + 200).min(5460));
     thread::scope(|scope| {

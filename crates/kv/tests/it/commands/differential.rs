@@ -310,8 +310,8 @@ fn scan_matches_redis() {
     }
     for options in ["", "COUNT 7", "MATCH *1* COUNT 500", "TYPE string", "TYPE hash", "match *9"] {
         let options: Request = options.split_whitespace().map(text).collect();
-        let theirs = walk(|request| pair.redis.call(request), &options);
-        let ours = walk(|request| pair.ours(request), &options);
+        let theirs = scan_all(|request| pair.redis.call(request), &options);
+        let ours = scan_all(|request| pair.ours(request), &options);
         assert_eq!(ours, theirs, "{options:?}");
     }
 }
@@ -370,7 +370,7 @@ fn command_table_matches_redis() {
 }
 
 /// Returns all keys of a full `SCAN`, sorted.
-fn walk(mut call: impl FnMut(&[Bytes]) -> Frame, options: &[Bytes]) -> Vec<Frame> {
+fn scan_all(mut call: impl FnMut(&[Bytes]) -> Frame, options: &[Bytes]) -> Vec<Frame> {
     let mut found = Vec::new();
     let mut cursor = text("0");
     loop {

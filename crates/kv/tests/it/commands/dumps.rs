@@ -90,7 +90,7 @@ fn restore(key: &str, payload: Bytes) -> Request {
     vec![text("RESTORE"), text(key), text("0"), payload, text("REPLACE")]
 }
 
-fn folder() -> PathBuf {
+fn dumps_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/dumps")
 }
 
@@ -107,7 +107,7 @@ fn rewrite(redis: &mut Client) {
         let digits: String = payload.iter().map(|byte| format!("{byte:02x}")).collect();
         writeln!(file, "{name} {digits}").unwrap();
     }
-    std::fs::write(folder().join(format!("{version}.txt")), file).unwrap();
+    std::fs::write(dumps_dir().join(format!("{version}.txt")), file).unwrap();
 }
 
 #[test]
@@ -122,7 +122,7 @@ fn restores_dumps_of_redis_versions() {
         rewrite(&mut pair.redis);
     }
     let mut files: Vec<_> =
-        std::fs::read_dir(folder()).unwrap().map(|entry| entry.unwrap().path()).collect();
+        std::fs::read_dir(dumps_dir()).unwrap().map(|entry| entry.unwrap().path()).collect();
     files.sort();
     assert!(files.len() >= 3);
     for path in files {

@@ -16,7 +16,7 @@ use crate::support::redis::{Protocol, Server, to_frame};
 
 #[test]
 fn replies_match_golden_files() {
-    for (path, lines) in scripts() {
+    for (path, lines) in golden_files() {
         // An arbitrary fixed time.
         let mut model = Model::default();
         model.now = LogTime(1_800_000_000_000);
@@ -27,7 +27,7 @@ fn replies_match_golden_files() {
                 Ok(Parsed::Write(write)) => write.execute(&mut model),
                 Err(error) => error,
             };
-            assert_eq!(shown(&reply), expected, "{path}: {request}");
+            assert_eq!(format_reply(&reply), expected, "{path}: {request}");
         }
     }
 }
@@ -36,7 +36,7 @@ fn replies_match_golden_files() {
 fn golden_files_match_redis() {
     let Some(server) = Server::start() else { return };
     let rewrite = std::env::var_os("KONTIKI_REWRITE").is_some();
-    for (path, lines) in scripts() {
+    for (path, lines) in golden_files() {
         let mut redis = server.connect(Protocol::Resp2);
         redis.call(&["FLUSHALL"]);
         let mut actual = Vec::new();
@@ -59,11 +59,11 @@ fn golden_files_match_redis() {
     }
 }
 
-fn shown(reply: &Reply) -> String {
+fn format_reply(reply: &Reply) -> String {
     format!("{:?}", to_frame(reply, Protocol::Resp2))
 }
 
-fn scripts() -> Vec<(String, Vec<String>)> {
+fn golden_files() -> Vec<(String, Vec<String>)> {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/commands");
     let mut paths: Vec<_> =
         std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();

@@ -11,7 +11,7 @@ use kontiki_types::{ClusterVersion, LogTime, SYSTEM_DATABASE, Slot, key_in};
 use crate::support::group::{Group, Write, args, bulk, write};
 use crate::support::requests::{FAMILIES, Random, request};
 
-fn refusal(database: u8, args: &[Bytes]) -> Option<String> {
+fn parse_error(database: u8, args: &[Bytes]) -> Option<String> {
     match parse_in(database, args, 0) {
         Err(Reply::Error(line)) => Some(String::from_utf8_lossy(&line).into_owned()),
         _ => None,
@@ -42,7 +42,7 @@ fn every_key_argument_is_validated() {
             let (key, reason) = &bad[random.below(4) as usize];
             let mut args = good.clone();
             args[index] = key.clone().into();
-            let refusal = refusal(random.below(3) as u8, &args);
+            let refusal = parse_error(random.below(3) as u8, &args);
             assert!(
                 refusal.is_some_and(|line| line.contains(reason) || line.contains("are the same")),
                 "argument {index} of {good:?}"
@@ -57,38 +57,38 @@ fn every_key_argument_is_validated() {
 fn length_limit_applies_to_key_names_only() {
     let (longest, overlong) = ("k".repeat(KEY_BYTES_MAX), "k".repeat(KEY_BYTES_MAX + 1));
     for database in [0, 5] {
-        assert_eq!(refusal(database, &args(&format!("SET {longest} {overlong}"))), None);
-        assert!(refusal(database, &args(&format!("SET {overlong} v"))).is_some());
-        assert!(refusal(database, &args(&format!("RENAME k {overlong}"))).is_some());
+        assert_eq!(parse_error(database, &args(&format!("SET {longest} {overlong}"))), None);
+        assert!(parse_error(database, &args(&format!("SET {overlong} v"))).is_some());
+        assert!(parse_error(database, &args(&format!("RENAME k {overlong}"))).is_some());
         // Scripts of earlier releases could create such a key.
-        assert_eq!(refusal(database, &args(&format!("GET {overlong}"))), None);
-        assert_eq!(refusal(database, &args(&format!("DEL {overlong}"))), None);
+        assert_eq!(parse_error(database, &args(&format!("GET {overlong}"))), None);
+        assert_eq!(parse_error(database, &args(&format!("DEL {overlong}"))), None);
         let reserved = Bytes::from(key_in(SYSTEM_DATABASE, b"users"));
-        assert_eq!(refusal(database, &[args("SET k"), vec![reserved]].concat()), None);
+        assert_eq!(parse_error(database, &[args("SET k"), vec![reserved]].concat()), None);
     }
 }
 
 #[test]
 fn sort_patterns_cannot_reach_reserved_keys() {
     let mut group = Group::new();
-    group.apply(&[Proposal::level(LogTime(0), ClusterVersion::THIRD)]);
+    group.apply(&[Proposal::upgrade(LogTime(0), ClusterVersion::THIRD)]);
     group.run("SET k secret");
     group.run("MOVE k 1");
     group.run("RPUSH list k");
     let sort = [args("SORT list BY nosort GET"), vec![key_in(1, b"*").into()]].concat();
     let Ok(kontiki_kv::command::Parsed::Read(read)) = parse_in(0, &sort, 0) else { panic!() };
-    assert_eq!(group.ask(&read), Reply::Array(vec![Reply::Nil]));
+    assert_eq!(group.execute_read(&read), Reply::Array(vec![Reply::Nil]));
 }
 
 #[test]
 fn swapdb_cannot_create_system_key() {
     let mut group = Group::new();
-    group.apply(&[Proposal::level(LogTime(0), ClusterVersion::THIRD)]);
+    group.apply(&[Proposal::upgrade(LogTime(0), ClusterVersion::THIRD)]);
     let users = key_in(SYSTEM_DATABASE, b"users");
     let set = Set::new(key_in(1, &users).into(), "planted".into());
-    group.write(Write::of(1, 1, Slot::default(), &set.into()).proposal());
+    group.write(Write::from_command(1, 1, Slot::default(), &set.into()).proposal());
     assert_eq!(group.run("SWAPDB 0 1"), Reply::Ok);
-    assert_eq!(group.ask(&Get { key: users.into() }.into()), Reply::Nil);
+    assert_eq!(group.execute_read(&Get { key: users.into() }.into()), Reply::Nil);
 }
 
 /// Builds a script entry as of cluster version 2, which validated neither keys nor sizes.
@@ -125,7 +125,7 @@ fn script(group: &mut Group, commands: &[String]) -> Verdict {
 #[test]
 fn legacy_script_is_skipped_only_if_unappliable() {
     let mut group = Group::new();
-    group.apply(&[Proposal::level(LogTime(0), ClusterVersion::SECOND)]);
+    group.apply(&[Proposal::upgrade(LogTime(0), ClusterVersion::SECOND)]);
     let (fitting, oversized) = ("k".repeat(64_980), "k".repeat(70_000));
     let skipped = [format!("SET {oversized} v"), format!("SET {fitting} v EX 100")];
     for command in skipped {
@@ -142,7 +142,7 @@ fn legacy_script_is_skipped_only_if_unappliable() {
 
     // From version 3 on, a restore can write such a key again.
     assert!(matches!(group.run(&format!("SET {fitting} w")), Reply::Error(_)));
-    group.apply(&[Proposal::level(LogTime(0), ClusterVersion::THIRD)]);
+    group.apply(&[Proposal::upgrade(LogTime(0), ClusterVersion::THIRD)]);
     assert_eq!(group.run(&format!("SET {fitting} w")), Reply::Ok);
     assert!(matches!(group.run(&format!("SET {oversized} w")), Reply::Error(_)));
 }

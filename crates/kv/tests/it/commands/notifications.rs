@@ -19,7 +19,7 @@ const COMMANDS: usize = 1000;
 const FLAGS: &str = "AEn";
 
 /// Commands with random effects, and whole-keyspace commands.
-const LEFT_OUT: [&str; 3] = ["SPOP", "FLUSHALL", "FLUSHDB"];
+const EXCLUDED: [&str; 3] = ["SPOP", "FLUSHALL", "FLUSHDB"];
 
 #[test]
 fn notifications_match_redis() {
@@ -31,7 +31,7 @@ fn notifications_match_redis() {
         for _ in 0..COMMANDS {
             let request = request(family, &mut random);
             let name = request[0].to_ascii_uppercase();
-            if !LEFT_OUT.iter().any(|excluded| excluded.as_bytes() == name) {
+            if !EXCLUDED.iter().any(|excluded| excluded.as_bytes() == name) {
                 pair.compare(&request);
             }
         }
@@ -75,7 +75,7 @@ fn expiry_notifies_once_and_replay_never() {
         group.machine.set_events(EventFlags::parse(flags).expect("valid flags"), LogTime(since));
         entries(&mut group);
         let events = group.machine.take_events().into_iter();
-        events.map(|KeyEvent { name, key, .. }| shown(name, &key)).collect::<Vec<_>>()
+        events.map(|KeyEvent { name, key, .. }| format_event(name, &key)).collect::<Vec<_>>()
     };
     let set = |group: &mut Group| drop(group.run("SET k v PX 10"));
     assert_eq!(notified("KA", 0, &set), ["set b\"k\"", "expire b\"k\""]);
@@ -108,15 +108,15 @@ impl Pair {
     }
 
     fn compare(&mut self, request: &[Bytes]) {
-        let theirs = self.theirs(request);
-        let ours = self.ours(request);
+        let theirs = self.redis_events(request);
+        let ours = self.our_events(request);
         if ours != theirs {
             let text = format!("{request:?}\n  ours {ours:?}\n Redis {theirs:?}\n");
             self.differences.entry(request[0].to_ascii_uppercase()).or_insert(text);
         }
     }
 
-    fn theirs(&mut self, request: &[Bytes]) -> Vec<String> {
+    fn redis_events(&mut self, request: &[Bytes]) -> Vec<String> {
         self.redis.call(request);
         let end = [text("ECHO"), text("end of events")];
         self.listener.send(&[&end]);
@@ -126,26 +126,27 @@ impl Pair {
                 panic!("{parts:?}")
             };
             let event = String::from_utf8_lossy(&channel["__keyevent@".len()..]).into_owned();
-            events.push(shown(&event, key));
+            events.push(format_event(&event, key));
         }
         events.retain(|event| !event.contains(":expired "));
         events
     }
 
-    fn ours(&mut self, request: &[Bytes]) -> Vec<String> {
+    fn our_events(&mut self, request: &[Bytes]) -> Vec<String> {
         self.commands += 1;
         let Ok(Parsed::Write(write)) = parse(request, 7) else { return Vec::new() };
         let now = std::time::UNIX_EPOCH.elapsed().expect("after 1970").as_millis() as u64;
         let slot = request.get(1).map_or(Slot::default(), |key| Slot::of(key));
-        let write = Write::of(self.commands, 1, slot, &write).at(now);
+        let write = Write::from_command(self.commands, 1, slot, &write).at(now);
         self.group.write(write.proposal());
         let events = self.group.machine.take_events().into_iter();
         let events = events.filter(|event| event.name != "expired");
-        let event = |KeyEvent { name, database, key }| shown(&format!("{database}__:{name}"), &key);
+        let event =
+            |KeyEvent { name, database, key }| format_event(&format!("{database}__:{name}"), &key);
         events.map(event).collect()
     }
 }
 
-fn shown(name: &str, key: &[u8]) -> String {
+fn format_event(name: &str, key: &[u8]) -> String {
     format!("{name} {:?}", text(&String::from_utf8_lossy(key)))
 }

@@ -12,7 +12,7 @@ use crate::support::requests::{FAMILIES, Family, Random, request};
 /// A single request or a transaction.
 #[derive(Clone, Debug)]
 enum Step {
-    Alone(Request),
+    Single(Request),
     Transaction(Vec<Request>),
     Select(u8),
 }
@@ -35,7 +35,7 @@ fn random_commands_match_redis() {
 #[test]
 fn mixed_type_commands_match_redis() {
     const COMMANDS: usize = 10_000;
-    const COMMANDS_OF_A_KIND: u64 = 300;
+    const COMMANDS_PER_FAMILY: u64 = 300;
     let is_full = std::env::var_os("KONTIKI_ACCEPTANCE").is_some_and(|form| form == "full");
     let seeds = if is_full { 100 } else { 1 };
     let Some(server) = Server::start() else { return };
@@ -44,7 +44,7 @@ fn mixed_type_commands_match_redis() {
         let mut random = Random(seed);
         let mut family = &FAMILIES[0];
         let steps = (0..COMMANDS).map(|_| {
-            if random.below(COMMANDS_OF_A_KIND) == 0 {
+            if random.below(COMMANDS_PER_FAMILY) == 0 {
                 family = &FAMILIES[random.below(FAMILIES.len() as u64) as usize];
             }
             step(family, &mut random)
@@ -62,7 +62,7 @@ fn step(family: &Family, random: &mut Random) -> Step {
     match random.below(100) {
         0 => Step::Select(random.pick(&DATABASES)),
         1..=5 => Step::Transaction((0..random.below(5)).map(|_| request(family, random)).collect()),
-        _ => Step::Alone(request(family, random)),
+        _ => Step::Single(request(family, random)),
     }
 }
 
@@ -95,7 +95,7 @@ fn run(server: &Server, protocol: Protocol, steps: &mut Vec<Step>) -> Option<Dif
     let mut pair = Pair::new(server, protocol);
     for (index, step) in steps.iter().enumerate() {
         let result = match step {
-            Step::Alone(request) => pair.compare(request),
+            Step::Single(request) => pair.compare(request),
             Step::Transaction(requests) => pair.transaction(requests),
             Step::Select(database) => {
                 pair.select(*database);

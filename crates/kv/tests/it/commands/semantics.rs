@@ -11,7 +11,7 @@ use kontiki_types::{LogTime, Slot};
 
 use crate::support::model::Model;
 
-const NIL_OR_NONE: Reply = Reply::Integer(-2);
+const NO_SUCH_KEY: Reply = Reply::Integer(-2);
 
 fn parsed(line: &str) -> Parsed {
     let args: Vec<Bytes> = line.split(' ').map(|word| Bytes::from(word.to_owned())).collect();
@@ -56,7 +56,7 @@ fn key_expires_at_log_time() {
     assert_eq!(run(&mut model, "TTL k"), Reply::Integer(0));
     model.now = LogTime(1_500);
     assert_eq!(run(&mut model, "GET k"), Reply::Nil);
-    assert_eq!(run(&mut model, "PTTL k"), NIL_OR_NONE);
+    assert_eq!(run(&mut model, "PTTL k"), NO_SUCH_KEY);
     assert_eq!(run(&mut model, "EXPIRE k 100"), Reply::Integer(0));
     assert_eq!(run(&mut model, "INCR k"), Reply::Integer(1));
     assert_eq!(run(&mut model, "TTL k"), Reply::Integer(-1));
@@ -234,7 +234,11 @@ fn commands_report_keys_and_slots() {
 }
 
 /// Scans all keys, running `between` after each step.
-fn walk(model: &mut Model, count: u64, mut between: impl FnMut(&mut Model)) -> (Vec<Bytes>, usize) {
+fn scan_all(
+    model: &mut Model,
+    count: u64,
+    mut between: impl FnMut(&mut Model),
+) -> (Vec<Bytes>, usize) {
     let (mut found, mut steps, mut cursor) = (Vec::new(), 0, 0_u64);
     loop {
         let reply = run(model, &format!("SCAN {cursor} COUNT {count}"));
@@ -264,7 +268,7 @@ fn scan_returns_every_stable_key() {
         model.put(format!("{tag}goes:{key}").as_bytes(), Bytes::new(), None);
     }
     let mut turn = 0;
-    let (found, _) = walk(&mut model, 10, |model| {
+    let (found, _) = scan_all(&mut model, 10, |model| {
         for _ in 0..10 {
             model.delete(format!("{{t}}goes:{turn}").as_bytes());
             model.delete(format!("goes:{turn}").as_bytes());
@@ -284,10 +288,10 @@ fn scan_pages_evenly_within_slot() {
     for key in 0..5000 {
         model.put(format!("{{one}}:a-long-common-prefix:{key:08}").as_bytes(), Bytes::new(), None);
     }
-    let (found, steps) = walk(&mut model, 100, |_| {});
+    let (found, steps) = scan_all(&mut model, 100, |_| {});
     assert_eq!(found.len(), 5000);
     assert!((45..=50).contains(&steps), "{steps} steps");
-    let (found, steps) = walk(&mut model, 1_000_000, |_| {});
+    let (found, steps) = scan_all(&mut model, 1_000_000, |_| {});
     assert_eq!((found.len(), steps), (5000, 1));
 }
 

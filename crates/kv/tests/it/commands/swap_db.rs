@@ -4,7 +4,7 @@ use bytes::Bytes;
 use kontiki_kv::command::{Parsed, Read, Write as Command, parse_in};
 use kontiki_kv::{
     BadBytes, Change, Decision, Gate, Machine, MemStore, QueryAnswer, Reply, SlotOwnership,
-    SlotRows, TxnId, TxnStep, Unresolved, Values, Verdict, lacked_slots, still_key,
+    SlotRows, TxnId, TxnStep, Unresolved, Values, Verdict, group_lock_key, is_missing_slots_error,
 };
 use kontiki_types::{Index, LogTime, Seq, Slot};
 
@@ -69,14 +69,14 @@ const CLIENT: u64 = 1;
 
 fn group(serves: Range) -> Group {
     let machine = Machine::open(MemStore::new()).unwrap();
-    let machine = machine.with_steward(|_| Ok(Box::new(serves))).unwrap();
+    let machine = machine.with_ownership(|_| Ok(Box::new(serves))).unwrap();
     Group { machine, log: Vec::new() }
 }
 
 /// Returns the two groups, each with its group-wide lock key.
 fn groups() -> [(Group, Bytes); 2] {
     let key = |is_mine: fn(u16) -> bool| {
-        let mut keys = (0..).map(|number| still_key(number, [0, 1]));
+        let mut keys = (0..).map(|number| group_lock_key(number, [0, 1]));
         keys.find(|key| is_mine(Slot::of(key).get())).unwrap()
     };
     [
@@ -90,12 +90,12 @@ fn id() -> TxnId {
 }
 
 /// Applies a transaction step in a group.
-fn take(group: &mut Group, seq: u64, key: &Bytes, step: TxnStep) -> Verdict {
+fn apply_step(group: &mut Group, seq: u64, key: &Bytes, step: TxnStep) -> Verdict {
     let write = Command::Joint { step: Box::new(step) };
-    group.write(Write::of(CLIENT, seq, Slot::of(key), &write).proposal())
+    group.write(Write::from_command(CLIENT, seq, Slot::of(key), &write).proposal())
 }
 
-fn hold((group, key): &mut (Group, Bytes), coordinator: &Bytes) -> Values {
+fn prepare((group, key): &mut (Group, Bytes), coordinator: &Bytes) -> Values {
     let hold = TxnStep::Hold {
         id: id(),
         home: Slot::of(coordinator),
@@ -106,30 +106,36 @@ fn hold((group, key): &mut (Group, Bytes), coordinator: &Bytes) -> Values {
         frees: false,
         stamp: None,
     };
-    let Verdict::Done(reply) = take(group, 8, key, hold) else { panic!("the prepare failed") };
+    let Verdict::Done(reply) = apply_step(group, 8, key, hold) else {
+        panic!("the prepare failed")
+    };
     Values::read(&reply).unwrap()
 }
 
 /// Commits at the coordinator, and returns its reply and the decision for the participant.
-fn decide((group, key): &mut (Group, Bytes), other: &Bytes, Values(mut values): Values) -> Told {
+fn commit(
+    (group, key): &mut (Group, Bytes),
+    other: &Bytes,
+    Values(mut values): Values,
+) -> CommitResult {
     let held = vec![(other.clone(), values.pop().unwrap())];
     let (coordinator, own, write) =
         (Slot::of(key), vec![key.clone()], Box::new(write("SWAPDB 0 1")));
     let decision = Decision { id: id(), home: coordinator, own, held, write, stamp: None };
-    let Verdict::Done(reply) = take(group, 9, key, TxnStep::Decide(decision)) else {
+    let Verdict::Done(reply) = apply_step(group, 9, key, TxnStep::Decide(decision)) else {
         panic!("the commit failed")
     };
-    let unresolved = Unresolved::read(&group.ask(&Read::Unsettled {})).unwrap();
+    let unresolved = Unresolved::read(&group.execute_read(&Read::Unsettled {})).unwrap();
     (reply, unresolved.decided.into_iter().next().unwrap().1.keys)
 }
 
-type Told = (Reply, Vec<(Bytes, Change)>);
+type CommitResult = (Reply, Vec<(Bytes, Change)>);
 
 fn put(group: &mut Group, database: u8, key: &str, value: &str) {
     let request = args(&format!("SET {key} {value}"));
     let Ok(Parsed::Write(write)) = parse_in(database, &request, 0) else { panic!("no write") };
     let connection = 100 + group.machine.applied().index.0;
-    let write = Write::of(connection, 1, Slot::of(key.as_bytes()), &write);
+    let write = Write::from_command(connection, 1, Slot::of(key.as_bytes()), &write);
     assert_eq!(group.write(write.proposal()), done(Reply::Ok));
 }
 
@@ -137,11 +143,11 @@ fn get(group: &Group, database: u8, key: &str) -> Reply {
     let Ok(Parsed::Read(read)) = parse_in(database, &args(&format!("GET {key}")), 0) else {
         panic!("no read")
     };
-    group.ask(&read)
+    group.execute_read(&read)
 }
 
 /// Returns a key whose slot is in `from..=to`.
-fn name(from: u16, to: u16) -> String {
+fn key_in_range(from: u16, to: u16) -> String {
     let mut names = (0..).map(|number| format!("k{number}"));
     names.find(|name| (from..=to).contains(&Slot::of(name.as_bytes()).get())).unwrap()
 }
@@ -149,17 +155,17 @@ fn name(from: u16, to: u16) -> String {
 #[test]
 fn swaps_both_groups_under_lock() {
     let [mut participant, mut coordinator] = groups();
-    let (near, far) = (name(0, MIDDLE - 1), name(MIDDLE, Slot::LAST.get()));
+    let (near, far) = (key_in_range(0, MIDDLE - 1), key_in_range(MIDDLE, Slot::LAST.get()));
     put(&mut participant.0, 0, &near, "zero");
     put(&mut coordinator.0, 1, &far, "one");
-    let values = hold(&mut participant, &coordinator.1);
+    let values = prepare(&mut participant, &coordinator.1);
 
     let frozen = QueryAnswer::Closed { slot: Slot::of(&participant.1), gate: Gate::Frozen };
     assert_eq!(participant.0.query_at(&format!("GET {near}"), 0), frozen);
     let other = Write::new(50, 1, &format!("SET {near} 2")).proposal();
     assert!(matches!(participant.0.write(other), Verdict::Closed { gate: Gate::Frozen, .. }));
 
-    let (reply, keys) = decide(&mut coordinator, &participant.1, values);
+    let (reply, keys) = commit(&mut coordinator, &participant.1, values);
     assert_eq!(reply, Reply::Ok);
     assert_eq!(
         (get(&coordinator.0, 0, &far), get(&coordinator.0, 1, &far)),
@@ -168,7 +174,7 @@ fn swaps_both_groups_under_lock() {
     let release = || TxnStep::Release { id: id(), keys: keys.clone(), record: None };
     // The unlock may be duplicated.
     for seq in [10, 11] {
-        assert_eq!(take(&mut participant.0, seq, &participant.1, release()), done(Reply::Ok));
+        assert_eq!(apply_step(&mut participant.0, seq, &participant.1, release()), done(Reply::Ok));
         assert_eq!(
             (get(&participant.0, 1, &near), get(&participant.0, 0, &near)),
             (bulk("zero"), Reply::Nil)
@@ -181,17 +187,22 @@ fn imported_slot_is_not_swapped_twice() {
     let [mut participant, mut coordinator] = groups();
     let serve = |group: &mut Group, seq, slots: Range| {
         let call = Command::Steward { call: slots.to_bytes() };
-        group.write(Write::of(7, seq, Slot::default(), &call).proposal());
+        group.write(Write::from_command(7, seq, Slot::default(), &call).proposal());
     };
-    let (near, far) = (name(0, MIDDLE - 1), name(MIDDLE, Slot::LAST.get()));
+    let (near, far) = (key_in_range(0, MIDDLE - 1), key_in_range(MIDDLE, Slot::LAST.get()));
     serve(&mut participant.0, 1, Range(0, Slot::LAST.get()));
     put(&mut participant.0, 0, &near, "zero");
     put(&mut participant.0, 0, &far, "elsewhere");
     serve(&mut participant.0, 2, Range(0, MIDDLE - 1));
-    let values = hold(&mut participant, &coordinator.1);
-    let (_, keys) = decide(&mut coordinator, &participant.1, values);
+    let values = prepare(&mut participant, &coordinator.1);
+    let (_, keys) = commit(&mut coordinator, &participant.1, values);
     serve(&mut participant.0, 3, Range(0, Slot::LAST.get()));
-    take(&mut participant.0, 10, &participant.1, TxnStep::Release { id: id(), keys, record: None });
+    apply_step(
+        &mut participant.0,
+        10,
+        &participant.1,
+        TxnStep::Release { id: id(), keys, record: None },
+    );
     assert_eq!(get(&participant.0, 1, &near), bulk("zero"));
     assert_eq!(get(&participant.0, 0, &far), bulk("elsewhere"));
 }
@@ -199,14 +210,19 @@ fn imported_slot_is_not_swapped_twice() {
 #[test]
 fn fails_while_a_slot_is_missing() {
     let [mut participant, mut coordinator] = groups();
-    let near = name(0, MIDDLE - 1);
+    let near = key_in_range(0, MIDDLE - 1);
     put(&mut participant.0, 0, &near, "zero");
-    let values = hold(&mut participant, &coordinator.1);
+    let values = prepare(&mut participant, &coordinator.1);
     let call = Command::Steward { call: Range(MIDDLE, Slot::LAST.get() - 1).to_bytes() };
-    coordinator.0.write(Write::of(7, 1, Slot::default(), &call).proposal());
-    let (reply, keys) = decide(&mut coordinator, &participant.1, values);
-    assert!(lacked_slots(&reply));
-    take(&mut participant.0, 10, &participant.1, TxnStep::Release { id: id(), keys, record: None });
+    coordinator.0.write(Write::from_command(7, 1, Slot::default(), &call).proposal());
+    let (reply, keys) = commit(&mut coordinator, &participant.1, values);
+    assert!(is_missing_slots_error(&reply));
+    apply_step(
+        &mut participant.0,
+        10,
+        &participant.1,
+        TxnStep::Release { id: id(), keys, record: None },
+    );
     assert_eq!(get(&participant.0, 0, &near), bulk("zero"));
 }
 
@@ -226,10 +242,10 @@ fn self_swap_has_no_size_limit() {
 fn local_swap_waits_for_locks() {
     let key = Bytes::from("held");
     let mut single = (group(Range(0, Slot::LAST.get())), key.clone());
-    hold(&mut single, &key);
+    prepare(&mut single, &key);
     let exchange = || Write::new(50, 1, "SWAPDB 0 1").proposal();
     assert!(matches!(single.0.write(exchange()), Verdict::Closed { gate: Gate::Frozen, .. }));
     let release = TxnStep::Release { id: id(), keys: vec![(key.clone(), None)], record: None };
-    take(&mut single.0, 10, &key, release);
+    apply_step(&mut single.0, 10, &key, release);
     assert_eq!(single.0.write(exchange()), done(Reply::Ok));
 }

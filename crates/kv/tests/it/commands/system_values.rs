@@ -12,25 +12,27 @@ const NOW: u64 = 1_700_000_000_000;
 
 fn group_at(cluster_version: ClusterVersion) -> Group {
     let mut group = Group::new();
-    group.apply(&[Proposal::level(LogTime(NOW), cluster_version)]);
+    group.apply(&[Proposal::upgrade(LogTime(NOW), cluster_version)]);
     group
 }
 
 fn execute(group: &mut Group, command: Parsed) -> Reply {
     let write = match command {
-        Parsed::Read(read) => return group.ask(&read),
+        Parsed::Read(read) => return group.execute_read(&read),
         Parsed::Write(write) => write,
     };
     let connection = group.machine.applied().index.0;
-    match group.write(Write::of(connection, 1, write.home_slot(), &write).at(NOW).proposal()) {
+    match group
+        .write(Write::from_command(connection, 1, write.home_slot(), &write).at(NOW).proposal())
+    {
         Verdict::Done(reply) => reply,
         other => panic!("{write:?}: {other:?}"),
     }
 }
 
 fn acl(group: &mut Group, request: &str) -> Result<Users, Reply> {
-    let answer = execute(group, users::question(&args(request)).unwrap());
-    users::answered(answer).map(|(_, users)| users)
+    let answer = execute(group, users::parse_request(&args(request)).unwrap());
+    users::split_reply(answer).map(|(_, users)| users)
 }
 
 /// Executes a request whose first argument is a system key, as the log of an earlier release can

@@ -18,7 +18,7 @@ fn all_slots() -> Ranges {
 
 /// Splits a group's reply to a whole-keyspace command into its result and the slots left for other
 /// groups.
-fn part(reply: Reply) -> (Reply, Ranges) {
+fn split_partial_reply(reply: Reply) -> (Reply, Ranges) {
     let Reply::Array(parts) = reply else { panic!("{reply:?}") };
     let [first, Reply::Array(remaining)] = &parts[..] else { panic!("{parts:?}") };
     let slot = |number: &Reply| match number {
@@ -43,7 +43,7 @@ impl Cluster {
             }
             match group.machine.query(&read(remaining.clone()), group.machine.log_time()).unwrap() {
                 QueryAnswer::Reply(reply) => {
-                    let (answer, rest) = part(reply);
+                    let (answer, rest) = split_partial_reply(reply);
                     answers.push(answer);
                     remaining = rest;
                 }
@@ -105,9 +105,9 @@ impl Cluster {
             *seq += 1;
             let flush = kontiki_kv::command::Write::FlushSlots { slots: remaining.clone() };
             let now = group.machine.log_time().0;
-            match group.write(&Write::of(77, *seq, home, &flush).at(now)) {
+            match group.write(&Write::from_command(77, *seq, home, &flush).at(now)) {
                 Verdict::Done(reply) => {
-                    let (answer, rest) = part(reply);
+                    let (answer, rest) = split_partial_reply(reply);
                     assert_eq!(answer, Reply::Ok);
                     remaining = rest;
                 }
@@ -141,7 +141,7 @@ fn keyspace_reads_see_each_key_once() {
     let (mut seen, mut waited) = (0, 0);
     for round in 0..2 {
         let id = cluster.plan(slots_of("{k}"), 1 - round);
-        cluster.carry_out(id, |cluster, _| {
+        cluster.run_migration(id, |cluster, _| {
             match cluster.count() {
                 Some(count) => {
                     assert_eq!(count, 40);
@@ -169,7 +169,7 @@ fn flush_during_migration_is_linearizable() {
         }
         let (mut seq, mut remaining, mut done) = (0, all_slots(), false);
         let id = cluster.plan(slots_of("{k}"), 1);
-        cluster.carry_out(id, |cluster, number| {
+        cluster.run_migration(id, |cluster, number| {
             if number < start_step || done {
                 return;
             }
@@ -202,7 +202,7 @@ fn flush_during_migration_is_linearizable() {
 fn partial_command_for_foreign_slot_is_redirected() {
     let mut cluster = Cluster::new();
     let id = cluster.plan(slots_of("{k}"), 1);
-    cluster.carry_out(id, |_, _| {});
+    cluster.run_migration(id, |_, _| {});
     let slot = Slot::of(b"k");
     let [first, second] = &mut cluster.groups;
     let count = Read::CountSlots { slots: vec![(slot, slot)] };
@@ -213,7 +213,7 @@ fn partial_command_for_foreign_slot_is_redirected() {
     assert_eq!(first.machine.query(&scan, LogTime(0)).unwrap(), away);
     let flush = kontiki_kv::command::Write::FlushSlots { slots: all_slots() };
     let first_slot = Slot::default();
-    let part = Write::of(77, 1, first_slot, &flush).at(0);
+    let part = Write::from_command(77, 1, first_slot, &flush).at(0);
     let away = Verdict::Closed { slot: first_slot, gate: Gate::Away };
     assert_eq!(second.write(&part), away);
     // The record is in the first slot, so a retry gets the same reply and flushes nothing.

@@ -36,7 +36,7 @@ fn large_collections_migrate_page_by_page() {
         }
         let id = cluster.plan(slots_of("{k}"), 1);
         let mut steps = 0;
-        cluster.carry_out(id, |cluster, number| {
+        cluster.run_migration(id, |cluster, number| {
             steps = number;
             if Some(number) == changes_at {
                 cluster.groups.iter_mut().for_each(|group| group.change_leader(number % 40 == 0));

@@ -43,12 +43,12 @@ fn flush_is_immediate_and_gc_incremental() {
         group.run(&format!("SET again{number} v"));
     }
     assert!(group.rows() < rows_before, "garbage collection outpaces writes");
-    while group.machine.tidy().unwrap() {}
+    while group.machine.run_gc_step().unwrap() {}
     assert_eq!(group.machine.dead_rows().unwrap(), 0);
     assert_eq!(group.query("DBSIZE"), Reply::Integer(101));
     let hash = group.hash();
     assert_eq!(group.rows(), 101);
-    assert!(!group.machine.tidy().unwrap());
+    assert!(!group.machine.run_gc_step().unwrap());
     assert_eq!(group.hash(), hash);
 }
 
@@ -65,7 +65,7 @@ fn gc_keeps_new_keys() {
         group = Group { machine: group.reopened(), log: Vec::new() };
         assert_eq!(group.query("DBSIZE"), Reply::Integer(200));
     }
-    while group.machine.tidy().unwrap() {}
+    while group.machine.run_gc_step().unwrap() {}
     for number in 0..200 {
         assert_eq!(group.query(&format!("GET key{number}")), bulk("round4"));
     }
@@ -89,7 +89,7 @@ fn flush_during_gc_is_collected() {
     assert!(group.rows() > 0);
     fill(&mut group, low, 5);
     group.run("FLUSHALL");
-    while group.machine.tidy().unwrap() {}
+    while group.machine.run_gc_step().unwrap() {}
     assert_eq!(group.rows(), 0);
 }
 
@@ -126,7 +126,7 @@ fn flush_within_batch_keeps_later_writes() {
     ]);
     assert_eq!(verdicts[3], done(Reply::Integer(1)));
     assert_eq!(group.query("DBSIZE"), Reply::Integer(2));
-    while group.machine.tidy().unwrap() {}
+    while group.machine.run_gc_step().unwrap() {}
     assert_eq!(group.query("DBSIZE"), Reply::Integer(2));
     group.tick(100);
     assert_eq!(group.query("KEYS *"), Reply::Array(vec![bulk("before")]));

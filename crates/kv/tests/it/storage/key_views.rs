@@ -139,7 +139,7 @@ fn cursor_like_key_is_escaped() {
         let key = [&b"\xffdb\xfe\xfd\x12"[..], format!("some key {number}").as_bytes()].concat();
         let slot = Slot::of(&key);
         let set = Set::new(key.into(), "v".into()).into();
-        group.write(Write::of(1, number + 1, slot, &set).proposal());
+        group.write(Write::from_command(1, number + 1, slot, &set).proposal());
     }
     let (view, mut keys, mut after) = (view(&group), BTreeSet::new(), None);
     for _ in 0..20 {

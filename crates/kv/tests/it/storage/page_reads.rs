@@ -10,14 +10,14 @@ use kontiki_kv::{
 };
 use kontiki_types::{Index, LogId, LogTime, Term};
 
-use crate::speculation::{entry_over, write};
+use crate::speculation::{entry_on, write};
 use crate::support::group::{Group, bulk, read};
 
 /// The number of elements per large collection, which yields over 900 pages.
 const ELEMENTS: usize = 30_000;
 
 /// A store that counts page reads.
-struct Counting {
+struct CountingStore {
     rows: MemStore,
     pages: Arc<AtomicUsize>,
 }
@@ -36,7 +36,7 @@ impl PageRows for CountingPages {
     }
 }
 
-impl Store for Counting {
+impl Store for CountingStore {
     type View = MemView;
 
     fn get(&self, key: &[u8]) -> Result<Option<Row>, StoreError> {
@@ -69,14 +69,14 @@ impl Store for Counting {
 }
 
 /// A replica after a restart: no page is in memory.
-struct Cold(Machine<Counting>);
+struct ColdReplica(Machine<CountingStore>);
 
-impl Cold {
-    fn of(group: &Group) -> Self {
+impl ColdReplica {
+    fn from_group(group: &Group) -> Self {
         let rows = group.machine.store().rows();
         let mut rows: WriteSet =
             rows.map(|(key, row)| (key.clone(), Some(row.to_bytes().into()))).collect();
-        let mut store = Counting { rows: MemStore::new(), pages: Arc::default() };
+        let mut store = CountingStore { rows: MemStore::new(), pages: Arc::default() };
         store.commit(&mut rows, group.machine.applied()).unwrap();
         Self(Machine::open(store).unwrap())
     }
@@ -94,9 +94,9 @@ impl Cold {
     }
 }
 
-impl Base for Cold {
+impl Base for ColdReplica {
     fn look(&self, look: &mut dyn FnMut(&dyn Access, Index)) -> bool {
-        self.0.look(look).is_ok()
+        self.0.inspect(look).is_ok()
     }
 }
 
@@ -120,8 +120,8 @@ fn selective_search_is_inline_and_wide_one_offloaded() {
         format!("{} {} {element}", tenths(index % 200), tenths(index / 200))
     });
     group.run("SADD few element-number-000007 element-number-020000 other");
-    let cold = Cold::of(&group);
-    let ask = |request| cold.0.ask(&read(request), LogTime(0)).unwrap();
+    let cold = ColdReplica::from_group(&group);
+    let ask = |request| cold.0.query_or_offload(&read(request), LogTime(0)).unwrap();
     let expected = |request| group.machine.query(&read(request), LogTime(0)).unwrap();
     for request in [
         "LPOS list element-number-000100",
@@ -160,18 +160,18 @@ fn selective_search_is_inline_and_wide_one_offloaded() {
 fn script_loads_pages_only_for_elements() {
     let mut group = Group::new();
     fill(&mut group, "RPUSH list", |_, element| element);
-    let mut cold = Cold::of(&group);
+    let mut cold = ColdReplica::from_group(&group);
     for requests in [
         &["EXISTS list", "TYPE list", "EXPIRE list 100", "TTL list", "PERSIST list"][..],
         &["UNLINK list"],
         &["SET list value"],
         &["COPY list copy", "RENAME list other", "MOVE other 1"],
     ] {
-        entry_over(&cold, 0, &[write(1, requests)]);
+        entry_on(&cold, 0, &[write(1, requests)]);
         assert_eq!(cold.pages(), 0, "{requests:?}");
     }
     let renames = write(1, &["RENAME list other"]);
-    let entry = entry_over(&cold, 0, &[renames, write(2, &["RPOP other"])]);
+    let entry = entry_on(&cold, 0, &[renames, write(2, &["RPOP other"])]);
     assert!(cold.0.takes_long(&entry.to_bytes()));
     assert_eq!(cold.apply(&entry), Verdict::Done(Reply::Array(vec![Reply::Ok])));
     let last = cold.0.query(&read("LINDEX other -1"), LogTime(0)).unwrap();

@@ -19,14 +19,14 @@ fn restarted(group: &Group) -> Group {
     let mut rows: WriteSet =
         rows.map(|(key, row)| (key.clone(), Some(Row::from(row.to_bytes())))).collect();
     store.commit(&mut rows, group.machine.applied()).unwrap();
-    Group::over(store)
+    Group::with_store(store)
 }
 
 /// Returns a replica restored from a snapshot.
 fn from_snapshot(group: &Group) -> Group {
     let mut import = Import::new(MemStore::new()).unwrap();
     group.machine.export().unwrap().for_each(|chunk| import.feed(&chunk.unwrap()).unwrap());
-    Group::over(import.finish().unwrap().0)
+    Group::with_store(import.finish().unwrap().0)
 }
 
 /// Returns the number of page rows, including those of deleted collections.
@@ -88,7 +88,7 @@ fn request(random: &mut Random, grows: bool) -> String {
 }
 
 /// Reads that cover all keys.
-const LOOKS: [&str; 12] = [
+const QUERIES: [&str; 12] = [
     "LRANGE {k}list0 0 -1",
     "LINDEX {k}list1 77",
     "SMEMBERS {k}set0",
@@ -117,7 +117,7 @@ fn run(seed: u64) {
         let request = request(&mut random, step % 1250 < 900);
         model.now = LogTime(now);
         let Parsed::Write(write) = parsed(&request) else { continue };
-        let entry = Write::of(step, 1, Slot::of(b"k"), &write).at(now).proposal();
+        let entry = Write::from_command(step, 1, Slot::of(b"k"), &write).at(now).proposal();
         let verdict = group.write(entry.clone());
         others.iter_mut().for_each(|other| assert_eq!(other.write(entry.clone()), verdict));
         let expected = Verdict::Done(write.execute(&mut model));
@@ -150,7 +150,7 @@ fn run(seed: u64) {
                 while other.machine.count_expiring().unwrap() {}
                 assert_eq!(other.machine.size(), batched.machine.size(), "seed {seed}, {step}");
             }
-            for query in LOOKS {
+            for query in QUERIES {
                 let expected = read(query).execute(&model);
                 assert_eq!(group.query(query), expected, "seed {seed}, {step}: {query}");
                 assert_eq!(others[1].query(query), expected, "seed {seed}, {step}: {query}");
@@ -185,10 +185,10 @@ fn update_writes_few_pages_and_delete_none() {
             (0..100).map(|number| format!("{} m{index}-{number}", index * number)).collect();
         group.run(&format!("ZADD big {}", members.join(" ")));
     }
-    let before: Vec<(Bytes, Bytes)> = bytes_of(&group);
+    let before: Vec<(Bytes, Bytes)> = data_rows(&group);
     assert!(before.len() > 900, "{} rows", before.len());
     group.run("ZADD big 777 other");
-    let after = bytes_of(&group);
+    let after = data_rows(&group);
     let changed = after.iter().filter(|row| before.binary_search(row).is_err()).count();
     assert!(changed < 10, "{changed} rows changed");
     let pages_before = pages(&group);
@@ -218,7 +218,7 @@ fn commands_read_only_needed_pages() {
         store.commit(&mut vec![(page.clone(), corrupt)], group.machine.applied()).unwrap();
         for (command, expected) in commands.iter().zip(&expected) {
             tried += 1;
-            let group = Group::over(store.clone());
+            let group = Group::with_store(store.clone());
             match group.machine.query(&read(command), LogTime(0)) {
                 Ok(answer) => assert_eq!(answer, QueryAnswer::Reply(expected.clone()), "{command}"),
                 Err(_) => {
@@ -237,7 +237,7 @@ fn is_page(key: &Bytes) -> bool {
     key[0] == 0x30 && key.get(16..).is_some_and(|key| key.starts_with(&PAGE_MARK))
 }
 
-fn bytes_of(group: &Group) -> Vec<(Bytes, Bytes)> {
+fn data_rows(group: &Group) -> Vec<(Bytes, Bytes)> {
     let rows = group.machine.store().rows().filter(|(key, _)| key[0] == 0x30);
     rows.map(|(key, row)| (key.clone(), row.to_bytes())).collect()
 }
@@ -294,7 +294,7 @@ fn view_parts_rebuild_large_collections() {
             let Some(write) = KeyRow::unpacked(&row.key, kind, &value, 0) else { continue };
             for _ in 0..2 {
                 parts += 1;
-                let write = Write::of(parts, 1, Slot::of(b"k"), &write).proposal();
+                let write = Write::from_command(parts, 1, Slot::of(b"k"), &write).proposal();
                 assert_eq!(copy.write(write), Verdict::Done(Reply::Ok));
             }
         }
@@ -334,7 +334,9 @@ fn offloaded_read_sees_a_snapshot() {
     group.run("RPUSH short b a");
     // Restart, so that no pages are loaded.
     let mut group = restarted(&group);
-    let ask = |group: &Group, request: &str| group.machine.ask(&read(request), LogTime(0)).unwrap();
+    let ask = |group: &Group, request: &str| {
+        group.machine.query_or_offload(&read(request), LogTime(0)).unwrap()
+    };
     for quick in [
         "LRANGE list 0 100",
         "LRANGE list -5 -1",

@@ -10,35 +10,35 @@ use kontiki_types::{Index, LogId, LogTime, Term};
 use crate::support::group::{Write, read};
 
 #[derive(Default)]
-struct Seen {
-    named: BTreeSet<Bytes>,
+struct Accesses {
+    prefetched: BTreeSet<Bytes>,
     read: BTreeSet<Bytes>,
 }
 
 /// A store that records the rows that are prefetched and read.
 #[derive(Default)]
-struct Noting {
+struct RecordingStore {
     rows: MemStore,
-    seen: Arc<Mutex<Seen>>,
+    accesses: Arc<Mutex<Accesses>>,
 }
 
 /// Returns whether a row holds key data, as opposed to machine metadata.
-fn is_of_key(row: &[u8]) -> bool {
+fn is_data_row(row: &[u8]) -> bool {
     row[0] >= 0x20
 }
 
-impl Store for Noting {
+impl Store for RecordingStore {
     type View = MemView;
 
     fn get(&self, key: &[u8]) -> Result<Option<Row>, StoreError> {
-        if is_of_key(key) {
-            self.seen.lock().unwrap().read.insert(Bytes::copy_from_slice(key));
+        if is_data_row(key) {
+            self.accesses.lock().unwrap().read.insert(Bytes::copy_from_slice(key));
         }
         self.rows.get(key)
     }
 
     fn prefetch(&self, key: &[u8]) {
-        self.seen.lock().unwrap().named.insert(Bytes::copy_from_slice(key));
+        self.accesses.lock().unwrap().prefetched.insert(Bytes::copy_from_slice(key));
     }
 
     fn range(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<(Bytes, Row)>, StoreError> {
@@ -60,8 +60,8 @@ impl Store for Noting {
 
 #[test]
 fn prefetched_rows_match_reads() {
-    let accesses = Arc::new(Mutex::new(Seen::default()));
-    let store = Noting { seen: Arc::clone(&accesses), ..Noting::default() };
+    let accesses = Arc::new(Mutex::new(Accesses::default()));
+    let store = RecordingStore { accesses: Arc::clone(&accesses), ..RecordingStore::default() };
     let mut machine = Machine::open(store).unwrap();
     let take = || std::mem::take(&mut *accesses.lock().unwrap());
     let rounds = [&["SET a 1", "MSET b 1 c 2"][..], &["SET a 2", "APPEND b 3", "INCR c", "DEL d"]];
@@ -76,13 +76,13 @@ fn prefetched_rows_match_reads() {
         machine.prefetch_replaced(&entries);
         assert!(accesses.lock().unwrap().read.is_empty(), "prefetching must not read");
         machine.apply(&entries, &mut Vec::new()).unwrap();
-        let Seen { named: prefetched, read } = take();
+        let Accesses { prefetched, read } = take();
         assert_eq!(prefetched, read, "{requests:?}");
         assert!(prefetched.len() >= 3);
     }
     let read = read("MGET a b");
     machine.prefetch(&read);
     machine.query(&read, LogTime(0)).unwrap();
-    let Seen { named: prefetched, read } = take();
+    let Accesses { prefetched, read } = take();
     assert_eq!((&prefetched, prefetched.len()), (&read, 2));
 }

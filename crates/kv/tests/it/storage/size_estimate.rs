@@ -8,7 +8,7 @@ use crate::support::group::Group;
 const VALUE: usize = 1000;
 
 /// Builds three slots, with ten, zero and two values of 1000 bytes.
-fn three() -> (Group, Vec<Slot>) {
+fn three_slots() -> (Group, Vec<Slot>) {
     let mut group = Group::new();
     let value = "v".repeat(VALUE);
     for (tag, count) in [("bar", 10), ("foo", 2)] {
@@ -22,10 +22,10 @@ fn three() -> (Group, Vec<Slot>) {
     (group, slots)
 }
 
-fn weigh(group: &Group, slots: &[Slot], bytes_max: u64) -> (SizeEstimate, u32) {
+fn estimate(group: &Group, slots: &[Slot], bytes_max: u64) -> (SizeEstimate, u32) {
     let mut estimator = SizeEstimator::default();
     for steps in 1.. {
-        match group.machine.weigh(slots, &mut estimator, bytes_max, 2500).unwrap() {
+        match group.machine.estimate_size(slots, &mut estimator, bytes_max, 2500).unwrap() {
             SizeEstimate::GoesOn => assert!(steps < 100),
             result => return (result, steps),
         }
@@ -35,20 +35,20 @@ fn weigh(group: &Group, slots: &[Slot], bytes_max: u64) -> (SizeEstimate, u32) {
 
 #[test]
 fn finds_longest_prefix_that_fits() {
-    let (group, slots) = three();
-    let (result, steps) = weigh(&group, &slots, 20_000);
+    let (group, slots) = three_slots();
+    let (result, steps) = estimate(&group, &slots, 20_000);
     assert_eq!(result, SizeEstimate::Light);
     assert!(steps > 1, "the estimate is not incremental");
     // The first two slots fit without the two values of the last.
-    assert_eq!(weigh(&group, &slots, 11_500).0, SizeEstimate::Heavy { first: 2 });
+    assert_eq!(estimate(&group, &slots, 11_500).0, SizeEstimate::Heavy { first: 2 });
     // A single slot is never split, whatever its size.
-    assert_eq!(weigh(&group, &slots, 500).0, SizeEstimate::Heavy { first: 1 });
-    assert_eq!(weigh(&group, &slots[..1], 500).0, SizeEstimate::Light);
+    assert_eq!(estimate(&group, &slots, 500).0, SizeEstimate::Heavy { first: 1 });
+    assert_eq!(estimate(&group, &slots[..1], 500).0, SizeEstimate::Light);
 }
 
 #[test]
 fn flushed_slots_have_no_size() {
-    let (mut group, slots) = three();
+    let (mut group, slots) = three_slots();
     group.run("FLUSHALL");
-    assert_eq!(weigh(&group, &slots, 500), (SizeEstimate::Light, 1));
+    assert_eq!(estimate(&group, &slots, 500), (SizeEstimate::Light, 1));
 }

@@ -17,7 +17,7 @@ fn import(bytes: &[u8], chunk_size: usize) -> Result<Group, SnapshotError> {
         import.feed(piece)?;
     }
     let (store, _) = import.finish()?;
-    Ok(Group::over(store))
+    Ok(Group::with_store(store))
 }
 
 /// LABS KV10: one key, 800 operations of one client.

@@ -19,26 +19,26 @@ const KEYS: u64 = 2000;
 
 /// A store that keeps a tombstone for each deleted row.
 #[derive(Default)]
-struct Worn {
+struct TombstoneStore {
     rows: MemStore,
     deleted: BTreeSet<Bytes>,
-    reads: Arc<Reads>,
+    reads: Arc<ReadStats>,
 }
 
 /// The number of range reads, and of tombstones that they stepped over.
 #[derive(Default)]
-struct Reads {
+struct ReadStats {
     count: AtomicUsize,
     deleted: AtomicUsize,
 }
 
-impl Reads {
+impl ReadStats {
     fn take(&self) -> (usize, usize) {
         (self.count.swap(0, Ordering::Relaxed), self.deleted.swap(0, Ordering::Relaxed))
     }
 }
 
-impl Store for Worn {
+impl Store for TombstoneStore {
     type View = MemView;
 
     fn get(&self, key: &[u8]) -> Result<Option<Row>, StoreError> {
@@ -74,7 +74,7 @@ impl Store for Worn {
     }
 }
 
-fn apply(machine: &mut Machine<Worn>, proposals: impl Iterator<Item = Proposal>) {
+fn apply(machine: &mut Machine<TombstoneStore>, proposals: impl Iterator<Item = Proposal>) {
     let first = machine.applied().index.0 + 1;
     let ids = (first..).map(|index| LogId::new(Term(1), Index(index)));
     let entries: Vec<_> = ids.zip(proposals.map(|proposal| Some(proposal.to_bytes()))).collect();
@@ -83,17 +83,17 @@ fn apply(machine: &mut Machine<Worn>, proposals: impl Iterator<Item = Proposal>)
 
 #[test]
 fn scans_skip_tombstones_and_share_reads() {
-    let reads = Arc::new(Reads::default());
-    let store = Worn { reads: Arc::clone(&reads), ..Worn::default() };
+    let reads = Arc::new(ReadStats::default());
+    let store = TombstoneStore { reads: Arc::clone(&reads), ..TombstoneStore::default() };
     let mut machine = Machine::open(store).unwrap();
-    machine.leave_litter(true);
+    machine.defer_gc(true);
     let slots: Vec<Slot> = (0..SLOTS).filter_map(Slot::new).collect();
     for round in 0..3 {
         let set = |number| Write::new(round * KEYS + number, 1, &format!("SET key:{number} value"));
         apply(&mut machine, (0..KEYS).map(|number| set(number).proposal()));
         reads.take();
         let mut estimator = SizeEstimator::default();
-        let estimate = machine.weigh(&slots, &mut estimator, u64::MAX, usize::MAX).unwrap();
+        let estimate = machine.estimate_size(&slots, &mut estimator, u64::MAX, usize::MAX).unwrap();
         assert_eq!(estimate, SizeEstimate::Light);
         let (count, deleted) = reads.take();
         assert_eq!(deleted, 0, "scan of live rows, round {round}");
@@ -102,7 +102,7 @@ fn scans_skip_tombstones_and_share_reads() {
         apply(&mut machine, [Write::new(1 << 20 | round, 1, "FLUSHALL").proposal()].into_iter());
         reads.take();
         let mut steps = 1;
-        while machine.tidy().unwrap() {
+        while machine.run_gc_step().unwrap() {
             steps += 1;
         }
         let (count, deleted) = reads.take();
@@ -116,8 +116,8 @@ fn scans_skip_tombstones_and_share_reads() {
 #[test]
 fn mass_expiry_does_not_rescan_tombstones() {
     const EXPIRING: u64 = 5000;
-    let reads = Arc::new(Reads::default());
-    let store = Worn { reads: Arc::clone(&reads), ..Worn::default() };
+    let reads = Arc::new(ReadStats::default());
+    let store = TombstoneStore { reads: Arc::clone(&reads), ..TombstoneStore::default() };
     let mut machine = Machine::open(store).unwrap();
     let set = |number| Write::new(number, 1, &format!("SET key:{number} value PXAT 100"));
     apply(&mut machine, (0..EXPIRING).map(|number| set(number).proposal()));
@@ -146,7 +146,7 @@ fn expiry_is_independent_of_restarts() {
         };
         group.run(&format!("PEXPIREAT key:{number} 100"));
     }
-    let mut restarted = Group::over(group.machine.store().clone());
+    let mut restarted = Group::with_store(group.machine.store().clone());
     for client in 0..100 {
         // Rows are inserted into the range that the cursor has passed only while log time equals
         // the expiry.

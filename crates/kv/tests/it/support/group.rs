@@ -19,10 +19,10 @@ pub struct Group {
 
 impl Group {
     pub fn new() -> Self {
-        Self::over(MemStore::new())
+        Self::with_store(MemStore::new())
     }
 
-    pub fn over(store: MemStore) -> Self {
+    pub fn with_store(store: MemStore) -> Self {
         Self { machine: Machine::open(store).unwrap(), log: Vec::new() }
     }
 
@@ -75,10 +75,10 @@ impl Group {
 
     /// Runs a query with the clock at log time.
     pub fn query(&self, request: &str) -> Reply {
-        self.ask(&read(request))
+        self.execute_read(&read(request))
     }
 
-    pub fn ask(&self, read: &Read) -> Reply {
+    pub fn execute_read(&self, read: &Read) -> Reply {
         match self.answer(read, self.now()) {
             QueryAnswer::Reply(reply) => reply,
             other => panic!("{read:?}: {other:?}"),
@@ -86,7 +86,7 @@ impl Group {
     }
 
     fn answer(&self, read: &Read, clock: u64) -> QueryAnswer {
-        match self.machine.ask(read, LogTime(clock)).unwrap() {
+        match self.machine.query_or_offload(read, LogTime(clock)).unwrap() {
             Asked::Answer(answer) => answer,
             Asked::Aside(offloaded) => QueryAnswer::Reply(offloaded.answer().unwrap()),
         }
@@ -120,7 +120,7 @@ impl Group {
 #[derive(Clone)]
 pub struct Write {
     pub request: WriteRequest,
-    pub stamp: u64,
+    pub timestamp: u64,
 }
 
 impl Write {
@@ -128,27 +128,27 @@ impl Write {
     pub fn new(connection: u64, seq: u64, request: &str) -> Self {
         let args = args(request);
         let slot = Slot::of(args.get(1).map_or(b"".as_slice(), |key| key));
-        Self::of(connection, seq, slot, &write(request))
+        Self::from_command(connection, seq, slot, &write(request))
     }
 
-    pub fn of(connection: u64, seq: u64, slot: Slot, command: &command::Write) -> Self {
+    pub fn from_command(connection: u64, seq: u64, slot: Slot, command: &command::Write) -> Self {
         let client = ClientId { incarnation: Incarnation(9), boot: 1, connection };
         let mut bytes = Vec::new();
         command.encode(&mut bytes);
         let (seq, deadline, command) = (Seq(seq), LogTime(WINDOW), bytes.into());
         let request = WriteRequest { client, seq, low: seq, deadline, after: None, slot, command };
-        Self { request, stamp: 0 }
+        Self { request, timestamp: 0 }
     }
 
     /// Sets the send time, which determines the timestamp and the deadline.
     pub fn at(mut self, timestamp: u64) -> Self {
-        self.stamp = timestamp;
+        self.timestamp = timestamp;
         self.deadline(timestamp + WINDOW)
     }
 
     /// Sets only the timestamp, as for a retry.
-    pub fn stamped(mut self, timestamp: u64) -> Self {
-        self.stamp = timestamp;
+    pub fn with_timestamp(mut self, timestamp: u64) -> Self {
+        self.timestamp = timestamp;
         self
     }
 
@@ -168,7 +168,7 @@ impl Write {
     }
 
     pub fn proposal(self) -> Proposal {
-        Proposal::write(LogTime(self.stamp), self.request)
+        Proposal::write(LogTime(self.timestamp), self.request)
     }
 }
 

@@ -20,21 +20,21 @@ pub struct Model {
 }
 
 impl Model {
-    fn place(key: &[u8]) -> (ScanPosition, Bytes) {
+    fn map_key(key: &[u8]) -> (ScanPosition, Bytes) {
         (ScanPosition::of(key), Bytes::copy_from_slice(key))
     }
 
-    fn live(&self, record: &Record) -> bool {
+    fn is_live(&self, record: &Record) -> bool {
         record.expires.is_none_or(|at| at > self.now)
     }
 
-    fn is_here(&self, key: &[u8]) -> bool {
+    fn is_in_selected_database(&self, key: &[u8]) -> bool {
         split_key(key).0 == self.database.get().unwrap_or(0)
     }
 
     fn live_keys(&self) -> impl Iterator<Item = &Bytes> {
-        let keys = self.keys.iter().filter(|(_, record)| self.live(record));
-        keys.map(|((_, key), _)| key).filter(|key| self.is_here(key))
+        let keys = self.keys.iter().filter(|(_, record)| self.is_live(record));
+        keys.map(|((_, key), _)| key).filter(|key| self.is_in_selected_database(key))
     }
 }
 
@@ -44,7 +44,7 @@ impl Access for Model {
     }
 
     fn get(&self, key: &[u8]) -> Option<Record> {
-        self.keys.get(&Self::place(key)).filter(|record| self.live(record)).cloned()
+        self.keys.get(&Self::map_key(key)).filter(|record| self.is_live(record)).cloned()
     }
 
     fn version(&self, key: &[u8]) -> u64 {
@@ -59,9 +59,9 @@ impl Access for Model {
         let start = Bound::Included((from, Bytes::new()));
         self.keys
             .range((start, Bound::Unbounded))
-            .filter(|(_, record)| self.live(record))
+            .filter(|(_, record)| self.is_live(record))
             .map(|((_, key), _)| key.clone())
-            .filter(|key| self.is_here(key))
+            .filter(|key| self.is_in_selected_database(key))
             .take(limit)
             .collect()
     }
@@ -90,7 +90,7 @@ impl AccessMut for Model {
             }
             value => value,
         };
-        self.keys.insert(Self::place(key), Record { value, expires, version: self.version });
+        self.keys.insert(Self::map_key(key), Record { value, expires, version: self.version });
     }
 
     fn set_expiry(&mut self, key: &[u8], expires: Option<LogTime>) {
@@ -102,7 +102,7 @@ impl AccessMut for Model {
     fn remove(&mut self, key: &[u8]) -> bool {
         self.version += 1;
         let now = self.now;
-        let removed = self.keys.remove(&Self::place(key));
+        let removed = self.keys.remove(&Self::map_key(key));
         removed.is_some_and(|record| record.expires.is_none_or(|at| at > now))
     }
 

@@ -62,7 +62,7 @@ impl Pair {
         let theirs = self.redis.receive();
         self.set_clock(&time);
         if request[0].eq_ignore_ascii_case(b"XADD") {
-            self.set_clock_of_id(&theirs);
+            self.set_clock_from_id(&theirs);
         }
         // Redis' `LCS` limit follows the maximum value length, which is set low here. Ours matches
         // Redis' default, and would take too long to reach.
@@ -71,7 +71,7 @@ impl Pair {
             return Ok(());
         }
         let ours = self.ours(request);
-        agree(request, &ours, &theirs)
+        compare_replies(request, &ours, &theirs)
     }
 
     /// Sends requests to both sides as one transaction, and compares the replies.
@@ -103,7 +103,7 @@ impl Pair {
         let ours = to_frame(&ours, self.protocol);
         assert_eq!(ours.elements().len(), theirs.elements().len());
         let mut answers = valid.into_iter().zip(ours.elements().iter().zip(theirs.elements()));
-        answers.try_for_each(|(request, (ours, theirs))| agree(request, ours, theirs))
+        answers.try_for_each(|(request, (ours, theirs))| compare_replies(request, ours, theirs))
     }
 
     fn set_clock(&mut self, time: &Frame) {
@@ -116,7 +116,7 @@ impl Pair {
     }
 
     /// Sets our clock to the timestamp of a stream id, if Redis has just generated it.
-    fn set_clock_of_id(&mut self, id: &Frame) {
+    fn set_clock_from_id(&mut self, id: &Frame) {
         let Frame::Bulk(_, id) = id else { return };
         let ms = std::str::from_utf8(id).unwrap().split('-').next().unwrap().parse().unwrap();
         let now = self.model.now.millis();
@@ -189,14 +189,14 @@ impl Pair {
 }
 
 /// Compares two replies, allowing for expected differences.
-fn agree(request: &[Bytes], ours: &Frame, theirs: &Frame) -> Result<(), Difference> {
-    if is_alike(request, ours, theirs) {
+fn compare_replies(request: &[Bytes], ours: &Frame, theirs: &Frame) -> Result<(), Difference> {
+    if is_equivalent(request, ours, theirs) {
         return Ok(());
     }
     Err(Difference(format!("{request:?}\n ours {ours:?}\nRedis {theirs:?}")))
 }
 
-fn is_alike(request: &[Bytes], ours: &Frame, theirs: &Frame) -> bool {
+fn is_equivalent(request: &[Bytes], ours: &Frame, theirs: &Frame) -> bool {
     if ours == theirs {
         return true;
     }
@@ -224,7 +224,7 @@ fn is_alike(request: &[Bytes], ours: &Frame, theirs: &Frame) -> bool {
         ("SORT", ..) if request.contains(&text("nosort")) => {
             both_ok && ours.elements().len() == theirs.elements().len()
         }
-        ("XPENDING" | "XINFO", ..) => alike_but_for_times(ours, theirs),
+        ("XPENDING" | "XINFO", ..) => equal_except_times(ours, theirs),
         ("KEYS", ..) => ours.clone().sorted() == theirs.clone().sorted(),
         ("SCAN" | "RANDOMKEY", ..) => both_ok,
         ("OBJECT" | "MEMORY", ..) => {
@@ -237,7 +237,7 @@ fn is_alike(request: &[Bytes], ours: &Frame, theirs: &Frame) -> bool {
 
 /// Compares stream introspection replies, ignoring times and radix tree statistics. A pending
 /// entry's time precedes its delivery count; other times follow their field names.
-fn alike_but_for_times(ours: &Frame, theirs: &Frame) -> bool {
+fn equal_except_times(ours: &Frame, theirs: &Frame) -> bool {
     let (Frame::Aggregate(own_kind, own), Frame::Aggregate(kind, parts)) = (ours, theirs) else {
         return ours == theirs;
     };
@@ -250,7 +250,7 @@ fn alike_but_for_times(ours: &Frame, theirs: &Frame) -> bool {
         match (own[index].integer(), parts[index].integer()) {
             (Some(_), Some(_)) if is_named("radix-tree-nodes") => true,
             (Some(own), Some(other)) if is_time => (own - other).abs() < CLOCK_MARGIN_MILLIS,
-            _ => alike_but_for_times(&own[index], &parts[index]),
+            _ => equal_except_times(&own[index], &parts[index]),
         }
     };
     own_kind == kind && own.len() == parts.len() && (0..parts.len()).all(alike)

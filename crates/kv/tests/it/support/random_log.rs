@@ -81,7 +81,7 @@ impl Op {
             Self::Size => {
                 let commands = vec![crate::support::group::parsed("DBSIZE")];
                 let exec = kontiki_kv::command::Write::Exec { watched: Vec::new(), commands };
-                return Write::of(connection, seq, kontiki_types::Slot::of(b"x"), &exec);
+                return Write::from_command(connection, seq, kontiki_types::Slot::of(b"x"), &exec);
             }
         };
         Write::new(connection, seq, &request)
@@ -95,7 +95,7 @@ impl Step {
             Self::Write { connection, seq, low, deadline, after, stamp: timestamp, op } => {
                 let mut write = op.write(*connection, *seq).low(*low).deadline(*deadline);
                 write.request.after = Some((*after).into()).filter(|_| *after > 0);
-                write.stamped(*timestamp).proposal()
+                write.with_timestamp(*timestamp).proposal()
             }
         }
     }

@@ -35,7 +35,7 @@ impl DiskJournal {
     /// # Errors
     /// See [`JournalError`]. Also fails if another process has the journal open.
     pub fn open(directory: &Path) -> Result<(Self, Vec<Record>), JournalError> {
-        let incarnation = incarnation(directory)?;
+        let incarnation = load_or_create_incarnation(directory)?;
         let mut config = LogConfig::new(incarnation);
         config.segment_bytes = SEGMENT_BYTES;
         (config.spares, config.reserve_bytes) = (1, 0);
@@ -92,7 +92,7 @@ impl Journal for DiskJournal {
 }
 
 /// Returns the directory's incarnation, a random id that is generated on first use.
-fn incarnation(directory: &Path) -> Result<Incarnation, JournalError> {
+fn load_or_create_incarnation(directory: &Path) -> Result<Incarnation, JournalError> {
     let path = directory.join("incarnation");
     let failed = |source| JournalError::Directory { path: path.clone(), source };
     RealDisk.create_dir(directory).map_err(failed)?;

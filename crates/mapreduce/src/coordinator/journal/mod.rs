@@ -12,7 +12,7 @@ use kontiki_types::Instant;
 use kontiki_wal::log::{LogError, OpenError};
 
 pub(crate) use disk::DiskJournal;
-pub(crate) use store::{CONFIRM_EVERY, StoreJournal};
+pub(crate) use store::{CONFIRM_INTERVAL, StoreJournal};
 
 /// A fatal journal error.
 #[derive(Debug, thiserror::Error)]
@@ -92,9 +92,9 @@ impl AnyJournal {
     }
 
     /// Returns the maximum interval between calls to [`AnyJournal::confirm`].
-    pub(crate) fn confirm_within(&self) -> Option<Duration> {
+    pub(crate) fn confirm_interval(&self) -> Option<Duration> {
         match self {
-            Self::Store(_) => Some(CONFIRM_EVERY),
+            Self::Store(_) => Some(CONFIRM_INTERVAL),
             Self::Disk(_) | Self::None(_) => None,
         }
     }
@@ -106,7 +106,7 @@ impl AnyJournal {
         checkpoint: impl FnOnce() -> Vec<Record>,
     ) -> Result<(), JournalError> {
         match self {
-            Self::Store(journal) if journal.is_long() => journal.compact(&checkpoint()),
+            Self::Store(journal) if journal.needs_compaction() => journal.compact(&checkpoint()),
             _ => Ok(()),
         }
     }

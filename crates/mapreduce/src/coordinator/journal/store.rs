@@ -5,7 +5,7 @@
 //! updates the seat, conditional on the version that the previous write left. The seat's version
 //! thus serves as both a lease and a fencing token:
 //!
-//! - The leader renews the seat at least every [`CONFIRM_EVERY`]. A standby polls the seat's
+//! - The leader renews the seat at least every [`CONFIRM_INTERVAL`]. A standby polls the seat's
 //!   version. If it is unchanged for the takeover interval, the standby takes the seat with a
 //!   compare-and-set on that version. Each machine only measures durations on its own clock.
 //! - A deposed leader fails on its next write. It sends no replies later than half the takeover
@@ -29,7 +29,7 @@ use crate::runtime::clock::now;
 use crate::storage::store::{StoreUrl, block_on, client, is_transient, to_io_error};
 
 /// The maximum interval between seat renewals.
-pub(crate) const CONFIRM_EVERY: Duration = Duration::from_secs(1);
+pub(crate) const CONFIRM_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval at which a standby polls the seat.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The delay between write retries.
@@ -72,21 +72,21 @@ struct JournalLocation {
 }
 
 impl JournalLocation {
-    fn seat(&self) -> Bytes {
+    fn seat_key(&self) -> Bytes {
         [&self.store.prefix, &b"{coordinator}seat"[..]].concat().into()
     }
 
-    fn part(&self, batch: u64, part: u64) -> Bytes {
+    fn part_key(&self, batch: u64, part: u64) -> Bytes {
         let name = format!("{{coordinator}}batch-{batch:016x}-{part:08x}");
         [&self.store.prefix, name.as_bytes()].concat().into()
     }
 
-    fn failed(&self, source: std::io::Error) -> JournalError {
+    fn error(&self, source: std::io::Error) -> JournalError {
         JournalError::Store { url: self.url.clone(), source }
     }
 
     async fn client(&self) -> Result<Client, JournalError> {
-        client(&self.store.addresses, true).await.map_err(|error| self.failed(error))
+        client(&self.store.addresses, true).await.map_err(|error| self.error(error))
     }
 
     /// Reads the seat, and returns it with its raw value and version.
@@ -94,19 +94,19 @@ impl JournalLocation {
         &self,
         client: &Client,
     ) -> Result<Option<(Seat, Bytes, Version)>, SeatReadError> {
-        let entry = match client.get(self.seat()).await {
+        let entry = match client.get(self.seat_key()).await {
             Ok(entry) => entry,
             Err(error) if is_transient(&error) => {
                 return Err(SeatReadError::Transient(to_io_error(&error)));
             }
-            Err(error) => return Err(SeatReadError::Fatal(self.failed(to_io_error(&error)))),
+            Err(error) => return Err(SeatReadError::Fatal(self.error(to_io_error(&error)))),
         };
         let Some(entry) = entry else { return Ok(None) };
         let seat: Seat = serde_json::from_slice(&entry.value)
-            .map_err(|error| SeatReadError::Fatal(self.failed(error.into())))?;
+            .map_err(|error| SeatReadError::Fatal(self.error(error.into())))?;
         if seat.format != FORMAT {
             let message = format!("unsupported journal format {}, expected {FORMAT}", seat.format);
-            return Err(SeatReadError::Fatal(self.failed(std::io::Error::other(message))));
+            return Err(SeatReadError::Fatal(self.error(std::io::Error::other(message))));
         }
         Ok(Some((seat, entry.value, entry.version)))
     }
@@ -119,14 +119,14 @@ enum SeatReadError {
 
 /// A store journal that this coordinator owns.
 pub(crate) struct StoreJournal {
-    place: JournalLocation,
+    location: JournalLocation,
     client: Client,
     seat: Seat,
     version: Version,
     /// The start time of the last successful write.
-    confirmed: Instant,
+    confirmed_at: Instant,
     /// The size of the last checkpoint. `appended_bytes` counts the bytes written since.
-    replaced_bytes: usize,
+    checkpoint_bytes: usize,
     appended_bytes: usize,
 }
 
@@ -136,7 +136,7 @@ impl StoreJournal {
     ///
     /// # Cancel safety
     /// Cancel safe. If the seat was already acquired, it expires after the takeover interval.
-    pub(crate) async fn take(
+    pub(crate) async fn acquire(
         url: &[u8],
         address: &str,
         takeover: Duration,
@@ -186,12 +186,12 @@ impl StoreJournal {
             let seat = Seat { format: FORMAT, owner, address, takeover_ms, beat: 0, first, next };
             let (location, client) = (location.clone(), client.clone());
             let mut journal = Self {
-                place: location,
+                location,
                 client,
                 seat: seat.clone(),
                 version,
-                confirmed: now(),
-                replaced_bytes: 0,
+                confirmed_at: now(),
+                checkpoint_bytes: 0,
                 appended_bytes: 0,
             };
             match journal.write(seat, Vec::new()).await {
@@ -208,14 +208,17 @@ impl StoreJournal {
         let mut records = Vec::new();
         for batch in self.seat.first..self.seat.next {
             let bytes = self.read_batch(batch).await?;
-            let failed =
-                |error| JournalError::Record { place: self.place.url.clone(), index: batch, error };
+            let failed = |error| JournalError::Record {
+                place: self.location.url.clone(),
+                index: batch,
+                error,
+            };
             let mut rest = bytes.as_slice();
             while let Some((length, after)) = rest.split_first_chunk() {
                 let length = u32::from_le_bytes(*length) as usize;
                 let Some((record, after)) = after.split_at_checked(length) else {
                     let message = std::io::Error::other(format!("batch {batch} is truncated"));
-                    return Err(self.place.failed(message));
+                    return Err(self.location.error(message));
                 };
                 records.push(Record::decode(record).map_err(failed)?);
                 rest = after;
@@ -227,8 +230,8 @@ impl StoreJournal {
     async fn read_batch(&self, batch: u64) -> Result<Vec<u8>, JournalError> {
         let mut bytes = Vec::new();
         for part in 0.. {
-            let entry = self.client.get(self.place.part(batch, part)).await;
-            let entry = entry.map_err(|error| self.place.failed(to_io_error(&error)))?;
+            let entry = self.client.get(self.location.part_key(batch, part)).await;
+            let entry = entry.map_err(|error| self.location.error(to_io_error(&error)))?;
             let entry = entry.map(|entry| entry.value);
             match entry.as_deref().and_then(<[u8]>::split_first) {
                 Some((is_last, content)) => {
@@ -239,7 +242,7 @@ impl StoreJournal {
                 }
                 None => {
                     let message = format!("part {part} of batch {batch} is missing");
-                    return Err(self.place.failed(std::io::Error::other(message)));
+                    return Err(self.location.error(std::io::Error::other(message)));
                 }
             }
         }
@@ -256,7 +259,7 @@ impl StoreJournal {
         for part in 0.. {
             let mut remaining = Vec::new();
             for chunk in batches.chunks(DELETE_BATCH_KEYS) {
-                let key = |batch: &u64| self.place.part(*batch, part);
+                let key = |batch: &u64| self.location.part_key(*batch, part);
                 let deletes = chunk.iter().map(|batch| Op::Delete { key: key(batch) });
                 // Best effort: leftover parts are harmless.
                 let results = self.client.batch(deletes).await.unwrap_or_default();
@@ -274,13 +277,13 @@ impl StoreJournal {
     }
 
     /// Returns whether the journal has grown enough to compact it with [`StoreJournal::replace`].
-    pub(super) fn is_long(&self) -> bool {
-        self.appended_bytes > self.replaced_bytes.max(COMPACT_BYTES_MIN)
+    pub(super) fn needs_compaction(&self) -> bool {
+        self.appended_bytes > self.checkpoint_bytes.max(COMPACT_BYTES_MIN)
     }
 
     /// Runs [`StoreJournal::replace`] synchronously, for the scheduler thread.
     pub(super) fn compact(&mut self, records: &[Record]) -> Result<(), JournalError> {
-        wait_for(self, async |journal| journal.replace(records).await)
+        run_sync(self, async |journal| journal.replace(records).await)
     }
 
     async fn append_batch(
@@ -295,7 +298,7 @@ impl StoreJournal {
             bytes.extend_from_slice(&record);
         }
         if is_checkpoint {
-            (self.replaced_bytes, self.appended_bytes) = (bytes.len(), 0);
+            (self.checkpoint_bytes, self.appended_bytes) = (bytes.len(), 0);
         } else {
             self.appended_bytes += bytes.len();
         }
@@ -304,7 +307,7 @@ impl StoreJournal {
         for (number, part) in (1..=parts).zip(bytes.chunks(PART_BYTES).chain([&[][..]])) {
             let is_last = number == parts;
             let value = [&[u8::from(is_last)], part].concat().into();
-            let set = Op::Set { key: self.place.part(batch, number as u64 - 1), value };
+            let set = Op::Set { key: self.location.part_key(batch, number as u64 - 1), value };
             let mut seat = self.seat.clone();
             if is_last {
                 // The commit point: the batch joins the journal with its last part.
@@ -322,31 +325,32 @@ impl StoreJournal {
     /// this coordinator still holds the seat.
     async fn write(&mut self, new_seat: Seat, ops: Vec<Op>) -> Result<(), JournalError> {
         let new_seat = Seat { beat: self.seat.beat + 1, ..new_seat };
-        let value: Bytes =
-            serde_json::to_vec(&new_seat).map_err(|error| self.place.failed(error.into()))?.into();
+        let value: Bytes = serde_json::to_vec(&new_seat)
+            .map_err(|error| self.location.error(error.into()))?
+            .into();
         let mut ops = ops;
-        ops.push(Op::Set { key: self.place.seat(), value: value.clone() });
+        ops.push(Op::Set { key: self.location.seat_key(), value: value.clone() });
         let first_try = now();
         loop {
             let start = now();
-            let compare = [Compare::version(self.place.seat(), self.version)];
+            let compare = [Compare::version(self.location.seat_key(), self.version)];
             let retry_error = match self.client.transaction(compare, ops.clone()).await {
                 Ok(Some(results)) => {
                     if let Some(OpResult::Set(version)) = results.last() {
                         self.version = *version;
                     }
-                    (self.seat, self.confirmed) = (new_seat, start);
+                    (self.seat, self.confirmed_at) = (new_seat, start);
                     return Ok(());
                 }
                 Ok(None) => None,
                 Err(error) if is_transient(&error) => Some(to_io_error(&error)),
-                Err(error) => return Err(self.place.failed(to_io_error(&error))),
+                Err(error) => return Err(self.location.error(to_io_error(&error))),
             };
             // An earlier try of this write may have succeeded, so read the seat to find out.
-            match self.place.read_seat(&self.client).await {
+            match self.location.read_seat(&self.client).await {
                 Ok(Some((_, current, version))) if current == value => {
                     self.version = version;
-                    (self.seat, self.confirmed) = (new_seat, first_try);
+                    (self.seat, self.confirmed_at) = (new_seat, first_try);
                     return Ok(());
                 }
                 Ok(Some((_, _, version))) if version == self.version => {}
@@ -356,13 +360,13 @@ impl StoreJournal {
                 Err(SeatReadError::Transient(error))
                     if now().since(first_try) > UNAVAILABLE_TIMEOUT =>
                 {
-                    return Err(self.place.failed(error));
+                    return Err(self.location.error(error));
                 }
                 Err(SeatReadError::Transient(_)) => {}
                 Err(SeatReadError::Fatal(error)) => return Err(error),
             }
             if let Some(error) = retry_error {
-                tracing::warn!(%error, journal = self.place.url, "journal write failed, retrying");
+                tracing::warn!(%error, journal = self.location.url, "journal write failed, retrying");
             }
             sleep(RETRY_DELAY).await;
         }
@@ -371,18 +375,18 @@ impl StoreJournal {
     /// See [`AnyJournal::confirm`](super::AnyJournal::confirm).
     pub(crate) fn confirm(&mut self, now: Instant) -> Result<(), JournalError> {
         let takeover = Duration::from_millis(self.seat.takeover_ms);
-        if now.since(self.confirmed) < CONFIRM_EVERY.min(takeover / 2) {
+        if now.since(self.confirmed_at) < CONFIRM_INTERVAL.min(takeover / 2) {
             return Ok(());
         }
         let seat = self.seat.clone();
-        wait_for(self, async |journal| journal.write(seat, Vec::new()).await)
+        run_sync(self, async |journal| journal.write(seat, Vec::new()).await)
     }
 
     /// Releases the seat.
     pub(crate) fn release(&mut self) {
         let seat = Seat { owner: String::new(), ..self.seat.clone() };
         // If this fails, the standby has to wait for the takeover interval.
-        let _ = wait_for(self, async |journal| journal.write(seat, Vec::new()).await);
+        let _ = run_sync(self, async |journal| journal.write(seat, Vec::new()).await);
     }
 }
 
@@ -390,12 +394,12 @@ impl Journal for StoreJournal {
     type Error = JournalError;
 
     fn append(&mut self, records: &[Record]) -> Result<(), JournalError> {
-        wait_for(self, async |journal| journal.append_batch(records, false).await)
+        run_sync(self, async |journal| journal.append_batch(records, false).await)
     }
 }
 
 /// Blocks the scheduler thread on an async journal operation.
-fn wait_for(
+fn run_sync(
     journal: &mut StoreJournal,
     call: impl AsyncFnOnce(&mut StoreJournal) -> Result<(), JournalError>,
 ) -> Result<(), JournalError> {
@@ -404,6 +408,6 @@ fn wait_for(
         result = call(journal).await;
         Ok(())
     });
-    outcome.map_err(|error| journal.place.failed(error))?;
+    outcome.map_err(|error| journal.location.error(error))?;
     result
 }

@@ -9,7 +9,7 @@ use kontiki_schedule::{
 
 use super::generated as wire;
 
-pub(crate) fn attempt_to(attempt: &AttemptRef) -> wire::Attempt {
+pub(crate) fn attempt_to_proto(attempt: &AttemptRef) -> wire::Attempt {
     wire::Attempt {
         job: attempt.job.0,
         reduce: attempt.task.phase == schedule::Phase::Reduce,
@@ -18,13 +18,13 @@ pub(crate) fn attempt_to(attempt: &AttemptRef) -> wire::Attempt {
     }
 }
 
-pub(crate) fn attempt_from(attempt: &wire::Attempt) -> AttemptRef {
+pub(crate) fn attempt_from_proto(attempt: &wire::Attempt) -> AttemptRef {
     let task =
         if attempt.reduce { TaskId::reduce(attempt.number) } else { TaskId::map(attempt.number) };
     AttemptRef { job: JobId(attempt.job), task, attempt: AttemptId(attempt.attempt) }
 }
 
-pub(crate) fn counters_to(counters: &schedule::Counters) -> Vec<wire::Counter> {
+pub(crate) fn counters_to_proto(counters: &schedule::Counters) -> Vec<wire::Counter> {
     let list = counters.iter().map(|(group, name, sum)| wire::Counter {
         group: group.to_owned(),
         name: name.to_owned(),
@@ -33,7 +33,7 @@ pub(crate) fn counters_to(counters: &schedule::Counters) -> Vec<wire::Counter> {
     list.collect()
 }
 
-pub(crate) fn counters_from(list: &[wire::Counter]) -> schedule::Counters {
+pub(crate) fn counters_from_proto(list: &[wire::Counter]) -> schedule::Counters {
     let mut counters = schedule::Counters::new();
     for counter in list {
         counters.add(&counter.group, &counter.name, counter.sum);
@@ -41,9 +41,9 @@ pub(crate) fn counters_from(list: &[wire::Counter]) -> schedule::Counters {
     counters
 }
 
-pub(crate) fn sign_to(heartbeat: &schedule::Sign) -> wire::Sign {
+pub(crate) fn heartbeat_to_proto(heartbeat: &schedule::Heartbeat) -> wire::Sign {
     let running = heartbeat.running.iter().map(|running| wire::Running {
-        attempt: Some(attempt_to(&running.attempt)),
+        attempt: Some(attempt_to_proto(&running.attempt)),
         progress: running.progress,
         permille: u32::from(running.permille),
         probe: running.is_probe,
@@ -57,17 +57,17 @@ pub(crate) fn sign_to(heartbeat: &schedule::Sign) -> wire::Sign {
     }
 }
 
-pub(crate) fn sign_from(heartbeat: &wire::Sign) -> Option<schedule::Sign> {
+pub(crate) fn heartbeat_from_proto(heartbeat: &wire::Sign) -> Option<schedule::Heartbeat> {
     let running = heartbeat.running.iter().map(|running| {
         Some(schedule::Running {
-            attempt: attempt_from(running.attempt.as_ref()?),
+            attempt: attempt_from_proto(running.attempt.as_ref()?),
             progress: running.progress,
             permille: u16::try_from(running.permille).unwrap_or(1000),
             is_probe: running.probe,
             status: running.status.clone(),
         })
     });
-    Some(schedule::Sign {
+    Some(schedule::Heartbeat {
         worker: WorkerId(heartbeat.worker),
         life: WorkerEpoch(heartbeat.life),
         sequence: heartbeat.sequence,
@@ -75,27 +75,27 @@ pub(crate) fn sign_from(heartbeat: &wire::Sign) -> Option<schedule::Sign> {
     })
 }
 
-pub(crate) fn held_to(output: &schedule::Held) -> wire::Held {
+pub(crate) fn held_output_to_proto(output: &schedule::HeldOutput) -> wire::Held {
     wire::Held {
-        attempt: Some(attempt_to(&output.attempt)),
-        counters: counters_to(&output.counters),
+        attempt: Some(attempt_to_proto(&output.attempt)),
+        counters: counters_to_proto(&output.counters),
     }
 }
 
-pub(crate) fn held_from(output: &wire::Held) -> Option<schedule::Held> {
-    Some(schedule::Held {
-        attempt: attempt_from(output.attempt.as_ref()?),
-        counters: counters_from(&output.counters),
+pub(crate) fn held_output_from_proto(output: &wire::Held) -> Option<schedule::HeldOutput> {
+    Some(schedule::HeldOutput {
+        attempt: attempt_from_proto(output.attempt.as_ref()?),
+        counters: counters_from_proto(&output.counters),
     })
 }
 
-pub(crate) fn assignment_to(assignment: &schedule::Assignment) -> wire::Assignment {
+pub(crate) fn assignment_to_proto(assignment: &schedule::Assignment) -> wire::Assignment {
     let (probe, range) = match &assignment.work {
         Work::Run => (false, 0..0),
         Work::Probe(records) => (true, records.clone()),
     };
     wire::Assignment {
-        attempt: Some(attempt_to(&assignment.attempt)),
+        attempt: Some(attempt_to_proto(&assignment.attempt)),
         skip: assignment.skip.clone(),
         outputs: assignment.outputs,
         probe,
@@ -104,19 +104,19 @@ pub(crate) fn assignment_to(assignment: &schedule::Assignment) -> wire::Assignme
     }
 }
 
-pub(crate) fn assignment_from(assignment: &wire::Assignment) -> Option<schedule::Assignment> {
+pub(crate) fn assignment_from_proto(assignment: &wire::Assignment) -> Option<schedule::Assignment> {
     let records = assignment.probe_from..assignment.probe_to;
     Some(schedule::Assignment {
-        attempt: attempt_from(assignment.attempt.as_ref()?),
+        attempt: attempt_from_proto(assignment.attempt.as_ref()?),
         work: if assignment.probe { Work::Probe(records) } else { Work::Run },
         skip: assignment.skip.clone(),
         outputs: assignment.outputs,
     })
 }
 
-pub(crate) fn report_to(report: &Report) -> wire::report_request::Report {
+pub(crate) fn report_to_proto(report: &Report) -> wire::report_request::Report {
     use wire::report_request::Report as Wire;
-    let counters = |counters| wire::Counters { counters: counters_to(counters) };
+    let counters = |counters| wire::Counters { counters: counters_to_proto(counters) };
     match report {
         Report::MapDone(report_counters) => Wire::MapDone(counters(report_counters)),
         Report::Ready => Wire::Ready(wire::Empty {}),
@@ -141,13 +141,15 @@ pub(crate) fn report_to(report: &Report) -> wire::report_request::Report {
     }
 }
 
-pub(crate) fn report_from(report: wire::report_request::Report) -> Option<Report> {
+pub(crate) fn report_from_proto(report: wire::report_request::Report) -> Option<Report> {
     use wire::report_request::Report as Wire;
     Some(match report {
-        Wire::MapDone(report_counters) => Report::MapDone(counters_from(&report_counters.counters)),
+        Wire::MapDone(report_counters) => {
+            Report::MapDone(counters_from_proto(&report_counters.counters))
+        }
         Wire::Ready(_) => Report::Ready,
         Wire::Committed(report_counters) => {
-            Report::Committed(counters_from(&report_counters.counters))
+            Report::Committed(counters_from_proto(&report_counters.counters))
         }
         Wire::ProbePassed(_) => Report::ProbePassed,
         Wire::Failed(failure) => {
@@ -169,7 +171,7 @@ pub(crate) fn report_from(report: wire::report_request::Report) -> Option<Report
     })
 }
 
-pub(crate) fn verdict_to(verdict: Option<Verdict>) -> u32 {
+pub(crate) fn verdict_to_proto(verdict: Option<Verdict>) -> u32 {
     match verdict {
         None => 0,
         Some(Verdict::Accepted) => 1,
@@ -179,7 +181,7 @@ pub(crate) fn verdict_to(verdict: Option<Verdict>) -> u32 {
     }
 }
 
-pub(crate) fn verdict_from(verdict: u32) -> Option<Verdict> {
+pub(crate) fn verdict_from_proto(verdict: u32) -> Option<Verdict> {
     match verdict {
         1 => Some(Verdict::Accepted),
         2 => Some(Verdict::Granted),
@@ -189,7 +191,7 @@ pub(crate) fn verdict_from(verdict: u32) -> Option<Verdict> {
     }
 }
 
-pub(crate) fn status_to(status: &schedule::JobStatus) -> wire::JobStatus {
+pub(crate) fn status_to_proto(status: &schedule::JobStatus) -> wire::JobStatus {
     let (state, error) = match &status.outcome {
         None => (0, String::new()),
         Some(Outcome::Done) => (1, String::new()),
@@ -211,6 +213,6 @@ pub(crate) fn status_to(status: &schedule::JobStatus) -> wire::JobStatus {
         error,
         maps: Some(phase(&status.maps)),
         reduces: Some(phase(&status.reduces)),
-        counters: counters_to(&status.counters),
+        counters: counters_to_proto(&status.counters),
     }
 }

@@ -3,8 +3,9 @@
 mod convert;
 
 pub(crate) use convert::{
-    assignment_from, assignment_to, attempt_from, attempt_to, held_from, held_to, report_from,
-    report_to, sign_from, sign_to, status_to, verdict_from, verdict_to,
+    assignment_from_proto, assignment_to_proto, attempt_from_proto, attempt_to_proto,
+    heartbeat_from_proto, heartbeat_to_proto, held_output_from_proto, held_output_to_proto,
+    report_from_proto, report_to_proto, status_to_proto, verdict_from_proto, verdict_to_proto,
 };
 pub use generated::*;
 

@@ -7,9 +7,9 @@
 pub(super) const ESCAPE: char = '\u{f8fe}';
 
 /// The escape code for the empty string. It disguises an empty, `.` or `..` segment.
-const NOTHING: char = '!';
+const EMPTY_CODE: char = '!';
 /// The escape code for the escape character itself.
-const ITSELF: char = '~';
+const ESCAPE_CODE: char = '~';
 
 /// Escapes a key.
 pub(super) fn escape_key(key: &str) -> String {
@@ -23,36 +23,36 @@ pub(super) fn escape_key(key: &str) -> String {
             let is_first = number == 0 && offset == 0;
             let is_last = number == last && offset + char.len_utf8() == part.len();
             match char {
-                ESCAPE => escaped.extend([ESCAPE, ITSELF]),
-                ' ' if is_first || is_last => escaped.extend([ESCAPE, other(' ')]),
-                char if char.is_ascii_control() => escaped.extend([ESCAPE, other(char)]),
+                ESCAPE => escaped.extend([ESCAPE, ESCAPE_CODE]),
+                ' ' if is_first || is_last => escaped.extend([ESCAPE, toggle_control(' ')]),
+                char if char.is_ascii_control() => escaped.extend([ESCAPE, toggle_control(char)]),
                 char => escaped.push(char),
             }
         }
         if matches!(part, "" | "." | "..") && !key.is_empty() {
-            escaped.extend([ESCAPE, NOTHING]);
+            escaped.extend([ESCAPE, EMPTY_CODE]);
         }
     }
     escaped
 }
 
 /// Maps a control character or space to its printable escape code, and back.
-fn other(char: char) -> char {
+fn toggle_control(char: char) -> char {
     char::from(char as u8 ^ 0x40)
 }
 
 /// Decodes an escape code.
 pub(super) fn decode_escape(code: char) -> Option<char> {
     match code {
-        NOTHING => None,
-        ITSELF => Some(ESCAPE),
-        code if code.is_ascii() => Some(other(code)),
+        EMPTY_CODE => None,
+        ESCAPE_CODE => Some(ESCAPE),
+        code if code.is_ascii() => Some(toggle_control(code)),
         code => Some(code),
     }
 }
 
 /// Unescapes a key.
-pub(super) fn read(escaped: &str) -> String {
+pub(super) fn unescape_key(escaped: &str) -> String {
     let mut key = String::with_capacity(escaped.len());
     let mut chars = escaped.chars();
     while let Some(char) = chars.next() {
@@ -85,7 +85,7 @@ mod tests {
         ) {
             let key: String = chars.into_iter().collect();
             let spelled = escape_key(&key);
-            prop_assert_eq!(read(&spelled), key.clone());
+            prop_assert_eq!(unescape_key(&spelled), key.clone());
             let path = Path::parse(&spelled).expect("valid path");
             prop_assert_eq!(path.as_ref(), &spelled);
         }

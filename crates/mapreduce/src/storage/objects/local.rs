@@ -6,13 +6,13 @@ use std::io;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
-use crate::storage::directories::{make_folder, sync_directory};
+use crate::storage::directories::{create_dir_synced, sync_directory};
 
 /// The name prefix of unfinished uploads, which are not listed as objects.
-const UPLOAD: &[u8] = b".mr-upload-";
+const UPLOAD_PREFIX: &[u8] = b".mr-upload-";
 
 /// Returns the path of a `file:` URL, or `None` for any other URL.
-pub(super) fn path_of(url: &[u8]) -> Option<io::Result<PathBuf>> {
+pub(super) fn parse_file_url(url: &[u8]) -> Option<io::Result<PathBuf>> {
     let rest = url.strip_prefix(b"file://")?;
     let path = rest.strip_prefix(b"localhost").unwrap_or(rest);
     let mut parts = path.split(|byte| *byte == b'/');
@@ -64,7 +64,7 @@ pub(super) fn list(dir: &Path, objects: &mut Vec<(Vec<u8>, u64)>) -> io::Result<
 }
 
 fn is_upload(path: &Path) -> bool {
-    path.file_name().is_some_and(|name| name.as_bytes().starts_with(UPLOAD))
+    path.file_name().is_some_and(|name| name.as_bytes().starts_with(UPLOAD_PREFIX))
 }
 
 /// A temporary file that is waiting to be renamed into place.
@@ -77,9 +77,9 @@ impl Upload {
     /// Copies `file` to a hidden temporary file next to `path`, and syncs it.
     pub(super) fn new(file: &Path, path: &Path) -> io::Result<Self> {
         let dir = path.parent().unwrap_or(Path::new("/"));
-        make_folder(dir)?;
+        create_dir_synced(dir)?;
         let number = kontiki_wal::random_u64()?;
-        let name = [UPLOAD, format!("{number:016x}").as_bytes()].concat();
+        let name = [UPLOAD_PREFIX, format!("{number:016x}").as_bytes()].concat();
         let temporary = dir.join(std::ffi::OsStr::from_bytes(&name));
         // From here on, `Drop` removes the temporary file on any error.
         let upload = Self { temporary, path: path.to_path_buf() };

@@ -24,7 +24,7 @@ use super::keys::{ESCAPE, decode_escape, escape_key};
 /// The timeout for completing a multipart upload.
 const COMPLETION_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// How long to retry a service that has never responded.
-const FIRST_CONTACT: Duration = Duration::from_secs(5);
+const FIRST_CONTACT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A connector that wraps HTTP clients in this middleware.
 #[derive(Debug, Clone, Default)]
@@ -37,10 +37,10 @@ impl HttpConnector for Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let completion_options = options.clone().with_timeout(COMPLETION_TIMEOUT);
         Ok(HttpClient::new(S3Middleware {
-            quick: ReqwestConnector::default().connect(options)?,
-            patient: ReqwestConnector::default().connect(&completion_options)?,
+            default_client: ReqwestConnector::default().connect(options)?,
+            completion_client: ReqwestConnector::default().connect(&completion_options)?,
             credentials: Arc::clone(&self.credentials),
-            has_answered: AtomicBool::new(false),
+            has_responded: AtomicBool::new(false),
             first_failure: OnceLock::new(),
         }))
     }
@@ -48,43 +48,44 @@ impl HttpConnector for Connector {
 
 #[derive(Debug)]
 struct S3Middleware {
-    quick: HttpClient,
-    patient: HttpClient,
+    default_client: HttpClient,
+    completion_client: HttpClient,
     credentials: Arc<OnceLock<AwsCredentialProvider>>,
-    has_answered: AtomicBool,
+    has_responded: AtomicBool,
     first_failure: OnceLock<Instant>,
 }
 
-type Answer<'a> = Pin<Box<dyn Future<Output = Result<HttpResponse, HttpError>> + Send + 'a>>;
+type ResponseFuture<'a> =
+    Pin<Box<dyn Future<Output = Result<HttpResponse, HttpError>> + Send + 'a>>;
 
 impl HttpService for S3Middleware {
-    fn call<'a, 'b>(&'a self, request: HttpRequest) -> Answer<'b>
+    fn call<'a, 'b>(&'a self, request: HttpRequest) -> ResponseFuture<'b>
     where
         'a: 'b,
         Self: 'b,
     {
-        Box::pin(self.answer(request))
+        Box::pin(self.execute(request))
     }
 }
 
-fn refused(message: &'static str) -> HttpError {
+fn request_error(message: &'static str) -> HttpError {
     HttpError::new(HttpErrorKind::Unknown, io::Error::other(message))
 }
 
 impl S3Middleware {
-    async fn answer(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
+    async fn execute(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let uri = request.uri().to_string();
-        if let Some(uri) = uri_of_key(&uri) {
-            self.send_to(&mut request, &uri).await?;
+        if let Some(uri) = unescape_uri(&uri) {
+            self.rewrite_uri(&mut request, &uri).await?;
         }
         let method = request.method().as_str();
         let (_, query) = uri.split_once('?').unwrap_or_default();
         let is_list = method == "GET" && query.contains("list-type=2");
         let is_completion = method == "POST" && query.contains("uploadId=");
-        let client = if is_completion { &self.patient } else { &self.quick };
+        let client = if is_completion { &self.completion_client } else { &self.default_client };
         let mut response =
-            client.execute(request).await.map_err(|error| self.first_contact(error))?;
-        self.has_answered.store(true, Relaxed);
+            client.execute(request).await.map_err(|error| self.limit_first_contact(error))?;
+        self.has_responded.store(true, Relaxed);
         if response.status() == StatusCode::NOT_IMPLEMENTED {
             // `object_store` retries every 5xx status, but this one is permanent.
             *response.status_mut() = StatusCode::BAD_REQUEST;
@@ -97,24 +98,26 @@ impl S3Middleware {
         Ok(HttpResponse::from_parts(head, escape_listing(&list).into()))
     }
 
-    /// Makes `error` non-retryable if the service has never responded and `FIRST_CONTACT` has
+    /// Makes `error` non-retryable if the service has never responded and `FIRST_CONTACT_TIMEOUT` has
     /// elapsed.
-    fn first_contact(&self, error: HttpError) -> HttpError {
+    fn limit_first_contact(&self, error: HttpError) -> HttpError {
         let since = self.first_failure.get_or_init(Instant::now);
-        if self.has_answered.load(Relaxed) || since.elapsed() < FIRST_CONTACT {
+        if self.has_responded.load(Relaxed) || since.elapsed() < FIRST_CONTACT_TIMEOUT {
             return error;
         }
         HttpError::new(HttpErrorKind::Unknown, error)
     }
 
     /// Rewrites a request's URI, and re-signs the request if it was signed.
-    async fn send_to(&self, request: &mut HttpRequest, uri: &str) -> Result<(), HttpError> {
+    async fn rewrite_uri(&self, request: &mut HttpRequest, uri: &str) -> Result<(), HttpError> {
         let path = uri.split('?').next().unwrap_or_default();
         if path.split('/').any(|part| part == "." || part == "..") {
-            return Err(refused("keys with `.` or `..` segments cannot be requested over HTTP"));
+            return Err(request_error(
+                "keys with `.` or `..` segments cannot be requested over HTTP",
+            ));
         }
         let failed = |error| HttpError::new(HttpErrorKind::Unknown, error);
-        *request.uri_mut() = uri.parse().map_err(|_| refused("invalid URI for key"))?;
+        *request.uri_mut() = uri.parse().map_err(|_| request_error("invalid URI for key"))?;
         let Some(signature) = request.headers_mut().remove("authorization") else { return Ok(()) };
         // AWS4-HMAC-SHA256 Credential=KEY/DATE/REGION/s3/aws4_request, ...
         let signature = signature.to_str().unwrap_or_default().to_owned();
@@ -125,7 +128,7 @@ impl S3Middleware {
             (0..text.len()).step_by(2).map(byte).collect::<Option<Vec<u8>>>()
         });
         let Some(credentials) = self.credentials.get() else {
-            return Err(refused("credentials are not initialized"));
+            return Err(request_error("credentials are not initialized"));
         };
         let credential = credentials.get_credential().await.map_err(failed)?;
         AwsAuthorizer::new(&credential, "s3", region)
@@ -136,7 +139,7 @@ impl S3Middleware {
 }
 
 /// Returns the URI with its key unescaped, or `None` if it contains no escape sequences.
-fn uri_of_key(uri: &str) -> Option<String> {
+fn unescape_uri(uri: &str) -> Option<String> {
     let encoded_escape: String =
         ESCAPE.to_string().bytes().map(|byte| format!("%{byte:02X}")).collect();
     let mut parts = uri.split(&encoded_escape);
@@ -166,7 +169,7 @@ fn escape_listing(list: &str) -> String {
         let (key, after) = after.split_once("</Key>").unwrap_or((after, ""));
         escaped.push_str(before);
         escaped.push_str("<Key>");
-        escaped.push_str(&escape_key(&with_controls(key)));
+        escaped.push_str(&escape_key(&decode_control_references(key)));
         escaped.push_str("</Key>");
         rest = after;
     }
@@ -175,7 +178,7 @@ fn escape_listing(list: &str) -> String {
 }
 
 /// Decodes the XML character references that stand for control characters.
-fn with_controls(text: &str) -> String {
+fn decode_control_references(text: &str) -> String {
     let mut parts = text.split("&#");
     let mut decoded = parts.next().unwrap_or_default().to_owned();
     for part in parts {
@@ -220,8 +223,8 @@ mod tests {
                     char => char.to_string(),
                 })
                 .collect();
-            assert_eq!(uri_of_key(&encoded).expect("has escapes"), expected);
+            assert_eq!(unescape_uri(&encoded).expect("has escapes"), expected);
         }
-        assert_eq!(uri_of_key("http://host/bucket/a?prefix=b"), None);
+        assert_eq!(unescape_uri("http://host/bucket/a?prefix=b"), None);
     }
 }

@@ -88,12 +88,12 @@ fn store(root: &str) -> io::Result<Store> {
 
 /// A location in an object store: an object or a prefix.
 #[derive(Clone)]
-pub struct Place(Backend);
+pub struct ObjectUrl(Backend);
 
 #[derive(Clone)]
 enum Backend {
     /// A `file://` path.
-    Folder(PathBuf),
+    Directory(PathBuf),
     Store {
         root: String,
         store: Store,
@@ -101,23 +101,23 @@ enum Backend {
     },
 }
 
-impl Place {
+impl ObjectUrl {
     /// Parses a URL, ignoring leading and trailing slashes in the key.
     ///
     /// # Errors
     /// Fails if the store is unsupported or the key is invalid.
-    pub fn of(url: &[u8]) -> io::Result<Self> {
-        Self::with(url, |key| key.trim_matches('/'))
+    pub fn parse(url: &[u8]) -> io::Result<Self> {
+        Self::parse_with(url, |key| key.trim_matches('/'))
     }
 
     /// Parses a URL with its key taken verbatim, as returned by a listing.
-    pub(crate) fn exactly(url: &[u8]) -> io::Result<Self> {
-        Self::with(url, |key| key)
+    pub(crate) fn parse_verbatim(url: &[u8]) -> io::Result<Self> {
+        Self::parse_with(url, |key| key)
     }
 
-    fn with(url: &[u8], normalize_key: impl FnOnce(&str) -> &str) -> io::Result<Self> {
-        if let Some(path) = local::path_of(url) {
-            return path.map(Backend::Folder).map(Self);
+    fn parse_with(url: &[u8], normalize_key: impl FnOnce(&str) -> &str) -> io::Result<Self> {
+        if let Some(path) = local::parse_file_url(url) {
+            return path.map(Backend::Directory).map(Self);
         }
         let invalid = |message: String| io::Error::new(io::ErrorKind::InvalidInput, message);
         let text = std::str::from_utf8(url).map_err(|_| invalid("URL is not UTF-8".into()))?;
@@ -132,7 +132,7 @@ impl Place {
     /// Returns the local path of a `file://` location.
     pub(crate) fn file(&self) -> Option<&FilePath> {
         match &self.0 {
-            Backend::Folder(path) => Some(path),
+            Backend::Directory(path) => Some(path),
             Backend::Store { .. } => None,
         }
     }
@@ -140,7 +140,7 @@ impl Place {
     /// Returns the location `name` under this one.
     pub(crate) fn child(&self, name: &str) -> Self {
         Self(match &self.0 {
-            Backend::Folder(path) => Backend::Folder(path.join(name)),
+            Backend::Directory(path) => Backend::Directory(path.join(name)),
             Backend::Store { root, store, path } => Backend::Store {
                 root: root.clone(),
                 store: Arc::clone(store),
@@ -164,7 +164,7 @@ impl Place {
     /// Returns the object's length, or `None` if it does not exist.
     pub(crate) fn length(&self) -> io::Result<Option<u64>> {
         match &self.0 {
-            Backend::Folder(path) => local::length(path),
+            Backend::Directory(path) => local::length(path),
             Backend::Store { .. } => Ok(self.stat()?.map(|(length, _)| length)),
         }
     }
@@ -174,13 +174,13 @@ impl Place {
     pub(crate) fn list(&self) -> io::Result<Vec<(Vec<u8>, u64)>> {
         let mut objects = Vec::new();
         match &self.0 {
-            Backend::Folder(path) => local::list(path, &mut objects)?,
+            Backend::Directory(path) => local::list(path, &mut objects)?,
             Backend::Store { root, store, path } => {
                 let prefix = (!path.as_ref().is_empty()).then_some(path);
                 block_on(async {
                     let mut entry = store.list(prefix);
                     while let Some(entry) = entry.next().await.transpose()? {
-                        let key = keys::read(entry.location.as_ref());
+                        let key = keys::unescape_key(entry.location.as_ref());
                         let is_dir_marker = key.ends_with('/') || key.ends_with("_$folder$");
                         if entry.size > 0 || !is_dir_marker {
                             objects.push((format!("{root}/{key}").into_bytes(), entry.size));
@@ -197,13 +197,14 @@ impl Place {
     /// Uploads a file to this object, which stays invisible until [`Upload::finish`].
     pub(crate) fn upload(&self, file: &FilePath) -> io::Result<Upload> {
         let (store, path) = match &self.0 {
-            Backend::Folder(path) => return local::Upload::new(file, path).map(Upload::File),
+            Backend::Directory(path) => return local::Upload::new(file, path).map(Upload::File),
             Backend::Store { store, path, .. } => (store, path),
         };
         let mut source = std::fs::File::open(file)?;
         let bytes = source.metadata()?.len();
         let multipart = block_on(store.put_multipart(path))?;
-        let mut upload = PendingMultipart { upload: Some(multipart), place: self.clone(), bytes };
+        let mut upload =
+            PendingMultipart { upload: Some(multipart), location: self.clone(), bytes };
         loop {
             let mut part = Vec::new();
             (&mut source).take(part_bytes(bytes)).read_to_end(&mut part)?;
@@ -219,7 +220,7 @@ impl Place {
     /// Deletes the object. Succeeds if it does not exist.
     pub(crate) fn remove(&self) -> io::Result<()> {
         let removed = match &self.0 {
-            Backend::Folder(path) => std::fs::remove_file(path),
+            Backend::Directory(path) => std::fs::remove_file(path),
             Backend::Store { store, path, .. } => block_on(store.delete(path)),
         };
         match removed {
@@ -231,7 +232,7 @@ impl Place {
     /// Removes the uploads left by killed processes, where the backend can find them. No upload may
     /// be in progress.
     pub(crate) fn remove_stale_uploads(&self) {
-        if let Backend::Folder(path) = &self.0 {
+        if let Backend::Directory(path) = &self.0 {
             local::remove_stale_uploads(path);
         }
     }
@@ -242,7 +243,7 @@ impl Place {
     /// Fails if the object does not exist or cannot be read.
     pub fn read(&self) -> io::Result<Bytes> {
         match &self.0 {
-            Backend::Folder(path) => std::fs::read(path).map(Bytes::from),
+            Backend::Directory(path) => std::fs::read(path).map(Bytes::from),
             Backend::Store { store, path, .. } => {
                 block_on(async { store.get(path).await?.bytes().await })
             }
@@ -256,7 +257,7 @@ impl Place {
     pub fn write(&self, bytes: impl Into<Bytes>) -> io::Result<()> {
         let bytes = bytes.into();
         match &self.0 {
-            Backend::Folder(path) => {
+            Backend::Directory(path) => {
                 if let Some(dir) = path.parent() {
                     std::fs::create_dir_all(dir)?;
                 }
@@ -276,7 +277,7 @@ pub(crate) enum Upload {
 /// A multipart upload whose parts are all uploaded.
 pub(crate) struct PendingMultipart {
     upload: Option<Box<dyn MultipartUpload>>,
-    place: Place,
+    location: ObjectUrl,
     bytes: u64,
 }
 
@@ -296,7 +297,7 @@ impl PendingMultipart {
         if let Err(error) = block_on(upload.complete()) {
             // If the completion succeeded but its response was lost, the retry fails with an
             // unknown upload. Check whether the object exists.
-            if self.place.length().ok().flatten() != Some(self.bytes) {
+            if self.location.length().ok().flatten() != Some(self.bytes) {
                 return Err(error);
             }
         }
@@ -318,7 +319,7 @@ impl Drop for PendingMultipart {
 
 /// A random-access object reader, which caches the last fetched chunk.
 pub(crate) struct ObjectReader {
-    place: Place,
+    location: ObjectUrl,
     bytes: u64,
     chunk_bytes: u64,
     chunk: Mutex<(u64, Bytes)>,
@@ -326,8 +327,8 @@ pub(crate) struct ObjectReader {
 
 impl ObjectReader {
     /// Creates a reader for an object of length `bytes`, which fetches `chunk_bytes` at a time.
-    pub(crate) fn new(location: Place, bytes: u64, chunk_bytes: u64) -> Self {
-        Self { place: location, bytes, chunk_bytes: chunk_bytes.max(1), chunk: Mutex::default() }
+    pub(crate) fn new(location: ObjectUrl, bytes: u64, chunk_bytes: u64) -> Self {
+        Self { location, bytes, chunk_bytes: chunk_bytes.max(1), chunk: Mutex::default() }
     }
 
     /// Reads at `offset`. Returns 0 at EOF.
@@ -340,7 +341,7 @@ impl ObjectReader {
             |(start, bytes): &(u64, Bytes)| (*start..*start + bytes.len() as u64).contains(&offset);
         if !is_cached(&chunk) {
             let end = self.bytes.min(offset.saturating_add(self.chunk_bytes));
-            let Backend::Store { store, path, .. } = &self.place.0 else {
+            let Backend::Store { store, path, .. } = &self.location.0 else {
                 return Err(io::Error::other("a local file cannot be read as an object"));
             };
             *chunk = (offset, block_on(store.get_range(path, offset..end))?);
@@ -381,11 +382,11 @@ mod tests {
             std::fs::write(dir.path().join(name), name).expect("written");
         }
         std::fs::write(dir.path().join(".mr-upload-1"), "left").expect("written");
-        let location = Place::of(root.as_bytes()).expect("valid URL");
+        let location = ObjectUrl::parse(root.as_bytes()).expect("valid URL");
         let listed = location.list().expect("listed");
         assert_eq!(listed.len(), names.len());
         for (url, length) in listed {
-            let object = Place::exactly(&url).expect("valid URL").read().expect("read");
+            let object = ObjectUrl::parse_verbatim(&url).expect("valid URL").read().expect("read");
             assert!(url.ends_with(&object) && length == object.len() as u64);
         }
         location.remove_stale_uploads();
@@ -393,7 +394,7 @@ mod tests {
         for (url, is_valid) in
             [("file://localhost/a", true), ("file://a", false), ("file://", false)]
         {
-            assert_eq!(Place::of(url.as_bytes()).is_ok(), is_valid, "{url}");
+            assert_eq!(ObjectUrl::parse(url.as_bytes()).is_ok(), is_valid, "{url}");
         }
     }
 
@@ -402,16 +403,22 @@ mod tests {
         let root = "memory:///odd";
         for key in ["a//b", "/x", "c/", "./d", "e\n"] {
             let url = format!("{root}/{key}");
-            Place::exactly(url.as_bytes()).expect("valid URL").write(key).expect("written");
+            ObjectUrl::parse_verbatim(url.as_bytes())
+                .expect("valid URL")
+                .write(key)
+                .expect("written");
         }
         for dir in ["f/", "g_$folder$"] {
             let url = format!("{root}/{dir}");
-            Place::exactly(url.as_bytes()).expect("valid URL").write("").expect("written");
+            ObjectUrl::parse_verbatim(url.as_bytes())
+                .expect("valid URL")
+                .write("")
+                .expect("written");
         }
-        let listed = Place::of(root.as_bytes()).expect("valid URL").list().expect("listed");
+        let listed = ObjectUrl::parse(root.as_bytes()).expect("valid URL").list().expect("listed");
         assert_eq!(listed.len(), 5, "{listed:?}");
         for (url, _) in listed {
-            let object = Place::exactly(&url).expect("valid URL").read().expect("read");
+            let object = ObjectUrl::parse_verbatim(&url).expect("valid URL").read().expect("read");
             assert!(url.ends_with(&object));
         }
     }
@@ -421,7 +428,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("temp dir");
         let root = format!("file://{}", dir.path().display());
         for root in [root.as_str(), "memory:///objects/test"] {
-            let location = Place::of(format!("{root}/out/").as_bytes()).expect("valid URL");
+            let location = ObjectUrl::parse(format!("{root}/out/").as_bytes()).expect("valid URL");
             assert_eq!(location.list().expect("listed"), []);
             let file = dir.path().join("bytes");
             let bytes: Vec<u8> =
@@ -437,7 +444,8 @@ mod tests {
             assert_eq!(object.length().expect("stat"), Some(length));
             let url = format!("{root}/out/a b").into_bytes();
             assert_eq!(location.list().expect("listed"), [(url.clone(), length)]);
-            let (reader, opened_length) = InputSource::open_for(&url, 1000).expect("opened");
+            let (reader, opened_length) =
+                InputSource::open_with_chunk_size(&url, 1000).expect("opened");
             assert_eq!(opened_length, length);
             let mut buf = [0; 700];
             for offset in [0_u64, 700, 1400, length - 1, 5, length] {
@@ -454,7 +462,7 @@ mod tests {
     #[test]
     fn rejects_invalid_url() {
         for bad in ["gs://bucket/key", "file://host/x", "file:///a//b/../c", "nothing"] {
-            assert!(Place::of(bad.as_bytes()).is_err(), "{bad}");
+            assert!(ObjectUrl::parse(bad.as_bytes()).is_err(), "{bad}");
         }
         assert!(is_url(b"s3://bucket/key") && !is_url(b"s3:/bucket") && !is_url(b"a/b://c"));
     }

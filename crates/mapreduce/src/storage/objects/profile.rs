@@ -22,7 +22,7 @@ impl Profile {
     ///
     /// # Errors
     /// Fails if a file cannot be read, or the named profile does not exist.
-    pub(super) fn of(variable: impl Fn(&str) -> Option<String>) -> io::Result<Option<Self>> {
+    pub(super) fn load(variable: impl Fn(&str) -> Option<String>) -> io::Result<Option<Self>> {
         let variable = |name: &str| variable(name).filter(|value| !value.is_empty());
         let requested = variable("AWS_PROFILE").or_else(|| variable("AWS_DEFAULT_PROFILE"));
         let name = requested.clone().unwrap_or_else(|| "default".to_owned());
@@ -68,7 +68,7 @@ impl Profile {
     ///
     /// # Errors
     /// Fails if the profile has no static credentials.
-    pub(super) fn key(&self) -> io::Result<(&str, &str)> {
+    pub(super) fn credentials(&self) -> io::Result<(&str, &str)> {
         if let Some(key) = self.get("aws_access_key_id").zip(self.get("aws_secret_access_key")) {
             return Ok(key);
         }
@@ -133,23 +133,23 @@ mod tests {
         );
         let home = dir.path().to_string_lossy().into_owned();
         let profile = |name: Option<&str>| {
-            Profile::of(|variable| match variable {
+            Profile::load(|variable| match variable {
                 "HOME" => Some(home.clone()),
                 "AWS_PROFILE" => name.map(str::to_owned),
                 _ => None,
             })
         };
         let default = profile(None).expect("read").expect("present");
-        assert_eq!(default.key().expect("a key"), ("A", "b/c="));
+        assert_eq!(default.credentials().expect("a key"), ("A", "b/c="));
         assert_eq!(default.get("region"), Some("eu-west-1"));
         let work = profile(Some("work")).expect("read").expect("present");
-        assert_eq!(work.key().expect("a key"), ("W", "w"));
+        assert_eq!(work.credentials().expect("a key"), ("W", "w"));
         assert_eq!(work.get("region"), Some("eu-north-1"));
         assert_eq!(work.get("endpoint_url"), Some("http://127.0.0.1:1"));
         let sso = profile(Some("sso")).expect("read").expect("present");
-        assert!(sso.key().expect_err("no key").to_string().contains("export-credentials"));
+        assert!(sso.credentials().expect_err("no key").to_string().contains("export-credentials"));
         let absent = profile(Some("absent")).expect_err("missing profile").to_string();
         assert!(absent.contains("no AWS profile absent"), "{absent}");
-        assert!(Profile::of(|_| None).expect("nothing to read").is_none());
+        assert!(Profile::load(|_| None).expect("nothing to read").is_none());
     }
 }

@@ -25,7 +25,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The environment variables that select a credential source.
-const CREDENTIALS: [&str; 5] = [
+const CREDENTIAL_VARIABLES: [&str; 5] = [
     "AWS_ACCESS_KEY_ID",
     "AWS_WEB_IDENTITY_TOKEN_FILE",
     "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
@@ -33,7 +33,7 @@ const CREDENTIALS: [&str; 5] = [
     "AWS_METADATA_ENDPOINT",
 ];
 
-const REGIONS: [&str; 2] = ["AWS_REGION", "AWS_DEFAULT_REGION"];
+const REGION_VARIABLES: [&str; 2] = ["AWS_REGION", "AWS_DEFAULT_REGION"];
 
 /// Creates a client for `bucket`, configured from the environment.
 pub(super) fn open(bucket: &str) -> io::Result<Store> {
@@ -43,10 +43,10 @@ pub(super) fn open(bucket: &str) -> io::Result<Store> {
     }
     let is_set = |name: &str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
     let unsigned = std::env::var("AWS_SKIP_SIGNATURE").is_ok_and(|value| value != "false");
-    let has_credentials = unsigned || CREDENTIALS.into_iter().any(is_set);
+    let has_credentials = unsigned || CREDENTIAL_VARIABLES.into_iter().any(is_set);
     // Variables take precedence over profiles. An explicitly named profile still supplies the
     // remaining settings.
-    let read = || Profile::of(|name| std::env::var(name).ok());
+    let read = || Profile::load(|name| std::env::var(name).ok());
     let profile = match has_credentials {
         true if is_set("AWS_PROFILE") => read().unwrap_or_default(),
         true => None,
@@ -84,13 +84,15 @@ pub(super) fn open(bucket: &str) -> io::Result<Store> {
         .with_disable_bulk_delete(true)
         .with_bucket_name(bucket);
     if let Some(profile) = profile.as_ref().filter(|_| !has_credentials) {
-        let (id, secret) = profile.key()?;
+        let (id, secret) = profile.credentials()?;
         builder = builder.with_access_key_id(id).with_secret_access_key(secret);
         if let Some(token) = profile.get("aws_session_token") {
             builder = builder.with_token(token);
         }
     }
-    if let Some(region) = profile_setting("region").filter(|_| !REGIONS.into_iter().any(is_set)) {
+    if let Some(region) =
+        profile_setting("region").filter(|_| !REGION_VARIABLES.into_iter().any(is_set))
+    {
         builder = builder.with_region(region);
     }
     if let Some(endpoint) = &endpoint {
@@ -99,7 +101,7 @@ pub(super) fn open(bucket: &str) -> io::Result<Store> {
     let virtual_hosted = builder.get_config_value(&AmazonS3ConfigKey::VirtualHostedStyleRequest);
     if let Some(endpoint) = endpoint.filter(|_| virtual_hosted.is_some_and(|value| value == "true"))
     {
-        builder = builder.with_endpoint(with_bucket(&endpoint, bucket));
+        builder = builder.with_endpoint(virtual_hosted_endpoint(&endpoint, bucket));
     }
     let store = builder.build().map_err(|error| invalid(error.to_string()))?;
     // Cannot fail, because the connector is new.
@@ -109,7 +111,7 @@ pub(super) fn open(bucket: &str) -> io::Result<Store> {
 
 /// Returns the virtual-hosted endpoint for `bucket`. The endpoint is unchanged if it already names
 /// the bucket or is an IP address.
-fn with_bucket(endpoint: &str, bucket: &str) -> String {
+fn virtual_hosted_endpoint(endpoint: &str, bucket: &str) -> String {
     let Some((scheme, rest)) = endpoint.split_once("://") else { return endpoint.to_owned() };
     let host = rest.split(['/', ':']).next().unwrap_or_default();
     let is_ip = rest.starts_with('[') || host.parse::<std::net::Ipv4Addr>().is_ok();
@@ -131,7 +133,7 @@ mod tests {
             ("http://127.0.0.1:9000", "http://127.0.0.1:9000"),
             ("http://[::1]:9000", "http://[::1]:9000"),
         ] {
-            assert_eq!(with_bucket(endpoint, "books"), expected);
+            assert_eq!(virtual_hosted_endpoint(endpoint, "books"), expected);
         }
     }
 }

@@ -9,13 +9,13 @@ use kontiki_client::{Client, Compare, Op, OpResult, Version};
 use kontiki_types::{SLOTS, Slot};
 use serde::{Deserialize, Serialize};
 
-use super::mark::Mark;
+use super::mark::CommitMark;
 use super::to_io_error;
 
 /// The number of keys deleted per request.
-const KEYS: usize = 2048;
+const DELETE_BATCH_KEYS: usize = 2048;
 /// The number of marks read per request.
-const MARKS: usize = 256;
+const READ_BATCH_MARKS: usize = 256;
 
 /// A fence that rejects writes from stale attempts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,10 +28,10 @@ pub struct Fence {
 impl Fence {
     /// Creates the job key. In a sharded store, unless the prefix has a hash tag, each written slot
     /// later gets its own fence key.
-    pub(super) async fn make(client: &Client, key: Vec<u8>, prefix: &[u8]) -> io::Result<Self> {
+    pub(super) async fn create(client: &Client, key: Vec<u8>, prefix: &[u8]) -> io::Result<Self> {
         let created = client.put_if_version(&key, "", Version::ABSENT).await;
         let version = created.map_err(|error| to_io_error(&error))?.0;
-        let is_per_slot = client.is_sharded() && !has_tag(prefix);
+        let is_per_slot = client.is_sharded() && !has_hash_tag(prefix);
         Ok(Self { key, version: if is_per_slot { 0 } else { version } })
     }
 
@@ -50,19 +50,19 @@ impl Fence {
         outputs: Range<u32>,
     ) -> io::Result<()> {
         let marks: Vec<(u32, Bytes)> =
-            outputs.map(|number| (number, self.mark(number).into())).collect();
-        if self.is_by_slot() {
-            let keys = self.of_slots();
+            outputs.map(|number| (number, self.mark_key(number).into())).collect();
+        if self.is_per_slot() {
+            let keys = self.slot_keys();
             let mut leftovers = BTreeSet::new();
-            for chunk in marks.chunks(MARKS) {
+            for chunk in marks.chunks(READ_BATCH_MARKS) {
                 let gets = chunk.iter().map(|(_, key)| Op::Get { key: key.clone() });
                 let result = client.batch(gets).await.map_err(|error| to_io_error(&error))?;
                 for ((number, _), result) in chunk.iter().zip(&result) {
-                    let Some((value, _)) = value(result) else { continue };
-                    let Mark { slots, is_again, .. } = Mark::read(value);
+                    let Some((value, _)) = versioned_value(result) else { continue };
+                    let CommitMark { slots, is_takeover: is_again, .. } = CommitMark::decode(value);
                     for key in slots.iter().filter_map(|slot| keys.get(usize::from(slot.get()))) {
                         leftovers.insert(key.clone());
-                        leftovers.extend(is_again.then(|| taker(key, *number)));
+                        leftovers.extend(is_again.then(|| takeover_key(key, *number)));
                     }
                 }
             }
@@ -78,7 +78,7 @@ impl Fence {
         Bytes::copy_from_slice(&self.key)
     }
 
-    pub(super) fn is_by_slot(&self) -> bool {
+    pub(super) fn is_per_slot(&self) -> bool {
         self.version == 0
     }
 
@@ -88,13 +88,13 @@ impl Fence {
     }
 
     /// Returns the key of an output's mark, which fences the attempts of one task.
-    pub(super) fn mark(&self, number: u32) -> Vec<u8> {
+    pub(super) fn mark_key(&self, number: u32) -> Vec<u8> {
         [&self.key, format!("-{number}").as_bytes()].concat()
     }
 
     /// Returns a fence key for every slot, in slot order. The number in braces is the hash tag, or
     /// part of it if the prefix has an unclosed brace. Either way, it determines the slot.
-    pub(super) fn of_slots(&self) -> Vec<Bytes> {
+    pub(super) fn slot_keys(&self) -> Vec<Bytes> {
         let mut keys: Vec<Option<Bytes>> = vec![None; usize::from(SLOTS)];
         let (mut missing, mut number) = (keys.len(), 0_u64);
         while missing > 0 {
@@ -110,12 +110,12 @@ impl Fence {
 }
 
 /// Returns the takeover key of `output` in the slot whose fence key is `key`.
-pub(super) fn taker(key: &[u8], output: u32) -> Bytes {
+pub(super) fn takeover_key(key: &[u8], output: u32) -> Bytes {
     [key, format!("-{output}").as_bytes()].concat().into()
 }
 
 /// Returns the value and version from a `Get` result.
-pub(super) fn value(result: &OpResult) -> Option<(&Bytes, Version)> {
+pub(super) fn versioned_value(result: &OpResult) -> Option<(&Bytes, Version)> {
     match result {
         OpResult::Get(Some(result)) => Some((&result.value, result.version)),
         _ => None,
@@ -123,7 +123,7 @@ pub(super) fn value(result: &OpResult) -> Option<(&Bytes, Version)> {
 }
 
 async fn remove(client: &Client, keys: &[Bytes]) -> io::Result<()> {
-    for chunk in keys.chunks(KEYS) {
+    for chunk in keys.chunks(DELETE_BATCH_KEYS) {
         let deletes = chunk.iter().map(|key| Op::Delete { key: key.clone() });
         client.batch(deletes).await.map_err(|error| to_io_error(&error))?;
     }
@@ -131,7 +131,7 @@ async fn remove(client: &Client, keys: &[Bytes]) -> io::Result<()> {
 }
 
 /// Returns whether the prefix has a hash tag, which puts all its keys in one slot.
-fn has_tag(prefix: &[u8]) -> bool {
+fn has_hash_tag(prefix: &[u8]) -> bool {
     let open = prefix.iter().position(|byte| *byte == b'{');
     let rest = open.and_then(|open| prefix.get(open + 1..)).unwrap_or_default();
     rest.iter().position(|byte| *byte == b'}').is_some_and(|length| length > 0)
@@ -144,15 +144,15 @@ mod tests {
     #[test]
     fn each_slot_has_a_fence_key() {
         for prefix in ["out/", "a{b", "{}x"] {
-            assert!(!has_tag(prefix.as_bytes()));
+            assert!(!has_hash_tag(prefix.as_bytes()));
             let fence = Fence { key: format!("{prefix}_mr-1").into(), version: 0 };
-            let keys = fence.of_slots();
+            let keys = fence.slot_keys();
             assert_eq!(keys.len(), usize::from(SLOTS));
             for (slot, key) in keys.iter().enumerate() {
                 assert_eq!(usize::from(Slot::of(key).get()), slot, "{key:?}");
                 assert!(key.starts_with(&fence.key));
             }
         }
-        assert!(has_tag(b"a{b}c") && has_tag(b"{b}"));
+        assert!(has_hash_tag(b"a{b}c") && has_hash_tag(b"{b}"));
     }
 }

@@ -25,7 +25,7 @@ const SAMPLE_BYTES: u32 = 64 << 10;
 const PAGE_BYTES: u32 = 1 << 20;
 
 /// The range that covers all positions.
-const ALL: (u64, u64) = (0, u64::MAX);
+const FULL_RANGE: (u64, u64) = (0, u64::MAX);
 
 /// Opens a view on each group, and returns each view that has matching keys as an input file.
 pub(crate) fn list(url: &[u8]) -> Result<Vec<InputFile>, InputError> {
@@ -73,7 +73,7 @@ async fn estimate_bytes(
     for range in ranges.iter().step_by(ranges.len().div_ceil(SAMPLE_RANGES).max(1)) {
         let page = client.read_view_elements(view, prefix, *range, None, SAMPLE_BYTES).await;
         let page = page.map_err(|error| to_io_error(&error))?;
-        bytes += bytes_of(&page);
+        bytes += page_bytes(&page);
         scanned += page.looked_at;
     }
     if bytes > 0 {
@@ -81,14 +81,14 @@ async fn estimate_bytes(
         return Ok(u64::try_from(estimate).unwrap_or(u64::MAX).max(bytes));
     }
     let first = first_page(client, view, prefix).await?;
-    Ok(bytes_of(&first))
+    Ok(page_bytes(&first))
 }
 
 fn pair(window: &[u64]) -> Option<(u64, u64)> {
     Some((*window.first()?, *window.get(1)?))
 }
 
-fn bytes_of(page: &ElementPage) -> u64 {
+fn page_bytes(page: &ElementPage) -> u64 {
     let row_bytes = |row: &ElementRow| {
         let elements = row.elements.iter();
         let parts = elements.map(|parts| parts.iter().map(|part| part.len() + 1).sum::<usize>());
@@ -101,7 +101,7 @@ fn bytes_of(page: &ElementPage) -> u64 {
 async fn first_page(client: &Client, view: ViewId, prefix: &Bytes) -> io::Result<ElementPage> {
     let mut after = None;
     loop {
-        let page = client.read_view_elements(view, prefix, ALL, after, 1).await;
+        let page = client.read_view_elements(view, prefix, FULL_RANGE, after, 1).await;
         let page = page.map_err(|error| to_io_error(&error))?;
         if !page.rows.is_empty() || page.last.is_none() {
             return Ok(page);
@@ -120,7 +120,7 @@ pub(crate) fn sample_lines(
     let prefix = StoreUrl::parse(url)?.prefix;
     let mut samples = Vec::new();
     for range in keys.ranges(ranges) {
-        let mut reader = KeysReader::of(&prefix, range, SAMPLE_BYTES.min(8 << 10));
+        let mut reader = KeysReader::new(&prefix, range, SAMPLE_BYTES.min(8 << 10));
         reader.fill()?;
         let lines = reader.lines.split_inclusive(|byte| *byte == b'\n').take(per_range);
         samples.extend(lines.map(|line| line.strip_suffix(b"\n").unwrap_or(line).to_vec()));
@@ -134,27 +134,27 @@ pub(crate) struct KeysReader {
     range: KeyRange,
     page_bytes: u32,
     after: Option<Bytes>,
-    is_at_end: bool,
+    at_end: bool,
     lines: Vec<u8>,
-    given: usize,
+    consumed: usize,
 }
 
 impl KeysReader {
     /// Creates a reader for a range of the keys under `url`.
     pub(crate) fn open(url: &[u8], range: KeyRange) -> io::Result<Self> {
-        Ok(Self::of(&StoreUrl::parse(url)?.prefix, range, PAGE_BYTES))
+        Ok(Self::new(&StoreUrl::parse(url)?.prefix, range, PAGE_BYTES))
     }
 
-    fn of(prefix: &Bytes, range: KeyRange, page_bytes: u32) -> Self {
+    fn new(prefix: &Bytes, range: KeyRange, page_bytes: u32) -> Self {
         let (prefix, lines) = (prefix.clone(), Vec::new());
-        Self { prefix, range, page_bytes, after: None, is_at_end: false, lines, given: 0 }
+        Self { prefix, range, page_bytes, after: None, at_end: false, lines, consumed: 0 }
     }
 
     /// Fetches the next non-empty page of lines, unless the range is exhausted.
     fn fill(&mut self) -> io::Result<()> {
         self.lines.clear();
-        self.given = 0;
-        while self.lines.is_empty() && !self.is_at_end {
+        self.consumed = 0;
+        while self.lines.is_empty() && !self.at_end {
             let KeyRange { address, view, index, from, to } = &self.range;
             let after = self.after.take();
             let read = block_on(async {
@@ -171,10 +171,10 @@ impl KeysReader {
             for ElementRow { key, elements } in &page.rows {
                 let key = key.get(self.prefix.len()..).unwrap_or_default();
                 for parts in elements {
-                    lines::write(key, parts, &mut self.lines);
+                    lines::encode(key, parts, &mut self.lines);
                 }
             }
-            self.is_at_end = page.last.is_none();
+            self.at_end = page.last.is_none();
             self.after = page.last;
         }
         Ok(())
@@ -183,15 +183,15 @@ impl KeysReader {
 
 impl Read for KeysReader {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
-        if self.given == self.lines.len() {
+        if self.consumed == self.lines.len() {
             self.fill()?;
         }
-        let rest = self.lines.get(self.given..).unwrap_or_default();
+        let rest = self.lines.get(self.consumed..).unwrap_or_default();
         let length = rest.len().min(buf.len());
         if let (Some(buf), Some(rest)) = (buf.get_mut(..length), rest.get(..length)) {
             buf.copy_from_slice(rest);
         }
-        self.given += length;
+        self.consumed += length;
         Ok(length)
     }
 }

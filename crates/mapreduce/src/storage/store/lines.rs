@@ -8,7 +8,7 @@
 //! `key TAB field TAB value`.
 
 /// Appends the line for a key and the components of its value or of one element.
-pub(super) fn write<P: AsRef<[u8]>>(key: &[u8], parts: &[P], out: &mut Vec<u8>) {
+pub(super) fn encode<P: AsRef<[u8]>>(key: &[u8], parts: &[P], out: &mut Vec<u8>) {
     escape(key, true, out);
     for (index, part) in parts.iter().enumerate() {
         out.push(b'\t');
@@ -30,7 +30,7 @@ fn escape(bytes: &[u8], escape_tabs: bool, out: &mut Vec<u8>) {
 
 /// Decodes a line, without its newline, into a key and a value. It is split at the first tab, or at
 /// the first space if it has no tab.
-pub(super) fn read(line: &[u8]) -> (Vec<u8>, Vec<u8>) {
+pub(super) fn decode(line: &[u8]) -> (Vec<u8>, Vec<u8>) {
     let tab = line.iter().position(|byte| *byte == b'\t');
     let end = tab.or_else(|| line.iter().position(|byte| *byte == b' '));
     let (key, value) = match end {
@@ -68,18 +68,18 @@ mod tests {
 
     #[test]
     fn splits_at_tab_or_space() {
-        assert_eq!(read(b"a b\tc d"), pair(b"a b", b"c d"));
-        assert_eq!(read(b"word 7"), pair(b"word", b"7"));
-        assert_eq!(read(b"alone"), pair(b"alone", b""));
-        assert_eq!(read(b"a\\d\t\\"), pair(b"a\\d", b"\\"));
-        assert_eq!(read(b""), pair(b"", b""));
+        assert_eq!(decode(b"a b\tc d"), pair(b"a b", b"c d"));
+        assert_eq!(decode(b"word 7"), pair(b"word", b"7"));
+        assert_eq!(decode(b"alone"), pair(b"alone", b""));
+        assert_eq!(decode(b"a\\d\t\\"), pair(b"a\\d", b"\\"));
+        assert_eq!(decode(b""), pair(b"", b""));
     }
 
     #[test]
     fn element_parts_are_columns() {
         let mut lines = Vec::new();
-        write(b"h", &["a\tfield", "a\tvalue\n"], &mut lines);
-        write(b"s", &["member", "1.5"], &mut lines);
+        encode(b"h", &["a\tfield", "a\tvalue\n"], &mut lines);
+        encode(b"s", &["member", "1.5"], &mut lines);
         assert_eq!(lines, b"h\ta\\tfield\ta\tvalue\\n\ns\tmember\t1.5\n");
     }
 
@@ -90,10 +90,10 @@ mod tests {
             value in prop::collection::vec(prop::sample::select(&b"\\\n\tnt a\0"[..]), 0..12),
         ) {
             let mut line = Vec::new();
-            write(&key, &[&value], &mut line);
+            encode(&key, &[&value], &mut line);
             prop_assert_eq!(line.pop(), Some(b'\n'));
             prop_assert!(!line.contains(&b'\n'));
-            prop_assert_eq!(read(&line), (key, value));
+            prop_assert_eq!(decode(&line), (key, value));
         }
     }
 }

@@ -8,23 +8,23 @@ use kontiki_types::{SLOTS, Slot};
 pub(super) const DONE: &[u8] = b"done";
 
 /// The suffix of a mark's state after a takeover.
-const AGAIN: &[u8] = b" again";
+const TAKEOVER_SUFFIX: &[u8] = b" again";
 
 /// The separator before the slot bitmap, in which slot 0 is the first byte's lowest bit.
-const SLOTS_FOLLOW: u8 = b'\n';
+const BITMAP_SEPARATOR: u8 = b'\n';
 
 /// The commit state of an output, and the slots that it touches.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Mark {
+pub(super) struct CommitMark {
     pub(super) is_done: bool,
     /// Whether an attempt has taken over from an earlier one.
-    pub(super) is_again: bool,
+    pub(super) is_takeover: bool,
     /// All slots that any attempt may have written to.
     pub(super) slots: BTreeSet<Slot>,
 }
 
-impl Mark {
-    pub(super) fn to_value(&self) -> Vec<u8> {
+impl CommitMark {
+    pub(super) fn encode(&self) -> Vec<u8> {
         let mut bits = vec![0; usize::from(SLOTS / 8)];
         for slot in &self.slots {
             if let Some(byte) = bits.get_mut(usize::from(slot.get() / 8)) {
@@ -32,12 +32,12 @@ impl Mark {
             }
         }
         let state = if self.is_done { DONE } else { b"begun" };
-        let suffix = if self.is_again { AGAIN } else { b"" };
-        [state, suffix, &[SLOTS_FOLLOW], &bits].concat()
+        let suffix = if self.is_takeover { TAKEOVER_SUFFIX } else { b"" };
+        [state, suffix, &[BITMAP_SEPARATOR], &bits].concat()
     }
 
-    pub(super) fn read(value: &[u8]) -> Self {
-        let end = value.iter().position(|byte| *byte == SLOTS_FOLLOW).unwrap_or(value.len());
+    pub(super) fn decode(value: &[u8]) -> Self {
+        let end = value.iter().position(|byte| *byte == BITMAP_SEPARATOR).unwrap_or(value.len());
         let (state, bits) = value.split_at(end);
         let bits = bits.get(1..).unwrap_or_default();
         let is_set = |slot: &Slot| {
@@ -46,7 +46,7 @@ impl Mark {
         };
         Self {
             is_done: state.starts_with(DONE),
-            is_again: state.ends_with(AGAIN),
+            is_takeover: state.ends_with(TAKEOVER_SUFFIX),
             slots: (0..SLOTS).filter_map(Slot::new).filter(is_set).collect(),
         }
     }
@@ -63,10 +63,10 @@ mod tests {
             for (is_done, is_takeover) in
                 [(false, false), (false, true), (true, false), (true, true)]
             {
-                let mark = Mark { is_done, is_again: is_takeover, slots: slots.clone() };
-                assert_eq!(Mark::read(&mark.to_value()), mark);
+                let mark = CommitMark { is_done, is_takeover, slots: slots.clone() };
+                assert_eq!(CommitMark::decode(&mark.encode()), mark);
             }
         }
-        assert_eq!(Mark::read(b""), Mark::default());
+        assert_eq!(CommitMark::decode(b""), CommitMark::default());
     }
 }

@@ -33,7 +33,7 @@ pub use crate::input_plan::{KeyRange, ListedKeys};
 pub use fence::Fence;
 pub(crate) use input::{KeysReader, list, sample_lines};
 pub(crate) use output::{KeysOutput, PreparedKeys};
-pub use views::{KeptViews, keep};
+pub use views::{ViewKeepAlive, keep_views_alive};
 
 /// The URL scheme of a Kontiki store.
 const SCHEME: &[u8] = b"kontiki://";
@@ -80,7 +80,7 @@ impl StoreUrl {
 /// The outcome of a fenced write.
 #[derive(Debug, PartialEq, Eq)]
 enum WriteOutcome {
-    All,
+    Written,
     /// The write was fenced off by another attempt or by the end of the job, or its outcome is
     /// unknown.
     Superseded,
@@ -95,21 +95,21 @@ static ACCESS: OnceLock<Box<AccessProvider>> = OnceLock::new();
 
 /// Installs a process-wide credential provider, which is called for each new store connection
 /// instead of reading the environment. Only the first call has an effect.
-pub fn reach_by(access: impl Fn() -> io::Result<Access> + Send + Sync + 'static) {
+pub fn set_access_provider(access: impl Fn() -> io::Result<Access> + Send + Sync + 'static) {
     let _ = ACCESS.set(Box::new(access));
 }
 
 fn options(discover: bool) -> io::Result<Options> {
     let (token, tls) = match ACCESS.get() {
         Some(access) => access()?,
-        None => of_environment()?,
+        None => access_from_env()?,
     };
     // A direct connection reads views, which do not survive their node, so it times out sooner.
     let timeout = if discover { Duration::from_secs(10) } else { Duration::from_secs(5) };
     Ok(Options { token, tls, discover, timeout, ..Options::default() })
 }
 
-fn of_environment() -> io::Result<Access> {
+fn access_from_env() -> io::Result<Access> {
     let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
     let token = match (variable("KONTIKI_PASSWORD"), variable("KONTIKI_PASSWORD_FILE")) {
         (Some(password), _) => Some(Secret::new(password.into_bytes())),
@@ -148,7 +148,7 @@ pub(crate) async fn client(addresses: &[String], discover: bool) -> io::Result<C
     let connected = connecting.await.map_err(io::Error::other)?;
     let connected = connected.map_err(|error| {
         let addresses = addresses.join(",");
-        let message = format!("cannot reach a store at {addresses}: {}", text_of(&error));
+        let message = format!("cannot reach a store at {addresses}: {}", error_message(&error));
         io::Error::new(io::ErrorKind::NotConnected, message)
     })?;
     lock().insert(key, connected.clone());
@@ -161,7 +161,7 @@ pub(crate) fn block_on<T>(call: impl Future<Output = io::Result<T>>) -> io::Resu
 }
 
 /// Returns the error's message without the outcome, which only matters for writes.
-fn text_of(error: &Error) -> String {
+fn error_message(error: &Error) -> String {
     match error {
         Error::MayRetry { message, .. } | Error::NotApplied { message, .. } => message.clone(),
         other => other.to_string(),
@@ -176,7 +176,7 @@ pub(crate) fn to_io_error(error: &Error) -> io::Error {
         Error::NotApplied { reason: Reason::NotFound, .. } => io::ErrorKind::NotFound,
         _ => io::ErrorKind::Other,
     };
-    io::Error::new(kind, text_of(error))
+    io::Error::new(kind, error_message(error))
 }
 
 /// Returns whether the error is transient, so that a retry may succeed.

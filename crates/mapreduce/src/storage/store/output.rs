@@ -31,7 +31,7 @@ use kontiki_wal::random_u64;
 
 use super::fence::Fence;
 use super::mark::DONE;
-use super::sharded::{self, BySlot};
+use super::sharded::{self, ShardedWriter};
 use super::{StoreUrl, WriteOutcome, block_on, client, is_transient, lines, to_io_error};
 
 /// The target size of one write, which is far below the entry size limit.
@@ -54,14 +54,14 @@ pub(crate) struct PreparedKeys {
     file: PathBuf,
     number: u32,
     /// The expected version of the output's mark.
-    mark: Version,
+    mark_version: Version,
     is_done: bool,
     /// The per-slot fencing state, in a sharded store.
-    by_slot: Option<BySlot>,
+    sharded: Option<ShardedWriter>,
 }
 
 impl KeysOutput {
-    pub(crate) fn of(url: &[u8], fence: Option<Fence>) -> io::Result<Self> {
+    pub(crate) fn parse(url: &[u8], fence: Option<Fence>) -> io::Result<Self> {
         let url = StoreUrl::parse(url)?;
         if url.prefix.is_empty() {
             let message = "an output needs a prefix: kontiki://HOST:PORT/PREFIX";
@@ -83,7 +83,7 @@ impl KeysOutput {
     pub(crate) fn is_empty(&self) -> io::Result<bool> {
         block_on(async {
             let mut is_empty = true;
-            self.each_page(async |_, page| {
+            self.for_each_page(async |_, page| {
                 is_empty = page.is_empty();
                 Ok(is_empty)
             })
@@ -94,7 +94,7 @@ impl KeysOutput {
 
     /// Calls `visit` with every page of keys under the prefix, until it returns false. The pages of
     /// a group come from one snapshot.
-    async fn each_page(
+    async fn for_each_page(
         &self,
         mut visit: impl AsyncFnMut(&Client, Vec<Bytes>) -> io::Result<bool>,
     ) -> io::Result<()> {
@@ -126,7 +126,7 @@ impl KeysOutput {
     /// Creates the job's fence. The job must be the first to use the prefix.
     pub(crate) fn begin(&self) -> io::Result<Fence> {
         let key = self.key(format!("_mr-{:016x}", random_u64()?).as_bytes()).to_vec();
-        block_on(async { Fence::make(&self.client().await?, key, &self.url.prefix).await })
+        block_on(async { Fence::create(&self.client().await?, key, &self.url.prefix).await })
     }
 
     /// Deletes the fence and the marks of `outputs` outputs. All later writes are rejected.
@@ -137,7 +137,7 @@ impl KeysOutput {
 
     /// Deletes all keys under the prefix, which was empty before the job.
     pub(crate) fn remove_all(&self) -> io::Result<()> {
-        block_on(self.each_page(async |client, keys| {
+        block_on(self.for_each_page(async |client, keys| {
             for chunk in keys.chunks(WRITE_KEYS) {
                 let deletes = chunk.iter().map(|key| Op::Delete { key: key.clone() });
                 client.batch(deletes).await.map_err(|error| to_io_error(&error))?;
@@ -161,23 +161,26 @@ impl KeysOutput {
             output: self.clone(),
             file: file.to_path_buf(),
             number,
-            mark: Version::ABSENT,
+            mark_version: Version::ABSENT,
             is_done: false,
-            by_slot: None,
+            sharded: None,
         };
         if let Some(fence) = &self.fence {
             block_on(async {
                 let client = self.client().await?;
-                let mark =
-                    client.get(fence.mark(number)).await.map_err(|error| to_io_error(&error))?;
+                let mark = client
+                    .get(fence.mark_key(number))
+                    .await
+                    .map_err(|error| to_io_error(&error))?;
                 if let Some(mark) = &mark {
-                    prepared.mark = mark.version;
+                    prepared.mark_version = mark.version;
                     prepared.is_done = mark.value.starts_with(DONE);
                 }
-                if fence.is_by_slot() && !prepared.is_done {
-                    let slots = self.slots_of(file)?;
-                    let writer = BySlot::prepare(&client, fence, number, mark.as_ref(), slots);
-                    prepared.by_slot = Some(writer.await?);
+                if fence.is_per_slot() && !prepared.is_done {
+                    let slots = self.read_slots(file)?;
+                    let writer =
+                        ShardedWriter::prepare(&client, fence, number, mark.as_ref(), slots);
+                    prepared.sharded = Some(writer.await?);
                 }
                 Ok(())
             })?;
@@ -186,11 +189,11 @@ impl KeysOutput {
     }
 
     /// Returns the slots of all keys in an output file.
-    fn slots_of(&self, file: &Path) -> io::Result<BTreeSet<Slot>> {
+    fn read_slots(&self, file: &Path) -> io::Result<BTreeSet<Slot>> {
         let mut file = BufReader::new(File::open(file)?);
         let (mut line, mut slots) = (Vec::new(), BTreeSet::new());
         while file.read_until(b'\n', &mut line)? > 0 {
-            let (key, _) = lines::read(line.strip_suffix(b"\n").unwrap_or(&line));
+            let (key, _) = lines::decode(line.strip_suffix(b"\n").unwrap_or(&line));
             slots.insert(Slot::of(&self.key(&key)));
             line.clear();
         }
@@ -204,7 +207,7 @@ impl PreparedKeys {
     pub(crate) fn write(mut self) -> io::Result<Option<Self>> {
         if !self.is_done {
             match block_on(self.write_all())? {
-                WriteOutcome::All => {}
+                WriteOutcome::Written => {}
                 WriteOutcome::Superseded => {
                     return self.output.prepare(&self.file, self.number).map(Some);
                 }
@@ -217,12 +220,12 @@ impl PreparedKeys {
 
     async fn write_all(&mut self) -> io::Result<WriteOutcome> {
         let client = self.output.client().await?;
-        if let Some(writer) = &mut self.by_slot
+        if let Some(writer) = &mut self.sharded
             && writer.claim(&client).await? == WriteOutcome::Superseded
         {
             return Ok(WriteOutcome::Superseded);
         }
-        let (bytes_max, keys_max) = match &self.by_slot {
+        let (bytes_max, keys_max) = match &self.sharded {
             Some(_) => (sharded::WRITE_BYTES, sharded::WRITE_KEYS),
             None => (WRITE_BYTES, WRITE_KEYS),
         };
@@ -235,7 +238,7 @@ impl PreparedKeys {
                 if file.read_until(b'\n', &mut line)? == 0 {
                     break true;
                 }
-                let (key, value) = lines::read(line.strip_suffix(b"\n").unwrap_or(&line));
+                let (key, value) = lines::decode(line.strip_suffix(b"\n").unwrap_or(&line));
                 let key = self.output.key(&key);
                 bytes += key.len() + value.len();
                 ops.push(Op::Set { key, value: value.into() });
@@ -244,16 +247,16 @@ impl PreparedKeys {
                     break file.fill_buf()?.is_empty();
                 }
             };
-            match self.write_some(&client, ops, is_last).await? {
-                WriteOutcome::All if is_last => return Ok(WriteOutcome::All),
-                WriteOutcome::All => {}
+            match self.write_batch(&client, ops, is_last).await? {
+                WriteOutcome::Written if is_last => return Ok(WriteOutcome::Written),
+                WriteOutcome::Written => {}
                 WriteOutcome::Superseded => return Ok(WriteOutcome::Superseded),
             }
         }
     }
 
     /// Writes one batch, atomically unless it spans several slots of a sharded store.
-    async fn write_some(
+    async fn write_batch(
         &mut self,
         client: &Client,
         mut ops: Vec<Op>,
@@ -262,22 +265,22 @@ impl PreparedKeys {
         let Some(fence) = &self.output.fence else {
             return write_with_retries(client, ops).await;
         };
-        if let Some(writer) = &mut self.by_slot {
+        if let Some(writer) = &mut self.sharded {
             return match writer.write(client, ops).await? {
-                WriteOutcome::All if is_last => writer.finish(client).await,
+                WriteOutcome::Written if is_last => writer.finish(client).await,
                 outcome => Ok(outcome),
             };
         }
-        let mark = fence.mark(self.number);
-        let compares = [fence.compare(), Compare::version(&mark, self.mark)];
+        let mark = fence.mark_key(self.number);
+        let compares = [fence.compare(), Compare::version(&mark, self.mark_version)];
         let state = if is_last { Bytes::from_static(DONE) } else { Bytes::from_static(b"begun") };
         ops.push(Op::Set { key: mark.into(), value: state });
         match client.transaction(compares, ops).await {
             Ok(Some(results)) => {
                 if let Some(OpResult::Set(version)) = results.last() {
-                    self.mark = *version;
+                    self.mark_version = *version;
                 }
-                Ok(WriteOutcome::All)
+                Ok(WriteOutcome::Written)
             }
             Ok(None) => Ok(WriteOutcome::Superseded),
             // The outcome is unknown. The caller finds out by reading the mark again.
@@ -293,7 +296,7 @@ async fn write_with_retries(client: &Client, ops: Vec<Op>) -> io::Result<WriteOu
     let start = Instant::now();
     loop {
         match client.batch(ops.clone()).await {
-            Ok(_) => return Ok(WriteOutcome::All),
+            Ok(_) => return Ok(WriteOutcome::Written),
             Err(error) if is_transient(&error) && start.elapsed() < RETRY_TIMEOUT => {}
             Err(error) => return Err(to_io_error(&error)),
         }

@@ -22,8 +22,8 @@ use kontiki_client::{Client, Compare, Error, Op, OpResult, Version, Versioned};
 use kontiki_types::Slot;
 use tokio::task::JoinSet;
 
-use super::fence::{Fence, taker, value};
-use super::mark::Mark;
+use super::fence::{Fence, takeover_key, versioned_value};
+use super::mark::CommitMark;
 use super::{WriteOutcome, is_transient, to_io_error};
 use crate::runtime::BoxFuture;
 
@@ -33,9 +33,9 @@ pub(super) const WRITE_BYTES: usize = 8 << 20;
 pub(super) const WRITE_KEYS: usize = 64 << 10;
 
 /// The target size of one transaction's keys and values.
-const SLOT_BYTES: usize = 512 << 10;
+const TXN_BYTES: usize = 512 << 10;
 /// The number of slots written concurrently.
-const SLOTS_AT_ONCE: usize = 256;
+const CONCURRENT_SLOTS_MAX: usize = 256;
 /// The number of slots whose versions are read in one request.
 const READ_BATCH_SLOTS: usize = 1024;
 
@@ -44,10 +44,10 @@ type SlotCall = BoxFuture<io::Result<Option<Version>>>;
 
 /// The key versions that an attempt read before requesting the commit grant.
 #[derive(Debug)]
-pub(super) struct BySlot {
+pub(super) struct ShardedWriter {
     fence: Fence,
     number: u32,
-    mark: Mark,
+    mark: CommitMark,
     version: Version,
     slots: BTreeMap<Slot, SlotFence>,
 }
@@ -57,11 +57,11 @@ pub(super) struct BySlot {
 struct SlotFence {
     fence: Compare,
     /// The slot's takeover key, whose expected version is `taken`.
-    taker: Bytes,
-    taken: Version,
+    takeover_key: Bytes,
+    takeover_version: Version,
 }
 
-impl BySlot {
+impl ShardedWriter {
     /// Reads the versions on which writes to `slots` will be conditional. `mark` is the output's
     /// current mark, if any.
     pub(super) async fn prepare(
@@ -71,14 +71,14 @@ impl BySlot {
         mark: Option<&Versioned>,
         slots: BTreeSet<Slot>,
     ) -> io::Result<Self> {
-        let keys = fence.of_slots();
+        let keys = fence.slot_keys();
         let fence_key =
             |slot: &Slot| keys.get(usize::from(slot.get())).cloned().unwrap_or_default();
-        let previous = mark.map(|mark| Mark::read(&mark.value)).unwrap_or_default();
+        let previous = mark.map(|mark| CommitMark::decode(&mark.value)).unwrap_or_default();
         let mut prepared = Self {
             fence: fence.clone(),
             number,
-            mark: Mark { is_again: mark.is_some(), ..previous },
+            mark: CommitMark { is_takeover: mark.is_some(), ..previous },
             version: mark.map_or(Version::ABSENT, |mark| mark.version),
             slots: BTreeMap::new(),
         };
@@ -86,16 +86,20 @@ impl BySlot {
         for chunk in slots.chunks(READ_BATCH_SLOTS) {
             let gets = chunk.iter().flat_map(|slot| {
                 let key = fence_key(slot);
-                [Op::Get { key: taker(&key, number) }, Op::Get { key }]
+                [Op::Get { key: takeover_key(&key, number) }, Op::Get { key }]
             });
             let result = client.batch(gets).await.map_err(|error| to_io_error(&error))?;
             for (slot, result) in chunk.iter().zip(result.chunks(2)) {
                 let version_of = |result: Option<&OpResult>| {
-                    result.and_then(value).map_or(Version::ABSENT, |(_, version)| version)
+                    result.and_then(versioned_value).map_or(Version::ABSENT, |(_, version)| version)
                 };
                 let (taken, fence) = (version_of(result.first()), version_of(result.get(1)));
                 let (key, fence) = (fence_key(slot), Compare::version(fence_key(slot), fence));
-                let slot_fence = SlotFence { fence, taker: taker(&key, number), taken };
+                let slot_fence = SlotFence {
+                    fence,
+                    takeover_key: takeover_key(&key, number),
+                    takeover_version: taken,
+                };
                 prepared.slots.insert(*slot, slot_fence);
             }
         }
@@ -106,7 +110,7 @@ impl BySlot {
     /// Claims the output. Must be called once, before the first write.
     pub(super) async fn claim(&mut self, client: &Client) -> io::Result<WriteOutcome> {
         if self.set_mark(client).await? == WriteOutcome::Superseded
-            || self.make_fences(client).await? == WriteOutcome::Superseded
+            || self.create_fences(client).await? == WriteOutcome::Superseded
         {
             return Ok(WriteOutcome::Superseded);
         }
@@ -115,7 +119,7 @@ impl BySlot {
             self.fence.remove_marks(client, self.number..self.number + 1).await?;
             return Ok(WriteOutcome::Superseded);
         }
-        Ok(WriteOutcome::All)
+        Ok(WriteOutcome::Written)
     }
 
     /// Marks the output as done.
@@ -125,11 +129,11 @@ impl BySlot {
     }
 
     async fn set_mark(&mut self, client: &Client) -> io::Result<WriteOutcome> {
-        let mark = self.fence.mark(self.number);
-        match client.put_if_version(&mark, self.mark.to_value(), self.version).await {
+        let mark = self.fence.mark_key(self.number);
+        match client.put_if_version(&mark, self.mark.encode(), self.version).await {
             Ok(version) => {
                 self.version = version;
-                Ok(WriteOutcome::All)
+                Ok(WriteOutcome::Written)
             }
             Err(Error::VersionMismatch { .. }) => Ok(WriteOutcome::Superseded),
             // The outcome is unknown. The caller finds out by reading the mark again.
@@ -139,7 +143,7 @@ impl BySlot {
     }
 
     /// Creates the fence keys that no other output has created yet.
-    async fn make_fences(&mut self, client: &Client) -> io::Result<WriteOutcome> {
+    async fn create_fences(&mut self, client: &Client) -> io::Result<WriteOutcome> {
         let missing =
             self.slots.iter().filter(|(_, slot_fence)| slot_fence.fence.version == Version::ABSENT);
         let calls = missing.map(|(slot, slot_fence)| {
@@ -174,11 +178,12 @@ impl BySlot {
                 let message = "the output's file has changed since it was prepared";
                 io::Error::new(io::ErrorKind::InvalidData, message)
             })?;
-            let write = write_slot(client.clone(), slot_fence, !self.mark.is_again, pairs);
+            let write = write_slot(client.clone(), slot_fence, !self.mark.is_takeover, pairs);
             Ok((slot, Box::pin(write) as SlotCall))
         });
         let calls = calls.collect::<io::Result<Vec<_>>>()?;
-        self.run_concurrently(calls, |slot_fence, version| slot_fence.taken = version).await
+        self.run_concurrently(calls, |slot_fence, version| slot_fence.takeover_version = version)
+            .await
     }
 
     /// Runs per-slot calls concurrently. Each returns a key version for `record_version` to record,
@@ -189,9 +194,9 @@ impl BySlot {
         record_version: fn(&mut SlotFence, Version),
     ) -> io::Result<WriteOutcome> {
         let (mut calls, mut running) = (calls.into_iter(), JoinSet::new());
-        let mut outcome = WriteOutcome::All;
+        let mut outcome = WriteOutcome::Written;
         loop {
-            if running.len() < SLOTS_AT_ONCE
+            if running.len() < CONCURRENT_SLOTS_MAX
                 && let Some((slot, call)) = calls.next()
             {
                 running.spawn(async move { (slot, call.await) });
@@ -218,21 +223,23 @@ async fn write_slot(
     let mut pairs = pairs.into_iter().peekable();
     while pairs.peek().is_some() {
         let (mut ops, mut bytes) = (Vec::new(), 0);
-        while bytes < SLOT_BYTES
+        while bytes < TXN_BYTES
             && let Some((key, value)) = pairs.next()
         {
             bytes += key.len() + value.len();
             ops.push(Op::Set { key, value });
         }
         if !is_first {
-            ops.push(Op::Set { key: slot_fence.taker.clone(), value: Bytes::new() });
+            ops.push(Op::Set { key: slot_fence.takeover_key.clone(), value: Bytes::new() });
         }
-        let compares =
-            [slot_fence.fence.clone(), Compare::version(&slot_fence.taker, slot_fence.taken)];
+        let compares = [
+            slot_fence.fence.clone(),
+            Compare::version(&slot_fence.takeover_key, slot_fence.takeover_version),
+        ];
         match client.transaction(compares, ops).await {
             Ok(Some(results)) => {
                 if let (false, Some(OpResult::Set(version))) = (is_first, results.last()) {
-                    slot_fence.taken = *version;
+                    slot_fence.takeover_version = *version;
                 }
             }
             Ok(None) => return Ok(None),
@@ -241,5 +248,5 @@ async fn write_slot(
             Err(error) => return Err(to_io_error(&error)),
         }
     }
-    Ok(Some(slot_fence.taken))
+    Ok(Some(slot_fence.takeover_version))
 }

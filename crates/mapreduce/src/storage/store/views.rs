@@ -20,15 +20,15 @@ const RENEW_INTERVAL: Duration = Duration::from_secs(15);
 
 /// A guard that renews a job's views until it is dropped.
 #[derive(Debug)]
-pub struct KeptViews {
+pub struct ViewKeepAlive {
     views: BTreeSet<(String, u64)>,
-    keeping: Option<JoinHandle<()>>,
+    renewal: Option<JoinHandle<()>>,
     close: bool,
 }
 
 /// Starts renewing the views that `maps` read. With `close`, dropping the guard also closes them.
 /// Otherwise that is left to the process that opened them.
-pub fn keep(maps: &[MapTask], close: bool) -> KeptViews {
+pub fn keep_views_alive(maps: &[MapTask], close: bool) -> ViewKeepAlive {
     let parts = maps.iter().flat_map(|map| &map.parts);
     let ranges = parts.filter_map(|part| part.keys.as_ref());
     let views: BTreeSet<_> = ranges.map(|range| (range.address.clone(), range.view)).collect();
@@ -37,7 +37,7 @@ pub fn keep(maps: &[MapTask], close: bool) -> KeptViews {
         .ok()
         .filter(|_| has_views)
         .map(|runtime| spawn_on(runtime, renew_views(views.clone())));
-    KeptViews { views, keeping: renewal, close }
+    ViewKeepAlive { views, renewal, close }
 }
 
 async fn renew_views(mut views: BTreeSet<(String, u64)>) {
@@ -57,9 +57,9 @@ async fn renew_views(mut views: BTreeSet<(String, u64)>) {
     }
 }
 
-impl Drop for KeptViews {
+impl Drop for ViewKeepAlive {
     fn drop(&mut self) {
-        if let Some(renewal) = &self.keeping {
+        if let Some(renewal) = &self.renewal {
             renewal.abort();
         }
         let views = std::mem::take(&mut self.views);

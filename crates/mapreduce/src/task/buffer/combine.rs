@@ -5,7 +5,7 @@
 
 use super::prefix::window_prefix;
 use super::spill::Spiller;
-use crate::api::{Combiner, Emit, Held, Partition};
+use crate::api::{Accumulator, Combiner, Emit, Partition};
 
 /// A hash table slot. Keys of up to eight bytes are identified by prefix and length alone.
 #[derive(Clone, Copy, Default)]
@@ -15,7 +15,7 @@ struct Slot {
     hash: u32,
     key_length: u32,
     /// The entry's arena offset plus one, or 0 for an empty slot.
-    at: u32,
+    offset: u32,
 }
 
 const SLOT_BYTES: usize = size_of::<Slot>();
@@ -35,12 +35,12 @@ pub(crate) struct CombineBuffer<C, P> {
     used: usize,
     arena: Vec<u8>,
     /// The overflow buffer for a value that outgrew its arena entry.
-    grown: Vec<u8>,
+    overflow: Vec<u8>,
     limit: usize,
 }
 
 #[inline(always)]
-fn mixed(a: u64, b: u64) -> u64 {
+fn mix(a: u64, b: u64) -> u64 {
     let product = u128::from(a) * u128::from(b);
     (product as u64) ^ ((product >> 64) as u64)
 }
@@ -50,16 +50,16 @@ const SALT: [u64; 3] = [0x9e37_79b9_7f4a_7c15, 0xbb67_ae85_84ca_a73b, 0x3c6e_f37
 
 #[inline(always)]
 fn hash(prefix: u64, key: &[u8]) -> u32 {
-    let mut hash = mixed(prefix ^ SALT[0], key.len() as u64 ^ SALT[1]);
+    let mut hash = mix(prefix ^ SALT[0], key.len() as u64 ^ SALT[1]);
     if key.len() > 8 {
         let rest = key.get(8..).unwrap_or_default();
         let (chunks, _) = rest.as_chunks::<8>();
         for chunk in chunks {
-            hash = mixed(hash ^ u64::from_le_bytes(*chunk), SALT[2]);
+            hash = mix(hash ^ u64::from_le_bytes(*chunk), SALT[2]);
         }
         // Mix in the last eight bytes, which cover the partial chunk at the end.
         let last = key.last_chunk::<8>().copied().unwrap_or_default();
-        hash = mixed(hash ^ u64::from_le_bytes(last), SALT[1]);
+        hash = mix(hash ^ u64::from_le_bytes(last), SALT[1]);
     }
     (hash >> 32) as u32 ^ hash as u32
 }
@@ -81,20 +81,20 @@ impl<C: Combiner, P: Partition> CombineBuffer<C, P> {
             used: 0,
             // Only reserves address space until it is written to, and avoids copying on growth.
             arena: Vec::with_capacity(limit),
-            grown: Vec::new(),
+            overflow: Vec::new(),
             limit,
         }
     }
 
     /// Inserts a new key, reserving at least `capacity` bytes for its value. Spills or grows the
     /// table first if necessary.
-    fn add(&mut self, prefix: u64, hash: u32, key: &[u8], value: &[u8], capacity: usize) {
+    fn insert(&mut self, prefix: u64, hash: u32, key: &[u8], value: &[u8], capacity: usize) {
         let entry = ENTRY_HEADER_BYTES + capacity.max(value.len()) + key.len();
         let needs_growth = (self.used + 1) * 8 > self.slots.len() * 5;
         // During a resize, the old table and the new one of twice its size coexist.
         let slots = if needs_growth { self.slots.len() * 3 } else { self.slots.len() };
         if self.arena.len() + entry + slots * SLOT_BYTES > self.limit && self.used > 0 {
-            self.spiller.figures.buffer_fills += 1;
+            self.spiller.stats.buffer_fills += 1;
             if !self.spill() {
                 return;
             }
@@ -111,8 +111,8 @@ impl<C: Combiner, P: Partition> CombineBuffer<C, P> {
         let mask = self.slots.len() - 1;
         let mut index = hash as usize & mask;
         while let Some(slot) = self.slots.get_mut(index) {
-            if slot.at == 0 {
-                *slot = Slot { prefix, hash, key_length: key.len() as u32, at: offset };
+            if slot.offset == 0 {
+                *slot = Slot { prefix, hash, key_length: key.len() as u32, offset };
                 self.used += 1;
                 return;
             }
@@ -124,10 +124,10 @@ impl<C: Combiner, P: Partition> CombineBuffer<C, P> {
         let size = self.slots.len() * 2;
         let old = std::mem::replace(&mut self.slots, vec![Slot::default(); size]);
         let mask = size - 1;
-        for slot in old.iter().filter(|slot| slot.at != 0) {
+        for slot in old.iter().filter(|slot| slot.offset != 0) {
             let mut index = slot.hash as usize & mask;
             while let Some(candidate) = self.slots.get_mut(index) {
-                if candidate.at == 0 {
+                if candidate.offset == 0 {
                     *candidate = *slot;
                     break;
                 }
@@ -139,7 +139,7 @@ impl<C: Combiner, P: Partition> CombineBuffer<C, P> {
     /// Folds `value` into the entry of `slot`, relocating the entry if the value outgrows it.
     #[inline(always)]
     fn fold(&mut self, index: usize, slot: Slot, key: &[u8], value: &[u8]) {
-        let start = slot.at as usize - 1;
+        let start = slot.offset as usize - 1;
         let Some((header, rest)) =
             self.arena.get_mut(start..).and_then(|entry| entry.split_first_chunk_mut::<8>())
         else {
@@ -147,19 +147,19 @@ impl<C: Combiner, P: Partition> CombineBuffer<C, P> {
         };
         let [capacity, length] = header_fields(header);
         let Some(value_space) = rest.get_mut(..capacity) else { return };
-        let mut accumulator = Held::new(value_space, length, &mut self.grown);
+        let mut accumulator = Accumulator::new(value_space, length, &mut self.overflow);
         self.combiner.fold(key, &mut accumulator, value);
-        match accumulator.length_in_room() {
+        match accumulator.length_in_place() {
             Some(new) if new == length => {}
             Some(new) => header[4..].copy_from_slice(&(new as u32).to_le_bytes()),
-            None => self.moved(index, slot, key),
+            None => self.relocate(index, slot, key),
         }
     }
 
     /// Moves a value that outgrew its entry to a new entry with 50% spare capacity.
     #[cold]
-    fn moved(&mut self, index: usize, slot: Slot, key: &[u8]) {
-        let value = std::mem::take(&mut self.grown);
+    fn relocate(&mut self, index: usize, slot: Slot, key: &[u8]) {
+        let value = std::mem::take(&mut self.overflow);
         let capacity = value.len() + value.len() / 2;
         let entry = ENTRY_HEADER_BYTES + capacity + key.len();
         if self.arena.len() + entry + self.slots.len() * SLOT_BYTES <= self.limit {
@@ -170,25 +170,25 @@ impl<C: Combiner, P: Partition> CombineBuffer<C, P> {
             self.arena.resize(self.arena.len() + capacity - value.len(), 0);
             self.arena.extend_from_slice(key);
             if let Some(slot) = self.slots.get_mut(index) {
-                slot.at = offset;
+                slot.offset = offset;
             }
         } else if self.spiller.admit(key.len() + value.len()) {
             // The arena is full, so spill and reinsert the key. Drop the old entry from the spill:
             // its value is already folded into the new one and would be counted twice. Also undo
             // the counting that `admit` just did.
-            self.spiller.figures.emitted -= 1;
-            self.spiller.figures.emitted_bytes -= (key.len() + value.len()) as u64;
-            self.spiller.figures.buffer_fills += 1;
+            self.spiller.stats.emitted -= 1;
+            self.spiller.stats.emitted_bytes -= (key.len() + value.len()) as u64;
+            self.spiller.stats.buffer_fills += 1;
             if let Some(slot) = self.slots.get_mut(index) {
                 slot.key_length = DROPPED;
             }
             if self.spill() {
-                self.add(slot.prefix, slot.hash, key, &value, value.len());
+                self.insert(slot.prefix, slot.hash, key, &value, value.len());
             }
         }
         // Reuse the allocation unless it is large.
         if value.capacity() <= 1 << 16 {
-            self.grown = value;
+            self.overflow = value;
         }
     }
 
@@ -199,13 +199,13 @@ impl<C: Combiner, P: Partition> CombineBuffer<C, P> {
         let mut count = 0;
         for index in 0..self.slots.len() {
             let Some(mut slot) = self.slots.get(index).copied() else { break };
-            if slot.at == 0 || slot.key_length == DROPPED {
+            if slot.offset == 0 || slot.key_length == DROPPED {
                 continue;
             }
             let (key, _) = entry(&self.arena, &slot);
             slot.prefix = slot.prefix.swap_bytes();
             slot.hash = self.partition.reduce_of(key, self.spiller.buckets());
-            if !self.spiller.is_bucket(slot.hash) {
+            if !self.spiller.check_bucket(slot.hash) {
                 return false;
             }
             if let Some(target) = self.slots.get_mut(count) {
@@ -259,7 +259,7 @@ fn header_fields(header: &[u8; 8]) -> [usize; 2] {
 /// Returns the key and value of a slot.
 #[inline]
 fn entry<'a>(arena: &'a [u8], slot: &Slot) -> (&'a [u8], &'a [u8]) {
-    let rest = arena.get(slot.at as usize - 1..).unwrap_or_default();
+    let rest = arena.get(slot.offset as usize - 1..).unwrap_or_default();
     let Some((header, rest)) = rest.split_first_chunk::<8>() else { return (&[], &[]) };
     let [capacity, length] = header_fields(header);
     let value = rest.get(..length).unwrap_or_default();
@@ -284,7 +284,7 @@ impl<C: Combiner, P: Partition> Emit for CombineBuffer<C, P> {
         let mask = self.slots.len() - 1;
         let mut index = hash as usize & mask;
         while let Some(slot) = self.slots.get(index).copied() {
-            if slot.at == 0 {
+            if slot.offset == 0 {
                 break;
             }
             if slot.prefix == prefix
@@ -295,7 +295,7 @@ impl<C: Combiner, P: Partition> Emit for CombineBuffer<C, P> {
             }
             index = (index + 1) & mask;
         }
-        self.add(prefix, hash, key, value, value.len());
+        self.insert(prefix, hash, key, value, value.len());
     }
 
     fn count(&mut self, group: &str, name: &str, amount: i64) {

@@ -5,14 +5,14 @@
 use super::prefix::sort_prefix;
 use super::spill::Spiller;
 use crate::api::{Emit, Partition};
-use crate::shuffle::{ShuffleWriter, lengths, put_varint};
+use crate::shuffle::{ShuffleWriter, decode_lengths, put_varint};
 
 /// The sort entry for one pair, whose bytes are in the arena.
 #[derive(Clone, Copy)]
 struct Entry {
     prefix: u64,
     bucket: u32,
-    at: u32,
+    offset: u32,
 }
 
 const ENTRY_BYTES: usize = size_of::<Entry>();
@@ -50,7 +50,7 @@ impl<P: Partition> SortBuffer<P> {
         let entries = &self.entries;
         let ok = self.spiller.spill(|writer| {
             for entry in entries {
-                write(writer, arena, entry)?;
+                write_entry(writer, arena, entry)?;
             }
             Ok(entries.len() as u64)
         });
@@ -70,20 +70,20 @@ impl<P: Partition> SortBuffer<P> {
 
 /// Sorts entries by bucket and key. It is not a method, so that it is compiled once for all jobs.
 fn sort_entries(entries: &mut [Entry], arena: &[u8]) {
-    let key = |entry: &Entry| record(arena, entry.at).1;
+    let key = |entry: &Entry| decode_record(arena, entry.offset).1;
     // Breaking ties by arena offset makes the unstable sort stable.
     entries.sort_unstable_by(|a, b| {
         (a.bucket, a.prefix)
             .cmp(&(b.bucket, b.prefix))
-            .then_with(|| key(a).cmp(key(b)).then(a.at.cmp(&b.at)))
+            .then_with(|| key(a).cmp(key(b)).then(a.offset.cmp(&b.offset)))
     });
 }
 
 /// Decodes the pair at `offset` into the whole encoded record, its key and its value.
 #[inline]
-fn record(arena: &[u8], offset: u32) -> (&[u8], &[u8], &[u8]) {
+fn decode_record(arena: &[u8], offset: u32) -> (&[u8], &[u8], &[u8]) {
     let rest = arena.get(offset as usize..).unwrap_or_default();
-    let (key, value, prefix) = lengths(rest).unwrap_or_default();
+    let (key, value, prefix) = decode_lengths(rest).unwrap_or_default();
     let encoded = rest.get(..prefix + key + value).unwrap_or_default();
     let (key, value) =
         encoded.get(prefix..).unwrap_or_default().split_at_checked(key).unwrap_or_default();
@@ -91,8 +91,8 @@ fn record(arena: &[u8], offset: u32) -> (&[u8], &[u8], &[u8]) {
 }
 
 #[inline]
-fn write(writer: &mut ShuffleWriter, arena: &[u8], entry: &Entry) -> std::io::Result<()> {
-    let (encoded, key, value) = record(arena, entry.at);
+fn write_entry(writer: &mut ShuffleWriter, arena: &[u8], entry: &Entry) -> std::io::Result<()> {
+    let (encoded, key, value) = decode_record(arena, entry.offset);
     if ShuffleWriter::is_large(encoded.len()) {
         writer.push(entry.bucket, key, value)
     } else {
@@ -108,18 +108,22 @@ impl<P: Partition> Emit for SortBuffer<P> {
             return;
         }
         let bucket = self.partition.reduce_of(key, self.spiller.buckets());
-        if !self.spiller.is_bucket(bucket) {
+        if !self.spiller.check_bucket(bucket) {
             return;
         }
         let needed = bytes + 10 + ENTRY_BYTES;
         let used = self.arena.len() + self.entries.len() * ENTRY_BYTES;
         if used + needed > self.limit && !self.entries.is_empty() {
-            self.spiller.figures.buffer_fills += 1;
+            self.spiller.stats.buffer_fills += 1;
             if !self.spill() {
                 return;
             }
         }
-        self.entries.push(Entry { prefix: sort_prefix(key), bucket, at: self.arena.len() as u32 });
+        self.entries.push(Entry {
+            prefix: sort_prefix(key),
+            bucket,
+            offset: self.arena.len() as u32,
+        });
         put_varint(&mut self.arena, key.len() as u32);
         put_varint(&mut self.arena, value.len() as u32);
         self.arena.extend_from_slice(key);

@@ -26,7 +26,7 @@ pub(crate) struct Spiller {
     identity: FileIdentity,
     writer: Option<ShuffleWriter>,
     error: Option<TaskError>,
-    pub(crate) figures: SpillStats,
+    pub(crate) stats: SpillStats,
     pub(crate) counters: Counters,
     pair_bytes_max: usize,
 }
@@ -45,7 +45,7 @@ impl Spiller {
             identity,
             writer: Some(writer),
             error: None,
-            figures: SpillStats::default(),
+            stats: SpillStats::default(),
             counters: Counters::default(),
             pair_bytes_max,
         })
@@ -58,8 +58,8 @@ impl Spiller {
     /// Counts an emitted pair. Returns false if it is too large or an error is pending.
     #[inline]
     pub(crate) fn admit(&mut self, bytes: usize) -> bool {
-        self.figures.emitted += 1;
-        self.figures.emitted_bytes += bytes as u64;
+        self.stats.emitted += 1;
+        self.stats.emitted_bytes += bytes as u64;
         if bytes > self.pair_bytes_max {
             self.fail(TaskError::PairTooLarge {
                 bytes: bytes as u64,
@@ -71,7 +71,7 @@ impl Spiller {
 
     /// Returns whether `bucket` is in range, and records a user error for the partitioner if not.
     #[inline]
-    pub(crate) fn is_bucket(&mut self, bucket: u32) -> bool {
+    pub(crate) fn check_bucket(&mut self, bucket: u32) -> bool {
         if bucket >= self.identity.buckets {
             let message =
                 format!("partitioner returned {bucket} for {} reduce tasks", self.identity.buckets);
@@ -101,7 +101,7 @@ impl Spiller {
         let result = write(writer).and_then(|written| writer.end_run().map(|()| written));
         match result {
             Ok(written) => {
-                self.figures.written += written;
+                self.stats.written += written;
                 true
             }
             Err(source) => {
@@ -115,7 +115,7 @@ impl Spiller {
     /// Returns the writer, the statistics and the user counters, or the pending error.
     pub(crate) fn into_parts(mut self) -> Result<(ShuffleWriter, SpillStats, Counters), TaskError> {
         match (self.error.take(), self.writer.take()) {
-            (None, Some(writer)) => Ok((writer, self.figures, self.counters)),
+            (None, Some(writer)) => Ok((writer, self.stats, self.counters)),
             (Some(error), _) => Err(error),
             (None, None) => Err(TaskError::Cancelled),
         }

@@ -16,13 +16,13 @@ use scratch::Scratch;
 use tree::LoserTree;
 
 /// The maximum read-ahead per run, used when memory is plentiful.
-const AHEAD_BYTES: usize = 256 * 1024;
+const READ_AHEAD_BYTES: usize = 256 * 1024;
 
 /// The number of records between progress updates and cancellation checks.
 const RECORDS_PER_CHECK: u32 = 4096;
 
 /// The minimum fan-in. Two runs are merged even if they exceed the budget.
-const RUNS_MIN: usize = 2;
+const FAN_IN_MIN: usize = 2;
 
 /// A run and its location.
 #[derive(Clone, Copy)]
@@ -61,7 +61,7 @@ pub(crate) struct MergeContext<'a> {
 pub(crate) struct SortedRuns<'a> {
     context: MergeContext<'a>,
     scratch: Scratch,
-    places: Vec<RunLocation>,
+    runs: Vec<RunLocation>,
     /// Bytes that were written to scratch files.
     pub(crate) scratch_bytes: u64,
 }
@@ -85,26 +85,26 @@ impl<'a> SortedRuns<'a> {
         let mut runs: Vec<RunLocation> = runs.filter(|location| location.run.records > 0).collect();
         let mut scratch = Scratch::new(context.dir, context.name);
         let mut scratch_bytes = 0;
-        while let Some(merged) = pass(&runs, &context, &mut scratch, &mut scratch_bytes)? {
+        while let Some(merged) = merge_pass(&runs, &context, &mut scratch, &mut scratch_bytes)? {
             runs = merged;
         }
-        Ok(SortedRuns { context, scratch, places: runs, scratch_bytes })
+        Ok(SortedRuns { context, scratch, runs, scratch_bytes })
     }
 
     /// Starts the final merge.
     pub(crate) fn merge(&self) -> Result<Merge<'_>, TaskError> {
-        open(&self.places, &self.context, &self.scratch)
+        open_merge(&self.runs, &self.context, &self.scratch)
     }
 
     /// Returns the total number of records.
     pub(crate) fn records(&self) -> u64 {
-        self.places.iter().map(|location| location.run.records).sum()
+        self.runs.iter().map(|location| location.run.records).sum()
     }
 }
 
 /// Runs one intermediate pass, which merges groups of runs from the front until the rest fits.
 /// Returns `None` if no pass is needed.
-fn pass(
+fn merge_pass(
     runs: &[RunLocation],
     context: &MergeContext<'_>,
     scratch: &mut Scratch,
@@ -112,7 +112,7 @@ fn pass(
 ) -> Result<Option<Vec<RunLocation>>, TaskError> {
     let budget = context.memory_bytes;
     let mut remaining_bytes: u64 = runs.iter().map(RunLocation::memory).sum();
-    if remaining_bytes <= budget || runs.len() <= RUNS_MIN {
+    if remaining_bytes <= budget || runs.len() <= FAN_IN_MIN {
         return Ok(None);
     }
     let mut merged: Vec<RunLocation> = Vec::new();
@@ -135,7 +135,7 @@ fn pass(
         merged.push(location);
     }
     merged.extend_from_slice(rest);
-    scratch.forget_all_but(|file| {
+    scratch.retain(|file| {
         merged
             .iter()
             .any(|location| location.origin == Origin::Scratch && location.file.map == file)
@@ -150,7 +150,7 @@ fn group_length(runs: &[RunLocation], budget: u64) -> usize {
         sum += location.memory();
         sum <= budget
     });
-    fitting.count().max(RUNS_MIN).min(runs.len())
+    fitting.count().max(FAN_IN_MIN).min(runs.len())
 }
 
 fn merge_to_scratch(
@@ -158,8 +158,8 @@ fn merge_to_scratch(
     context: &MergeContext<'_>,
     scratch: &mut Scratch,
 ) -> Result<RunLocation, TaskError> {
-    let mut writer = scratch.begin()?;
-    let mut merge = open(group, context, scratch)?;
+    let mut writer = scratch.create_file()?;
+    let mut merge = open_merge(group, context, scratch)?;
     while let Some((key, value)) = merge.current() {
         writer.push(key, value)?;
         merge.advance()?;
@@ -169,7 +169,7 @@ fn merge_to_scratch(
     Ok(RunLocation { origin: Origin::Scratch, file, bucket: 0, run })
 }
 
-fn open<'b>(
+fn open_merge<'b>(
     runs: &[RunLocation],
     context: &MergeContext<'b>,
     scratch: &'b Scratch,
@@ -178,7 +178,7 @@ fn open<'b>(
     let required: u64 = runs.iter().map(RunLocation::memory).sum();
     let spare = context.memory_bytes.saturating_sub(required) / runs.len().max(1) as u64;
     let read_ahead =
-        (72 * 1024 + usize::try_from(spare).unwrap_or(usize::MAX / 2)).min(AHEAD_BYTES);
+        (72 * 1024 + usize::try_from(spare).unwrap_or(usize::MAX / 2)).min(READ_AHEAD_BYTES);
     let readers = runs.iter().map(|location| {
         let fetch = match location.origin {
             Origin::Fetched => context.fetch,

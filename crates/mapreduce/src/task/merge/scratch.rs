@@ -36,7 +36,7 @@ impl Scratch {
     }
 
     /// Creates a scratch file.
-    pub(super) fn begin(&mut self) -> Result<ScratchWriter, TaskError> {
+    pub(super) fn create_file(&mut self) -> Result<ScratchWriter, TaskError> {
         let number = self.next;
         self.next += 1;
         let mut path = self.prefix.as_os_str().to_owned();
@@ -64,7 +64,7 @@ impl Scratch {
     }
 
     /// Removes the files that are no longer needed.
-    pub(super) fn forget_all_but(&mut self, needed: impl Fn(u32) -> bool) {
+    pub(super) fn retain(&mut self, needed: impl Fn(u32) -> bool) {
         self.files.retain(|number, (path, _)| {
             let keep = needed(*number);
             if !keep {
@@ -95,6 +95,6 @@ impl Fetch for Scratch {
 
 impl Drop for Scratch {
     fn drop(&mut self) {
-        self.forget_all_but(|_| false);
+        self.retain(|_| false);
     }
 }

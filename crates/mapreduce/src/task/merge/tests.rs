@@ -6,12 +6,12 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::shuffle::{LocalFetch, ShuffleWriter};
-use crate::task::Unwatched;
+use crate::task::NoMonitor;
 
 type Pair = (Vec<u8>, Vec<u8>);
 
 /// Writes each run as the output of a separate map task.
-fn written(dir: &Path, runs: &[Vec<Pair>]) -> (LocalFetch, Vec<Bucket>) {
+fn write_runs(dir: &Path, runs: &[Vec<Pair>]) -> (LocalFetch, Vec<Bucket>) {
     let paths: Vec<PathBuf> = (0..runs.len()).map(|map| dir.join(format!("map-{map}"))).collect();
     for (map, run) in runs.iter().enumerate() {
         let identity = FileIdentity { job: 1, map: map as u32, attempt: 1, buckets: 1 };
@@ -28,15 +28,15 @@ fn written(dir: &Path, runs: &[Vec<Pair>]) -> (LocalFetch, Vec<Bucket>) {
 }
 
 /// Returns the merged pairs and the number of bytes written to scratch files.
-fn merged(runs: &[Vec<Pair>], memory_bytes: u64) -> (Vec<Pair>, u64) {
+fn merge_runs(runs: &[Vec<Pair>], memory_bytes: u64) -> (Vec<Pair>, u64) {
     let dir = tempfile::tempdir().unwrap();
-    let (fetch, buckets) = written(dir.path(), runs);
+    let (fetch, buckets) = write_runs(dir.path(), runs);
     let context = MergeContext {
         fetch: &fetch,
         dir: dir.path(),
         name: "test",
         memory_bytes,
-        monitor: &Unwatched,
+        monitor: &NoMonitor,
     };
     let sorted = SortedRuns::prepare(&buckets, context).unwrap();
     let mut merge = sorted.merge().unwrap();
@@ -64,7 +64,7 @@ fn expected(runs: &[Vec<Pair>]) -> Vec<Pair> {
     pairs
 }
 
-fn numbered(runs: Vec<Vec<Vec<u8>>>) -> Vec<Vec<Pair>> {
+fn add_values(runs: Vec<Vec<Vec<u8>>>) -> Vec<Vec<Pair>> {
     let mut number = 0_u32;
     let mut value = || {
         number += 1;
@@ -88,8 +88,8 @@ proptest! {
         ),
         memory_bytes in prop::sample::select(vec![1_u64, 500, 3000, 1 << 20]),
     ) {
-        let runs = numbered(keys);
-        prop_assert_eq!(merged(&runs, memory_bytes).0, expected(&runs));
+        let runs = add_values(keys);
+        prop_assert_eq!(merge_runs(&runs, memory_bytes).0, expected(&runs));
     }
 }
 
@@ -99,20 +99,20 @@ fn merges_many_runs_in_passes() {
         (0..20)
             .map(move |n: u32| (run.wrapping_mul(2_654_435_761) ^ (n << 27)).to_be_bytes().to_vec())
     });
-    let runs = numbered(keys.map(Iterator::collect).collect());
-    let (pairs, scratch_bytes) = merged(&runs, 60_000);
+    let runs = add_values(keys.map(Iterator::collect).collect());
+    let (pairs, scratch_bytes) = merge_runs(&runs, 60_000);
     assert!(pairs == expected(&runs));
     assert!(scratch_bytes > 0);
-    assert_eq!(merged(&runs, 1 << 30).1, 0);
+    assert_eq!(merge_runs(&runs, 1 << 30).1, 0);
 }
 
 #[test]
 fn intermediate_pass_is_minimal() {
     // Each run needs a little over 200 bytes, so four of the five fit.
     let runs: Vec<Vec<Pair>> = (0..5).map(|run| vec![(vec![run; 100], vec![run; 100])]).collect();
-    let single_run_bytes = merged(&runs[..1], 1).1;
+    let single_run_bytes = merge_runs(&runs[..1], 1).1;
     assert_eq!(single_run_bytes, 0);
-    let (pairs, scratch_bytes) = merged(&runs, 1000);
+    let (pairs, scratch_bytes) = merge_runs(&runs, 1000);
     assert!(pairs == expected(&runs));
     assert!(scratch_bytes > 0 && scratch_bytes < 1000, "{scratch_bytes}");
 }

@@ -9,7 +9,7 @@ use crate::task::buffer::sort_prefix;
 /// The cached key prefix of a run's current record, which decides most comparisons.
 #[derive(Clone, Copy)]
 struct Head {
-    ended: bool,
+    exhausted: bool,
     prefix: u64,
 }
 
@@ -30,7 +30,7 @@ impl<'a> LoserTree<'a> {
         scratch: &'a Scratch,
     ) -> Result<LoserTree<'a>, TaskError> {
         let count = readers.len();
-        let heads = vec![Head { ended: true, prefix: 0 }; count];
+        let heads = vec![Head { exhausted: true, prefix: 0 }; count];
         let mut tree =
             LoserTree { readers, heads, losers: vec![0; count.max(1)], winner: 0, scratch };
         for run in 0..count {
@@ -57,7 +57,7 @@ impl<'a> LoserTree<'a> {
     pub(super) fn current(&self) -> Option<(&[u8], &[u8])> {
         let (reader, _) = self.readers.get(self.winner)?;
         let head = self.heads.get(self.winner)?;
-        (!head.ended).then(|| (reader.key(), reader.value()))
+        (!head.exhausted).then(|| (reader.key(), reader.value()))
     }
 
     #[inline]
@@ -89,9 +89,9 @@ impl<'a> LoserTree<'a> {
             return Ok(());
         };
         match reader.advance() {
-            Ok(true) => *head = Head { ended: false, prefix: sort_prefix(reader.key()) },
-            Ok(false) => head.ended = true,
-            Err(error) => return Err(blamed(error, *in_scratch, self.scratch)),
+            Ok(true) => *head = Head { exhausted: false, prefix: sort_prefix(reader.key()) },
+            Ok(false) => head.exhausted = true,
+            Err(error) => return Err(attribute_error(error, *in_scratch, self.scratch)),
         }
         Ok(())
     }
@@ -101,8 +101,8 @@ impl<'a> LoserTree<'a> {
         let (Some(first), Some(second)) = (self.heads.get(a), self.heads.get(b)) else {
             return false;
         };
-        if first.ended || second.ended {
-            return !first.ended;
+        if first.exhausted || second.exhausted {
+            return !first.exhausted;
         }
         if first.prefix != second.prefix {
             return first.prefix < second.prefix;
@@ -114,6 +114,6 @@ impl<'a> LoserTree<'a> {
 
 /// Attributes a read error. A corrupt scratch file must not be blamed on a map task.
 #[cold]
-fn blamed(error: ShuffleError, in_scratch: bool, scratch: &Scratch) -> TaskError {
+fn attribute_error(error: ShuffleError, in_scratch: bool, scratch: &Scratch) -> TaskError {
     if in_scratch { scratch.error(&error) } else { TaskError::Shuffle(error) }
 }

@@ -32,7 +32,7 @@ impl Failpoints {
     }
 
     /// Waits while the stage's failpoint is set.
-    pub(super) async fn pass(&self, side: Side, stage: Stage) {
+    pub(super) async fn wait_if_set(&self, side: Side, stage: Stage) {
         let name = format!("{}-{stage}", side_name(side));
         let failpoint = self.dir.join(&name);
         if !failpoint.exists() {
@@ -57,17 +57,17 @@ mod tests {
         let dir = std::env::temp_dir().join(format!("kontiki-stops-{}", std::process::id()));
         std::fs::create_dir_all(&dir).unwrap();
         let failpoints = Failpoints::new(Some(dir.clone()), NodeId(3)).unwrap();
-        failpoints.pass(Side::Source, Stage::Frozen).await;
+        failpoints.wait_if_set(Side::Source, Stage::Frozen).await;
         let file = dir.join("source-frozen");
         std::fs::write(&file, []).unwrap();
-        failpoints.pass(Side::Target, Stage::Committed).await;
+        failpoints.wait_if_set(Side::Target, Stage::Committed).await;
         let release = async {
             while !dir.join("source-frozen.3").exists() {
                 tokio::task::yield_now().await;
             }
             std::fs::remove_file(&file).unwrap();
         };
-        tokio::join!(failpoints.pass(Side::Source, Stage::Frozen), release);
+        tokio::join!(failpoints.wait_if_set(Side::Source, Stage::Frozen), release);
         std::fs::remove_dir_all(&dir).unwrap();
     }
 }

@@ -8,23 +8,23 @@ use kontiki_types::Instant;
 pub(crate) struct Throttle {
     bytes_per_second: u64,
     /// The time at which all admitted bytes will have been sent at the rate.
-    through_at: Instant,
+    drained_at: Instant,
 }
 
 impl Throttle {
     /// Creates a limiter. A rate of 0 means unlimited.
     pub(crate) fn new(bytes_per_second: u64) -> Self {
-        Self { bytes_per_second, through_at: Instant(0) }
+        Self { bytes_per_second, drained_at: Instant(0) }
     }
 
     /// Admits `bytes`, and returns the delay before they may be sent.
-    pub(crate) fn take(&mut self, now: Instant, bytes: u64) -> Duration {
+    pub(crate) fn admit(&mut self, now: Instant, bytes: u64) -> Duration {
         if self.bytes_per_second == 0 {
             return Duration::ZERO;
         }
-        let start = self.through_at.max(now);
+        let start = self.drained_at.max(now);
         let seconds = bytes as f64 / self.bytes_per_second as f64;
-        self.through_at = start + Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX);
+        self.drained_at = start + Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX);
         start.since(now)
     }
 }
@@ -39,19 +39,19 @@ mod tests {
     fn paces_bytes_at_rate() {
         let mut throttle = Throttle::new(1000);
         let start = Instant(0) + Duration::from_secs(5);
-        assert_eq!(throttle.take(start, 500), Duration::ZERO);
-        assert_eq!(throttle.take(start, 500), Duration::from_millis(500));
-        assert_eq!(throttle.take(start, 1), Duration::from_secs(1));
+        assert_eq!(throttle.admit(start, 500), Duration::ZERO);
+        assert_eq!(throttle.admit(start, 500), Duration::from_millis(500));
+        assert_eq!(throttle.admit(start, 1), Duration::from_secs(1));
         // Idle time does not accumulate credit.
         let later = start + Duration::from_nanos(60 * SECOND);
-        assert_eq!(throttle.take(later, 2000), Duration::ZERO);
-        assert_eq!(throttle.take(later, 1), Duration::from_secs(2));
+        assert_eq!(throttle.admit(later, 2000), Duration::ZERO);
+        assert_eq!(throttle.admit(later, 1), Duration::from_secs(2));
     }
 
     #[test]
     fn zero_rate_is_unlimited() {
         let mut throttle = Throttle::new(0);
-        assert_eq!(throttle.take(Instant(0), u64::MAX), Duration::ZERO);
-        assert_eq!(throttle.take(Instant(0), 1), Duration::ZERO);
+        assert_eq!(throttle.admit(Instant(0), u64::MAX), Duration::ZERO);
+        assert_eq!(throttle.admit(Instant(0), 1), Duration::ZERO);
     }
 }

@@ -6,33 +6,33 @@ use std::sync::PoisonError;
 
 use kontiki_replica::host::Topology;
 
-use super::setting::{Effect, Form, Setting};
+use super::setting::{Effect, Setting, ValueType};
 use crate::shared::Shared;
 
 /// A setting's name, its default in `redis-server`, and its type.
-type Row = (&'static str, &'static str, Form);
+type Row = (&'static str, &'static str, ValueType);
 
-const SWITCH: Form = Form::Switch;
-const SIZE: Form = Form::Number(0, i64::MAX);
-const COUNT: Form = Form::Number(0, i32::MAX as i64);
-const PERIOD: Form = Form::Number(1, i32::MAX as i64);
+const SWITCH: ValueType = ValueType::Bool;
+const SIZE: ValueType = ValueType::Number(0, i64::MAX);
+const COUNT: ValueType = ValueType::Number(0, i32::MAX as i64);
+const PERIOD: ValueType = ValueType::Number(1, i32::MAX as i64);
 
 const SETTINGS: &[Row] = &[
-    ("active-expire-effort", "1", Form::Number(1, 10)),
+    ("active-expire-effort", "1", ValueType::Number(1, 10)),
     ("activedefrag", "no", SWITCH),
     ("activerehashing", "yes", SWITCH),
     ("aof-load-truncated", "yes", SWITCH),
     ("aof-rewrite-incremental-fsync", "yes", SWITCH),
     ("aof-use-rdb-preamble", "yes", SWITCH),
-    ("auto-aof-rewrite-min-size", "67108864", Form::Memory),
+    ("auto-aof-rewrite-min-size", "67108864", ValueType::Memory),
     ("auto-aof-rewrite-percentage", "100", COUNT),
     ("busy-reply-threshold", "5000", SIZE),
     ("crash-log-enabled", "yes", SWITCH),
     ("crash-memcheck-enabled", "yes", SWITCH),
     ("dynamic-hz", "yes", SWITCH),
     ("hash-max-listpack-entries", "512", SIZE),
-    ("hash-max-listpack-value", "64", Form::Memory),
-    ("hll-sparse-max-bytes", "3000", Form::Memory),
+    ("hash-max-listpack-value", "64", ValueType::Memory),
+    ("hll-sparse-max-bytes", "3000", ValueType::Memory),
     ("hz", "10", COUNT),
     ("jemalloc-bg-thread", "yes", SWITCH),
     ("lazyfree-lazy-eviction", "no", SWITCH),
@@ -43,33 +43,33 @@ const SETTINGS: &[Row] = &[
     ("lfu-decay-time", "1", COUNT),
     ("lfu-log-factor", "10", COUNT),
     ("list-compress-depth", "0", COUNT),
-    ("list-max-listpack-size", "-2", Form::Number(i32::MIN as i64, i32::MAX as i64)),
-    ("loglevel", "notice", Form::Word("debug, verbose, notice, warning")),
-    ("maxmemory-eviction-tenacity", "10", Form::Number(0, 100)),
+    ("list-max-listpack-size", "-2", ValueType::Number(i32::MIN as i64, i32::MAX as i64)),
+    ("loglevel", "notice", ValueType::Enum("debug, verbose, notice, warning")),
+    ("maxmemory-eviction-tenacity", "10", ValueType::Number(0, 100)),
     ("maxmemory-samples", "5", PERIOD),
     ("no-appendfsync-on-rewrite", "no", SWITCH),
-    ("oom-score-adj", "no", Form::Word("no, yes, relative, absolute")),
+    ("oom-score-adj", "no", ValueType::Enum("no, yes, relative, absolute")),
     ("rdb-save-incremental-fsync", "yes", SWITCH),
     ("rdbchecksum", "yes", SWITCH),
     ("rdbcompression", "yes", SWITCH),
-    ("repl-backlog-size", "1048576", Form::Memory),
+    ("repl-backlog-size", "1048576", ValueType::Memory),
     ("repl-backlog-ttl", "3600", SIZE),
     ("repl-disable-tcp-nodelay", "no", SWITCH),
-    ("repl-diskless-load", "disabled", Form::Word("disabled, on-empty-db, swapdb")),
+    ("repl-diskless-load", "disabled", ValueType::Enum("disabled, on-empty-db, swapdb")),
     ("repl-diskless-sync", "yes", SWITCH),
     ("repl-diskless-sync-delay", "5", COUNT),
     ("repl-ping-replica-period", "10", PERIOD),
     ("repl-timeout", "60", PERIOD),
     ("replica-lazy-flush", "no", SWITCH),
-    ("save", "", Form::Pairs),
-    ("sanitize-dump-payload", "no", Form::Word("no, yes, clients")),
+    ("save", "", ValueType::Pairs),
+    ("sanitize-dump-payload", "no", ValueType::Enum("no, yes, clients")),
     ("set-max-intset-entries", "512", SIZE),
     ("stop-writes-on-bgsave-error", "yes", SWITCH),
-    ("stream-node-max-bytes", "4096", Form::Memory),
+    ("stream-node-max-bytes", "4096", ValueType::Memory),
     ("stream-node-max-entries", "100", SIZE),
     ("tcp-keepalive", "300", COUNT),
     ("zset-max-listpack-entries", "128", SIZE),
-    ("zset-max-listpack-value", "64", Form::Memory),
+    ("zset-max-listpack-value", "64", ValueType::Memory),
 ];
 
 /// Legacy names, each with its current name.
@@ -86,22 +86,22 @@ const ALIASES: &[(&str, &str)] = &[
 
 /// Returns all no-op settings, including aliases.
 pub(super) fn settings(node: &Shared) -> Vec<Setting> {
-    let values = node.remembered.lock().unwrap_or_else(PoisonError::into_inner);
+    let values = node.noop_settings.lock().unwrap_or_else(PoisonError::into_inner);
     let current = SETTINGS.iter().map(|row| (row.0, row));
     let aliases = ALIASES.iter().filter_map(|(alias, name)| {
         Some((*alias, SETTINGS.iter().find(|(canonical, ..)| canonical == name)?))
     });
     let setting = |(name, &(canonical, value, form)): (&'static str, &Row)| {
         let value = values.get(canonical).map_or(value, String::as_str).to_owned();
-        Setting { name, value, form, effect: Effect::Remembered(canonical) }
+        Setting { name, value, value_type: form, effect: Effect::Stored(canonical) }
     };
     let mut all: Vec<Setting> = current.chain(aliases).map(setting).collect();
     // Every write reaches this many other replicas before it is acknowledged.
-    let replicas = Form::Number(0, node.replicas_in_quorum() as i64);
+    let replicas = ValueType::Number(0, node.replicas_in_quorum() as i64);
     for name in ["min-replicas-to-write", "min-slaves-to-write"] {
-        let effect = Effect::Remembered("min-replicas-to-write");
+        let effect = Effect::Stored("min-replicas-to-write");
         let value = values.get("min-replicas-to-write").map_or("0", String::as_str).to_owned();
-        all.push(Setting { name, value, form: replicas, effect });
+        all.push(Setting { name, value, value_type: replicas, effect });
     }
     all
 }

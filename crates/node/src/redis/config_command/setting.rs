@@ -2,31 +2,31 @@
 
 use std::sync::PoisonError;
 
-use crate::config::byte_size::memory;
+use crate::config::byte_size::parse_byte_size;
 use crate::shared::Shared;
 
 pub(super) struct Setting {
     pub(super) name: &'static str,
     pub(super) value: String,
-    pub(super) form: Form,
+    pub(super) value_type: ValueType,
     pub(super) effect: Effect,
 }
 
 /// A setting's value type in Redis.
 #[derive(Clone, Copy)]
-pub(super) enum Form {
+pub(super) enum ValueType {
     /// `yes` or `no`.
-    Switch,
+    Bool,
     /// One of a comma-separated list of words.
-    Word(&'static str),
+    Enum(&'static str),
     /// An integer in an inclusive range.
     Number(i64, i64),
     /// A byte size with an optional unit.
     Memory,
     /// Pairs of positive integers.
     Pairs,
-    /// A [`Form::Memory`] value, or a percentage of total memory.
-    MemoryOrPart,
+    /// A [`ValueType::Memory`] value, or a percentage of total memory.
+    MemoryOrPercent,
     Text,
 }
 
@@ -34,11 +34,11 @@ pub(super) enum Form {
 #[derive(Clone, Copy)]
 pub(super) enum Effect {
     /// The change is rejected.
-    Refused,
+    Immutable,
     /// The function validates and applies the value.
     Set(Set),
     /// The value is stored under this name, but has no effect.
-    Remembered(&'static str),
+    Stored(&'static str),
 }
 
 /// A function that applies a value, or returns an error message.
@@ -52,20 +52,20 @@ pub(super) struct Change {
 }
 
 impl Change {
-    pub(super) fn make(&self, node: &Shared) -> Result<(), String> {
+    pub(super) fn apply(&self, node: &Shared) -> Result<(), String> {
         self.set(node, &self.after)
     }
 
-    pub(super) fn take_back(&self, node: &Shared) -> Result<(), String> {
+    pub(super) fn roll_back(&self, node: &Shared) -> Result<(), String> {
         self.set(node, &self.before)
     }
 
     fn set(&self, node: &Shared, value: &str) -> Result<(), String> {
         match self.effect {
-            Effect::Refused => Ok(()),
+            Effect::Immutable => Ok(()),
             Effect::Set(set) => set(node, value),
-            Effect::Remembered(name) => {
-                let mut values = node.remembered.lock().unwrap_or_else(PoisonError::into_inner);
+            Effect::Stored(name) => {
+                let mut values = node.noop_settings.lock().unwrap_or_else(PoisonError::into_inner);
                 values.insert(name, value.to_owned());
                 Ok(())
             }
@@ -73,15 +73,15 @@ impl Change {
     }
 }
 
-impl Form {
+impl ValueType {
     /// Validates a value, and normalizes it to the form that `CONFIG GET` returns.
-    fn read(self, text: &str) -> Result<String, String> {
+    fn normalize(self, text: &str) -> Result<String, String> {
         match self {
-            Self::Switch => match text.to_ascii_lowercase() {
+            Self::Bool => match text.to_ascii_lowercase() {
                 word if word == "yes" || word == "no" => Ok(word),
                 _ => Err("argument must be 'yes' or 'no'".to_owned()),
             },
-            Self::Word(words) => {
+            Self::Enum(words) => {
                 let known = words.split(", ").find(|word| word.eq_ignore_ascii_case(text));
                 let error = || format!("argument(s) must be one of the following: {words}");
                 known.map(str::to_owned).ok_or_else(error)
@@ -91,14 +91,14 @@ impl Form {
                 Ok(_) => Err(format!("argument must be between {min} and {max} inclusive")),
                 Err(_) => Err("argument couldn't be parsed into an integer".to_owned()),
             },
-            Self::Memory => match memory(text) {
+            Self::Memory => match parse_byte_size(text) {
                 Some(bytes) => Ok(bytes.to_string()),
                 None => Err("argument must be a memory value".to_owned()),
             },
-            Self::MemoryOrPart => match text.strip_suffix('%').map(str::parse::<u64>) {
+            Self::MemoryOrPercent => match text.strip_suffix('%').map(str::parse::<u64>) {
                 Some(Ok(percent)) if percent <= 100 => Ok(text.to_owned()),
                 Some(Ok(_)) => Err("percentage argument must be less or equal to 100".to_owned()),
-                _ => Self::Memory.read(text),
+                _ => Self::Memory.normalize(text),
             },
             Self::Pairs => {
                 let numbers = text.split_ascii_whitespace().map(str::parse::<u32>);
@@ -116,11 +116,11 @@ impl Form {
 impl Setting {
     /// Plans a change to `text`. Returns `None` if the setting already has that value.
     pub(super) fn change(&self, text: &str) -> Result<Option<Change>, String> {
-        let after = self.form.read(text)?;
+        let after = self.value_type.normalize(text)?;
         if after == self.value {
             return Ok(None);
         }
-        if let Effect::Refused = self.effect {
+        if let Effect::Immutable = self.effect {
             return Err("can't set immutable config".to_owned());
         }
         Ok(Some(Change { effect: self.effect, before: self.value.clone(), after }))
@@ -131,23 +131,23 @@ impl Setting {
 mod tests {
     use super::*;
 
-    fn change(form: Form, value: &str, text: &str, effect: Effect) -> Result<bool, String> {
-        let setting = Setting { name: "s", value: value.to_owned(), form, effect };
+    fn change(form: ValueType, value: &str, text: &str, effect: Effect) -> Result<bool, String> {
+        let setting = Setting { name: "s", value: value.to_owned(), value_type: form, effect };
         setting.change(text).map(|change| change.is_some())
     }
 
     #[test]
     fn accepts_current_value_in_any_form() {
         for (form, value, text) in [
-            (Form::Switch, "yes", "YES"),
-            (Form::Word("a, b"), "a", "A"),
-            (Form::Number(0, 5), "1", "1"),
-            (Form::Memory, "8388608", "8MB"),
-            (Form::Memory, "0", "0b"),
-            (Form::Text, "", ""),
+            (ValueType::Bool, "yes", "YES"),
+            (ValueType::Enum("a, b"), "a", "A"),
+            (ValueType::Number(0, 5), "1", "1"),
+            (ValueType::Memory, "8388608", "8MB"),
+            (ValueType::Memory, "0", "0b"),
+            (ValueType::Text, "", ""),
         ] {
-            assert_eq!(change(form, value, text, Effect::Refused), Ok(false), "{value}");
-            assert_eq!(change(form, "other", text, Effect::Remembered("s")), Ok(true), "{value}");
+            assert_eq!(change(form, value, text, Effect::Immutable), Ok(false), "{value}");
+            assert_eq!(change(form, "other", text, Effect::Stored("s")), Ok(true), "{value}");
         }
     }
 
@@ -155,21 +155,25 @@ mod tests {
     fn rejects_invalid_and_immutable_values() {
         let immutable = "can't set immutable config";
         for (form, text, expected) in [
-            (Form::Switch, "no", immutable),
-            (Form::Switch, "maybe", "argument must be 'yes' or 'no'"),
-            (Form::Word("yes, b"), "b", immutable),
-            (Form::Word("yes, b"), "c", "argument(s) must be one of the following: yes, b"),
-            (Form::Number(0, 5), "2", immutable),
-            (Form::Number(0, 5), "x", "argument couldn't be parsed into an integer"),
-            (Form::Number(0, 5), "6", "argument must be between 0 and 5 inclusive"),
-            (Form::Memory, "1gb", immutable),
-            (Form::Memory, "1xb", "argument must be a memory value"),
-            (Form::MemoryOrPart, "5%", immutable),
-            (Form::MemoryOrPart, "200%", "percentage argument must be less or equal to 100"),
-            (Form::Text, "x", immutable),
+            (ValueType::Bool, "no", immutable),
+            (ValueType::Bool, "maybe", "argument must be 'yes' or 'no'"),
+            (ValueType::Enum("yes, b"), "b", immutable),
+            (ValueType::Enum("yes, b"), "c", "argument(s) must be one of the following: yes, b"),
+            (ValueType::Number(0, 5), "2", immutable),
+            (ValueType::Number(0, 5), "x", "argument couldn't be parsed into an integer"),
+            (ValueType::Number(0, 5), "6", "argument must be between 0 and 5 inclusive"),
+            (ValueType::Memory, "1gb", immutable),
+            (ValueType::Memory, "1xb", "argument must be a memory value"),
+            (ValueType::MemoryOrPercent, "5%", immutable),
+            (
+                ValueType::MemoryOrPercent,
+                "200%",
+                "percentage argument must be less or equal to 100",
+            ),
+            (ValueType::Text, "x", immutable),
         ] {
             assert_eq!(
-                change(form, "yes", text, Effect::Refused),
+                change(form, "yes", text, Effect::Immutable),
                 Err(expected.to_owned()),
                 "{text}"
             );

@@ -47,14 +47,14 @@ impl Write for Socket<'_> {
 
 impl Tls {
     /// Performs the server side of the handshake.
-    pub(super) async fn greet(stream: TcpStream, config: Arc<ServerConfig>) -> io::Result<Self> {
+    pub(super) async fn accept(stream: TcpStream, config: Arc<ServerConfig>) -> io::Result<Self> {
         let session = ServerConnection::new(config).map_err(io::Error::other)?;
         let mut tls = Self { stream, session, encrypted: 0 };
-        poll_fn(|context| tls.poll_greet(context)).await?;
+        poll_fn(|context| tls.poll_handshake(context)).await?;
         Ok(tls)
     }
 
-    fn poll_greet(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+    fn poll_handshake(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
             ready!(self.poll_flush(context))?;
             if !self.session.is_handshaking() {
@@ -74,7 +74,7 @@ impl Tls {
     ) -> Poll<io::Result<Ready>> {
         if let Some(input) = input {
             loop {
-                if let Some(read) = self.take(input)? {
+                if let Some(read) = self.read_plaintext(input)? {
                     return Poll::Ready(Ok(Ready::Read(read)));
                 }
                 match self.poll_fill(context)? {
@@ -93,7 +93,7 @@ impl Tls {
 
     pub(super) fn try_read(&mut self, input: &mut BytesMut) -> io::Result<usize> {
         loop {
-            if let Some(read) = self.take(input)? {
+            if let Some(read) = self.read_plaintext(input)? {
                 return Ok(read);
             }
             if self.try_fill()? == 0 {
@@ -119,7 +119,7 @@ impl Tls {
 
     /// Moves decrypted data into the spare capacity of `input`. Returns 0 at the end of the stream,
     /// and `None` if no data is available yet.
-    fn take(&mut self, input: &mut BytesMut) -> io::Result<Option<usize>> {
+    fn read_plaintext(&mut self, input: &mut BytesMut) -> io::Result<Option<usize>> {
         let mut reader = self.session.reader();
         let mut total = 0;
         loop {

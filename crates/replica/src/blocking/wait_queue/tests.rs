@@ -20,37 +20,37 @@ fn waiter(client: u64, since: u64, attempts: &[&str]) -> Waiter {
 /// A wait queue in which each client's id equals its request number.
 #[derive(Default)]
 struct Test {
-    line: WaitQueue,
+    queue: WaitQueue,
     now: Instant,
 }
 
 impl Test {
     fn wait(&mut self, client: u64, since: u64, attempts: &[&str]) -> Vec<Bytes> {
-        self.line.add(WakeTarget::Here(client), waiter(client, since, attempts))
+        self.queue.add(WakeTarget::Local(client), waiter(client, since, attempts))
     }
 
     /// Queries a key that can serve `counts` clients per attempt. Returns the woken clients and
     /// their attempts.
-    fn look(&mut self, name: &str, counts: &[i64]) -> Vec<(u64, usize)> {
-        let Some(asked) = self.line.look(&key(name)) else { return Vec::new() };
+    fn query(&mut self, name: &str, counts: &[i64]) -> Vec<(u64, usize)> {
+        let Some(asked) = self.queue.begin_query(&key(name)) else { return Vec::new() };
         assert_eq!(asked.len(), counts.len(), "{asked:?}");
-        self.found(name, counts)
+        self.finish_query(name, counts)
     }
 
-    fn found(&mut self, name: &str, counts: &[i64]) -> Vec<(u64, usize)> {
-        let (wakeups, _) = self.line.found(&key(name), counts, self.now);
+    fn finish_query(&mut self, name: &str, counts: &[i64]) -> Vec<(u64, usize)> {
+        let (wakeups, _) = self.queue.finish_query(&key(name), counts, self.now);
         numbers(wakeups)
     }
 
-    fn came(&mut self, client: u64) -> Vec<Bytes> {
-        self.line.came(ClientId { connection: client, ..ClientId::default() })
+    fn complete(&mut self, client: u64) -> Vec<Bytes> {
+        self.queue.complete_wakeups(ClientId { connection: client, ..ClientId::default() })
     }
 }
 
 fn numbers(wakeups: Vec<Wakeup>) -> Vec<(u64, usize)> {
-    let number = |wakeup: Wakeup| match wakeup.whom {
-        WakeTarget::Here(number) => (number, wakeup.attempt),
-        WakeTarget::Node(..) => panic!("all clients are local"),
+    let number = |wakeup: Wakeup| match wakeup.target {
+        WakeTarget::Local(number) => (number, wakeup.attempt),
+        WakeTarget::Remote(..) => panic!("all clients are local"),
     };
     wakeups.into_iter().map(number).collect()
 }
@@ -61,13 +61,13 @@ fn wakes_one_client_per_element_in_fifo_order() {
     for (client, since) in [(1, 30), (2, 10), (3, 20), (4, 40)] {
         assert_eq!(test.wait(client, since, &["LPOP k"]), [key("k")]);
     }
-    assert_eq!(test.look("k", &[0]), []);
-    assert_eq!(test.look("k", &[2]), [(2, 0), (3, 0)]);
-    assert_eq!(test.look("k", &[2]), [], "both elements are reserved");
-    assert_eq!(test.came(2), [key("k")]);
-    assert_eq!(test.look("k", &[1]), [], "the element is still reserved");
-    assert_eq!(test.came(3), [key("k")]);
-    assert_eq!(test.look("k", &[1]), [(1, 0)]);
+    assert_eq!(test.query("k", &[0]), []);
+    assert_eq!(test.query("k", &[2]), [(2, 0), (3, 0)]);
+    assert_eq!(test.query("k", &[2]), [], "both elements are reserved");
+    assert_eq!(test.complete(2), [key("k")]);
+    assert_eq!(test.query("k", &[1]), [], "the element is still reserved");
+    assert_eq!(test.complete(3), [key("k")]);
+    assert_eq!(test.query("k", &[1]), [(1, 0)]);
 }
 
 #[test]
@@ -79,18 +79,18 @@ fn different_commands_share_one_fifo_order() {
     test.wait(4, 40, &["RPOP k"]);
     test.wait(5, 50, &["GET k"]);
     // Read-only waiters reserve no elements.
-    assert_eq!(test.look("k", &[2, 2, i64::MAX]), [(1, 0), (2, 0), (3, 0), (5, 0)]);
+    assert_eq!(test.query("k", &[2, 2, i64::MAX]), [(1, 0), (2, 0), (3, 0), (5, 0)]);
 }
 
 #[test]
 fn change_during_query_triggers_another() {
     let mut test = Test::default();
     test.wait(1, 10, &["LPOP k"]);
-    assert!(test.line.look(&key("k")).is_some());
-    assert!(test.line.look(&key("k")).is_none());
-    let (wakeups, is_changed) = test.line.found(&key("k"), &[0], test.now);
+    assert!(test.queue.begin_query(&key("k")).is_some());
+    assert!(test.queue.begin_query(&key("k")).is_none());
+    let (wakeups, is_changed) = test.queue.finish_query(&key("k"), &[0], test.now);
     assert!(wakeups.is_empty() && is_changed);
-    assert_eq!(test.look("k", &[1]), [(1, 0)]);
+    assert_eq!(test.query("k", &[1]), [(1, 0)]);
 }
 
 #[test]
@@ -98,17 +98,17 @@ fn unresponsive_client_loses_reservation() {
     let mut test = Test::default();
     test.wait(1, 10, &["LPOP a", "LPOP k"]);
     test.wait(2, 20, &["LPOP k"]);
-    assert_eq!(test.look("k", &[1]), [(1, 1)]);
-    test.now = test.line.deadline().expect("a wake-up is outstanding");
-    let (wakeups, keys) = test.line.overdue(test.now);
+    assert_eq!(test.query("k", &[1]), [(1, 1)]);
+    test.now = test.queue.deadline().expect("a wake-up is outstanding");
+    let (wakeups, keys) = test.queue.resend_overdue(test.now);
     assert_eq!((numbers(wakeups), keys), (vec![(1, 1)], vec![key("k")]));
-    assert_eq!(test.look("k", &[1]), [(2, 0)]);
+    assert_eq!(test.query("k", &[1]), [(2, 0)]);
     // Neither client responds.
     for _ in 0..2 * WAKEUPS_MAX {
         test.now = test.now + WAKEUP_TIMEOUT;
-        test.line.overdue(test.now);
+        test.queue.resend_overdue(test.now);
     }
-    assert_eq!((test.line.len(), test.line.keys.len(), test.line.deadline()), (0, 0, None));
+    assert_eq!((test.queue.len(), test.queue.keys.len(), test.queue.deadline()), (0, 0, None));
 }
 
 #[test]
@@ -116,22 +116,22 @@ fn removed_client_frees_its_reservation() {
     let mut test = Test::default();
     test.wait(1, 10, &["LPOP k"]);
     test.wait(2, 20, &["LPOP k"]);
-    assert_eq!(test.line.remove(WakeTarget::Here(7)), None);
-    assert_eq!(test.look("k", &[1]), [(1, 0)]);
-    assert_eq!(test.line.remove(WakeTarget::Here(1)), Some(key("k")));
-    assert_eq!(test.look("k", &[1]), [(2, 0)]);
-    assert_eq!(test.came(2), [key("k")]);
-    assert!(test.line.keys.is_empty() && test.line.places.is_empty());
+    assert_eq!(test.queue.remove(WakeTarget::Local(7)), None);
+    assert_eq!(test.query("k", &[1]), [(1, 0)]);
+    assert_eq!(test.queue.remove(WakeTarget::Local(1)), Some(key("k")));
+    assert_eq!(test.query("k", &[1]), [(2, 0)]);
+    assert_eq!(test.complete(2), [key("k")]);
+    assert!(test.queue.keys.is_empty() && test.queue.positions.is_empty());
 }
 
 #[test]
 fn only_new_waiters_wake_on_error() {
     let mut test = Test::default();
     test.wait(1, 10, &["LPOP k"]);
-    assert_eq!(test.look("k", &[-1]), []);
+    assert_eq!(test.query("k", &[-1]), []);
     let new = Waiter { is_new: true, ..waiter(2, 20, &["LPOP k"]) };
-    test.line.add(WakeTarget::Here(2), new);
-    assert_eq!(test.look("k", &[-1]), [(2, 0)]);
+    test.queue.add(WakeTarget::Local(2), new);
+    assert_eq!(test.query("k", &[-1]), [(2, 0)]);
 }
 
 #[test]
@@ -139,14 +139,14 @@ fn dismiss_returns_all_waiters_of_key() {
     let mut test = Test::default();
     test.wait(1, 10, &["LPOP a", "LPOP b"]);
     test.wait(2, 10, &["LPOP b"]);
-    assert!(test.line.look(&key("b")).is_some());
-    assert_eq!(test.line.dismiss(&key("b")), [WakeTarget::Here(1), WakeTarget::Here(2)]);
-    assert!(test.line.keys.is_empty() && test.line.places.is_empty());
+    assert!(test.queue.begin_query(&key("b")).is_some());
+    assert_eq!(test.queue.dismiss(&key("b")), [WakeTarget::Local(1), WakeTarget::Local(2)]);
+    assert!(test.queue.keys.is_empty() && test.queue.positions.is_empty());
 }
 
 #[test]
 fn repeated_key_is_queried_once() {
     let mut test = Test::default();
     test.wait(1, 0, &["XREAD STREAMS s 1-1", "XREAD STREAMS s 1-2", "XREAD STREAMS s 1-3"]);
-    assert_eq!(test.look("s", &[1]), [(1, 0)]);
+    assert_eq!(test.query("s", &[1]), [(1, 0)]);
 }

@@ -2,7 +2,7 @@
 
 use mlua::{Lua, Result, Value};
 
-use super::{DEPTH_MAX, Invalid, Settings};
+use super::{DEPTH_MAX, NonFinite, Settings};
 use crate::failure::fail;
 use crate::memory::Charge;
 use crate::watchdog::Watchdog;
@@ -20,7 +20,7 @@ pub(super) fn decode(
     // The unescaped strings alive at any one time are at most as long as the input.
     let mut strings = Charge::new(lua, watchdog);
     strings.add(text.len())?;
-    let mut parser = Parser { lua, watchdog, text, at: 0, settings, depth: 0 };
+    let mut parser = Parser { lua, watchdog, text, pos: 0, settings, depth: 0 };
     let first = parser.next();
     let value = parser.value(first)?;
     match parser.next() {
@@ -67,21 +67,21 @@ impl Token {
 /// A token and its byte offset.
 struct SpannedToken {
     token: Token,
-    at: usize,
+    pos: usize,
 }
 
 struct Parser<'a> {
     lua: &'a Lua,
     watchdog: &'a Watchdog,
     text: &'a [u8],
-    at: usize,
+    pos: usize,
     settings: Settings,
     depth: i32,
 }
 
 impl Parser<'_> {
     fn expected(&self, expected: &str, next: &SpannedToken) -> mlua::Error {
-        let (name, pos) = (next.token.name(), next.at + 1);
+        let (name, pos) = (next.token.name(), next.pos + 1);
         fail(self.lua, &format!("Expected {expected} but found {name} at character {pos}"))
     }
 
@@ -98,10 +98,10 @@ impl Parser<'_> {
         })
     }
 
-    fn deeper(&mut self) -> Result<()> {
+    fn enter_nested(&mut self) -> Result<()> {
         self.depth += 1;
         if self.depth > self.settings.decode_depth.min(DEPTH_MAX) {
-            let (depth, pos) = (self.depth, self.at);
+            let (depth, pos) = (self.depth, self.pos);
             let text =
                 format!("Found too many nested data structures ({depth}) at character {pos}");
             return Err(fail(self.lua, &text));
@@ -110,7 +110,7 @@ impl Parser<'_> {
     }
 
     fn object(&mut self) -> Result<Value> {
-        self.deeper()?;
+        self.enter_nested()?;
         let table = self.lua.create_table()?;
         let mut next = self.next();
         if !matches!(next.token, Token::ObjectEnd) {
@@ -137,7 +137,7 @@ impl Parser<'_> {
     }
 
     fn array(&mut self) -> Result<Value> {
-        self.deeper()?;
+        self.enter_nested()?;
         let table = self.lua.create_table()?;
         let mut next = self.next();
         if !matches!(next.token, Token::ArrayEnd) {
@@ -156,12 +156,12 @@ impl Parser<'_> {
     }
 
     fn next(&mut self) -> SpannedToken {
-        while let Some(b' ' | b'\t' | b'\n' | b'\r') = self.text.get(self.at) {
-            self.at += 1;
+        while let Some(b' ' | b'\t' | b'\n' | b'\r') = self.text.get(self.pos) {
+            self.pos += 1;
         }
-        let pos = self.at;
+        let pos = self.pos;
         let Some(&byte) = self.text.get(pos) else {
-            return SpannedToken { token: Token::End, at: pos };
+            return SpannedToken { token: Token::End, pos };
         };
         let punctuation = match byte {
             b'{' => Some(Token::ObjectBegin),
@@ -173,8 +173,8 @@ impl Parser<'_> {
             _ => None,
         };
         if let Some(token) = punctuation {
-            self.at += 1;
-            return SpannedToken { token, at: pos };
+            self.pos += 1;
+            return SpannedToken { token, pos };
         }
         if byte == b'"' {
             return self.string();
@@ -186,42 +186,42 @@ impl Parser<'_> {
             (b"null", Token::Null),
         ] {
             if rest.starts_with(word) {
-                self.at += word.len();
-                return SpannedToken { token, at: pos };
+                self.pos += word.len();
+                return SpannedToken { token, pos };
             }
         }
-        let token = match number(rest) {
-            Some((value, length)) if self.may_be(&rest[..length]) => {
-                self.at += length;
+        let token = match parse_number(rest) {
+            Some((value, length)) if self.allows_number(&rest[..length]) => {
+                self.pos += length;
                 Token::Number(value)
             }
             _ if matches!(byte, b'-' | b'0'..=b'9') => Token::Error("invalid number"),
             _ => Token::Error("invalid token"),
         };
-        SpannedToken { token, at: pos }
+        SpannedToken { token, pos }
     }
 
     /// Returns whether this number syntax is allowed. Strict JSON has no hexadecimal or infinite
     /// numbers.
-    fn may_be(&self, text: &[u8]) -> bool {
+    fn allows_number(&self, text: &[u8]) -> bool {
         let digits = text.strip_prefix(b"-").unwrap_or(text);
         let is_plain = digits.first().is_some_and(u8::is_ascii_digit)
             && !matches!(digits, [b'0', b'0'..=b'9' | b'x' | b'X', ..]);
-        is_plain || self.settings.decode_invalid == Invalid::Written && text.first() != Some(&b'.')
+        is_plain || self.settings.decode_invalid == NonFinite::Allow && text.first() != Some(&b'.')
     }
 
     fn string(&mut self) -> SpannedToken {
-        let start = self.at;
-        self.at += 1;
+        let start = self.pos;
+        self.pos += 1;
         let mut text = Vec::new();
-        let error = |pos, description| SpannedToken { token: Token::Error(description), at: pos };
+        let error = |pos, description| SpannedToken { token: Token::Error(description), pos };
         loop {
-            let pos = self.at;
+            let pos = self.pos;
             match self.text.get(pos) {
                 None => return error(pos, "unexpected end of string"),
                 Some(b'"') => {
-                    self.at += 1;
-                    return SpannedToken { token: Token::Text(text), at: start };
+                    self.pos += 1;
+                    return SpannedToken { token: Token::Text(text), pos: start };
                 }
                 Some(b'\\') => {
                     let unescaped = match self.text.get(pos + 1) {
@@ -238,11 +238,11 @@ impl Parser<'_> {
                         _ => return error(pos, "invalid escape code"),
                     };
                     text.push(unescaped);
-                    self.at += 2;
+                    self.pos += 2;
                 }
                 Some(&byte) => {
                     text.push(byte);
-                    self.at += 1;
+                    self.pos += 1;
                 }
             }
         }
@@ -256,9 +256,9 @@ impl Parser<'_> {
 
     /// Decodes a `\u` escape or a surrogate pair. Returns `false` if it is invalid.
     fn unicode(&mut self, text: &mut Vec<u8>) -> bool {
-        let Some(first) = self.code_unit(self.at) else { return false };
+        let Some(first) = self.code_unit(self.pos) else { return false };
         let (code, length) = match first {
-            0xd800..0xdc00 => match self.code_unit(self.at + 6) {
+            0xd800..0xdc00 => match self.code_unit(self.pos + 6) {
                 Some(second @ 0xdc00..0xe000) => {
                     (0x10000 + ((first - 0xd800) << 10) + (second - 0xdc00), 12)
                 }
@@ -268,13 +268,13 @@ impl Parser<'_> {
         };
         let Some(character) = char::from_u32(code) else { return false };
         text.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
-        self.at += length;
+        self.pos += length;
         true
     }
 }
 
 /// Parses the longest numeric prefix, like C's `strtod`. Returns its value and length.
-fn number(text: &[u8]) -> Option<(f64, usize)> {
+fn parse_number(text: &[u8]) -> Option<(f64, usize)> {
     let sign = usize::from(matches!(text.first(), Some(b'-' | b'+')));
     let is_negative = text.first() == Some(&b'-');
     let signed = |value: f64| if is_negative { -value } else { value };

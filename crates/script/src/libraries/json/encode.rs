@@ -2,7 +2,7 @@
 
 use mlua::{Lua, LuaString, Result, Table, Value};
 
-use super::{DEPTH_MAX, Invalid, Settings};
+use super::{DEPTH_MAX, NonFinite, Settings};
 use crate::failure::{fail, type_name};
 use crate::memory::Buffer;
 use crate::numbers;
@@ -49,12 +49,12 @@ impl Encoder<'_> {
                     _ => self.object(table, depth)?,
                 }
             }
-            other => return Err(self.refuse(other, "type not supported")),
+            other => return Err(self.unsupported(other, "type not supported")),
         }
         Ok(())
     }
 
-    fn refuse(&self, value: &Value, reason: &str) -> mlua::Error {
+    fn unsupported(&self, value: &Value, reason: &str) -> mlua::Error {
         fail(self.lua, &format!("Cannot serialise {}: {reason}", type_name(value)))
     }
 
@@ -82,7 +82,9 @@ impl Encoder<'_> {
         let ratio = sparse_ratio as usize;
         if ratio > 0 && largest > items.saturating_mul(ratio) && largest > sparse_safe as usize {
             if !sparse_converts {
-                return Err(self.refuse(&Value::Table(table.clone()), "excessively sparse array"));
+                return Err(
+                    self.unsupported(&Value::Table(table.clone()), "excessively sparse array")
+                );
             }
             return Ok(None);
         }
@@ -115,7 +117,9 @@ impl Encoder<'_> {
                     self.value(&key, depth)?;
                     self.out.push(b'"')?;
                 }
-                other => return Err(self.refuse(other, "table key must be a number or string")),
+                other => {
+                    return Err(self.unsupported(other, "table key must be a number or string"));
+                }
             }
             self.out.push(b':')?;
             self.value(&value, depth)?;
@@ -126,18 +130,18 @@ impl Encoder<'_> {
     fn number(&mut self, number: f64) -> Result<()> {
         if !number.is_finite() {
             match self.settings.encode_invalid {
-                Invalid::Refused => {
-                    return Err(self.refuse(&Value::Number(number), "must not be NaN or Inf"));
+                NonFinite::Reject => {
+                    return Err(self.unsupported(&Value::Number(number), "must not be NaN or Inf"));
                 }
-                Invalid::Null => {
+                NonFinite::Null => {
                     self.out.extend(b"null")?;
                     return Ok(());
                 }
-                Invalid::Written if number.is_nan() => {
+                NonFinite::Allow if number.is_nan() => {
                     self.out.extend(b"nan")?;
                     return Ok(());
                 }
-                Invalid::Written => {}
+                NonFinite::Allow => {}
             }
         }
         let text = numbers::format(number, self.settings.digits as usize);

@@ -17,7 +17,7 @@ pub(super) enum Capture {
     Open(usize),
     Text(usize, usize),
     /// A position capture, `()`.
-    Place(usize),
+    Position(usize),
 }
 
 pub(super) struct Matcher<'a> {
@@ -30,7 +30,7 @@ pub(super) struct Matcher<'a> {
 }
 
 /// The end offset of a match, or `None` if there is no match.
-type End = Result<Option<usize>>;
+type MatchResult = Result<Option<usize>>;
 
 impl<'a> Matcher<'a> {
     pub(super) fn new(
@@ -46,38 +46,40 @@ impl<'a> Matcher<'a> {
         self.captures.len()
     }
 
-    pub(super) fn found(&self, index: usize) -> Option<Capture> {
+    pub(super) fn capture_at(&self, index: usize) -> Option<Capture> {
         self.captures.get(index).copied()
     }
 
     /// Matches the whole pattern at offset `from`.
-    pub(super) fn at(&mut self, from: usize) -> End {
+    pub(super) fn match_at(&mut self, from: usize) -> MatchResult {
         self.captures.clear();
         self.depth = 0;
-        self.rest(from, 0)
+        self.match_from(from, 0)
     }
 
     /// Matches the rest of the pattern, starting at `pattern_pos`.
-    fn rest(&mut self, from: usize, pattern_pos: usize) -> End {
+    fn match_from(&mut self, from: usize, pattern_pos: usize) -> MatchResult {
         self.depth += 1;
         if self.depth > DEPTH_MAX {
             return Err(fail(self.lua, "pattern too complex"));
         }
-        let end = self.parts(from, pattern_pos);
+        let end = self.match_items(from, pattern_pos);
         self.depth -= 1;
         end
     }
 
-    fn parts(&mut self, mut pos: usize, mut pattern_pos: usize) -> End {
+    fn match_items(&mut self, mut pos: usize, mut pattern_pos: usize) -> MatchResult {
         loop {
             self.watchdog.spend(1)?;
             let Some(&byte) = self.pattern.get(pattern_pos) else { return Ok(Some(pos)) };
             match (byte, self.pattern.get(pattern_pos + 1)) {
-                (b'(', Some(b')')) => return self.open(Capture::Place(pos), pos, pattern_pos + 2),
-                (b'(', _) => return self.open(Capture::Open(pos), pos, pattern_pos + 1),
-                (b')', _) => return self.close(pos, pattern_pos + 1),
+                (b'(', Some(b')')) => {
+                    return self.open_capture(Capture::Position(pos), pos, pattern_pos + 2);
+                }
+                (b'(', _) => return self.open_capture(Capture::Open(pos), pos, pattern_pos + 1),
+                (b')', _) => return self.close_capture(pos, pattern_pos + 1),
                 (b'$', None) => return Ok((pos == self.text.len()).then_some(pos)),
-                (b'%', Some(b'b')) => match self.balanced(pos, pattern_pos + 2)? {
+                (b'%', Some(b'b')) => match self.match_balanced(pos, pattern_pos + 2)? {
                     Some(end) => (pos, pattern_pos) = (end, pattern_pos + 4),
                     None => return Ok(None),
                 },
@@ -95,23 +97,25 @@ impl<'a> Matcher<'a> {
                     }
                     pattern_pos = end;
                 }
-                (b'%', Some(digit @ b'0'..=b'9')) => match self.repeated(pos, *digit)? {
+                (b'%', Some(digit @ b'0'..=b'9')) => match self.match_backreference(pos, *digit)? {
                     Some(end) => (pos, pattern_pos) = (end, pattern_pos + 2),
                     None => return Ok(None),
                 },
                 _ => {
                     let end = self.class_end(pattern_pos)?;
-                    let is_match = self.fits(pos, pattern_pos, end);
+                    let is_match = self.matches_class(pos, pattern_pos, end);
                     match self.pattern.get(end) {
                         Some(b'?') => {
-                            if is_match && let Some(end) = self.rest(pos + 1, end + 1)? {
+                            if is_match && let Some(end) = self.match_from(pos + 1, end + 1)? {
                                 return Ok(Some(end));
                             }
                             pattern_pos = end + 1;
                         }
-                        Some(b'*') => return self.most(pos, pattern_pos, end),
-                        Some(b'+') if is_match => return self.most(pos + 1, pattern_pos, end),
-                        Some(b'-') => return self.fewest(pos, pattern_pos, end),
+                        Some(b'*') => return self.match_greedy(pos, pattern_pos, end),
+                        Some(b'+') if is_match => {
+                            return self.match_greedy(pos + 1, pattern_pos, end);
+                        }
+                        Some(b'-') => return self.match_lazy(pos, pattern_pos, end),
                         Some(b'+') => return Ok(None),
                         _ if is_match => (pos, pattern_pos) = (pos + 1, end),
                         _ => return Ok(None),
@@ -152,7 +156,7 @@ impl<'a> Matcher<'a> {
     }
 
     /// Returns whether the byte at `pos` matches the class from `pattern_pos` to `end`.
-    fn fits(&self, pos: usize, pattern_pos: usize, end: usize) -> bool {
+    fn matches_class(&self, pos: usize, pattern_pos: usize, end: usize) -> bool {
         let Some(&byte) = self.text.get(pos) else { return false };
         match self.pattern[pattern_pos] {
             b'.' => true,
@@ -162,26 +166,26 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    fn most(&mut self, pos: usize, pattern_pos: usize, end: usize) -> End {
+    fn match_greedy(&mut self, pos: usize, pattern_pos: usize, end: usize) -> MatchResult {
         let mut count = 0;
-        while self.fits(pos + count, pattern_pos, end) {
+        while self.matches_class(pos + count, pattern_pos, end) {
             self.watchdog.spend(end - pattern_pos)?;
             count += 1;
         }
         for count in (0..=count).rev() {
-            if let Some(end) = self.rest(pos + count, end + 1)? {
+            if let Some(end) = self.match_from(pos + count, end + 1)? {
                 return Ok(Some(end));
             }
         }
         Ok(None)
     }
 
-    fn fewest(&mut self, mut pos: usize, pattern_pos: usize, end: usize) -> End {
+    fn match_lazy(&mut self, mut pos: usize, pattern_pos: usize, end: usize) -> MatchResult {
         loop {
-            if let Some(end) = self.rest(pos, end + 1)? {
+            if let Some(end) = self.match_from(pos, end + 1)? {
                 return Ok(Some(end));
             }
-            if !self.fits(pos, pattern_pos, end) {
+            if !self.matches_class(pos, pattern_pos, end) {
                 return Ok(None);
             }
             self.watchdog.spend(end - pattern_pos)?;
@@ -189,27 +193,27 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    fn open(&mut self, capture: Capture, pos: usize, pattern_pos: usize) -> End {
+    fn open_capture(&mut self, capture: Capture, pos: usize, pattern_pos: usize) -> MatchResult {
         if self.captures.len() >= CAPTURES_MAX {
             return Err(fail(self.lua, "too many captures"));
         }
         let number = self.captures.len();
         self.captures.push(capture);
-        let end = self.rest(pos, pattern_pos)?;
+        let end = self.match_from(pos, pattern_pos)?;
         if end.is_none() {
             self.captures.truncate(number);
         }
         Ok(end)
     }
 
-    fn close(&mut self, pos: usize, pattern_pos: usize) -> End {
+    fn close_capture(&mut self, pos: usize, pattern_pos: usize) -> MatchResult {
         let is_open = |capture: &Capture| matches!(capture, Capture::Open(_));
         let Some(number) = self.captures.iter().rposition(is_open) else {
             return Err(fail(self.lua, "invalid pattern capture"));
         };
         let Capture::Open(from) = self.captures[number] else { return Ok(None) };
         self.captures[number] = Capture::Text(from, pos);
-        let end = self.rest(pos, pattern_pos)?;
+        let end = self.match_from(pos, pattern_pos)?;
         if end.is_none() {
             self.captures[number] = Capture::Open(from);
         }
@@ -217,7 +221,7 @@ impl<'a> Matcher<'a> {
     }
 
     /// Matches `%bxy`: a balanced run from `x` to its matching `y`.
-    fn balanced(&mut self, pos: usize, pattern_pos: usize) -> End {
+    fn match_balanced(&mut self, pos: usize, pattern_pos: usize) -> MatchResult {
         let &[open, close] = self.pattern.get(pattern_pos..pattern_pos + 2).unwrap_or_default()
         else {
             return Err(fail(self.lua, "unbalanced pattern"));
@@ -241,15 +245,15 @@ impl<'a> Matcher<'a> {
     }
 
     /// Matches a backreference, `%1` to `%9`.
-    fn repeated(&mut self, pos: usize, digit: u8) -> End {
+    fn match_backreference(&mut self, pos: usize, digit: u8) -> MatchResult {
         let number = usize::from(digit).checked_sub(usize::from(b'1'));
-        match number.and_then(|number| self.found(number)) {
+        match number.and_then(|number| self.capture_at(number)) {
             Some(Capture::Text(from, end)) => {
                 let captured = &self.text[from..end];
                 self.watchdog.spend(captured.len() / BYTES_PER_FUEL)?;
                 Ok(self.text[pos..].starts_with(captured).then_some(pos + captured.len()))
             }
-            Some(Capture::Place(_)) => Ok(None),
+            Some(Capture::Position(_)) => Ok(None),
             _ => Err(fail(self.lua, "invalid capture index")),
         }
     }

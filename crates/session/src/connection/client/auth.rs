@@ -9,10 +9,10 @@ use kontiki_kv::command::users::{self, Denied, User};
 use kontiki_kv::table::Entry;
 use kontiki_resp::Protocol;
 
-use super::{COMPATIBLE_WITH, ClientState, Login, attribute, bad_name};
+use super::{COMPATIBLE_WITH, ClientState, Login, invalid_name, parse_attribute};
 use crate::connection::args::{parse_integer, to_lowercase, to_text};
 use crate::connection::error;
-use crate::host::{AccessControl, Host, RedisMode, Refused};
+use crate::host::{AccessControl, AclDenial, Host, RedisMode};
 
 /// The context of a denied request, as the ACL log reports it.
 #[derive(Clone, Copy, Debug)]
@@ -109,9 +109,9 @@ impl ClientState {
                         rest = tail;
                     }
                     ("setname", [value, tail @ ..]) => {
-                        match attribute(value) {
+                        match parse_attribute(value) {
                             Some(value) => name = Some(value),
-                            None => return bad_name(),
+                            None => return invalid_name(),
                         }
                         rest = tail;
                     }
@@ -241,13 +241,13 @@ impl ClientState {
             AclContext::TopLevel => "toplevel",
             AclContext::Multi => "multi",
         };
-        acl.log_denial(Refused { reason, context, object, user, connection: self.id });
+        acl.log_denial(AclDenial { reason, context, object, user, connection: self.id });
     }
 
     /// Attaches the user's ACL rules to a command, so that its scripts are restricted by them.
     pub(crate) fn attach_rules(&self, command: Parsed) -> Parsed {
         match &self.login {
-            Some(login) => users::by(&login.user, command),
+            Some(login) => users::attach_user(&login.user, command),
             None => command,
         }
     }

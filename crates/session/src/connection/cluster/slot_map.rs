@@ -47,7 +47,7 @@ impl Port {
     }
 
     /// Returns the address that the slot map and `MOVED` name.
-    fn of(self, info: &NodeInfo) -> &str {
+    fn address(self, info: &NodeInfo) -> &str {
         match self.addresses(info) {
             (ordinary, "") => ordinary,
             (_, cluster) => cluster,
@@ -60,14 +60,14 @@ impl Port {
     }
 
     /// Returns whether the node has a port of this kind.
-    pub(crate) fn is_there(self, info: &NodeInfo) -> bool {
-        !self.of(info).is_empty()
+    pub(crate) fn exists_on(self, info: &NodeInfo) -> bool {
+        !self.address(info).is_empty()
     }
 }
 
 /// Returns a slot map reply encoded for `protocol`, from the cache if possible. `me` is the local
 /// node.
-pub(crate) fn encoded(
+pub(crate) fn encode_cached(
     map: SlotMapKind,
     routing: &RoutingTable,
     (me, port): (NodeId, Port),
@@ -103,14 +103,14 @@ pub(crate) fn node_name(info: &NodeInfo) -> String {
 
 /// Returns a node's host and port for Redis clients. The port is 0 if it has none of this kind.
 pub(crate) fn endpoint(info: &NodeInfo, port: Port) -> (&str, u16) {
-    let address = port.of(info);
+    let address = port.address(info);
     let (host, port) = address.rsplit_once(':').unwrap_or((address, "0"));
     let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
     (host, port.parse().unwrap_or(0))
 }
 
 /// Returns the contiguous slot ranges with their owners, in order.
-fn runs(routing: &RoutingTable) -> Vec<(Slot, Slot, GroupId)> {
+fn slot_ranges(routing: &RoutingTable) -> Vec<(Slot, Slot, GroupId)> {
     match &routing.configuration {
         None => {
             let last = Slot::new(SLOTS - 1).unwrap_or_default();
@@ -137,7 +137,7 @@ fn nodes_of(routing: &RoutingTable, group: GroupId, port: Port) -> Vec<&NodeInfo
         ids.insert(0, leader);
     }
     let has_port =
-        |id: &&NodeId| routing.nodes.get(id).is_some_and(|(info, _)| port.is_there(info));
+        |id: &&NodeId| routing.nodes.get(id).is_some_and(|(info, _)| port.exists_on(info));
     if !ids.iter().any(|id| has_port(&id)) {
         ids = routing.nodes.keys().copied().collect();
     }
@@ -154,7 +154,7 @@ fn nodes_of(routing: &RoutingTable, group: GroupId, port: Port) -> Vec<&NodeInfo
 /// master. So each leader's first range precedes all other ranges, and omits the replicas that are
 /// leaders not listed yet. If any is omitted, that range is cut down to one slot.
 fn slots(routing: &RoutingTable, port: Port) -> Reply {
-    let runs: Vec<_> = runs(routing)
+    let runs: Vec<_> = slot_ranges(routing)
         .into_iter()
         .map(|(first, last, group)| (first, last, nodes_of(routing, group, port)))
         .collect();
@@ -205,7 +205,7 @@ fn range(first: Slot, last: Slot, nodes: &[&NodeInfo], port: Port) -> Reply {
 }
 
 fn shards(routing: &RoutingTable, port: Port) -> Reply {
-    let runs = runs(routing);
+    let runs = slot_ranges(routing);
     let mut groups: Vec<GroupId> = match &routing.configuration {
         None => vec![FIRST_GROUP],
         Some(configuration) => configuration.groups().map(|(id, _)| id).collect(),
@@ -229,7 +229,7 @@ fn shard_node(routing: &RoutingTable, group: GroupId, info: &NodeInfo, port: Por
     let mut fields = vec![(bulk("id"), bulk(&node_name(info)))];
     // A client uses the port of its own kind, plain or TLS.
     for (name, port) in [("port", Port::Plain), ("tls-port", Port::Tls)] {
-        if port.is_there(info) {
+        if port.exists_on(info) {
             fields.push((bulk(name), Reply::Integer(i64::from(endpoint(info, port).1))));
         }
     }
@@ -246,11 +246,12 @@ fn shard_node(routing: &RoutingTable, group: GroupId, info: &NodeInfo, port: Por
 
 fn nodes(routing: &RoutingTable, me: NodeId, port: Port) -> String {
     let mut text = String::new();
-    let has_port = |id: &NodeId| routing.nodes.get(id).is_some_and(|(info, _)| port.is_there(info));
+    let has_port =
+        |id: &NodeId| routing.nodes.get(id).is_some_and(|(info, _)| port.exists_on(info));
     // The client has reached this node, so this node has such a port. It stands in for leaders
     // without one.
     let led_by = |group| routing.leader(group).map(|id| if has_port(&id) { id } else { me });
-    for (info, alive) in routing.nodes.values().filter(|(info, _)| port.is_there(info)) {
+    for (info, alive) in routing.nodes.values().filter(|(info, _)| port.exists_on(info)) {
         let mut flags = "master".to_owned();
         if info.id == me {
             flags.insert_str(0, "myself,");
@@ -258,8 +259,8 @@ fn nodes(routing: &RoutingTable, me: NodeId, port: Port) -> String {
         if !alive {
             flags.push_str(",fail?");
         }
-        line(routing, (info, port), (&flags, "-"), *alive, &mut text);
-        for (first, last, group) in runs(routing) {
+        write_node_line(routing, (info, port), (&flags, "-"), *alive, &mut text);
+        for (first, last, group) in slot_ranges(routing) {
             if led_by(group) == Some(info.id) {
                 let _ = match first == last {
                     true => write!(text, " {first}"),
@@ -273,7 +274,7 @@ fn nodes(routing: &RoutingTable, me: NodeId, port: Port) -> String {
 }
 
 /// Writes a `CLUSTER NODES` line, without slots or a newline.
-fn line(
+fn write_node_line(
     routing: &RoutingTable,
     (info, port): (&NodeInfo, Port),
     (flags, master): (&str, &str),
@@ -305,7 +306,7 @@ pub(crate) fn replicas(routing: &RoutingTable, name: &[u8], port: Port) -> Reply
     let others = ids.iter().filter(|id| **id != master.id).filter_map(|id| routing.nodes.get(id));
     let lines = others.map(|(info, alive)| {
         let mut text = String::new();
-        line(routing, (info, port), ("slave", &node_name(master)), *alive, &mut text);
+        write_node_line(routing, (info, port), ("slave", &node_name(master)), *alive, &mut text);
         Reply::Bulk(text.into())
     });
     Reply::Array(lines.collect())
@@ -329,7 +330,7 @@ pub(crate) fn links(routing: &RoutingTable, me: NodeId) -> Reply {
 pub(crate) fn info(routing: &RoutingTable) -> String {
     let (mut assigned, mut served) = (0, 0);
     let mut leaders = Vec::new();
-    for (first, last, group) in runs(routing) {
+    for (first, last, group) in slot_ranges(routing) {
         let count = u32::from(last.get() - first.get()) + 1;
         assigned += count;
         if let Some(leader) = routing.leader(group) {

@@ -104,7 +104,7 @@ impl Verdict {
         for (index, command) in commands.iter_mut().enumerate() {
             *command = match self.denied.get(&index) {
                 Some(denied) => Parsed::Read(Read::Answer(no_longer_allowed(*denied))),
-                None => users::by(user, command.clone()),
+                None => users::attach_user(user, command.clone()),
             };
             if let Parsed::Write(write) = command {
                 encoded.clear();

@@ -34,18 +34,18 @@ impl QueueBudget {
 /// One connection's reservation from the budget, released on drop.
 #[derive(Debug)]
 pub(crate) struct Reservation {
-    of: QueueBudget,
+    budget: QueueBudget,
     bytes: usize,
 }
 
 impl Reservation {
     pub(crate) fn new(budget: QueueBudget) -> Self {
-        Self { of: budget, bytes: 0 }
+        Self { budget, bytes: 0 }
     }
 
     /// Returns the limit of the whole budget, in bytes.
     pub(crate) fn max(&self) -> usize {
-        self.of.max()
+        self.budget.max()
     }
 
     pub(crate) fn is_used(&self) -> bool {
@@ -54,16 +54,16 @@ impl Reservation {
 
     /// Resizes the reservation to `bytes`. Returns `false`, and changes nothing, if that exceeds
     /// the budget.
-    pub(crate) fn set(&mut self, bytes: usize) -> bool {
+    pub(crate) fn resize(&mut self, bytes: usize) -> bool {
         if let Some(growth) = bytes.checked_sub(self.bytes) {
-            let budget = &*self.of.0;
+            let budget = &*self.budget.0;
             let before = budget.used.fetch_add(growth, Ordering::Relaxed);
             if growth > 0 && before.saturating_add(growth) > budget.max {
                 budget.used.fetch_sub(growth, Ordering::Relaxed);
                 return false;
             }
         } else {
-            self.of.0.used.fetch_sub(self.bytes - bytes, Ordering::Relaxed);
+            self.budget.0.used.fetch_sub(self.bytes - bytes, Ordering::Relaxed);
         }
         self.bytes = bytes;
         true
@@ -72,7 +72,7 @@ impl Reservation {
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        self.set(0);
+        self.resize(0);
     }
 }
 
@@ -84,10 +84,10 @@ mod tests {
     fn reservations_share_the_limit_and_are_released() {
         let budget = QueueBudget::new(100);
         let (mut a, mut b) = (Reservation::new(budget.clone()), Reservation::new(budget.clone()));
-        assert!(a.set(60) && b.set(40));
-        assert!(!b.set(41));
+        assert!(a.resize(60) && b.resize(40));
+        assert!(!b.resize(41));
         assert_eq!(budget.used(), 100);
-        assert!(a.set(10) && b.set(90));
+        assert!(a.resize(10) && b.resize(90));
         drop(b);
         assert_eq!(budget.used(), 10);
     }

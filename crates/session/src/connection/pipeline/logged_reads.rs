@@ -92,7 +92,7 @@ impl LoggedReads {
 }
 
 /// Wraps a read in a one-command transaction.
-pub(crate) fn as_write(read: Read) -> Write {
+pub(crate) fn wrap_in_exec(read: Read) -> Write {
     Write::Exec { watched: Vec::new(), commands: vec![Parsed::Read(read)] }
 }
 

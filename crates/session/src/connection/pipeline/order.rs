@@ -16,7 +16,7 @@
 use std::collections::BTreeMap;
 
 use kontiki_kv::command::Parsed;
-use kontiki_kv::command::functions::is_of_system;
+use kontiki_kv::command::functions::accesses_system_key;
 use kontiki_types::{Seq, Slot};
 
 use crate::types::Target;
@@ -35,7 +35,7 @@ pub(crate) enum OrderScope {
 impl OrderScope {
     pub(crate) fn of(command: &Parsed) -> Self {
         // Later function calls on any key must be ordered after this command.
-        if is_of_system(command) {
+        if accesses_system_key(command) {
             return Self::Wide;
         }
         let mut slots = command.keys().into_iter().map(|key| Slot::of(key));

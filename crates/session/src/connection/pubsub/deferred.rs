@@ -53,7 +53,7 @@ impl QueueItem {
                 CommandState::Ready(Reply::Ok)
             }
             DeferredAction::Reset => {
-                host.with_subscriptions(&mut |table| table.leave(client.id()));
+                host.with_subscriptions(&mut |table| table.unsubscribe_all(client.id()));
                 CommandState::Ready(Reply::Simple("RESET"))
             }
             DeferredAction::Change(changes) => {

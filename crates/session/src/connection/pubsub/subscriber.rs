@@ -11,7 +11,7 @@ use kontiki_resp::{Encoder, Protocol};
 
 use crate::connection::error;
 use crate::host::PubSub;
-use crate::subscriptions::{Heard, Message, Topic};
+use crate::subscriptions::{Message, Push, Topic};
 
 /// A subscription change, and the content of its confirmation.
 #[derive(Debug)]
@@ -65,7 +65,7 @@ impl Subscriber {
         };
         let mut names: Vec<Bytes> = names.iter().map(|name| Bytes::copy_from_slice(name)).collect();
         if names.is_empty() {
-            names = self.names(topic).iter().cloned().collect();
+            names = self.names_mut(topic).iter().cloned().collect();
         }
         let change = |name| self.change(topic, subscribes, name);
         let mut changes: Vec<Change> = names.into_iter().map(change).collect();
@@ -77,30 +77,30 @@ impl Subscriber {
     }
 
     /// Writes a push to `output`, unless the client cannot receive it.
-    pub(crate) fn write_push(&self, push: &Heard, protocol: Protocol, output: &mut BytesMut) {
+    pub(crate) fn write_push(&self, push: &Push, protocol: Protocol, output: &mut BytesMut) {
         let mut out = Encoder::new(output, protocol);
         match push {
-            Heard::Message { message, pattern } => {
+            Push::Message { message, pattern } => {
                 // The client may have unsubscribed in the meantime.
-                if self.has(message, pattern.as_ref()) {
+                if self.matches(message, pattern.as_ref()) {
                     write_message(&mut out, message, pattern.as_ref());
                 }
             }
-            Heard::Changed { keys, is_redirected } => {
+            Push::Changed { keys, is_redirected } => {
                 let can_receive = match protocol {
                     Protocol::Resp2 => *is_redirected && !self.is_empty(),
                     Protocol::Resp3 => true,
                 };
                 if can_receive {
-                    write_changed(&mut out, keys.as_deref(), protocol);
+                    write_invalidation(&mut out, keys.as_deref(), protocol);
                 }
             }
-            Heard::Unheard(target) if protocol == Protocol::Resp3 => {
+            Push::Unheard(target) if protocol == Protocol::Resp3 => {
                 out.push(2);
                 out.bulk(b"tracking-redir-broken");
                 out.integer(target.cast_signed());
             }
-            Heard::Unheard(_) => {}
+            Push::Unheard(_) => {}
         }
     }
 
@@ -113,7 +113,7 @@ impl Subscriber {
         [&self.channels, &self.patterns, &self.shards].map(BTreeSet::len)
     }
 
-    fn names(&mut self, topic: Topic) -> &mut BTreeSet<Bytes> {
+    fn names_mut(&mut self, topic: Topic) -> &mut BTreeSet<Bytes> {
         match topic {
             Topic::Channel => &mut self.channels,
             Topic::Pattern => &mut self.patterns,
@@ -121,7 +121,7 @@ impl Subscriber {
         }
     }
 
-    fn has(&self, message: &Message, pattern: Option<&Bytes>) -> bool {
+    fn matches(&self, message: &Message, pattern: Option<&Bytes>) -> bool {
         match (pattern, message.topic) {
             (Some(pattern), _) => self.patterns.contains(pattern),
             (None, Topic::Shard) => self.shards.contains(&message.channel),
@@ -140,8 +140,8 @@ impl Subscriber {
 
     fn change(&mut self, topic: Topic, subscribes: bool, name: Bytes) -> Change {
         match subscribes {
-            true => self.names(topic).insert(name.clone()),
-            false => self.names(topic).remove(&name),
+            true => self.names_mut(topic).insert(name.clone()),
+            false => self.names_mut(topic).remove(&name),
         };
         Change { topic, subscribes, name: Some(name), count: self.count(topic) }
     }
@@ -166,7 +166,7 @@ fn write_message(out: &mut Encoder<'_, BytesMut>, message: &Message, pattern: Op
 
 /// Writes an invalidation of `keys`, or of all keys if it is `None`. In RESP2, this is a pub/sub
 /// message.
-fn write_changed(out: &mut Encoder<'_, BytesMut>, keys: Option<&[Bytes]>, protocol: Protocol) {
+fn write_invalidation(out: &mut Encoder<'_, BytesMut>, keys: Option<&[Bytes]>, protocol: Protocol) {
     match protocol {
         Protocol::Resp2 => {
             out.push(3);

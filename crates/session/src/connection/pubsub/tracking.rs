@@ -23,22 +23,22 @@ use crate::tracking::{Tracking, TrackingOptions};
 pub(crate) struct ClientTracking {
     /// The tracking options, or `None` if tracking is off.
     options: Option<TrackingOptions>,
-    choice: Choice,
+    mode: CacheMode,
     /// Whether `CLIENT CACHING` applies to the next command.
-    is_exception: bool,
+    is_overridden: bool,
     /// The keys that the current command reads and the client may cache.
     keys: Vec<Bytes>,
 }
 
 /// The reads that a tracking client caches.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Choice {
+enum CacheMode {
     #[default]
     All,
     /// `OPTIN`: only those that follow `CLIENT CACHING YES`.
-    Named,
+    OptIn,
     /// `OPTOUT`: all except those that follow `CLIENT CACHING NO`.
-    Others,
+    OptOut,
 }
 
 impl ClientTracking {
@@ -68,7 +68,7 @@ impl ClientTracking {
         client: &mut ClientState,
         host: &dyn Host,
     ) -> Result<(), String> {
-        let TrackingArgs { is_broadcast, named: opt_in, others: opt_out, .. } = args;
+        let TrackingArgs { is_broadcast, opt_in, opt_out, .. } = args;
         let current = self.options.as_ref();
         let conflict = if !is_broadcast && !args.prefixes.is_empty() {
             "PREFIX option requires BCAST mode to be enabled"
@@ -79,7 +79,8 @@ impl ClientTracking {
             "OPTIN and OPTOUT are not compatible with BCAST"
         } else if opt_in && opt_out {
             "You can't specify both OPTIN mode and OPTOUT mode"
-        } else if opt_in && self.choice == Choice::Others || opt_out && self.choice == Choice::Named
+        } else if opt_in && self.mode == CacheMode::OptOut
+            || opt_out && self.mode == CacheMode::OptIn
         {
             "You can't switch OPTIN/OPTOUT mode before disabling tracking for this client, and then \
              re-enabling it with a different mode."
@@ -90,20 +91,20 @@ impl ClientTracking {
             return Err(format!("ERR {conflict}"));
         }
         let existing = current.and_then(|current| current.prefixes.clone()).unwrap_or_default();
-        let prefixes = is_broadcast.then(|| joined(existing, args.prefixes)).transpose()?;
+        let prefixes = is_broadcast.then(|| merge_prefixes(existing, args.prefixes)).transpose()?;
         let options =
             TrackingOptions { redirect: args.redirect, prefixes, skips_own: args.skips_own };
         host.with_tracking(&mut |table| {
-            table.begin(client.id(), options.clone());
+            table.enable(client.id(), options.clone());
             Vec::new()
         });
         client.description_mut().tracking = Some((options.redirect, is_broadcast));
         client.publish_description(host);
         self.options = Some(options);
-        self.choice = match (opt_in, opt_out) {
-            (true, _) => Choice::Named,
-            (_, true) => Choice::Others,
-            _ => Choice::All,
+        self.mode = match (opt_in, opt_out) {
+            (true, _) => CacheMode::OptIn,
+            (_, true) => CacheMode::OptOut,
+            _ => CacheMode::All,
         };
         Ok(())
     }
@@ -114,7 +115,7 @@ impl ClientTracking {
             client.description_mut().tracking = None;
             client.publish_description(host);
             host.with_tracking(&mut |table| {
-                table.end(client.id());
+                table.disable(client.id());
                 Vec::new()
             });
         }
@@ -122,7 +123,7 @@ impl ClientTracking {
 
     /// Executes `CLIENT CACHING`.
     pub(crate) fn set_caching(&mut self, value: &[u8]) -> Reply {
-        let Self { options, choice, is_exception, .. } = self;
+        let Self { options, mode: choice, is_overridden: is_exception, .. } = self;
         if options.is_none() {
             return error(
                 "ERR CLIENT CACHING can be called only when the client is in tracking mode with \
@@ -130,8 +131,8 @@ impl ClientTracking {
             );
         }
         match &*to_lowercase(value) {
-            "yes" if *choice == Choice::Named => *is_exception = true,
-            "no" if *choice == Choice::Others => *is_exception = true,
+            "yes" if *choice == CacheMode::OptIn => *is_exception = true,
+            "no" if *choice == CacheMode::OptOut => *is_exception = true,
             "yes" => {
                 return error(
                     "ERR CLIENT CACHING YES is only valid when tracking is enabled in OPTIN mode.",
@@ -155,7 +156,7 @@ impl ClientTracking {
 
     /// Executes `CLIENT TRACKINGINFO`.
     pub(crate) fn info(&self, connection: u64, host: &dyn PubSub) -> Reply {
-        let Self { options, choice, is_exception, .. } = self;
+        let Self { options, mode: choice, is_overridden: is_exception, .. } = self;
         let mut is_broken = false;
         host.with_tracking(&mut |table| {
             is_broken = table.is_broken(connection);
@@ -166,10 +167,10 @@ impl ClientTracking {
             (options.is_none(), "off"),
             (options.is_some(), "on"),
             (prefixes.is_some(), "bcast"),
-            (*choice == Choice::Named, "optin"),
-            (*choice == Choice::Named && *is_exception, "caching-yes"),
-            (*choice == Choice::Others, "optout"),
-            (*choice == Choice::Others && *is_exception, "caching-no"),
+            (*choice == CacheMode::OptIn, "optin"),
+            (*choice == CacheMode::OptIn && *is_exception, "caching-yes"),
+            (*choice == CacheMode::OptOut, "optout"),
+            (*choice == CacheMode::OptOut && *is_exception, "caching-no"),
             (options.as_ref().is_some_and(|options| options.skips_own), "noloop"),
             (is_broken, "broken_redirect"),
         ];
@@ -185,13 +186,14 @@ impl ClientTracking {
 
     /// Collects the keys that `commands` read, if the client may cache them.
     pub(crate) fn collect_keys<'a>(&mut self, commands: impl Iterator<Item = &'a Parsed>) {
-        let Self { options: Some(options), choice, is_exception, keys } = self else {
+        let Self { options: Some(options), mode: choice, is_overridden: is_exception, keys } = self
+        else {
             return;
         };
         let caches = match choice {
-            Choice::All => true,
-            Choice::Named => *is_exception,
-            Choice::Others => !*is_exception,
+            CacheMode::All => true,
+            CacheMode::OptIn => *is_exception,
+            CacheMode::OptOut => !*is_exception,
         };
         if !caches || options.prefixes.is_some() {
             return;
@@ -209,7 +211,7 @@ impl ClientTracking {
         let keys = self.keys.iter().filter(|key| host.observes_key(key));
         let keys: Vec<&Bytes> = keys.collect();
         if !keys.is_empty() {
-            let track = |key: &&Bytes, table: &mut Tracking| table.note(connection, key, ticket);
+            let track = |key: &&Bytes, table: &mut Tracking| table.track(connection, key, ticket);
             host.with_tracking(&mut |table| {
                 keys.iter().flat_map(|key| track(key, table)).collect()
             });
@@ -224,7 +226,7 @@ impl ClientTracking {
     /// Clears the effect of `CLIENT CACHING` after a command outside a transaction.
     pub(crate) fn finish_command(&mut self, name: &[u8]) {
         if !name.eq_ignore_ascii_case(b"client") {
-            self.is_exception = false;
+            self.is_overridden = false;
         }
     }
 }
@@ -233,7 +235,9 @@ impl ClientTracking {
 /// issued.
 pub(crate) fn invalidate_if_stale(item: &QueueItem, connection: u64, host: &dyn PubSub) {
     if !item.tracked_keys.is_empty() {
-        host.with_tracking(&mut |table| table.gone(connection, &item.tracked_keys, item.ticket));
+        host.with_tracking(&mut |table| {
+            table.invalidate_stale(connection, &item.tracked_keys, item.ticket)
+        });
     }
 }
 
@@ -256,8 +260,8 @@ fn may_read(script: &Eval) -> bool {
 struct TrackingArgs {
     redirect: u64,
     is_broadcast: bool,
-    named: bool,
-    others: bool,
+    opt_in: bool,
+    opt_out: bool,
     skips_own: bool,
     prefixes: Vec<Bytes>,
 }
@@ -269,8 +273,8 @@ impl TrackingArgs {
         while let Some(option) = rest.next() {
             match &*to_lowercase(option) {
                 "bcast" => args.is_broadcast = true,
-                "optin" => args.named = true,
-                "optout" => args.others = true,
+                "optin" => args.opt_in = true,
+                "optout" => args.opt_out = true,
                 "noloop" => args.skips_own = true,
                 "prefix" if !rest.as_slice().is_empty() => {
                     args.prefixes.extend(rest.next().map(|prefix| Bytes::copy_from_slice(prefix)));
@@ -296,7 +300,10 @@ impl TrackingArgs {
 }
 
 /// Adds `new` to the known prefixes. Fails if any two overlap.
-fn joined(mut existing: BTreeSet<Bytes>, new: Vec<Bytes>) -> Result<BTreeSet<Bytes>, String> {
+fn merge_prefixes(
+    mut existing: BTreeSet<Bytes>,
+    new: Vec<Bytes>,
+) -> Result<BTreeSet<Bytes>, String> {
     let overlap =
         |prefix: &Bytes, other: &Bytes| prefix.starts_with(other) || other.starts_with(prefix);
     let conflict = |prefix: &Bytes, kind: &str, other: &Bytes| {

@@ -25,7 +25,7 @@ use crate::types::{Answer, Ask, FIRST_GROUP, Target};
 #[derive(Debug)]
 pub(crate) struct UsersCommand {
     args: Vec<Bytes>,
-    ask: Parsed,
+    request: Parsed,
 }
 
 /// A command whose request for the users is in flight.
@@ -33,7 +33,7 @@ pub(crate) struct UsersCommand {
 pub(crate) struct AwaitingUsers {
     args: Vec<Bytes>,
     /// `AccessControl::users_version` when the request was sent.
-    cached: u64,
+    cache_version: u64,
 }
 
 impl Connection {
@@ -43,14 +43,14 @@ impl Connection {
         command: UsersCommand,
         host: &dyn Host,
     ) -> Result<(CommandState, Target, Ask), Reply> {
-        let UsersCommand { args, ask } = command;
-        let ask = host.routing_table().admit(ask)?;
+        let UsersCommand { args, request: ask } = command;
+        let ask = host.routing_table().adapt_to_cluster_version(ask)?;
         let to = match host.routing_table().is_sharded() {
             true => Target::Slot(ask.slot().unwrap_or_default()),
             false => Target::Group(FIRST_GROUP),
         };
         let scope = self.in_flight.log_scope(&ask, to);
-        let awaiting = AwaitingUsers { args, cached: host.users_version() };
+        let awaiting = AwaitingUsers { args, cache_version: host.users_version() };
         Ok(match ask {
             Parsed::Read(read) => {
                 self.in_flight.begin_read(scope);
@@ -66,7 +66,7 @@ impl Connection {
     /// Caches the users from an answer, and executes the command that was waiting for them.
     pub(crate) fn on_users_answer(
         &mut self,
-        AwaitingUsers { args, cached }: &AwaitingUsers,
+        AwaitingUsers { args, cache_version: cached }: &AwaitingUsers,
         (scope, write_seq): (OrderScope, Option<Seq>),
         answer: Answer,
         host: &dyn Host,
@@ -74,7 +74,7 @@ impl Connection {
         self.end_request(scope, write_seq);
         // A change is announced to the other nodes even if this one has already read it.
         let known = if write_seq.is_some() { Arc::default() } else { host.users() };
-        let (reply, users) = match users::answered_if_changed(into_reply(answer), &known) {
+        let (reply, users) = match users::split_reply_if_changed(into_reply(answer), &known) {
             Ok(pair) => pair,
             Err(refusal) => {
                 if refusal == error(users::UNREADABLE) {
@@ -96,12 +96,12 @@ impl Connection {
         match to_lowercase(&args[0]).as_str() {
             "auth" => self.auth(args, host),
             "hello" => self.hello(args, host),
-            _ => self.acl(args, host),
+            _ => self.acl_command(args, host),
         }
     }
 
     /// Executes an `ACL` subcommand.
-    pub(crate) fn acl(&self, args: &[Bytes], host: &dyn Host) -> Reply {
+    pub(crate) fn acl_command(&self, args: &[Bytes], host: &dyn Host) -> Reply {
         match (to_lowercase(&args[1]).as_str(), args.get(2)) {
             ("cat", None) => {
                 let name = |category: Category| bulk(category.word().trim_start_matches('@'));
@@ -129,7 +129,7 @@ impl Connection {
                 ])
             }
             ("getuser", Some(user)) => {
-                host.users().get(user).map_or(Reply::Nil, |user| user.shown())
+                host.users().get(user).map_or(Reply::Nil, |user| user.describe())
             }
             ("list", _) => {
                 let open = if requires_password(host) { "" } else { " nopass" };
@@ -139,14 +139,14 @@ impl Connection {
                         [&[Bytes::from_static(b"user"), user.name.clone()], &user.words()[..]];
                     Bytes::from(words.concat().join(&b' '))
                 };
-                listed((Bytes::from_static(users::DEFAULT), default_user), host, line)
+                list_users((Bytes::from_static(users::DEFAULT), default_user), host, line)
             }
             ("users", _) => {
                 let default_user = Bytes::from_static(users::DEFAULT);
-                listed((default_user.clone(), default_user), host, |user| user.name.clone())
+                list_users((default_user.clone(), default_user), host, |user| user.name.clone())
             }
             ("dryrun", Some(user)) => dry_run(user, &args[3..], host),
-            ("genpass", bits) => generated(bits, host),
+            ("genpass", bits) => generate_password(bits, host),
             ("log", _) => host.acl_log(args),
             ("load" | "save", _) => Reply::Ok,
             _ => Reply::Bulk(Bytes::copy_from_slice(self.client.user_name())),
@@ -155,21 +155,23 @@ impl Connection {
 }
 
 /// Holds a command back if it needs the current users.
-pub(crate) fn asks_for_users(name: &str, args: &[Bytes]) -> Option<Step> {
+pub(crate) fn hold_for_users(name: &str, args: &[Bytes]) -> Option<Step> {
     let is = |word: &str| args[1].eq_ignore_ascii_case(word.as_bytes());
     let needs_users = match name {
         "auth" => args.len() == 3 && args[1] != users::DEFAULT,
-        "hello" => user_of_hello(args).is_some_and(|user| user != users::DEFAULT),
+        "hello" => hello_user(args).is_some_and(|user| user != users::DEFAULT),
         "acl" => ["deluser", "dryrun", "getuser", "list", "setuser", "users"].into_iter().any(is),
         _ => false,
     };
-    needs_users.then(|| match users::question(args) {
-        Ok(ask) => Step::Hold(HeldCommand::Users(UsersCommand { args: args.to_vec(), ask })),
+    needs_users.then(|| match users::parse_request(args) {
+        Ok(ask) => {
+            Step::Hold(HeldCommand::Users(UsersCommand { args: args.to_vec(), request: ask }))
+        }
         Err(refusal) => Step::Reply(refusal),
     })
 }
 
-fn user_of_hello(args: &[Bytes]) -> Option<&Bytes> {
+fn hello_user(args: &[Bytes]) -> Option<&Bytes> {
     let mut rest = args.get(2..)?;
     while let [option, tail @ ..] = rest {
         rest = match (to_lowercase(option).as_str(), tail) {
@@ -182,7 +184,7 @@ fn user_of_hello(args: &[Bytes]) -> Option<&Bytes> {
 }
 
 /// Returns one line per user, sorted by name. `default_user` is the name and line of `default`.
-fn listed(
+fn list_users(
     default_user: (Bytes, Bytes),
     host: &dyn Host,
     line: impl Fn(&Arc<User>) -> Bytes,
@@ -219,7 +221,7 @@ fn dry_run(name: &Bytes, args: &[Bytes], host: &dyn Host) -> Reply {
 }
 
 /// Generates a random password of `bits` bits, 256 by default.
-fn generated(bits: Option<&Bytes>, host: &dyn Host) -> Reply {
+fn generate_password(bits: Option<&Bytes>, host: &dyn Host) -> Reply {
     const BITS_MAX: i64 = 4096;
     let Some(bits) = bits.map_or(Some(256), |bits| parse_integer(bits)) else {
         return error("ERR value is not an integer or out of range");

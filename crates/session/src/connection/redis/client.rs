@@ -6,7 +6,7 @@ use kontiki_kv::command::wrong_subcommand;
 use kontiki_types::Instant;
 
 use crate::connection::args::{parse_integer, to_lowercase, to_text};
-use crate::connection::client::{attribute, bad_name};
+use crate::connection::client::{invalid_name, parse_attribute};
 use crate::connection::pipeline::reply_mode::ReplySwitch;
 use crate::connection::{Connection, Step, error};
 use crate::host::{Host, KillFilter, Pause};
@@ -31,13 +31,13 @@ impl Connection {
                 "" => Reply::Nil,
                 name => Reply::Bulk(name.to_owned().into()),
             },
-            ("setname", [name]) => match attribute(name) {
+            ("setname", [name]) => match parse_attribute(name) {
                 Some(name) => {
                     self.client.description_mut().name = name;
                     self.client.publish_description(host);
                     Reply::Ok
                 }
-                None => bad_name(),
+                None => invalid_name(),
             },
             ("setinfo", [attribute_name, value]) => {
                 self.set_info(&to_lowercase(attribute_name), value, host)
@@ -98,7 +98,7 @@ impl Connection {
     }
 
     fn set_info(&mut self, attribute_name: &str, value: &[u8], host: &dyn Host) -> Reply {
-        let Some(value) = attribute(value) else {
+        let Some(value) = parse_attribute(value) else {
             return error(&format!(
                 "ERR {attribute_name} cannot contain spaces, newlines or special characters."
             ));

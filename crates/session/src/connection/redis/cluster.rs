@@ -18,9 +18,9 @@ impl Connection {
         let sub = to_lowercase(&args[1]);
         let me = host.node_id();
         let reply = match (sub.as_str(), &args[2..]) {
-            ("slots", []) => return self.map(SlotMapKind::Slots),
-            ("shards", []) => return self.map(SlotMapKind::Shards),
-            ("nodes", []) => return self.map(SlotMapKind::Nodes),
+            ("slots", []) => return self.serve_slot_map(SlotMapKind::Slots),
+            ("shards", []) => return self.serve_slot_map(SlotMapKind::Shards),
+            ("nodes", []) => return self.serve_slot_map(SlotMapKind::Nodes),
             ("info", []) => Reply::Verbatim(slot_map::info(&host.routing_table()).into()),
             // Each node is reported as its own shard, whichever groups it replicates.
             ("myid" | "myshardid", []) => match host.routing_table().nodes.get(&me) {
@@ -28,7 +28,7 @@ impl Connection {
                 None => error("CLUSTERDOWN this node does not know itself yet"),
             },
             ("keyslot", [key]) => Reply::Integer(i64::from(Slot::of(key).get())),
-            ("countkeysinslot", [slot]) => match number_of_slot(slot) {
+            ("countkeysinslot", [slot]) => match parse_slot(slot) {
                 Ok(slot) => {
                     let to = target(&host.routing_table(), slot);
                     return Step::Hold(HeldCommand::ScatterGather(Box::new(ScatterGather::count(
@@ -37,18 +37,16 @@ impl Connection {
                 }
                 Err(reply) => reply,
             },
-            ("getkeysinslot", [slot, count]) => {
-                match (number_of_slot(slot), parse_integer(count)) {
-                    (Ok(slot), Some(count @ 0..)) => {
-                        let to = target(&host.routing_table(), slot);
-                        let parts = ScatterGather::keys(slot, count.cast_unsigned(), to);
-                        return Step::Hold(HeldCommand::ScatterGather(Box::new(parts)));
-                    }
-                    (Ok(_), Some(_)) => error("ERR Invalid slot or number of keys"),
-                    (Ok(_), None) => error("ERR value is not an integer or out of range"),
-                    (Err(reply), _) => reply,
+            ("getkeysinslot", [slot, count]) => match (parse_slot(slot), parse_integer(count)) {
+                (Ok(slot), Some(count @ 0..)) => {
+                    let to = target(&host.routing_table(), slot);
+                    let parts = ScatterGather::keys(slot, count.cast_unsigned(), to);
+                    return Step::Hold(HeldCommand::ScatterGather(Box::new(parts)));
                 }
-            }
+                (Ok(_), Some(_)) => error("ERR Invalid slot or number of keys"),
+                (Ok(_), None) => error("ERR value is not an integer or out of range"),
+                (Err(reply), _) => reply,
+            },
             ("links", []) => slot_map::links(&host.routing_table(), me),
             ("replicas" | "slaves", [name]) => {
                 slot_map::replicas(&host.routing_table(), name, self.cluster.port())
@@ -58,7 +56,7 @@ impl Connection {
                 | "countkeysinslot" | "getkeysinslot" | "links" | "replicas" | "slaves" | "help",
                 _,
             ) => wrong_arity(&format!("cluster|{sub}")),
-            (sub, _) => match instead(sub) {
+            (sub, _) => match kontiki_equivalent(sub) {
                 Some(equivalent) => error(&format!(
                     "ERR CLUSTER {} is not how this cluster is changed: use `{equivalent}`",
                     sub.to_ascii_uppercase()
@@ -70,7 +68,7 @@ impl Connection {
     }
 
     /// Serves a slot map. The client is treated as cluster-aware from now on.
-    fn map(&mut self, map: SlotMapKind) -> Step {
+    fn serve_slot_map(&mut self, map: SlotMapKind) -> Step {
         self.cluster.set_cluster_aware();
         Step::SlotMap(map)
     }
@@ -91,11 +89,11 @@ impl Connection {
 /// Returns whether this is a `CLUSTER` subcommand that reconfigures a Redis Cluster. These are not
 /// in the command table, and their error names the Kontiki equivalent.
 pub(crate) fn is_reconfiguration(command: &str, sub: &[u8]) -> bool {
-    command == "cluster" && instead(&to_lowercase(sub)).is_some()
+    command == "cluster" && kontiki_equivalent(&to_lowercase(sub)).is_some()
 }
 
 /// Returns the Kontiki equivalent of a subcommand that reconfigures a Redis Cluster.
-fn instead(sub: &str) -> Option<&'static str> {
+fn kontiki_equivalent(sub: &str) -> Option<&'static str> {
     Some(match sub {
         "meet" | "replicate" => "kontiki cluster add-node",
         "forget" => "kontiki cluster remove-node",
@@ -116,7 +114,7 @@ fn target(routing: &RoutingTable, slot: Slot) -> Target {
     if routing.is_sharded() { Target::Slot(slot) } else { Target::Group(FIRST_GROUP) }
 }
 
-fn number_of_slot(text: &[u8]) -> Result<Slot, Reply> {
+fn parse_slot(text: &[u8]) -> Result<Slot, Reply> {
     let number = parse_integer(text);
     let number = number.ok_or_else(|| error("ERR value is not an integer or out of range"))?;
     let slot = u16::try_from(number).ok().and_then(Slot::new);

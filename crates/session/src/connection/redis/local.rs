@@ -4,7 +4,7 @@ use bytes::Bytes;
 use kontiki_kv::command::wrong_arity;
 use kontiki_kv::{Reply, table};
 
-use super::acl::asks_for_users;
+use super::acl::hold_for_users;
 use super::pubsub::pubsub_command;
 use crate::connection::args::{parse_integer, to_lowercase};
 use crate::connection::cluster::check_cluster_support;
@@ -27,7 +27,7 @@ impl Connection {
         {
             return Step::Reply(table::help(entry));
         }
-        if let Some(step) = asks_for_users(name, args) {
+        if let Some(step) = hold_for_users(name, args) {
             return step;
         }
         let reply = match name {
@@ -43,7 +43,7 @@ impl Connection {
                 [_, text] => Reply::Bulk(text.clone()),
                 _ => wrong_arity("ping"),
             },
-            "acl" => self.acl(args, host),
+            "acl" => self.acl_command(args, host),
             "echo" => Reply::Bulk(args[1].clone()),
             "select" => self.client.select(&args[1]),
             "auth" => self.auth(args, host),

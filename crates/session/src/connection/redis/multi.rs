@@ -57,7 +57,7 @@ impl Connection {
                 let command =
                     parse_command(self.client.database(), args, host).unwrap_or_else(answer);
                 let command = self.client.attach_rules(command);
-                match host.routing_table().admit(command) {
+                match host.routing_table().adapt_to_cluster_version(command) {
                     Ok(command) => Some(command),
                     Err(refusal) => return self.reject(refusal),
                 }

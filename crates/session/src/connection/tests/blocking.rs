@@ -6,21 +6,21 @@ use super::*;
 
 /// A request of a blocked connection: a registration, a cancellation or a command.
 #[derive(Debug, PartialEq)]
-enum Asked {
-    Call { is_new: bool, attempts: usize },
-    Leave,
-    LastLook(usize),
+enum Sent {
+    Register { is_new: bool, attempts: usize },
+    Cancel,
+    FinalRead(usize),
     Attempt(String),
 }
 
-fn asked(client: &mut Client) -> Vec<(u64, Asked)> {
+fn take_requests(client: &mut Client) -> Vec<(u64, Sent)> {
     let classify = |request: Request| {
         let kind = match request.ask {
-            Ask::Read(Read::Wait { attempts, .. }) if attempts.is_empty() => Asked::Leave,
+            Ask::Read(Read::Wait { attempts, .. }) if attempts.is_empty() => Sent::Cancel,
             Ask::Read(Read::Wait { attempts, is_new, .. }) => {
-                Asked::Call { is_new, attempts: attempts.len() }
+                Sent::Register { is_new, attempts: attempts.len() }
             }
-            Ask::Read(Read::Ready { attempts, watches: false }) => Asked::LastLook(attempts.len()),
+            Ask::Read(Read::Ready { attempts, watches: false }) => Sent::FinalRead(attempts.len()),
             Ask::Read(read) => panic!("{read:?}"),
             Ask::Write(write) => {
                 let Body::Write(write) = Proposal::decode(&write.proposal).unwrap().body else {
@@ -28,7 +28,7 @@ fn asked(client: &mut Client) -> Vec<(u64, Asked)> {
                 };
                 let write = Write::decode(&write.command).unwrap();
                 let keys: Vec<_> = Parsed::Write(write).keys().into_iter().cloned().collect();
-                Asked::Attempt(String::from_utf8_lossy(&keys.concat()).into_owned())
+                Sent::Attempt(String::from_utf8_lossy(&keys.concat()).into_owned())
             }
         };
         (request.ticket, kind)
@@ -40,29 +40,29 @@ fn popped(element: &'static str) -> Reply {
     Reply::Array(vec![Reply::Bulk("k".into()), Reply::Bulk(element.into())])
 }
 
-const WAITS: Reply = Reply::Nil;
+const REGISTERED: Reply = Reply::Nil;
 
 #[test]
 fn wakeup_triggers_one_attempt_at_a_time() {
     let mut client = Client::new();
     client.send("BLPOP a b 0");
     assert!(!client.send("PING"), "later commands wait");
-    assert_eq!(asked(&mut client), [(0, Asked::Call { is_new: true, attempts: 2 })]);
-    client.answer(0, WAITS);
-    assert!(asked(&mut client).is_empty());
+    assert_eq!(take_requests(&mut client), [(0, Sent::Register { is_new: true, attempts: 2 })]);
+    client.answer(0, REGISTERED);
+    assert!(take_requests(&mut client).is_empty());
     client.answer(0, Reply::Integer(1));
-    assert_eq!(asked(&mut client), [(1, Asked::Attempt("b".into()))]);
+    assert_eq!(take_requests(&mut client), [(1, Sent::Attempt("b".into()))]);
     // A duplicate wake-up for the same element.
     client.answer(0, Reply::Integer(0));
-    assert!(asked(&mut client).is_empty());
+    assert!(take_requests(&mut client).is_empty());
     client.answer(1, Reply::NilArray);
-    let again = Asked::Call { is_new: false, attempts: 2 };
-    assert_eq!(asked(&mut client), [(2, again)]);
+    let again = Sent::Register { is_new: false, attempts: 2 };
+    assert_eq!(take_requests(&mut client), [(2, again)]);
     client.answer(2, Reply::Integer(0));
-    assert_eq!(asked(&mut client), [(3, Asked::Attempt("a".into()))]);
+    assert_eq!(take_requests(&mut client), [(3, Sent::Attempt("a".into()))]);
     client.answer(3, popped("x"));
     assert_eq!(client.output(), "*2\r\n$1\r\nk\r\n$1\r\nx\r\n");
-    assert!(asked(&mut client).is_empty() && client.connection.is_idle());
+    assert!(take_requests(&mut client).is_empty() && client.connection.is_idle());
     assert!(client.send("PING"));
 }
 
@@ -70,9 +70,9 @@ fn wakeup_triggers_one_attempt_at_a_time() {
 fn timeout_waits_for_attempt_in_flight() {
     let mut client = Client::new();
     client.send("BLPOP k 1");
-    asked(&mut client);
+    take_requests(&mut client);
     client.answer(0, Reply::Integer(0));
-    asked(&mut client);
+    take_requests(&mut client);
     assert!(client.connection.unblock(Reply::NilArray, &client.host, &mut client.requests));
     assert_eq!(client.output(), "");
     client.answer(1, popped("x"));
@@ -83,14 +83,14 @@ fn timeout_waits_for_attempt_in_flight() {
 fn timeout_requires_final_read() {
     let mut client = Client::new();
     client.send("BLPOP k 1");
-    asked(&mut client);
-    client.answer(0, WAITS);
+    take_requests(&mut client);
+    client.answer(0, REGISTERED);
     client.connection.unblock(Reply::NilArray, &client.host, &mut client.requests);
-    assert_eq!(asked(&mut client), [(0, Asked::Leave), (1, Asked::LastLook(1))]);
+    assert_eq!(take_requests(&mut client), [(0, Sent::Cancel), (1, Sent::FinalRead(1))]);
     client.answer(1, Reply::Array(vec![Reply::Integer(3)]));
-    assert_eq!(asked(&mut client), [(2, Asked::Attempt("k".into()))]);
+    assert_eq!(take_requests(&mut client), [(2, Sent::Attempt("k".into()))]);
     client.answer(2, Reply::NilArray);
-    assert_eq!(asked(&mut client), [(3, Asked::LastLook(1))]);
+    assert_eq!(take_requests(&mut client), [(3, Sent::FinalRead(1))]);
     client.answer(3, Reply::Array(vec![Reply::Integer(0)]));
     assert_eq!(client.output(), "*-1\r\n");
 }
@@ -99,10 +99,10 @@ fn timeout_requires_final_read() {
 fn disconnect_cancels_registration() {
     let mut client = Client::new();
     client.send("BLPOP k 0");
-    client.answer(0, WAITS);
-    asked(&mut client);
-    client.connection.leave(&mut client.requests);
-    assert_eq!(asked(&mut client), [(0, Asked::Leave)]);
+    client.answer(0, REGISTERED);
+    take_requests(&mut client);
+    client.connection.cancel_blocking(&mut client.requests);
+    assert_eq!(take_requests(&mut client), [(0, Sent::Cancel)]);
 }
 
 #[test]
@@ -111,7 +111,7 @@ fn blpop_does_not_block_in_multi() {
     client.send("MULTI");
     client.send("BLPOP k 0");
     client.send("EXEC");
-    assert_eq!(asked(&mut client), [(2, Asked::Attempt("k".into()))]);
+    assert_eq!(take_requests(&mut client), [(2, Sent::Attempt("k".into()))]);
 }
 
 #[test]
@@ -124,7 +124,7 @@ fn xreadgroup_reports_deleted_stream() {
             let mut client = Client::new();
             client.send("XREADGROUP GROUP g c BLOCK 0 STREAMS s >");
             if has_waited {
-                client.answer(0, WAITS);
+                client.answer(0, REGISTERED);
             }
             client.answer(0, Reply::Integer(0));
             client.answer(1, error(error_line));

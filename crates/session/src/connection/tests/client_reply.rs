@@ -1,6 +1,6 @@
 //! Differential tests of `CLIENT REPLY`, also inside `MULTI`, against Redis 7.0.
 
-use super::redis_parity::{Ours, Server, numbers, without_ids};
+use super::redis_parity::{Kontiki, Server, random_below, without_ids};
 
 const COMMANDS: [&str; 21] = [
     "CLIENT REPLY ON",
@@ -45,7 +45,7 @@ const LENGTH: u32 = 4;
 fn client_reply_matches_redis() {
     let Some(server) = Server::start() else { return };
     let mut redis = server.connect();
-    let mut ours = Ours::default();
+    let mut ours = Kontiki::default();
     let exhaustive = (0..ORDERED.len().pow(LENGTH)).map(|mut number| {
         let mut next = || {
             let command = ORDERED[number % ORDERED.len()];
@@ -54,7 +54,7 @@ fn client_reply_matches_redis() {
         };
         (0..LENGTH).map(|_| next()).collect::<Vec<_>>()
     });
-    let mut below = numbers();
+    let mut below = random_below();
     // Start most random sequences inside `MULTI`, which they would otherwise rarely stay in.
     let random = (0..3000).map(|_| {
         let length = 5 + below(10);
@@ -67,9 +67,9 @@ fn client_reply_matches_redis() {
     });
     let sequences: Vec<Vec<&str>> = exhaustive.chain(random).collect();
     for batch in sequences.chunks(500) {
-        let theirs = redis.answers(batch);
+        let theirs = redis.run_pipelined(batch);
         for (sequence, theirs) in batch.iter().zip(theirs) {
-            let ours = ours.answers(sequence);
+            let ours = ours.run_pipelined(sequence);
             assert_eq!(without_ids(&ours), without_ids(&theirs), "{sequence:?}");
         }
     }

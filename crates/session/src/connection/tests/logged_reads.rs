@@ -6,7 +6,7 @@ use super::*;
 type Logged = (Write, Option<Seq>);
 
 /// Returns the ticket of each request, with its log entry if it has one.
-fn asked(client: &mut Client) -> Vec<(u64, Option<Logged>)> {
+fn take_requests(client: &mut Client) -> Vec<(u64, Option<Logged>)> {
     let request = |request: Request| {
         let logged = match request.ask {
             Ask::Read(_) => None,
@@ -28,7 +28,7 @@ fn read(key: &str) -> Write {
     Write::Exec { watched: Vec::new(), commands: vec![read.into()] }
 }
 
-fn once(reply: Reply) -> Reply {
+fn exec_reply(reply: Reply) -> Reply {
     Reply::Array(vec![reply])
 }
 
@@ -38,7 +38,7 @@ fn read_after_write_is_logged() {
     for command in ["SET k 1", "GET k", "SET k 2", "GET other", "GET k"] {
         assert!(client.send(command));
     }
-    let asked = asked(&mut client);
+    let asked = take_requests(&mut client);
     let after: Vec<_> =
         asked.iter().map(|(_, logged)| logged.as_ref().map(|(_, after)| *after)).collect();
     assert_eq!(
@@ -47,13 +47,16 @@ fn read_after_write_is_logged() {
     );
     assert_eq!(asked[1].1.as_ref().map(|(write, _)| write), Some(&read("k")));
     let bulk = |text: &str| Reply::Bulk(Bytes::copy_from_slice(text.as_bytes()));
-    let answers = [Reply::Ok, once(bulk("1")), Reply::Ok, Reply::Nil, once(bulk("2"))];
+    let answers = [Reply::Ok, exec_reply(bulk("1")), Reply::Ok, Reply::Nil, exec_reply(bulk("2"))];
     for (ticket, answer) in answers.into_iter().enumerate().rev() {
         client.answer(ticket as u64, answer);
     }
     assert_eq!(client.output(), "+OK\r\n$1\r\n1\r\n+OK\r\n$-1\r\n$1\r\n2\r\n");
     client.send("GET k");
-    assert!(matches!(self::asked(&mut client)[..], [(5, None)]), "there is nothing to wait for");
+    assert!(
+        matches!(self::take_requests(&mut client)[..], [(5, None)]),
+        "there is nothing to wait for"
+    );
 }
 
 #[test]
@@ -62,20 +65,20 @@ fn large_replies_disable_logged_reads() {
     client.send("SET k 1");
     client.send("GET k");
     client.answer(0, Reply::Ok);
-    client.answer(1, once(Reply::Bulk(vec![b'v'; 100_000].into())));
+    client.answer(1, exec_reply(Reply::Bulk(vec![b'v'; 100_000].into())));
     client.requests.clear();
     client.send("SET k 2");
     client.send("GET k");
     assert!(!client.send("GET other"), "nothing may overtake the held command");
-    assert_eq!(asked(&mut client).len(), 1);
+    assert_eq!(take_requests(&mut client).len(), 1);
     client.answer(2, Reply::Ok);
-    assert!(matches!(asked(&mut client)[..], [(3, None)]));
+    assert!(matches!(take_requests(&mut client)[..], [(3, None)]));
     client.answer(3, Reply::Nil);
     // The reply was small, so one read may be logged again.
     for command in ["SET k 3", "GET k", "GET k"] {
         client.send(command);
     }
-    assert!(matches!(asked(&mut client)[..], [(4, Some(_)), (5, Some(_))]));
+    assert!(matches!(take_requests(&mut client)[..], [(4, Some(_)), (5, Some(_))]));
     assert!(!client.send("PING"));
 }
 
@@ -88,7 +91,7 @@ fn logged_reads_have_an_initial_limit() {
         sent += 1;
     }
     // The last read is held back.
-    assert_eq!((sent, asked(&mut client).len()), (17, 17));
+    assert_eq!((sent, take_requests(&mut client).len()), (17, 17));
 }
 
 #[test]
@@ -102,7 +105,7 @@ fn rejected_logged_read_falls_back() {
             let answer = Answer::Failed(failure);
             client.connection.answer(ticket, answer, &client.host, &mut client.requests);
         }
-        assert!(matches!(asked(&mut client)[..], [(1, None)]));
+        assert!(matches!(take_requests(&mut client)[..], [(1, None)]));
         client.send("SET other 2");
         assert_eq!(client.writes()[0].low, Seq(2), "no later write may overtake the read");
         client.answer(1, Reply::Nil);

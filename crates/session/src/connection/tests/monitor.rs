@@ -3,12 +3,12 @@
 use super::*;
 
 /// Returns the `MONITOR` lines since the last call.
-fn seen(client: &Client) -> Vec<String> {
-    client.host.seen.as_ref().expect("a monitor").take()
+fn monitor_lines(client: &Client) -> Vec<String> {
+    client.host.monitor_lines.as_ref().expect("a monitor").take()
 }
 
 fn monitored() -> Client {
-    Client::with(FakeHost { seen: Some(RefCell::default()), ..FakeHost::default() })
+    Client::with(FakeHost { monitor_lines: Some(RefCell::default()), ..FakeHost::default() })
 }
 
 #[test]
@@ -35,7 +35,7 @@ fn monitor_format_matches_redis() {
         r#"3 "HELLO" "2" "AUTH" "(redacted)" "(redacted)" "SETNAME" "n""#,
         r#"3 "CLIENT" "ID""#,
     ];
-    assert_eq!(seen(&client), expected);
+    assert_eq!(monitor_lines(&client), expected);
 }
 
 #[test]
@@ -48,10 +48,10 @@ fn transaction_is_reported_after_exec() {
         client.send("MULTI");
         client.send("SET k v");
         client.send("EXEC");
-        assert_eq!(seen(&client), [r#"0 "MULTI""#]);
+        assert_eq!(monitor_lines(&client), [r#"0 "MULTI""#]);
         let request = client.requests.pop().expect("an EXEC");
         client.answer(request.ticket, reply);
-        assert_eq!(seen(&client), expected);
+        assert_eq!(monitor_lines(&client), expected);
     }
 }
 

@@ -11,7 +11,7 @@ fn pause(client: &mut Client, mode: &str) {
 }
 
 /// Ends the pause, and ticks the connection.
-fn go_on(client: &mut Client) {
+fn unpause(client: &mut Client) {
     client.host.pause.set(None);
     client.connection.tick(&client.host, &mut client.requests);
 }
@@ -31,7 +31,7 @@ fn write_pause_stalls_writes_and_later_commands() {
     client.connection.tick(&client.host, &mut client.requests);
     assert!(client.requests.is_empty() && client.connection.is_paused());
     assert_eq!(client.connection.deadline(), Some(kontiki_types::Instant(100_000)));
-    go_on(&mut client);
+    unpause(&mut client);
     assert_eq!(client.requests.len(), 1);
     client.answer(client.requests[0].ticket, Reply::Ok);
     assert!(client.send("PING"));
@@ -48,7 +48,7 @@ fn invalid_commands_are_not_paused() {
     assert!(output.contains("unknown command") && output.contains("wrong number"), "{output}");
     client.send("CLIENT UNPAUSE");
     assert_eq!(client.output(), "");
-    go_on(&mut client);
+    unpause(&mut client);
     assert_eq!(client.output(), "+OK\r\n");
 }
 
@@ -61,7 +61,7 @@ fn write_pause_stalls_writing_exec() {
         client.host.pause.set(Some(Pause { until: kontiki_types::Instant(9), only_writes: true }));
         client.send("EXEC");
         assert_eq!(client.connection.is_paused(), waits, "{command}");
-        go_on(&mut client);
+        unpause(&mut client);
         let request = client.requests.pop().expect("an EXEC");
         client.answer(request.ticket, Reply::Array(vec![Reply::Integer(1)]));
         assert_eq!(client.output(), "+OK\r\n+QUEUED\r\n*1\r\n:1\r\n");
@@ -77,7 +77,7 @@ fn blocked_client_pops_nothing_during_pause() {
     client.answer(ticket, Reply::Integer(0));
     assert!(client.requests.is_empty());
     assert_eq!(client.connection.deadline(), Some(kontiki_types::Instant(9)));
-    go_on(&mut client);
+    unpause(&mut client);
     assert!(matches!(client.requests[..], [Request { ask: Ask::Write(_), .. }]));
     let popped = vec![Reply::Bulk("k".into()), Reply::Bulk("x".into())];
     client.answer(client.requests[0].ticket, Reply::Array(popped));
@@ -111,7 +111,7 @@ fn evalsha_resumes_if_script_is_read_only() {
         client.answer(query.ticket, Reply::Bulk(text.into()));
         assert_eq!(client.connection.is_paused(), waits, "{text}");
         assert_eq!(client.requests.is_empty(), waits);
-        go_on(&mut client);
+        unpause(&mut client);
         assert_eq!(client.requests.len(), 1);
         client.answer(client.requests[0].ticket, Reply::Integer(1));
         assert_eq!(client.output(), ":1\r\n");

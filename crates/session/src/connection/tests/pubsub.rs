@@ -1,6 +1,6 @@
 //! Tests of pub/sub.
 
-use super::redis_parity::{Ours, Server, numbers, without_ids};
+use super::redis_parity::{Kontiki, Server, random_below, without_ids};
 use super::*;
 use crate::subscriptions::Topic;
 
@@ -41,23 +41,27 @@ const COMMANDS: [&str; 30] = [
 fn pubsub_matches_redis() {
     let Some(server) = Server::start() else { return };
     let mut redis = server.connect();
-    let mut ours = Ours::default();
-    let mut below = numbers();
+    let mut ours = Kontiki::default();
+    let mut below = random_below();
     let sequences: Vec<Vec<&str>> = (0..4000)
         .map(|_| (0..2 + below(12)).map(|_| COMMANDS[below(COMMANDS.len())]).collect())
         .collect();
     for batch in sequences.chunks(500) {
-        for (sequence, theirs) in batch.iter().zip(redis.answers(batch)) {
-            assert_eq!(without_ids(&ours.answers(sequence)), without_ids(&theirs), "{sequence:?}");
+        for (sequence, theirs) in batch.iter().zip(redis.run_pipelined(batch)) {
+            assert_eq!(
+                without_ids(&ours.run_pipelined(sequence)),
+                without_ids(&theirs),
+                "{sequence:?}"
+            );
         }
     }
 }
 
 impl Client {
     /// Delivers the pending pushes to the connection.
-    pub(super) fn hear(&mut self) {
-        let pushes = self.host.heard.take();
-        pushes.iter().for_each(|(_, pushes)| self.connection.hear(pushes));
+    pub(super) fn deliver_pushes(&mut self) {
+        let pushes = self.host.pushes.take();
+        pushes.iter().for_each(|(_, pushes)| self.connection.write_push(pushes));
     }
 
     fn published(&self) -> Vec<String> {
@@ -123,10 +127,10 @@ fn messages_are_delivered_only_while_subscribed() {
     client.send("GET k");
     client.send("SUBSCRIBE c");
     client.send("PUBLISH c early");
-    client.hear();
+    client.deliver_pushes();
     assert_eq!(client.output(), "", "the subscription has not begun");
     client.answer(1, Reply::Nil);
-    client.hear();
+    client.deliver_pushes();
     let message =
         |text: &str| format!(">3\r\n$7\r\nmessage\r\n$1\r\nc\r\n${}\r\n{text}\r\n", text.len());
     let confirmation = ">3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n";
@@ -134,10 +138,10 @@ fn messages_are_delivered_only_while_subscribed() {
     client.send("GET k");
     let late = Message { topic: Topic::Channel, channel: "c".into(), payload: "late".into() };
     client.host.publish(late.clone());
-    client.hear();
+    client.deliver_pushes();
     assert_eq!(client.output(), message("late"), "a pending reply does not delay a message");
     client.host.publish(late);
     client.send("UNSUBSCRIBE");
-    client.hear();
+    client.deliver_pushes();
     assert_eq!(client.output(), "");
 }

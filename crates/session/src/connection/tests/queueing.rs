@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::*;
 
-fn with(entry_bytes: usize, budget: &QueueBudget) -> Client {
+fn limited_client(entry_bytes: usize, budget: &QueueBudget) -> Client {
     let mut client = Client::with_entry_bytes(entry_bytes);
     client.connection = client.connection.with_budget(budget.clone());
     client
@@ -14,7 +14,7 @@ fn with(entry_bytes: usize, budget: &QueueBudget) -> Client {
 fn oversized_transaction_is_rejected_when_queued() {
     for command in ["SET k", "ECHO", "GET"] {
         let budget = QueueBudget::new(1 << 20);
-        let mut client = with(10_000, &budget);
+        let mut client = limited_client(10_000, &budget);
         let command = format!("{command} {}", "v".repeat(1000));
         client.send("MULTI");
         for _ in 0..8 {
@@ -44,7 +44,7 @@ fn oversized_transaction_is_rejected_when_queued() {
 #[test]
 fn transactions_share_the_budget() {
     let budget = QueueBudget::new(100_000);
-    let mut clients: Vec<Client> = (0..100).map(|_| with(1 << 20, &budget)).collect();
+    let mut clients: Vec<Client> = (0..100).map(|_| limited_client(1 << 20, &budget)).collect();
     let value = "v".repeat(2000);
     let mut refused = 0;
     for client in &mut clients {
@@ -59,7 +59,7 @@ fn transactions_share_the_budget() {
     clients[1].send("DISCARD");
     clients[2].send("RESET");
     clients.drain(3..20);
-    let mut late = with(1 << 20, &budget);
+    let mut late = limited_client(1 << 20, &budget);
     late.send("MULTI");
     for _ in 0..15 {
         late.send(&format!("SET k {value}"));
@@ -72,7 +72,7 @@ fn transactions_share_the_budget() {
 #[test]
 fn watched_keys_are_bounded() {
     let budget = QueueBudget::new(20 << 20);
-    let mut client = with(1 << 20, &budget);
+    let mut client = limited_client(1 << 20, &budget);
     let keys = |from: usize| -> Vec<String> {
         (from..from + 50_000).map(|key| format!("{key}")).collect()
     };

@@ -8,7 +8,7 @@ use kontiki_types::{Index, LogId, Term};
 use super::*;
 
 /// Returns a deterministic generator of random numbers below a bound.
-pub(super) fn numbers() -> impl FnMut(usize) -> usize {
+pub(super) fn random_below() -> impl FnMut(usize) -> usize {
     let mut state = 1_u64;
     move |bound| {
         state =
@@ -34,47 +34,47 @@ pub(super) fn without_ids(output: &str) -> String {
 }
 
 /// A connection backed by a state machine.
-pub(super) struct Ours {
+pub(super) struct Kontiki {
     client: Client,
     machine: Machine<MemStore>,
     index: u64,
 }
 
-impl Default for Ours {
+impl Default for Kontiki {
     fn default() -> Self {
         let mut machine = Machine::open(MemStore::new()).expect("an empty store");
-        machine.note_touched(true);
+        machine.track_changed_keys(true);
         Self { client: Client::new(), machine, index: 0 }
     }
 }
 
-impl Ours {
-    pub(super) fn answers(&mut self, sequence: &[&str]) -> String {
+impl Kontiki {
+    pub(super) fn run_pipelined(&mut self, sequence: &[&str]) -> String {
         for command in sequence.iter().chain(&END) {
             while !self.client.send(command) {
-                self.answer();
+                self.answer_requests();
             }
         }
         while !self.client.connection.is_idle() {
-            self.answer();
+            self.answer_requests();
         }
         self.client.output()
     }
 
     /// Like `answers`, but without pipelining.
-    pub(super) fn answers_one_by_one(&mut self, sequence: &[&str]) -> String {
+    pub(super) fn run_unpipelined(&mut self, sequence: &[&str]) -> String {
         for command in sequence.iter().chain(&END) {
             assert!(self.client.send(command), "{command}");
             while !self.client.connection.is_idle() {
-                self.answer();
+                self.answer_requests();
             }
-            self.client.hear();
+            self.client.deliver_pushes();
         }
         self.client.output()
     }
 
     /// Answers the connection's pending requests.
-    fn answer(&mut self) {
+    fn answer_requests(&mut self) {
         let requests = std::mem::take(&mut self.client.requests);
         assert!(!requests.is_empty(), "the connection is stalled without a request");
         for Request { ticket, ask, .. } in requests {
@@ -92,9 +92,9 @@ impl Ours {
                         .expect("well-formed");
                     let entry = (id, Some(proposal.into()));
                     self.machine.apply(&[entry], &mut outcomes).expect("an entry");
-                    let changed = self.machine.take_touched();
+                    let changed = self.machine.take_changed_keys();
                     self.client.host.with_tracking(&mut |table| {
-                        table.touch(changed.clone(), |client| Some(client.connection))
+                        table.invalidate_changed(changed.clone(), |client| Some(client.connection))
                     });
                     match outcomes.pop().map(|outcome| outcome.verdict) {
                         Some(Verdict::Done(reply)) => reply,
@@ -126,7 +126,7 @@ pub(super) struct Redis(resp::Client);
 
 impl Redis {
     /// Pipelines all sequences, and returns the output of each.
-    pub(super) fn answers(&mut self, sequences: &[Vec<&str>]) -> Vec<String> {
+    pub(super) fn run_pipelined(&mut self, sequences: &[Vec<&str>]) -> Vec<String> {
         let lines = sequences.iter().flat_map(|sequence| sequence.iter().chain(&END));
         let sent: String = lines.flat_map(|line| [line, "\r\n"]).collect();
         self.0.send_raw(sent.as_bytes()).expect("write to redis-server");

@@ -8,7 +8,7 @@ use kontiki_shard::{Command, Controller, Op, SlotSet};
 use kontiki_types::{GroupId, Index, NodeId};
 
 use super::*;
-use crate::routing_table::GroupPlace;
+use crate::routing_table::GroupPlacement;
 use crate::types::{NodeInfo, Readiness};
 
 mod mode;
@@ -28,14 +28,14 @@ fn controller() -> Controller {
     let nodes = vec![NodeId(1), NodeId(2), NodeId(3)];
     let mut controller = Controller::new();
     let groups = (1..=3).map(|group| (GroupId(group), nodes.clone())).collect();
-    tell(&mut controller, 1, Op::Join { groups });
+    apply(&mut controller, 1, Op::Join { groups });
     let part = |(index, text): (usize, &&str)| (slots(text), GroupId(index as u32 + 1));
     let parts = THIRDS.iter().enumerate().map(part).collect();
-    tell(&mut controller, 2, Op::Plan { at: None, parts });
+    apply(&mut controller, 2, Op::Plan { at: None, parts });
     controller
 }
 
-fn tell(controller: &mut Controller, index: u64, op: Op) {
+fn apply(controller: &mut Controller, index: u64, op: Op) {
     let session = kontiki_shard::Session {
         client: ClientId { incarnation: Incarnation(1), boot: 1, connection: 1 },
         seq: Seq(index),
@@ -64,7 +64,7 @@ fn routing_table(leaders: [u64; 3]) -> RoutingTable {
         readiness: Readiness::Ready,
         ..NodeInfo::default()
     };
-    let placement = |leader: u64| GroupPlace {
+    let placement = |leader: u64| GroupPlacement {
         leader: Some(NodeId(leader)).filter(|leader| leader.0 > 0),
         nodes: vec![NodeId(1), NodeId(2), NodeId(3)],
     };
@@ -83,18 +83,18 @@ fn host() -> FakeHost {
 }
 
 /// Returns a client that is not cluster-aware.
-fn plain() -> Client {
+fn plain_client() -> Client {
     Client::with(host())
 }
 
 /// Returns a client whose multi-slot commands are split by slot.
-fn cut() -> Client {
+fn splitting_client() -> Client {
     Client::with(FakeHost { cross_slot: CrossSlot::Refuse, ..host() })
 }
 
 /// Returns a client that has requested the slot map.
-fn asked() -> Client {
-    let mut client = plain();
+fn cluster_client() -> Client {
+    let mut client = plain_client();
     client.send("CLUSTER SLOTS");
     client.output();
     client
@@ -106,7 +106,7 @@ fn slot(number: u16) -> Slot {
 
 impl Client {
     /// Returns the pending requests with their targets, oldest first.
-    fn asks(&mut self) -> Vec<(u64, Target, Parsed)> {
+    fn take_requests(&mut self) -> Vec<(u64, Target, Parsed)> {
         let parsed = |ask: Ask| match ask {
             Ask::Read(read) => Parsed::Read(read),
             Ask::Write(write) => {
@@ -122,8 +122,8 @@ impl Client {
     }
 
     /// Returns the only pending request.
-    fn one_ask(&mut self) -> (u64, Target, Parsed) {
-        let mut requests = self.asks();
+    fn single_request(&mut self) -> (u64, Target, Parsed) {
+        let mut requests = self.take_requests();
         assert_eq!(requests.len(), 1, "{requests:?}");
         requests.remove(0)
     }
@@ -145,7 +145,7 @@ fn bulk(text: &str) -> Reply {
 }
 
 /// Builds a group's answer to a part: its result, and the slots that it did not serve.
-fn part(first: Reply, unserved: &str) -> Reply {
+fn part_reply(first: Reply, unserved: &str) -> Reply {
     let ranges: SlotRanges =
         if unserved.is_empty() { Vec::new() } else { slots(unserved).ranges().collect() };
     let number = |slot: Slot| Reply::Integer(i64::from(slot.get()));
@@ -159,29 +159,29 @@ fn ranges(text: &str) -> SlotRanges {
 
 #[test]
 fn plain_client_is_never_redirected() {
-    let mut client = plain();
+    let mut client = plain_client();
     client.send("GET a");
     client.send("SET b 1");
-    let targets: Vec<Target> = client.asks().into_iter().map(|(_, to, _)| to).collect();
+    let targets: Vec<Target> = client.take_requests().into_iter().map(|(_, to, _)| to).collect();
     assert_eq!(targets, [Target::Slot(slot(A)), Target::Slot(slot(B))]);
 }
 
 #[test]
 fn cluster_client_gets_moved() {
-    let mut client = asked();
+    let mut client = cluster_client();
     assert_eq!(client.reply("GET a"), "-MOVED 15495 10.0.0.3:7000\r\n");
     assert_eq!(client.reply("SET c 1"), "-MOVED 7365 10.0.0.2:7000\r\n");
     client.send("GET b");
-    assert_eq!(client.one_ask().1, Target::Slot(slot(B)));
+    assert_eq!(client.single_request().1, Target::Slot(slot(B)));
 }
 
 /// Regression test: ioredis with `scaleReads: "slave"` got into a redirect loop.
 #[test]
 fn read_is_redirected_only_once() {
-    let mut client = asked();
+    let mut client = cluster_client();
     assert_eq!(client.reply("GET a"), "-MOVED 15495 10.0.0.3:7000\r\n");
     client.send("STRLEN a");
-    assert_eq!(client.one_ask().1, Target::Slot(slot(A)));
+    assert_eq!(client.single_request().1, Target::Slot(slot(A)));
     client.answer(2, Reply::Integer(0));
     client.output();
     for _ in 0..2 {
@@ -201,15 +201,15 @@ fn no_redirect_without_a_leader() {
     });
     client.send("CLUSTER SHARDS");
     client.send("GET c");
-    assert_eq!(client.one_ask().1, Target::Slot(slot(C)));
+    assert_eq!(client.single_request().1, Target::Slot(slot(C)));
 }
 
 #[test]
 fn asking_and_readonly_prevent_redirects() {
-    let mut client = asked();
+    let mut client = cluster_client();
     assert_eq!(client.reply("ASKING"), "+OK\r\n");
     client.send("GET a");
-    assert_eq!(client.one_ask().1, Target::Slot(slot(A)));
+    assert_eq!(client.single_request().1, Target::Slot(slot(A)));
     client.answer(2, Reply::Nil);
     client.output();
     assert_eq!(
@@ -219,9 +219,9 @@ fn asking_and_readonly_prevent_redirects() {
     );
     client.reply("READONLY");
     client.send("GET a");
-    assert_eq!(client.asks().len(), 1, "a replica is here");
+    assert_eq!(client.take_requests().len(), 1, "a replica is here");
     assert!(client.send("SET a 1"));
-    assert!(client.asks().is_empty(), "but no leader");
+    assert!(client.take_requests().is_empty(), "but no leader");
     client.answer(5, Reply::Nil);
     assert_eq!(client.output(), "$-1\r\n-MOVED 15495 10.0.0.3:7000\r\n");
     client.reply("READWRITE");
@@ -235,16 +235,16 @@ fn redirect_setting_overrides_client() {
     let mut client = Client::with(FakeHost { redirect: Redirect::Never, ..host() });
     client.send("CLUSTER SLOTS");
     client.send("GET a");
-    assert_eq!(client.asks().len(), 1);
+    assert_eq!(client.take_requests().len(), 1);
 }
 
 #[test]
 fn oversized_merged_reply_is_an_error() {
-    let mut client = cut();
+    let mut client = splitting_client();
     client.connection = client.connection.with_reply_max(10);
     client.send("MGET a b");
     client.send("PING");
-    for (ticket, _, _) in client.asks() {
+    for (ticket, _, _) in client.take_requests() {
         client.answer(ticket, Reply::Array(vec![Reply::Bulk(Bytes::from_static(b"sixsix"))]));
     }
     let output = client.output();
@@ -254,9 +254,9 @@ fn oversized_merged_reply_is_an_error() {
 
 #[test]
 fn mget_is_split_and_merged_in_order() {
-    let mut client = cut();
+    let mut client = splitting_client();
     client.send("MGET a b none c {a}2");
-    let requests = client.asks();
+    let requests = client.take_requests();
     let keys = |names: &[&str]| names.iter().map(|name| Bytes::from(name.to_string())).collect();
     let mget = |names: &[&str]| Parsed::from(MGet { keys: keys(names) });
     let by_slot: BTreeMap<u64, Parsed> =
@@ -280,7 +280,7 @@ fn mget_is_split_and_merged_in_order() {
 
 #[test]
 fn write_parts_have_own_request_ids() {
-    let mut client = cut();
+    let mut client = splitting_client();
     client.send("DEL a b c {b}2");
     let writes = client.writes();
     let seqs: Vec<Seq> = writes.iter().map(|write| write.seq).collect();
@@ -302,7 +302,7 @@ fn write_parts_have_own_request_ids() {
 
 #[test]
 fn partial_write_failure_is_unknown() {
-    let mut client = cut();
+    let mut client = splitting_client();
     client.send("DEL a b c");
     client.answer(0, Reply::Integer(1));
     client.fail(1, Failure::Unavailable);
@@ -325,14 +325,14 @@ fn partial_write_failure_is_unknown() {
 
 #[test]
 fn parts_in_flight_are_bounded() {
-    let mut client = cut();
+    let mut client = splitting_client();
     let keys: Vec<String> = (0..2000).map(|number| format!("key:{number}")).collect();
     client.send(&format!("DEL {}", keys.join(" ")));
     let mut largest = 0;
     let (mut slots, mut deleted) = (0, 0);
     while !client.requests.is_empty() {
         largest = largest.max(client.requests.len());
-        for (ticket, _, parsed) in client.asks() {
+        for (ticket, _, parsed) in client.take_requests() {
             let Some(Del { keys }) = parsed.data() else { panic!("not a DEL") };
             (slots, deleted) = (slots + 1, deleted + keys.len());
             assert!(!client.send("PING"), "the pipeline is full");
@@ -349,7 +349,7 @@ fn parts_in_flight_are_bounded() {
 fn exec_rejects_whole_keyspace_commands() {
     let cross_slot = "-CROSSSLOT Keys in request don't hash to the same slot\r\n";
     for second in ["DBSIZE", "FLUSHALL", "SWAPDB 0 1"] {
-        let mut client = plain();
+        let mut client = plain_client();
         for command in ["MULTI", "SET a 1", second] {
             client.send(command);
         }
@@ -361,14 +361,14 @@ fn exec_rejects_whole_keyspace_commands() {
 
 #[test]
 fn single_slot_exec_targets_its_slot() {
-    let mut client = plain();
+    let mut client = plain_client();
     for command in ["MULTI", "INCR {a}n", "GET a", "PING", "EXEC"] {
         client.send(command);
     }
-    let (_, to, parsed) = client.one_ask();
+    let (_, to, parsed) = client.single_request();
     assert_eq!(to, Target::Slot(slot(A)));
     assert!(matches!(parsed, Parsed::Write(Write::Exec { commands, .. }) if commands.len() == 3));
-    let mut client = plain();
+    let mut client = plain_client();
     for command in ["MULTI", "PING", "CLUSTER KEYSLOT a"] {
         client.send(command);
     }
@@ -378,7 +378,7 @@ fn single_slot_exec_targets_its_slot() {
 
 #[test]
 fn queued_command_gets_moved() {
-    let mut client = asked();
+    let mut client = cluster_client();
     client.reply("MULTI");
     assert_eq!(client.reply("SET a 1"), "-MOVED 15495 10.0.0.3:7000\r\n");
     assert_eq!(
@@ -388,14 +388,14 @@ fn queued_command_gets_moved() {
     client.reply("MULTI");
     client.reply("SET b 1");
     client.send("EXEC");
-    assert_eq!(client.one_ask().1, Target::Slot(slot(B)));
+    assert_eq!(client.single_request().1, Target::Slot(slot(B)));
 }
 
 #[test]
 fn dbsize_retries_migrated_slots() {
-    let mut client = plain();
+    let mut client = plain_client();
     client.send("DBSIZE");
-    let requests = client.asks();
+    let requests = client.take_requests();
     let count = |text: &str| Parsed::Read(Read::CountSlots { slots: ranges(text) });
     let expected: Vec<_> = THIRDS
         .iter()
@@ -405,40 +405,40 @@ fn dbsize_retries_migrated_slots() {
         })
         .collect();
     assert_eq!(requests, expected);
-    client.answer(0, part(Reply::Integer(10), "100-199,300"));
+    client.answer(0, part_reply(Reply::Integer(10), "100-199,300"));
     let moved = (0, Target::Slot(slot(100)), count("100-199,300"));
-    assert_eq!(client.one_ask(), moved);
-    client.answer(2, part(Reply::Integer(30), ""));
-    client.answer(1, part(Reply::Integer(20), ""));
-    client.answer(0, part(Reply::Integer(4), "300"));
-    assert_eq!(client.one_ask(), (0, Target::Slot(slot(300)), count("300")));
+    assert_eq!(client.single_request(), moved);
+    client.answer(2, part_reply(Reply::Integer(30), ""));
+    client.answer(1, part_reply(Reply::Integer(20), ""));
+    client.answer(0, part_reply(Reply::Integer(4), "300"));
+    assert_eq!(client.single_request(), (0, Target::Slot(slot(300)), count("300")));
     assert_eq!(client.output(), "");
-    client.answer(0, part(Reply::Integer(1), ""));
+    client.answer(0, part_reply(Reply::Integer(1), ""));
     assert_eq!(client.output(), ":65\r\n");
 }
 
 #[test]
 fn keys_and_flushall_go_to_every_group() {
-    let mut client = plain();
+    let mut client = plain_client();
     client.send("KEYS x*");
-    for (index, (ticket, _, parsed)) in client.asks().into_iter().enumerate() {
+    for (index, (ticket, _, parsed)) in client.take_requests().into_iter().enumerate() {
         assert!(matches!(parsed, Parsed::Read(Read::KeysOfSlots { limit: u64::MAX, .. })));
-        client.answer(ticket, part(Reply::Array(vec![bulk(&format!("x{index}"))]), ""));
+        client.answer(ticket, part_reply(Reply::Array(vec![bulk(&format!("x{index}"))]), ""));
     }
     assert_eq!(client.output(), "*3\r\n$2\r\nx0\r\n$2\r\nx1\r\n$2\r\nx2\r\n");
     client.send("FLUSHALL");
-    let requests = client.asks();
+    let requests = client.take_requests();
     assert_eq!(requests.len(), 3);
     client.send("GET a");
     assert!(client.requests.is_empty(), "later commands wait for a flush");
     for (ticket, _, _) in requests {
-        client.answer(ticket, part(Reply::Ok, if ticket == 4 { "6000" } else { "" }));
+        client.answer(ticket, part_reply(Reply::Ok, if ticket == 4 { "6000" } else { "" }));
     }
     let writes = client.writes();
     assert_eq!((writes[0].seq, writes[0].slot, writes[0].after), (Seq(4), slot(6000), None));
-    client.answer(4, part(Reply::Ok, ""));
+    client.answer(4, part_reply(Reply::Ok, ""));
     assert_eq!(client.output(), "+OK\r\n");
-    assert_eq!(client.one_ask().1, Target::Slot(slot(A)));
+    assert_eq!(client.single_request().1, Target::Slot(slot(A)));
 }
 
 #[test]
@@ -450,14 +450,14 @@ fn cluster_client_sees_only_led_groups() {
     client.send("CLUSTER NODES");
     client.output();
     client.send("DBSIZE");
-    let requests = client.asks();
+    let requests = client.take_requests();
     assert_eq!(requests.len(), 2);
-    client.answer(requests[0].0, part(Reply::Integer(1), ""));
-    client.answer(requests[1].0, part(Reply::Integer(2), ""));
+    client.answer(requests[0].0, part_reply(Reply::Integer(1), ""));
+    client.answer(requests[1].0, part_reply(Reply::Integer(2), ""));
     assert_eq!(client.output(), ":3\r\n");
     // `SCAN` skips the slots led by other nodes.
     client.send("SCAN 0 COUNT 1");
-    let (ticket, to, _) = client.one_ask();
+    let (ticket, to, _) = client.single_request();
     assert_eq!(to, Target::Slot(slot(0)));
     let elsewhere = kontiki_kv::command::ScanPosition::start_of(slot(5461)).cursor();
     let first_of_third = kontiki_kv::command::ScanPosition::start_of(slot(10923)).cursor();
@@ -472,7 +472,7 @@ fn cluster_client_sees_only_led_groups() {
         format!("*2\r\n${}\r\n{cursor}\r\n*1\r\n$1\r\nb\r\n", cursor.len())
     );
     client.send(&format!("SCAN {cursor}"));
-    let (ticket, to, _) = client.one_ask();
+    let (ticket, to, _) = client.single_request();
     assert_eq!(to, Target::Slot(slot(10923)));
     client.answer(ticket, step(0, &["a"]));
     assert_eq!(client.output(), "*2\r\n$1\r\n0\r\n*1\r\n$1\r\na\r\n");
@@ -489,10 +489,10 @@ fn cluster_client_sees_only_led_groups() {
 
 #[test]
 fn sparse_scan_takes_bounded_steps() {
-    let mut client = plain();
+    let mut client = plain_client();
     client.send("SCAN 0 COUNT 2");
     let mut steps = 0;
-    while let Some((ticket, to, _)) = client.asks().pop() {
+    while let Some((ticket, to, _)) = client.take_requests().pop() {
         assert_eq!(to, Target::Slot(slot(steps * 100)));
         steps += 1;
         let next = kontiki_kv::command::ScanPosition::start_of(slot(steps * 100)).cursor();
@@ -505,15 +505,15 @@ fn sparse_scan_takes_bounded_steps() {
 
 #[test]
 fn randomkey_skips_empty_groups() {
-    let mut client = plain();
+    let mut client = plain_client();
     client.send("RANDOMKEY");
     let mut targets = Vec::new();
     for _ in 0..2 {
-        let (ticket, to, _) = client.one_ask();
+        let (ticket, to, _) = client.single_request();
         targets.push(to);
         client.answer(ticket, Reply::Nil);
     }
-    let (ticket, to, _) = client.one_ask();
+    let (ticket, to, _) = client.single_request();
     targets.push(to);
     client.answer(ticket, bulk("k"));
     assert_eq!(client.output(), "$1\r\nk\r\n");
@@ -539,7 +539,7 @@ fn wait_counts_replicas_of_written_groups() {
 
 #[test]
 fn slot_map_lists_leaders_and_replicas() {
-    let mut client = plain();
+    let mut client = plain_client();
     let name = |id: u64| format!("{:016x}{:024x}", 0xab00 + id, id);
     let node =
         |id: u64| format!("*4\r\n$8\r\n10.0.0.{id}\r\n:7000\r\n$40\r\n{}\r\n*0\r\n", name(id));
@@ -582,7 +582,7 @@ fn slot_map_lists_leaders_and_replicas() {
 
 #[test]
 fn slot_map_cache_follows_routing_table() {
-    let mut client = plain();
+    let mut client = plain_client();
     let before = client.reply("CLUSTER NODES");
     assert_eq!(client.reply("CLUSTER NODES"), before);
     client.host.routing_table = Arc::new(routing_table([2, 2, 3]));
@@ -597,7 +597,7 @@ fn slot_map_cache_follows_routing_table() {
 
 #[test]
 fn cluster_state_requires_all_leaders() {
-    let mut client = plain();
+    let mut client = plain_client();
     let info = client.reply("CLUSTER INFO");
     for line in ["cluster_state:ok", "cluster_slots_ok:16384", "cluster_size:3"] {
         assert!(info.contains(line), "{info}");
@@ -613,12 +613,12 @@ fn cluster_state_requires_all_leaders() {
 fn unowned_slots_wait_for_an_owner() {
     let mut routing_table = routing_table([1, 2, 3]);
     let mut controller = Controller::new();
-    tell(&mut controller, 1, Op::Join { groups: vec![(GroupId(1), vec![NodeId(1)])] });
+    apply(&mut controller, 1, Op::Join { groups: vec![(GroupId(1), vec![NodeId(1)])] });
     routing_table.configuration = Some(Arc::new(controller.configuration().clone()));
     let mut client =
         Client::with(FakeHost { routing_table: Arc::new(routing_table), ..FakeHost::default() });
     client.send("DBSIZE");
-    assert_eq!(client.one_ask().1, Target::Slot(slot(0)), "it waits for an owner");
+    assert_eq!(client.single_request().1, Target::Slot(slot(0)), "it waits for an owner");
     client.fail(0, Failure::Unavailable);
     client.output();
     assert_eq!(
@@ -626,34 +626,38 @@ fn unowned_slots_wait_for_an_owner() {
         "-CLUSTERDOWN No slot has an owner that is known\r\n"
     );
     client.send("GET a");
-    assert_eq!(client.one_ask().1, Target::Slot(slot(A)), "so does a client that has the map");
+    assert_eq!(
+        client.single_request().1,
+        Target::Slot(slot(A)),
+        "so does a client that has the map"
+    );
 }
 
 #[test]
 fn no_redirect_to_unreachable_leader() {
-    let mut client = asked();
+    let mut client = cluster_client();
     let mut routing_table = routing_table([1, 2, 3]);
     routing_table.nodes.get_mut(&NodeId(3)).expect("a node").1 = false;
     client.host.routing_table = Arc::new(routing_table);
     client.send("SET a 1");
-    assert_eq!(client.one_ask().1, Target::Slot(slot(A)));
+    assert_eq!(client.single_request().1, Target::Slot(slot(A)));
     assert_eq!(client.connection.output().len(), 0);
 }
 
 #[test]
 fn keys_in_slot_commands_are_forwarded() {
-    let mut client = plain();
+    let mut client = plain_client();
     assert_eq!(client.reply("CLUSTER KEYSLOT a"), ":15495\r\n");
     client.send("CLUSTER COUNTKEYSINSLOT 15495");
-    let (ticket, to, parsed) = client.one_ask();
+    let (ticket, to, parsed) = client.single_request();
     assert_eq!(to, Target::Slot(slot(A)));
     assert_eq!(parsed, Parsed::Read(Read::CountSlots { slots: ranges("15495") }));
-    client.answer(ticket, part(Reply::Integer(7), ""));
+    client.answer(ticket, part_reply(Reply::Integer(7), ""));
     assert_eq!(client.output(), ":7\r\n");
     client.send("CLUSTER GETKEYSINSLOT 15495 2");
-    let (ticket, _, parsed) = client.one_ask();
+    let (ticket, _, parsed) = client.single_request();
     assert!(matches!(parsed, Parsed::Read(Read::KeysOfSlots { limit: 2, pattern: None, .. })));
-    client.answer(ticket, part(Reply::Array(vec![bulk("a")]), ""));
+    client.answer(ticket, part_reply(Reply::Array(vec![bulk("a")]), ""));
     assert_eq!(client.output(), "*1\r\n$1\r\na\r\n");
     assert_eq!(client.reply("CLUSTER COUNTKEYSINSLOT 16384"), "-ERR Invalid slot\r\n");
     assert_eq!(
@@ -664,7 +668,7 @@ fn keys_in_slot_commands_are_forwarded() {
 
 #[test]
 fn reconfiguration_commands_name_the_equivalent() {
-    let mut client = plain();
+    let mut client = plain_client();
     for (command, equivalent) in [
         ("CLUSTER MEET 10.0.0.4 7000", "kontiki cluster add-node"),
         ("CLUSTER ADDSLOTS 1", "kontiki cluster rebalance"),
@@ -690,7 +694,7 @@ fn unsharded_store_serves_cluster_clients() {
     assert!(client.reply("CLUSTER INFO").contains("cluster_state:ok"));
     for command in ["GET a", "MSET a 1 b 2", "DBSIZE", "DEL a b"] {
         client.send(command);
-        let (ticket, to, _) = client.one_ask();
+        let (ticket, to, _) = client.single_request();
         assert_eq!(to, Target::Group(GroupId(1)), "{command}");
         client.answer(ticket, Reply::Integer(0));
     }
@@ -705,7 +709,7 @@ fn tls_client_gets_tls_ports() {
     }
     let mut client =
         Client::with(FakeHost { routing_table: Arc::new(routing_table), ..FakeHost::default() });
-    client.connection = client.connection.at(Port::Tls);
+    client.connection = client.connection.with_port(Port::Tls);
     for (command, port) in [
         ("CLUSTER SLOTS", ":7400\r\n"),
         ("CLUSTER SHARDS", "tls-port\r\n:7400\r\n"),
@@ -719,5 +723,5 @@ fn tls_client_gets_tls_ports() {
     assert_eq!(client.reply("SET c 1"), "-MOVED 7365 10.0.0.2:7400\r\n");
     // The leader, node 3, has no TLS port, so the command is forwarded.
     client.send("SET a 1");
-    assert_eq!(client.asks().len(), 1);
+    assert_eq!(client.take_requests().len(), 1);
 }

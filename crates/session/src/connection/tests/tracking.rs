@@ -2,7 +2,7 @@
 
 use kontiki_kv::ChangedKeys;
 
-use super::redis_parity::{Ours, Server, numbers, without_ids};
+use super::redis_parity::{Kontiki, Server, random_below, without_ids};
 use super::*;
 
 const COMMANDS: [&str; 34] = [
@@ -43,12 +43,12 @@ const COMMANDS: [&str; 34] = [
 ];
 
 /// The prefix of an invalidation push, before its keys.
-const CHANGED: &str = ">2\r\n$10\r\ninvalidate\r\n";
+const INVALIDATE: &str = ">2\r\n$10\r\ninvalidate\r\n";
 
 /// Removes the invalidations from the output, since Redis sends `BCAST` invalidations at
 /// unpredictable points.
-fn without_changes(output: &str) -> String {
-    let mut parts = output.split(CHANGED);
+fn without_invalidations(output: &str) -> String {
+    let mut parts = output.split(INVALIDATE);
     let mut rest = parts.next().unwrap_or_default().to_owned();
     for part in parts {
         let mut lines = part.split_inclusive("\r\n");
@@ -65,8 +65,8 @@ fn without_changes(output: &str) -> String {
 fn tracking_matches_redis() {
     let Some(server) = Server::start() else { return };
     let mut redis = server.connect();
-    let mut ours = Ours::default();
-    let mut below = numbers();
+    let mut ours = Kontiki::default();
+    let mut below = random_below();
     let sequences: Vec<Vec<&str>> = (0..4000)
         .map(|_| {
             let first = ["HELLO 3", "CLIENT TRACKING ON", COMMANDS[below(COMMANDS.len())]];
@@ -77,12 +77,12 @@ fn tracking_matches_redis() {
         .collect();
     let mut invalidations = 0;
     for batch in sequences.chunks(500) {
-        for (sequence, theirs) in batch.iter().zip(redis.answers(batch)) {
+        for (sequence, theirs) in batch.iter().zip(redis.run_pipelined(batch)) {
             let outputs =
-                [ours.answers_one_by_one(sequence), theirs].map(|output| without_ids(&output));
-            invalidations += outputs[0].matches(CHANGED).count();
+                [ours.run_unpipelined(sequence), theirs].map(|output| without_ids(&output));
+            invalidations += outputs[0].matches(INVALIDATE).count();
             let [ours, theirs] = match sequence.iter().any(|command| command.contains("BCAST")) {
-                true => outputs.map(|output| without_changes(&output)),
+                true => outputs.map(|output| without_invalidations(&output)),
                 false => outputs,
             };
             assert_eq!(ours, theirs, "{sequence:?}");
@@ -98,13 +98,13 @@ fn stale_reply_is_followed_by_invalidation() {
     client.send("CLIENT TRACKING ON");
     client.send("GET a");
     let changed = ChangedKeys { all: false, keys: vec![(None, "a".into())] };
-    client.host.with_tracking(&mut |table| table.touch(changed.clone(), |_| None));
-    client.hear();
+    client.host.with_tracking(&mut |table| table.invalidate_changed(changed.clone(), |_| None));
+    client.deliver_pushes();
     client.output();
     let ticket = client.tickets()[0];
     client.answer(ticket, Reply::Integer(1));
-    client.hear();
-    assert_eq!(client.output(), format!(":1\r\n{CHANGED}*1\r\n$1\r\na\r\n"));
+    client.deliver_pushes();
+    assert_eq!(client.output(), format!(":1\r\n{INVALIDATE}*1\r\n$1\r\na\r\n"));
 }
 
 #[test]
@@ -113,7 +113,7 @@ fn redirected_invalidation_is_a_resp2_message() {
     client.send("SUBSCRIBE __redis__:invalidate");
     client.output();
     let receive = |client: &mut Client, keys, is_redirected| {
-        client.connection.hear(&Heard::Changed { keys, is_redirected });
+        client.connection.write_push(&Push::Changed { keys, is_redirected });
         client.output()
     };
     let header = "*3\r\n$7\r\nmessage\r\n$20\r\n__redis__:invalidate\r\n";

@@ -12,10 +12,10 @@ fn users(version: u64, rules: &[&str]) -> Users {
         let mut words = rules.split(' ').map(|word| Bytes::from(word.to_owned()));
         (words.next().expect("a name"), words.collect::<Vec<_>>())
     };
-    Users::made_of(version, rules.iter().map(words).collect()).expect("rules")
+    Users::from_rules(version, rules.iter().map(words).collect()).expect("rules")
 }
 
-fn come(client: &mut Client, users: &Users) {
+fn answer_with_users(client: &mut Client, users: &Users) {
     let ticket = client.requests.pop().expect("a request").ticket;
     client.answer(ticket, Reply::Array(vec![Reply::Ok, Reply::Bulk(users.to_bytes())]));
 }
@@ -26,7 +26,7 @@ fn login_completes_before_later_commands() {
     for login in ["AUTH ann x", "HELLO 2 AUTH ann x"] {
         let mut client = Client::new();
         assert!(!client.send(login) || !client.connection.accepts());
-        come(&mut client, &ann);
+        answer_with_users(&mut client, &ann);
         client.output();
         for (command, expected) in [
             ("SET a 1", "-NOPERM this user has no permissions to run the 'set' command\r\n"),
@@ -46,7 +46,7 @@ fn login_completes_before_later_commands() {
 fn rule_change_applies_to_open_connections() {
     let mut client = Client::new();
     client.send("AUTH ann x");
-    come(&mut client, &users(1, &["ann on nopass +ping"]));
+    answer_with_users(&mut client, &users(1, &["ann on nopass +ping"]));
     client.send("PING");
     assert_eq!(client.output(), "+OK\r\n+PONG\r\n");
     client.host.update_users(users(2, &["ann on nopass +echo"]), false);
@@ -61,7 +61,7 @@ fn rule_change_applies_to_open_connections() {
 fn failed_login_keeps_the_user() {
     let mut client = Client::new();
     client.send("AUTH ann x");
-    come(&mut client, &users(1, &["ann off nopass +@all"]));
+    answer_with_users(&mut client, &users(1, &["ann off nopass +@all"]));
     client.send("ACL WHOAMI");
     let wrong = "-WRONGPASS invalid username-password pair or user is disabled.\r\n";
     assert_eq!(client.output(), format!("{wrong}$7\r\ndefault\r\n"));
@@ -86,7 +86,7 @@ fn users_require_the_cluster_version() {
 fn logged_in(rules: &str) -> Client {
     let mut client = Client::new();
     client.send("AUTH ann x");
-    come(&mut client, &users(1, &[rules]));
+    answer_with_users(&mut client, &users(1, &[rules]));
     assert_eq!(client.output(), "+OK\r\n");
     client
 }
@@ -138,7 +138,8 @@ fn queued_script_uses_rules_at_exec() {
     let rules = "ann on nopass +@all ~a";
     let commands = submitted(&mut exec_under(&["EVAL text 0"], rules));
     let script: &scripts::Eval = commands[0].data().expect("a script");
-    let user = kontiki_kv::command::users::of_script(script.user.as_ref().expect("a user"));
+    let user =
+        kontiki_kv::command::users::decode_script_user(script.user.as_ref().expect("a user"));
     assert_eq!(user, **users(2, &[rules]).get(b"ann").expect("a user"));
 }
 
@@ -163,7 +164,7 @@ fn login_reuses_unchanged_users() {
     let mut client = logged_in(rules);
     let before = client.host.users();
     client.send("AUTH ann x");
-    come(&mut client, &users(1, &[rules]));
+    answer_with_users(&mut client, &users(1, &[rules]));
     assert_eq!(client.output(), "+OK\r\n");
     assert!(Arc::ptr_eq(&before, &client.host.users()));
 }

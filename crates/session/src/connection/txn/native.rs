@@ -40,19 +40,19 @@ pub fn native_command(
             "ERR in a store of several groups only Redis clients can use this command",
         ));
     }
-    routing.admit(command)
+    routing.adapt_to_cluster_version(command)
 }
 
 /// A native client's cross-group transaction in progress. It has at most one request in flight.
 #[derive(Debug)]
-pub struct StampedWrite {
+pub struct NativeTxn {
     connection: Connection,
     state: CommandState,
 }
 
-impl StampedWrite {
+impl NativeTxn {
     /// Returns the target of a native client's write, or `None` if its keys span groups and it must
-    /// run as a `StampedWrite`.
+    /// run as a `NativeTxn`.
     pub fn target(write: &Write, routing: &RoutingTable) -> Option<Target> {
         if !routing.is_sharded() {
             return Some(Target::Group(FIRST_GROUP));
@@ -82,7 +82,7 @@ impl StampedWrite {
     ) -> Self {
         let host = host.as_host();
         let mut connection = Connection::new(0, session, true, limits);
-        let txn = Box::new(CrossGroupTxn::of_stamped(write, request_id));
+        let txn = Box::new(CrossGroupTxn::with_request_id(write, request_id));
         let state = connection.begin_txn(txn, host, requests);
         Self { connection, state }
     }
@@ -108,7 +108,7 @@ impl StampedWrite {
     pub fn result(&self) -> Option<Answer> {
         let CommandState::Ready(reply) = &self.state else { return None };
         Some(match reply {
-            Reply::Error(line) => match Failure::named(line) {
+            Reply::Error(line) => match Failure::from_line(line) {
                 Some(failure) => Answer::Failed(failure),
                 None => Answer::Reply(reply.clone()),
             },

@@ -15,7 +15,7 @@ use kontiki_kv::command::keyspace::{DbSize, Flush, Keys, RandomKey, ScanRequest}
 use kontiki_kv::command::{Gather, Parsed, Read, ScanPosition, SlotRanges, Spread, Write};
 use kontiki_types::{GroupId, NodeId, SLOTS, Seq, Slot};
 
-use super::two_phase_commit::ASKED_MAX;
+use super::two_phase_commit::SCRIPT_SEARCH_GROUPS_MAX;
 use crate::connection::pipeline::order::OrderScope;
 use crate::connection::{CommandState, Connection, error};
 use crate::host::Host;
@@ -43,7 +43,7 @@ enum Merge {
     Flush,
     /// `SCRIPT` subcommands: the groups' combined reply. A script exists if all groups have it, or
     /// any group if `one_will_do`.
-    Scripts { found: Option<Reply>, one_will_do: bool },
+    Scripts { found: Option<Reply>, any_suffices: bool },
     /// `RANDOMKEY`: the key from the first non-empty group. `next` holds the groups left to try.
     Random { choice: u64, next: VecDeque<GroupId>, found: Option<Reply> },
     /// `SCAN`, which continues while it has found too few keys.
@@ -52,9 +52,9 @@ enum Merge {
 
 #[derive(Debug)]
 struct Scan {
-    asked: ScanRequest,
+    request: ScanRequest,
     /// Restricts the scan to the slots that this node leads.
-    only: Option<NodeId>,
+    node: Option<NodeId>,
     steps: usize,
     found: Vec<Reply>,
     cursor: u64,
@@ -63,12 +63,12 @@ struct Scan {
 #[derive(Debug)]
 struct Part {
     /// The request to send; `None` once it is sent.
-    ask: Option<(Parsed, Target)>,
+    request: Option<(Parsed, Target)>,
     /// Sequence number of the write in flight.
     seq: Option<Seq>,
     is_done: bool,
     /// For `MGET`, the positions of this part's values.
-    places: Vec<usize>,
+    positions: Vec<usize>,
 }
 
 /// A scatter-gather command.
@@ -77,9 +77,9 @@ pub(crate) struct ScatterGather {
     merge: Merge,
     parts: Vec<Part>,
     /// Parts with a request to send.
-    waiting: VecDeque<usize>,
+    unsent: VecDeque<usize>,
     /// Number of parts in flight.
-    open: usize,
+    in_flight: usize,
     is_write: bool,
     /// The database, if the command is confined to one.
     database: Option<u8>,
@@ -94,17 +94,17 @@ pub(crate) struct ScatterGather {
 impl ScatterGather {
     fn new(merge: Merge, is_write: bool, requests: Vec<(Parsed, Target, Vec<usize>)>) -> Self {
         let part = |(parsed, to, positions)| Part {
-            ask: Some((parsed, to)),
+            request: Some((parsed, to)),
             seq: None,
             is_done: false,
-            places: positions,
+            positions,
         };
         let parts: Vec<Part> = requests.into_iter().map(part).collect();
         Self {
             merge,
-            waiting: (0..parts.len()).collect(),
+            unsent: (0..parts.len()).collect(),
             parts,
-            open: 0,
+            in_flight: 0,
             is_write,
             database: None,
             watched: None,
@@ -122,14 +122,14 @@ impl ScatterGather {
             Gather::Sum => Merge::Sum(0),
             Gather::Values => Merge::Values(vec![Reply::Nil; keys.len()]),
         };
-        Some(Self::cut(merge, matches!(command, Parsed::Write(_)), keys, part))
+        Some(Self::split_keys(merge, matches!(command, Parsed::Write(_)), keys, part))
     }
 
     /// Splits a multi-slot `WATCH` by slot.
     pub(crate) fn watch(keys: Vec<Bytes>) -> Self {
         let versions = |keys| Parsed::Read(Read::Versions { keys });
         let merge = Merge::Values(vec![Reply::Nil; keys.len()]);
-        Self { watched: Some(keys.clone()), ..Self::cut(merge, false, keys, versions) }
+        Self { watched: Some(keys.clone()), ..Self::split_keys(merge, false, keys, versions) }
     }
 
     /// Returns the keys, if this is a `WATCH`.
@@ -137,7 +137,7 @@ impl ScatterGather {
         self.watched.as_ref()
     }
 
-    fn cut(
+    fn split_keys(
         merge: Merge,
         is_write: bool,
         keys: Vec<Bytes>,
@@ -158,7 +158,7 @@ impl ScatterGather {
 
     /// Splits a whole-keyspace command by group, optionally restricted to the groups led by `node`.
     /// Returns `None` for any other command.
-    pub(crate) fn of_everything(
+    pub(crate) fn by_group(
         command: &Parsed,
         routing: &RoutingTable,
         node: Option<NodeId>,
@@ -179,25 +179,28 @@ impl ScatterGather {
         } else {
             return None;
         };
-        let parts = groups_of(routing, node).into_values();
+        let parts = slots_by_group(routing, node).into_values();
         Some(Self::over_slots(merge, parts.map(|slots| (slots, None)).collect()))
     }
 
     fn in_each_group(command: &Parsed, routing: &RoutingTable) -> Self {
         let first_slots =
-            groups_of(routing, None).into_values().filter_map(|slots| slots.first().copied());
+            slots_by_group(routing, None).into_values().filter_map(|slots| slots.first().copied());
         let requests = first_slots
             .map(|(first_slot, _)| (command.clone(), Target::Slot(first_slot), Vec::new()));
         let requests: Vec<_> = requests.collect();
-        // A gateway looks for a missing script in at most `ASKED_MAX` other groups.
-        let merge = Merge::Scripts { found: None, one_will_do: requests.len() <= ASKED_MAX + 1 };
+        // A gateway looks for a missing script in at most `SCRIPT_SEARCH_GROUPS_MAX` other groups.
+        let merge = Merge::Scripts {
+            found: None,
+            any_suffices: requests.len() <= SCRIPT_SEARCH_GROUPS_MAX + 1,
+        };
         Self::new(merge, matches!(command, Parsed::Write(_)), requests)
     }
 
     fn over_slots(merge: Merge, parts: Vec<(SlotRanges, Option<Target>)>) -> Self {
         let requests = parts.into_iter().map(|(slots, to)| {
             let first_slot = slots.first().map_or(Slot::default(), |(first, _)| *first);
-            (merge.over(slots), to.unwrap_or(Target::Slot(first_slot)), Vec::new())
+            (merge.command_for(slots), to.unwrap_or(Target::Slot(first_slot)), Vec::new())
         });
         let requests = requests.collect();
         let is_write = matches!(merge, Merge::Flush);
@@ -219,7 +222,7 @@ impl ScatterGather {
     /// which weights them by their slot counts.
     fn random(choice: u64, routing: &RoutingTable, node: Option<NodeId>) -> Self {
         let mut groups: VecDeque<GroupId> =
-            groups_of(routing, node).into_keys().flatten().collect();
+            slots_by_group(routing, node).into_keys().flatten().collect();
         let slot = Slot::new((choice % u64::from(SLOTS)) as u16);
         let first = slot.and_then(|slot| routing.owner(slot));
         if let Some(index) = groups.iter().position(|group| Some(*group) == first) {
@@ -227,15 +230,15 @@ impl ScatterGather {
         }
         let first = groups.pop_front();
         let requests = first.map(|group| {
-            let read = RandomKey { choice: mixed(choice) }.into();
+            let read = RandomKey { choice: remix(choice) }.into();
             (read, Target::Group(group), Vec::new())
         });
-        let merge = Merge::Random { choice: mixed(choice), next: groups, found: None };
+        let merge = Merge::Random { choice: remix(choice), next: groups, found: None };
         Self::new(merge, false, requests.into_iter().collect())
     }
 
     fn scan(scan: Scan, from: ScanPosition, routing: &RoutingTable) -> Self {
-        let requests = scan.ask(from, routing).map(|(read, to)| (read, to, Vec::new()));
+        let requests = scan.request_from(from, routing).map(|(read, to)| (read, to, Vec::new()));
         Self::new(Merge::Scan(scan), false, requests.into_iter().collect())
     }
 
@@ -249,13 +252,13 @@ impl ScatterGather {
     }
 
     /// Returns the next part to send, unless too many are in flight.
-    pub(crate) fn next(&mut self) -> Option<(usize, Parsed, Target)> {
-        if self.open >= PARTS_MAX {
+    pub(crate) fn next_request(&mut self) -> Option<(usize, Parsed, Target)> {
+        if self.in_flight >= PARTS_MAX {
             return None;
         }
-        let index = self.waiting.pop_front()?;
-        let (parsed, to) = self.parts.get_mut(index)?.ask.take()?;
-        self.open += 1;
+        let index = self.unsent.pop_front()?;
+        let (parsed, to) = self.parts.get_mut(index)?.request.take()?;
+        self.in_flight += 1;
         let parsed = match self.database {
             Some(database) => parsed.in_database(database),
             None => parsed,
@@ -269,7 +272,7 @@ impl ScatterGather {
     }
 
     /// Records the sequence number of a part's write.
-    pub(crate) fn numbered(&mut self, index: usize, seq: Seq) {
+    pub(crate) fn set_seq(&mut self, index: usize, seq: Seq) {
         if let Some(part) = self.parts.get_mut(index) {
             part.seq = Some(seq);
         }
@@ -277,17 +280,18 @@ impl ScatterGather {
 
     /// Marks a part as answered, and returns its sequence number, if any. Returns `None` if the
     /// part was not in flight.
-    pub(crate) fn answered(&mut self, index: usize) -> Option<Option<Seq>> {
-        let part = self.parts.get_mut(index).filter(|part| part.ask.is_none() && !part.is_done)?;
+    pub(crate) fn complete_part(&mut self, index: usize) -> Option<Option<Seq>> {
+        let part =
+            self.parts.get_mut(index).filter(|part| part.request.is_none() && !part.is_done)?;
         part.is_done = true;
-        self.open = self.open.saturating_sub(1);
+        self.in_flight = self.in_flight.saturating_sub(1);
         Some(part.seq.take())
     }
 
     /// Records a failed part, and cancels the parts not yet sent.
     pub(crate) fn failed(&mut self, line: &[u8], may_be_applied: bool) {
-        self.failed += 1 + self.waiting.len();
-        self.waiting.clear();
+        self.failed += 1 + self.unsent.len();
+        self.unsent.clear();
         self.is_applied |= may_be_applied;
         self.first_failure.get_or_insert_with(|| Bytes::copy_from_slice(line));
     }
@@ -303,9 +307,11 @@ impl ScatterGather {
         }
         self.is_applied |= self.is_write;
         let Some(part) = self.parts.get_mut(index) else { return };
-        match self.merge.take(reply, &part.places, routing) {
+        match self.merge.merge_reply(reply, &part.positions, routing) {
             Ok(None) => {}
-            Ok(Some(follow_up)) if self.first_failure.is_none() => self.ask_more(index, follow_up),
+            Ok(Some(follow_up)) if self.first_failure.is_none() => {
+                self.schedule_follow_up(index, follow_up)
+            }
             Ok(Some(_)) => self.failed += 1,
             Err(Unexpected) => {
                 self.failed(b"ERR a part of the command got an answer of no use", true)
@@ -313,16 +319,16 @@ impl ScatterGather {
         }
     }
 
-    fn ask_more(&mut self, index: usize, follow_up: (Parsed, Target)) {
+    fn schedule_follow_up(&mut self, index: usize, follow_up: (Parsed, Target)) {
         let Some(part) = self.parts.get_mut(index) else { return };
-        part.ask = Some(follow_up);
+        part.request = Some(follow_up);
         part.is_done = false;
-        self.waiting.push_back(index);
+        self.unsent.push_back(index);
     }
 
     /// Returns whether all parts are done.
     pub(crate) fn is_done(&self) -> bool {
-        self.open == 0 && self.waiting.is_empty()
+        self.in_flight == 0 && self.unsent.is_empty()
     }
 
     /// Returns the command's reply.
@@ -347,7 +353,7 @@ struct Unexpected;
 
 impl Merge {
     /// Returns the command for these slot ranges.
-    fn over(&self, slots: SlotRanges) -> Parsed {
+    fn command_for(&self, slots: SlotRanges) -> Parsed {
         match self {
             Self::Flush => Parsed::Write(Write::FlushSlots { slots }),
             Self::Keys { found, pattern, limit } => {
@@ -359,7 +365,7 @@ impl Merge {
     }
 
     /// Merges a part's reply. Returns the follow-up request, if any.
-    fn take(
+    fn merge_reply(
         &mut self,
         reply: Reply,
         positions: &[usize],
@@ -384,8 +390,8 @@ impl Merge {
                 let read = RandomKey { choice: *choice }.into();
                 Ok(next.pop_front().map(|group| (read, Target::Group(group))))
             }
-            (Self::Scan(scan), Reply::Array(parts)) => scan.take(parts, routing),
-            (Self::Scripts { found, one_will_do }, reply) => {
+            (Self::Scan(scan), Reply::Array(parts)) => scan.merge_reply(parts, routing),
+            (Self::Scripts { found, any_suffices: one_will_do }, reply) => {
                 *found = Some(match (found.take(), reply) {
                     (Some(Reply::Array(all)), Reply::Array(more)) => {
                         let decisive = Reply::Integer(i64::from(*one_will_do));
@@ -407,11 +413,11 @@ impl Merge {
                     (Self::Flush, Reply::Ok) => {}
                     _ => return Err(Unexpected),
                 }
-                let remaining = ranges(&remaining)?;
+                let remaining = parse_ranges(&remaining)?;
                 Ok(remaining
                     .first()
                     .copied()
-                    .map(|(first_slot, _)| (self.over(remaining), Target::Slot(first_slot))))
+                    .map(|(first_slot, _)| (self.command_for(remaining), Target::Slot(first_slot))))
             }
             _ => Err(Unexpected),
         }
@@ -434,24 +440,24 @@ impl Merge {
 
 impl Scan {
     fn new(request: ScanRequest, node: Option<NodeId>) -> Self {
-        Self { asked: request, only: node, steps: 0, found: Vec::new(), cursor: 0 }
+        Self { request, node, steps: 0, found: Vec::new(), cursor: 0 }
     }
 
     /// Returns the request for the keys from `from` on, or `None` if no slots remain.
-    fn ask(&self, from: ScanPosition, routing: &RoutingTable) -> Option<(Parsed, Target)> {
-        let from = match self.only {
+    fn request_from(&self, from: ScanPosition, routing: &RoutingTable) -> Option<(Parsed, Target)> {
+        let from = match self.node {
             None => from,
-            Some(node) => match first_led(routing, node, from.slot())? {
+            Some(node) => match first_slot_led_by(routing, node, from.slot())? {
                 slot if slot == from.slot() => from,
                 slot => ScanPosition::start_of(slot),
             },
         };
-        let count = self.asked.count.saturating_sub(self.found.len() as u64).max(1);
-        let read = ScanRequest { from, count, ..self.asked.clone() };
+        let count = self.request.count.saturating_sub(self.found.len() as u64).max(1);
+        let read = ScanRequest { from, count, ..self.request.clone() };
         Some((read.into(), Target::Slot(from.slot())))
     }
 
-    fn take(
+    fn merge_reply(
         &mut self,
         parts: Vec<Reply>,
         routing: &RoutingTable,
@@ -467,10 +473,10 @@ impl Scan {
         if cursor == 0 {
             return Ok(None);
         }
-        let Some((read, to)) = self.ask(ScanPosition::from_cursor(cursor), routing) else {
+        let Some((read, to)) = self.request_from(ScanPosition::from_cursor(cursor), routing) else {
             return Ok(None);
         };
-        if self.found.len() as u64 >= self.asked.count || self.steps >= SCAN_STEPS_MAX {
+        if self.found.len() as u64 >= self.request.count || self.steps >= SCAN_STEPS_MAX {
             self.cursor = ScanRequest::of(&read).map_or(0, |next| next.from.cursor());
             return Ok(None);
         }
@@ -488,17 +494,17 @@ impl Connection {
         host: &dyn Host,
         requests: &mut Vec<Request>,
     ) -> CommandState {
-        while let Some((index, command, to)) = parts.next() {
+        while let Some((index, command, to)) = parts.next_request() {
             let ask = match command {
                 Parsed::Read(read) => Ask::Read(read),
                 Parsed::Write(write) => {
-                    match self.request_ids.assign(&write, home(&write, to), host) {
+                    match self.request_ids.assign(&write, record_slot(&write, to), host) {
                         Ok(write) => {
-                            parts.numbered(index, write.seq);
+                            parts.set_seq(index, write.seq);
                             Ask::Write(write)
                         }
                         Err(refusal) => {
-                            parts.answered(index);
+                            parts.complete_part(index);
                             parts.on_reply(index, refusal, &host.routing_table());
                             continue;
                         }
@@ -530,7 +536,7 @@ impl Connection {
         answer: Answer,
         host: &dyn Host,
     ) {
-        let Some(seq) = parts.answered(index) else { return };
+        let Some(seq) = parts.complete_part(index) else { return };
         if let Some(seq) = seq {
             self.request_ids.complete(seq);
         }
@@ -544,19 +550,19 @@ impl Connection {
 }
 
 /// Returns the slot that stores the completion record of a write to `to`.
-fn home(write: &Write, to: Target) -> Slot {
+fn record_slot(write: &Write, to: Target) -> Slot {
     if let Target::Slot(slot) = to { slot } else { write.home_slot() }
 }
 
 /// Returns the first slot at or after `from` whose group is led by `node`.
-fn first_led(routing: &RoutingTable, node: NodeId, from: Slot) -> Option<Slot> {
+fn first_slot_led_by(routing: &RoutingTable, node: NodeId, from: Slot) -> Option<Slot> {
     let mut slots = (from.get()..SLOTS).filter_map(Slot::new);
     slots.find(|slot| routing.owner(*slot).and_then(|group| routing.leader(group)) == Some(node))
 }
 
 /// Returns the slots of each group, or only of those led by `only`. Unowned slots are listed under
 /// `None`.
-fn groups_of(
+fn slots_by_group(
     routing: &RoutingTable,
     only: Option<NodeId>,
 ) -> BTreeMap<Option<GroupId>, SlotRanges> {
@@ -572,7 +578,7 @@ fn groups_of(
     groups
 }
 
-fn ranges(numbers: &[Reply]) -> Result<SlotRanges, Unexpected> {
+fn parse_ranges(numbers: &[Reply]) -> Result<SlotRanges, Unexpected> {
     let slot = |number: &Reply| match number {
         Reply::Integer(number) => u16::try_from(*number).ok().and_then(Slot::new),
         _ => None,
@@ -585,6 +591,6 @@ fn ranges(numbers: &[Reply]) -> Result<SlotRanges, Unexpected> {
 }
 
 /// Remixes `choice`, so that the group and the key within it are chosen independently.
-fn mixed(choice: u64) -> u64 {
+fn remix(choice: u64) -> u64 {
     (choice ^ choice >> 31).wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }

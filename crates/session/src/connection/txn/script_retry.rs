@@ -43,7 +43,7 @@ impl Connection {
         match Lacked::read(&reply) {
             None => CommandState::Ready(reply),
             Some(missing) if is_last && self.in_flight.is_idle() => {
-                let txn = Box::new(CrossGroupTxn::of_write(script.write));
+                let txn = Box::new(CrossGroupTxn::from_write(script.write));
                 self.rerun_script(txn, (ticket, missing), host, requests)
             }
             Some(missing) if missing.keys.is_empty() => {

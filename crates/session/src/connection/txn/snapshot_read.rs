@@ -29,10 +29,10 @@ use crate::types::{Answer, Ask, Failure, Request, Target};
 
 /// Maximum bytes of values that the gateway processes itself, which stalls the thread's other
 /// clients for under a millisecond. Above it, the coordinator executes the command.
-const CARRIED_MAX: usize = 256 << 10;
+const FETCHED_BYTES_MAX: usize = 256 << 10;
 
 /// Number of failed validations after which the read falls back to locking.
-const ATTEMPTS: u32 = 4;
+const ATTEMPTS_MAX: u32 = 4;
 
 /// A snapshot read in progress.
 #[derive(Debug)]
@@ -41,18 +41,18 @@ pub(crate) struct SnapshotRead {
     /// The watched keys and their expected versions, or `None` for a single command outside a
     /// transaction.
     watched: Option<Vec<(Bytes, u64)>>,
-    shares: Vec<ReadPart>,
+    parts: Vec<ReadPart>,
     /// Whether to split by slot instead of by group, because a group did not serve a slot or its
     /// reply was too large.
     is_by_slot: bool,
     attempts: u32,
     /// Number of tickets used by earlier rounds.
-    asked: u64,
+    tickets_used: u64,
     /// Number of parts sent in this round, and number not yet answered.
     sent: usize,
-    left: usize,
+    pending: usize,
     /// Bytes of values fetched for commands that the gateway executes.
-    carried: usize,
+    fetched_bytes: usize,
 }
 
 /// The part of a snapshot read that goes to one group or slot.
@@ -61,7 +61,7 @@ struct ReadPart {
     to: Target,
     reads: Vec<Parsed>,
     /// For each read, the index of its command and the positions of its keys in that command.
-    places: Vec<(usize, Vec<usize>)>,
+    positions: Vec<(usize, Vec<usize>)>,
     watched: Vec<Bytes>,
     replies: Vec<Reply>,
     /// The key versions from the first round, once known.
@@ -73,21 +73,21 @@ enum ReadStep {
     /// Wait for the remaining answers.
     Wait,
     /// Start the validation round.
-    Compare,
+    Validate,
     /// Restart from the first round.
-    Again,
+    Restart,
     Done(Reply),
 }
 
 impl SnapshotRead {
     /// Plans a snapshot read for a multi-slot command. Returns `None` if it cannot be split.
-    pub(crate) fn of_command(command: &Parsed, routing: &RoutingTable) -> Option<Self> {
+    pub(crate) fn for_command(command: &Parsed, routing: &RoutingTable) -> Option<Self> {
         Self::new(vec![command.clone()], None, routing)
     }
 
     /// Plans a snapshot read for a multi-slot transaction. Returns `None` if it writes or cannot be
     /// split.
-    pub(crate) fn of_exec(
+    pub(crate) fn for_exec(
         commands: &[Parsed],
         watched: &[(Bytes, u64)],
         routing: &RoutingTable,
@@ -101,31 +101,31 @@ impl SnapshotRead {
         routing: &RoutingTable,
     ) -> Option<Self> {
         // Older releases do not support these reads.
-        routing.admit(Parsed::Read(Read::Unsettled {})).ok()?;
+        routing.adapt_to_cluster_version(Parsed::Read(Read::Unsettled {})).ok()?;
         let (parts, is_by_slot) = (Vec::new(), false);
         let (attempts, tickets_used, sent, pending) = (0, 0, 0, 0);
         let new = Self {
             commands,
             watched,
-            shares: parts,
+            parts,
             is_by_slot,
             attempts,
-            asked: tickets_used,
+            tickets_used,
             sent,
-            left: pending,
-            carried: 0,
+            pending,
+            fetched_bytes: 0,
         };
-        let parts = new.cut(routing).filter(|parts| !parts.is_empty())?;
-        Some(Self { shares: parts, ..new })
+        let parts = new.split(routing).filter(|parts| !parts.is_empty())?;
+        Some(Self { parts, ..new })
     }
 
     /// Returns the number of parts.
     pub(crate) fn len(&self) -> usize {
-        self.shares.len()
+        self.parts.len()
     }
 
     /// Splits the commands by target. Returns `None` if a command cannot be split.
-    fn cut(&self, routing: &RoutingTable) -> Option<Vec<ReadPart>> {
+    fn split(&self, routing: &RoutingTable) -> Option<Vec<ReadPart>> {
         let target_of = |key: &Bytes| {
             let slot = Slot::of(key);
             let group = routing.owner(slot).filter(|_| !self.is_by_slot);
@@ -162,7 +162,7 @@ impl SnapshotRead {
                 };
                 update_part(to, &mut |update_part| {
                     update_part.reads.push(read.clone());
-                    update_part.places.push((command_index, positions.clone()));
+                    update_part.positions.push((command_index, positions.clone()));
                 });
             }
         }
@@ -174,12 +174,12 @@ impl SnapshotRead {
 
     /// Handles the answer to part `index` of the current round.
     fn accept(&mut self, index: usize, answer: Answer, now: LogTime) -> ReadStep {
-        let (is_single_part, fetched_bytes_max) = (self.shares.len() == 1, self.carried_max());
-        let Some(part) = self.shares.get_mut(index) else { return ReadStep::Wait };
+        let (is_single_part, fetched_bytes_max) = (self.parts.len() == 1, self.fetched_bytes_max());
+        let Some(part) = self.parts.get_mut(index) else { return ReadStep::Wait };
         let reply = match answer {
             Answer::Failed(Failure::NotHere | Failure::ReplyTooLarge) if !self.is_by_slot => {
                 self.is_by_slot = true;
-                return ReadStep::Again;
+                return ReadStep::Restart;
             }
             answer => into_reply(answer),
         };
@@ -187,7 +187,7 @@ impl SnapshotRead {
             (Reply::Array(versions), Some(previous)) if versions.len() == previous.len() => {
                 if versions != *previous {
                     self.attempts += 1;
-                    return ReadStep::Again;
+                    return ReadStep::Restart;
                 }
                 false
             }
@@ -195,10 +195,10 @@ impl SnapshotRead {
                 Ok([Reply::Array(replies), Reply::Array(versions)])
                     if replies.len() == part.reads.len() =>
                 {
-                    self.carried += carried_bytes(&part.reads, &replies);
-                    if self.carried > fetched_bytes_max {
-                        self.attempts = ATTEMPTS;
-                        return ReadStep::Again;
+                    self.fetched_bytes += fetched_value_bytes(&part.reads, &replies);
+                    if self.fetched_bytes > fetched_bytes_max {
+                        self.attempts = ATTEMPTS_MAX;
+                        return ReadStep::Restart;
                     }
                     (part.replies, part.versions) = (replies, Some(versions));
                     true
@@ -208,10 +208,10 @@ impl SnapshotRead {
             (failure @ Reply::Error(_), _) => return ReadStep::Done(failure),
             _ => return ReadStep::Done(error(UNEXPECTED_ANSWER)),
         };
-        self.left -= 1;
-        match self.left {
+        self.pending -= 1;
+        match self.pending {
             0 if is_first_round && !is_single_part && !injected(InjectedBug::ReadGroupByGroup) => {
-                ReadStep::Compare
+                ReadStep::Validate
             }
             0 => ReadStep::Done(self.finish(now)),
             _ => ReadStep::Wait,
@@ -219,20 +219,20 @@ impl SnapshotRead {
     }
 
     /// Returns the maximum bytes of values that the gateway may process for these commands.
-    fn carried_max(&self) -> usize {
+    fn fetched_bytes_max(&self) -> usize {
         let long_from = |command: &Parsed| match command {
             Parsed::Read(read) => read.long_from(),
             Parsed::Write(_) => usize::MAX,
         };
-        self.commands.iter().map(long_from).fold(CARRIED_MAX, usize::min)
+        self.commands.iter().map(long_from).fold(FETCHED_BYTES_MAX, usize::min)
     }
 
     /// Returns the request for the next unsent part, if any.
-    fn ask(&mut self, first: u64) -> Option<Request> {
-        let part = self.shares.get(self.sent)?;
-        let ticket = first + self.asked + self.sent as u64;
+    fn next_request(&mut self, first: u64) -> Option<Request> {
+        let part = self.parts.get(self.sent)?;
+        let ticket = first + self.tickets_used + self.sent as u64;
         self.sent += 1;
-        Some(Request { ticket, to: part.to, ask: part.ask() })
+        Some(Request { ticket, to: part.to, ask: part.request() })
     }
 
     /// Assembles the reply from the validated parts.
@@ -240,11 +240,11 @@ impl SnapshotRead {
         if self.has_changed() {
             return Reply::NilArray;
         }
-        let mut merged: Vec<Reply> = self.commands.iter().map(blank).collect();
+        let mut merged: Vec<Reply> = self.commands.iter().map(initial_reply).collect();
         let mut fetched: BTreeMap<usize, Vec<(Bytes, Option<TransferredValue>)>> = BTreeMap::new();
-        for part in &mut self.shares {
+        for part in &mut self.parts {
             let replies = part.reads.iter().zip(part.replies.drain(..));
-            for ((command_index, positions), (read, reply)) in part.places.iter().zip(replies) {
+            for ((command_index, positions), (read, reply)) in part.positions.iter().zip(replies) {
                 if let Parsed::Read(Read::Values { keys }) = read {
                     let Ok(Values(values)) = Values::read(&reply) else {
                         return error(UNEXPECTED_ANSWER);
@@ -278,7 +278,7 @@ impl SnapshotRead {
     fn has_changed(&self) -> bool {
         let expected: BTreeMap<&Bytes, u64> =
             self.watched.iter().flatten().map(|(key, version)| (key, *version)).collect();
-        self.shares.iter().any(|part| {
+        self.parts.iter().any(|part| {
             let versions = part.versions.iter().flatten().rev();
             part.watched.iter().rev().zip(versions).any(|(key, version)| {
                 let expected = expected.get(key).map(|version| version.cast_signed());
@@ -288,12 +288,12 @@ impl SnapshotRead {
     }
 
     /// Converts the read into a transaction that locks its keys.
-    fn held(&self) -> CrossGroupTxn {
+    fn to_txn(&self) -> CrossGroupTxn {
         match (&self.watched, &self.commands[..]) {
-            (None, [command]) => CrossGroupTxn::of_command(command.clone()),
+            (None, [command]) => CrossGroupTxn::from_command(command.clone()),
             (watched, commands) => {
                 let watched = watched.clone().unwrap_or_default();
-                CrossGroupTxn::of_write(scripts::exec(watched, commands.to_vec()))
+                CrossGroupTxn::from_write(scripts::exec(watched, commands.to_vec()))
             }
         }
     }
@@ -304,10 +304,10 @@ const UNEXPECTED_ANSWER: &str = "ERR a group gave an answer of no use";
 impl ReadPart {
     fn new(to: Target) -> Self {
         let (reads, positions, watched) = (Vec::new(), Vec::new(), Vec::new());
-        Self { to, reads, places: positions, watched, replies: Vec::new(), versions: None }
+        Self { to, reads, positions, watched, replies: Vec::new(), versions: None }
     }
 
-    fn ask(&self) -> Ask {
+    fn request(&self) -> Ask {
         let read = Read::Dated { reads: self.reads.clone(), watched: self.watched.clone() };
         Ask::Read(match self.versions {
             None => read,
@@ -321,7 +321,7 @@ impl ReadPart {
 }
 
 /// Returns a command's initial reply, into which the parts are merged.
-fn blank(command: &Parsed) -> Reply {
+fn initial_reply(command: &Parsed) -> Reply {
     match (command, command.spread()) {
         (Parsed::Read(Read::Answer(reply)), _) => reply.clone(),
         (_, Spread::BySlot { gather: Gather::Sum, .. }) => Reply::Integer(0),
@@ -333,7 +333,7 @@ fn blank(command: &Parsed) -> Reply {
 }
 
 /// Returns the bytes of fetched values in a part's replies.
-fn carried_bytes(reads: &[Parsed], replies: &[Reply]) -> usize {
+fn fetched_value_bytes(reads: &[Parsed], replies: &[Reply]) -> usize {
     let pair = reads.iter().zip(replies);
     let values = pair.filter(|(read, _)| matches!(read, Parsed::Read(Read::Values { .. })));
     values.map(|(_, reply)| if let Reply::Bulk(bytes) = reply { bytes.len() } else { 0 }).sum()
@@ -362,8 +362,8 @@ impl Connection {
         first: u64,
         requests: &mut Vec<Request>,
     ) -> CommandState {
-        (snapshot.sent, snapshot.left) = (0, snapshot.shares.len());
-        requests.extend((0..PARTS_MAX).map_while(|_| snapshot.ask(first)));
+        (snapshot.sent, snapshot.pending) = (0, snapshot.parts.len());
+        requests.extend((0..PARTS_MAX).map_while(|_| snapshot.next_request(first)));
         CommandState::SnapshotRead(snapshot)
     }
 
@@ -377,24 +377,27 @@ impl Connection {
         requests: &mut Vec<Request>,
     ) -> CommandState {
         // Ignore late answers from earlier rounds.
-        let Some(index) = index.checked_sub(snapshot.asked) else {
+        let Some(index) = index.checked_sub(snapshot.tickets_used) else {
             return CommandState::SnapshotRead(snapshot);
         };
-        let tickets_used = snapshot.asked + snapshot.shares.len() as u64;
+        let tickets_used = snapshot.tickets_used + snapshot.parts.len() as u64;
         match snapshot.accept(index as usize, answer, host.log_time()) {
             ReadStep::Wait => {
-                requests.extend(snapshot.ask(first));
+                requests.extend(snapshot.next_request(first));
                 CommandState::SnapshotRead(snapshot)
             }
-            ReadStep::Compare => {
-                snapshot.asked = tickets_used;
+            ReadStep::Validate => {
+                snapshot.tickets_used = tickets_used;
                 self.start_snapshot_round(snapshot, first, requests)
             }
-            ReadStep::Again => {
-                (snapshot.asked, snapshot.carried) = (tickets_used, 0);
-                match snapshot.cut(&host.routing_table()).filter(|_| snapshot.attempts < ATTEMPTS) {
+            ReadStep::Restart => {
+                (snapshot.tickets_used, snapshot.fetched_bytes) = (tickets_used, 0);
+                match snapshot
+                    .split(&host.routing_table())
+                    .filter(|_| snapshot.attempts < ATTEMPTS_MAX)
+                {
                     Some(parts) => {
-                        snapshot.shares = parts;
+                        snapshot.parts = parts;
                         self.start_snapshot_round(snapshot, first, requests)
                     }
                     None => {
@@ -402,7 +405,7 @@ impl Connection {
                         // Fall back to locking the keys.
                         self.in_flight.begin_write(OrderScope::Wide, Seq(0));
                         self.begin_txn_at(
-                            Box::new(snapshot.held()),
+                            Box::new(snapshot.to_txn()),
                             (first, tickets_used),
                             host,
                             requests,

@@ -23,13 +23,14 @@ use kontiki_kv::command::keyspace::SwapDb;
 use kontiki_kv::command::scripts::{self, ExecScripts, Lacked, ScriptText};
 use kontiki_kv::command::{Parsed, Read, Write, functions};
 use kontiki_kv::{
-    Decision, Reply, RequestId, TransferredValue, TxnId, TxnStep, Values, WITHDRAWN, lacked_slots,
+    Decision, Reply, RequestId, TransferredValue, TxnId, TxnStep, Values, WITHDRAWN,
+    is_missing_slots_error,
 };
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{GroupId, Instant, LogTime, Seq, Slot};
 
 use crate::connection::cluster::CROSS_SLOT;
-use crate::connection::pipeline::logged_reads::as_write;
+use crate::connection::pipeline::logged_reads::wrap_in_exec;
 use crate::connection::pipeline::order::OrderScope;
 use crate::connection::pipeline::request_ids::retry_deadline;
 use crate::connection::{CommandState, Connection, error, into_reply};
@@ -37,69 +38,69 @@ use crate::host::{CrossSlot, Host};
 use crate::types::{Answer, Ask, Failure, Request, Target};
 
 /// Tickets reserved per transaction, since each request needs its own.
-pub(crate) const TICKETS: u64 = 1 << 20;
+pub(crate) const TICKETS_PER_TXN: u64 = 1 << 20;
 
 /// Time after the first attempt during which retries may start.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum number of groups searched for a script's source. A script that one group lacks is
 /// usually new to all of them.
-pub(crate) const ASKED_MAX: usize = 8;
+pub(crate) const SCRIPT_SEARCH_GROUPS_MAX: usize = 8;
 
 /// A transaction that spans slots or contains scripts.
 #[derive(Debug)]
 pub(crate) struct CrossGroupTxn {
     write: Write,
     /// Whether it wraps a single command, whose reply must be unwrapped from the result array.
-    is_read: bool,
+    unwraps_reply: bool,
     keys: BTreeSet<Bytes>,
     /// The watched keys and their versions.
     watched: BTreeMap<Bytes, u64>,
     /// Whether the libraries of its function calls have been fetched.
     has_libraries: bool,
     /// SHA-1s of the scripts that the coordinator lacks.
-    unknown: BTreeSet<Bytes>,
+    missing_scripts: BTreeSet<Bytes>,
     /// The request id of a native client, which may retry the transaction.
-    stamp: Option<RequestId>,
+    request_id: Option<RequestId>,
     stage: Stage,
     /// The slot that stores the completion record.
-    home: Slot,
+    record_slot: Slot,
     /// Deadline for starting another attempt.
-    until: Instant,
+    retry_until: Instant,
     /// Ticket offset of the request in flight, and its sequence number if it is a write.
-    place: u64,
+    ticket_offset: u64,
     seq: Option<Seq>,
 }
 
 #[derive(Debug)]
 enum Stage {
     /// Locating the slots of these keys, one at a time.
-    Seeking(Vec<Bytes>),
+    LocatingSlots(Vec<Bytes>),
     /// Fetching function libraries.
-    Learning,
+    FetchingLibraries,
     /// Fetching the script with this SHA-1 from a group. The listed groups are tried next.
-    Finding(Bytes, Vec<GroupId>),
+    FetchingScript(Bytes, Vec<GroupId>),
     /// Executing as an ordinary write, because one group owns all keys.
-    Alone,
-    Holding(Attempt),
-    Deciding(Attempt),
+    SingleGroup,
+    Preparing(Attempt),
+    Committing(Attempt),
     /// Resolving an in-doubt write after its group lost the slot or its leader. Before the write is
     /// retried with a new sequence number, the slot of its completion record is asked whether any
     /// copy took effect.
-    Withdrawing(TxnId, Option<Attempt>),
-    Releasing(Attempt, AfterUnlock),
+    Resolving(TxnId, Option<Attempt>),
+    Unlocking(Attempt, AfterUnlock),
 }
 
 impl Stage {
     /// Returns whether the request in flight may commit the write.
     fn may_commit(&self) -> bool {
-        matches!(self, Self::Alone | Self::Deciding(_))
+        matches!(self, Self::SingleGroup | Self::Committing(_))
     }
 }
 
 #[derive(Debug)]
 enum AfterUnlock {
-    Again,
+    Retry,
     Answer(Reply),
 }
 
@@ -108,46 +109,46 @@ struct Attempt {
     id: TxnId,
     /// The deadline of the commit.
     deadline: LogTime,
-    home: Slot,
-    group: GroupId,
-    own: Vec<Bytes>,
+    record_slot: Slot,
+    coordinator: GroupId,
+    coordinator_keys: Vec<Bytes>,
     /// The participants not yet prepared, with the next one last.
-    left: Vec<(GroupId, Vec<Bytes>)>,
+    unprepared: Vec<(GroupId, Vec<Bytes>)>,
     /// The participants that hold locks, or may.
-    holders: Vec<(GroupId, Vec<Bytes>)>,
+    prepared: Vec<(GroupId, Vec<Bytes>)>,
     values: Vec<(Bytes, Option<TransferredValue>)>,
 }
 
 /// A transaction's next step.
 enum TxnAction {
-    Ask(Target, Ask),
+    Send(Target, Ask),
     Done(Reply),
 }
 
 impl CrossGroupTxn {
     /// Creates a transaction for a multi-slot command.
-    pub(crate) fn of_command(command: Parsed) -> Self {
+    pub(crate) fn from_command(command: Parsed) -> Self {
         match command {
-            Parsed::Read(read) => Self::new(as_write(read), true),
+            Parsed::Read(read) => Self::new(wrap_in_exec(read), true),
             Parsed::Write(write) => Self::new(write, false),
         }
     }
 
     /// Creates a transaction for a command whose keys depend on stored data, such as `SORT` with
     /// `BY`.
-    pub(crate) fn of_search(command: Parsed) -> Self {
+    pub(crate) fn with_dynamic_keys(command: Parsed) -> Self {
         let commands = vec![command];
         Self::new(ExecScripts { watched: Vec::new(), commands }.into(), true)
     }
 
     /// Creates a transaction for an `EXEC` or a script.
-    pub(crate) fn of_write(write: Write) -> Self {
+    pub(crate) fn from_write(write: Write) -> Self {
         Self::new(write, false)
     }
 
     /// Creates a transaction for a native client, which may retry it under `request_id`.
-    pub(crate) fn of_stamped(write: Write, request_id: RequestId) -> Self {
-        Self { stamp: Some(request_id), ..Self::new(write, false) }
+    pub(crate) fn with_request_id(write: Write, request_id: RequestId) -> Self {
+        Self { request_id: Some(request_id), ..Self::new(write, false) }
     }
 
     fn new(write: Write, is_read: bool) -> Self {
@@ -157,29 +158,29 @@ impl CrossGroupTxn {
             }
             _ => BTreeMap::new(),
         };
-        let record_slot = home_of(&write);
+        let record_slot = record_slot_of(&write);
         let mut keys = BTreeSet::new();
         write.each_key(&mut |key| {
             keys.insert(key.clone());
         });
         Self {
             write,
-            is_read,
+            unwraps_reply: is_read,
             keys,
             watched,
             has_libraries: false,
-            unknown: BTreeSet::new(),
-            stamp: None,
-            stage: Stage::Learning,
-            home: record_slot,
-            until: Instant(0),
-            place: 0,
+            missing_scripts: BTreeSet::new(),
+            request_id: None,
+            stage: Stage::FetchingLibraries,
+            record_slot,
+            retry_until: Instant(0),
+            ticket_offset: 0,
             seq: None,
         }
     }
 
     /// Returns one key per slot.
-    fn one_in_each_slot(&self) -> Vec<Bytes> {
+    fn one_key_per_slot(&self) -> Vec<Bytes> {
         let slots: BTreeMap<Slot, &Bytes> =
             self.keys.iter().map(|key| (Slot::of(key), key)).collect();
         slots.into_values().cloned().collect()
@@ -212,7 +213,7 @@ impl Connection {
         requests: &mut Vec<Request>,
     ) -> CommandState {
         self.in_flight.begin_write(OrderScope::Wide, Seq(0));
-        txn.until = self.clock() + RETRY_TIMEOUT;
+        txn.retry_until = self.clock() + RETRY_TIMEOUT;
         let next = self.begin_attempt(&mut txn, host);
         self.advance_txn(txn, self.queue.next_ticket(), next, requests)
     }
@@ -226,7 +227,7 @@ impl Connection {
         host: &dyn Host,
         requests: &mut Vec<Request>,
     ) -> CommandState {
-        (txn.place, txn.until) = (tickets_used, self.clock() + RETRY_TIMEOUT);
+        (txn.ticket_offset, txn.retry_until) = (tickets_used, self.clock() + RETRY_TIMEOUT);
         let next = self.begin_attempt(&mut txn, host);
         self.advance_txn(txn, first, next, requests)
     }
@@ -240,10 +241,10 @@ impl Connection {
         host: &dyn Host,
         requests: &mut Vec<Request>,
     ) -> CommandState {
-        self.queue.set_next_ticket(ticket + TICKETS);
+        self.queue.set_next_ticket(ticket + TICKETS_PER_TXN);
         self.in_flight.begin_write(OrderScope::Wide, Seq(0));
-        txn.until = self.clock() + RETRY_TIMEOUT;
-        let next = self.begin_with(&mut txn, missing, host);
+        txn.retry_until = self.clock() + RETRY_TIMEOUT;
+        let next = self.restart_with(&mut txn, missing, host);
         self.advance_txn(txn, ticket, next, requests)
     }
 
@@ -256,7 +257,7 @@ impl Connection {
         host: &dyn Host,
         requests: &mut Vec<Request>,
     ) -> CommandState {
-        if offset != txn.place {
+        if offset != txn.ticket_offset {
             return CommandState::Txn(txn);
         }
         let seq = txn.seq.take();
@@ -265,21 +266,21 @@ impl Connection {
             let is_resolvable = match answer {
                 Answer::Failed(Failure::NotHere) => true,
                 Answer::Failed(Failure::Unknown) => {
-                    self.clock() < txn.until && !injected(InjectedBug::ReleasedInDoubt)
+                    self.clock() < txn.retry_until && !injected(InjectedBug::ReleasedInDoubt)
                 }
                 _ => false,
             };
             if is_resolvable && txn.stage.may_commit() {
-                return self.withdraw(txn, seq, first, host, requests);
+                return self.resolve_in_doubt(txn, seq, first, host, requests);
             }
             self.request_ids.complete(seq);
         }
-        let next = match std::mem::replace(&mut txn.stage, Stage::Alone) {
-            Stage::Seeking(remaining) => match answer {
-                Answer::Reply(_) => self.seek(&mut txn, remaining, host),
+        let next = match std::mem::replace(&mut txn.stage, Stage::SingleGroup) {
+            Stage::LocatingSlots(remaining) => match answer {
+                Answer::Reply(_) => self.locate_slots(&mut txn, remaining, host),
                 Answer::Failed(failure) => TxnAction::Done(error(failure.line())),
             },
-            Stage::Learning => match answer {
+            Stage::FetchingLibraries => match answer {
                 Answer::Reply(Reply::Array(libraries)) => {
                     txn.write = functions::with_libraries(&txn.write, libraries);
                     txn.has_libraries = true;
@@ -287,36 +288,36 @@ impl Connection {
                 }
                 answer => TxnAction::Done(into_reply(answer)),
             },
-            Stage::Finding(sha1, groups_left) => match answer {
+            Stage::FetchingScript(sha1, groups_left) => match answer {
                 Answer::Reply(Reply::Bulk(text)) => {
                     txn.write = scripts::with_text(&txn.write, &sha1, &text);
-                    self.find_scripts(&mut txn, host)
+                    self.fetch_scripts(&mut txn, host)
                 }
-                Answer::Reply(Reply::Nil) => self.find_script(&mut txn, sha1, groups_left, host),
+                Answer::Reply(Reply::Nil) => self.fetch_script(&mut txn, sha1, groups_left, host),
                 answer => TxnAction::Done(into_reply(answer)),
             },
-            Stage::Alone => self.on_reply(&mut txn, into_reply(answer), host),
-            Stage::Withdrawing(id, attempt) => {
+            Stage::SingleGroup => self.on_write_reply(&mut txn, into_reply(answer), host),
+            Stage::Resolving(id, attempt) => {
                 self.request_ids.complete(id.seq);
                 match (answer, attempt) {
                     (Answer::Reply(Reply::Integer(WITHDRAWN)), Some(attempt)) => {
-                        self.release(&mut txn, attempt, AfterUnlock::Again, host)
+                        self.unlock_next(&mut txn, attempt, AfterUnlock::Retry, host)
                     }
                     (Answer::Reply(Reply::Integer(WITHDRAWN)), None) => {
-                        self.begin_again(&mut txn, host)
+                        self.retry_txn(&mut txn, host)
                     }
                     (Answer::Reply(Reply::Array(mut replies)), _) if replies.len() == 2 => {
                         let reply = replies.swap_remove(1);
-                        self.on_reply(&mut txn, reply, host)
+                        self.on_write_reply(&mut txn, reply, host)
                     }
                     _ => TxnAction::Done(error(Failure::Unknown.line())),
                 }
             }
-            Stage::Holding(attempt) => self.held(&mut txn, attempt, answer, host),
-            Stage::Deciding(attempt) => self.decided(&mut txn, attempt, answer, host),
+            Stage::Preparing(attempt) => self.on_prepare_answer(&mut txn, attempt, answer, host),
+            Stage::Committing(attempt) => self.on_commit_answer(&mut txn, attempt, answer, host),
             // Ignore failures: the participant's recovery will release the locks.
-            Stage::Releasing(attempt, after_unlock) => {
-                self.release(&mut txn, attempt, after_unlock, host)
+            Stage::Unlocking(attempt, after_unlock) => {
+                self.unlock_next(&mut txn, attempt, after_unlock, host)
             }
         };
         self.advance_txn(txn, first, next, requests)
@@ -330,18 +331,18 @@ impl Connection {
         requests: &mut Vec<Request>,
     ) -> CommandState {
         match next {
-            TxnAction::Ask(to, ask) => {
-                txn.place += 1;
+            TxnAction::Send(to, ask) => {
+                txn.ticket_offset += 1;
                 if let Ask::Write(write) = &ask {
                     txn.seq = Some(write.seq);
                 }
-                requests.push(Request { ticket: first + txn.place, to, ask });
+                requests.push(Request { ticket: first + txn.ticket_offset, to, ask });
                 CommandState::Txn(txn)
             }
             TxnAction::Done(reply) => {
                 self.in_flight.end_write(OrderScope::Wide);
                 CommandState::Ready(match reply {
-                    Reply::Array(mut replies) if txn.is_read && replies.len() == 1 => {
+                    Reply::Array(mut replies) if txn.unwraps_reply && replies.len() == 1 => {
                         replies.pop().unwrap_or(Reply::Nil)
                     }
                     reply => reply,
@@ -352,7 +353,7 @@ impl Connection {
 
     /// Aborts the in-doubt write `seq` at the slot of its completion record, or learns that it has
     /// committed.
-    fn withdraw(
+    fn resolve_in_doubt(
         &mut self,
         mut txn: Box<CrossGroupTxn>,
         seq: Seq,
@@ -360,19 +361,19 @@ impl Connection {
         host: &dyn Host,
         requests: &mut Vec<Request>,
     ) -> CommandState {
-        let record_slot = txn.home;
-        let attempt = match std::mem::replace(&mut txn.stage, Stage::Alone) {
-            Stage::Deciding(attempt) => Some(attempt),
+        let record_slot = txn.record_slot;
+        let attempt = match std::mem::replace(&mut txn.stage, Stage::SingleGroup) {
+            Stage::Committing(attempt) => Some(attempt),
             _ => None,
         };
         let id = TxnId { client: self.request_ids.client(), seq };
         // This deadline is later than the write's.
         let deadline = retry_deadline(host);
         let step = TxnStep::Withdraw { id, home: record_slot, deadline };
-        let next = match self.request_ids.assign(&step_of(step), record_slot, host) {
+        let next = match self.request_ids.assign(&step_write(step), record_slot, host) {
             Ok(write) => {
-                txn.stage = Stage::Withdrawing(id, attempt);
-                TxnAction::Ask(Target::Slot(record_slot), Ask::Write(write))
+                txn.stage = Stage::Resolving(id, attempt);
+                TxnAction::Send(Target::Slot(record_slot), Ask::Write(write))
             }
             Err(_) => TxnAction::Done(error(Failure::Unknown.line())),
         };
@@ -380,22 +381,27 @@ impl Connection {
     }
 
     /// Handles the write's reply, and retries if slots, keys or scripts were missing.
-    fn on_reply(&mut self, txn: &mut CrossGroupTxn, reply: Reply, host: &dyn Host) -> TxnAction {
+    fn on_write_reply(
+        &mut self,
+        txn: &mut CrossGroupTxn,
+        reply: Reply,
+        host: &dyn Host,
+    ) -> TxnAction {
         let is_swapdb = txn.write.data::<SwapDb>().is_some();
-        if is_swapdb && lacked_slots(&reply) && self.clock() < txn.until {
-            return self.begin_again(txn, host);
+        if is_swapdb && is_missing_slots_error(&reply) && self.clock() < txn.retry_until {
+            return self.retry_txn(txn, host);
         }
         match Lacked::read(&reply) {
-            Some(_) if self.clock() >= txn.until => {
+            Some(_) if self.clock() >= txn.retry_until => {
                 TxnAction::Done(error(Failure::Overloaded.line()))
             }
-            Some(missing) => self.begin_with(txn, missing, host),
+            Some(missing) => self.restart_with(txn, missing, host),
             None => TxnAction::Done(reply),
         }
     }
 
     /// Restarts the transaction with the missing keys and scripts.
-    fn begin_with(
+    fn restart_with(
         &mut self,
         txn: &mut CrossGroupTxn,
         missing: Lacked,
@@ -405,23 +411,27 @@ impl Connection {
             return TxnAction::Done(error(CROSS_SLOT));
         }
         txn.keys.extend(missing.keys);
-        txn.unknown = missing.scripts;
-        self.find_scripts(txn, host)
+        txn.missing_scripts = missing.scripts;
+        self.fetch_scripts(txn, host)
     }
 
     /// Fetches the next script that the coordinator lacks, or starts the write if there is none.
-    fn find_scripts(&mut self, txn: &mut CrossGroupTxn, host: &dyn Host) -> TxnAction {
-        let Some(sha1) = txn.unknown.pop_first() else { return self.begin_attempt(txn, host) };
+    fn fetch_scripts(&mut self, txn: &mut CrossGroupTxn, host: &dyn Host) -> TxnAction {
+        let Some(sha1) = txn.missing_scripts.pop_first() else {
+            return self.begin_attempt(txn, host);
+        };
         let routing = host.routing_table();
-        let coordinator = routing.owner(txn.home);
+        let coordinator = routing.owner(txn.record_slot);
         let groups = routing.data_groups().map(|(group, _)| group);
-        let groups_left =
-            groups.filter(|group| Some(*group) != coordinator).take(ASKED_MAX).collect();
-        self.find_script(txn, sha1, groups_left, host)
+        let groups_left = groups
+            .filter(|group| Some(*group) != coordinator)
+            .take(SCRIPT_SEARCH_GROUPS_MAX)
+            .collect();
+        self.fetch_script(txn, sha1, groups_left, host)
     }
 
     /// Requests a script's source from the next group.
-    fn find_script(
+    fn fetch_script(
         &mut self,
         txn: &mut CrossGroupTxn,
         sha1: Bytes,
@@ -430,27 +440,27 @@ impl Connection {
     ) -> TxnAction {
         if let Some(group) = groups_left.pop() {
             let read = ScriptText { sum: sha1.clone() }.into();
-            txn.stage = Stage::Finding(sha1, groups_left);
-            return TxnAction::Ask(Target::Group(group), Ask::Read(read));
+            txn.stage = Stage::FetchingScript(sha1, groups_left);
+            return TxnAction::Send(Target::Group(group), Ask::Read(read));
         }
         if txn.write.data::<ExecScripts>().is_none() {
             return TxnAction::Done(error(scripts::NO_SCRIPT));
         }
         txn.write = scripts::with_text(&txn.write, &sha1, &scripts::UNKNOWN.into());
-        self.find_scripts(txn, host)
+        self.fetch_scripts(txn, host)
     }
 
     /// Restarts the transaction after an aborted attempt, locating its slots first.
-    fn begin_again(&mut self, txn: &mut CrossGroupTxn, host: &dyn Host) -> TxnAction {
-        if self.clock() >= txn.until {
+    fn retry_txn(&mut self, txn: &mut CrossGroupTxn, host: &dyn Host) -> TxnAction {
+        if self.clock() >= txn.retry_until {
             return TxnAction::Done(error(Failure::Overloaded.line()));
         }
-        let keys = txn.one_in_each_slot();
-        self.seek(txn, keys, host)
+        let keys = txn.one_key_per_slot();
+        self.locate_slots(txn, keys, host)
     }
 
     /// Locates the next slot with a read, which waits until the slot is served.
-    fn seek(
+    fn locate_slots(
         &mut self,
         txn: &mut CrossGroupTxn,
         mut keys: Vec<Bytes>,
@@ -458,15 +468,15 @@ impl Connection {
     ) -> TxnAction {
         let Some(key) = keys.pop() else { return self.begin_attempt(txn, host) };
         let to = Target::Slot(Slot::of(&key));
-        txn.stage = Stage::Seeking(keys);
-        TxnAction::Ask(to, Ask::Read(Read::Versions { keys: vec![key] }))
+        txn.stage = Stage::LocatingSlots(keys);
+        TxnAction::Send(to, Ask::Read(Read::Versions { keys: vec![key] }))
     }
 
     fn begin_attempt(&mut self, txn: &mut CrossGroupTxn, host: &dyn Host) -> TxnAction {
         if let Some(read) = functions::libraries_of(&txn.write).filter(|_| !txn.has_libraries) {
-            txn.stage = Stage::Learning;
+            txn.stage = Stage::FetchingLibraries;
             let to = Target::Slot(read.slot().unwrap_or_default());
-            return TxnAction::Ask(to, Ask::Read(read));
+            return TxnAction::Send(to, Ask::Read(read));
         }
         let routing = host.routing_table();
         let swapdb = txn.write.data::<SwapDb>();
@@ -480,17 +490,17 @@ impl Connection {
         for key in &txn.keys {
             match routing.owner(Slot::of(key)) {
                 Some(group) => groups.entry(group).or_default().push(key.clone()),
-                None => return self.seek(txn, vec![key.clone()], host),
+                None => return self.locate_slots(txn, vec![key.clone()], host),
             }
         }
         self.cluster.record_writes(groups.keys().copied());
         // The highest-numbered group is the coordinator.
         let Some((group, own_keys)) = groups.pop_last() else {
-            let record_slot = home_of(&txn.write);
+            let record_slot = record_slot_of(&txn.write);
             return self.submit_to_one_group(txn, record_slot, Target::Slot(record_slot), host);
         };
         let record_slot = own_keys.first().map(|key| Slot::of(key)).unwrap_or_default();
-        txn.home = record_slot;
+        txn.record_slot = record_slot;
         if groups.is_empty() && !needs_locks {
             let is_single_slot = own_keys.iter().all(|key| Slot::of(key) == record_slot);
             let to = if is_single_slot { Target::Slot(record_slot) } else { Target::Group(group) };
@@ -503,11 +513,11 @@ impl Connection {
         let attempt = Attempt {
             id,
             deadline,
-            home: record_slot,
-            group,
-            own: own_keys,
-            left: remaining,
-            holders,
+            record_slot,
+            coordinator: group,
+            coordinator_keys: own_keys,
+            unprepared: remaining,
+            prepared: holders,
             values,
         };
         self.prepare_next(txn, attempt, host)
@@ -521,13 +531,13 @@ impl Connection {
         to: Target,
         host: &dyn Host,
     ) -> TxnAction {
-        if txn.stamp.is_some() {
+        if txn.request_id.is_some() {
             // The caller must resubmit it as a single write under the client's request id.
             return TxnAction::Done(error(Failure::NotHere.line()));
         }
-        (txn.stage, txn.home) = (Stage::Alone, record_slot);
+        (txn.stage, txn.record_slot) = (Stage::SingleGroup, record_slot);
         match self.request_ids.assign(&txn.write, record_slot, host) {
-            Ok(write) => TxnAction::Ask(to, Ask::Write(write)),
+            Ok(write) => TxnAction::Send(to, Ask::Write(write)),
             Err(refusal) => TxnAction::Done(refusal),
         }
     }
@@ -539,12 +549,13 @@ impl Connection {
         mut attempt: Attempt,
         host: &dyn Host,
     ) -> TxnAction {
-        let Attempt { id, home: record_slot, deadline, .. } = attempt;
-        let Some((group, keys)) = attempt.left.pop() else {
-            let write = Box::new(txn.for_coordinator(&attempt.own));
-            let (own_keys, held) = (attempt.own.clone(), std::mem::take(&mut attempt.values));
+        let Attempt { id, record_slot, deadline, .. } = attempt;
+        let Some((group, keys)) = attempt.unprepared.pop() else {
+            let write = Box::new(txn.for_coordinator(&attempt.coordinator_keys));
+            let (own_keys, held) =
+                (attempt.coordinator_keys.clone(), std::mem::take(&mut attempt.values));
             let is_speculative = scripts::needs_leader(&write);
-            let request_id = txn.stamp.clone();
+            let request_id = txn.request_id.clone();
             let decision =
                 Decision { id, home: record_slot, own: own_keys, held, write, stamp: request_id };
             let step = match is_speculative {
@@ -552,17 +563,19 @@ impl Connection {
                 false => TxnStep::Decide(decision),
             };
             return match self.request_ids.assign_reserved(
-                &step_of(step),
+                &step_write(step),
                 id.seq,
                 deadline,
                 record_slot,
             ) {
                 Ok(write) => {
-                    let to = Target::Group(attempt.group);
-                    txn.stage = Stage::Deciding(attempt);
-                    TxnAction::Ask(to, Ask::Write(write))
+                    let to = Target::Group(attempt.coordinator);
+                    txn.stage = Stage::Committing(attempt);
+                    TxnAction::Send(to, Ask::Write(write))
                 }
-                Err(refusal) => self.give_up(txn, attempt, AfterUnlock::Answer(refusal), host),
+                Err(refusal) => {
+                    self.abort_attempt(txn, attempt, AfterUnlock::Answer(refusal), host)
+                }
             };
         };
         let watched = keys.iter().filter_map(|key| Some((key.clone(), *txn.watched.get(key)?)));
@@ -572,7 +585,7 @@ impl Connection {
         let frees = txn.write.only_frees(host.log_time());
         let has_record =
             |request_id: &RequestId| keys.iter().any(|key| Slot::of(key) == request_id.slot);
-        let (held, request_id) = (keys.clone(), txn.stamp.clone().filter(has_record));
+        let (held, request_id) = (keys.clone(), txn.request_id.clone().filter(has_record));
         let step = TxnStep::Hold {
             id,
             home: record_slot,
@@ -590,27 +603,30 @@ impl Connection {
         // The key of a `SWAPDB` stands for its group. Following its slot to another group would
         // lock that group twice, and leave the first group unlocked.
         let may_follow_slot = txn.write.data::<SwapDb>().is_none();
-        let to = match attempt.holders.is_empty() && is_single_slot && may_follow_slot {
+        let to = match attempt.prepared.is_empty() && is_single_slot && may_follow_slot {
             true => Target::Slot(slot),
             false => Target::Group(group),
         };
-        let step = match host.routing_table().admit(Parsed::Write(step_of(step))) {
-            Ok(Parsed::Write(step)) => step,
-            Ok(Parsed::Read(_)) => return TxnAction::Done(Reply::Nil),
-            Err(refusal) => return self.give_up(txn, attempt, AfterUnlock::Answer(refusal), host),
-        };
+        let step =
+            match host.routing_table().adapt_to_cluster_version(Parsed::Write(step_write(step))) {
+                Ok(Parsed::Write(step)) => step,
+                Ok(Parsed::Read(_)) => return TxnAction::Done(Reply::Nil),
+                Err(refusal) => {
+                    return self.abort_attempt(txn, attempt, AfterUnlock::Answer(refusal), host);
+                }
+            };
         match self.request_ids.assign(&step, slot, host) {
             Ok(write) => {
-                attempt.holders.push((group, keys));
-                txn.stage = Stage::Holding(attempt);
-                TxnAction::Ask(to, Ask::Write(write))
+                attempt.prepared.push((group, keys));
+                txn.stage = Stage::Preparing(attempt);
+                TxnAction::Send(to, Ask::Write(write))
             }
-            Err(refusal) => self.give_up(txn, attempt, AfterUnlock::Answer(refusal), host),
+            Err(refusal) => self.abort_attempt(txn, attempt, AfterUnlock::Answer(refusal), host),
         }
     }
 
     /// Handles a participant's answer to the prepare.
-    fn held(
+    fn on_prepare_answer(
         &mut self,
         txn: &mut CrossGroupTxn,
         mut attempt: Attempt,
@@ -619,15 +635,15 @@ impl Connection {
     ) -> TxnAction {
         let after_unlock = match answer {
             Answer::Reply(reply @ (Reply::NilArray | Reply::Error(_))) => {
-                attempt.holders.pop();
+                attempt.prepared.pop();
                 AfterUnlock::Answer(reply)
             }
             // An earlier copy of the transaction has committed, and this is its reply.
             Answer::Reply(Reply::Array(mut replies)) if replies.len() == 1 => {
-                attempt.holders.pop();
+                attempt.prepared.pop();
                 AfterUnlock::Answer(replies.pop().unwrap_or(Reply::Nil))
             }
-            Answer::Reply(reply) => match (Values::read(&reply), attempt.holders.last()) {
+            Answer::Reply(reply) => match (Values::read(&reply), attempt.prepared.last()) {
                 (Ok(Values(values)), Some((_, keys))) if values.len() == keys.len() => {
                     attempt.values.extend(keys.iter().cloned().zip(values));
                     return self.prepare_next(txn, attempt, host);
@@ -638,25 +654,27 @@ impl Connection {
             },
             // Nothing has committed. The participant may hold its locks, so it is unlocked along
             // with the others.
-            Answer::Failed(Failure::Unknown) if self.clock() < txn.until => AfterUnlock::Again,
+            Answer::Failed(Failure::Unknown) if self.clock() < txn.retry_until => {
+                AfterUnlock::Retry
+            }
             Answer::Failed(Failure::Unknown) => {
                 AfterUnlock::Answer(error(Failure::Unavailable.line()))
             }
             Answer::Failed(failure) => {
                 // If the participant holds the locks after all, its recovery will release them.
-                attempt.holders.pop();
+                attempt.prepared.pop();
                 match failure {
-                    Failure::NotHere => AfterUnlock::Again,
+                    Failure::NotHere => AfterUnlock::Retry,
                     failure => AfterUnlock::Answer(error(failure.line())),
                 }
             }
         };
-        self.give_up(txn, attempt, after_unlock, host)
+        self.abort_attempt(txn, attempt, after_unlock, host)
     }
 
     /// Handles the coordinator's answer to the commit. After a commit, the coordinator unlocks the
     /// participants.
-    fn decided(
+    fn on_commit_answer(
         &mut self,
         txn: &mut CrossGroupTxn,
         attempt: Attempt,
@@ -666,23 +684,23 @@ impl Connection {
         match answer {
             // The attempt took too long, and an abort record has fenced it.
             Answer::Failed(Failure::NumberReused) => {
-                self.release(txn, attempt, AfterUnlock::Again, host)
+                self.unlock_next(txn, attempt, AfterUnlock::Retry, host)
             }
             Answer::Failed(
                 failure @ (Failure::Overloaded
                 | Failure::StorageFull
                 | Failure::OutOfMemory
                 | Failure::TooLarge),
-            ) => self.release(txn, attempt, AfterUnlock::Answer(error(failure.line())), host),
+            ) => self.unlock_next(txn, attempt, AfterUnlock::Answer(error(failure.line())), host),
             answer @ Answer::Failed(_) if injected(InjectedBug::ReleasedInDoubt) => {
-                self.release(txn, attempt, AfterUnlock::Answer(into_reply(answer)), host)
+                self.unlock_next(txn, attempt, AfterUnlock::Answer(into_reply(answer)), host)
             }
-            answer => self.on_reply(txn, into_reply(answer), host),
+            answer => self.on_write_reply(txn, into_reply(answer), host),
         }
     }
 
     /// Aborts an attempt whose commit was never sent.
-    fn give_up(
+    fn abort_attempt(
         &mut self,
         txn: &mut CrossGroupTxn,
         attempt: Attempt,
@@ -690,41 +708,41 @@ impl Connection {
         host: &dyn Host,
     ) -> TxnAction {
         self.request_ids.complete(attempt.id.seq);
-        self.release(txn, attempt, after_unlock, host)
+        self.unlock_next(txn, attempt, after_unlock, host)
     }
 
     /// Unlocks the next participant's keys without writing them.
-    fn release(
+    fn unlock_next(
         &mut self,
         txn: &mut CrossGroupTxn,
         mut attempt: Attempt,
         after_unlock: AfterUnlock,
         host: &dyn Host,
     ) -> TxnAction {
-        let Some((group, keys)) = attempt.holders.pop() else {
+        let Some((group, keys)) = attempt.prepared.pop() else {
             return match after_unlock {
-                AfterUnlock::Again => self.begin_again(txn, host),
+                AfterUnlock::Retry => self.retry_txn(txn, host),
                 AfterUnlock::Answer(reply) => TxnAction::Done(reply),
             };
         };
         let slot = keys.first().map(|key| Slot::of(key)).unwrap_or_default();
         let keys = keys.into_iter().map(|key| (key, None)).collect();
         let step = TxnStep::Release { id: attempt.id, keys, record: None };
-        match self.request_ids.assign(&step_of(step), slot, host) {
+        match self.request_ids.assign(&step_write(step), slot, host) {
             Ok(write) => {
-                txn.stage = Stage::Releasing(attempt, after_unlock);
-                TxnAction::Ask(Target::Group(group), Ask::Write(write))
+                txn.stage = Stage::Unlocking(attempt, after_unlock);
+                TxnAction::Send(Target::Group(group), Ask::Write(write))
             }
-            Err(_) => self.release(txn, attempt, after_unlock, host),
+            Err(_) => self.unlock_next(txn, attempt, after_unlock, host),
         }
     }
 }
 
 /// Returns the slot in which a keyless write executes.
-fn home_of(write: &Write) -> Slot {
+fn record_slot_of(write: &Write) -> Slot {
     write.data().and_then(scripts::home).unwrap_or_else(|| write.home_slot())
 }
 
-fn step_of(step: TxnStep) -> Write {
+fn step_write(step: TxnStep) -> Write {
     Write::Joint { step: Box::new(step) }
 }

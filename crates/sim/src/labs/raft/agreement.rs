@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::raft_cluster::RaftCluster;
 use kontiki_types::NodeId;
 
-use super::{ELECTION, after, cluster, fresh, propose};
+use super::{ELECTION, cluster, propose, random_command, ring_node};
 use crate::invariants::{Checked, Violation};
 
 pub(super) fn basic_agree(seed: u64) -> Checked {
@@ -38,14 +38,14 @@ pub(super) fn follower_failure(seed: u64) -> Checked {
     let mut cluster = cluster(3, seed);
     cluster.agree("101", 3, false)?;
     let leader = cluster.check_one_leader()?;
-    cluster.disconnect(after(leader, 1, 3));
+    cluster.disconnect(ring_node(leader, 1, 3));
     cluster.agree("102", 2, false)?;
     cluster.run(ELECTION)?;
     cluster.agree("103", 2, false)?;
 
     let leader = cluster.check_one_leader()?;
-    cluster.disconnect(after(leader, 1, 3));
-    cluster.disconnect(after(leader, 2, 3));
+    cluster.disconnect(ring_node(leader, 1, 3));
+    cluster.disconnect(ring_node(leader, 2, 3));
     let position = propose(&mut cluster, leader, "104")?;
     demand_eq!(position, 4, "the position");
     cluster.run(2 * ELECTION)?;
@@ -73,7 +73,7 @@ pub(super) fn leader_failure(seed: u64) -> Checked {
 pub(super) fn fail_agree(seed: u64) -> Checked {
     let mut cluster = cluster(3, seed);
     cluster.agree("101", 3, false)?;
-    let disconnected = after(cluster.check_one_leader()?, 1, 3);
+    let disconnected = ring_node(cluster.check_one_leader()?, 1, 3);
     cluster.disconnect(disconnected);
     cluster.agree("102", 2, false)?;
     cluster.agree("103", 2, false)?;
@@ -91,7 +91,7 @@ pub(super) fn fail_no_agree(seed: u64) -> Checked {
     let mut cluster = cluster(5, seed);
     cluster.agree("10", 5, false)?;
     let leader = cluster.check_one_leader()?;
-    let disconnected = [1, 2, 3].map(|steps| after(leader, steps, 5));
+    let disconnected = [1, 2, 3].map(|steps| ring_node(leader, steps, 5));
     disconnected.iter().for_each(|&node| cluster.disconnect(node));
     let position = propose(&mut cluster, leader, "20")?;
     demand_eq!(position, 2, "the position");
@@ -164,44 +164,44 @@ pub(super) fn rejoin(seed: u64) -> Checked {
     Ok(())
 }
 
-fn fifty(cluster: &mut RaftCluster, leader: NodeId) {
+fn propose_fifty(cluster: &mut RaftCluster, leader: NodeId) {
     for _ in 0..50 {
-        let command = fresh(cluster);
+        let command = random_command(cluster);
         cluster.start(leader, &command);
     }
 }
 
 pub(super) fn backup(seed: u64) -> Checked {
     let mut cluster = cluster(5, seed);
-    let command = fresh(&mut cluster);
+    let command = random_command(&mut cluster);
     cluster.agree(&command, 5, true)?;
     let first = cluster.check_one_leader()?;
-    let ring = |steps| after(first, steps, 5);
+    let ring = |steps| ring_node(first, steps, 5);
     [2, 3, 4].into_iter().for_each(|steps| cluster.disconnect(ring(steps)));
-    fifty(&mut cluster, first);
+    propose_fifty(&mut cluster, first);
     cluster.run(ELECTION / 2)?;
     cluster.disconnect(first);
     cluster.disconnect(ring(1));
 
     [2, 3, 4].into_iter().for_each(|steps| cluster.connect(ring(steps)));
     for _ in 0..50 {
-        let command = fresh(&mut cluster);
+        let command = random_command(&mut cluster);
         cluster.agree(&command, 3, true)?;
     }
     let second = cluster.check_one_leader()?;
     let other = if second == ring(2) { ring(3) } else { ring(2) };
     cluster.disconnect(other);
-    fifty(&mut cluster, second);
+    propose_fifty(&mut cluster, second);
     cluster.run(ELECTION / 2)?;
 
     cluster.node_ids().into_iter().for_each(|node| cluster.disconnect(node));
     [first, ring(1), other].into_iter().for_each(|node| cluster.connect(node));
     for _ in 0..50 {
-        let command = fresh(&mut cluster);
+        let command = random_command(&mut cluster);
         cluster.agree(&command, 3, true)?;
     }
     cluster.node_ids().into_iter().for_each(|node| cluster.connect(node));
-    let command = fresh(&mut cluster);
+    let command = random_command(&mut cluster);
     cluster.agree(&command, 5, true)?;
     Ok(())
 }

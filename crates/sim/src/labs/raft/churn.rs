@@ -8,45 +8,48 @@ use crate::network::Quality;
 use crate::raft_cluster::RaftCluster;
 use kontiki_types::Instant;
 
-use super::{cluster, fresh, millis, unreliable};
+use super::{cluster, random_command, random_millis, unreliable};
 use crate::invariants::Checked;
 
 /// A client that proposes at every node, then checks whether its command commits at the returned
 /// position.
 struct Client {
-    waits: Option<(String, u64, Instant)>,
-    pauses_until: Instant,
+    pending: Option<(String, u64, Instant)>,
+    paused_until: Instant,
     /// The commands that it saw committed.
-    seen: Vec<String>,
+    committed: Vec<String>,
 }
 
 impl Client {
-    fn act(&mut self, cluster: &mut RaftCluster) {
+    fn step(&mut self, cluster: &mut RaftCluster) {
         let now = cluster.now();
-        if let Some((command, position, until)) = self.waits.take() {
+        if let Some((command, position, until)) = self.pending.take() {
             match cluster.command(position) {
-                Some(committed) if committed == command.as_bytes() => self.seen.push(command),
-                None if now < until => self.waits = Some((command, position, until)),
-                Some(_) | None => self.pauses_until = now + millis(cluster, 40),
+                Some(committed) if committed == command.as_bytes() => self.committed.push(command),
+                None if now < until => self.pending = Some((command, position, until)),
+                Some(_) | None => self.paused_until = now + random_millis(cluster, 40),
             }
-        } else if self.pauses_until <= now {
-            let command = fresh(cluster);
+        } else if self.paused_until <= now {
+            let command = random_command(cluster);
             let nodes = cluster.node_ids();
             let started = nodes.into_iter().filter_map(|node| cluster.start(node, &command)).last();
             match started {
                 Some((position, _)) => {
                     let timeout = [10, 20, 50, 100, 200][cluster.random().below(5) as usize];
                     let until = now + Duration::from_millis(timeout);
-                    self.waits = Some((command, position, until));
+                    self.pending = Some((command, position, until));
                 }
-                None => self.pauses_until = now + Duration::from_millis(79) + millis(cluster, 100),
+                None => {
+                    self.paused_until =
+                        now + Duration::from_millis(79) + random_millis(cluster, 100)
+                }
             }
         }
     }
 }
 
 fn churn(mut cluster: RaftCluster) -> Checked {
-    let idle = |_| Client { waits: None, pauses_until: Instant(0), seen: Vec::new() };
+    let idle = |_| Client { pending: None, paused_until: Instant(0), committed: Vec::new() };
     let mut clients: Vec<Client> = (0..3).map(idle).collect();
     let nodes = cluster.node_ids();
     for _ in 0..20 {
@@ -68,7 +71,7 @@ fn churn(mut cluster: RaftCluster) -> Checked {
         }
         let end = cluster.now() + Duration::from_millis(700);
         while cluster.now() < end {
-            clients.iter_mut().for_each(|client| client.act(&mut cluster));
+            clients.iter_mut().for_each(|client| client.step(&mut cluster));
             cluster.run(Duration::from_millis(1))?;
         }
     }
@@ -80,11 +83,11 @@ fn churn(mut cluster: RaftCluster) -> Checked {
         }
         cluster.connect(node);
     }
-    let last = fresh(&mut cluster);
+    let last = random_command(&mut cluster);
     let last = cluster.agree(&last, 5, true)?;
     let log: BTreeSet<_> = (1..=last).filter_map(|position| cluster.command(position)).collect();
     let mut committed_count = 0;
-    for command in clients.into_iter().flat_map(|client| client.seen) {
+    for command in clients.into_iter().flat_map(|client| client.committed) {
         demand!(log.contains(command.as_bytes()), "{command} was committed and is gone");
         committed_count += 1;
     }

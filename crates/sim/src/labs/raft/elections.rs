@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{ELECTION, after, cluster};
+use super::{ELECTION, cluster, ring_node};
 use crate::invariants::Checked;
 
 pub(super) fn initial_election(seed: u64) -> Checked {
@@ -26,7 +26,7 @@ pub(super) fn re_election(seed: u64) -> Checked {
     cluster.connect(first);
     demand_eq!(cluster.check_one_leader()?, second, "the leader after the old one came back");
 
-    let other = after(second, 1, 3);
+    let other = ring_node(second, 1, 3);
     cluster.disconnect(second);
     cluster.disconnect(other);
     cluster.run(2 * ELECTION)?;

@@ -5,25 +5,25 @@ use crate::network::Quality;
 use crate::raft_cluster::RaftCluster;
 use kontiki_types::NodeId;
 
-use super::{cluster, fresh, millis, unreliable};
+use super::{cluster, random_command, random_millis, unreliable};
 use crate::invariants::Checked;
 
 /// Proposes a command at every node, and returns the last node that accepted it.
 fn propose_everywhere(cluster: &mut RaftCluster) -> Option<NodeId> {
-    let command = fresh(cluster);
+    let command = random_command(cluster);
     let nodes = cluster.node_ids();
     nodes.into_iter().filter(|&node| cluster.start(node, &command).is_some()).last()
 }
 
 fn pause(cluster: &mut RaftCluster) -> Checked {
     let limit = if cluster.random().chance(100) { 500 } else { 13 };
-    let pause = millis(cluster, limit);
+    let pause = random_millis(cluster, limit);
     cluster.run(pause)
 }
 
 pub(super) fn figure8(seed: u64) -> Checked {
     let mut cluster = cluster(5, seed);
-    let command = fresh(&mut cluster);
+    let command = random_command(&mut cluster);
     cluster.agree(&command, 1, true)?;
     let nodes = cluster.node_ids();
     for _ in 0..1000 {
@@ -45,14 +45,14 @@ pub(super) fn figure8(seed: u64) -> Checked {
             cluster.restart(node);
         }
     }
-    let command = fresh(&mut cluster);
+    let command = random_command(&mut cluster);
     cluster.agree(&command, 5, true)?;
     Ok(())
 }
 
 pub(super) fn figure8_unreliable(seed: u64) -> Checked {
     let mut cluster = unreliable(5, seed);
-    let command = fresh(&mut cluster);
+    let command = random_command(&mut cluster);
     cluster.agree(&command, 1, true)?;
     let nodes = cluster.node_ids();
     for iteration in 0..1000 {
@@ -74,7 +74,7 @@ pub(super) fn figure8_unreliable(seed: u64) -> Checked {
         }
     }
     nodes.iter().for_each(|&node| cluster.connect(node));
-    let command = fresh(&mut cluster);
+    let command = random_command(&mut cluster);
     cluster.agree(&command, 5, true)?;
     Ok(())
 }

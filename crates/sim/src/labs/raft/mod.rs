@@ -173,11 +173,11 @@ fn unreliable(nodes: u64, seed: u64) -> RaftCluster {
 }
 
 /// Returns the node `steps` after `node` in a ring of `nodes`.
-fn after(node: NodeId, steps: u64, nodes: u64) -> NodeId {
+fn ring_node(node: NodeId, steps: u64, nodes: u64) -> NodeId {
     NodeId((node.0 - 1 + steps) % nodes + 1)
 }
 
-fn millis(cluster: &mut RaftCluster, limit: u64) -> Duration {
+fn random_millis(cluster: &mut RaftCluster, limit: u64) -> Duration {
     Duration::from_millis(cluster.random().below(limit))
 }
 
@@ -191,6 +191,6 @@ fn propose(cluster: &mut RaftCluster, node: NodeId, command: &str) -> Result<u64
 }
 
 /// Returns a random, practically unique command.
-fn fresh(cluster: &mut RaftCluster) -> String {
+fn random_command(cluster: &mut RaftCluster) -> String {
     cluster.random().number().to_string()
 }

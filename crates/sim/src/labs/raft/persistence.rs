@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::raft_cluster::RaftCluster;
 
-use super::{ELECTION, after, cluster, unreliable};
+use super::{ELECTION, cluster, ring_node, unreliable};
 use crate::invariants::Checked;
 
 pub(super) fn persist1(seed: u64) -> Checked {
@@ -27,7 +27,7 @@ pub(super) fn persist1(seed: u64) -> Checked {
     let caught_up = cluster.run_until(end, |cluster| cluster.committed(position) == 3)?;
     demand!(caught_up, "the restarted leader does not catch up");
 
-    let follower = after(cluster.check_one_leader()?, 1, 3);
+    let follower = ring_node(cluster.check_one_leader()?, 1, 3);
     cluster.crash(follower);
     cluster.agree("15", 2, true)?;
     cluster.restart(follower);
@@ -41,7 +41,7 @@ pub(super) fn persist2(seed: u64) -> Checked {
         let command = |index| format!("{}", 10 * (round + 1) + index);
         cluster.agree(&command(0), 5, true)?;
         let leader = cluster.check_one_leader()?;
-        let ring = |steps| after(leader, steps, 5);
+        let ring = |steps| ring_node(leader, steps, 5);
         [1, 2].into_iter().for_each(|steps| cluster.crash(ring(steps)));
         cluster.agree(&command(1), 3, true)?;
         [0, 3, 4].into_iter().for_each(|steps| cluster.crash(ring(steps)));
@@ -59,7 +59,7 @@ pub(super) fn persist3(seed: u64) -> Checked {
     let mut cluster = cluster(3, seed);
     cluster.agree("101", 3, true)?;
     let leader = cluster.check_one_leader()?;
-    let (follower, stale) = (after(leader, 1, 3), after(leader, 2, 3));
+    let (follower, stale) = (ring_node(leader, 1, 3), ring_node(leader, 2, 3));
     cluster.disconnect(stale);
     cluster.agree("102", 2, true)?;
     cluster.crash(leader);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use kontiki_kv::command::Parsed;
 use kontiki_replica::ownership::{self, CONTROLLER};
 use kontiki_replica::{GroupConfig, Target};
-use kontiki_shard::balance::{self, Cut, Loads};
+use kontiki_shard::balance::{self, BatchLimits, Loads};
 use kontiki_shard::{Answer, Call, Configuration, Op, Query, Reply, SlotSet, Told};
 use kontiki_types::{Epoch, GroupId, NodeId, Slot};
 
@@ -17,7 +17,7 @@ use crate::store_cluster::StoreConfig;
 /// The number of nodes per group.
 pub(super) const NODES: u64 = 3;
 /// The time limit for migrations in a healthy cluster.
-pub(super) const MOVED_WITHIN: Duration = Duration::from_secs(20);
+pub(super) const MIGRATION_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A sharded store, and the clerk that sends operator commands to its controller.
 pub(super) struct ShardedStore {
@@ -63,7 +63,7 @@ impl ShardedStore {
     }
 
     /// Crashes all nodes of a group.
-    pub(super) fn shut(&mut self, group: GroupId) {
+    pub(super) fn crash_group(&mut self, group: GroupId) {
         Self::nodes(group).into_iter().for_each(|node| self.service.crash(node));
     }
 
@@ -71,14 +71,14 @@ impl ShardedStore {
     ///
     /// # Errors
     /// A node fails to start.
-    pub(super) fn start(&mut self, group: GroupId) -> Checked {
+    pub(super) fn start_group(&mut self, group: GroupId) -> Checked {
         Self::nodes(group).into_iter().try_for_each(|node| self.service.start(node))
     }
 
     /// Sends an operation to the controller without waiting for the reply.
     pub(super) fn begin(&mut self, clerk: Clerk, op: Op) {
-        let command = Parsed::Write(ownership::tell(&Call::Decide { op }));
-        self.service.begin_at(clerk, command, Some(Target::Group(CONTROLLER)));
+        let command = Parsed::Write(ownership::encode_command(&Call::Decide { op }));
+        self.service.send_to(clerk, command, Some(Target::Group(CONTROLLER)));
     }
 
     /// Sends an operation to the controller and waits for the reply.
@@ -88,19 +88,20 @@ impl ShardedStore {
     pub(super) fn submit(&mut self, op: Op) -> Result<Reply, Violation> {
         let operator = self.operator;
         self.begin(operator, op);
-        let done = self.service.finish(operator)?;
-        match ownership::told(&done.reply) {
+        let done = self.service.wait_for_reply(operator)?;
+        match ownership::decode_command_reply(&done.reply) {
             Ok(Told::Decided { reply, .. }) => Ok(reply),
             other => fails(format!("the controller answers {other:?}")),
         }
     }
 
-    fn ask(&mut self, query: &Query) -> Result<Answer, Violation> {
+    fn query(&mut self, query: &Query) -> Result<Answer, Violation> {
         let operator = self.operator;
-        let command = Parsed::Read(ownership::ask(query));
-        self.service.begin_at(operator, command, Some(Target::Group(CONTROLLER)));
-        let done = self.service.finish(operator)?;
-        ownership::answered(&done.reply).or_else(|error| fails(format!("the controller: {error}")))
+        let command = Parsed::Read(ownership::encode_query(query));
+        self.service.send_to(operator, command, Some(Target::Group(CONTROLLER)));
+        let done = self.service.wait_for_reply(operator)?;
+        ownership::decode_query_reply(&done.reply)
+            .or_else(|error| fails(format!("the controller: {error}")))
     }
 
     /// Returns the latest configuration.
@@ -119,16 +120,20 @@ impl ShardedStore {
         &mut self,
         at: Option<Epoch>,
     ) -> Result<Configuration, Violation> {
-        match self.ask(&Query::Configuration { at })? {
+        match self.query(&Query::Configuration { at })? {
             Answer::Configuration { found: Some(found), .. } => Ok(found),
             other => fails(format!("configuration {at:?} is {other:?}")),
         }
     }
 
     /// Returns the migrations that the balancer plans for `configuration`.
-    pub(super) fn wanted(configuration: &Configuration) -> Vec<(SlotSet, GroupId)> {
+    pub(super) fn rebalance_plan(configuration: &Configuration) -> Vec<(SlotSet, GroupId)> {
         let parts = balance::plan(configuration, std::iter::empty(), &Loads::new());
-        balance::cut(&parts, &Loads::new(), Cut { slots_max: 1500, ..Cut::default() })
+        balance::split_into_batches(
+            &parts,
+            &Loads::new(),
+            BatchLimits { slots_max: 1500, ..BatchLimits::default() },
+        )
     }
 
     /// Requests the given slot migrations.
@@ -152,15 +157,15 @@ impl ShardedStore {
             other => return fails(format!("{group} is to leave: {other:?}")),
         }
         let configuration = self.configuration()?;
-        self.plan(Self::wanted(&configuration))?;
-        self.moved(MOVED_WITHIN)
+        self.plan(Self::rebalance_plan(&configuration))?;
+        self.wait_for_migrations(MIGRATION_TIMEOUT)
     }
 
     /// Waits until no migration is in progress.
     ///
     /// # Errors
     /// A migration is still running after `time`.
-    pub(super) fn moved(&mut self, time: Duration) -> Checked {
+    pub(super) fn wait_for_migrations(&mut self, time: Duration) -> Checked {
         let end = self.service.cluster.now() + time;
         let is_finished = |cluster: &mut crate::store_cluster::StoreCluster| {
             cluster.moves().is_some_and(|moves| moves.is_empty())
@@ -188,7 +193,7 @@ impl ShardedStore {
         let clerk = self.service.clerk();
         let keys: Vec<String> = (0..count).map(|index| format!("key-{index}")).collect();
         for key in &keys {
-            let reply = self.service.ask(clerk, &["SET", key, &value(key, bytes)])?;
+            let reply = self.service.execute(clerk, &["SET", key, &value(key, bytes)])?;
             demand_eq!(reply, kontiki_kv::Reply::Ok, "a put");
         }
         Ok(keys)
@@ -212,7 +217,7 @@ impl ShardedStore {
     ///
     /// # Errors
     /// A key has the wrong value.
-    pub(super) fn answered(
+    pub(super) fn readable_keys(
         &mut self,
         keys: &[String],
         bytes: usize,
@@ -220,11 +225,11 @@ impl ShardedStore {
     ) -> Result<Vec<String>, Violation> {
         let clerks: Vec<Clerk> = keys.iter().map(|_| self.service.clerk()).collect();
         for (&clerk, key) in clerks.iter().zip(keys) {
-            self.service.begin(clerk, &[b"GET", key.as_bytes()])?;
+            self.service.send(clerk, &[b"GET", key.as_bytes()])?;
         }
         let end = self.service.cluster.now() + time;
         let mut readable = Vec::new();
-        while let Some(event) = self.service.next(end)? {
+        while let Some(event) = self.service.next_event(end)? {
             let crate::labs::store::Event::Done(done) = event else { continue };
             let Some(index) = clerks.iter().position(|clerk| *clerk == done.clerk) else {
                 continue;

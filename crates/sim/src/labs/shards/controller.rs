@@ -6,7 +6,7 @@ use kontiki_replica::ownership::CONTROLLER;
 use kontiki_shard::{Configuration, Op, Reply, SlotSet};
 use kontiki_types::{GroupId, Slot};
 
-use super::cluster::{MOVED_WITHIN, ShardedStore};
+use super::cluster::{MIGRATION_TIMEOUT, ShardedStore};
 use crate::invariants::Checked;
 use crate::labs::{Lab, lab};
 
@@ -39,7 +39,7 @@ pub(in crate::labs) const SUITE: &[Lab] = &[
     ),
 ];
 
-fn even(configuration: &Configuration) -> Checked {
+fn check_balanced(configuration: &Configuration) -> Checked {
     let counts: Vec<usize> =
         configuration.groups().map(|(id, _)| configuration.slots_of(Some(id)).len()).collect();
     let (min, max) = (counts.iter().min(), counts.iter().max());
@@ -50,12 +50,12 @@ fn even(configuration: &Configuration) -> Checked {
 
 fn leave(seed: u64) -> Checked {
     let mut sharded = ShardedStore::new(seed, 4, None)?;
-    even(&sharded.configuration()?)?;
+    check_balanced(&sharded.configuration()?)?;
     for group in [GroupId(1), GroupId(3)] {
         sharded.leave(group)?;
         let configuration = sharded.configuration()?;
         demand!(configuration.group(group).is_none(), "{group} is still there");
-        even(&configuration)?;
+        check_balanced(&configuration)?;
     }
     let refused = sharded.submit(Op::Leave { groups: vec![GroupId(2), GroupId(4)] })?;
     demand!(matches!(refused, Reply::Refused { .. }), "the last groups leave: {refused:?}");
@@ -66,7 +66,7 @@ fn slot(number: u64) -> Slot {
     Slot::new(number as u16).unwrap_or_default()
 }
 
-fn one(at: Slot) -> SlotSet {
+fn single_slot(at: Slot) -> SlotSet {
     SlotSet::range(at, at)
 }
 
@@ -80,8 +80,8 @@ fn historical_queries(seed: u64) -> Checked {
         } else {
             GroupId(1)
         };
-        sharded.plan(vec![(one(slot(index)), to)])?;
-        sharded.moved(MOVED_WITHIN)?;
+        sharded.plan(vec![(single_slot(slot(index)), to)])?;
+        sharded.wait_for_migrations(MIGRATION_TIMEOUT)?;
         saved.push(sharded.configuration()?);
     }
     for node in ShardedStore::nodes(CONTROLLER) {
@@ -103,8 +103,8 @@ fn moves(seed: u64) -> Checked {
         let others = (1..=3).map(GroupId).filter(|group| configuration.owner(from) != Some(*group));
         let others: Vec<GroupId> = others.collect();
         let to = others[sharded.service.cluster.random().below(2) as usize];
-        sharded.plan(vec![(one(from), to)])?;
-        sharded.moved(MOVED_WITHIN)?;
+        sharded.plan(vec![(single_slot(from), to)])?;
+        sharded.wait_for_migrations(MIGRATION_TIMEOUT)?;
         let epoch = sharded.configuration()?.epoch();
         demand!(
             epoch > configuration.epoch(),
@@ -128,18 +128,18 @@ fn concurrent(seed: u64) -> Checked {
     for &operator in &operators {
         let from = slot(sharded.service.cluster.random().below(8) * 2000);
         let to = GroupId(sharded.service.cluster.random().between(1, 3) as u32);
-        sharded.begin(operator, Op::Plan { at: None, parts: vec![(one(from), to)] });
+        sharded.begin(operator, Op::Plan { at: None, parts: vec![(single_slot(from), to)] });
         requested.push((from, to));
     }
     let mut accepted = Vec::new();
     let end = sharded.service.cluster.now() + Duration::from_secs(10);
     let mut pending = operators.len();
     while pending > 0
-        && let Some(event) = sharded.service.next(end)?
+        && let Some(event) = sharded.service.next_event(end)?
     {
         let crate::labs::store::Event::Done(done) = event else { continue };
         let at = operators.iter().position(|operator| *operator == done.clerk);
-        let decision = kontiki_replica::ownership::told(&done.reply);
+        let decision = kontiki_replica::ownership::decode_command_reply(&done.reply);
         let planned = Ok(true)
             == decision.map(|decision| {
                 matches!(
@@ -152,7 +152,7 @@ fn concurrent(seed: u64) -> Checked {
     }
     demand_eq!(pending, 0, "operators without an answer");
     demand!(!accepted.is_empty(), "nothing was accepted of {requested:?} on {configuration:?}");
-    sharded.moved(MOVED_WITHIN)?;
+    sharded.wait_for_migrations(MIGRATION_TIMEOUT)?;
     let now = sharded.configuration()?;
     for (slot, _) in &accepted {
         let to: Vec<_> = accepted.iter().filter(|(at, _)| at == slot).map(|(_, to)| *to).collect();
@@ -182,7 +182,7 @@ fn minimal_transfer(seed: u64) -> Checked {
         let moved = old_slots.iter().filter(|slot| !new_slots.contains(*slot)).count();
         demand_eq!(moved, 0, "the number of slots lost by a remaining group");
     }
-    even(&after)
+    check_balanced(&after)
 }
 
 fn agree(seed: u64) -> Checked {

@@ -8,7 +8,7 @@ use kontiki_replica::ownership::CONTROLLER;
 use kontiki_shard::{Op, Phase, SlotSet};
 use kontiki_types::{GroupId, Slot};
 
-use super::cluster::{MOVED_WITHIN, ShardedStore};
+use super::cluster::{MIGRATION_TIMEOUT, ShardedStore};
 use crate::invariants::{Checked, Violation};
 use crate::labs::store::Appenders;
 use crate::labs::{Lab, fails, lab};
@@ -70,7 +70,7 @@ pub(in crate::labs) const SUITE: &[Lab] = &[
     lab(
         "lab-shardkv-move-waits-for-its-group",
         "a migration waits while its source is down, then finishes within 5 s",
-        waits,
+        waits_for_source,
     ),
     lab(
         "lab-shardkv-recover-controller",
@@ -80,7 +80,7 @@ pub(in crate::labs) const SUITE: &[Lab] = &[
     ),
 ];
 
-fn of_group(
+fn keys_of_group(
     configuration: &kontiki_shard::Configuration,
     keys: &[String],
     group: GroupId,
@@ -95,17 +95,17 @@ fn static_shards(seed: u64) -> Checked {
     let mut sharded = ShardedStore::new(seed, 2, None)?;
     let keys = sharded.fill(10, 10)?;
     let configuration = sharded.configuration()?;
-    sharded.shut(GroupId(1));
-    let expected = of_group(&configuration, &keys, GroupId(2));
+    sharded.crash_group(GroupId(1));
+    let expected = keys_of_group(&configuration, &keys, GroupId(2));
     demand!(!expected.is_empty() && expected.len() < 10, "all keys are in one group");
-    let readable = sharded.answered(&keys, 10, Duration::from_secs(2))?;
+    let readable = sharded.readable_keys(&keys, 10, Duration::from_secs(2))?;
     demand_eq!(readable, expected, "the set of readable keys");
-    sharded.start(GroupId(1))?;
+    sharded.start_group(GroupId(1))?;
     sharded.check(&keys, 10)
 }
 
 /// Returns one of `keys` that `group` does not own.
-fn of_another(
+fn foreign_key(
     configuration: &kontiki_shard::Configuration,
     keys: &[String],
     group: GroupId,
@@ -119,9 +119,9 @@ fn rejection(seed: u64) -> Checked {
     let mut sharded = ShardedStore::new(seed, 2, None)?;
     let keys = sharded.fill(10, 10)?;
     let configuration = sharded.configuration()?;
-    let key = of_another(&configuration, &keys, GroupId(1))?;
+    let key = foreign_key(&configuration, &keys, GroupId(1))?;
     // Shut down the owner, so that any reply must come from the wrong group.
-    sharded.shut(GroupId(2));
+    sharded.crash_group(GroupId(2));
     for words in [["GET", key.as_str(), ""], ["SET", key.as_str(), "wrong"]] {
         let words: Vec<bytes::Bytes> = words
             .iter()
@@ -131,21 +131,21 @@ fn rejection(seed: u64) -> Checked {
         let clerk = sharded.service.clerk();
         let Ok(command) = parse(&words, 0) else { return fails(format!("{words:?}")) };
         let is_write = matches!(command, Parsed::Write(_));
-        sharded.service.begin_at(clerk, command, Some(Target::Group(GroupId(1))));
+        sharded.service.send_to(clerk, command, Some(Target::Group(GroupId(1))));
         let end = sharded.service.cluster.now() + Duration::from_secs(3);
-        if let Some(event) = sharded.service.next(end)? {
+        if let Some(event) = sharded.service.next_event(end)? {
             return fails(format!("{event:?}, by a group that does not have {key}"));
         }
         if !is_write {
             sharded.service.abandon(clerk);
             continue;
         }
-        sharded.start(GroupId(2))?;
+        sharded.start_group(GroupId(2))?;
         // The write is rerouted to the owner, and takes effect there once.
-        sharded.service.finish(clerk)?;
+        sharded.service.wait_for_reply(clerk)?;
         let reader = sharded.service.clerk();
         demand_eq!(&sharded.service.get(reader, &key)?[..], &b"wrong"[..], "the value");
-        let append = sharded.service.ask(reader, &["SET", &key, &key.repeat(10)[..10]])?;
+        let append = sharded.service.execute(reader, &["SET", &key, &key.repeat(10)[..10]])?;
         demand_eq!(append, kontiki_kv::Reply::Ok, "a put");
     }
     Ok(())
@@ -156,7 +156,7 @@ fn leave(seed: u64) -> Checked {
     let keys = sharded.fill(30, 50)?;
     sharded.leave(GroupId(1))?;
     sharded.service.cluster.run(Duration::from_secs(1))?;
-    sharded.shut(GroupId(1));
+    sharded.crash_group(GroupId(1));
     sharded.check(&keys, 50)
 }
 
@@ -165,7 +165,7 @@ fn rotate(sharded: &mut ShardedStore, keys: &[String], groups: u32) -> Checked {
     let configuration = sharded.configuration()?;
     let mut parts = Vec::new();
     for group in (1..=groups).map(GroupId) {
-        let slots = of_group(&configuration, keys, group);
+        let slots = keys_of_group(&configuration, keys, group);
         let slots: SlotSet = slots.iter().map(|key| Slot::of(key.as_bytes())).collect();
         if !slots.is_empty() {
             parts.push((slots, GroupId(group.0 % groups + 1)));
@@ -179,7 +179,7 @@ fn snapshot(seed: u64) -> Checked {
     let keys = sharded.fill(30, 20)?;
     for _ in 0..4 {
         rotate(&mut sharded, &keys, 3)?;
-        sharded.moved(MOVED_WITHIN)?;
+        sharded.wait_for_migrations(MIGRATION_TIMEOUT)?;
         sharded.check(&keys, 20)?;
     }
     sharded.service.crash_all();
@@ -196,7 +196,7 @@ fn miss_change(seed: u64) -> Checked {
         down.iter().for_each(|&node| sharded.service.crash(node));
         for _ in 0..changes {
             rotate(&mut sharded, &keys, 3)?;
-            sharded.moved(MOVED_WITHIN)?;
+            sharded.wait_for_migrations(MIGRATION_TIMEOUT)?;
             sharded.check(&keys, 20)?;
         }
         down.into_iter().try_for_each(|node| sharded.service.start(node))?;
@@ -239,7 +239,7 @@ fn appends(seed: u64, kind: Kind) -> Checked {
         appenders.run(&mut sharded.service, time)?;
         if kind == Kind::Restarts {
             for group in (1..=3).map(GroupId) {
-                sharded.shut(group);
+                sharded.crash_group(group);
             }
             appenders.run(&mut sharded.service, Duration::from_millis(300))?;
             sharded.service.start_all()?;
@@ -250,7 +250,7 @@ fn appends(seed: u64, kind: Kind) -> Checked {
     sharded.service.make_reliable();
     appenders.run(&mut sharded.service, Duration::from_secs(1))?;
     appenders.stop(&mut sharded.service)?;
-    sharded.moved(MOVED_WITHIN)?;
+    sharded.wait_for_migrations(MIGRATION_TIMEOUT)?;
     let epoch = sharded.configuration()?.epoch();
     demand!(epoch.0 > 3, "ownership changed only up to epoch {epoch}");
     let nodes = sharded.service.cluster.node_ids();
@@ -262,7 +262,7 @@ fn delete(seed: u64) -> Checked {
     let keys = sharded.fill(30, 1000)?;
     for _ in 0..4 {
         rotate(&mut sharded, &keys, 2)?;
-        sharded.moved(MOVED_WITHIN)?;
+        sharded.wait_for_migrations(MIGRATION_TIMEOUT)?;
     }
     sharded.check(&keys, 1000)?;
     sharded.service.cluster.run(Duration::from_secs(3))?;
@@ -278,9 +278,9 @@ fn delete(seed: u64) -> Checked {
 }
 
 /// Starts migrating all slots of `from`. The migration stalls because the target is shut down.
-fn stuck(sharded: &mut ShardedStore, from: GroupId, to: GroupId) -> Checked {
+fn start_stalled_migration(sharded: &mut ShardedStore, from: GroupId, to: GroupId) -> Checked {
     let configuration = sharded.configuration()?;
-    sharded.shut(to);
+    sharded.crash_group(to);
     sharded.plan(vec![(configuration.slots_of(Some(from)), to)])
 }
 
@@ -288,17 +288,17 @@ fn unaffected(seed: u64) -> Checked {
     let mut sharded = ShardedStore::new(seed, 3, Some(3000))?;
     let keys = sharded.fill(30, 20)?;
     let configuration = sharded.configuration()?;
-    let third = of_group(&configuration, &keys, GroupId(3));
-    stuck(&mut sharded, GroupId(1), GroupId(2))?;
+    let third = keys_of_group(&configuration, &keys, GroupId(3));
+    start_stalled_migration(&mut sharded, GroupId(1), GroupId(2))?;
     demand!(!third.is_empty(), "no key is in the third group");
     for _ in 0..3 {
-        let readable = sharded.answered(&third, 20, Duration::from_secs(2))?;
+        let readable = sharded.readable_keys(&third, 20, Duration::from_secs(2))?;
         demand_eq!(readable, third, "the set of readable keys");
     }
     let moves = sharded.service.cluster.moves().unwrap_or_default();
     demand!(moves.len() == 1, "{moves:?} are migrating");
-    sharded.start(GroupId(2))?;
-    sharded.moved(MOVED_WITHIN)?;
+    sharded.start_group(GroupId(2))?;
+    sharded.wait_for_migrations(MIGRATION_TIMEOUT)?;
     sharded.check(&keys, 20)
 }
 
@@ -306,35 +306,35 @@ fn partial(seed: u64) -> Checked {
     let mut sharded = ShardedStore::new(seed, 3, Some(3000))?;
     let keys = sharded.fill(30, 20)?;
     let configuration = sharded.configuration()?;
-    let moving = of_group(&configuration, &keys, GroupId(1));
+    let moving = keys_of_group(&configuration, &keys, GroupId(1));
     let (half, rest) = moving.split_at(moving.len() / 2);
     demand!(!half.is_empty(), "no key is in the first group");
     let slots = |keys: &[String]| keys.iter().map(|key| Slot::of(key.as_bytes())).collect();
-    sharded.shut(GroupId(2));
+    sharded.crash_group(GroupId(2));
     sharded.plan(vec![(slots(rest), GroupId(2)), (slots(half), GroupId(3))])?;
     sharded.service.cluster.run(Duration::from_secs(1))?;
     for key in half {
         demand_eq!(sharded.owner(key)?, GroupId(3), "the owner");
     }
-    let readable = sharded.answered(half, 20, Duration::from_secs(2))?;
+    let readable = sharded.readable_keys(half, 20, Duration::from_secs(2))?;
     demand_eq!(readable, half.to_vec(), "the set of readable keys");
-    sharded.start(GroupId(2))?;
-    sharded.moved(MOVED_WITHIN)?;
+    sharded.start_group(GroupId(2))?;
+    sharded.wait_for_migrations(MIGRATION_TIMEOUT)?;
     sharded.check(&keys, 20)
 }
 
-fn waits(seed: u64) -> Checked {
+fn waits_for_source(seed: u64) -> Checked {
     let mut sharded = ShardedStore::new(seed, 2, Some(3000))?;
     let keys = sharded.fill(20, 20)?;
     let configuration = sharded.configuration()?;
-    sharded.shut(GroupId(1));
+    sharded.crash_group(GroupId(1));
     sharded.plan(vec![(configuration.slots_of(Some(GroupId(1))), GroupId(2))])?;
     sharded.service.cluster.run(Duration::from_secs(4))?;
     let moves = sharded.service.cluster.moves().unwrap_or_default();
     let [migration] = &moves[..] else { return fails(format!("{moves:?} are migrating")) };
     demand_eq!(migration.phase, Phase::Planned, "the phase");
-    sharded.start(GroupId(1))?;
-    sharded.moved(Duration::from_secs(5))?;
+    sharded.start_group(GroupId(1))?;
+    sharded.wait_for_migrations(Duration::from_secs(5))?;
     sharded.check(&keys, 20)
 }
 
@@ -353,13 +353,13 @@ fn recover_controller(seed: u64) -> Checked {
         let all = sharded.service.cluster.node_ids();
         let others = all.into_iter().filter(|node| *node != leader).collect();
         sharded.service.cluster.network().partition(&[vec![leader], others]);
-        let end = sharded.service.cluster.now() + MOVED_WITHIN;
+        let end = sharded.service.cluster.now() + MIGRATION_TIMEOUT;
         let is_moved = sharded.service.cluster.run_until(end, |cluster| {
             cluster.configuration().is_some_and(|now| now.slots_of(Some(from)).is_empty())
         })?;
         demand!(is_moved, "no other leader of the controller finished the migration");
         sharded.service.cluster.network().heal();
-        sharded.moved(MOVED_WITHIN)?;
+        sharded.wait_for_migrations(MIGRATION_TIMEOUT)?;
         sharded.check(&keys, 20)?;
     }
     Ok(())

@@ -13,22 +13,22 @@ pub(in crate::labs) struct Appenders {
     clerks: Vec<Clerk>,
     /// Each key's expected value, including the append in flight.
     values: Vec<String>,
-    turns: Vec<u64>,
-    are_working: bool,
+    append_counts: Vec<u64>,
+    is_running: bool,
 }
 
 impl Appenders {
     /// Starts `count` appenders.
     ///
     /// # Errors
-    /// As [`Service::begin`].
+    /// As [`Service::send`].
     pub(in crate::labs) fn new(service: &mut Service, count: usize) -> Result<Self, Violation> {
         let clerks: Vec<Clerk> = (0..count).map(|_| service.clerk()).collect();
         let mut appenders = Self {
             values: vec![String::new(); clerks.len()],
-            turns: vec![0; clerks.len()],
+            append_counts: vec![0; clerks.len()],
             clerks,
-            are_working: true,
+            is_running: true,
         };
         for index in 0..appenders.clerks.len() {
             appenders.append(service, index)?;
@@ -39,18 +39,18 @@ impl Appenders {
     /// Runs the workload for `time`.
     ///
     /// # Errors
-    /// As [`Service::next`].
+    /// As [`Service::next_event`].
     pub(in crate::labs) fn run(&mut self, service: &mut Service, time: Duration) -> Checked {
         let end = service.cluster.now() + time;
-        while let Some(event) = service.next(end)? {
+        while let Some(event) = service.next_event(end)? {
             match event {
                 Event::Done(done) => {
                     let pause = service.cluster.random().between(1, 20);
-                    service.wake(Duration::from_millis(pause), done.clerk.number());
+                    service.set_timer(Duration::from_millis(pause), done.clerk.number());
                 }
                 Event::Wake(number) => {
                     let index = self.clerks.iter().position(|clerk| clerk.number() == number);
-                    if let (Some(index), true) = (index, self.are_working) {
+                    if let (Some(index), true) = (index, self.is_running) {
                         self.append(service, index)?;
                     }
                 }
@@ -64,7 +64,7 @@ impl Appenders {
     /// # Errors
     /// A reply takes over a minute.
     pub(in crate::labs) fn stop(&mut self, service: &mut Service) -> Checked {
-        self.are_working = false;
+        self.is_running = false;
         let end = service.cluster.now() + Duration::from_secs(60);
         while self.clerks.iter().any(|&clerk| service.is_busy(clerk)) {
             if service.cluster.now() >= end {
@@ -78,17 +78,17 @@ impl Appenders {
     /// Resumes the workload.
     ///
     /// # Errors
-    /// As [`Service::begin`].
-    pub(in crate::labs) fn go_on(&mut self, service: &mut Service) -> Checked {
-        self.are_working = true;
+    /// As [`Service::send`].
+    pub(in crate::labs) fn resume(&mut self, service: &mut Service) -> Checked {
+        self.is_running = true;
         (0..self.clerks.len()).try_for_each(|index| self.append(service, index))
     }
 
     fn append(&mut self, service: &mut Service, index: usize) -> Checked {
-        self.turns[index] += 1;
-        let token = format!("x {index} {} y", self.turns[index]);
+        self.append_counts[index] += 1;
+        let token = format!("x {index} {} y", self.append_counts[index]);
         self.values[index].push_str(&token);
-        service.begin(self.clerks[index], &[b"APPEND", key(index).as_bytes(), token.as_bytes()])
+        service.send(self.clerks[index], &[b"APPEND", key(index).as_bytes(), token.as_bytes()])
     }
 
     /// Reads all keys through `nodes`, and checks that every token appears once and in order.
@@ -96,7 +96,7 @@ impl Appenders {
     /// # Errors
     /// A token is missing or duplicated.
     pub(in crate::labs) fn check(&self, service: &mut Service, nodes: &[NodeId]) -> Checked {
-        let reader = service.clerk_of(nodes);
+        let reader = service.clerk_for(nodes);
         for (index, value) in self.values.iter().enumerate() {
             let read = service.get(reader, &key(index))?;
             let common_prefix =
@@ -113,8 +113,8 @@ impl Appenders {
     }
 
     /// Returns the lowest number of appends by any clerk.
-    pub(in crate::labs) fn least(&self) -> u64 {
-        self.turns.iter().copied().min().unwrap_or(0)
+    pub(in crate::labs) fn min_appends(&self) -> u64 {
+        self.append_counts.iter().copied().min().unwrap_or(0)
     }
 }
 

@@ -121,9 +121,9 @@ impl Load {
         };
         for index in 0..load.clerks.len() {
             let key = index.to_string();
-            service.begin(load.clerks[index], &[b"SET", key.as_bytes(), b""])?;
-            let done = service.finish(load.clerks[index])?;
-            load.recorder.note(&done);
+            service.send(load.clerks[index], &[b"SET", key.as_bytes(), b""])?;
+            let done = service.wait_for_reply(load.clerks[index])?;
+            load.recorder.record(&done);
         }
         Ok(load)
     }
@@ -133,32 +133,32 @@ impl Load {
         let now = service.cluster.now();
         self.end = now + ROUND;
         for index in 0..self.clerks.len() {
-            self.think(service, index);
+            self.schedule_next(service, index);
         }
         if self.generic.partitions {
-            service.wake(Duration::ZERO, PARTITION);
+            service.set_timer(Duration::ZERO, PARTITION);
         }
         let crash_at = if self.generic.crash { Duration::from_millis(4500) } else { ROUND };
-        self.until(service, now + crash_at)?;
+        self.run_until(service, now + crash_at)?;
         if self.generic.crash {
             service.crash_all();
-            self.until(service, service.cluster.now() + Duration::from_secs(1))?;
+            self.run_until(service, service.cluster.now() + Duration::from_secs(1))?;
             service.start_all()?;
         }
         service.cluster.network().heal();
         let limit = service.cluster.now() + Duration::from_secs(60);
-        self.until(service, service.cluster.now().max(self.end) + Duration::from_millis(100))?;
+        self.run_until(service, service.cluster.now().max(self.end) + Duration::from_millis(100))?;
         while self.clerks.iter().any(|&clerk| service.is_busy(clerk)) {
             demand!(service.cluster.now() < limit, "a clerk has no reply after a minute");
-            self.until(service, service.cluster.now() + Duration::from_millis(50))?;
+            self.run_until(service, service.cluster.now() + Duration::from_millis(50))?;
         }
         Ok(())
     }
 
-    fn until(&mut self, service: &mut Service, time: Instant) -> Checked {
-        while let Some(event) = service.next(time)? {
+    fn run_until(&mut self, service: &mut Service, time: Instant) -> Checked {
+        while let Some(event) = service.next_event(time)? {
             match event {
-                Event::Done(done) => self.done(service, &done)?,
+                Event::Done(done) => self.on_reply(service, &done)?,
                 Event::Wake(PARTITION) if service.cluster.now() < self.end => {
                     let mut sides = [Vec::new(), Vec::new()];
                     for node in service.cluster.node_ids() {
@@ -166,7 +166,7 @@ impl Load {
                     }
                     service.cluster.network().partition(&sides);
                     let pause = service.cluster.random().between(1000, 1200);
-                    service.wake(Duration::from_millis(pause), PARTITION);
+                    service.set_timer(Duration::from_millis(pause), PARTITION);
                 }
                 Event::Wake(PARTITION) => {}
                 // A clerk that was busy at the end of the last round may have two timers.
@@ -174,7 +174,7 @@ impl Load {
                     if service.cluster.now() < self.end
                         && !service.is_busy(self.clerks[index as usize]) =>
                 {
-                    self.ask(service, index as usize)?;
+                    self.send_request(service, index as usize)?;
                 }
                 Event::Wake(_) => {}
             }
@@ -182,12 +182,12 @@ impl Load {
         Ok(())
     }
 
-    fn think(&self, service: &mut Service, index: usize) {
+    fn schedule_next(&self, service: &mut Service, index: usize) {
         let pause = service.cluster.random().between(2, 20);
-        service.wake(Duration::from_millis(pause), index as u64);
+        service.set_timer(Duration::from_millis(pause), index as u64);
     }
 
-    fn ask(&mut self, service: &mut Service, index: usize) -> Checked {
+    fn send_request(&mut self, service: &mut Service, index: usize) -> Checked {
         let random = service.cluster.random();
         let (key, action) = if self.generic.random_keys {
             (random.below(self.clerks.len() as u64) as usize, random.below(1000))
@@ -206,11 +206,11 @@ impl Load {
         if action < 500 && !self.generic.random_keys {
             self.values[index].push_str(&value);
         }
-        service.begin(self.clerks[index], words)
+        service.send(self.clerks[index], words)
     }
 
-    fn done(&mut self, service: &mut Service, done: &Done) -> Checked {
-        self.recorder.note(done);
+    fn on_reply(&mut self, service: &mut Service, done: &Done) -> Checked {
+        self.recorder.record(done);
         let Some(index) = self.clerks.iter().position(|&clerk| clerk == done.clerk) else {
             return Ok(());
         };
@@ -219,7 +219,7 @@ impl Load {
         {
             self.check_value(index, value)?;
         }
-        self.think(service, index);
+        self.schedule_next(service, index);
         Ok(())
     }
 
@@ -244,9 +244,9 @@ impl Load {
         let reader = service.clerk();
         for index in 0..self.clerks.len() {
             let key = index.to_string();
-            service.begin(reader, &[b"GET", key.as_bytes()])?;
-            let done = service.finish(reader)?;
-            self.recorder.note(&done);
+            service.send(reader, &[b"GET", key.as_bytes()])?;
+            let done = service.wait_for_reply(reader)?;
+            self.recorder.record(&done);
             if let (false, Reply::Bulk(value)) = (self.generic.random_keys, &done.reply) {
                 self.check_value(index, value)?;
             }

@@ -17,13 +17,13 @@ pub(in crate::labs) struct HistoryRecorder(History);
 impl HistoryRecorder {
     /// Records a completed call. Commands that the checker does not model are skipped, and verified
     /// elsewhere.
-    pub(in crate::labs) fn note(&mut self, done: &Done) {
+    pub(in crate::labs) fn record(&mut self, done: &Done) {
         let Some(request) = request(&done.command) else { return };
         let nanos = |at: kontiki_types::Instant| at.0 * 1000;
         self.0.push(Operation {
             client: done.clerk.number(),
             request: Request::Command(request),
-            call: nanos(done.asked),
+            call: nanos(done.sent_at),
             outcome: Outcome::Known { reply: reply(&done.reply), at: nanos(done.at) },
         });
     }

@@ -32,7 +32,7 @@ impl Clerk {
 pub(in crate::labs) enum Event {
     /// A clerk received its reply.
     Done(Done),
-    /// A timer set by [`Service::wake`] fired.
+    /// A timer set by [`Service::set_timer`] fired.
     Wake(u64),
 }
 
@@ -42,7 +42,7 @@ pub(in crate::labs) struct Done {
     pub(in crate::labs) clerk: Clerk,
     pub(in crate::labs) command: Parsed,
     pub(in crate::labs) reply: Reply,
-    pub(in crate::labs) asked: Instant,
+    pub(in crate::labs) sent_at: Instant,
     pub(in crate::labs) at: Instant,
     /// The number of times that the request was sent.
     pub(in crate::labs) attempts: u64,
@@ -55,7 +55,7 @@ pub(in crate::labs) struct Service {
     /// The clerk behind each outstanding cluster ticket.
     tickets: BTreeMap<u64, usize>,
     done: VecDeque<Done>,
-    ended: Vec<CompletedCall>,
+    completed_calls: Vec<CompletedCall>,
     is_lossy: bool,
 }
 
@@ -65,9 +65,9 @@ struct ClerkState {
     /// The last observed log time, and when it was observed.
     last_log_time: Option<(LogTime, Instant)>,
     nodes: Vec<NodeId>,
-    turn: usize,
+    next_node: usize,
     call: Option<Call>,
-    alarms: u64,
+    timer_generation: u64,
 }
 
 struct Call {
@@ -76,10 +76,10 @@ struct Call {
     to: Option<Target>,
     /// The write with its request id and deadline, once these are assigned.
     write: Option<SessionWrite>,
-    asked: Instant,
+    sent_at: Instant,
     ticket: Option<u64>,
     /// Whether the reply to the current attempt will be dropped.
-    loses_answer: bool,
+    drops_reply: bool,
     attempts: u64,
 }
 
@@ -90,7 +90,7 @@ impl Service {
             clerks: Vec::new(),
             tickets: BTreeMap::new(),
             done: VecDeque::new(),
-            ended: Vec::new(),
+            completed_calls: Vec::new(),
             is_lossy: false,
         }
     }
@@ -111,11 +111,11 @@ impl Service {
     /// Creates a clerk that tries all nodes round-robin.
     pub(in crate::labs) fn clerk(&mut self) -> Clerk {
         let nodes = self.cluster.node_ids();
-        self.clerk_of(&nodes)
+        self.clerk_for(&nodes)
     }
 
     /// Creates a clerk that can reach only `nodes`.
-    pub(in crate::labs) fn clerk_of(&mut self, nodes: &[NodeId]) -> Clerk {
+    pub(in crate::labs) fn clerk_for(&mut self, nodes: &[NodeId]) -> Clerk {
         let random = self.cluster.random();
         let id = ClientId {
             incarnation: Incarnation(random.number().max(1)),
@@ -124,17 +124,24 @@ impl Service {
         };
         let turn = random.below(nodes.len() as u64) as usize;
         let nodes = nodes.to_vec();
-        let state =
-            ClerkState { id, seq: 0, last_log_time: None, nodes, turn, call: None, alarms: 0 };
+        let state = ClerkState {
+            id,
+            seq: 0,
+            last_log_time: None,
+            nodes,
+            next_node: turn,
+            call: None,
+            timer_generation: 0,
+        };
         self.clerks.push(state);
         Clerk(self.clerks.len() - 1)
     }
 
     /// Restricts the clerk to `nodes`.
-    pub(in crate::labs) fn turn_to(&mut self, clerk: Clerk, nodes: &[NodeId]) {
+    pub(in crate::labs) fn restrict_to(&mut self, clerk: Clerk, nodes: &[NodeId]) {
         let state = &mut self.clerks[clerk.0];
         state.nodes = nodes.to_vec();
-        state.turn = 0;
+        state.next_node = 0;
     }
 
     /// Returns whether the clerk has a request in flight.
@@ -146,30 +153,30 @@ impl Service {
     ///
     /// # Errors
     /// The command does not parse.
-    pub(in crate::labs) fn begin(&mut self, clerk: Clerk, words: &[&[u8]]) -> Checked {
+    pub(in crate::labs) fn send(&mut self, clerk: Clerk, words: &[&[u8]]) -> Checked {
         let words: Vec<Bytes> = words.iter().map(|word| Bytes::copy_from_slice(word)).collect();
         match parse(&words, 0) {
-            Ok(command) => self.begin_command(clerk, command),
+            Ok(command) => self.send_command(clerk, command),
             Err(reply) => return fails(format!("{words:?}: {reply:?}")),
         }
         Ok(())
     }
 
     /// Sends a parsed command, which may be one that Redis lacks.
-    pub(in crate::labs) fn begin_command(&mut self, clerk: Clerk, command: Parsed) {
-        self.begin_at(clerk, command, None);
+    pub(in crate::labs) fn send_command(&mut self, clerk: Clerk, command: Parsed) {
+        self.send_to(clerk, command, None);
     }
 
     /// Sends a parsed command, optionally to a specific group.
-    pub(in crate::labs) fn begin_at(&mut self, clerk: Clerk, command: Parsed, to: Option<Target>) {
+    pub(in crate::labs) fn send_to(&mut self, clerk: Clerk, command: Parsed, to: Option<Target>) {
         assert!(!self.is_busy(clerk), "a clerk has one request in flight");
         let call = Call {
             command,
             to,
             write: None,
-            asked: self.cluster.now(),
+            sent_at: self.cluster.now(),
             ticket: None,
-            loses_answer: false,
+            drops_reply: false,
             attempts: 0,
         };
         self.clerks[clerk.0].call = Some(call);
@@ -179,38 +186,38 @@ impl Service {
     /// Abandons the clerk's request, which may still take effect.
     pub(in crate::labs) fn abandon(&mut self, clerk: Clerk) {
         if let Some(ticket) = self.clerks[clerk.0].call.take().and_then(|call| call.ticket) {
-            self.cluster.give_up(ticket);
+            self.cluster.abandon(ticket);
             self.tickets.remove(&ticket);
         }
     }
 
     /// Sets a timer that fires after `time`.
-    pub(in crate::labs) fn wake(&mut self, time: Duration, name: u64) {
-        self.cluster.alarm(self.cluster.now() + time, SCENARIO | name);
+    pub(in crate::labs) fn set_timer(&mut self, time: Duration, name: u64) {
+        self.cluster.alarm(self.cluster.now() + time, SCENARIO_TIMER_BIT | name);
     }
 
     /// Runs the cluster until the next event, or returns `None` at `end`.
     ///
     /// # Errors
     /// The cluster violated a property.
-    pub(in crate::labs) fn next(&mut self, end: Instant) -> Result<Option<Event>, Violation> {
+    pub(in crate::labs) fn next_event(&mut self, end: Instant) -> Result<Option<Event>, Violation> {
         loop {
             if let Some(done) = self.done.pop_front() {
                 return Ok(Some(Event::Done(done)));
             }
             match self.cluster.wait(end)? {
                 None => return Ok(None),
-                Some(Wakeup::Alarm(name)) if name & SCENARIO != 0 => {
-                    return Ok(Some(Event::Wake(name & !SCENARIO)));
+                Some(Wakeup::Alarm(name)) if name & SCENARIO_TIMER_BIT != 0 => {
+                    return Ok(Some(Event::Wake(name & !SCENARIO_TIMER_BIT)));
                 }
                 Some(Wakeup::Alarm(name)) => self.on_timeout(name),
                 Some(Wakeup::Something) => {
-                    for response in self.cluster.take_answered() {
+                    for response in self.cluster.take_responses() {
                         if let Some(clerk) = self.tickets.remove(&response.ticket) {
-                            self.answered(clerk, response.answer)?;
+                            self.on_response(clerk, response.answer)?;
                         }
                     }
-                    self.ended.append(&mut self.cluster.take_ended());
+                    self.completed_calls.append(&mut self.cluster.take_completed());
                     self.cluster.take_changed();
                     self.cluster.take_exited();
                 }
@@ -221,10 +228,10 @@ impl Service {
     /// Runs the cluster for `time`, during which no event may occur.
     ///
     /// # Errors
-    /// As [`Service::next`], or an event occurred.
+    /// As [`Service::next_event`], or an event occurred.
     pub(in crate::labs) fn run(&mut self, time: Duration) -> Checked {
         let end = self.cluster.now() + time;
-        match self.next(end)? {
+        match self.next_event(end)? {
             None => Ok(()),
             Some(event) => fails(format!("{event:?} is unexpected")),
         }
@@ -233,10 +240,10 @@ impl Service {
     /// Waits long enough for the nodes' periodic log compaction to run.
     ///
     /// # Errors
-    /// As [`Service::next`], or a call was still in flight.
+    /// As [`Service::next_event`], or a call was still in flight.
     pub(in crate::labs) fn settle(&mut self) -> Checked {
         let end = self.cluster.now() + Duration::from_millis(600);
-        while let Some(event) = self.next(end)? {
+        while let Some(event) = self.next_event(end)? {
             if let Event::Done(done) = event {
                 return fails(format!("{done:?} is unexpected"));
             }
@@ -245,45 +252,45 @@ impl Service {
     }
 
     /// Drains the completed calls of RESP connections.
-    pub(in crate::labs) fn take_ended(&mut self) -> Vec<CompletedCall> {
-        std::mem::take(&mut self.ended)
+    pub(in crate::labs) fn take_completed(&mut self) -> Vec<CompletedCall> {
+        std::mem::take(&mut self.completed_calls)
     }
 
     /// Sends a Redis command and waits for the reply.
     ///
     /// # Errors
     /// No reply arrives within a minute.
-    pub(in crate::labs) fn ask(
+    pub(in crate::labs) fn execute(
         &mut self,
         clerk: Clerk,
         words: &[&str],
     ) -> Result<Reply, Violation> {
         let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
-        self.begin(clerk, &words)?;
-        Ok(self.finish(clerk)?.reply)
+        self.send(clerk, &words)?;
+        Ok(self.wait_for_reply(clerk)?.reply)
     }
 
     /// Sends a parsed command and waits for the reply.
     ///
     /// # Errors
     /// No reply arrives within a minute.
-    pub(in crate::labs) fn ask_command(
+    pub(in crate::labs) fn execute_command(
         &mut self,
         clerk: Clerk,
         command: Parsed,
     ) -> Result<Reply, Violation> {
-        self.begin_command(clerk, command);
-        Ok(self.finish(clerk)?.reply)
+        self.send_command(clerk, command);
+        Ok(self.wait_for_reply(clerk)?.reply)
     }
 
     /// Waits for the reply to the clerk's request.
     ///
     /// # Errors
     /// No reply arrives within a minute.
-    pub(in crate::labs) fn finish(&mut self, clerk: Clerk) -> Result<Done, Violation> {
+    pub(in crate::labs) fn wait_for_reply(&mut self, clerk: Clerk) -> Result<Done, Violation> {
         let end = self.cluster.now() + REPLY_TIMEOUT;
         loop {
-            match self.next(end)? {
+            match self.next_event(end)? {
                 Some(Event::Done(done)) if done.clerk == clerk => return Ok(done),
                 Some(Event::Done(done)) => {
                     return fails(format!("{done:?} is unexpected"));
@@ -302,7 +309,7 @@ impl Service {
     /// # Errors
     /// The read fails.
     pub(in crate::labs) fn get(&mut self, clerk: Clerk, key: &str) -> Result<Bytes, Violation> {
-        match self.ask(clerk, &["GET", key])? {
+        match self.execute(clerk, &["GET", key])? {
             Reply::Bulk(value) => Ok(value),
             Reply::Nil => Ok(Bytes::new()),
             other => fails(format!("GET {key} returns {other:?}")),
@@ -419,7 +426,7 @@ impl Service {
     /// Sends or resends a clerk's request.
     fn attempt(&mut self, index: usize) {
         let state = &mut self.clerks[index];
-        let node = state.nodes[state.turn % state.nodes.len()];
+        let node = state.nodes[state.next_node % state.nodes.len()];
         let Some(call) = &mut state.call else { return };
         call.attempts += 1;
         let now = self.cluster.now();
@@ -432,79 +439,79 @@ impl Service {
             (Parsed::Write(_), None, None) => Ask::Read(Exists { keys: Vec::new() }.into()),
             (Parsed::Write(write), None, Some((log_time, _))) => {
                 state.seq += 1;
-                let write = stamp(write, state.id, Seq(state.seq), log_time);
+                let write = session_write(write, state.id, Seq(state.seq), log_time);
                 call.write = Some(write.clone());
                 Ask::Write(write)
             }
         };
         let drops_request = self.is_lossy && self.cluster.random().chance(100);
         let Some(call) = &mut self.clerks[index].call else { return };
-        call.loses_answer = false;
+        call.drops_reply = false;
         let timeout = if drops_request {
-            LOST
+            RETRY_DELAY
         } else {
             let to = call.to.unwrap_or_else(|| self.cluster.target_of(&request));
-            call.ticket = self.cluster.ask_of(to, node, request);
+            call.ticket = self.cluster.request_to(to, node, request);
             match call.ticket {
                 Some(ticket) => {
                     self.tickets.insert(ticket, index);
-                    call.loses_answer = self.is_lossy && self.cluster.random().chance(100);
-                    ATTEMPT
+                    call.drops_reply = self.is_lossy && self.cluster.random().chance(100);
+                    ATTEMPT_TIMEOUT
                 }
-                None => LOST,
+                None => RETRY_DELAY,
             }
         };
-        self.wait(index, timeout);
+        self.set_retry_timer(index, timeout);
     }
 
     /// Schedules a retry.
-    fn later(&mut self, index: usize) {
-        self.wait(index, LOST);
+    fn schedule_retry(&mut self, index: usize) {
+        self.set_retry_timer(index, RETRY_DELAY);
     }
 
-    fn wait(&mut self, index: usize, time: Duration) {
+    fn set_retry_timer(&mut self, index: usize, time: Duration) {
         let state = &mut self.clerks[index];
-        state.alarms += 1;
-        let name = (index as u64) << 32 | (state.alarms & 0xffff_ffff);
+        state.timer_generation += 1;
+        let name = (index as u64) << 32 | (state.timer_generation & 0xffff_ffff);
         self.cluster.alarm(self.cluster.now() + time, name);
     }
 
     fn on_timeout(&mut self, name: u64) {
         let (index, number) = ((name >> 32) as usize, name & 0xffff_ffff);
-        if self.clerks[index].alarms & 0xffff_ffff == number {
-            self.again(index);
+        if self.clerks[index].timer_generation & 0xffff_ffff == number {
+            self.retry(index);
         }
     }
 
     /// Retries the request at the next node.
-    fn again(&mut self, index: usize) {
+    fn retry(&mut self, index: usize) {
         let state = &mut self.clerks[index];
         let Some(call) = &mut state.call else { return };
         if let Some(ticket) = call.ticket.take() {
-            self.cluster.give_up(ticket);
+            self.cluster.abandon(ticket);
             self.tickets.remove(&ticket);
         }
-        state.turn += 1;
+        state.next_node += 1;
         self.attempt(index);
     }
 
-    fn answered(&mut self, index: usize, answer: Option<Answer>) -> Checked {
+    fn on_response(&mut self, index: usize, answer: Option<Answer>) -> Checked {
         let now = self.cluster.now();
         let state = &mut self.clerks[index];
-        let node = state.nodes[state.turn % state.nodes.len()];
+        let node = state.nodes[state.next_node % state.nodes.len()];
         let Some(call) = &mut state.call else { return Ok(()) };
         call.ticket = None;
-        if call.loses_answer {
-            self.later(index);
+        if call.drops_reply {
+            self.schedule_retry(index);
             return Ok(());
         }
         let Some(Answer::Reply(reply)) = answer else {
             if call.write.is_some()
-                && now.since(call.asked) > Duration::from_millis(RETENTION_MILLIS)
+                && now.since(call.sent_at) > Duration::from_millis(RETENTION_MILLIS)
             {
                 return fails(format!("the retry window has passed for {:?}", call.command));
             }
-            self.later(index);
+            self.schedule_retry(index);
             return Ok(());
         };
         if let Some(log_time) = self.cluster.log_time_of(node) {
@@ -514,13 +521,22 @@ impl Service {
             self.attempt(index);
             return Ok(());
         }
-        let Some(Call { command, asked, attempts, .. }) = state.call.take() else { return Ok(()) };
-        self.done.push_back(Done { clerk: Clerk(index), command, reply, asked, at: now, attempts });
+        let Some(Call { command, sent_at: asked, attempts, .. }) = state.call.take() else {
+            return Ok(());
+        };
+        self.done.push_back(Done {
+            clerk: Clerk(index),
+            command,
+            reply,
+            sent_at: asked,
+            at: now,
+            attempts,
+        });
         Ok(())
     }
 }
 
-fn stamp(write: &Write, client: ClientId, seq: Seq, log_time: LogTime) -> SessionWrite {
+fn session_write(write: &Write, client: ClientId, seq: Seq, log_time: LogTime) -> SessionWrite {
     let mut command = Vec::new();
     write.encode(&mut command);
     let request = WriteRequest {
@@ -538,11 +554,11 @@ fn stamp(write: &Write, client: ClientId, seq: Seq, log_time: LogTime) -> Sessio
 }
 
 /// The bit that distinguishes the scenario's timers from those of clerks.
-const SCENARIO: u64 = 1 << 63;
+const SCENARIO_TIMER_BIT: u64 = 1 << 63;
 /// The retry delay after a lost or failed request.
-const LOST: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The timeout for one attempt at one node.
-const ATTEMPT: Duration = Duration::from_secs(1);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum age of an observed log time.
 const LOG_TIME_AGE_MAX: Duration = Duration::from_secs(5);
 /// The time that a scenario waits for one reply.

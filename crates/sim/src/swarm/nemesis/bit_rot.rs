@@ -11,18 +11,20 @@ use crate::swarm::FaultKind;
 pub(crate) fn flip(disk: &SimDisk, kind: FaultKind, random: &mut Random) -> bool {
     let files: Vec<PathBuf> = disk.files().into_iter().map(|(path, _)| path).collect();
     let with_prefix = |prefix: &str| -> Vec<PathBuf> {
-        let matches = |path: &&PathBuf| name(path).starts_with(prefix) && !is_part(path);
+        let matches = |path: &&PathBuf| file_name(path).starts_with(prefix) && !is_partial(path);
         files.iter().filter(matches).cloned().collect()
     };
     let target = match kind {
         FaultKind::FlipInHardState => {
             let newest = with_prefix("segment-").into_iter().rev();
-            newest.filter_map(|path| Some((hard_state(disk, &path, random)?, path))).next()
+            newest.filter_map(|path| Some((hard_state_offset(disk, &path, random)?, path))).next()
         }
         _ => {
             let prefix = if kind == FaultKind::FlipInSnapshot { "snap-" } else { "segment-" };
             let paths = with_prefix(prefix);
-            random.pick(&paths).and_then(|path| Some((used(disk, path, random)?, path.clone())))
+            random
+                .pick(&paths)
+                .and_then(|path| Some((nonzero_offset(disk, path, random)?, path.clone())))
         }
     };
     let Some((offset, path)) = target else { return false };
@@ -30,16 +32,16 @@ pub(crate) fn flip(disk: &SimDisk, kind: FaultKind, random: &mut Random) -> bool
     disk.rot(&path, offset as u64, |bytes| bytes[0] ^= 1 << bit)
 }
 
-fn name(path: &Path) -> &str {
+fn file_name(path: &Path) -> &str {
     path.file_name().and_then(|name| name.to_str()).unwrap_or_default()
 }
 
-fn is_part(path: &Path) -> bool {
+fn is_partial(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension == "part")
 }
 
 /// Picks a random offset in a file, avoiding runs of zeroes.
-fn used(disk: &SimDisk, path: &Path, random: &mut Random) -> Option<usize> {
+fn nonzero_offset(disk: &SimDisk, path: &Path, random: &mut Random) -> Option<usize> {
     let bytes = disk.contents(path)?;
     (0..64).map(|_| random.below(bytes.len() as u64) as usize).find(|&offset| {
         let end = bytes.len().min(offset + 16);
@@ -49,7 +51,7 @@ fn used(disk: &SimDisk, path: &Path, random: &mut Random) -> Option<usize> {
 
 /// Picks a random offset in the term and vote of a segment's last hard state record. The record's
 /// header is its kind, group and length (`docs/formats/log.md`).
-fn hard_state(disk: &SimDisk, path: &Path, random: &mut Random) -> Option<usize> {
+fn hard_state_offset(disk: &SimDisk, path: &Path, random: &mut Random) -> Option<usize> {
     const HEADER: usize = 9;
     const BODY_MIN: u8 = 9;
     const BODY_MAX: u8 = 33;

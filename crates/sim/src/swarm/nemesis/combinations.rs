@@ -18,125 +18,123 @@ use crate::swarm::FaultKind;
 use crate::swarm::FaultKind::*;
 
 /// The share of seeds that get a recipe, per thousand.
-const SEEDS: u64 = 850;
+const RECIPE_PERMILLE: u64 = 850;
 
 /// One fault of a recipe.
-struct Part {
+struct RecipeStep {
     /// The fault kinds to choose from.
     kinds: &'static [FaultKind],
-    hits: FaultTarget,
+    target: FaultTarget,
     /// The range of start times, relative to the start of the recipe. Like the duration range
     /// `lasts`, it is in hundredths of an election timeout.
-    begins: (u64, u64),
-    lasts: (u64, u64),
+    start: (u64, u64),
+    duration: (u64, u64),
 }
 
-const fn part(
+const fn step(
     kinds: &'static [FaultKind],
     target: FaultTarget,
     start: (u64, u64),
     duration: (u64, u64),
-) -> Part {
-    Part { kinds, hits: target, begins: start, lasts: duration }
+) -> RecipeStep {
+    RecipeStep { kinds, target, start, duration }
 }
 
 const CRASH: &[FaultKind] = &[Kill, PowerLoss, PartialPowerLoss];
-const GONE: &[FaultKind] = &[Isolation, Isolation, Mute, Pause, Kill];
-const LEADER: FaultTarget = FaultTarget::Cast(0);
-const VOTER: FaultTarget = FaultTarget::Cast(1);
+const UNREACHABLE: &[FaultKind] = &[Isolation, Isolation, Mute, Pause, Kill];
+const LEADER: FaultTarget = FaultTarget::Role(0);
+const VOTER: FaultTarget = FaultTarget::Role(1);
 
 /// Recipes that need leader leases.
-const WITH_LEASES: [&[Part]; 3] = [
+const WITH_LEASES: [&[RecipeStep]; 3] = [
     // Restart the only voter that is connected to both the leader and a would-be candidate.
     &[
-        part(&[Bridge], VOTER, (0, 0), (350, 450)),
-        part(CRASH, VOTER, (110, 150), (10, 10)),
-        part(CRASH, VOTER, (160, 210), (10, 10)),
-        part(CRASH, VOTER, (220, 280), (10, 10)),
+        step(&[Bridge], VOTER, (0, 0), (350, 450)),
+        step(CRASH, VOTER, (110, 150), (10, 10)),
+        step(CRASH, VOTER, (160, 210), (10, 10)),
+        step(CRASH, VOTER, (220, 280), (10, 10)),
     ],
     // An election is in progress over slow links when the leader becomes reachable again, but only
     // for some voters.
     &[
-        part(&[Bridge], VOTER, (0, 0), (450, 550)),
-        part(&[Delays], VOTER, (0, 100), (450, 550)),
-        part(&[Pause, Isolation, Mute], LEADER, (160, 230), (100, 140)),
+        step(&[Bridge], VOTER, (0, 0), (450, 550)),
+        step(&[Delays], VOTER, (0, 100), (450, 550)),
+        step(&[Pause, Isolation, Mute], LEADER, (160, 230), (100, 140)),
     ],
     // A leader transfers leadership while its incoming messages are delayed.
     &[
-        part(&[Deaf], LEADER, (0, 0), (400, 500)),
-        part(&[LeadershipTransfer], LEADER, (50, 200), (10, 10)),
+        step(&[Deaf], LEADER, (0, 0), (400, 500)),
+        step(&[LeadershipTransfer], LEADER, (50, 200), (10, 10)),
     ],
 ];
 
 /// Recipes for any cluster.
-const ALWAYS: [&[Part]; 9] = [
+const ALWAYS: [&[RecipeStep]; 9] = [
     // Isolate or stop each new leader just as the previous one returns.
     &[
-        part(GONE, FaultTarget::Leader, (0, 0), (150, 300)),
-        part(GONE, FaultTarget::Leader, (200, 260), (150, 300)),
-        part(GONE, FaultTarget::Leader, (400, 500), (150, 300)),
-        part(GONE, FaultTarget::Leader, (600, 740), (150, 300)),
+        step(UNREACHABLE, FaultTarget::Leader, (0, 0), (150, 300)),
+        step(UNREACHABLE, FaultTarget::Leader, (200, 260), (150, 300)),
+        step(UNREACHABLE, FaultTarget::Leader, (400, 500), (150, 300)),
+        step(UNREACHABLE, FaultTarget::Leader, (600, 740), (150, 300)),
     ],
     // Lose two successive leaders during a membership change.
     &[
-        part(
+        step(
             &[ReplicaAdded, ReplicaRemoved, ReplicaReplaced],
-            FaultTarget::Anyone,
+            FaultTarget::Any,
             (0, 0),
             (300, 300),
         ),
-        part(GONE, FaultTarget::Leader, (10, 80), (200, 350)),
-        part(GONE, FaultTarget::Leader, (250, 400), (200, 350)),
+        step(UNREACHABLE, FaultTarget::Leader, (10, 80), (200, 350)),
+        step(UNREACHABLE, FaultTarget::Leader, (250, 400), (200, 350)),
     ],
     // Lose two successive leaders while the network drops, duplicates or reorders messages.
     &[
-        part(
-            &[Losses, Duplicates, Reordering, Reordering],
-            FaultTarget::Anyone,
-            (0, 0),
-            (700, 900),
-        ),
-        part(GONE, FaultTarget::Leader, (50, 100), (150, 400)),
-        part(GONE, FaultTarget::Leader, (250, 500), (150, 400)),
+        step(&[Losses, Duplicates, Reordering, Reordering], FaultTarget::Any, (0, 0), (700, 900)),
+        step(UNREACHABLE, FaultTarget::Leader, (50, 100), (150, 400)),
+        step(UNREACHABLE, FaultTarget::Leader, (250, 500), (150, 400)),
     ],
     // Force elections while messages are reordered by more than the duration of an election.
     &[
-        part(&[Reordering], FaultTarget::Anyone, (0, 0), (800, 1000)),
-        part(&[Isolation, Pause], LEADER, (50, 150), (400, 700)),
+        step(&[Reordering], FaultTarget::Any, (0, 0), (800, 1000)),
+        step(&[Isolation, Pause], LEADER, (50, 150), (400, 700)),
     ],
     // Drop or delay the leader's incoming messages, and then its outgoing ones.
     &[
-        part(&[Deaf], LEADER, (0, 0), (300, 600)),
-        part(&[Isolation, Mute], LEADER, (10, 250), (250, 400)),
+        step(&[Deaf], LEADER, (0, 0), (300, 600)),
+        step(&[Isolation, Mute], LEADER, (10, 250), (250, 400)),
     ],
     // Stall a disk during an election.
-    &[part(GONE, LEADER, (0, 0), (300, 600)), part(&[DiskStall], VOTER, (0, 150), (150, 450))],
+    &[
+        step(UNREACHABLE, LEADER, (0, 0), (300, 600)),
+        step(&[DiskStall], VOTER, (0, 150), (150, 450)),
+    ],
     // Cut the power while a new replica installs a snapshot.
     &[
-        part(&[TornWrite], FaultTarget::Anyone, (0, 0), (10, 10)),
-        part(&[TornWrite], FaultTarget::Anyone, (0, 100), (10, 10)),
-        part(
+        step(&[TornWrite], FaultTarget::Any, (0, 0), (10, 10)),
+        step(&[TornWrite], FaultTarget::Any, (0, 100), (10, 10)),
+        step(
             &[ReplicaAdded, ReplicaReplaced, WipedDirectory],
-            FaultTarget::Anyone,
+            FaultTarget::Any,
             (50, 200),
             (10, 10),
         ),
     ],
     // Jump a wall clock while leadership moves to or from that node.
     &[
-        part(&[WallClockJump], LEADER, (50, 50), (600, 900)),
-        part(&[LeadershipTransfer], FaultTarget::Leader, (0, 400), (10, 10)),
+        step(&[WallClockJump], LEADER, (50, 50), (600, 900)),
+        step(&[LeadershipTransfer], FaultTarget::Leader, (0, 400), (10, 10)),
     ],
     // Fail a disk, and then cut its node's power.
     &[
-        part(&[SyncFailure, WriteError], VOTER, (0, 0), (50, 200)),
-        part(&[PowerLoss], VOTER, (20, 150), (10, 10)),
+        step(&[SyncFailure, WriteError], VOTER, (0, 0), (50, 200)),
+        step(&[PowerLoss], VOTER, (20, 150), (10, 10)),
     ],
 ];
 
 /// Draws a recipe and returns its faults. Some seeds get none.
 pub(crate) fn faults(config: &Config, random: &mut Random) -> Vec<Fault> {
-    if !random.chance(SEEDS) {
+    if !random.chance(RECIPE_PERMILLE) {
         return Vec::new();
     }
     let has_lease = config.lease.is_some() && random.chance(500);
@@ -148,9 +146,9 @@ pub(crate) fn faults(config: &Config, random: &mut Random) -> Vec<Fault> {
         .iter()
         .map(|part| Fault {
             kind: part.kinds[0],
-            at: time(part.begins),
-            length: time(part.lasts),
-            hits: part.hits,
+            at: time(part.start),
+            length: time(part.duration),
+            target: part.target,
             seed: 0,
         })
         .collect();

@@ -20,16 +20,16 @@ pub(crate) struct DamageMap {
     /// The nodes whose disk was damaged, and has been neither replaced nor verified since.
     pub(crate) suspects: BTreeSet<NodeId>,
     /// Each node's last known configuration of each group.
-    known: BTreeMap<(NodeId, GroupId), std::sync::Arc<Membership>>,
+    memberships: BTreeMap<(NodeId, GroupId), std::sync::Arc<Membership>>,
 }
 
 impl DamageMap {
     /// Records the configurations of all running nodes.
-    pub(crate) fn look(&mut self, cluster: &StoreCluster) {
+    pub(crate) fn refresh(&mut self, cluster: &StoreCluster) {
         for node in cluster.node_ids() {
             for group in cluster.groups() {
                 if let Some(membership) = cluster.membership_of(group, node) {
-                    self.known.insert((node, group), membership);
+                    self.memberships.insert((node, group), membership);
                 }
             }
         }
@@ -38,7 +38,7 @@ impl DamageMap {
     /// Returns whether every configuration keeps an intact majority if the disk of `node` is
     /// damaged and `leaving` is removed.
     fn survives(&self, node: Option<NodeId>, leaving: Option<NodeId>) -> bool {
-        self.known.values().all(|membership| {
+        self.memberships.values().all(|membership| {
             [&membership.voters, &membership.outgoing].into_iter().all(|voters| {
                 let voters = voters.iter().filter(|voter| Some(voter.node) != leaving);
                 let (mut total, mut intact) = (0, 0);
@@ -62,9 +62,9 @@ impl DamageMap {
         node: NodeId,
         leaving: impl Iterator<Item = NodeId>,
     ) -> bool {
-        self.look(cluster);
+        self.refresh(cluster);
         // A membership change in progress alters the majorities, so wait for it.
-        let settled = self.known.values().all(|membership| membership.outgoing.is_empty());
+        let settled = self.memberships.values().all(|membership| membership.outgoing.is_empty());
         let mut leaving = leaving.map(Some).chain([None]);
         settled
             && self.suspects.is_empty()
@@ -81,27 +81,27 @@ impl DamageMap {
 
     /// Returns whether the replica on `node` may be removed.
     pub(crate) fn may_remove(&mut self, cluster: &StoreCluster, node: NodeId) -> bool {
-        self.look(cluster);
+        self.refresh(cluster);
         self.survives(None, Some(node))
     }
 
     /// Marks the disk of `node` as damaged.
-    pub(crate) fn damages(&mut self, node: NodeId) {
+    pub(crate) fn mark_damaged(&mut self, node: NodeId) {
         self.suspects.insert(node);
-        for membership in self.known.values() {
+        for membership in self.memberships.values() {
             self.damaged.extend(membership.members().filter(|member| member.node == node));
         }
     }
 
     /// Clears a node's damage after it has started, which shows that its synced data is intact.
-    pub(crate) fn is_whole(&mut self, node: NodeId) {
+    pub(crate) fn mark_intact(&mut self, node: NodeId) {
         self.suspects.remove(&node);
         self.damaged.retain(|member| member.node != node);
     }
 
     /// Forgets a node whose directory was replaced. Its former members never return.
-    pub(crate) fn is_replaced(&mut self, node: NodeId) {
+    pub(crate) fn mark_replaced(&mut self, node: NodeId) {
         self.suspects.remove(&node);
-        self.known.retain(|(owner, _), _| *owner != node);
+        self.memberships.retain(|(owner, _), _| *owner != node);
     }
 }

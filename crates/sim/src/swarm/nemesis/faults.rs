@@ -26,7 +26,7 @@ pub(crate) struct ActiveFault {
     pub(crate) nodes: Vec<NodeId>,
     /// The number of times that the fault was postponed.
     pub(crate) tries: u32,
-    pub(crate) is_on: bool,
+    pub(crate) is_active: bool,
 }
 
 /// The range of delays before restarting a crashed process.
@@ -35,7 +35,7 @@ const RESTART_QUICK: Duration = Duration::from_millis(60);
 const RESTART_MAX: Duration = Duration::from_millis(1500);
 /// The retry limit and interval for a fault whose precondition does not hold yet.
 const TRIES_MAX: u32 = 400;
-const TRY_AGAIN: Duration = Duration::from_millis(2);
+const RETRY_INTERVAL: Duration = Duration::from_millis(2);
 /// How long samples of a wrong clock can remain in effect. A slow link or a paused process can
 /// delay a sample, which then counts for two seconds.
 const CLOCK_SAMPLE_AGE_MAX: Duration = Duration::from_secs(7);
@@ -45,10 +45,11 @@ impl Swarm {
     pub(crate) fn begin_fault(&mut self, index: usize) -> Checked {
         let fault = self.plan.faults[index];
         let mut random = Random::new(fault.seed);
-        let Some(target) = self.target(fault.hits, &mut random) else { return Ok(()) };
+        let Some(target) = self.target(fault.target, &mut random) else { return Ok(()) };
         let all = self.cluster.node_ids();
         let others: Vec<_> = all.iter().copied().filter(|&node| node != target).collect();
-        let mut active = ActiveFault { nodes: vec![target], is_on: true, ..ActiveFault::default() };
+        let mut active =
+            ActiveFault { nodes: vec![target], is_active: true, ..ActiveFault::default() };
         let mut injected = true;
         let timeout = self.plan.config.raft.election_timeout;
         match fault.kind {
@@ -59,23 +60,23 @@ impl Swarm {
             | FaultKind::Corruption => {
                 active.quality = Some(quality(fault.kind, timeout, &mut random))
             }
-            FaultKind::Isolation => active.cuts = between(&[target], &others),
+            FaultKind::Isolation => active.cuts = cuts_between(&[target], &others),
             FaultKind::Split => {
                 let size = 1 + random.below(all.len() as u64 - 1) as usize;
                 let sides = shuffled(all, &mut random);
-                active.cuts = between(&sides[..size], &sides[size..]);
+                active.cuts = cuts_between(&sides[..size], &sides[size..]);
             }
             FaultKind::Bridge => {
                 let others = shuffled(others, &mut random);
                 let (a, b) = others.split_at(others.len() / 2);
-                active.cuts = between(a, b);
+                active.cuts = cuts_between(a, b);
             }
-            FaultKind::Ring => active.cuts = ring(&shuffled(all, &mut random)),
+            FaultKind::Ring => active.cuts = ring_cuts(&shuffled(all, &mut random)),
             FaultKind::OneWay => {
                 let Some(&other) = random.pick(&others) else { return Ok(()) };
                 let drawn = if random.chance(500) { (target, other) } else { (other, target) };
-                let (pair, is_cut) = match fault.hits {
-                    FaultTarget::Way(from, to) => ((from, to), false),
+                let (pair, is_cut) = match fault.target {
+                    FaultTarget::Link(from, to) => ((from, to), false),
                     _ => (drawn, random.chance(500)),
                 };
                 if is_cut {
@@ -94,7 +95,7 @@ impl Swarm {
                 if random.chance(400) {
                     active.cuts = pairs.collect();
                 } else {
-                    let delay = up_to(timeout * 3, &mut random);
+                    let delay = log_uniform(timeout * 3, &mut random);
                     active.slow = pairs.map(|pair| (pair, delay)).collect();
                 }
             }
@@ -120,7 +121,7 @@ impl Swarm {
             }
             FaultKind::TornWrite => {
                 if !self.cluster.is_log_busy(target) {
-                    return self.try_again(index);
+                    return self.postpone(index);
                 }
                 let crash = Crash::Seed(random.number());
                 self.crash(target, crash, &mut random);
@@ -141,7 +142,7 @@ impl Swarm {
                 for round in 1..=rounds {
                     let wait = random.time(RESTART_MIN, RESTART_MAX / 3) * round as u32;
                     let crash_at = self.cluster.now() + wait;
-                    self.set(crash_at, Alarm::CrashAgain(target));
+                    self.set_alarm(crash_at, Alarm::CrashAgain(target));
                 }
             }
             FaultKind::Pause => {
@@ -157,8 +158,8 @@ impl Swarm {
             // documented limit.
             FaultKind::WallClockJump
                 if self.plan.config.is_sharded()
-                    && (self.is_lasting(fault.kind)
-                        || self.cluster.now() < self.clocks_right_at) =>
+                    && (self.is_active(fault.kind)
+                        || self.cluster.now() < self.clocks_settled_at) =>
             {
                 return Ok(());
             }
@@ -179,10 +180,10 @@ impl Swarm {
             // Corrupt only the state. The log still has everything that the replica acknowledged.
             FaultKind::FlipInSnapshot if !self.plan.config.is_sharded() && random.chance(500) => {
                 if !self.cluster.is_running(target)
-                    || self.cluster.lacks_states()
+                    || self.cluster.has_lost_states()
                     || !self.may_damage(target)
                 {
-                    return self.try_again(index);
+                    return self.postpone(index);
                 }
                 let crash = Crash::Kill(random.number());
                 self.crash(target, crash, &mut random);
@@ -192,7 +193,7 @@ impl Swarm {
                 // Corruption of the last, unsealed batch is indistinguishable from a torn write.
                 // That is a documented limit of the log, so avoid it.
                 if !self.cluster.is_running(target) || self.cluster.is_writing(target) {
-                    return self.try_again(index);
+                    return self.postpone(index);
                 }
                 if !self.may_damage(target) {
                     return Ok(());
@@ -228,7 +229,7 @@ impl Swarm {
                 let crash = Crash::Kill(random.number());
                 self.crash(target, crash, &mut random);
                 match random.chance(300) {
-                    true => self.cluster.refuse_states(target, random.between(1, 4) as u32),
+                    true => self.cluster.fail_state_accesses(target, random.between(1, 4) as u32),
                     false => self.cluster.disk(target).inject(DiskFault::Read),
                 }
             }
@@ -257,7 +258,7 @@ impl Swarm {
                 active.nodes.push(other);
                 for &node in &active.nodes {
                     self.cluster.excuse(node, true);
-                    self.down(node, Crash::LoseAll);
+                    self.take_down(node, Crash::LoseAll);
                 }
                 self.cluster.swap_disks(target, other);
                 self.check_swapped(&active.nodes)?;
@@ -273,24 +274,24 @@ impl Swarm {
         if injected {
             self.counts[fault.kind.number()] += 1;
         }
-        self.struck[index] = active;
-        self.shape_network();
+        self.active_faults[index] = active;
+        self.update_network();
         self.wake_clients();
-        self.set(self.cluster.now() + fault.length, Alarm::FaultEnds(index));
+        self.set_alarm(self.cluster.now() + fault.length, Alarm::FaultEnd(index));
         Ok(())
     }
 
     /// Heals the planned fault `index`, if it is active.
     pub(crate) fn end_fault(&mut self, index: usize) {
-        let active = std::mem::take(&mut self.struck[index]);
-        if !active.is_on {
+        let active = std::mem::take(&mut self.active_faults[index]);
+        if !active.is_active {
             return;
         }
-        self.shape_network();
+        self.update_network();
         match self.plan.faults[index].kind {
             FaultKind::WallClockJump => {
                 active.nodes.iter().for_each(|&node| self.cluster.set_wall_clock(node, 0));
-                self.clocks_right_at = self.cluster.now() + CLOCK_SAMPLE_AGE_MAX;
+                self.clocks_settled_at = self.cluster.now() + CLOCK_SAMPLE_AGE_MAX;
             }
             FaultKind::ClockDrift => {
                 active.nodes.iter().for_each(|&node| self.cluster.drift(node, 0));
@@ -304,8 +305,8 @@ impl Swarm {
                 if let [a, b] = active.nodes[..] {
                     self.cluster.swap_disks(a, b);
                     self.swapped.retain(|node| *node != a && *node != b);
-                    self.restart_soon(a, RESTART_MIN);
-                    self.restart_soon(b, RESTART_MIN);
+                    self.schedule_restart(a, RESTART_MIN);
+                    self.schedule_restart(b, RESTART_MIN);
                 }
             }
             FaultKind::SyncFailure | FaultKind::WriteError => {
@@ -326,23 +327,23 @@ impl Swarm {
 
     /// Returns whether an active fault keeps the node's disk full.
     fn is_full(&self, node: NodeId) -> bool {
-        self.struck.iter().zip(&self.plan.faults).any(|(active, fault)| {
-            fault.kind == FaultKind::DiskFull && active.is_on && active.nodes.contains(&node)
+        self.active_faults.iter().zip(&self.plan.faults).any(|(active, fault)| {
+            fault.kind == FaultKind::DiskFull && active.is_active && active.nodes.contains(&node)
         })
     }
 
     /// Returns whether a fault of this kind is active.
-    fn is_lasting(&self, kind: FaultKind) -> bool {
-        let mut faults = self.struck.iter().zip(&self.plan.faults);
-        faults.any(|(active, fault)| fault.kind == kind && active.is_on)
+    fn is_active(&self, kind: FaultKind) -> bool {
+        let mut faults = self.active_faults.iter().zip(&self.plan.faults);
+        faults.any(|(active, fault)| fault.kind == kind && active.is_active)
     }
 
     /// Recomputes the network's state from all active faults.
-    fn shape_network(&mut self) {
+    fn update_network(&mut self) {
         let mut quality = self.plan.config.network.clone();
         let network = self.cluster.network();
         network.heal();
-        for active in &self.struck {
+        for active in &self.active_faults {
             for &(from, to) in &active.cuts {
                 network.cut_one_way(from, to);
             }
@@ -362,10 +363,10 @@ impl Swarm {
 
     /// Resolves a fault's target to a node.
     fn target(&mut self, target_kind: FaultTarget, random: &mut Random) -> Option<NodeId> {
-        if let FaultTarget::Node(node) | FaultTarget::Way(node, _) = target_kind {
+        if let FaultTarget::Node(node) | FaultTarget::Link(node, _) = target_kind {
             return Some(node);
         }
-        let group = self.some_group(random);
+        let group = self.random_group(random);
         if target_kind == FaultTarget::Leader
             && let Some(leader) = self.cluster.leader_of(group)
         {
@@ -375,21 +376,21 @@ impl Swarm {
         let members: Vec<_> =
             nodes.iter().copied().filter(|&node| self.cluster.is_member(node)).collect();
         let nodes = if members.is_empty() { nodes } else { members };
-        if let FaultTarget::Cast(role) = target_kind {
-            if self.cast.is_empty() {
+        if let FaultTarget::Role(role) = target_kind {
+            if self.roles.is_empty() {
                 // Use the run's seed, not the fault's, so that the roles do not depend on which
                 // fault starts first.
-                self.cast = shuffled(nodes, &mut Random::new(!self.plan.seed));
+                self.roles = shuffled(nodes, &mut Random::new(!self.plan.seed));
                 let leader = self.cluster.leader_of(group);
-                self.cast.sort_by_key(|&node| Some(node) != leader);
+                self.roles.sort_by_key(|&node| Some(node) != leader);
             }
-            return self.cast.get(role % self.cast.len()).copied();
+            return self.roles.get(role % self.roles.len()).copied();
         }
         random.pick(&nodes).copied()
     }
 
     /// Picks a random group.
-    pub(crate) fn some_group(&self, random: &mut Random) -> GroupId {
+    pub(crate) fn random_group(&self, random: &mut Random) -> GroupId {
         match self.cluster.groups()[..] {
             [group] => group,
             ref groups => random.pick(groups).copied().unwrap_or(GROUP),
@@ -397,26 +398,26 @@ impl Swarm {
     }
 
     /// Postpones a fault whose precondition does not hold, up to a limit.
-    fn try_again(&mut self, index: usize) -> Checked {
-        self.struck[index].tries += 1;
-        if self.struck[index].tries < TRIES_MAX {
-            let retry_at = self.cluster.now() + TRY_AGAIN;
-            self.set(retry_at, Alarm::FaultBegins(index));
+    fn postpone(&mut self, index: usize) -> Checked {
+        self.active_faults[index].tries += 1;
+        if self.active_faults[index].tries < TRIES_MAX {
+            let retry_at = self.cluster.now() + RETRY_INTERVAL;
+            self.set_alarm(retry_at, Alarm::FaultStart(index));
         }
         Ok(())
     }
 
     /// Crashes a node, and schedules its restart.
     fn crash(&mut self, node: NodeId, crash: Crash, random: &mut Random) {
-        if self.down(node, crash) {
+        if self.take_down(node, crash) {
             let max = if random.chance(600) { RESTART_QUICK } else { RESTART_MAX };
-            self.restart_soon(node, random.time(RESTART_MIN, max));
+            self.schedule_restart(node, random.time(RESTART_MIN, max));
         }
     }
 
     /// Crashes a node without scheduling a restart. Returns whether it was running.
-    pub(crate) fn down(&mut self, node: NodeId, crash: Crash) -> bool {
-        self.damage_map.look(&self.cluster);
+    pub(crate) fn take_down(&mut self, node: NodeId, crash: Crash) -> bool {
+        self.damage_map.refresh(&self.cluster);
         let was_up = self.cluster.is_running(node);
         if was_up {
             self.crashes += 1;
@@ -446,13 +447,13 @@ impl Swarm {
     /// Returns whether a node's disk may be damaged. It may not while a membership change is in
     /// flight, which the damage map cannot see yet.
     fn may_damage(&mut self, node: NodeId) -> bool {
-        !self.operator.is_asking()
+        !self.operator.has_change_in_flight()
             && !self.bootstrap.needs(node)
             && self.damage_map.may_damage(&self.cluster, node, self.operator.leaving())
     }
 
     fn damage(&mut self, node: NodeId) {
-        self.damage_map.damages(node);
+        self.damage_map.mark_damaged(node);
         self.cluster.excuse(node, true);
     }
 
@@ -477,7 +478,7 @@ fn any_crash(random: &mut Random) -> Crash {
 }
 
 /// Returns a roughly log-uniform duration between `max / 32` and `max`.
-fn up_to(max: Duration, random: &mut Random) -> Duration {
+fn log_uniform(max: Duration, random: &mut Random) -> Duration {
     let max = max / 2_u32.pow(random.below(5) as u32);
     random.time(max / 2, max)
 }
@@ -491,9 +492,11 @@ fn quality(kind: FaultKind, timeout: Duration, random: &mut Random) -> Quality {
         }
         FaultKind::Losses => Quality { lost: random.between(20, 330), ..good },
         FaultKind::Duplicates => Quality { doubled: random.between(50, 500), ..good },
-        FaultKind::Reordering => {
-            Quality { delay_min: Duration::ZERO, delay_max: up_to(timeout * 2, random), ..good }
-        }
+        FaultKind::Reordering => Quality {
+            delay_min: Duration::ZERO,
+            delay_max: log_uniform(timeout * 2, random),
+            ..good
+        },
         _ => Quality { corrupted: random.between(20, 300), ..good },
     }
 }
@@ -506,13 +509,13 @@ fn shuffled(mut nodes: Vec<NodeId>, random: &mut Random) -> Vec<NodeId> {
 }
 
 /// Returns the cuts that partition two sides.
-fn between(a: &[NodeId], b: &[NodeId]) -> Cuts {
+fn cuts_between(a: &[NodeId], b: &[NodeId]) -> Cuts {
     let pairs = a.iter().flat_map(|&a| b.iter().map(move |&b| (a, b)));
     pairs.flat_map(|(a, b)| [(a, b), (b, a)]).collect()
 }
 
 /// Returns the cuts that leave only ring neighbours connected.
-fn ring(nodes: &[NodeId]) -> Cuts {
+fn ring_cuts(nodes: &[NodeId]) -> Cuts {
     let count = nodes.len();
     let pairs = (0..count).flat_map(|a| (0..count).map(move |b| (a, b)));
     let distant = pairs.filter(|&(a, b)| {

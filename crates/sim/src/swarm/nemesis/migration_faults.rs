@@ -16,32 +16,32 @@ use kontiki_types::{ClientId, GroupId, Incarnation, NodeId, Seq};
 use super::planned::{Fault, FaultTarget};
 use crate::random::Random;
 use crate::store_cluster::{AppliedStep, MoveStep};
-use crate::swarm::session_writes::stamped;
+use crate::swarm::session_writes::session_write;
 use crate::swarm::{ActiveFault, Alarm, FaultKind, Swarm};
 
 /// A disturbance that fires at particular migration steps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Trigger {
     /// Transfers the source's leadership during the copy.
-    SourceHandsOver,
+    TransferSourceLeadership,
     /// Aborts an attempt just before its commit.
     AbortAtCommit,
     /// Isolates the controller's leader just before the commit.
-    ControllerCutOff,
+    IsolateController,
     /// Delays messages from the source's leader to the target's, from the commit on.
-    ActivationLate,
+    DelayActivation,
     /// Sends client requests during the copy.
-    ClientsAsk,
+    WakeClients,
 }
 
 /// Each trigger's share of seeds (per thousand), its firing rate at matching steps (per thousand),
 /// and its maximum firings per run.
 const TRIGGERS: [(Trigger, u64, u64, u32); 5] = [
-    (Trigger::SourceHandsOver, 450, 120, 6),
+    (Trigger::TransferSourceLeadership, 450, 120, 6),
     (Trigger::AbortAtCommit, 400, 350, 5),
-    (Trigger::ControllerCutOff, 350, 250, 2),
-    (Trigger::ActivationLate, 350, 350, 3),
-    (Trigger::ClientsAsk, 600, 250, 12),
+    (Trigger::IsolateController, 350, 250, 2),
+    (Trigger::DelayActivation, 350, 350, 3),
+    (Trigger::WakeClients, 600, 250, 12),
 ];
 
 /// The nemesis for slot migrations.
@@ -69,15 +69,15 @@ impl MigrationNemesis {
     }
 
     /// Returns the trigger that fires at this step, if any.
-    fn moved_by(&mut self, step: MoveStep) -> Option<Trigger> {
+    fn fire(&mut self, step: MoveStep) -> Option<Trigger> {
         for (trigger, chance, remaining) in &mut self.triggers {
             let matches = match trigger {
-                Trigger::SourceHandsOver | Trigger::ClientsAsk => {
+                Trigger::TransferSourceLeadership | Trigger::WakeClients => {
                     use MoveStep::*;
                     matches!(step, ExportOpen | ImportOpen | Chunk | Freeze)
                 }
-                Trigger::ActivationLate => step == MoveStep::Complete,
-                Trigger::AbortAtCommit | Trigger::ControllerCutOff => {
+                Trigger::DelayActivation => step == MoveStep::Complete,
+                Trigger::AbortAtCommit | Trigger::IsolateController => {
                     matches!(step, MoveStep::Freeze | MoveStep::Complete)
                 }
             };
@@ -90,7 +90,7 @@ impl MigrationNemesis {
     }
 
     /// Draws the delay before a trigger acts: often zero, otherwise up to 4 ms.
-    fn wait(&mut self) -> Duration {
+    fn draw_delay(&mut self) -> Duration {
         match self.random.chance(400) {
             true => Duration::ZERO,
             false => self.random.time(Duration::ZERO, Duration::from_millis(4)),
@@ -107,20 +107,20 @@ impl Swarm {
         }
         let Some(tag) = applied.tag else { return };
         let Some(migration_nemesis) = &mut self.migration_nemesis else { return };
-        match migration_nemesis.moved_by(applied.step) {
+        match migration_nemesis.fire(applied.step) {
             None => {}
-            Some(Trigger::ClientsAsk) => self.wake_clients(),
-            Some(Trigger::SourceHandsOver) => self.source_hands_over(tag),
-            Some(Trigger::ActivationLate) => self.slow_activation(tag),
+            Some(Trigger::WakeClients) => self.wake_clients(),
+            Some(Trigger::TransferSourceLeadership) => self.transfer_source_leadership(tag),
+            Some(Trigger::DelayActivation) => self.slow_activation(tag),
             Some(Trigger::AbortAtCommit) => {
                 let then =
                     if migration_nemesis.random.chance(800) { Then::Retry } else { Then::Cancel };
-                let wait = migration_nemesis.wait();
+                let wait = migration_nemesis.draw_delay();
                 let index = migration_nemesis.aborts.len();
                 migration_nemesis.aborts.push((tag, then));
-                self.set(now + wait, Alarm::Meddle(index));
+                self.set_alarm(now + wait, Alarm::AbortMigration(index));
             }
-            Some(Trigger::ControllerCutOff) => {
+            Some(Trigger::IsolateController) => {
                 let Some(leader) = self.cluster.leader_of(CONTROLLER) else { return };
                 let fault = Fault {
                     kind: FaultKind::Isolation,
@@ -128,10 +128,10 @@ impl Swarm {
                     length: migration_nemesis
                         .random
                         .time(Duration::from_millis(700), Duration::from_millis(3500)),
-                    hits: FaultTarget::Node(leader),
+                    target: FaultTarget::Node(leader),
                     seed: migration_nemesis.random.number(),
                 };
-                let wait = migration_nemesis.wait();
+                let wait = migration_nemesis.draw_delay();
                 self.add_fault(fault, wait);
             }
         }
@@ -141,9 +141,9 @@ impl Swarm {
     pub(crate) fn add_fault(&mut self, fault: Fault, wait: Duration) {
         let index = self.plan.faults.len();
         self.plan.faults.push(fault);
-        self.struck.push(ActiveFault::default());
+        self.active_faults.push(ActiveFault::default());
         if self.only_faults.as_ref().is_none_or(|only| only.contains(&index)) {
-            self.set(self.cluster.now() + wait, Alarm::FaultBegins(index));
+            self.set_alarm(self.cluster.now() + wait, Alarm::FaultStart(index));
         }
     }
 
@@ -162,18 +162,18 @@ impl Swarm {
         let Some(migration_nemesis) = &mut self.migration_nemesis else { return };
         let length =
             migration_nemesis.random.time(Duration::from_millis(20), Duration::from_millis(400));
-        let fault_target = FaultTarget::Way(from, to);
+        let fault_target = FaultTarget::Link(from, to);
         let fault = Fault {
             kind: FaultKind::OneWay,
             at,
             length,
-            hits: fault_target,
+            target: fault_target,
             seed: migration_nemesis.random.number(),
         };
         self.add_fault(fault, Duration::ZERO);
     }
 
-    fn source_hands_over(&mut self, tag: Tag) {
+    fn transfer_source_leadership(&mut self, tag: Tag) {
         let Some((source, _)) = self.groups_of(tag) else { return };
         let Some(leader) = self.cluster.leader_of(source) else { return };
         let Some(membership) = self.cluster.membership_of(source, leader) else { return };
@@ -190,17 +190,19 @@ impl Swarm {
     }
 
     /// Asks the controller to abort an attempt, without waiting for the reply.
-    pub(crate) fn abort(&mut self, index: usize) {
+    pub(crate) fn abort_migration(&mut self, index: usize) {
         let nodes = self.cluster.running();
         let log_time = self.controller_time();
         let Some(migration_nemesis) = &mut self.migration_nemesis else { return };
         let Some(&(tag, then)) = migration_nemesis.aborts.get(index) else { return };
-        let write = ownership::tell(&Call::Decide { op: Op::Abort { tag, then, why: Why::Asked } });
+        let write = ownership::encode_command(&Call::Decide {
+            op: Op::Abort { tag, then, why: Why::Asked },
+        });
         migration_nemesis.seq += 1;
         let write =
-            stamped(&write, migration_nemesis.session, Seq(migration_nemesis.seq), log_time);
+            session_write(&write, migration_nemesis.session, Seq(migration_nemesis.seq), log_time);
         if let Some(&node) = migration_nemesis.random.pick(&nodes) {
-            self.cluster.ask_of(Target::Group(CONTROLLER), node, Ask::Write(write));
+            self.cluster.request_to(Target::Group(CONTROLLER), node, Ask::Write(write));
         }
     }
 }

@@ -15,16 +15,16 @@ pub(crate) const FAULTS_UNTIL: Duration = Duration::from_secs(21);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FaultTarget {
     /// A random node.
-    Anyone,
+    Any,
     /// The leader at the time of the fault.
     Leader,
     /// A role in the recipe. Role 0 is the leader at the recipe's first fault, and the others are
     /// drawn at that time.
-    Cast(usize),
+    Role(usize),
     /// A specific node.
     Node(NodeId),
     /// The link from the first node to the second.
-    Way(NodeId, NodeId),
+    Link(NodeId, NodeId),
 }
 
 /// A planned fault.
@@ -35,6 +35,6 @@ pub(crate) struct Fault {
     pub(crate) at: Duration,
     /// The duration, for faults that have one.
     pub(crate) length: Duration,
-    pub(crate) hits: FaultTarget,
+    pub(crate) target: FaultTarget,
     pub(crate) seed: u64,
 }

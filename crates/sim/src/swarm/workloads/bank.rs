@@ -38,8 +38,8 @@ const THINK: (Duration, Duration) = (Duration::from_micros(200), Duration::from_
 pub(crate) struct Bank {
     clients: Vec<BankClient>,
     native_clients: Vec<NativeBankClient>,
-    entries: BTreeMap<u64, Entry>,
-    readings: Vec<Reading>,
+    transfers: BTreeMap<u64, Transfer>,
+    reads: Vec<BankRead>,
 }
 
 #[derive(Debug)]
@@ -59,23 +59,23 @@ enum BankCall {
 
 /// A transfer, which is appended to its ledgers atomically.
 #[derive(Debug)]
-struct Entry {
+struct Transfer {
     ledgers: Vec<usize>,
     /// The time of the acknowledgement.
-    answered: Option<Instant>,
+    acknowledged_at: Option<Instant>,
     /// Whether the transfer was refused without effect.
     is_refused: bool,
 }
 
 #[derive(Debug)]
-struct Reading {
-    asked: Instant,
+struct BankRead {
+    sent_at: Instant,
     at: Instant,
     /// Each ledger's contents, or `None` if it was not read.
     ledgers: Vec<Option<Vec<u64>>>,
 }
 
-fn broken(message: String) -> Checked {
+fn violation(message: String) -> Checked {
     Err(Violation::new("Transactions are atomic and ordered", message))
 }
 
@@ -94,7 +94,7 @@ fn read_all(takes_locks: bool) -> Call {
 }
 
 /// Builds a transfer as a script. With `hides_keys`, the script does not declare its keys.
-fn by_script(ledgers: &[usize], name: &str, hides_keys: bool) -> Call {
+fn transfer_script(ledgers: &[usize], name: &str, hides_keys: bool) -> Call {
     const SCRIPT: &str = "local keys = #KEYS > 0 and KEYS or {unpack(ARGV, 2)} \
         for at = 1, #keys, 2 do \
             redis.call('RPUSH', keys[at], ARGV[1]) \
@@ -131,7 +131,7 @@ impl Swarm {
     pub(crate) fn bank_clients_idle(&self) -> bool {
         let Bank { clients, native_clients, .. } = &self.bank;
         clients.iter().all(|bank_client| bank_client.in_flight.is_none())
-            && native_clients.iter().all(NativeBankClient::is_free)
+            && native_clients.iter().all(NativeBankClient::is_idle)
     }
 
     fn schedule_bank_call(&mut self, index: usize) {
@@ -139,7 +139,7 @@ impl Swarm {
         let wait = bank_client.random.time(THINK.0, THINK.1);
         bank_client.generation += 1;
         let generation = bank_client.generation;
-        self.set(self.cluster.now() + wait, Alarm::Bookkeeper(index, generation));
+        self.set_alarm(self.cluster.now() + wait, Alarm::BankClient(index, generation));
     }
 
     /// Handles a client's timer: sends its next call, or times out the current one.
@@ -162,7 +162,7 @@ impl Swarm {
                 let name = format!("{{r{ledger}}}ledger");
                 (Call::new(&["LRANGE", &name, "0", "-1"]), BankCall::ReadOne(ledger))
             }
-            _ => self.write_entry(index),
+            _ => self.next_transfer(index),
         };
         if !self.cluster.call(client, &call) {
             self.reconnect_bank_client(index);
@@ -172,7 +172,7 @@ impl Swarm {
         bank_client.in_flight = Some(pending);
         bank_client.generation += 1;
         let generation = bank_client.generation;
-        self.set(self.cluster.now() + TIMEOUT, Alarm::Bookkeeper(index, generation));
+        self.set_alarm(self.cluster.now() + TIMEOUT, Alarm::BankClient(index, generation));
     }
 
     fn reconnect_bank_client(&mut self, index: usize) {
@@ -180,23 +180,25 @@ impl Swarm {
         let bank_client = &mut self.bank.clients[index];
         let node = bank_client.random.pick(&nodes).copied().unwrap_or(nodes[0]);
         let client = bank_client.client;
-        self.cluster.turn_to(client, node);
+        self.cluster.reconnect(client, node);
     }
 
     /// Builds a write to one, two or three accounts. The first account receives what the others
     /// pay.
-    fn write_entry(&mut self, index: usize) -> (Call, BankCall) {
-        let Bank { clients, entries, .. } = &mut self.bank;
+    fn next_transfer(&mut self, index: usize) -> (Call, BankCall) {
+        let Bank { clients, transfers: entries, .. } = &mut self.bank;
         let random = &mut clients[index].random;
         let number = entries.len() as u64;
         let first = random.below(LEDGERS as u64) as usize;
         let count = random.between(1, 3) as usize;
         let ledgers: Vec<usize> = (0..count).map(|next| (first + next) % LEDGERS).collect();
         let name = number.to_string();
-        entries
-            .insert(number, Entry { ledgers: ledgers.clone(), answered: None, is_refused: false });
+        entries.insert(
+            number,
+            Transfer { ledgers: ledgers.clone(), acknowledged_at: None, is_refused: false },
+        );
         if count > 1 && random.chance(400) {
-            return (by_script(&ledgers, &name, random.chance(300)), BankCall::Write(number));
+            return (transfer_script(&ledgers, &name, random.chance(300)), BankCall::Write(number));
         }
         let mut call = match count {
             1 => Call::new(&["RPUSH", &format!("{{r{first}}}ledger"), &name]),
@@ -227,23 +229,23 @@ impl Swarm {
             Some(BankCall::Write(number)) => {
                 let is_refused =
                     completed.whole && !completed.is_unknown() && completed.error().is_some();
-                if let Some(entry) = self.bank.entries.get_mut(&number) {
+                if let Some(entry) = self.bank.transfers.get_mut(&number) {
                     entry.is_refused = is_refused;
-                    entry.answered = Some(completed.at).filter(|_| {
+                    entry.acknowledged_at = Some(completed.at).filter(|_| {
                         matches!(completed.reply(), Some(Reply::Integer(_) | Reply::Array(_)))
                     });
                 }
             }
             Some(BankCall::Read) => {
                 if let Some(Reply::Array(parts)) = completed.reply() {
-                    self.bank.has_read_all(parts, completed.asked, completed.at)?;
+                    self.bank.record_full_read(parts, completed.asked, completed.at)?;
                 }
             }
             Some(BankCall::ReadOne(ledger)) => {
                 if let Some(reply @ Reply::Array(_)) = completed.reply() {
                     let mut ledgers = vec![None; LEDGERS];
-                    ledgers[ledger] = Some(entries_in(reply));
-                    self.bank.has_read(ledgers, completed.asked, completed.at)?;
+                    ledgers[ledger] = Some(transfer_ids(reply));
+                    self.bank.record_read(ledgers, completed.asked, completed.at)?;
                 }
             }
             None => {}
@@ -261,55 +263,56 @@ impl Swarm {
             return Ok(());
         }
         let sent_at = self.cluster.now();
-        let reply = self.ask_finally(nodes[0], &read_all(false))?;
+        let reply = self.final_call(nodes[0], &read_all(false))?;
         let Reply::Array(parts) = reply else {
-            return broken(format!("the final read is {reply:?}"));
+            return violation(format!("the final read is {reply:?}"));
         };
         let at = self.cluster.now();
-        self.bank.has_read_all(&parts, sent_at, at)
+        self.bank.record_full_read(&parts, sent_at, at)
     }
 }
 
 impl Bank {
     /// Returns the number of acknowledged multi-account transfers and completed reads.
-    pub(crate) fn done(&self) -> usize {
-        let is_done = |entry: &&Entry| entry.ledgers.len() > 1 && entry.answered.is_some();
-        self.entries.values().filter(is_done).count() + self.readings.len()
+    pub(crate) fn completed_count(&self) -> usize {
+        let is_done =
+            |entry: &&Transfer| entry.ledgers.len() > 1 && entry.acknowledged_at.is_some();
+        self.transfers.values().filter(is_done).count() + self.reads.len()
     }
 
-    fn has_read_all(&mut self, parts: &[Reply], sent_at: Instant, at: Instant) -> Checked {
+    fn record_full_read(&mut self, parts: &[Reply], sent_at: Instant, at: Instant) -> Checked {
         let (mut ledgers, mut sum) = (Vec::new(), 0);
         for pair in parts.chunks_exact(2) {
-            ledgers.push(Some(entries_in(&pair[0])));
+            ledgers.push(Some(transfer_ids(&pair[0])));
             sum += pair.get(1).map(numbers_in).unwrap_or_default().iter().sum::<i64>();
         }
         if sum != 0 {
-            return broken(format!("at {at:?} the balances sum to {sum}: {parts:?}"));
+            return violation(format!("at {at:?} the balances sum to {sum}: {parts:?}"));
         }
-        self.has_read(ledgers, sent_at, at)
+        self.record_read(ledgers, sent_at, at)
     }
 
-    fn has_read(
+    fn record_read(
         &mut self,
         ledgers: Vec<Option<Vec<u64>>>,
         sent_at: Instant,
         at: Instant,
     ) -> Checked {
-        let read = Reading { asked: sent_at, at, ledgers };
+        let read = BankRead { sent_at, at, ledgers };
         self.verify(&read)?;
-        self.readings.push(read);
+        self.reads.push(read);
         Ok(())
     }
 
-    fn verify(&self, read: &Reading) -> Checked {
-        let &Reading { asked: sent_at, at, ref ledgers } = read;
+    fn verify(&self, read: &BankRead) -> Checked {
+        let &BankRead { sent_at, at, ref ledgers } = read;
         let mut ledgers_by_transfer: BTreeMap<u64, Vec<usize>> = BTreeMap::new();
         for (ledger, entries) in ledgers.iter().enumerate() {
             let entries = entries.iter().flatten();
             entries.for_each(|entry| ledgers_by_transfer.entry(*entry).or_default().push(ledger));
         }
         // Each transfer must be atomic, and consistent with its reply.
-        for (number, entry) in &self.entries {
+        for (number, entry) in &self.transfers {
             let is_read = |ledger: &usize| ledgers[*ledger].is_some();
             let mut expected: Vec<usize> = entry.ledgers.iter().copied().filter(is_read).collect();
             expected.sort_unstable();
@@ -318,26 +321,28 @@ impl Bank {
             }
             let found = ledgers_by_transfer.remove(number);
             if found.as_ref().is_some_and(|found| *found != expected) {
-                return broken(format!(
+                return violation(format!(
                     "at {at:?} transfer {number} is in {found:?}, not in {expected:?}"
                 ));
             }
             if found.is_some() && entry.is_refused {
-                return broken(format!("at {at:?} transfer {number} is present, but was refused"));
+                return violation(format!(
+                    "at {at:?} transfer {number} is present, but was refused"
+                ));
             }
-            if found.is_none() && entry.answered.is_some_and(|answered| answered < sent_at) {
-                return broken(format!(
+            if found.is_none() && entry.acknowledged_at.is_some_and(|answered| answered < sent_at) {
+                return violation(format!(
                     "at {at:?} transfer {number} is missing, but was acknowledged"
                 ));
             }
         }
         if let Some(number) = ledgers_by_transfer.keys().next() {
-            return broken(format!(
+            return violation(format!(
                 "at {at:?} there is transfer {number}, which was never written"
             ));
         }
         // Reads must be totally ordered, consistently with real time.
-        for other in &self.readings {
+        for other in &self.reads {
             let both = || ledgers.iter().zip(&other.ledgers);
             let pairs =
                 || both().filter_map(|(own, others)| Some((own.as_ref()?, others.as_ref()?)));
@@ -345,13 +350,13 @@ impl Bank {
             let is_prefix = pairs().all(|(own, others)| others.starts_with(own));
             let follows = if other.at < sent_at {
                 is_extension
-            } else if at < other.asked {
+            } else if at < other.sent_at {
                 is_prefix
             } else {
                 is_extension || is_prefix
             };
             if !follows {
-                return broken(format!(
+                return violation(format!(
                     "the reads at {:?} and {at:?} are not ordered: {:?} and {ledgers:?}",
                     other.at, other.ledgers
                 ));
@@ -361,7 +366,7 @@ impl Bank {
     }
 }
 
-fn entries_in(reply: &Reply) -> Vec<u64> {
+fn transfer_ids(reply: &Reply) -> Vec<u64> {
     numbers_in(reply).into_iter().map(i64::cast_unsigned).collect()
 }
 

@@ -33,7 +33,7 @@ pub(crate) struct Client {
     /// The number of calls left before the next pause.
     burst: u64,
     /// Whether the client is read-heavy, and so keeps going while writers are blocked.
-    reads: bool,
+    is_read_heavy: bool,
 }
 
 enum Kind {
@@ -45,8 +45,8 @@ struct SessionState {
     id: Session,
     next: u64,
     /// The deadline of the request in flight.
-    give_up: Instant,
-    ask: Option<NativeRequest>,
+    deadline: Instant,
+    request: Option<NativeRequest>,
     ticket: u64,
 }
 
@@ -62,7 +62,7 @@ struct PendingCall {
     /// The number of replies (to `MULTI` and the queued commands) that precede the result of a
     /// final transaction.
     extra: usize,
-    at: Instant,
+    sent_at: Instant,
 }
 
 /// The range of think times within a burst.
@@ -74,7 +74,7 @@ const TIMEOUT: (Duration, Duration) = (Duration::from_millis(400), Duration::fro
 /// The total time for which a native client retries a request.
 const SESSION_TIMEOUT: Duration = Duration::from_secs(7);
 /// A native client's timeout for one attempt at one node.
-const SESSION_TRY: Duration = Duration::from_millis(900);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(900);
 const BURST_MAX: u64 = 9;
 
 impl Swarm {
@@ -85,7 +85,7 @@ impl Swarm {
         for index in 0..connections + sessions {
             let mut random = random.fork();
             let node = nodes[index % nodes.len()];
-            let reads = random.chance(self.plan.reading.0);
+            let reads = random.chance(self.plan.read_mix.0);
             let kind = if index < connections {
                 Kind::Connection(self.cluster.client(node))
             } else {
@@ -95,7 +95,13 @@ impl Swarm {
                     connection: index as u64,
                 };
                 let give_up = Instant(0);
-                Kind::Session(SessionState { id, next: 1, give_up, ask: None, ticket: 0 })
+                Kind::Session(SessionState {
+                    id,
+                    next: 1,
+                    deadline: give_up,
+                    request: None,
+                    ticket: 0,
+                })
             };
             self.clients.push(Client {
                 random,
@@ -104,9 +110,9 @@ impl Swarm {
                 generation: 0,
                 in_flight: None,
                 burst: 1,
-                reads,
+                is_read_heavy: reads,
             });
-            self.think(index);
+            self.schedule_next_call(index);
         }
     }
 
@@ -123,15 +129,15 @@ impl Swarm {
         for index in 0..self.clients.len() {
             let client = &mut self.clients[index];
             if client.in_flight.is_none() && client.random.chance(600) {
-                let max = if client.reads { BURST_MAX * 4 } else { BURST_MAX };
+                let max = if client.is_read_heavy { BURST_MAX * 4 } else { BURST_MAX };
                 client.burst = client.random.between(2, max);
-                self.think(index);
+                self.schedule_next_call(index);
             }
         }
     }
 
     /// Schedules a client's next call.
-    fn think(&mut self, index: usize) {
+    fn schedule_next_call(&mut self, index: usize) {
         let client = &mut self.clients[index];
         client.burst = client.burst.saturating_sub(1);
         let (low, high) = if client.burst == 0 {
@@ -143,7 +149,7 @@ impl Swarm {
         let wait = client.random.time(low, high);
         client.generation += 1;
         let generation = client.generation;
-        self.set(self.cluster.now() + wait, Alarm::Client(index, generation));
+        self.set_alarm(self.cluster.now() + wait, Alarm::Client(index, generation));
     }
 
     /// Handles a client's timer: sends its next call, or times out the current one.
@@ -162,18 +168,18 @@ impl Swarm {
         match &client.kind {
             Kind::Connection(id) => {
                 let id = *id;
-                let node = self.elsewhere(index);
-                self.cluster.turn_to(id, node);
+                let node = self.switch_node(index);
+                self.cluster.reconnect(id, node);
                 Ok(())
             }
-            Kind::Session(_) => self.session_again(index),
+            Kind::Session(_) => self.retry_session_request(index),
         }
     }
 
     fn call(&mut self, index: usize) {
         let now = self.cluster.now();
         let client = &mut self.clients[index];
-        let is_read = client.reads && client.random.chance(self.plan.reading.1);
+        let is_read = client.is_read_heavy && client.random.chance(self.plan.read_mix.1);
         match &mut client.kind {
             Kind::Connection(id) => {
                 let id = *id;
@@ -184,17 +190,17 @@ impl Swarm {
                 };
                 let call = to_call(&requests);
                 if self.cluster.call(id, &call) {
-                    client.in_flight = Some(PendingCall { requests, extra, at: now });
+                    client.in_flight = Some(PendingCall { requests, extra, sent_at: now });
                     let wait = client.random.time(TIMEOUT.0, TIMEOUT.1);
                     client.generation += 1;
                     let alarm = Alarm::Client(index, client.generation);
-                    self.set(now + wait, alarm);
+                    self.set_alarm(now + wait, alarm);
                 } else {
                     // The node is down, so try another.
-                    let node = self.elsewhere(index);
-                    self.cluster.turn_to(id, node);
+                    let node = self.switch_node(index);
+                    self.cluster.reconnect(id, node);
                     self.clients[index].burst += 1;
-                    self.think(index);
+                    self.schedule_next_call(index);
                 }
             }
             Kind::Session(session) => {
@@ -204,7 +210,7 @@ impl Swarm {
                     self.strings.next_command(&mut client.random)
                 };
                 let log_time = self.cluster.log_time_of(client.node).unwrap_or(LogTime(0));
-                session.give_up = now + SESSION_TIMEOUT;
+                session.deadline = now + SESSION_TIMEOUT;
                 let ask = match parse(&command, 0) {
                     Ok(Parsed::Read(_)) | Err(_) => NativeRequest::Read(command.clone()),
                     Ok(Parsed::Write(write)) => {
@@ -225,19 +231,19 @@ impl Swarm {
                         NativeRequest::Write(SessionWrite { client: session.id, seq, proposal })
                     }
                 };
-                session.ask = Some(ask);
+                session.request = Some(ask);
                 let requests = vec![Request::Command(command)];
-                client.in_flight = Some(PendingCall { requests, extra: 0, at: now });
-                self.session_sends(index);
+                client.in_flight = Some(PendingCall { requests, extra: 0, sent_at: now });
+                self.send_session_request(index);
             }
         }
     }
 
     /// Sends a native client's request to its current node.
-    fn session_sends(&mut self, index: usize) {
+    fn send_session_request(&mut self, index: usize) {
         let client = &mut self.clients[index];
         let Kind::Session(session) = &mut client.kind else { return };
-        let ask = match &session.ask {
+        let ask = match &session.request {
             Some(NativeRequest::Write(write)) => Some(Ask::Write(write.clone())),
             Some(NativeRequest::Read(command)) => match parse(command, 0) {
                 Ok(Parsed::Read(read)) => Some(Ask::Read(read)),
@@ -246,44 +252,44 @@ impl Swarm {
             None => None,
         };
         let Some(ask) = ask else { return };
-        let ticket = self.cluster.ask_of(self.cluster.target_of(&ask), client.node, ask);
+        let ticket = self.cluster.request_to(self.cluster.target_of(&ask), client.node, ask);
         session.ticket = ticket.unwrap_or(0);
         client.generation += 1;
         let alarm = Alarm::Client(index, client.generation);
-        let wait = if ticket.is_some() { SESSION_TRY } else { SESSION_TRY / 16 };
+        let wait = if ticket.is_some() { ATTEMPT_TIMEOUT } else { ATTEMPT_TIMEOUT / 16 };
         if ticket.is_none() {
-            self.elsewhere(index);
+            self.switch_node(index);
         }
-        self.set(self.cluster.now() + wait, alarm);
+        self.set_alarm(self.cluster.now() + wait, alarm);
     }
 
     /// Retries a native client's request at a random node, or gives up at its deadline.
-    fn session_again(&mut self, index: usize) -> Checked {
-        let node = self.elsewhere(index);
+    fn retry_session_request(&mut self, index: usize) -> Checked {
+        let node = self.switch_node(index);
         let now = self.cluster.now();
         let client = &mut self.clients[index];
         let Kind::Session(session) = &mut client.kind else { return Ok(()) };
-        self.cluster.give_up(session.ticket);
-        if now >= session.give_up {
-            return self.session_ends(index, None);
+        self.cluster.abandon(session.ticket);
+        if now >= session.deadline {
+            return self.finish_session_request(index, None);
         }
         client.node = node;
-        self.session_sends(index);
+        self.send_session_request(index);
         Ok(())
     }
 
-    fn session_ends(&mut self, index: usize, reply: Option<Reply>) -> Checked {
+    fn finish_session_request(&mut self, index: usize, reply: Option<Reply>) -> Checked {
         let now = self.cluster.now();
         let client = &mut self.clients[index];
         let Kind::Session(session) = &mut client.kind else { return Ok(()) };
-        session.ask = None;
-        let Some(PendingCall { requests, at: call, .. }) = client.in_flight.take() else {
+        session.request = None;
+        let Some(PendingCall { requests, sent_at: call, .. }) = client.in_flight.take() else {
             return Ok(());
         };
         for request in requests {
             self.record(index, request, call, reply.clone(), now)?;
         }
-        self.think(index);
+        self.schedule_next_call(index);
         Ok(())
     }
 
@@ -297,7 +303,7 @@ impl Swarm {
         };
         let Some(index) = self.clients.iter().position(matches) else { return Ok(()) };
         match response.answer {
-            Some(Answer::Reply(reply)) => self.session_ends(index, Some(to_resp(reply))),
+            Some(Answer::Reply(reply)) => self.finish_session_request(index, Some(to_resp(reply))),
             Some(Answer::Failed(failure @ (Failure::NumberReused | Failure::TooLarge))) => {
                 let message = format!("client {index} receives {failure:?}");
                 Err(Violation::new("Exactly once", message))
@@ -308,7 +314,7 @@ impl Swarm {
                 client.generation += 1;
                 let alarm = Alarm::Client(index, client.generation);
                 let wait = client.random.time(THINK.0, THINK.1 * 2);
-                self.set(self.cluster.now() + wait, alarm);
+                self.set_alarm(self.cluster.now() + wait, alarm);
                 Ok(())
             }
         }
@@ -320,10 +326,10 @@ impl Swarm {
             |client: &Client| matches!(client.kind, Kind::Connection(id) if id == completed.client);
         let Some(index) = self.clients.iter().position(matches) else { return Ok(()) };
         let client = &mut self.clients[index];
-        let Some(PendingCall { requests, extra, at: call }) = client.in_flight.take() else {
+        let Some(PendingCall { requests, extra, sent_at: call }) = client.in_flight.take() else {
             return Ok(());
         };
-        self.strings.keeps_order(&requests, &completed.replies)?;
+        self.strings.check_pipeline_order(&requests, &completed.replies)?;
         let last = requests.len() - 1;
         let (mut is_watched, mut read) = (false, None);
         for (position, request) in requests.into_iter().enumerate() {
@@ -334,7 +340,7 @@ impl Swarm {
                 continue;
             }
             let (request, reply) = match read.take() {
-                Some(read) => as_if_read_inside(request, reply, read),
+                Some(read) => prepend_watched_read(request, reply, read),
                 None => (request, reply),
             };
             if std::mem::take(&mut is_watched) {
@@ -345,12 +351,12 @@ impl Swarm {
             self.record(index, request, call, reply, time)?;
         }
         if !completed.whole {
-            let node = self.elsewhere(index);
+            let node = self.switch_node(index);
             if let Kind::Connection(id) = self.clients[index].kind {
-                self.cluster.turn_to(id, node);
+                self.cluster.reconnect(id, node);
             }
         }
-        self.think(index);
+        self.schedule_next_call(index);
         Ok(())
     }
 
@@ -376,7 +382,7 @@ impl Swarm {
     }
 
     /// Points a client at a random node, which may be down.
-    fn elsewhere(&mut self, index: usize) -> NodeId {
+    fn switch_node(&mut self, index: usize) -> NodeId {
         let nodes = self.cluster.node_ids();
         let client = &mut self.clients[index];
         let node = client.random.pick(&nodes).copied().unwrap_or(client.node);
@@ -391,7 +397,7 @@ fn is_watch(request: &Request) -> bool {
 
 /// Models a successful `WATCH`. The watched key still had the value that was read after `WATCH`, so
 /// that read is prepended to the transaction.
-fn as_if_read_inside(
+fn prepend_watched_read(
     request: Request,
     reply: Option<Reply>,
     (read, value): (Request, Reply),

@@ -5,7 +5,7 @@
 //! - No job is delivered twice, and no job is delivered that was never pushed.
 //! - Every job is delivered or still queued, unless it was in a reply that was lost.
 //! - A pop times out only if the list was empty at some point while the worker was blocked.
-//! - Without faults, a blocked worker receives an available job within [`WAITS_MAX`].
+//! - Without faults, a blocked worker receives an available job within [`BLOCK_MS_MAX`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -28,7 +28,7 @@ const REPLY_TIMEOUT: Duration = Duration::from_millis(1500);
 /// The range of think times between calls.
 const THINK: (Duration, Duration) = (Duration::from_micros(200), Duration::from_millis(150));
 /// The time limit for delivering an available job.
-const WAITS_MAX: Duration = Duration::from_secs(2);
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The job queue workload's clients and jobs.
 #[derive(Debug, Default)]
@@ -36,7 +36,7 @@ pub(crate) struct Queues {
     clients: Vec<QueueClient>,
     jobs: BTreeMap<u64, Job>,
     /// The pops that timed out.
-    nothing: Vec<Wait>,
+    timeouts: Vec<TimedOutPop>,
     /// The maximum number of jobs that pops with an unknown outcome may have removed.
     lost_max: usize,
     /// The time at which the cluster had recovered from all faults.
@@ -48,23 +48,23 @@ pub(crate) struct Queues {
 struct QueueClient {
     client: ClientId,
     random: Random,
-    puts: bool,
+    is_producer: bool,
     generation: u64,
     in_flight: Option<QueueCall>,
 }
 
 #[derive(Clone, Debug)]
 enum QueueCall {
-    Put(Vec<u64>),
+    Push(Vec<u64>),
     /// A pop from these queues, of at most this many jobs.
-    Take(Vec<u64>, usize),
+    Pop(Vec<u64>, usize),
 }
 
 /// A pop that timed out.
 #[derive(Debug)]
-struct Wait {
+struct TimedOutPop {
     queues: Vec<u64>,
-    asked: Instant,
+    sent_at: Instant,
     at: Instant,
 }
 
@@ -72,16 +72,16 @@ struct Wait {
 struct Job {
     queue: u64,
     /// The time at which the push was acknowledged.
-    put: Option<Instant>,
+    pushed_at: Option<Instant>,
     /// The start time of the pop that returned the job.
-    taken: Option<Instant>,
+    popped_at: Option<Instant>,
 }
 
 fn name(queue: u64) -> String {
     format!("{{r{queue}}}jobs")
 }
 
-fn broken(message: String) -> Checked {
+fn violation(message: String) -> Checked {
     Err(Violation::new("Every job is delivered once", message))
 }
 
@@ -97,11 +97,11 @@ impl Swarm {
             self.queues.clients.push(QueueClient {
                 client,
                 random,
-                puts,
+                is_producer: puts,
                 generation: 0,
                 in_flight,
             });
-            self.work_soon(index);
+            self.schedule_queue_call(index);
         }
     }
 
@@ -110,16 +110,16 @@ impl Swarm {
     }
 
     /// Starts enforcing the delivery time limit.
-    pub(crate) fn queues_are_calm(&mut self) {
+    pub(crate) fn enforce_delivery_timeout(&mut self) {
         self.queues.calm_since = Some(self.cluster.now());
     }
 
-    fn work_soon(&mut self, index: usize) {
+    fn schedule_queue_call(&mut self, index: usize) {
         let queue_client = &mut self.queues.clients[index];
         let wait = queue_client.random.time(THINK.0, THINK.1);
         queue_client.generation += 1;
         let generation = queue_client.generation;
-        self.set(self.cluster.now() + wait, Alarm::Worker(index, generation));
+        self.set_alarm(self.cluster.now() + wait, Alarm::Worker(index, generation));
     }
 
     /// Handles a client's timer: sends its next call, or times out the current one.
@@ -130,49 +130,51 @@ impl Swarm {
         }
         if queue_client.in_flight.is_some() {
             let client = queue_client.client;
-            let node = self.another_node(index);
-            return self.cluster.turn_to(client, node);
+            let node = self.random_node(index);
+            return self.cluster.reconnect(client, node);
         }
         if !self.is_serving {
             return;
         }
         let (call, pending, reply_timeout) =
-            if queue_client.puts { self.puts(index) } else { self.takes(index) };
+            if queue_client.is_producer { self.next_push(index) } else { self.next_pop(index) };
         let client = self.queues.clients[index].client;
         if !self.cluster.call(client, &call) {
-            let node = self.another_node(index);
-            self.cluster.turn_to(client, node);
-            return self.work_soon(index);
+            let node = self.random_node(index);
+            self.cluster.reconnect(client, node);
+            return self.schedule_queue_call(index);
         }
         let queue_client = &mut self.queues.clients[index];
         queue_client.in_flight = Some(pending);
         queue_client.generation += 1;
         let generation = queue_client.generation;
-        self.set(self.cluster.now() + reply_timeout, Alarm::Worker(index, generation));
+        self.set_alarm(self.cluster.now() + reply_timeout, Alarm::Worker(index, generation));
     }
 
-    fn another_node(&mut self, index: usize) -> NodeId {
+    fn random_node(&mut self, index: usize) -> NodeId {
         let nodes = self.cluster.node_ids();
         let random = &mut self.queues.clients[index].random;
         random.pick(&nodes).copied().unwrap_or(nodes[0])
     }
 
-    fn puts(&mut self, index: usize) -> (Call, QueueCall, Duration) {
+    fn next_push(&mut self, index: usize) -> (Call, QueueCall, Duration) {
         let Queues { clients, jobs, .. } = &mut self.queues;
         let random = &mut clients[index].random;
         let queue = random.below(QUEUES);
         let first = jobs.len() as u64;
         let job_ids: Vec<u64> = (first..=first + random.below(3)).collect();
-        jobs.extend(job_ids.iter().map(|&job| (job, Job { queue, put: None, taken: None })));
+        jobs.extend(
+            job_ids.iter().map(|&job| (job, Job { queue, pushed_at: None, popped_at: None })),
+        );
         let names: Vec<String> = job_ids.iter().map(u64::to_string).collect();
         let name = name(queue);
         let command = if random.chance(500) { "LPUSH" } else { "RPUSH" };
         let mut words = vec![command, &name];
         words.extend(names.iter().map(String::as_str));
-        (Call::new(&words), QueueCall::Put(job_ids), REPLY_TIMEOUT)
+        (Call::new(&words), QueueCall::Push(job_ids), REPLY_TIMEOUT)
     }
 
-    fn takes(&mut self, index: usize) -> (Call, QueueCall, Duration) {
+    fn next_pop(&mut self, index: usize) -> (Call, QueueCall, Duration) {
         let random = &mut self.queues.clients[index].random;
         let mut queues: Vec<u64> = (0..QUEUES).filter(|_| random.chance(500)).collect();
         if queues.is_empty() {
@@ -191,7 +193,7 @@ impl Swarm {
                 (front.chain(names).chain(["LEFT", "COUNT", "2"]).collect(), 2)
             }
         };
-        (Call::new(&words), QueueCall::Take(queues, count_max), timeout + REPLY_TIMEOUT)
+        (Call::new(&words), QueueCall::Pop(queues, count_max), timeout + REPLY_TIMEOUT)
     }
 
     /// Handles a completed call. Returns the call if it belongs to another workload.
@@ -204,31 +206,31 @@ impl Swarm {
             return Ok(Some(completed));
         };
         match self.queues.clients[index].in_flight.take() {
-            Some(QueueCall::Put(job_ids)) => self.has_put(&job_ids, &completed),
-            Some(QueueCall::Take(queues, count_max)) => {
-                self.has_taken(queues, count_max, &completed)?
+            Some(QueueCall::Push(job_ids)) => self.on_push_reply(&job_ids, &completed),
+            Some(QueueCall::Pop(queues, count_max)) => {
+                self.on_pop_reply(queues, count_max, &completed)?
             }
             None => {}
         }
         if !completed.whole {
-            let node = self.another_node(index);
-            self.cluster.turn_to(completed.client, node);
+            let node = self.random_node(index);
+            self.cluster.reconnect(completed.client, node);
         }
-        self.work_soon(index);
+        self.schedule_queue_call(index);
         Ok(None)
     }
 
-    fn has_put(&mut self, job_ids: &[u64], completed: &CompletedCall) {
+    fn on_push_reply(&mut self, job_ids: &[u64], completed: &CompletedCall) {
         if let Some(Reply::Integer(_)) = completed.reply() {
             for job in job_ids {
                 if let Some(job) = self.queues.jobs.get_mut(job) {
-                    job.put = Some(completed.at);
+                    job.pushed_at = Some(completed.at);
                 }
             }
         }
     }
 
-    fn has_taken(
+    fn on_pop_reply(
         &mut self,
         queues: Vec<u64>,
         count_max: usize,
@@ -236,10 +238,10 @@ impl Swarm {
     ) -> Checked {
         let (sent_at, at) = (completed.asked, completed.at);
         match completed.reply() {
-            Some(Reply::Null) => self.queues.nothing.push(Wait { queues, asked: sent_at, at }),
+            Some(Reply::Null) => self.queues.timeouts.push(TimedOutPop { queues, sent_at, at }),
             Some(Reply::Array(parts)) => {
                 for job in parts.iter().skip(1).flat_map(jobs_in) {
-                    self.job_taken(job, sent_at, at)?;
+                    self.on_job_delivered(job, sent_at, at)?;
                 }
             }
             _ if completed.is_unknown() => self.queues.lost_max += count_max,
@@ -248,17 +250,17 @@ impl Swarm {
         Ok(())
     }
 
-    fn job_taken(&mut self, name: u64, sent_at: Instant, at: Instant) -> Checked {
+    fn on_job_delivered(&mut self, name: u64, sent_at: Instant, at: Instant) -> Checked {
         let calm_since = self.queues.calm_since;
         let Some(job) = self.queues.jobs.get_mut(&name) else {
-            return broken(format!("job {name} is popped, but was never pushed"));
+            return violation(format!("job {name} is popped, but was never pushed"));
         };
-        if job.taken.replace(sent_at).is_some() {
-            return broken(format!("job {name} is popped twice"));
+        if job.popped_at.replace(sent_at).is_some() {
+            return violation(format!("job {name} is popped twice"));
         }
-        let available_since = job.put.map(|put| put.max(sent_at));
+        let available_since = job.pushed_at.map(|put| put.max(sent_at));
         match available_since.filter(|since| calm_since.is_some_and(|calm| *since >= calm)) {
-            Some(since) if at.since(since) > WAITS_MAX => Err(Violation::new(
+            Some(since) if at.since(since) > DELIVERY_TIMEOUT => Err(Violation::new(
                 "Liveness",
                 format!("a worker waits {:?} for queued job {name}", at.since(since)),
             )),
@@ -274,31 +276,33 @@ impl Swarm {
         let mut queued = BTreeSet::new();
         for queue in 0..QUEUES {
             let node = nodes[queue as usize % nodes.len()];
-            let reply = self.ask_finally(node, &Call::new(&["LRANGE", &name(queue), "0", "-1"]))?;
+            let reply = self.final_call(node, &Call::new(&["LRANGE", &name(queue), "0", "-1"]))?;
             for job in jobs_in(&reply) {
                 if !queued.insert(job) {
-                    return broken(format!("job {job} is queued twice"));
+                    return violation(format!("job {job} is queued twice"));
                 }
             }
         }
-        let Queues { jobs, nothing, lost_max, .. } = &self.queues;
+        let Queues { jobs, timeouts: nothing, lost_max, .. } = &self.queues;
         if let Some(job) =
-            queued.iter().find(|job| jobs.get(job).is_none_or(|state| state.taken.is_some()))
+            queued.iter().find(|job| jobs.get(job).is_none_or(|state| state.popped_at.is_some()))
         {
-            return broken(format!("job {job} is queued, but was popped or never pushed"));
+            return violation(format!("job {job} is queued, but was popped or never pushed"));
         }
         let is_lost = |(name, job): &(&u64, &Job)| {
-            job.put.is_some() && job.taken.is_none() && !queued.contains(name)
+            job.pushed_at.is_some() && job.popped_at.is_none() && !queued.contains(name)
         };
         let lost: Vec<u64> = jobs.iter().filter(is_lost).map(|(name, _)| *name).collect();
         if lost.len() > *lost_max {
-            return broken(format!("jobs {lost:?} are lost, but only {lost_max} replies were"));
+            return violation(format!("jobs {lost:?} are lost, but only {lost_max} replies were"));
         }
         // A pop must not time out if a job was queued for its whole duration.
-        for Wait { queues, asked: sent_at, at } in nothing {
+        for TimedOutPop { queues, sent_at, at } in nothing {
             let was_available = |(name, job): &(&u64, &Job)| {
-                let stays = job.taken.is_some_and(|taken| taken > *at) || queued.contains(name);
-                queues.contains(&job.queue) && job.put.is_some_and(|put| put < *sent_at) && stays
+                let stays = job.popped_at.is_some_and(|taken| taken > *at) || queued.contains(name);
+                queues.contains(&job.queue)
+                    && job.pushed_at.is_some_and(|put| put < *sent_at)
+                    && stays
             };
             if let Some((job, _)) = jobs.iter().find(was_available) {
                 let message = format!("a pop times out at {at:?} although job {job} is queued");

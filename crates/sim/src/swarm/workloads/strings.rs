@@ -27,7 +27,7 @@ const EXPIRING: u64 = 1;
 struct Counter {
     acknowledged: i64,
     unknown: i64,
-    answered: BTreeSet<i64>,
+    returned: BTreeSet<i64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,7 +80,7 @@ impl StringWorkload {
                 (vec![Request::Transaction(inner)], extra)
             }
             2 if random.chance(300) => {
-                let requests = self.watched(random);
+                let requests = self.watch_transaction(random);
                 let extra = requests.last().map_or(0, |last| last.commands().len()) + 1;
                 (requests, extra)
             }
@@ -193,7 +193,7 @@ impl StringWorkload {
     }
 
     /// Generates a `WATCH`, a read of the watched key, and a transaction on its family.
-    fn watched(&mut self, random: &mut Random) -> Vec<Request> {
+    fn watch_transaction(&mut self, random: &mut Random) -> Vec<Request> {
         let family = random.below(REGISTERS);
         let key = register(family, random.below(2));
         let value = self.value();
@@ -238,7 +238,7 @@ impl StringWorkload {
                 Outcome::Unknown => WriteOutcome::Unknown,
             };
             match &command[0][..] {
-                b"INCR" => self.raised(&command[1], status, reply)?,
+                b"INCR" => self.record_increment(&command[1], status, reply)?,
                 b"APPEND" => {
                     let tokens = self.lists.entry(command[1].clone()).or_default();
                     tokens.insert(command[2].clone(), status);
@@ -254,7 +254,7 @@ impl StringWorkload {
     ///
     /// # Errors
     /// A read is out of order.
-    pub(crate) fn keeps_order(&self, requests: &[Request], replies: &[Reply]) -> Checked {
+    pub(crate) fn check_pipeline_order(&self, requests: &[Request], replies: &[Reply]) -> Checked {
         let appended = |request: &Request, key: &Bytes| match request {
             Request::Command(command) if command[0] == "APPEND" && command[1] == *key => {
                 Some(command[2].clone())
@@ -289,19 +289,24 @@ impl StringWorkload {
         Ok(())
     }
 
-    fn raised(&mut self, key: &Bytes, status: WriteOutcome, reply: Option<&Reply>) -> Checked {
+    fn record_increment(
+        &mut self,
+        key: &Bytes,
+        status: WriteOutcome,
+        reply: Option<&Reply>,
+    ) -> Checked {
         let counter = self.counters.entry(key.clone()).or_default();
         match (status, reply) {
             (WriteOutcome::Unknown, _) => counter.unknown += 1,
             (WriteOutcome::Refused, _) => {}
             (WriteOutcome::Acknowledged, Some(&Reply::Integer(value))) => {
                 counter.acknowledged += 1;
-                if !counter.answered.insert(value) {
-                    return twice(format!("{key:?} was incremented to {value} twice"));
+                if !counter.returned.insert(value) {
+                    return duplicate_write(format!("{key:?} was incremented to {value} twice"));
                 }
             }
             (WriteOutcome::Acknowledged, other) => {
-                return twice(format!("INCR {key:?} returns {other:?}"));
+                return duplicate_write(format!("INCR {key:?} returns {other:?}"));
             }
         }
         Ok(())
@@ -319,14 +324,16 @@ impl StringWorkload {
         if let Some(counter) = self.counters.get(key.as_bytes()) {
             let text = if value.is_empty() { "0".into() } else { String::from_utf8_lossy(&value) };
             let Ok(number) = text.parse::<i64>() else {
-                return twice(format!("counter {key} holds {text}"));
+                return duplicate_write(format!("counter {key} holds {text}"));
             };
             let Counter { acknowledged, unknown, .. } = counter;
             if number < *acknowledged {
-                return lost(format!("{key} holds {number}, and {acknowledged} were acknowledged"));
+                return lost_write(format!(
+                    "{key} holds {number}, and {acknowledged} were acknowledged"
+                ));
             }
             if number > acknowledged + unknown {
-                return twice(format!(
+                return duplicate_write(format!(
                     "{key} holds {number} after {acknowledged} acknowledged and {unknown} unknown"
                 ));
             }
@@ -347,7 +354,9 @@ impl StringWorkload {
         for token in value.split_inclusive(|&byte| byte == b';') {
             let token = Bytes::copy_from_slice(token);
             if tokens.get(&token).is_none_or(|status| *status == WriteOutcome::Refused) {
-                return twice(format!("{key} has {token:?}, which was refused or never sent"));
+                return duplicate_write(format!(
+                    "{key} has {token:?}, which was refused or never sent"
+                ));
             }
             if let Some(first) = self.pairs.get(&token)
                 && !present.contains(first)
@@ -359,24 +368,26 @@ impl StringWorkload {
                 ));
             }
             if !present.insert(token.clone()) {
-                return twice(format!("{key} has {token:?} twice"));
+                return duplicate_write(format!("{key} has {token:?} twice"));
             }
         }
         let missing = tokens.iter().find(|(token, status)| {
             **status == WriteOutcome::Acknowledged && !present.contains(*token)
         });
         match missing {
-            Some((token, _)) => lost(format!("{key} lacks {token:?}, which was acknowledged")),
+            Some((token, _)) => {
+                lost_write(format!("{key} lacks {token:?}, which was acknowledged"))
+            }
             None => Ok(()),
         }
     }
 }
 
-fn lost(message: String) -> Checked {
+fn lost_write(message: String) -> Checked {
     Err(Violation::new("Acknowledged writes survive", message))
 }
 
-fn twice(message: String) -> Checked {
+fn duplicate_write(message: String) -> Checked {
     Err(Violation::new("Each write takes effect once", message))
 }
 

@@ -20,7 +20,7 @@ enum Mix {
 
 /// Generates a linearizable single-key history from `clients` sequential clients. One call in
 /// `unknown` gets no reply, and its client continues under a new id.
-fn recorded(mix: Mix, seed: u64, operations: usize, clients: usize, unknown: u64) -> History {
+fn generate(mix: Mix, seed: u64, operations: usize, clients: usize, unknown: u64) -> History {
     let mut random = Random::new(seed);
     let mut value: Option<Vec<u8>> = None;
     let mut history = History::default();
@@ -43,7 +43,7 @@ fn recorded(mix: Mix, seed: u64, operations: usize, clients: usize, unknown: u64
     for (point, call, returned, at) in planned {
         while let Some(entry) = late.first_entry().filter(|entry| entry.key().0 <= point) {
             let words = entry.remove();
-            answer(&mut value, &words);
+            execute(&mut value, &words);
         }
         let words = command(mix, &mut random, at);
         let outcome = if random.below(unknown) == 0 {
@@ -52,7 +52,7 @@ fn recorded(mix: Mix, seed: u64, operations: usize, clients: usize, unknown: u64
             }
             Outcome::Unknown
         } else {
-            Outcome::Known { reply: answer(&mut value, &words), at: returned }
+            Outcome::Known { reply: execute(&mut value, &words), at: returned }
         };
         let words = words.into_iter().map(Bytes::from).collect();
         let client = (at % clients) as u64;
@@ -61,10 +61,10 @@ fn recorded(mix: Mix, seed: u64, operations: usize, clients: usize, unknown: u64
     // Finish with a read of the final value.
     let end = free.iter().max().copied().unwrap_or(0) + 10_000;
     for (_, words) in late {
-        answer(&mut value, &words);
+        execute(&mut value, &words);
     }
     let words = ["GET".to_owned(), "k".to_owned()];
-    let outcome = Outcome::Known { reply: answer(&mut value, &words), at: end + 1 };
+    let outcome = Outcome::Known { reply: execute(&mut value, &words), at: end + 1 };
     history.push(Operation::command(0, &["GET", "k"], end, outcome));
     history
 }
@@ -85,7 +85,7 @@ fn command(mix: Mix, random: &mut Random, index: usize) -> Vec<String> {
     line.split(' ').map(str::to_owned).collect()
 }
 
-fn answer(value: &mut Option<Vec<u8>>, words: &[String]) -> Reply {
+fn execute(value: &mut Option<Vec<u8>>, words: &[String]) -> Reply {
     let bulk = |value: &Option<Vec<u8>>| match value {
         Some(value) => Reply::Bulk(value.clone().into()),
         None => Reply::Null,
@@ -119,7 +119,7 @@ fn answer(value: &mut Option<Vec<u8>>, words: &[String]) -> Reply {
 }
 
 /// Checks a history within a step budget, which is machine-independent.
-fn judged(history: &History, steps: u64) -> Verdict {
+fn check_within(history: &History, steps: u64) -> Verdict {
     check(history, &Budget { steps, ..Budget::default() })
 }
 
@@ -127,8 +127,8 @@ fn judged(history: &History, steps: u64) -> Verdict {
 fn five_thousand_operations_on_one_key() {
     for mix in [Mix::Register, Mix::Counter, Mix::Log, Mix::Everything] {
         for seed in 1..=3 {
-            let history = recorded(mix, seed, 5_000, 8, 100);
-            let verdict = judged(&history, 1_000_000);
+            let history = generate(mix, seed, 5_000, 8, 100);
+            let verdict = check_within(&history, 1_000_000);
             assert!(verdict.is_linearizable(), "{verdict:?}");
         }
     }
@@ -139,7 +139,7 @@ fn five_thousand_operations_on_one_key() {
 fn finds_stale_read_in_long_history() {
     for mix in [Mix::Register, Mix::Counter, Mix::Log] {
         for seed in 1..=2 {
-            let mut history = recorded(mix, seed, 2_000, 8, 100);
+            let mut history = generate(mix, seed, 2_000, 8, 100);
             let reads = |operation: &&Operation| {
                 matches!(operation.outcome, Outcome::Known { reply: Reply::Bulk(_), .. })
             };
@@ -152,7 +152,7 @@ fn finds_stale_read_in_long_history() {
                 other => other,
             };
             assert!(last_at > at + 10_000);
-            match judged(&history, 5_000_000) {
+            match check_within(&history, 5_000_000) {
                 Verdict::Violation(violation) => {
                     assert_eq!(violation.stuck, [2_000], "{violation}");
                     assert!(violation.order.len() > 1_900, "{violation}");
@@ -180,7 +180,7 @@ fn unknown_ttl_writes_do_not_explode_search() {
          120..3000 GET k = nil
          3010..3011 GET k = b";
     for lines in [read_later, gone_before] {
-        let verdict = judged(&history(&format!("{unknown}{lines}")), 20_000);
+        let verdict = check_within(&history(&format!("{unknown}{lines}")), 20_000);
         assert!(verdict.is_linearizable(), "{verdict:?}");
     }
 }

@@ -6,12 +6,12 @@ use kontiki_sim::linearizability::{Budget, Clocks, NoVerdict, Verdict, Violation
 
 use super::history;
 
-fn good(lines: &str) {
+fn assert_linearizable(lines: &str) {
     let verdict = check(&history(lines), &Budget::default());
     assert!(verdict.is_linearizable(), "{verdict:?}");
 }
 
-fn bad(lines: &str) -> Violation {
+fn assert_violation(lines: &str) -> Violation {
     match check(&history(lines), &Budget::default()) {
         Verdict::Violation(violation) => violation,
         other => panic!("no violation: {other:?}"),
@@ -20,7 +20,7 @@ fn bad(lines: &str) -> Violation {
 
 #[test]
 fn accepts_sequential_history() {
-    good(
+    assert_linearizable(
         "1..2 SET k a = OK
          3..4 GET k = a
          5..6 SET k b = OK
@@ -30,16 +30,18 @@ fn accepts_sequential_history() {
 
 #[test]
 fn rejects_stale_read() {
-    let violation = bad("1..2 SET k a = OK
+    let violation = assert_violation(
+        "1..2 SET k a = OK
                          3..4 SET k b = OK
-                         5..6 GET k = a");
+                         5..6 GET k = a",
+    );
     assert_eq!((violation.order, violation.stuck), (vec![0, 1], vec![2]));
     assert_eq!(violation.states.last(), Some(&vec![Some(b"b".to_vec())]));
 }
 
 #[test]
 fn accepts_read_of_pending_write() {
-    good(
+    assert_linearizable(
         "1..9 SET k a = OK
          2..3 GET k = nil
          4..5 GET k = a
@@ -49,32 +51,40 @@ fn accepts_read_of_pending_write() {
 
 #[test]
 fn rejects_vanishing_value() {
-    bad("1..9 SET k a = OK
+    assert_violation(
+        "1..9 SET k a = OK
          2..3 GET k = a
-         4..5 GET k = nil");
+         4..5 GET k = nil",
+    );
 }
 
 #[test]
 fn rejects_lost_write() {
-    bad("1..2 SET k a = OK
-         3..4 GET k = nil");
+    assert_violation(
+        "1..2 SET k a = OK
+         3..4 GET k = nil",
+    );
 }
 
 #[test]
 fn rejects_unwritten_value() {
-    bad("1..2 SET k a = OK
-         3..4 GET k = b");
+    assert_violation(
+        "1..2 SET k a = OK
+         3..4 GET k = b",
+    );
 }
 
 #[test]
 fn rejects_read_from_future() {
-    bad("1..2 GET k = a
-         3..4 SET k a = OK");
+    assert_violation(
+        "1..2 GET k = a
+         3..4 SET k a = OK",
+    );
 }
 
 #[test]
 fn accepts_any_order_of_concurrent_writes() {
-    good(
+    assert_linearizable(
         "1..10 SET k a = OK
          1..10 SET k b = OK
          2..3 GET k = b
@@ -84,24 +94,28 @@ fn accepts_any_order_of_concurrent_writes() {
 
 #[test]
 fn rejects_flipping_write_order() {
-    bad("1..10 SET k a = OK
+    assert_violation(
+        "1..10 SET k a = OK
          1..10 SET k b = OK
          11..12 GET k = a
-         13..14 GET k = b");
+         13..14 GET k = b",
+    );
 }
 
 #[test]
 fn rejects_readers_with_different_orders() {
-    bad("1..20 SET k a = OK
+    assert_violation(
+        "1..20 SET k a = OK
          1..20 SET k b = OK
          2..4 GET k = a
          5..7 GET k = b
-         8..9 GET k = a");
+         8..9 GET k = a",
+    );
 }
 
 #[test]
 fn equal_timestamps_are_concurrent() {
-    good(
+    assert_linearizable(
         "1..5 SET k a = OK
          5..6 GET k = nil",
     );
@@ -109,7 +123,7 @@ fn equal_timestamps_are_concurrent() {
 
 #[test]
 fn accepts_late_unknown_write() {
-    good(
+    assert_linearizable(
         "1..2 SET k a = OK
          3.. SET k b
          5..6 GET k = a
@@ -119,7 +133,7 @@ fn accepts_late_unknown_write() {
 
 #[test]
 fn accepts_dropped_unknown_write() {
-    good(
+    assert_linearizable(
         "1..2 SET k a = OK
          3.. SET k b
          5..6 GET k = a
@@ -129,28 +143,34 @@ fn accepts_dropped_unknown_write() {
 
 #[test]
 fn rejects_undone_unknown_write() {
-    bad("1..2 SET k a = OK
+    assert_violation(
+        "1..2 SET k a = OK
          3.. SET k b
          5..6 GET k = b
-         7..8 GET k = a");
+         7..8 GET k = a",
+    );
 }
 
 #[test]
 fn rejects_unknown_write_before_call() {
-    bad("1..2 GET k = b
-         3.. SET k b");
+    assert_violation(
+        "1..2 GET k = b
+         3.. SET k b",
+    );
 }
 
 #[test]
 fn rejects_effect_of_refused_write() {
-    bad("1..2 SET k a = OK
+    assert_violation(
+        "1..2 SET k a = OK
          3..4 SET k b = -TRYAGAIN too much is waiting
-         5..6 GET k = b");
+         5..6 GET k = b",
+    );
 }
 
 #[test]
 fn unknown_error_may_take_effect() {
-    good(
+    assert_linearizable(
         "1..2 SET k a = -UNKNOWN no majority answered in time
          5..6 GET k = nil
          7..8 GET k = a",
@@ -159,7 +179,7 @@ fn unknown_error_may_take_effect() {
 
 #[test]
 fn accepts_concurrent_increments() {
-    good(
+    assert_linearizable(
         "1..9 INCR n = :2
          1..9 INCR n = :1
          10..11 DECRBY n 5 = :-3
@@ -169,20 +189,24 @@ fn accepts_concurrent_increments() {
 
 #[test]
 fn rejects_duplicate_counter_value() {
-    bad("1..9 INCR n = :1
-         1..9 INCR n = :1");
+    assert_violation(
+        "1..9 INCR n = :1
+         1..9 INCR n = :1",
+    );
 }
 
 #[test]
 fn rejects_double_increment() {
-    bad("1..2 INCR n = :1
+    assert_violation(
+        "1..2 INCR n = :1
          3.. INCR n
-         5..6 GET n = 3");
+         5..6 GET n = 3",
+    );
 }
 
 #[test]
 fn unknown_increments_are_optional() {
-    good(
+    assert_linearizable(
         "1.. INCR n
          1.. INCR n
          1.. INCR n
@@ -193,7 +217,7 @@ fn unknown_increments_are_optional() {
 
 #[test]
 fn accepts_increment_errors() {
-    good(
+    assert_linearizable(
         "1..2 SET n x = OK
          3..4 INCR n = -ERR value is not an integer or out of range
          5..6 SET n 9223372036854775807 = OK
@@ -204,13 +228,15 @@ fn accepts_increment_errors() {
 
 #[test]
 fn rejects_spurious_error() {
-    bad("1..2 SET n 5 = OK
-         3..4 INCR n = -ERR value is not an integer or out of range");
+    assert_violation(
+        "1..2 SET n 5 = OK
+         3..4 INCR n = -ERR value is not an integer or out of range",
+    );
 }
 
 #[test]
 fn accepts_concurrent_appends() {
-    good(
+    assert_linearizable(
         "1..9 APPEND s aa = :5
          1..9 APPEND s bbb = :3
          1.. APPEND s c
@@ -222,27 +248,33 @@ fn accepts_concurrent_appends() {
 
 #[test]
 fn rejects_lost_append() {
-    let violation = bad("1..2 APPEND s a = :1
+    let violation = assert_violation(
+        "1..2 APPEND s a = :1
                          3..4 APPEND s b = :2
-                         5..6 GET s = b");
+                         5..6 GET s = b",
+    );
     assert_eq!((violation.order, violation.stuck), (vec![0, 1], vec![2]));
 }
 
 #[test]
 fn rejects_duplicate_append() {
-    bad("1.. APPEND s a
-         3..4 GET s = aa");
+    assert_violation(
+        "1.. APPEND s a
+         3..4 GET s = aa",
+    );
 }
 
 #[test]
 fn rejects_two_lock_holders() {
-    bad("1..9 SET lock a NX = OK
-         1..9 SET lock b NX = OK");
+    assert_violation(
+        "1..9 SET lock a NX = OK
+         1..9 SET lock b NX = OK",
+    );
 }
 
 #[test]
 fn accepts_lock_handover() {
-    good(
+    assert_linearizable(
         "1..9 SET lock a NX = OK
          1..9 SETNX lock b = :0
          10..11 GETDEL lock = a
@@ -257,7 +289,7 @@ fn accepts_lock_handover() {
 
 #[test]
 fn accepts_atomic_transactions() {
-    good(
+    assert_linearizable(
         "1..9 INCR {a}n; APPEND {a}s x = [:1, :1]
          1..9 INCR {a}n; APPEND {a}s y; = [:2, :2]
          10..11 MGET {a}n {a}s {a}t = [2, xy, nil]
@@ -268,30 +300,36 @@ fn accepts_atomic_transactions() {
 
 #[test]
 fn rejects_partial_transaction() {
-    let violation = bad("1..9 SET {a}x 1; SET {a}y 1 = [OK, OK]
-                         2..3 MGET {a}x {a}y = [1, nil]");
+    let violation = assert_violation(
+        "1..9 SET {a}x 1; SET {a}y 1 = [OK, OK]
+                         2..3 MGET {a}x {a}y = [1, nil]",
+    );
     assert_eq!(violation.keys, ["{a}x", "{a}y"]);
 }
 
 #[test]
 fn rejects_partial_unknown_transaction() {
-    bad("1.. SET {a}x 1; SET {a}y 1;
+    assert_violation(
+        "1.. SET {a}x 1; SET {a}y 1;
          2..3 GET {a}x = 1
-         4..5 GET {a}y = nil");
+         4..5 GET {a}y = nil",
+    );
 }
 
 #[test]
 fn unrelated_keys_are_checked_separately() {
-    let violation = bad("1..2 SET a 1 = OK
+    let violation = assert_violation(
+        "1..2 SET a 1 = OK
                          1..2 SET b 1 = OK
                          3..4 GET a = 1
-                         3..4 GET b = nil");
+                         3..4 GET b = nil",
+    );
     assert_eq!((violation.keys, violation.operations), (vec!["b".into()], vec![1, 3]));
 }
 
 #[test]
 fn accepts_timely_expiry() {
-    good(
+    assert_linearizable(
         "1..2 SET k a PX 100 = OK
          3..4 GET k = a
          102..103 GET k = nil
@@ -309,7 +347,7 @@ fn accepts_timely_expiry() {
 /// An unread `SET` must not be placed before a read that observes the key's expiry.
 #[test]
 fn accepts_expiry_before_overwrite() {
-    good(
+    assert_linearizable(
         "1..2 SET k a PX 2 = OK
          5..6 GET k = nil
          5..7 GET k = nil
@@ -319,15 +357,19 @@ fn accepts_expiry_before_overwrite() {
 
 #[test]
 fn rejects_early_expiry() {
-    bad("1..2 SET k a PX 100 = OK
-         3..4 GET k = nil");
+    assert_violation(
+        "1..2 SET k a PX 100 = OK
+         3..4 GET k = nil",
+    );
 }
 
 #[test]
 fn rejects_resurrected_key() {
-    bad("1..2 SET k a PX 100 = OK
+    assert_violation(
+        "1..2 SET k a PX 100 = OK
          110..111 GET k = nil
-         112..113 GET k = a");
+         112..113 GET k = a",
+    );
 }
 
 #[test]
@@ -348,9 +390,9 @@ fn late_expiry_needs_skew_bound() {
 
 #[test]
 fn rejects_wrong_reply_type() {
-    bad("1..2 GET k = :1");
-    bad("1..2 DEL k = nil");
-    bad("1..2 SET k a; GET k = [OK]");
+    assert_violation("1..2 GET k = :1");
+    assert_violation("1..2 DEL k = nil");
+    assert_violation("1..2 SET k a; GET k = [OK]");
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::{FjallConfig, Shared};
+use super::{FjallConfig, GroupShared};
 use crate::engine::budget::Budget;
 use crate::engine::memtable::overlay::{EngineCounters, EngineCounts};
 use crate::engine::sst::tables::Trees;
@@ -14,7 +14,7 @@ use crate::engine::sst::tables::Trees;
 pub struct EngineMeter {
     pub(super) config: FjallConfig,
     pub(in crate::engine) trees: Arc<Trees>,
-    pub(in crate::engine) budget: Arc<Budget<Shared>>,
+    pub(in crate::engine) budget: Arc<Budget<GroupShared>>,
     pub(super) counters: Arc<EngineCounters>,
 }
 
@@ -44,38 +44,38 @@ impl EngineMeter {
 
     /// Sets whether the disk is full. If it is, compactions run only to reclaim space.
     pub fn set_space_scarce(&self, is_scarce: bool) {
-        self.trees.is_scarce.store(is_scarce, Ordering::Relaxed);
+        self.trees.is_disk_full.store(is_scarce, Ordering::Relaxed);
     }
 
     /// Returns the value last passed to [`EngineMeter::set_space_scarce`].
     pub fn is_space_scarce(&self) -> bool {
-        self.trees.is_scarce.load(Ordering::Relaxed)
+        self.trees.is_disk_full.load(Ordering::Relaxed)
     }
 
     /// Scales the limits for unflushed and cached rows to `percent` of their configured size.
-    pub fn squeeze(&self, percent: u32) {
-        self.budget.squeeze(percent);
-        for group in self.budget.all() {
+    pub fn set_memory_scale(&self, percent: u32) {
+        self.budget.set_scale(percent);
+        for group in self.budget.live_groups() {
             group.overlay().cache.set_limit(group.cache_limit());
         }
     }
 
     /// Pauses non-urgent flushes and compactions for `duration`, while clients are blocked on a few
     /// log entries.
-    pub fn hush(&self, duration: Duration) {
+    pub fn pause_background_io(&self, duration: Duration) {
         self.trees.pause.extend(duration);
     }
 
     /// Returns whether background I/O is paused.
-    pub fn is_hushed(&self) -> bool {
-        self.trees.pause.is_on()
+    pub fn is_background_io_paused(&self) -> bool {
+        self.trees.pause.is_active()
     }
 
     /// Returns whether many recent reads missed the page cache, which makes
     /// [`Store::prefetch`](kontiki_kv::Store::prefetch) worthwhile for reads known in advance. A
     /// positive result expires after a fixed number of calls.
     pub fn waits_for_disk(&self) -> bool {
-        self.trees.row_indexes.waits.are_long()
+        self.trees.row_indexes.sampler.is_disk_bound()
     }
 
     /// Returns the current usage. Visits every group, so call it rarely.
@@ -85,7 +85,7 @@ impl EngineMeter {
             block_cache: self.trees.cache.size() + self.trees.row_indexes.bytes(),
             ..EngineUsage::default()
         };
-        for group in self.budget.all() {
+        for group in self.budget.live_groups() {
             usage.cache += group.overlay().cache.bytes() as u64;
             usage.disk += group.tree.reader().map_or(0, |reader| reader.disk_bytes);
         }

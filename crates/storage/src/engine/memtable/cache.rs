@@ -19,14 +19,14 @@ const ROW_OVERHEAD: usize = 192;
 /// A cache of the latest committed rows. `None` caches a key's absence.
 pub(crate) struct Cache {
     // Never iterated, so its random order cannot affect determinism.
-    places: HashMap<Bytes, usize>,
+    slot_by_key: HashMap<Bytes, usize>,
     slots: Vec<Slot>,
     hand: usize,
     bytes: usize,
     limit: usize,
     /// The admission filter: fingerprints of recently rejected keys, indexed by hash.
-    seen: Vec<u16>,
-    hashing: RandomState,
+    fingerprints: Vec<u16>,
+    hasher: RandomState,
 }
 
 struct Slot {
@@ -34,19 +34,19 @@ struct Slot {
     row: Option<Row>,
     /// The bytes charged to the cache for this row.
     cost: usize,
-    used: bool,
+    referenced: bool,
 }
 
 impl Cache {
     pub(crate) fn new(limit: usize) -> Self {
         Self {
-            places: HashMap::new(),
+            slot_by_key: HashMap::new(),
             slots: Vec::new(),
             hand: 0,
             bytes: 0,
             limit,
-            seen: Vec::new(),
-            hashing: RandomState::new(),
+            fingerprints: Vec::new(),
+            hasher: RandomState::new(),
         }
     }
 
@@ -62,8 +62,8 @@ impl Cache {
 
     /// Returns the cached row for `key`, or `None` on a miss.
     pub(crate) fn get(&mut self, key: &[u8]) -> Option<Option<Row>> {
-        let slot = self.slots.get_mut(*self.places.get(key)?)?;
-        slot.used = true;
+        let slot = self.slots.get_mut(*self.slot_by_key.get(key)?)?;
+        slot.referenced = true;
         Some(slot.row.clone())
     }
 
@@ -71,54 +71,54 @@ impl Cache {
     /// Always replaces an existing entry for the key.
     pub(crate) fn offer(&mut self, key: &[u8], row: Option<&Row>) {
         let is_full = self.bytes + self.cost(key, row) > self.limit;
-        if !is_full || self.places.contains_key(key) || self.is_seen(key) {
+        if !is_full || self.slot_by_key.contains_key(key) || self.record_access(key) {
             self.insert(Bytes::copy_from_slice(key), row.cloned());
         } else {
-            self.make_room(0);
+            self.evict_for(0);
         }
     }
 
     /// Returns whether the key was offered recently, and records this offer.
-    fn is_seen(&mut self, key: &[u8]) -> bool {
+    fn record_access(&mut self, key: &[u8]) -> bool {
         // Roughly one fingerprint per row that fits, at a small fraction of the cache size.
         let capacity = (self.limit / ROW_OVERHEAD / 2).max(1);
-        if self.seen.len() != capacity {
-            self.seen = vec![0; capacity];
+        if self.fingerprints.len() != capacity {
+            self.fingerprints = vec![0; capacity];
         }
-        let hash = self.hashing.hash_one(key);
+        let hash = self.hasher.hash_one(key);
         let fingerprint = (hash >> 48) as u16 | 1;
         let index = (hash & 0xFFFF_FFFF) as usize % capacity;
-        std::mem::replace(&mut self.seen[index], fingerprint) == fingerprint
+        std::mem::replace(&mut self.fingerprints[index], fingerprint) == fingerprint
     }
 
     /// Inserts a row, replacing any entry for its key.
     pub(crate) fn insert(&mut self, key: Bytes, row: Option<Row>) {
-        self.forget(&key);
+        self.invalidate(&key);
         let cost = self.cost(&key, row.as_ref());
         if cost > self.limit {
             return;
         }
-        self.make_room(cost);
+        self.evict_for(cost);
         self.bytes += cost;
-        self.places.insert(key.clone(), self.slots.len());
-        self.slots.push(Slot { key, row, cost, used: false });
+        self.slot_by_key.insert(key.clone(), self.slots.len());
+        self.slots.push(Slot { key, row, cost, referenced: false });
     }
 
     /// Returns the bytes charged for a row. A large collection is too slow to reload for every
     /// command, so its charge is capped at half of the limit, which lets it fit at any size.
     fn cost(&self, key: &[u8], row: Option<&Row>) -> usize {
-        let collection = row.map_or(0, |row| row.weight_alone() - row.weight());
+        let collection = row.map_or(0, |row| row.weight_with_pages() - row.weight());
         cost(key, row) + collection.min(self.limit / 2)
     }
 
     /// Removes the entry for `key`, if any.
-    pub(crate) fn forget(&mut self, key: &[u8]) {
-        if let Some(&index) = self.places.get(key) {
+    pub(crate) fn invalidate(&mut self, key: &[u8]) {
+        if let Some(&index) = self.slot_by_key.get(key) {
             self.remove(index);
         }
     }
 
-    fn make_room(&mut self, cost: usize) {
+    fn evict_for(&mut self, cost: usize) {
         while self.bytes + cost > self.limit {
             self.evict();
         }
@@ -130,7 +130,7 @@ impl Cache {
                 self.hand = 0;
             }
             let slot = &mut self.slots[self.hand];
-            if !std::mem::take(&mut slot.used) {
+            if !std::mem::take(&mut slot.referenced) {
                 break;
             }
             self.hand += 1;
@@ -146,11 +146,11 @@ impl Cache {
     /// Removes a row, and swaps the last one into its slot.
     fn remove(&mut self, index: usize) {
         let removed = self.slots.swap_remove(index);
-        self.places.remove(&removed.key);
-        deferred_drop::end(removed.row, None);
+        self.slot_by_key.remove(&removed.key);
+        deferred_drop::drop_row(removed.row, None);
         self.bytes -= removed.cost;
         if let Some(moved) = self.slots.get(index) {
-            self.places.insert(moved.key.clone(), index);
+            self.slot_by_key.insert(moved.key.clone(), index);
         }
     }
 }
@@ -180,12 +180,12 @@ mod tests {
             cache.insert(key(number), row(number % 300));
             assert!(cache.bytes <= 100_000);
             assert_eq!(cache.get(&key(0)), Some(row(10)), "hot row evicted after {number}");
-            assert_eq!(cache.places.len(), cache.slots.len());
+            assert_eq!(cache.slot_by_key.len(), cache.slots.len());
         }
         let bytes: usize = cache.slots.iter().map(|slot| slot.cost).sum();
         assert_eq!(cache.bytes, bytes);
         for (index, slot) in cache.slots.iter().enumerate() {
-            assert_eq!(cache.places[&slot.key], index);
+            assert_eq!(cache.slot_by_key[&slot.key], index);
         }
     }
 
@@ -199,9 +199,9 @@ mod tests {
         assert_eq!(cache.get(&key(1)), Some(row(20)));
         cache.insert(key(1), None);
         assert_eq!(cache.get(&key(1)), Some(None));
-        cache.forget(&key(1));
+        cache.invalidate(&key(1));
         assert_eq!(cache.get(&key(1)), None);
-        cache.forget(&key(1));
+        cache.invalidate(&key(1));
         assert_eq!(cache.slots.len(), 19);
         for number in (0..20).filter(|&number| number != 1) {
             assert_eq!(cache.get(&key(number)), Some(row(10)));

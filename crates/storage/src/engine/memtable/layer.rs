@@ -18,11 +18,11 @@ use super::row_key::{RowKey, SearchKey};
 use crate::engine::merge::Source;
 
 /// The number of rows per chunk.
-const PIECE: usize = 1024;
+const CHUNK_ROWS: usize = 1024;
 
 pub(crate) struct Layer {
-    places: HashTable<usize>,
-    hashing: RandomState,
+    index_by_hash: HashTable<usize>,
+    hasher: RandomState,
     pub(crate) rows: Rows,
     pub(crate) bytes: usize,
     /// Row indexes in key order. Computed only once the layer is frozen.
@@ -37,7 +37,7 @@ pub(crate) struct Row {
 }
 
 impl Row {
-    pub(crate) fn pair(&self) -> (Bytes, Option<Stored>) {
+    pub(crate) fn to_pair(&self) -> (Bytes, Option<Stored>) {
         (self.key.bytes().clone(), self.row.clone())
     }
 }
@@ -48,22 +48,22 @@ pub(crate) struct Rows(Vec<Vec<Row>>);
 
 impl Rows {
     pub(crate) fn len(&self) -> usize {
-        self.0.last().map_or(0, |last| (self.0.len() - 1) * PIECE + last.len())
+        self.0.last().map_or(0, |last| (self.0.len() - 1) * CHUNK_ROWS + last.len())
     }
 
-    pub(crate) fn at(&self, index: usize) -> &Row {
-        &self.0[index / PIECE][index % PIECE]
+    pub(crate) fn get(&self, index: usize) -> &Row {
+        &self.0[index / CHUNK_ROWS][index % CHUNK_ROWS]
     }
 
-    fn at_mut(&mut self, index: usize) -> &mut Row {
-        &mut self.0[index / PIECE][index % PIECE]
+    fn get_mut(&mut self, index: usize) -> &mut Row {
+        &mut self.0[index / CHUNK_ROWS][index % CHUNK_ROWS]
     }
 
     fn push(&mut self, row: Row) -> &Row {
-        if self.0.last().is_none_or(|last| last.len() == PIECE) {
+        if self.0.last().is_none_or(|last| last.len() == CHUNK_ROWS) {
             // Grow the first chunk on demand, since most of many groups have few rows.
             let is_first = self.0.is_empty();
-            self.0.push(if is_first { Vec::new() } else { Vec::with_capacity(PIECE) });
+            self.0.push(if is_first { Vec::new() } else { Vec::with_capacity(CHUNK_ROWS) });
         }
         let chunk = self.0.len() - 1;
         self.0[chunk].push(row);
@@ -76,8 +76,8 @@ impl Layer {
     /// Creates an empty layer that uses the given hasher.
     pub(crate) fn new(hasher: &RandomState) -> Self {
         Self {
-            places: HashTable::new(),
-            hashing: hasher.clone(),
+            index_by_hash: HashTable::new(),
+            hasher: hasher.clone(),
             rows: Rows::default(),
             bytes: 0,
             order: OnceLock::new(),
@@ -86,38 +86,38 @@ impl Layer {
 
     /// Inserts or replaces a row. Returns the key if it is new to this layer.
     pub(crate) fn insert(&mut self, key: Bytes, row: Option<Stored>) -> Option<&[u8]> {
-        let hash = self.hashing.hash_one(&key[..]);
+        let hash = self.hasher.hash_one(&key[..]);
         let rows = &mut self.rows;
         let is_match = |&index: &usize| {
-            let row = rows.at(index);
+            let row = rows.get(index);
             row.hash == hash && row.key.bytes() == &key
         };
-        if let Some(&index) = self.places.find(hash, is_match) {
+        if let Some(&index) = self.index_by_hash.find(hash, is_match) {
             self.bytes += row.as_ref().map_or(0, Stored::weight);
-            let slot = &mut rows.at_mut(index).row;
+            let slot = &mut rows.get_mut(index).row;
             let previous = std::mem::replace(slot, row);
             self.bytes -= previous.as_ref().map_or(0, Stored::weight);
-            deferred_drop::end(previous, slot.as_ref());
+            deferred_drop::drop_row(previous, slot.as_ref());
             return None;
         }
         self.bytes += cost(&key, row.as_ref());
-        self.places.insert_unique(hash, rows.len(), |&index| rows.at(index).hash);
+        self.index_by_hash.insert_unique(hash, rows.len(), |&index| rows.get(index).hash);
         let row = self.rows.push(Row { hash, key: RowKey::new(key), row });
         Some(row.key.bytes())
     }
 
     /// Returns the row or tombstone for `key`, if this layer has one.
     pub(crate) fn get(&self, key: &[u8]) -> Option<&Option<Stored>> {
-        self.find(self.hashing.hash_one(key), key).map(|row| &row.row)
+        self.find(self.hasher.hash_one(key), key).map(|row| &row.row)
     }
 
     /// Looks up `key` by its precomputed hash.
     pub(crate) fn find(&self, hash: u64, key: &[u8]) -> Option<&Row> {
         let is_match = |&index: &usize| {
-            let row = self.rows.at(index);
+            let row = self.rows.get(index);
             row.hash == hash && row.key.bytes() == key
         };
-        self.places.find(hash, is_match).map(|&index| self.rows.at(index))
+        self.index_by_hash.find(hash, is_match).map(|&index| self.rows.get(index))
     }
 
     /// Returns the rows with `from <= key < to`. The layer must be frozen.
@@ -125,21 +125,23 @@ impl Layer {
         let order = self.order();
         let lower_bound = |bound: &[u8]| {
             let bound = SearchKey::new(bound);
-            order.partition_point(|&index| self.rows.at(index).key.is_before(&bound))
+            order.partition_point(|&index| self.rows.get(index).key.is_before(&bound))
         };
         let (start, end) = (lower_bound(from), lower_bound(to));
-        Box::new(order[start..end.max(start)].iter().map(|&index| Ok(self.rows.at(index).pair())))
+        Box::new(
+            order[start..end.max(start)].iter().map(|&index| Ok(self.rows.get(index).to_pair())),
+        )
     }
 
     /// Returns all rows in key order. The layer must be frozen.
-    pub(crate) fn all(&self) -> Source<'_> {
-        Box::new(self.order().iter().map(|&index| Ok(self.rows.at(index).pair())))
+    pub(crate) fn sorted_rows(&self) -> Source<'_> {
+        Box::new(self.order().iter().map(|&index| Ok(self.rows.get(index).to_pair())))
     }
 
     fn order(&self) -> &[usize] {
         self.order.get_or_init(|| {
             let mut order: Vec<usize> = (0..self.rows.len()).collect();
-            order.sort_unstable_by(|&a, &b| self.rows.at(a).key.cmp(&self.rows.at(b).key));
+            order.sort_unstable_by(|&a, &b| self.rows.get(a).key.cmp(&self.rows.get(b).key));
             order
         })
     }
@@ -170,7 +172,7 @@ mod tests {
             let is_new = layer.insert(key(number % 6000), row.clone()).is_some();
             assert_eq!(is_new, model.insert(key(number % 6000), row).is_none());
         }
-        assert!(layer.rows.len() > 2 * PIECE);
+        assert!(layer.rows.len() > 2 * CHUNK_ROWS);
         assert_eq!(layer.rows.len(), model.len());
         let bytes: usize = model.iter().map(|(key, row)| cost(key, row.as_ref())).sum();
         assert_eq!(layer.bytes, bytes);
@@ -178,7 +180,7 @@ mod tests {
             assert_eq!(layer.get(&key(number)), model.get(&key(number)));
         }
         let pairs = |source: Source<'_>| source.map(Result::unwrap).collect::<Vec<_>>();
-        assert_eq!(pairs(layer.all()), model.clone().into_iter().collect::<Vec<_>>());
+        assert_eq!(pairs(layer.sorted_rows()), model.clone().into_iter().collect::<Vec<_>>());
         for number in (0..6000).step_by(97) {
             let (from, to) = (key(number), key(6000 - number));
             let expected = model.iter().filter(|&(key, _)| *key >= from && *key < to);

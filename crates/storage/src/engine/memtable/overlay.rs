@@ -22,20 +22,20 @@ use crate::engine::merge::{Merge, Source};
 /// Maximum number of frozen layers before they are merged. Only views create that many.
 const LAYERS_MAX: usize = 8;
 
-/// The number of rows per step of [`Overlay::remember`].
-const REMEMBERED_AT_ONCE: usize = 512;
+/// The number of rows per step of [`Overlay::cache_flushed_rows`].
+const CACHE_STEP_ROWS: usize = 512;
 
 /// The active layer, which receives new commits.
 ///
 /// Writes use only the hash index. The key order is updated lazily, on range reads.
-struct Active {
+struct ActiveLayer {
     layer: Layer,
     /// The keys and indexes of the first `ordered` rows, sorted.
     order: BTreeMap<RowKey, usize>,
     ordered: usize,
 }
 
-impl Active {
+impl ActiveLayer {
     fn new(hasher: &RandomState) -> Self {
         Self { layer: Layer::new(hasher), order: BTreeMap::new(), ordered: 0 }
     }
@@ -43,25 +43,25 @@ impl Active {
     /// Returns the rows with `from <= key < to`.
     fn range<'a>(&'a mut self, from: &[u8], to: &[u8]) -> Source<'a> {
         for index in self.ordered..self.layer.rows.len() {
-            self.order.insert(self.layer.rows.at(index).key.clone(), index);
+            self.order.insert(self.layer.rows.get(index).key.clone(), index);
         }
         self.ordered = self.layer.rows.len();
         let (from, to) = (SearchKey::new(from), SearchKey::new(to));
-        let bounds = (Bound::Included(from.look()), Bound::Excluded(to.look()));
+        let bounds = (Bound::Included(from.as_key_parts()), Bound::Excluded(to.as_key_parts()));
         let entries = self.order.range::<dyn KeyParts, _>(bounds);
-        Box::new(entries.map(|(_, &index)| Ok(self.layer.rows.at(index).pair())))
+        Box::new(entries.map(|(_, &index)| Ok(self.layer.rows.get(index).to_pair())))
     }
 }
 
 pub(crate) struct Overlay {
-    active: Active,
+    active: ActiveLayer,
     /// The frozen layers, oldest first.
     frozen: Vec<Arc<Layer>>,
     frozen_bytes: usize,
     /// Cached rows from the tables. Invariant: any layer shadows the cache, and the cache has no
     /// entry for a key in the active layer.
     pub cache: Cache,
-    hashing: RandomState,
+    hasher: RandomState,
     /// The position of the last commit.
     pub applied: LogId,
     /// The position up to which all commits are flushed.
@@ -69,7 +69,7 @@ pub(crate) struct Overlay {
 }
 
 /// The input of a flush.
-pub(crate) struct Batch {
+pub(crate) struct FlushBatch {
     pub layers: Vec<Arc<Layer>>,
     pub applied: LogId,
 }
@@ -78,11 +78,11 @@ impl Overlay {
     pub(crate) fn new(persisted: LogId, cache_bytes: usize) -> Self {
         let hasher = RandomState::new();
         Self {
-            active: Active::new(&hasher),
+            active: ActiveLayer::new(&hasher),
             frozen: Vec::new(),
             frozen_bytes: 0,
             cache: Cache::new(cache_bytes),
-            hashing: hasher,
+            hasher,
             applied: persisted,
             persisted,
         }
@@ -91,7 +91,7 @@ impl Overlay {
     pub(crate) fn commit(&mut self, batch: &mut WriteSet, applied: LogId) {
         for (key, row) in batch.drain(..) {
             if let Some(key) = self.active.layer.insert(key, row) {
-                self.cache.forget(key);
+                self.cache.invalidate(key);
             }
         }
         self.applied = applied;
@@ -99,7 +99,7 @@ impl Overlay {
 
     /// Looks up `key` in the layers and the cache. Returns `None` on a miss.
     pub(crate) fn get(&mut self, key: &[u8]) -> Option<Option<Row>> {
-        let hash = self.hashing.hash_one(key);
+        let hash = self.hasher.hash_one(key);
         let frozen = self.frozen.iter().rev().map(|layer| &**layer);
         let mut layers = std::iter::once(&self.active.layer).chain(frozen);
         match layers.find_map(|layer| layer.find(hash, key)) {
@@ -109,8 +109,8 @@ impl Overlay {
     }
 
     /// Caches the decoded form of a row, unless a layer has a version of that key.
-    pub(crate) fn unfolded(&mut self, key: &[u8], row: &Row) {
-        let hash = self.hashing.hash_one(key);
+    pub(crate) fn cache_decoded(&mut self, key: &[u8], row: &Row) {
+        let hash = self.hasher.hash_one(key);
         let frozen = self.frozen.iter().map(|layer| &**layer);
         let mut layers = std::iter::once(&self.active.layer).chain(frozen);
         if layers.all(|layer| layer.find(hash, key).is_none()) {
@@ -133,7 +133,7 @@ impl Overlay {
     /// Freezes the active layer and returns all frozen layers, oldest first.
     pub(crate) fn freeze(&mut self) -> Vec<Arc<Layer>> {
         if self.active.layer.rows.len() > 0 {
-            let active = std::mem::replace(&mut self.active, Active::new(&self.hashing));
+            let active = std::mem::replace(&mut self.active, ActiveLayer::new(&self.hasher));
             self.frozen_bytes += active.layer.bytes;
             self.frozen.push(Arc::new(active.layer));
         }
@@ -144,18 +144,18 @@ impl Overlay {
     }
 
     /// Freezes the active layer and returns the batch to flush, if there is any.
-    pub(crate) fn unpersisted(&mut self) -> Option<Batch> {
+    pub(crate) fn prepare_flush(&mut self) -> Option<FlushBatch> {
         let layers = self.freeze();
         let is_dirty = !layers.is_empty() || self.applied != self.persisted;
-        is_dirty.then_some(Batch { layers, applied: self.applied })
+        is_dirty.then_some(FlushBatch { layers, applied: self.applied })
     }
 
     /// Offers a flushed layer's rows to the cache, starting at index `from`, before the layer is
     /// dropped. Returns the index to continue from. A step takes a fraction of a millisecond.
-    pub(crate) fn remember(&mut self, layer: &Layer, from: usize) -> Option<usize> {
-        let end = layer.rows.len().min(from + REMEMBERED_AT_ONCE);
+    pub(crate) fn cache_flushed_rows(&mut self, layer: &Layer, from: usize) -> Option<usize> {
+        let end = layer.rows.len().min(from + CACHE_STEP_ROWS);
         for index in from..end {
-            let row = layer.rows.at(index);
+            let row = layer.rows.get(index);
             let is_page = row.row.as_ref().is_some_and(Row::is_page);
             if !is_page && self.active.layer.find(row.hash, row.key.bytes()).is_none() {
                 self.cache.offer(row.key.bytes(), row.row.as_ref());
@@ -165,7 +165,7 @@ impl Overlay {
     }
 
     /// Drops the layers of a flushed batch.
-    pub(crate) fn is_persisted(&mut self, batch: &Batch) {
+    pub(crate) fn finish_flush(&mut self, batch: &FlushBatch) {
         let is_flushed =
             |layer: &Arc<Layer>| batch.layers.iter().any(|other| Arc::ptr_eq(layer, other));
         self.frozen.retain(|layer| !is_flushed(layer));
@@ -177,8 +177,9 @@ impl Overlay {
     // is harmless.
     fn merge_newest(&mut self) {
         let newest = self.frozen.split_off(LAYERS_MAX / 2);
-        let sources: Vec<Source<'_>> = newest.iter().rev().map(|layer| layer.all()).collect();
-        let mut merged = Layer::new(&self.hashing);
+        let sources: Vec<Source<'_>> =
+            newest.iter().rev().map(|layer| layer.sorted_rows()).collect();
+        let mut merged = Layer::new(&self.hasher);
         for (key, row) in Merge::new(sources).into_iter().flatten().flatten() {
             merged.insert(key, row);
         }
@@ -187,10 +188,10 @@ impl Overlay {
     }
 }
 
-impl Batch {
+impl FlushBatch {
     /// Returns the latest version of each row in key order, including tombstones.
     pub(crate) fn rows(&self) -> Result<Merge<'_>, StoreError> {
-        Merge::new(self.layers.iter().rev().map(|layer| layer.all()).collect())
+        Merge::new(self.layers.iter().rev().map(|layer| layer.sorted_rows()).collect())
     }
 }
 

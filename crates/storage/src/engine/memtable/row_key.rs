@@ -56,7 +56,7 @@ impl<'a> SearchKey<'a> {
     }
 
     /// Returns the key as the trait object used for map lookups.
-    pub(crate) fn look(&self) -> &(dyn KeyParts + 'a) {
+    pub(crate) fn as_key_parts(&self) -> &(dyn KeyParts + 'a) {
         self
     }
 }
@@ -145,13 +145,13 @@ mod tests {
                 let rows = RowKey::new(Bytes::copy_from_slice(a))
                     .cmp(&RowKey::new(Bytes::copy_from_slice(b)));
                 assert_eq!(rows, a.cmp(b), "{a:?} {b:?}");
-                assert_eq!(first.look().cmp(second.look()), a.cmp(b));
+                assert_eq!(first.as_key_parts().cmp(second.as_key_parts()), a.cmp(b));
             }
         }
         let tree: BTreeMap<RowKey, usize> =
             keys.iter().map(|key| (RowKey::new(Bytes::copy_from_slice(key)), key.len())).collect();
         for key in &keys {
-            assert_eq!(tree.get(SearchKey::new(key).look()), Some(&key.len()));
+            assert_eq!(tree.get(SearchKey::new(key).as_key_parts()), Some(&key.len()));
         }
     }
 }

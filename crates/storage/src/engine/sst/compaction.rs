@@ -17,16 +17,16 @@ use std::sync::atomic::Ordering;
 use lsm_tree::compaction::{Leveled, PullDown};
 use lsm_tree::{AbstractTree, AnyTree, Table};
 
-use super::paced_io::{ObsoleteFiles, written_out};
+use super::paced_io::{ObsoleteFiles, with_writeback};
 use super::tables::{Tables, Tree};
 use crate::engine::{Compacted, Effort};
 
 /// Reclaim space when tombstones may cover one in this many rows.
-const DELETED_PART: u64 = 4;
+const TOMBSTONE_DIVISOR: u64 = 4;
 /// The reclamation threshold on a full disk.
-const DELETED_PART_SCARCE: u64 = 16;
+const TOMBSTONE_DIVISOR_DISK_FULL: u64 = 16;
 /// The minimum reclaimable bytes that justify a compaction.
-const DELETED_MIN: u64 = 1 << 20;
+const RECLAIM_BYTES_MIN: u64 = 1 << 20;
 /// The level 0 compaction threshold, in tables. A compaction rewrites all of the next level, so a
 /// higher threshold lowers write amplification, but every read probes each table's filter.
 const L0_THRESHOLD: u8 = 8;
@@ -38,30 +38,30 @@ const L0_THRESHOLD_IDLE: usize = 3;
 /// larger. Otherwise it merges the level 0 tables with each other.
 const SIZE_RATIO_IDLE: u64 = 8;
 /// The bottom level, where tombstones are dropped.
-const LAST: u8 = 6;
+const BOTTOM_LEVEL: u8 = 6;
 /// Maximum tree size for a whole-level compaction, the fallback when smaller steps make no
 /// progress.
-const WHOLE_MAX: u64 = 4 << 30;
+const FULL_COMPACTION_BYTES_MAX: u64 = 4 << 30;
 
 /// Tombstone statistics, from table metadata.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Deletions {
+struct TombstoneStats {
     /// Tombstones in the bottom level, which cover nothing.
-    lowest: u64,
+    bottom: u64,
     /// Tombstones in upper levels, each of which covers at most one row.
-    above: u64,
+    upper: u64,
     rows: u64,
     bytes: u64,
 }
 
-impl Deletions {
-    fn of(tree: &AnyTree) -> Self {
+impl TombstoneStats {
+    fn from_tree(tree: &AnyTree) -> Self {
         let mut stats = Self::default();
         for (level, runs) in tree.current_version().iter_levels().enumerate() {
             for table in runs.iter().flat_map(|run| run.iter()) {
                 let deletions = table.metadata.tombstone_count;
-                let is_bottom = level == usize::from(LAST);
-                *(if is_bottom { &mut stats.lowest } else { &mut stats.above }) += deletions;
+                let is_bottom = level == usize::from(BOTTOM_LEVEL);
+                *(if is_bottom { &mut stats.bottom } else { &mut stats.upper }) += deletions;
                 stats.rows += table.metadata.item_count.saturating_sub(deletions);
                 stats.bytes += table.metadata.file_size;
             }
@@ -71,19 +71,20 @@ impl Deletions {
 
     /// Returns whether compacting downwards would reclaim enough space. The threshold is lower on a
     /// full disk.
-    fn are_many(&self, is_scarce: bool) -> bool {
-        let deleted = self.above.min(self.rows);
-        let divisor = if is_scarce { DELETED_PART_SCARCE } else { DELETED_PART };
+    fn is_worth_reclaiming(&self, is_scarce: bool) -> bool {
+        let deleted = self.upper.min(self.rows);
+        let divisor = if is_scarce { TOMBSTONE_DIVISOR_DISK_FULL } else { TOMBSTONE_DIVISOR };
         let bytes = u128::from(self.bytes) * u128::from(deleted) / u128::from(self.rows.max(1));
-        deleted * divisor >= self.rows && bytes >= u128::from(DELETED_MIN)
+        deleted * divisor >= self.rows && bytes >= u128::from(RECLAIM_BYTES_MIN)
     }
 
     /// Returns whether the bottom level is mostly tombstones, which were moved there without being
     /// merged.
-    fn are_left(&self) -> bool {
-        let total = u128::from(self.rows.saturating_add(self.lowest).max(1));
-        self.lowest >= self.rows
-            && u128::from(self.bytes) * u128::from(self.lowest) / total >= u128::from(DELETED_MIN)
+    fn bottom_is_mostly_tombstones(&self) -> bool {
+        let total = u128::from(self.rows.saturating_add(self.bottom).max(1));
+        self.bottom >= self.rows
+            && u128::from(self.bytes) * u128::from(self.bottom) / total
+                >= u128::from(RECLAIM_BYTES_MIN)
     }
 }
 
@@ -96,7 +97,7 @@ impl Tree {
         // references here, so that this does not happen under the tree's lock and block readers.
         let before: Vec<Table> = tree.current_version().iter_tables().cloned().collect();
         let bytes = before.iter().map(|table| table.metadata.file_size).sum();
-        let outcome = written_out((tree, &self.path), bytes, || self.step(tables, effort));
+        let outcome = with_writeback((tree, &self.path), bytes, || self.step(tables, effort));
         // Publish even on error, since an earlier compaction in the step may have succeeded.
         if !matches!(outcome, Ok(Compacted::Nothing)) {
             tables.publish();
@@ -105,34 +106,34 @@ impl Tree {
         tables.published.reader().build_row_indexes();
         // Drop the versions that no current or future view can see.
         tree.get_version_history_lock().maintenance(&self.path, self.oldest_view())?;
-        let obsolete = ObsoleteFiles::of(&before, (tree, &self.path));
+        let obsolete = ObsoleteFiles::open(&before, (tree, &self.path));
         drop(before);
-        obsolete.shrink(&self.trees.pause);
+        obsolete.truncate(&self.trees.pause);
         let is_pinned = tree.version_free_list_len() > 0;
         Ok(if outcome == Compacted::Nothing && is_pinned { Compacted::Held } else { outcome })
     }
 
     fn step(&self, tables: &Tables, effort: Effort) -> Result<Compacted, lsm_tree::Error> {
         let tree = &tables.tree;
-        let before = shape(tree);
+        let before = fingerprint(tree);
         let oldest = self.oldest_view().saturating_sub(1);
         // With only a few level 0 tables above the bottom level, a compaction would just move them,
         // at the cost of a manifest write.
-        let is_due =
-            count(tree, 0) >= L0_THRESHOLD.into() || (1..LAST).any(|level| count(tree, level) > 0);
-        let is_scarce = self.trees.is_scarce.load(Ordering::Relaxed);
+        let is_due = table_count(tree, 0) >= L0_THRESHOLD.into()
+            || (1..BOTTOM_LEVEL).any(|level| table_count(tree, level) > 0);
+        let is_scarce = self.trees.is_disk_full.load(Ordering::Relaxed);
         // On a full disk, save the temporary space for compactions that reclaim some.
         if is_due && !is_scarce {
             tree.compact(Arc::new(leveled()), oldest)?;
         }
         if effort == Effort::Reads
             && !is_scarce
-            && shape(tree) == before
-            && let Some(level) = below_unmerged(tree)
+            && fingerprint(tree) == before
+            && let Some(level) = idle_compaction_target(tree)
         {
             tree.compact(Arc::new(PullDown(0, level)), oldest)?;
         }
-        if shape(tree) != before {
+        if fingerprint(tree) != before {
             return Ok(Compacted::Merged);
         }
         match effort {
@@ -142,9 +143,9 @@ impl Tree {
     }
 
     fn reclaim(&self, tree: &AnyTree, is_scarce: bool) -> Result<Compacted, lsm_tree::Error> {
-        let (before, oldest) = (shape(tree), self.oldest_view());
-        let deletions = Deletions::of(tree);
-        if !deletions.are_many(is_scarce) && !deletions.are_left() {
+        let (before, oldest) = (fingerprint(tree), self.oldest_view());
+        let deletions = TombstoneStats::from_tree(tree);
+        if !deletions.is_worth_reclaiming(is_scarce) && !deletions.bottom_is_mostly_tombstones() {
             return Ok(Compacted::Nothing);
         }
         if oldest < self.visible() {
@@ -152,23 +153,23 @@ impl Tree {
             // little.
             return Ok(Compacted::Held);
         }
-        if deletions.are_many(is_scarce) {
+        if deletions.is_worth_reclaiming(is_scarce) {
             // A threshold of 0 puts every level but the last over its limit.
             let downwards = leveled().with_l0_threshold(0);
             tree.compact(Arc::new(downwards), oldest.saturating_sub(1))?;
             // Leveled compaction skips tables whose key range extends beyond the tables below. Fall
             // back to pulling down a whole level.
-            let lowest = (0..LAST).rev().find(|level| count(tree, *level) > 0);
-            if shape(tree) == before
-                && deletions.bytes <= WHOLE_MAX
+            let lowest = (0..BOTTOM_LEVEL).rev().find(|level| table_count(tree, *level) > 0);
+            if fingerprint(tree) == before
+                && deletions.bytes <= FULL_COMPACTION_BYTES_MAX
                 && let Some(level) = lowest
             {
-                tree.compact(Arc::new(PullDown(level, LAST)), oldest.saturating_sub(1))?;
+                tree.compact(Arc::new(PullDown(level, BOTTOM_LEVEL)), oldest.saturating_sub(1))?;
             }
         } else {
-            tree.compact(Arc::new(PullDown(LAST, LAST)), oldest.saturating_sub(1))?;
+            tree.compact(Arc::new(PullDown(BOTTOM_LEVEL, BOTTOM_LEVEL)), oldest.saturating_sub(1))?;
         }
-        Ok(if shape(tree) == before { Compacted::Nothing } else { Compacted::Reclaimed })
+        Ok(if fingerprint(tree) == before { Compacted::Nothing } else { Compacted::Reclaimed })
     }
 }
 
@@ -176,21 +177,22 @@ fn leveled() -> Leveled {
     Leveled::default().with_l0_threshold(L0_THRESHOLD).with_table_target_size(TABLE_BYTES)
 }
 
-fn count(tree: &AnyTree, level: u8) -> usize {
+fn table_count(tree: &AnyTree, level: u8) -> usize {
     tree.level_table_count(level.into()).unwrap_or(0)
 }
 
 /// Returns the target level for compacting level 0: the first non-empty level, or the empty one
 /// above it if the first is much larger than level 0. Returns `None` if a compaction is not
 /// worthwhile.
-fn below_unmerged(tree: &AnyTree) -> Option<u8> {
+fn idle_compaction_target(tree: &AnyTree) -> Option<u8> {
     let bytes = |level: u8| {
         let version = tree.current_version();
         let runs = version.level(level.into()).into_iter().flat_map(|level| level.iter());
         runs.flat_map(|run| run.iter()).map(|table| table.metadata.file_size).sum::<u64>()
     };
-    let level = (1..=LAST).find(|level| count(tree, *level) > 0).unwrap_or(LAST);
-    if count(tree, 0) < L0_THRESHOLD_IDLE {
+    let level =
+        (1..=BOTTOM_LEVEL).find(|level| table_count(tree, *level) > 0).unwrap_or(BOTTOM_LEVEL);
+    if table_count(tree, 0) < L0_THRESHOLD_IDLE {
         return None;
     }
     let target = if bytes(0) * SIZE_RATIO_IDLE >= bytes(level) { level } else { level - 1 };
@@ -198,7 +200,7 @@ fn below_unmerged(tree: &AnyTree) -> Option<u8> {
 }
 
 /// Returns a fingerprint that changes whenever tables are added, removed or moved.
-fn shape(tree: &AnyTree) -> Vec<usize> {
-    let levels = (0..=LAST).map(|level| count(tree, level));
+fn fingerprint(tree: &AnyTree) -> Vec<usize> {
+    let levels = (0..=BOTTOM_LEVEL).map(|level| table_count(tree, level));
     levels.chain([tree.next_table_id() as usize]).collect()
 }

@@ -7,46 +7,46 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 /// A read that takes at least this long counts as a page cache miss.
-const FROM_DISK: Duration = Duration::from_micros(30);
+const MISS_LATENCY: Duration = Duration::from_micros(30);
 /// The number of reads per sample.
-const SAMPLE: u32 = 64;
+const SAMPLE_READS: u32 = 64;
 /// The minimum number of misses per sample. Below it, prefetching every read costs more than
 /// waiting for the misses.
-const SLOW_LEAST: u32 = SAMPLE / 8;
+const MISSES_MIN: u32 = SAMPLE_READS / 8;
 /// The number of queries for which a positive result holds before sampling resumes.
-const ANSWERS: u32 = 1024;
+const RESULT_QUERIES: u32 = 1024;
 
 /// A sampler of recent read latencies. Shared between threads; races only skew the counts slightly.
 #[derive(Default)]
 pub(crate) struct LatencySampler {
     reads: AtomicU32,
     slow: AtomicU32,
-    answers: AtomicU32,
+    queries_left: AtomicU32,
 }
 
 impl LatencySampler {
     /// Records the latency of a block read, or of a lookup that needed none.
-    pub(crate) fn note(&self, latency: Duration) {
-        if self.answers.load(Ordering::Relaxed) > 0 {
+    pub(crate) fn record(&self, latency: Duration) {
+        if self.queries_left.load(Ordering::Relaxed) > 0 {
             return;
         }
         let reads = self.reads.fetch_add(1, Ordering::Relaxed) + 1;
-        let is_slow = u32::from(latency >= FROM_DISK);
+        let is_slow = u32::from(latency >= MISS_LATENCY);
         let slow = self.slow.fetch_add(is_slow, Ordering::Relaxed) + is_slow;
-        if slow >= SLOW_LEAST {
-            self.answers.store(ANSWERS, Ordering::Relaxed);
+        if slow >= MISSES_MIN {
+            self.queries_left.store(RESULT_QUERIES, Ordering::Relaxed);
         }
-        if slow >= SLOW_LEAST || reads >= SAMPLE {
+        if slow >= MISSES_MIN || reads >= SAMPLE_READS {
             self.reads.store(0, Ordering::Relaxed);
             self.slow.store(0, Ordering::Relaxed);
         }
     }
 
     /// Returns whether reads are currently disk-bound.
-    pub(crate) fn are_long(&self) -> bool {
-        let remaining = self.answers.load(Ordering::Relaxed);
+    pub(crate) fn is_disk_bound(&self) -> bool {
+        let remaining = self.queries_left.load(Ordering::Relaxed);
         if remaining > 0 {
-            self.answers.store(remaining - 1, Ordering::Relaxed);
+            self.queries_left.store(remaining - 1, Ordering::Relaxed);
         }
         remaining > 0
     }
@@ -60,31 +60,31 @@ mod tests {
     const DISK: Duration = Duration::from_micros(100);
 
     /// Returns whether reads count as disk-bound if one in `one_in` goes to disk.
-    fn wait_with(one_in: u32) -> bool {
+    fn is_disk_bound_with(one_in: u32) -> bool {
         let sampler = LatencySampler::default();
-        (0..SAMPLE * 4)
-            .for_each(|index| sampler.note(if index % one_in == 0 { DISK } else { MEMORY }));
-        sampler.are_long()
+        (0..SAMPLE_READS * 4)
+            .for_each(|index| sampler.record(if index % one_in == 0 { DISK } else { MEMORY }));
+        sampler.is_disk_bound()
     }
 
     #[test]
     fn disk_bound_above_miss_threshold() {
-        assert!(wait_with(1) && wait_with(6));
-        assert!(!wait_with(10) && !wait_with(SAMPLE));
+        assert!(is_disk_bound_with(1) && is_disk_bound_with(6));
+        assert!(!is_disk_bound_with(10) && !is_disk_bound_with(SAMPLE_READS));
     }
 
     #[test]
     fn sampling_resumes_after_result_expires() {
         let sampler = LatencySampler::default();
-        (0..SLOW_LEAST).for_each(|_| sampler.note(DISK));
-        for _ in 0..ANSWERS {
-            assert!(sampler.are_long());
-            sampler.note(MEMORY);
+        (0..MISSES_MIN).for_each(|_| sampler.record(DISK));
+        for _ in 0..RESULT_QUERIES {
+            assert!(sampler.is_disk_bound());
+            sampler.record(MEMORY);
         }
-        assert!(!sampler.are_long());
-        (0..SAMPLE).for_each(|_| sampler.note(MEMORY));
-        assert!(!sampler.are_long());
-        (0..SLOW_LEAST).for_each(|_| sampler.note(DISK));
-        assert!(sampler.are_long());
+        assert!(!sampler.is_disk_bound());
+        (0..SAMPLE_READS).for_each(|_| sampler.record(MEMORY));
+        assert!(!sampler.is_disk_bound());
+        (0..MISSES_MIN).for_each(|_| sampler.record(DISK));
+        assert!(sampler.is_disk_bound());
     }
 }

@@ -19,7 +19,7 @@ use kontiki_wal::disk::{RealDisk, replace_file};
 use lsm_tree::{AbstractTree, AnyTree, TableId};
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::engine::layout::{CURRENT, TABLES, manifest_path, table_path};
+use crate::engine::layout::{CURRENT, TABLES_DIR, manifest_path, table_path};
 
 /// The flushes and compactions in progress on a tree.
 #[derive(Default)]
@@ -31,9 +31,9 @@ struct WriterState {
     /// Whether an operation has failed since the last cleanup.
     has_failed: bool,
     /// The first table id allocated since the tree was last idle.
-    first: TableId,
+    first_id: TableId,
     /// The tables since `first_id` that were published to readers.
-    named: BTreeSet<TableId>,
+    published: BTreeSet<TableId>,
 }
 
 impl TableWriters {
@@ -46,14 +46,14 @@ impl TableWriters {
     /// # Errors
     /// Fails if the manifest pointer still cannot be repaired after an earlier failure. No tables
     /// may be written in that case.
-    pub(crate) fn begins(&self, tree: &AnyTree, path: &Path) -> io::Result<()> {
+    pub(crate) fn begin(&self, tree: &AnyTree, path: &Path) -> io::Result<()> {
         let mut state = self.state();
         if state.in_progress == 0 {
             if state.has_failed {
                 reset_current(tree, path)?;
             } else {
-                state.first = tree.next_table_id();
-                state.named.clear();
+                state.first_id = tree.next_table_id();
+                state.published.clear();
             }
         }
         state.in_progress += 1;
@@ -61,33 +61,33 @@ impl TableWriters {
     }
 
     /// Records tables that were published to readers, and must be kept.
-    pub(crate) fn are_named(&self, tables: impl Iterator<Item = TableId>) {
+    pub(crate) fn mark_published(&self, tables: impl Iterator<Item = TableId>) {
         let mut state = self.state();
-        let first = state.first;
-        state.named.extend(tables.filter(|table| *table >= first));
+        let first = state.first_id;
+        state.published.extend(tables.filter(|table| *table >= first));
     }
 
     /// Registers the end of an operation. Removes orphans if it was the last active one.
-    pub(crate) fn ends(&self, tree: &AnyTree, path: &Path, has_failed: bool) {
+    pub(crate) fn end(&self, tree: &AnyTree, path: &Path, has_failed: bool) {
         let mut state = self.state();
         state.in_progress -= 1;
         state.has_failed |= has_failed;
         if state.in_progress == 0 && state.has_failed {
             // A failed cleanup is retried by the next operation, and at startup.
-            let result = reset_current(tree, path).and_then(|()| state.remove(tree, path));
+            let result = reset_current(tree, path).and_then(|()| state.remove_orphans(tree, path));
             state.has_failed = result.is_err();
         }
     }
 }
 
 impl WriterState {
-    fn remove(&self, tree: &AnyTree, path: &Path) -> io::Result<()> {
+    fn remove_orphans(&self, tree: &AnyTree, path: &Path) -> io::Result<()> {
         let version = tree.current_version();
         let live: BTreeSet<TableId> = version.iter_tables().map(|table| table.id()).collect();
-        for entry in fs::read_dir(path.join(TABLES))? {
+        for entry in fs::read_dir(path.join(TABLES_DIR))? {
             let name = entry?.file_name();
             let Some(id) = name.to_str().and_then(|name| name.parse().ok()) else { continue };
-            if id >= self.first && !self.named.contains(&id) && !live.contains(&id) {
+            if id >= self.first_id && !self.published.contains(&id) && !live.contains(&id) {
                 fs::remove_file(table_path(path, id))?;
             }
         }

@@ -24,26 +24,26 @@ use kontiki_wal::disk::write_out;
 use lsm_tree::{AbstractTree, AnyTree, Table};
 
 use crate::engine::io_pause::IoPause;
-use crate::engine::layout::{TABLES, table_path};
+use crate::engine::layout::{TABLES_DIR, table_path};
 
 /// Files smaller than this are written and deleted without pacing.
-const LARGE: u64 = 4 << 20;
+const PACED_BYTES_MIN: u64 = 4 << 20;
 /// The helper's polling interval. Compactions write at most a few hundred MiB per second.
 const POLL_INTERVAL: Duration = Duration::from_millis(4);
 /// The minimum number of bytes per writeback request.
-const WRITTEN: u64 = 1 << 20;
+const WRITEBACK_BYTES_MIN: u64 = 1 << 20;
 /// The number of bytes truncated per step. Each step is followed by a pause.
-const CUT: u64 = 4 << 20;
-const CUT_PAUSE: Duration = Duration::from_millis(4);
+const TRUNCATE_STEP_BYTES: u64 = 4 << 20;
+const TRUNCATE_PAUSE: Duration = Duration::from_millis(4);
 
 /// Runs `work`, which writes about `bytes` of tables to `tree`, with incremental writeback if that
 /// is large.
-pub(crate) fn written_out<T>(
+pub(crate) fn with_writeback<T>(
     (tree, path): (&AnyTree, &Path),
     bytes: u64,
     work: impl FnOnce() -> T,
 ) -> T {
-    if bytes < LARGE {
+    if bytes < PACED_BYTES_MIN {
         return work();
     }
     let (is_done, first) = (AtomicBool::new(false), tree.next_table_id());
@@ -57,7 +57,7 @@ pub(crate) fn written_out<T>(
                 if latest > number {
                     (number, offset) = (latest, 0);
                 }
-                offset = begin_to_write(&table_path(path, number), offset).unwrap_or(offset);
+                offset = start_writeback(&table_path(path, number), offset).unwrap_or(offset);
             }
         });
         // If the spawn failed, the work just runs unpaced.
@@ -80,10 +80,10 @@ impl Drop for StopGuard<'_> {
 
 /// Starts writeback of the file from offset `offset`, if enough has accumulated. Returns the new
 /// offset.
-fn begin_to_write(path: &Path, offset: u64) -> io::Result<u64> {
+fn start_writeback(path: &Path, offset: u64) -> io::Result<u64> {
     let file = fs::File::open(path)?;
     let length = file.metadata()?.len();
-    if length < offset + WRITTEN {
+    if length < offset + WRITEBACK_BYTES_MIN {
         return Ok(offset);
     }
     write_out(&file, offset, length - offset);
@@ -95,10 +95,11 @@ fn begin_to_write(path: &Path, offset: u64) -> io::Result<u64> {
 pub(crate) struct ObsoleteFiles(Vec<fs::File>);
 
 impl ObsoleteFiles {
-    pub(crate) fn of(tables: &[Table], (tree, path): (&AnyTree, &Path)) -> Self {
+    pub(crate) fn open(tables: &[Table], (tree, path): (&AnyTree, &Path)) -> Self {
         let live: BTreeSet<_> = tree.current_version().iter_tables().map(Table::id).collect();
-        let is_obsolete =
-            |table: &&Table| table.metadata.file_size >= LARGE && !live.contains(&table.id());
+        let is_obsolete = |table: &&Table| {
+            table.metadata.file_size >= PACED_BYTES_MIN && !live.contains(&table.id())
+        };
         let open = |table: &Table| {
             fs::OpenOptions::new().write(true).open(table_path(path, table.id())).ok()
         };
@@ -106,17 +107,17 @@ impl ObsoleteFiles {
     }
 
     /// Truncates the files in steps. A file that is still linked has readers, and is skipped.
-    pub(crate) fn shrink(self, pause: &IoPause) {
+    pub(crate) fn truncate(self, pause: &IoPause) {
         for file in self.0 {
             let Ok(metadata) = file.metadata() else { continue };
             let mut length = if metadata.nlink() == 0 { metadata.len() } else { 0 };
-            while length > CUT {
-                length -= CUT;
+            while length > TRUNCATE_STEP_BYTES {
+                length -= TRUNCATE_STEP_BYTES;
                 pause.wait(|| false);
                 if file.set_len(length).is_err() {
                     break;
                 }
-                thread::sleep(CUT_PAUSE);
+                thread::sleep(TRUNCATE_PAUSE);
             }
         }
     }
@@ -125,9 +126,10 @@ impl ObsoleteFiles {
 /// Removes a tree's directory, which startup must no longer recognize as a state. Large tables are
 /// removed in the background, or by the next startup.
 pub(crate) fn remove_tree(path: PathBuf, pause: Arc<IoPause>) -> io::Result<()> {
-    let tables = fs::read_dir(path.join(TABLES)).into_iter().flatten().flatten();
-    let is_large =
-        |table: &fs::DirEntry| table.metadata().is_ok_and(|metadata| metadata.len() >= LARGE);
+    let tables = fs::read_dir(path.join(TABLES_DIR)).into_iter().flatten().flatten();
+    let is_large = |table: &fs::DirEntry| {
+        table.metadata().is_ok_and(|metadata| metadata.len() >= PACED_BYTES_MIN)
+    };
     let large: Vec<PathBuf> = tables.filter(is_large).map(|table| table.path()).collect();
     if large.is_empty() {
         return fs::remove_dir_all(path);
@@ -137,7 +139,7 @@ pub(crate) fn remove_tree(path: PathBuf, pause: Arc<IoPause>) -> io::Result<()> 
         for file in large {
             pause.wait(|| false);
             let _ = fs::remove_file(file);
-            thread::sleep(CUT_PAUSE);
+            thread::sleep(TRUNCATE_PAUSE);
         }
         let _ = fs::remove_dir_all(path);
     };

@@ -24,7 +24,7 @@ pub(crate) struct Reader {
     /// The sorted runs, newest first.
     runs: Vec<Run>,
     /// The number of runs above the bottom level.
-    upper: usize,
+    upper_runs: usize,
     // A closure, because `lsm-tree` does not export its version type.
     range: Arc<Range>,
     /// The total size of the tables.
@@ -35,37 +35,37 @@ pub(crate) struct Reader {
 
 /// A sorted run of non-overlapping tables.
 struct Run {
-    ends: AbbreviatedKeys,
-    places: Vec<Arc<IndexedTable>>,
+    last_keys: AbbreviatedKeys,
+    tables: Vec<Arc<IndexedTable>>,
 }
 
 impl Run {
     fn new(tables: Vec<Arc<IndexedTable>>) -> Self {
         let ends = AbbreviatedKeys::new(tables.iter().map(|table| table.last_key()));
-        Self { ends, places: tables }
+        Self { last_keys: ends, tables }
     }
 
     /// Returns the tables that may contain `key`, usually one.
-    fn places(&self, key: &[u8]) -> &[Arc<IndexedTable>] {
-        let candidates = self.ends.find(key).unwrap_or_else(|| {
-            let index = self.places.partition_point(|place| place.last_key() < key);
-            index..(index + 1).min(self.places.len())
+    fn tables(&self, key: &[u8]) -> &[Arc<IndexedTable>] {
+        let candidates = self.last_keys.find(key).unwrap_or_else(|| {
+            let index = self.tables.partition_point(|place| place.last_key() < key);
+            index..(index + 1).min(self.tables.len())
         });
-        &self.places[candidates]
+        &self.tables[candidates]
     }
 }
 
-fn all(runs: &[Run]) -> impl Iterator<Item = &Arc<IndexedTable>> {
-    runs.iter().flat_map(|run| &run.places)
+fn all_tables(runs: &[Run]) -> impl Iterator<Item = &Arc<IndexedTable>> {
+    runs.iter().flat_map(|run| &run.tables)
 }
 
 impl Reader {
     /// Captures the tree's current version, reusing the table handles that it shares with
     /// `previous`.
-    fn of(tree: &AnyTree, row_indexes: &Arc<RowIndexes>, previous: Option<&Self>) -> Self {
+    fn capture(tree: &AnyTree, row_indexes: &Arc<RowIndexes>, previous: Option<&Self>) -> Self {
         let super_version = tree.get_version_history_lock().latest_version();
         let tables = tree.current_version();
-        let existing = previous.into_iter().flat_map(|previous| all(&previous.runs));
+        let existing = previous.into_iter().flat_map(|previous| all_tables(&previous.runs));
         let existing: BTreeMap<TableId, &Arc<IndexedTable>> =
             existing.map(|indexed| (indexed.table.id(), indexed)).collect();
         let indexed = |table: &lsm_tree::Table| match existing.get(&table.id()) {
@@ -86,7 +86,7 @@ impl Reader {
         };
         Self {
             row_indexes: Arc::clone(row_indexes),
-            upper: runs.len() - bottom,
+            upper_runs: runs.len() - bottom,
             runs,
             range: Arc::new(range),
             disk_bytes: tree.disk_space(),
@@ -97,8 +97,8 @@ impl Reader {
     /// Builds the missing row indexes, as far as memory allows. Calls for one tree must not
     /// overlap.
     pub(crate) fn build_row_indexes(&self) {
-        let (upper, bottom) = self.runs.split_at(self.upper);
-        self.row_indexes.offer(all(upper), all(bottom));
+        let (upper, bottom) = self.runs.split_at(self.upper_runs);
+        self.row_indexes.build_missing(all_tables(upper), all_tables(bottom));
     }
 
     /// Returns the value for `key`.
@@ -107,7 +107,7 @@ impl Reader {
     /// Fails if a table is corrupt or unreadable.
     pub(crate) fn get(&self, key: &[u8], seqno: SeqNo) -> lsm_tree::Result<Option<Slice>> {
         let hash = Filter::get_hash(key);
-        for table in self.places(key) {
+        for table in self.candidate_tables(key) {
             // Newer tables come first, so the first match wins.
             if let Some(item) = table.get(&self.row_indexes, key, seqno, hash)? {
                 return Ok((!item.is_tombstone()).then_some(item.value));
@@ -115,7 +115,7 @@ impl Reader {
         }
         // Bloom filters answer most lookups of absent keys. Count those as fast reads, or the few
         // false positives would make the workload look disk-bound.
-        self.row_indexes.waits.note(Duration::ZERO);
+        self.row_indexes.sampler.record(Duration::ZERO);
         Ok(None)
     }
 
@@ -123,12 +123,15 @@ impl Reader {
     /// which is always `false` without row indexes.
     pub(crate) fn prefetch(&self, key: &[u8]) -> bool {
         let hash = Filter::get_hash(key);
-        self.places(key).any(|table| table.prefetch(&self.row_indexes, key, hash))
+        self.candidate_tables(key).any(|table| table.prefetch(&self.row_indexes, key, hash))
     }
 
     /// Returns the tables that may contain `key`, newest first.
-    fn places<'a>(&'a self, key: &'a [u8]) -> impl Iterator<Item = &'a Arc<IndexedTable>> {
-        self.runs.iter().flat_map(|run| run.places(key))
+    fn candidate_tables<'a>(
+        &'a self,
+        key: &'a [u8],
+    ) -> impl Iterator<Item = &'a Arc<IndexedTable>> {
+        self.runs.iter().flat_map(|run| run.tables(key))
     }
 
     /// Returns the rows in `from..to`, retrying transient read errors.
@@ -165,7 +168,7 @@ impl Reader {
 
     /// Returns the ids of all tables.
     pub(crate) fn table_ids(&self) -> impl Iterator<Item = TableId> {
-        all(&self.runs).map(|table| table.table.id())
+        all_tables(&self.runs).map(|table| table.table.id())
     }
 }
 
@@ -174,19 +177,19 @@ pub(crate) struct Published {
     row_indexes: Arc<RowIndexes>,
     reader: RwLock<Arc<Reader>>,
     /// Serializes publishing, so that an older version never replaces a newer one.
-    publishing: Mutex<()>,
+    publish_lock: Mutex<()>,
 }
 
 impl Published {
     pub(crate) fn new(tree: &AnyTree, row_indexes: Arc<RowIndexes>) -> Self {
-        let reader = RwLock::new(Arc::new(Reader::of(tree, &row_indexes, None)));
-        Self { row_indexes, reader, publishing: Mutex::new(()) }
+        let reader = RwLock::new(Arc::new(Reader::capture(tree, &row_indexes, None)));
+        Self { row_indexes, reader, publish_lock: Mutex::new(()) }
     }
 
     /// Publishes and returns the tree's current version. Blocks while a version is being synced.
     pub(crate) fn publish(&self, tree: &AnyTree) -> Arc<Reader> {
-        let _guard = self.publishing.lock().unwrap_or_else(PoisonError::into_inner);
-        let latest = Arc::new(Reader::of(tree, &self.row_indexes, Some(&self.reader())));
+        let _guard = self.publish_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let latest = Arc::new(Reader::capture(tree, &self.row_indexes, Some(&self.reader())));
         let mut reader = self.reader.write().unwrap_or_else(PoisonError::into_inner);
         let previous = std::mem::replace(&mut *reader, Arc::clone(&latest));
         drop(reader);

@@ -26,10 +26,10 @@ use super::latency_sampler::LatencySampler;
 
 /// Maximum number of keys with the same abbreviation. Above it, a lookup falls back to comparing
 /// full keys.
-const ALIKE_MAX: usize = 4;
+const TIES_MAX: usize = 4;
 /// The bottom level leaves one in this many bytes of the budget to the upper levels, since every
 /// read probes all levels.
-const UPPER_PART: u64 = 8;
+const UPPER_LEVELS_DIVISOR: u64 = 8;
 
 /// A table and its row index, if it has one.
 pub(crate) struct IndexedTable {
@@ -37,29 +37,29 @@ pub(crate) struct IndexedTable {
     id: GlobalTableId,
     row_index: RwLock<Option<RowIndex>>,
     /// The CLOCK reference bit: whether the table was read since the hand last passed.
-    used: AtomicBool,
+    referenced: AtomicBool,
 }
 
 /// The result of a row index lookup.
 enum BlockLookup {
-    Nothing,
+    Absent,
     /// The row may be in this range of blocks.
-    In(Range<usize>),
+    Candidates(Range<usize>),
     /// The abbreviated keys are ambiguous.
-    Unclear,
+    Ambiguous,
 }
 
 struct RowIndex {
     blocks: Blocks,
     /// The last key of each filter partition.
-    filter_ends: AbbreviatedKeys,
+    filter_last_keys: AbbreviatedKeys,
     filters: Box<[FilterBlock]>,
-    _room: Reservation,
+    _reservation: Reservation,
 }
 
 /// The data blocks in key order, which is also their order in the file.
 struct Blocks {
-    ends: AbbreviatedKeys,
+    last_keys: AbbreviatedKeys,
     /// Each block's start offset, followed by the end of the last block.
     bounds: Box<[u32]>,
 }
@@ -69,34 +69,34 @@ pub(crate) struct AbbreviatedKeys {
     /// The keys' common prefix.
     prefix: Box<[u8]>,
     /// Each key's first 16 bytes after the prefix.
-    marks: Box<[u128]>,
+    abbreviations: Box<[u128]>,
 }
 
 /// The memory budget and eviction state for row indexes, shared by all trees.
 pub(crate) struct RowIndexes {
     limit: u64,
-    taken: Arc<AtomicU64>,
+    used_bytes: Arc<AtomicU64>,
     descriptors: Arc<DescriptorTable>,
     clock: Mutex<Clock>,
     /// The latency sampler for row reads.
-    pub(crate) waits: LatencySampler,
+    pub(crate) sampler: LatencySampler,
 }
 
 #[derive(Default)]
 struct Clock {
-    places: Vec<Weak<IndexedTable>>,
+    tables: Vec<Weak<IndexedTable>>,
     hand: usize,
 }
 
 /// A row index's share of the budget, released on drop.
 struct Reservation {
-    taken: Arc<AtomicU64>,
+    used_bytes: Arc<AtomicU64>,
     bytes: u64,
 }
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        self.taken.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.used_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }
 
@@ -104,7 +104,7 @@ impl IndexedTable {
     /// Wraps a table of the tree with id `tree`.
     pub(crate) fn new(tree: u64, table: Table) -> Self {
         let id = (tree, table.id()).into();
-        Self { table, id, row_index: RwLock::default(), used: AtomicBool::new(false) }
+        Self { table, id, row_index: RwLock::default(), referenced: AtomicBool::new(false) }
     }
 
     /// Returns the newest value or tombstone for `key` with a sequence number below `seqno`.
@@ -120,23 +120,23 @@ impl IndexedTable {
         hash: u64,
     ) -> lsm_tree::Result<Option<InternalValue>> {
         // Write only on a change, to avoid cache line contention between readers.
-        if !self.used.load(Ordering::Relaxed) {
-            self.used.store(true, Ordering::Relaxed);
+        if !self.referenced.load(Ordering::Relaxed) {
+            self.referenced.store(true, Ordering::Relaxed);
         }
         let row_index = self.row_index.read().unwrap_or_else(PoisonError::into_inner);
         let Some(row_index) = &*row_index else { return self.table.get(key, seqno, hash) };
-        let blocks = match row_index.look_for(key, hash)? {
-            BlockLookup::Nothing => return Ok(None),
-            BlockLookup::In(blocks) => blocks,
-            BlockLookup::Unclear => return self.table.get(key, seqno, hash),
+        let blocks = match row_index.lookup(key, hash)? {
+            BlockLookup::Absent => return Ok(None),
+            BlockLookup::Candidates(blocks) => blocks,
+            BlockLookup::Ambiguous => return self.table.get(key, seqno, hash),
         };
         let file = self.file(&row_indexes.descriptors)?;
         let seqno = seqno.saturating_sub(self.table.global_seqno());
         let compression = self.table.metadata.data_block_compression;
         for handle in row_index.blocks.handles(blocks) {
             let start = Instant::now();
-            let block = DataBlock::new(read(&file, handle, BlockType::Data, compression)?);
-            row_indexes.waits.note(start.elapsed());
+            let block = DataBlock::new(read_block(&file, handle, BlockType::Data, compression)?);
+            row_indexes.sampler.record(start.elapsed());
             if let Some(item) = block.point_read(key, seqno) {
                 return Ok(Some(item));
             }
@@ -147,13 +147,13 @@ impl IndexedTable {
     /// Starts readahead of the blocks that may contain `key`. Returns whether there are any.
     pub(crate) fn prefetch(&self, row_indexes: &RowIndexes, key: &[u8], hash: u64) -> bool {
         let row_index = self.row_index.read().unwrap_or_else(PoisonError::into_inner);
-        let Some(Ok(BlockLookup::In(blocks))) =
-            row_index.as_ref().map(|row_index| row_index.look_for(key, hash))
+        let Some(Ok(BlockLookup::Candidates(blocks))) =
+            row_index.as_ref().map(|row_index| row_index.lookup(key, hash))
         else {
             return false;
         };
         if let (Some(row_index), Ok(file)) = (&*row_index, self.file(&row_indexes.descriptors)) {
-            row_index.blocks.handles(blocks).for_each(|handle| will_need(&file, handle));
+            row_index.blocks.handles(blocks).for_each(|handle| readahead(&file, handle));
         }
         true
     }
@@ -187,7 +187,7 @@ impl IndexedTable {
 }
 
 impl RowIndex {
-    fn of(
+    fn build(
         indexed: &IndexedTable,
         descriptors: &DescriptorTable,
         reservation: Reservation,
@@ -195,7 +195,7 @@ impl RowIndex {
         let (table, file) = (&indexed.table, indexed.file(descriptors)?);
         let compression = table.metadata.index_block_compression;
         let index = |handle| -> lsm_tree::Result<Vec<Entry>> {
-            let block = IndexBlock::new(read(&file, handle, BlockType::Index, compression)?);
+            let block = IndexBlock::new(read_block(&file, handle, BlockType::Index, compression)?);
             let entries = block.iter().map(|item| item.materialize(block.as_slice()));
             Ok(entries.map(|entry| (entry.end_key().to_vec(), entry.into_inner())).collect())
         };
@@ -211,26 +211,33 @@ impl RowIndex {
             (None, None) => Vec::new(),
         };
         let filter = |(_, handle): &Entry| {
-            read(&file, *handle, BlockType::Filter, CompressionType::None).map(FilterBlock::new)
+            read_block(&file, *handle, BlockType::Filter, CompressionType::None)
+                .map(FilterBlock::new)
         };
         let filter_blocks: lsm_tree::Result<_> = filters.iter().map(filter).collect();
         Ok(Self {
             blocks: Blocks::new(&blocks)?,
-            filter_ends: ends(&filters),
+            filter_last_keys: ends(&filters),
             filters: filter_blocks?,
-            _room: reservation,
+            _reservation: reservation,
         })
     }
 
-    fn look_for(&self, key: &[u8], hash: u64) -> lsm_tree::Result<BlockLookup> {
-        let Some(filters) = self.filter_ends.find(key) else { return Ok(BlockLookup::Unclear) };
+    fn lookup(&self, key: &[u8], hash: u64) -> lsm_tree::Result<BlockLookup> {
+        let Some(filters) = self.filter_last_keys.find(key) else {
+            return Ok(BlockLookup::Ambiguous);
+        };
         let mut may_contain = self.filters.is_empty();
         for filter in &self.filters[filters] {
             may_contain = may_contain || filter.maybe_contains_hash(hash)?;
         }
         Ok(match may_contain {
-            true => self.blocks.ends.find(key).map_or(BlockLookup::Unclear, BlockLookup::In),
-            false => BlockLookup::Nothing,
+            true => self
+                .blocks
+                .last_keys
+                .find(key)
+                .map_or(BlockLookup::Ambiguous, BlockLookup::Candidates),
+            false => BlockLookup::Absent,
         })
     }
 }
@@ -253,7 +260,7 @@ impl Blocks {
         if !starts.all(|((_, handle), &start)| *handle.offset() == start.into()) {
             return Err(std::io::Error::other("data blocks are not contiguous").into());
         }
-        Ok(Self { ends: ends(entries), bounds })
+        Ok(Self { last_keys: ends(entries), bounds })
     }
 
     fn handles(&self, blocks: Range<usize>) -> impl Iterator<Item = BlockHandle> {
@@ -267,8 +274,8 @@ impl AbbreviatedKeys {
         let (first, last) = (keys.clone().next(), keys.clone().next_back());
         let (first, last) = (first.unwrap_or_default(), last.unwrap_or_default());
         let length = first.iter().zip(last).take_while(|(a, b)| a == b).count();
-        let marks = keys.map(|key| mark(&key[length..])).collect();
-        Self { prefix: first[..length].into(), marks }
+        let marks = keys.map(|key| abbreviate(&key[length..])).collect();
+        Self { prefix: first[..length].into(), abbreviations: marks }
     }
 
     /// Returns the candidate positions of the first key at or after `key`. There are several if
@@ -279,18 +286,18 @@ impl AbbreviatedKeys {
             std::cmp::Ordering::Less => (0, 0),
             std::cmp::Ordering::Greater => return Some(0..0),
             std::cmp::Ordering::Equal => {
-                let mark = mark(&key[length..]);
-                (self.marks.partition_point(|other| *other < mark), mark)
+                let mark = abbreviate(&key[length..]);
+                (self.abbreviations.partition_point(|other| *other < mark), mark)
             }
         };
-        let following = self.marks[start..].iter().take(ALIKE_MAX + 1);
+        let following = self.abbreviations[start..].iter().take(TIES_MAX + 1);
         let ties = following.take_while(|other| **other == mark).count();
-        (ties <= ALIKE_MAX).then(|| start..(start + ties + 1).min(self.marks.len()))
+        (ties <= TIES_MAX).then(|| start..(start + ties + 1).min(self.abbreviations.len()))
     }
 }
 
 /// Abbreviates a key to its first 16 bytes, preserving order.
-fn mark(key: &[u8]) -> u128 {
+fn abbreviate(key: &[u8]) -> u128 {
     let mut bytes = [0; size_of::<u128>()];
     let length = key.len().min(bytes.len());
     bytes[..length].copy_from_slice(&key[..length]);
@@ -298,13 +305,13 @@ fn mark(key: &[u8]) -> u128 {
 }
 
 /// Starts asynchronous readahead of a block into the page cache.
-fn will_need(file: &File, handle: BlockHandle) {
+fn readahead(file: &File, handle: BlockHandle) {
     let length = NonZeroU64::new(handle.size().into());
     // Ignore errors. The actual read reports them.
     let _ = fadvise(file, *handle.offset(), length, Advice::WillNeed);
 }
 
-fn read(
+fn read_block(
     file: &File,
     handle: BlockHandle,
     kind: BlockType,
@@ -321,34 +328,34 @@ impl RowIndexes {
     /// Creates a budget of `limit` bytes for all row indexes.
     pub(crate) fn new(limit: u64, descriptors: Arc<DescriptorTable>) -> Self {
         let (used, clock, sampler) = (Arc::default(), Mutex::default(), LatencySampler::default());
-        Self { limit, taken: used, descriptors, clock, waits: sampler }
+        Self { limit, used_bytes: used, descriptors, clock, sampler }
     }
 
     /// Returns the total size of the row indexes.
     pub(crate) fn bytes(&self) -> u64 {
-        self.taken.load(Ordering::Relaxed)
+        self.used_bytes.load(Ordering::Relaxed)
     }
 
     /// Builds the missing row indexes of a tree's tables, as far as the budget allows.
-    pub(crate) fn offer<'a>(
+    pub(crate) fn build_missing<'a>(
         &self,
         upper: impl Iterator<Item = &'a Arc<IndexedTable>>,
         bottom: impl Iterator<Item = &'a Arc<IndexedTable>>,
     ) {
-        self.make(upper, self.limit);
-        self.make(bottom, self.limit - self.limit / UPPER_PART);
+        self.build_within(upper, self.limit);
+        self.build_within(bottom, self.limit - self.limit / UPPER_LEVELS_DIVISOR);
     }
 
-    fn make<'a>(&self, tables: impl Iterator<Item = &'a Arc<IndexedTable>>, limit: u64) {
+    fn build_within<'a>(&self, tables: impl Iterator<Item = &'a Arc<IndexedTable>>, limit: u64) {
         for indexed in tables.filter(|indexed| !indexed.has_row_index()) {
-            let Some(reservation) = self.room(indexed.row_index_bytes(), limit) else { return };
+            let Some(reservation) = self.reserve(indexed.row_index_bytes(), limit) else { return };
             // Skip a table that is unreadable, which a later read reports, or that has 4 GiB or
             // more.
-            let Ok(row_index) = RowIndex::of(indexed, &self.descriptors, reservation) else {
+            let Ok(row_index) = RowIndex::build(indexed, &self.descriptors, reservation) else {
                 continue;
             };
             *indexed.row_index.write().unwrap_or_else(PoisonError::into_inner) = Some(row_index);
-            self.clock().places.push(Arc::downgrade(indexed));
+            self.clock().tables.push(Arc::downgrade(indexed));
         }
     }
 
@@ -357,15 +364,15 @@ impl RowIndexes {
     }
 
     /// Reserves `bytes` of the budget, evicting unused row indexes if necessary.
-    fn room(&self, bytes: u64, limit: u64) -> Option<Reservation> {
+    fn reserve(&self, bytes: u64, limit: u64) -> Option<Reservation> {
         let mut clock = self.clock();
-        let mut steps_left = clock.places.len();
+        let mut steps_left = clock.tables.len();
         while self.bytes() + bytes > limit {
             steps_left = steps_left.checked_sub(1)?;
             clock.step();
         }
-        self.taken.fetch_add(bytes, Ordering::Relaxed);
-        Some(Reservation { taken: Arc::clone(&self.taken), bytes })
+        self.used_bytes.fetch_add(bytes, Ordering::Relaxed);
+        Some(Reservation { used_bytes: Arc::clone(&self.used_bytes), bytes })
     }
 }
 
@@ -375,7 +382,7 @@ impl RowIndexes {
     pub(crate) fn count(&self) -> usize {
         let clock = self.clock();
         clock
-            .places
+            .tables
             .iter()
             .filter_map(Weak::upgrade)
             .filter(|indexed| indexed.has_row_index())
@@ -386,13 +393,13 @@ impl RowIndexes {
 impl Clock {
     /// Advances the hand by one table, and evicts its row index unless it was used.
     fn step(&mut self) {
-        if self.hand >= self.places.len() {
+        if self.hand >= self.tables.len() {
             self.hand = 0;
         }
-        let Some(indexed) = self.places.get(self.hand) else { return };
+        let Some(indexed) = self.tables.get(self.hand) else { return };
         if let Some(indexed) = indexed.upgrade() {
             // Lookups in this table set the reference bit.
-            let is_referenced = indexed.used.swap(false, Ordering::Relaxed);
+            let is_referenced = indexed.referenced.swap(false, Ordering::Relaxed);
             match indexed.row_index.try_write() {
                 Ok(mut row_index) if !is_referenced => *row_index = None,
                 _ => {
@@ -401,7 +408,7 @@ impl Clock {
                 }
             }
         }
-        self.places.swap_remove(self.hand);
+        self.tables.swap_remove(self.hand);
     }
 }
 
@@ -440,7 +447,7 @@ mod tests {
                     !exists || candidates.contains(&expected),
                     "{target:?}: {candidates:?}, {keys:?}"
                 );
-                assert!(candidates.len() <= ALIKE_MAX + 1 && candidates.end <= keys.len());
+                assert!(candidates.len() <= TIES_MAX + 1 && candidates.end <= keys.len());
             }
         }
         assert!(unambiguous > 90_000, "{unambiguous}");

@@ -21,16 +21,16 @@ use super::paced_io::remove_tree;
 use super::reader::{Published, Reader};
 use super::row_index::RowIndexes;
 use crate::engine::Presence;
-use crate::engine::corruption::{describe, is_damage, with_retries};
+use crate::engine::corruption::{describe, is_corruption, with_retries};
 use crate::engine::io_pause::{IoPause, PauseFilterFactory};
-use crate::engine::layout::{GONE, table_path};
+use crate::engine::layout::{REMOVED_SUFFIX, table_path};
 use crate::engine::merge::Source;
 use crate::engine::table_file::TableFile;
 
 /// The key of the applied position.
-pub(crate) const APPLIED: &[u8] = b"a";
+pub(crate) const APPLIED_KEY: &[u8] = b"a";
 /// The key prefix of all other rows.
-pub(crate) const ROW: u8 = b'k';
+pub(crate) const ROW_PREFIX: u8 = b'k';
 /// The data block size. At half a page, most blocks lie within a single page.
 const BLOCK_BYTES: u32 = 2 << 10;
 /// The default limit on open table files, across all trees.
@@ -42,7 +42,7 @@ pub(crate) struct Trees {
     pub(crate) pause: Arc<IoPause>,
     pub(crate) row_indexes: Arc<RowIndexes>,
     /// Whether the disk is full. Compactions then run only to reclaim space.
-    pub(crate) is_scarce: AtomicBool,
+    pub(crate) is_disk_full: AtomicBool,
     descriptors: Arc<DescriptorTable>,
 }
 
@@ -66,14 +66,14 @@ pub(crate) struct Tables {
     pub(crate) tree: AnyTree,
     /// The version for readers, which never waits for a sync.
     pub(crate) published: Published,
-    work: TableWriters,
+    writers: TableWriters,
     visible: SequenceNumberCounter,
     /// The tables already counted in the bytes-written metric.
     counted: Mutex<BTreeSet<TableId>>,
 }
 
 /// A tree's first sequence number. Not 0, which as an instant selects the oldest retained version.
-const FIRST: SeqNo = 1;
+const FIRST_SEQNO: SeqNo = 1;
 
 impl Trees {
     /// Creates the shared resources. `block_cache_bytes` is split evenly between the block cache
@@ -85,14 +85,14 @@ impl Trees {
             cache: Arc::new(BlockCache::with_capacity_bytes(block_cache_bytes - half)),
             row_indexes: Arc::new(RowIndexes::new(half, Arc::clone(&descriptors))),
             descriptors,
-            is_scarce: AtomicBool::new(false),
+            is_disk_full: AtomicBool::new(false),
             pause: Arc::new(IoPause::new()),
         }
     }
 
     fn open(&self, path: &Path) -> Result<Tables, lsm_tree::Error> {
         let (next, visible) =
-            (SequenceNumberCounter::new(FIRST), SequenceNumberCounter::new(FIRST));
+            (SequenceNumberCounter::new(FIRST_SEQNO), SequenceNumberCounter::new(FIRST_SEQNO));
         let tree = Config::new(path, next.clone(), visible.clone())
             .use_cache(Arc::clone(&self.cache))
             .use_descriptor_table(Some(Arc::clone(&self.descriptors)))
@@ -108,25 +108,25 @@ impl Trees {
             )))))
             .open()?;
         // Higher sequence numbers win, so continue after the highest one in the tables.
-        let after = tree.get_highest_persisted_seqno().map_or(FIRST, |highest| highest + 1);
+        let after = tree.get_highest_persisted_seqno().map_or(FIRST_SEQNO, |highest| highest + 1);
         next.fetch_max(after);
         visible.fetch_max(after);
         let tables = tree.current_version();
         let counted = tables.iter_tables().map(|table| table.metadata.id).collect();
         let published = Published::new(&tree, Arc::clone(&self.row_indexes));
         let writers = TableWriters::default();
-        Ok(Tables { tree, published, work: writers, visible, counted: Mutex::new(counted) })
+        Ok(Tables { tree, published, writers, visible, counted: Mutex::new(counted) })
     }
 }
 
 impl Tables {
     /// Makes the tree's current version visible to readers.
     pub(crate) fn publish(&self) {
-        self.work.are_named(self.published.publish(&self.tree).table_ids());
+        self.writers.mark_published(self.published.publish(&self.tree).table_ids());
     }
 
     /// Returns the size of the tables created since the last call.
-    pub(crate) fn written(&self) -> u64 {
+    pub(crate) fn take_bytes_written(&self) -> u64 {
         let version = self.tree.current_version();
         let mut counted = self.counted.lock().unwrap_or_else(PoisonError::into_inner);
         let mut present = BTreeSet::new();
@@ -169,7 +169,7 @@ impl Tree {
     ///
     /// # Errors
     /// Returns I/O errors, and `NotFound` if the tree was removed.
-    pub(crate) fn begin(&self) -> Result<&Tables, lsm_tree::Error> {
+    pub(crate) fn ensure_created(&self) -> Result<&Tables, lsm_tree::Error> {
         if let Some(tables) = self.tables.get() {
             return Ok(tables);
         }
@@ -197,14 +197,14 @@ impl Tree {
     }
 
     /// Runs `work`, which writes tables. If it fails, its tables are removed.
-    pub(crate) fn at_work<T, E: From<lsm_tree::Error>>(
+    pub(crate) fn with_writer<T, E: From<lsm_tree::Error>>(
         &self,
         work: impl FnOnce() -> Result<T, E>,
     ) -> Result<T, E> {
         let Some(tables) = self.tables.get() else { return work() };
-        tables.work.begins(&tables.tree, &self.path).map_err(|error| E::from(error.into()))?;
+        tables.writers.begin(&tables.tree, &self.path).map_err(|error| E::from(error.into()))?;
         let result = work();
-        tables.work.ends(&tables.tree, &self.path, result.is_err());
+        tables.writers.end(&tables.tree, &self.path, result.is_err());
         result
     }
 
@@ -215,7 +215,7 @@ impl Tree {
 
     /// Returns the sequence number below which rows are visible.
     pub(crate) fn visible(&self) -> SeqNo {
-        self.tables.get().map_or(FIRST, |tables| tables.visible.get())
+        self.tables.get().map_or(FIRST_SEQNO, |tables| tables.visible.get())
     }
 
     fn views(&self) -> MutexGuard<'_, BTreeMap<SeqNo, usize>> {
@@ -255,7 +255,8 @@ impl Tree {
     ) -> Result<Option<Bytes>, StoreError> {
         let Some(reader) = reader else { return Ok(None) };
         let key = row_key(key);
-        let row = with_retries(|| reader.get(&key, seqno)).map_err(|error| self.failed(&error))?;
+        let row =
+            with_retries(|| reader.get(&key, seqno)).map_err(|error| self.read_error(&error))?;
         Ok(row.map(|row| Bytes::copy_from_slice(&row)))
     }
 
@@ -274,39 +275,39 @@ impl Tree {
     ) -> Source<'_> {
         let Some(reader) = reader else { return Box::new(std::iter::empty()) };
         Box::new(reader.range_with_retries(row_key(from), row_key(to), seqno).map(|row| {
-            let (key, value) = row.map_err(|error| self.failed(&error))?;
+            let (key, value) = row.map_err(|error| self.read_error(&error))?;
             Ok((Bytes::copy_from_slice(&key[1..]), Some(Bytes::copy_from_slice(&value).into())))
         }))
     }
 
     /// Converts a read error into a `StoreError`.
-    fn failed(&self, error: &lsm_tree::Error) -> StoreError {
+    fn read_error(&self, error: &lsm_tree::Error) -> StoreError {
         let text = format!("{}: {}", self.path.display(), describe(error));
-        if is_damage(error) { StoreError::damage(text) } else { StoreError::new(text) }
+        if is_corruption(error) { StoreError::damage(text) } else { StoreError::new(text) }
     }
 
     /// Returns the persisted applied position, or `None` if it was never written.
     pub(crate) fn applied(&self) -> Result<Option<LogId>, lsm_tree::Error> {
         let Some(tables) = self.tables.get() else { return Ok(None) };
-        let value = with_retries(|| tables.tree.get(APPLIED, SeqNo::MAX))?;
+        let value = with_retries(|| tables.tree.get(APPLIED_KEY, SeqNo::MAX))?;
         value.map(|value| decode_applied(&value)).transpose()
     }
 
     /// Marks the tree as no longer its group's current state.
-    pub(crate) fn end(&self) {
-        self.presence.end();
+    pub(crate) fn mark_gone(&self) {
+        self.presence.mark_gone();
     }
 
     /// Atomically removes the tree's directory. Its space may be reclaimed in the background.
     pub(crate) fn remove(self) -> std::io::Result<()> {
-        self.presence.end();
+        self.presence.mark_gone();
         let Self { trees, tables, path, .. } = self;
         if tables.get().is_none() {
             return Ok(());
         }
         drop(tables);
         let mut tombstone_path = path.clone().into_os_string();
-        tombstone_path.push(GONE);
+        tombstone_path.push(REMOVED_SUFFIX);
         fs::rename(&path, &tombstone_path)?;
         if let Some(parent) = path.parent() {
             RealDisk.sync_dir(parent)?;
@@ -317,7 +318,7 @@ impl Tree {
 
 fn row_key(key: &[u8]) -> Vec<u8> {
     let mut prefixed = Vec::with_capacity(key.len() + 1);
-    prefixed.push(ROW);
+    prefixed.push(ROW_PREFIX);
     prefixed.extend_from_slice(key);
     prefixed
 }

@@ -16,7 +16,7 @@ pub(super) fn open(path: &Path) -> Result<FjallEngine, EngineError> {
 
 pub(super) fn fill(path: &Path) -> Rows {
     let mut engine = open(path).unwrap();
-    let mut store = engine.open_group(ONE).unwrap();
+    let mut store = engine.open_group(GROUP_1).unwrap();
     for index in 1..=40 {
         let text = format!("value {index} {}", "x".repeat(100));
         commit(&mut store, index, &[put(&format!("key {index:03}"), &text)]);
@@ -27,11 +27,11 @@ pub(super) fn fill(path: &Path) -> Rows {
     rows(&store)
 }
 
-pub(super) fn files(path: &Path) -> Vec<PathBuf> {
+pub(super) fn list_files(path: &Path) -> Vec<PathBuf> {
     let mut paths = Vec::new();
     for entry in fs::read_dir(path).unwrap() {
         let path = entry.unwrap().path();
-        if path.is_dir() { paths.extend(files(&path)) } else { paths.push(path) }
+        if path.is_dir() { paths.extend(list_files(&path)) } else { paths.push(path) }
     }
     paths.sort();
     paths
@@ -51,11 +51,11 @@ fn newest_value_wins_after_restarts() {
     let dir = tempfile::tempdir().unwrap();
     for round in 1..=20 {
         let mut engine = open(dir.path()).unwrap();
-        let mut store = engine.open_group(ONE).unwrap();
+        let mut store = engine.open_group(GROUP_1).unwrap();
         let value = round.to_string();
         commit(&mut store, round, &[put("a", &value), put(&value, &value), delete("1")]);
         store.persister().persist().unwrap();
-        let expected = got(store.get(&bytes(&value)));
+        let expected = unwrap_value(store.get(&bytes(&value)));
         assert_eq!(expected, (round > 1).then(|| bytes(&value)).or(None));
         for rows in [rows(&store), view_rows(&store.view().unwrap())] {
             assert_eq!(rows.get(&bytes("a")), Some(&bytes(&value)));
@@ -72,7 +72,7 @@ fn corruption_never_returns_wrong_data() {
     let path = dir.path().join("state");
     let expected = fill(&path);
     let mut errors = 0;
-    for file in files(&path) {
+    for file in list_files(&path) {
         let healthy = fs::read(&file).unwrap();
         for part in 0..4 {
             let mut bytes = healthy.clone();
@@ -87,27 +87,32 @@ fn corruption_never_returns_wrong_data() {
             let damaged = state.join(file.strip_prefix(&path).unwrap());
             fs::write(&damaged, bytes).unwrap();
             let scratch = tempfile::tempdir().unwrap();
-            let before = files(&state);
+            let before = list_files(&state);
             let checked = verify_states(&state, scratch.path()).unwrap();
-            assert_eq!(files(&state), before, "verification must not modify the state");
+            assert_eq!(list_files(&state), before, "verification must not modify the state");
             let is_detected = checked.iter().any(|result| !result.damage.is_empty());
             // Obsolete manifests are never read.
             let name = file.file_name().unwrap().to_str().unwrap().to_owned();
             assert!(is_detected || name == "lock" || name.starts_with('v'), "{}", file.display());
             let mut engine = open(&state).unwrap();
-            if engine.damaged().contains_key(&ONE) {
+            if engine.damaged().contains_key(&GROUP_1) {
                 errors += 1;
                 assert!(engine.groups().is_empty());
-                assert_eq!(engine.open_group(ONE).unwrap().applied(), LogId::ZERO);
+                assert_eq!(engine.open_group(GROUP_1).unwrap().applied(), LogId::ZERO);
                 continue;
             }
-            let result = engine.open_group(ONE).map(|store| {
+            let result = engine.open_group(GROUP_1).map(|store| {
                 let result = store.range(b"", &[0xff], usize::MAX);
-                (result.map(|rows| Rows::from_iter(pairs(Ok(rows)))), store.applied())
+                (result.map(|rows| Rows::from_iter(unwrap_pairs(Ok(rows)))), store.applied())
             });
             match result {
                 Ok((Ok(rows), applied)) => {
-                    assert_eq!((rows, applied), (expected.clone(), at(40)), "{}", file.display());
+                    assert_eq!(
+                        (rows, applied),
+                        (expected.clone(), log_id(40)),
+                        "{}",
+                        file.display()
+                    );
                 }
                 Ok((Err(_), _)) | Err(_) => errors += 1,
             }
@@ -136,7 +141,7 @@ fn concurrent_flush_is_atomic() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("state");
     let mut engine = open(&path).unwrap();
-    let mut store = engine.open_group(ONE).unwrap();
+    let mut store = engine.open_group(GROUP_1).unwrap();
     let persister = store.persister();
     let stop = std::sync::atomic::AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -154,10 +159,10 @@ fn concurrent_flush_is_atomic() {
             commit(&mut store, index, &[put("x", &value), put("y", &value)]);
             if index % 10 == 0 {
                 let view = store.view().unwrap();
-                assert_eq!(got(view.get(b"x")), Some(bytes(&value)));
+                assert_eq!(unwrap_value(view.get(b"x")), Some(bytes(&value)));
                 assert_eq!(view_rows(&view).len(), 2);
             }
-            assert_eq!(got(store.get(b"y")), Some(bytes(&value)));
+            assert_eq!(unwrap_value(store.get(b"y")), Some(bytes(&value)));
             if index >= 2000 && persister.persisted() > LogId::ZERO {
                 break;
             }
@@ -167,7 +172,7 @@ fn concurrent_flush_is_atomic() {
     });
     let persisted = persister.persisted();
     drop((store, persister, engine));
-    let store = open(&path).unwrap().open_group(ONE).unwrap();
+    let store = open(&path).unwrap().open_group(GROUP_1).unwrap();
     assert_eq!(store.applied(), persisted);
     let value = bytes(&persisted.index.get().to_string());
     assert_eq!(rows(&store), Rows::from([(bytes("x"), value.clone()), (bytes("y"), value)]));
@@ -178,8 +183,8 @@ fn install_does_not_stall_other_groups() {
     let dir = tempfile::tempdir().unwrap();
     let config = FjallConfig { overlay_bytes: 80_000, cache_bytes: 0, block_cache_bytes: 1 << 20 };
     let mut engine = FjallEngine::open(dir.path(), config).unwrap();
-    let mut live = engine.open_group(TWO).unwrap();
-    let mut new = engine.begin_install(ONE).unwrap();
+    let mut live = engine.open_group(GROUP_2).unwrap();
+    let mut new = engine.begin_install(GROUP_1).unwrap();
     let value = "v".repeat(1000);
     for index in 1..=300 {
         commit(&mut new, 300, &[put(&format!("{index:03}"), &value)]);
@@ -188,7 +193,7 @@ fn install_does_not_stall_other_groups() {
         }
     }
     assert_eq!(engine.counts().stalls, 0, "no commit stalled");
-    engine.finish_install(ONE, &new).unwrap();
+    engine.finish_install(GROUP_1, &new).unwrap();
     assert_eq!(rows(&new).len(), 300);
 }
 
@@ -197,14 +202,14 @@ fn commit_over_budget_stalls_and_flushes() {
     let dir = tempfile::tempdir().unwrap();
     let config = FjallConfig { overlay_bytes: 20_000, cache_bytes: 0, block_cache_bytes: 1 << 20 };
     let mut engine = FjallEngine::open(dir.path(), config).unwrap();
-    let mut store = engine.open_group(ONE).unwrap();
+    let mut store = engine.open_group(GROUP_1).unwrap();
     let value = "v".repeat(1000);
     for index in 1..=60 {
         commit(&mut store, index, &[put(&format!("{index}"), &value)]);
     }
     let counts = engine.counts();
     assert!(counts.stalls >= 2 && counts.persists >= counts.stalls, "{counts:?}");
-    assert_eq!(got(store.get(b"1")), Some(bytes(&value)));
+    assert_eq!(unwrap_value(store.get(b"1")), Some(bytes(&value)));
     assert!(engine.counts().misses > 0);
     assert!(engine.disk_bytes() > 0);
 }
@@ -213,11 +218,11 @@ fn commit_over_budget_stalls_and_flushes() {
 fn rejects_oversized_key() {
     let dir = tempfile::tempdir().unwrap();
     let mut engine = open(dir.path()).unwrap();
-    let mut store = engine.open_group(ONE).unwrap();
-    let mut batch = changed(&[put(&"k".repeat(65_501), "v")]);
-    assert!(store.commit(&mut batch, at(1)).is_err());
-    let mut batch = changed(&[put(&"k".repeat(65_500), "v")]);
-    store.commit(&mut batch, at(1)).unwrap();
+    let mut store = engine.open_group(GROUP_1).unwrap();
+    let mut batch = write_set(&[put(&"k".repeat(65_501), "v")]);
+    assert!(store.commit(&mut batch, log_id(1)).is_err());
+    let mut batch = write_set(&[put(&"k".repeat(65_500), "v")]);
+    store.commit(&mut batch, log_id(1)).unwrap();
     store.persister().persist().unwrap();
 }
 
@@ -226,15 +231,15 @@ fn rejects_oversized_key() {
 fn unflushed_group_has_no_files() {
     let dir = tempfile::tempdir().unwrap();
     let mut engine = open(dir.path()).unwrap();
-    let before = files(dir.path());
-    let mut store = engine.open_group(ONE).unwrap();
+    let before = list_files(dir.path());
+    let mut store = engine.open_group(GROUP_1).unwrap();
     commit(&mut store, 1, &[put("a", "1"), put("b", "1")]);
     let earlier = store.view().unwrap();
     assert_eq!(rows(&store).len(), 2);
-    assert_eq!(files(dir.path()), before);
+    assert_eq!(list_files(dir.path()), before);
     assert_eq!(engine.disk_bytes(), 0);
     store.persister().persist().unwrap();
-    assert_ne!(files(dir.path()), before);
+    assert_ne!(list_files(dir.path()), before);
     commit(&mut store, 2, &[put("a", "2"), delete("b")]);
     store.persister().persist().unwrap();
     // The view does not see rows flushed after it was opened.
@@ -242,10 +247,10 @@ fn unflushed_group_has_no_files() {
     assert_eq!(view_rows(&earlier).len(), 2);
     assert_eq!(rows(&store).into_keys().collect::<Vec<_>>(), [bytes("a")]);
     // A group without files can be dropped too.
-    engine.open_group(TWO).unwrap();
-    engine.drop_group(TWO).unwrap();
-    engine.drop_group(ONE).unwrap();
-    assert_eq!(files(dir.path()), before);
+    engine.open_group(GROUP_2).unwrap();
+    engine.drop_group(GROUP_2).unwrap();
+    engine.drop_group(GROUP_1).unwrap();
+    assert_eq!(list_files(dir.path()), before);
 }
 
 // A large state is removed in the background.
@@ -254,7 +259,7 @@ fn large_dropped_state_is_deleted() {
     let dir = tempfile::tempdir().unwrap();
     let config = FjallConfig { overlay_bytes: 16 << 20, ..FjallConfig::default() };
     let mut engine = FjallEngine::open(dir.path(), config).unwrap();
-    let mut store = engine.open_group(ONE).unwrap();
+    let mut store = engine.open_group(GROUP_1).unwrap();
     let mut random = SplitMix64::new(1);
     for index in 1..=12 {
         let text: String = (0..1 << 16).map(|_| format!("{:016x}", random.number())).collect();
@@ -263,7 +268,7 @@ fn large_dropped_state_is_deleted() {
     store.persister().persist().unwrap();
     assert!(engine.disk_bytes() > 4 << 20);
     drop(store);
-    engine.drop_group(ONE).unwrap();
+    engine.drop_group(GROUP_1).unwrap();
     let deadline = Instant::now() + Duration::from_secs(30);
     let is_lock = |entry: fs::DirEntry| entry.file_name() == "lock";
     while !fs::read_dir(dir.path()).unwrap().all(|entry| is_lock(entry.unwrap())) {
@@ -278,7 +283,7 @@ fn full_disk_lowers_reclaim_threshold() {
     let dir = tempfile::tempdir().unwrap();
     let config = FjallConfig { overlay_bytes: 64 << 20, ..FjallConfig::default() };
     let mut engine = FjallEngine::open(dir.path(), config).unwrap();
-    let mut store = engine.open_group(ONE).unwrap();
+    let mut store = engine.open_group(GROUP_1).unwrap();
     let mut random = SplitMix64::new(1);
     for index in 1..=12 {
         let text: String = (0..1 << 17).map(|_| format!("{:016x}", random.number())).collect();
@@ -302,7 +307,8 @@ fn full_disk_lowers_reclaim_threshold() {
 fn stall_flushes_largest_group() {
     let dir = tempfile::tempdir().unwrap();
     let mut engine = open(dir.path()).unwrap();
-    let (mut idle, mut busy) = (engine.open_group(ONE).unwrap(), engine.open_group(TWO).unwrap());
+    let (mut idle, mut busy) =
+        (engine.open_group(GROUP_1).unwrap(), engine.open_group(GROUP_2).unwrap());
     let value = "x".repeat(1 << 10);
     let fill = |store: &mut FjallStore, from: u64, count: u64| {
         for index in from..from + count {
@@ -315,8 +321,8 @@ fn stall_flushes_largest_group() {
     assert_eq!(idle.persister().persisted(), LogId::ZERO);
     assert_eq!(busy.persister().persisted(), LogId::ZERO);
     fill(&mut busy, 301, 250);
-    assert_eq!(idle.persister().persisted(), at(520));
-    assert!(busy.persister().persisted() < at(550));
+    assert_eq!(idle.persister().persisted(), log_id(520));
+    assert!(busy.persister().persisted() < log_id(550));
     // No rows were lost.
     assert_eq!((rows(&idle).len(), rows(&busy).len()), (520, 550));
 }
@@ -328,7 +334,7 @@ fn scaling_down_frees_row_cache() {
     let config =
         FjallConfig { overlay_bytes: 4 << 20, cache_bytes: 1 << 20, block_cache_bytes: 1 << 20 };
     let mut engine = FjallEngine::open(dir.path(), config).unwrap();
-    let mut store = engine.open_group(ONE).unwrap();
+    let mut store = engine.open_group(GROUP_1).unwrap();
     let value = "x".repeat(1 << 10);
     for index in 1..=1000 {
         commit(&mut store, index, &[put(&format!("key {index}"), &value)]);
@@ -339,10 +345,10 @@ fn scaling_down_frees_row_cache() {
     let before = meter.usage();
     assert!(before.cache > 900 << 10 && before.overlay == 0 && before.disk > 0, "{before:?}");
     assert!(meter.counts().table_bytes_written > 0);
-    meter.squeeze(10);
-    assert_eq!(got(store.get(&bytes("key 1000"))), Some(bytes(&value)));
+    meter.set_memory_scale(10);
+    assert_eq!(unwrap_value(store.get(&bytes("key 1000"))), Some(bytes(&value)));
     assert!(meter.usage().cache <= 110 << 10, "{:?}", meter.usage());
-    meter.squeeze(100);
+    meter.set_memory_scale(100);
     assert_eq!(rows(&store).len(), 1000);
 }
 
@@ -352,7 +358,7 @@ fn late_flush_of_dropped_state_is_ignored() {
     for has_tables in [true, false] {
         let dir = tempfile::tempdir().unwrap();
         let mut engine = open(dir.path()).unwrap();
-        let mut old = engine.open_group(ONE).unwrap();
+        let mut old = engine.open_group(GROUP_1).unwrap();
         if has_tables {
             commit(&mut old, 1, &[put("a", "old")]);
             old.persister().persist().unwrap();
@@ -361,9 +367,9 @@ fn late_flush_of_dropped_state_is_ignored() {
         let late = old.persister();
         let presence = late.presence();
         assert!(!presence.is_gone());
-        engine.drop_group(ONE).unwrap();
+        engine.drop_group(GROUP_1).unwrap();
         assert!(presence.is_gone());
-        let mut new = engine.open_group(ONE).unwrap();
+        let mut new = engine.open_group(GROUP_1).unwrap();
         assert!(!new.persister().presence().is_gone());
         commit(&mut new, 1, &[put("a", "new")]);
         new.persister().persist().unwrap();
@@ -371,16 +377,16 @@ fn late_flush_of_dropped_state_is_ignored() {
         late.compact(Effort::Space).unwrap();
         drop((old, new, late, engine));
         let mut engine = open(dir.path()).unwrap();
-        let new = engine.open_group(ONE).unwrap();
+        let new = engine.open_group(GROUP_1).unwrap();
         assert_eq!(rows(&new), Rows::from([(bytes("a"), bytes("new"))]));
-        assert_eq!(new.applied(), at(1));
+        assert_eq!(new.applied(), log_id(1));
     }
 }
 
 /// Returns a state with enough runs that a compaction is due, and its table files.
-fn unmerged(path: &Path) -> (FjallEngine, FjallStore, Vec<PathBuf>) {
+fn state_due_for_compaction(path: &Path) -> (FjallEngine, FjallStore, Vec<PathBuf>) {
     let mut engine = open(path).unwrap();
-    let mut store = engine.open_group(ONE).unwrap();
+    let mut store = engine.open_group(GROUP_1).unwrap();
     for index in 1..=14 {
         commit(&mut store, index, &[put("key", &format!("{index} {}", "x".repeat(5000)))]);
         store.persister().persist().unwrap();
@@ -394,11 +400,11 @@ fn unmerged(path: &Path) -> (FjallEngine, FjallStore, Vec<PathBuf>) {
 #[test]
 fn compaction_distinguishes_corruption_from_io_error() {
     let dir = tempfile::tempdir().unwrap();
-    let (_engine, store, _) = unmerged(dir.path());
+    let (_engine, store, _) = state_due_for_compaction(dir.path());
     assert_eq!(store.persister().compact(Effort::Space).unwrap(), Compacted::Merged);
 
     let dir = tempfile::tempdir().unwrap();
-    let (_engine, store, tables) = unmerged(dir.path());
+    let (_engine, store, tables) = state_due_for_compaction(dir.path());
     let mut bytes = fs::read(&tables[3]).unwrap();
     bytes[100] ^= 0x40;
     fs::write(&tables[3], bytes).unwrap();
@@ -407,7 +413,7 @@ fn compaction_distinguishes_corruption_from_io_error() {
 
     // Make the creation of the output table fail.
     let dir = tempfile::tempdir().unwrap();
-    let (_engine, store, tables) = unmerged(dir.path());
+    let (_engine, store, tables) = state_due_for_compaction(dir.path());
     let number =
         |path: &PathBuf| path.file_name().unwrap().to_str().unwrap().parse::<u64>().unwrap();
     let next = tables.iter().map(number).max().unwrap() + 1;
@@ -425,7 +431,7 @@ fn compaction_distinguishes_corruption_from_io_error() {
 fn idle_group_compacts_level_0() {
     let dir = tempfile::tempdir().unwrap();
     let mut engine = open(dir.path()).unwrap();
-    let mut store = engine.open_group(ONE).unwrap();
+    let mut store = engine.open_group(GROUP_1).unwrap();
     let mut index = 0;
     let mut add = |store: &mut FjallStore, bytes: usize| {
         index += 1;

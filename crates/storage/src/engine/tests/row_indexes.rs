@@ -25,7 +25,7 @@ fn check(get: impl Fn(&[u8]) -> Option<Bytes>, model: &Model) {
 }
 
 /// Checks lookups against the model. `expected` validates the numbers of row indexes and tables.
-fn rows_are_found(block_cache_bytes: u64, expected: fn(usize, usize) -> bool) {
+fn check_lookups(block_cache_bytes: u64, expected: fn(usize, usize) -> bool) {
     let dir = tempfile::tempdir().unwrap();
     let config = FjallConfig { overlay_bytes: 4 << 20, cache_bytes: 0, block_cache_bytes };
     let mut engine = FjallEngine::open(dir.path(), config).unwrap();
@@ -43,7 +43,7 @@ fn rows_are_found(block_cache_bytes: u64, expected: fn(usize, usize) -> bool) {
                 changes.push((key(number), row));
             }
             model.extend(changes.iter().cloned());
-            store.commit(&mut changed(&changes), at(round)).unwrap();
+            store.commit(&mut write_set(&changes), log_id(round)).unwrap();
             store.persister().persist().unwrap();
             store.persister().compact(Effort::Needed).unwrap();
         }
@@ -54,15 +54,15 @@ fn rows_are_found(block_cache_bytes: u64, expected: fn(usize, usize) -> bool) {
     for (store, model) in &mut groups {
         let (row_indexes, tables) = (row_indexes(&engine), engine.table_files().len());
         assert!(expected(row_indexes, tables), "{row_indexes} row indexes for {tables} tables");
-        check(|key| got(store.get(key)), model);
+        check(|key| unwrap_value(store.get(key)), model);
         commit(store, 11, &[delete("00001"), put("00004", "later")]);
         model.extend([delete("00001"), put("00004", "later")]);
         store.persister().persist().unwrap();
         while store.persister().compact(Effort::Reads).unwrap() != Compacted::Held {}
-        check(|key| got(store.get(key)), model);
+        check(|key| unwrap_value(store.get(key)), model);
     }
     for (view, model) in views {
-        check(|key| got(view.get(key)), &model);
+        check(|key| unwrap_value(view.get(key)), &model);
     }
     let models: Vec<_> = groups.into_iter().map(|(_, model)| model).collect();
     drop(engine);
@@ -70,9 +70,9 @@ fn rows_are_found(block_cache_bytes: u64, expected: fn(usize, usize) -> bool) {
     assert_eq!(row_indexes(&engine), 0);
     for (group, model) in (1..).zip(models) {
         let store = engine.open_group(GroupId(group)).unwrap();
-        check(|key| got(store.get(key)), &model);
+        check(|key| unwrap_value(store.get(key)), &model);
         store.persister().compact(Effort::Needed).unwrap();
-        check(|key| got(store.get(key)), &model);
+        check(|key| unwrap_value(store.get(key)), &model);
     }
     let used = engine.meter().trees.row_indexes.bytes();
     assert!(used <= block_cache_bytes / 2, "{used}");
@@ -80,17 +80,17 @@ fn rows_are_found(block_cache_bytes: u64, expected: fn(usize, usize) -> bool) {
 
 #[test]
 fn lookups_with_all_row_indexes() {
-    rows_are_found(8 << 20, |row_indexes, tables| row_indexes >= tables);
+    check_lookups(8 << 20, |row_indexes, tables| row_indexes >= tables);
 }
 
 #[test]
 fn lookups_with_some_row_indexes() {
-    rows_are_found(20 << 10, |row_indexes, tables| row_indexes > 0 && row_indexes < tables);
+    check_lookups(20 << 10, |row_indexes, tables| row_indexes > 0 && row_indexes < tables);
 }
 
 #[test]
 fn lookups_without_row_indexes() {
-    rows_are_found(0, |row_indexes, _| row_indexes == 0);
+    check_lookups(0, |row_indexes, _| row_indexes == 0);
 }
 
 #[test]
@@ -100,10 +100,10 @@ fn prefetch_finds_block() {
     let mut store = engine.open_group(GroupId(1)).unwrap();
     let key = |number: u64| bytes(&format!("{number:05}"));
     let mut changes = (0..1000).map(|number| (key(number), Some(key(number).into()))).collect();
-    store.commit(&mut changes, at(1)).unwrap();
+    store.commit(&mut changes, log_id(1)).unwrap();
     store.persister().persist().unwrap();
     store.persister().compact(Effort::Needed).unwrap();
-    let group = engine.meter().budget.all().remove(0);
+    let group = engine.meter().budget.live_groups().remove(0);
     let prefetched = |numbers: std::ops::Range<u64>| {
         numbers.filter(|number| group.tree.prefetch(&key(*number))).count()
     };
@@ -122,11 +122,11 @@ fn absent_keys_are_not_disk_bound() {
     commit(&mut store, 1, &[put("a", "1"), put("c", "1")]);
     store.persister().persist().unwrap();
     let meter = engine.meter();
-    let sampler = &meter.trees.row_indexes.waits;
+    let sampler = &meter.trees.row_indexes.sampler;
     for _ in 0..100 {
-        sampler.note(std::time::Duration::from_secs(1));
+        sampler.record(std::time::Duration::from_secs(1));
         for _ in 0..100 {
-            assert_eq!(got(store.get(b"b")), None);
+            assert_eq!(unwrap_value(store.get(b"b")), None);
         }
     }
     assert!(!meter.waits_for_disk());

@@ -15,10 +15,10 @@ fn open(path: &Path) -> FjallEngine {
 }
 
 /// Returns the total size of the files under a directory.
-fn size(path: &Path) -> u64 {
+fn dir_size(path: &Path) -> u64 {
     let entries = fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path());
     let sizes = entries
-        .map(|path| if path.is_dir() { size(&path) } else { path.metadata().unwrap().len() });
+        .map(|path| if path.is_dir() { dir_size(&path) } else { path.metadata().unwrap().len() });
     sizes.sum()
 }
 
@@ -44,11 +44,11 @@ fn write(
 fn fill(store: &mut FjallStore) {
     write(store, 0, (0..ROWS).map(|number| put(&key(number), &value(number))));
     store.persister().persist().unwrap();
-    settle(store);
+    compact_fully(store);
 }
 
 /// Compacts until no step is due. Returns the last outcome and the number of reclaiming steps.
-fn settle(store: &FjallStore) -> (Compacted, usize) {
+fn compact_fully(store: &FjallStore) -> (Compacted, usize) {
     let mut reclaims = 0;
     for _ in 0..1000 {
         match store.persister().compact(Effort::Space).unwrap() {
@@ -68,13 +68,13 @@ fn delete_all_but_one(store: &mut FjallStore) {
     store.persister().persist().unwrap();
 }
 
-fn one_is_left(store: &FjallStore) {
+fn assert_survivors(store: &FjallStore) {
     let expected = Rows::from([
         (bytes(&key(ROWS - 1)), bytes(&value(ROWS - 1))),
         (bytes(&key(ROWS)), bytes("beyond")),
     ]);
     assert_eq!(rows(store), expected);
-    assert_eq!(got(store.get(key(ROWS - 1).as_bytes())), Some(bytes(&value(ROWS - 1))));
+    assert_eq!(unwrap_value(store.get(key(ROWS - 1).as_bytes())), Some(bytes(&value(ROWS - 1))));
     assert_eq!(store.get(key(0).as_bytes()).unwrap(), None);
 }
 
@@ -82,53 +82,53 @@ fn one_is_left(store: &FjallStore) {
 fn deleted_rows_are_reclaimed() {
     let dir = tempfile::tempdir().unwrap();
     let mut engine = open(dir.path());
-    let mut store = engine.open_group(ONE).unwrap();
+    let mut store = engine.open_group(GROUP_1).unwrap();
     fill(&mut store);
-    let before = size(dir.path());
+    let before = dir_size(dir.path());
     assert!(before > ROWS << 9, "{before}");
     delete_all_but_one(&mut store);
-    let (last, reclaims) = settle(&store);
+    let (last, reclaims) = compact_fully(&store);
     assert_eq!(last, Compacted::Nothing);
     assert!(reclaims > 0);
-    let after = size(dir.path());
+    let after = dir_size(dir.path());
     assert!(after < before / 20, "{before} bytes before, {after} after");
-    one_is_left(&store);
+    assert_survivors(&store);
     assert!(engine.counts().reclaims > 0);
-    assert_eq!(settle(&store), (Compacted::Nothing, 0));
+    assert_eq!(compact_fully(&store), (Compacted::Nothing, 0));
 }
 
 #[test]
 fn reclamation_resumes_after_restart() {
     let dir = tempfile::tempdir().unwrap();
     let mut engine = open(dir.path());
-    let mut store = engine.open_group(ONE).unwrap();
+    let mut store = engine.open_group(GROUP_1).unwrap();
     fill(&mut store);
     delete_all_but_one(&mut store);
     drop((store, engine));
-    let before = size(dir.path());
+    let before = dir_size(dir.path());
     let mut engine = open(dir.path());
-    let store = engine.open_group(ONE).unwrap();
-    settle(&store);
-    let after = size(dir.path());
+    let store = engine.open_group(GROUP_1).unwrap();
+    compact_fully(&store);
+    let after = dir_size(dir.path());
     assert!(after < before / 20, "{before} bytes before, {after} after");
-    one_is_left(&store);
+    assert_survivors(&store);
 }
 
 #[test]
 fn open_view_pins_space() {
     let dir = tempfile::tempdir().unwrap();
     let mut engine = open(dir.path());
-    let mut store = engine.open_group(ONE).unwrap();
+    let mut store = engine.open_group(GROUP_1).unwrap();
     fill(&mut store);
-    let before = size(dir.path());
+    let before = dir_size(dir.path());
     let view = store.view().unwrap();
     delete_all_but_one(&mut store);
-    assert_eq!(settle(&store), (Compacted::Held, 0));
+    assert_eq!(compact_fully(&store), (Compacted::Held, 0));
     assert_eq!(view_rows(&view).len() as u64, ROWS);
-    one_is_left(&store);
+    assert_survivors(&store);
     drop(view);
-    assert_eq!(settle(&store).0, Compacted::Nothing);
-    let after = size(dir.path());
+    assert_eq!(compact_fully(&store).0, Compacted::Nothing);
+    let after = dir_size(dir.path());
     assert!(after < before / 20, "{before} bytes before, {after} after");
     // A view opened between compactions also sees all rows.
     let view = store.view().unwrap();
@@ -140,7 +140,7 @@ fn open_view_pins_space() {
 fn fill_again(store: &mut FjallStore) {
     write(store, 2 * ROWS, (0..ROWS).map(|number| put(&key(number), &value(number))));
     store.persister().persist().unwrap();
-    settle(store);
+    compact_fully(store);
 }
 
 // Compacting for a few tombstones would cost more than it reclaims.
@@ -148,17 +148,17 @@ fn fill_again(store: &mut FjallStore) {
 fn few_tombstones_do_not_trigger_compaction() {
     let dir = tempfile::tempdir().unwrap();
     let mut engine = open(dir.path());
-    let mut store = engine.open_group(ONE).unwrap();
+    let mut store = engine.open_group(GROUP_1).unwrap();
     fill(&mut store);
     write(&mut store, ROWS, (0..ROWS).step_by(8).map(|number| delete(&key(number))));
     store.persister().persist().unwrap();
-    assert_eq!(settle(&store), (Compacted::Nothing, 0));
+    assert_eq!(compact_fully(&store), (Compacted::Nothing, 0));
     // Further deletions cross the threshold.
     write(&mut store, 2 * ROWS, (1..ROWS).step_by(4).map(|number| delete(&key(number))));
     store.persister().persist().unwrap();
-    let before = size(dir.path());
-    assert!(settle(&store).1 > 0);
-    let after = size(dir.path());
+    let before = dir_size(dir.path());
+    assert!(compact_fully(&store).1 > 0);
+    let after = dir_size(dir.path());
     assert!(after < before - before / 4, "{before} bytes before, {after} after");
     assert_eq!(rows(&store).len() as u64, ROWS * 5 / 8);
 }
@@ -168,7 +168,7 @@ fn few_tombstones_do_not_trigger_compaction() {
 fn compactions_and_views_match_model() {
     let dir = tempfile::tempdir().unwrap();
     let mut engine = open(dir.path());
-    let mut store = engine.open_group(ONE).unwrap();
+    let mut store = engine.open_group(GROUP_1).unwrap();
     let (mut random, mut model, mut views) = (SplitMix64::new(7), Rows::new(), Vec::new());
     let mut reclaims = 0;
     for index in 1..=200 {
@@ -205,7 +205,7 @@ fn compactions_and_views_match_model() {
     }
     views.into_iter().for_each(|(view, expected)| assert_eq!(view_rows(&view), expected));
     store.persister().persist().unwrap();
-    let (last, more) = settle(&store);
+    let (last, more) = compact_fully(&store);
     assert_eq!(last, Compacted::Nothing);
     assert_eq!(rows(&store), model);
     assert!(reclaims + more > 0);

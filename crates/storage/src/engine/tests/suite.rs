@@ -12,7 +12,7 @@ trait Subject {
 }
 
 struct OnDisk {
-    directory: tempfile::TempDir,
+    dir: tempfile::TempDir,
     config: FjallConfig,
     engine: Option<FjallEngine>,
 }
@@ -22,7 +22,7 @@ impl OnDisk {
         let dir = tempfile::tempdir().unwrap();
         let config = FjallConfig { overlay_bytes, cache_bytes: 4000, block_cache_bytes: 1 << 20 };
         let engine = FjallEngine::open(&dir.path().join("state"), config).unwrap();
-        Self { directory: dir, config, engine: Some(engine) }
+        Self { dir, config, engine: Some(engine) }
     }
 }
 
@@ -33,7 +33,7 @@ impl Subject for OnDisk {
     }
     fn restart(&mut self) {
         self.engine = None;
-        let path = self.directory.path().join("state");
+        let path = self.dir.path().join("state");
         self.engine = Some(FjallEngine::open(&path, self.config).unwrap());
     }
 }
@@ -76,23 +76,23 @@ for_every_engine!(
 );
 
 fn commits_are_visible_immediately(mut subject: impl Subject) {
-    let mut store = subject.engine().open_group(ONE).unwrap();
+    let mut store = subject.engine().open_group(GROUP_1).unwrap();
     assert_eq!(store.applied(), LogId::ZERO);
     commit(&mut store, 1, &[put("a", "1"), put("b", "2"), put("", "empty key")]);
     commit(&mut store, 2, &[put("a", "3"), delete("b"), put("c", "")]);
-    assert_eq!(store.applied(), at(2));
-    assert_eq!(got(store.get(b"a")), Some(bytes("3")));
-    assert_eq!(got(store.get(b"b")), None);
-    assert_eq!(got(store.get(b"")), Some(bytes("empty key")));
+    assert_eq!(store.applied(), log_id(2));
+    assert_eq!(unwrap_value(store.get(b"a")), Some(bytes("3")));
+    assert_eq!(unwrap_value(store.get(b"b")), None);
+    assert_eq!(unwrap_value(store.get(b"")), Some(bytes("empty key")));
     let all = [("", "empty key"), ("a", "3"), ("c", "")].map(|(k, v)| (bytes(k), bytes(v)));
-    assert_eq!(pairs(store.range(b"", b"z", 10)), all);
-    assert_eq!(pairs(store.range(b"a", b"c", 10)), all[1..2]);
-    assert_eq!(pairs(store.range(b"", b"z", 2)), all[..2]);
-    assert_eq!(pairs(store.range(b"z", b"a", 2)), []);
+    assert_eq!(unwrap_pairs(store.range(b"", b"z", 10)), all);
+    assert_eq!(unwrap_pairs(store.range(b"a", b"c", 10)), all[1..2]);
+    assert_eq!(unwrap_pairs(store.range(b"", b"z", 2)), all[..2]);
+    assert_eq!(unwrap_pairs(store.range(b"z", b"a", 2)), []);
 }
 
 fn view_is_isolated_from_later_commits(mut subject: impl Subject) {
-    let mut store = subject.engine().open_group(ONE).unwrap();
+    let mut store = subject.engine().open_group(GROUP_1).unwrap();
     let persister = store.persister();
     let mut views = Vec::new();
     let mut model = Rows::new();
@@ -110,104 +110,107 @@ fn view_is_isolated_from_later_commits(mut subject: impl Subject) {
     for (view, model) in views {
         assert_eq!(view_rows(&view), model);
         for key in (0..7).map(|key| format!("k{key}")) {
-            assert_eq!(got(view.get(key.as_bytes())).as_ref(), model.get(key.as_bytes()));
+            assert_eq!(unwrap_value(view.get(key.as_bytes())).as_ref(), model.get(key.as_bytes()));
         }
     }
 }
 
 fn persisted_commits_survive_restart(mut subject: impl Subject) {
-    let mut store = subject.engine().open_group(ONE).unwrap();
+    let mut store = subject.engine().open_group(GROUP_1).unwrap();
     commit(&mut store, 1, &[put("a", "1"), put("b", "1")]);
     commit(&mut store, 2, &[put("a", "2"), delete("b")]);
     let persister = store.persister();
-    assert_eq!(persister.persist().unwrap(), at(2));
-    assert_eq!(persister.persisted(), at(2));
+    assert_eq!(persister.persist().unwrap(), log_id(2));
+    assert_eq!(persister.persisted(), log_id(2));
     commit(&mut store, 3, &[put("a", "3")]);
-    assert_eq!(persister.persisted(), at(2));
+    assert_eq!(persister.persisted(), log_id(2));
     drop((store, persister));
     subject.restart();
-    assert_eq!(subject.engine().groups(), [ONE]);
-    let mut store = subject.engine().open_group(ONE).unwrap();
-    assert_eq!(store.applied(), at(2));
+    assert_eq!(subject.engine().groups(), [GROUP_1]);
+    let mut store = subject.engine().open_group(GROUP_1).unwrap();
+    assert_eq!(store.applied(), log_id(2));
     assert_eq!(rows(&store), Rows::from([(bytes("a"), bytes("2"))]));
     // Overwrite a persisted row and restart again.
     commit(&mut store, 3, &[put("a", "4")]);
     store.persister().persist().unwrap();
     drop(store);
     subject.restart();
-    let store = subject.engine().open_group(ONE).unwrap();
-    assert_eq!(got(store.get(b"a")), Some(bytes("4")));
-    assert_eq!(store.applied(), at(3));
+    let store = subject.engine().open_group(GROUP_1).unwrap();
+    assert_eq!(unwrap_value(store.get(b"a")), Some(bytes("4")));
+    assert_eq!(store.applied(), log_id(3));
 }
 
 fn empty_commit_persists_position(mut subject: impl Subject) {
-    let mut store = subject.engine().open_group(ONE).unwrap();
+    let mut store = subject.engine().open_group(GROUP_1).unwrap();
     commit(&mut store, 7, &[]);
-    assert_eq!(store.persister().persist().unwrap(), at(7));
+    assert_eq!(store.persister().persist().unwrap(), log_id(7));
     drop(store);
     subject.restart();
-    assert_eq!(subject.engine().open_group(ONE).unwrap().applied(), at(7));
+    assert_eq!(subject.engine().open_group(GROUP_1).unwrap().applied(), log_id(7));
 }
 
 fn groups_are_isolated(mut subject: impl Subject) {
-    let mut first = subject.engine().open_group(ONE).unwrap();
-    let mut second = subject.engine().open_group(TWO).unwrap();
+    let mut first = subject.engine().open_group(GROUP_1).unwrap();
+    let mut second = subject.engine().open_group(GROUP_2).unwrap();
     commit(&mut first, 1, &[put("a", "of one")]);
     commit(&mut second, 5, &[put("a", "of two")]);
-    assert_eq!(got(first.get(b"a")), Some(bytes("of one")));
+    assert_eq!(unwrap_value(first.get(b"a")), Some(bytes("of one")));
     first.persister().persist().unwrap();
     second.persister().persist().unwrap();
     drop((first, second));
-    subject.engine().drop_group(ONE).unwrap();
-    assert_eq!(subject.engine().groups(), [TWO]);
+    subject.engine().drop_group(GROUP_1).unwrap();
+    assert_eq!(subject.engine().groups(), [GROUP_2]);
     subject.restart();
-    assert_eq!(subject.engine().groups(), [TWO]);
-    assert!(rows(&subject.engine().open_group(ONE).unwrap()).is_empty());
-    let second = subject.engine().open_group(TWO).unwrap();
-    assert_eq!((got(second.get(b"a")), second.applied()), (Some(bytes("of two")), at(5)));
+    assert_eq!(subject.engine().groups(), [GROUP_2]);
+    assert!(rows(&subject.engine().open_group(GROUP_1).unwrap()).is_empty());
+    let second = subject.engine().open_group(GROUP_2).unwrap();
+    assert_eq!(
+        (unwrap_value(second.get(b"a")), second.applied()),
+        (Some(bytes("of two")), log_id(5))
+    );
 }
 
 fn install_replaces_state_atomically(mut subject: impl Subject) {
-    let mut old = subject.engine().open_group(ONE).unwrap();
+    let mut old = subject.engine().open_group(GROUP_1).unwrap();
     commit(&mut old, 3, &[put("a", "old"), put("b", "old")]);
     old.persister().persist().unwrap();
     for round in [10, 20] {
-        let mut new = subject.engine().begin_install(ONE).unwrap();
+        let mut new = subject.engine().begin_install(GROUP_1).unwrap();
         assert_eq!((new.applied(), rows(&new)), (LogId::ZERO, Rows::new()));
         commit(&mut new, round, &[put("a", &format!("{round}"))]);
         commit(&mut new, round, &[put("c", &format!("{round}"))]);
-        assert_eq!(got(old.get(b"a")), Some(bytes("old")), "the old state stays readable");
-        subject.engine().finish_install(ONE, &new).unwrap();
-        assert_eq!(new.persister().persisted(), at(round));
+        assert_eq!(unwrap_value(old.get(b"a")), Some(bytes("old")), "the old state stays readable");
+        subject.engine().finish_install(GROUP_1, &new).unwrap();
+        assert_eq!(new.persister().persisted(), log_id(round));
         drop(new);
         subject.restart();
-        let store = subject.engine().open_group(ONE).unwrap();
-        assert_eq!(store.applied(), at(round));
+        let store = subject.engine().open_group(GROUP_1).unwrap();
+        assert_eq!(store.applied(), log_id(round));
         let value = bytes(&round.to_string());
         assert_eq!(rows(&store), Rows::from([(bytes("a"), value.clone()), (bytes("c"), value)]));
     }
 }
 
 fn interrupted_install_keeps_old_state(mut subject: impl Subject) {
-    let mut old = subject.engine().open_group(ONE).unwrap();
+    let mut old = subject.engine().open_group(GROUP_1).unwrap();
     commit(&mut old, 3, &[put("a", "old")]);
     old.persister().persist().unwrap();
-    let mut new = subject.engine().begin_install(ONE).unwrap();
+    let mut new = subject.engine().begin_install(GROUP_1).unwrap();
     commit(&mut new, 9, &[put("a", "new"), put("b", "new")]);
     // All rows are durable, but the installation is not finished.
     new.persister().persist().unwrap();
     drop((old, new));
     subject.restart();
-    assert_eq!(subject.engine().groups(), [ONE]);
-    let store = subject.engine().open_group(ONE).unwrap();
-    assert_eq!(store.applied(), at(3));
+    assert_eq!(subject.engine().groups(), [GROUP_1]);
+    let store = subject.engine().open_group(GROUP_1).unwrap();
+    assert_eq!(store.applied(), log_id(3));
     assert_eq!(rows(&store), Rows::from([(bytes("a"), bytes("old"))]));
 }
 
 fn random_operations_match_model(mut subject: impl Subject) {
     let mut random = SplitMix64::new(3);
     let (mut model, mut persisted) = (Rows::new(), (LogId::ZERO, Rows::new()));
-    let mut store = subject.engine().open_group(ONE).unwrap();
+    let mut store = subject.engine().open_group(GROUP_1).unwrap();
     for index in 1..600 {
         let mut changes: BTreeMap<Bytes, Option<Bytes>> = BTreeMap::new();
         for _ in 0..random.below(5) {
@@ -223,17 +226,17 @@ fn random_operations_match_model(mut subject: impl Subject) {
         }
         commit(&mut store, index, &changes.into_iter().collect::<Vec<_>>());
         // A commit that exceeds the limit triggers a flush.
-        if store.persister().persisted() == at(index) {
-            persisted = (at(index), model.clone());
+        if store.persister().persisted() == log_id(index) {
+            persisted = (log_id(index), model.clone());
         }
         let key = bytes(&format!("key {}", random.below(60)));
-        assert_eq!(got(store.get(&key)).as_ref(), model.get(&key));
+        assert_eq!(unwrap_value(store.get(&key)).as_ref(), model.get(&key));
         match random.below(40) {
             0 => assert_eq!(rows(&store), model),
             1 => {
                 let limit = random.below(20) as usize;
                 let end = bytes("key 5");
-                let actual = pairs(store.range(&key, &end, limit));
+                let actual = unwrap_pairs(store.range(&key, &end, limit));
                 let expected = model.range(key.clone()..end.clone().max(key.clone())).take(limit);
                 assert_eq!(
                     actual,
@@ -242,13 +245,13 @@ fn random_operations_match_model(mut subject: impl Subject) {
             }
             2 => assert_eq!(view_rows(&store.view().unwrap()), model),
             3 => {
-                assert_eq!(store.persister().persist().unwrap(), at(index));
-                persisted = (at(index), model.clone());
+                assert_eq!(store.persister().persist().unwrap(), log_id(index));
+                persisted = (log_id(index), model.clone());
             }
             4 => {
                 drop(store);
                 subject.restart();
-                store = subject.engine().open_group(ONE).unwrap();
+                store = subject.engine().open_group(GROUP_1).unwrap();
                 assert_eq!(store.applied(), persisted.0);
                 assert_eq!(rows(&store), persisted.1);
                 model = persisted.1.clone();
@@ -262,7 +265,7 @@ fn random_operations_match_model(mut subject: impl Subject) {
 fn memory_crash_loses_suffix_of_commits() {
     for survivors in 0..=3 {
         let mut engine = MemoryEngine::new();
-        let mut store = engine.open_group(ONE).unwrap();
+        let mut store = engine.open_group(GROUP_1).unwrap();
         commit(&mut store, 1, &[put("a", "1"), put("b", "1")]);
         store.persister().persist().unwrap();
         commit(&mut store, 2, &[put("a", "2"), delete("b")]);
@@ -272,8 +275,8 @@ fn memory_crash_loses_suffix_of_commits() {
             assert_eq!(unsynced, 3);
             survivors
         });
-        let store = after.open_group(ONE).unwrap();
-        assert_eq!(store.applied(), at(1 + survivors as u64));
+        let store = after.open_group(GROUP_1).unwrap();
+        assert_eq!(store.applied(), log_id(1 + survivors as u64));
         let expected: &[(&str, &str)] = match survivors {
             0 => &[("a", "1"), ("b", "1")],
             1 => &[("a", "2")],
@@ -286,8 +289,8 @@ fn memory_crash_loses_suffix_of_commits() {
 
 #[test]
 fn applied_position_must_lie_within_log() {
-    assert!(fits(at(5), at(5), at(5)));
-    assert!(fits(at(7), at(5), at(9)));
-    assert!(!fits(at(4), at(5), at(9)), "the log is compacted past the state");
-    assert!(!fits(at(10), at(5), at(9)), "the state is ahead of the log");
+    assert!(fits(log_id(5), log_id(5), log_id(5)));
+    assert!(fits(log_id(7), log_id(5), log_id(9)));
+    assert!(!fits(log_id(4), log_id(5), log_id(9)), "the log is compacted past the state");
+    assert!(!fits(log_id(10), log_id(5), log_id(9)), "the state is ahead of the log");
 }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::{Entry, Id};
 use crate::BadBytes;
 use crate::collection::members::take_blob;
-use crate::collection::pages::{Part, Stored};
+use crate::collection::pages::{Stored, TreeItem};
 use crate::encoding::{Cursor, put_blob, put_varint};
 
 /// Redis' `stream-node-max-entries`: the entries per block, including deleted ones.
@@ -40,7 +40,8 @@ impl Block {
         // The listpack's 6-byte header and terminator; the counts of entries, deletions and fields;
         // and a zero.
         const FRAME: usize = 7 + 4 * 2;
-        let bytes = FRAME + entry.words().step_by(2).map(|field| text_bytes(&field)).sum::<usize>();
+        let bytes = FRAME
+            + entry.fields_and_values().step_by(2).map(|field| text_bytes(&field)).sum::<usize>();
         let (id, fields) = (entry.id, fields(entry));
         let mut block = Self { first: id, last: id, live: 0, deleted: 0, bytes, fields };
         block.add(entry);
@@ -53,13 +54,13 @@ impl Block {
     }
 
     pub(super) fn add(&mut self, entry: &Entry) {
-        let count = entry.words().count();
+        let count = entry.fields_and_values().count();
         let has_same_fields = self.fields == fields(entry);
         let words: usize = if has_same_fields {
-            entry.words().skip(1).step_by(2).map(|value| text_bytes(&value)).sum()
+            entry.fields_and_values().skip(1).step_by(2).map(|value| text_bytes(&value)).sum()
         } else {
             number_bytes(count as i64 / 2)
-                + entry.words().map(|word| text_bytes(&word)).sum::<usize>()
+                + entry.fields_and_values().map(|word| text_bytes(&word)).sum::<usize>()
         };
         let elements = if has_same_fields { count / 2 + 3 } else { count + 4 };
         let difference =
@@ -74,7 +75,7 @@ impl Block {
     }
 }
 
-impl Part for Block {
+impl TreeItem for Block {
     fn bytes(&self) -> usize {
         self.fields.len() + 24
     }
@@ -103,7 +104,7 @@ impl Stored for Block {
 /// Returns the length-prefixed field names of an entry.
 fn fields(entry: &Entry) -> Bytes {
     let mut fields = Vec::new();
-    entry.words().step_by(2).for_each(|field| put_blob(&mut fields, &field));
+    entry.fields_and_values().step_by(2).for_each(|field| put_blob(&mut fields, &field));
     fields.into()
 }
 
@@ -122,7 +123,7 @@ fn number_bytes(number: i64) -> usize {
 /// Returns the size of a string in a listpack. Inexact above [`BYTES_MAX`], where the block is full
 /// anyway.
 fn text_bytes(text: &[u8]) -> usize {
-    if let Some(number) = number(text) {
+    if let Some(number) = parse_canonical(text) {
         return number_bytes(number);
     }
     let bytes = text.len() + if text.len() < 64 { 1 } else { 2 };
@@ -130,7 +131,7 @@ fn text_bytes(text: &[u8]) -> usize {
 }
 
 /// Parses an integer in canonical decimal form.
-fn number(text: &[u8]) -> Option<i64> {
+fn parse_canonical(text: &[u8]) -> Option<i64> {
     const DIGITS_MAX: usize = 20;
     let text = std::str::from_utf8(text).ok().filter(|text| text.len() <= DIGITS_MAX)?;
     text.parse().ok().filter(|number: &i64| number.to_string() == text)

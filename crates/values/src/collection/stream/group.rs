@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::Id;
 use crate::BadBytes;
 use crate::collection::members::take_blob;
-use crate::collection::pages::Part;
+use crate::collection::pages::TreeItem;
 use crate::collection::tree::Tree;
 use crate::encoding::{Cursor, put_blob, put_varint};
 
@@ -37,7 +37,7 @@ pub struct Pending {
     /// The name of the consumer that owns the entry.
     pub consumer: Bytes,
     /// The log time of the last delivery.
-    pub given: u64,
+    pub delivered_at: u64,
     /// The delivery count.
     pub delivery_count: i64,
 }
@@ -53,25 +53,25 @@ pub struct Consumer {
     pub pending: Tree<Id>,
 }
 
-impl Part for Group {
+impl TreeItem for Group {
     fn bytes(&self) -> usize {
         0
     }
 }
 
-impl Part for Consumer {
+impl TreeItem for Consumer {
     fn bytes(&self) -> usize {
         0
     }
 }
 
-impl Part for Pending {
+impl TreeItem for Pending {
     fn bytes(&self) -> usize {
         0
     }
 }
 
-impl Part for Id {
+impl TreeItem for Id {
     fn bytes(&self) -> usize {
         0
     }
@@ -103,20 +103,20 @@ impl Group {
 
     /// Looks up a consumer by name.
     pub fn consumer(&self, name: &[u8]) -> Option<&Consumer> {
-        self.consumers.get(self.consumer_place(name)).filter(|consumer| consumer.name == name)
+        self.consumers.get(self.consumer_index(name)).filter(|consumer| consumer.name == name)
     }
 
     /// Looks up a pending entry by id.
     pub fn get(&self, id: Id) -> Option<&Pending> {
-        self.pending.get(self.place(id)).filter(|pending| pending.id == id)
+        self.pending.get(self.pending_index(id)).filter(|pending| pending.id == id)
     }
 
     /// Returns the index of the first pending entry at or after `id`.
-    pub fn place(&self, id: Id) -> usize {
+    pub fn pending_index(&self, id: Id) -> usize {
         self.pending.partition_point(|pending| pending.id < id)
     }
 
-    fn consumer_place(&self, name: &[u8]) -> usize {
+    fn consumer_index(&self, name: &[u8]) -> usize {
         self.consumers.partition_point(|consumer| consumer.name < name)
     }
 
@@ -125,25 +125,25 @@ impl Group {
         let is_new = self.consumer(name).is_none();
         if is_new {
             let name = Bytes::copy_from_slice(name);
-            let at = self.consumer_place(&name);
+            let at = self.consumer_index(&name);
             self.consumers.insert(at, Consumer { name, seen: now, pending: Tree::default() });
         }
         is_new
     }
 
     /// Updates a consumer's seen time, creating the consumer if needed.
-    pub fn see(&mut self, name: &[u8], now: u64) {
+    pub fn touch_consumer(&mut self, name: &[u8], now: u64) {
         if !self.create_consumer(name, now) {
-            self.consumers.change(self.consumer_place(name), |consumer| consumer.seen = now);
+            self.consumers.update(self.consumer_index(name), |consumer| consumer.seen = now);
         }
     }
 
     /// Removes a consumer and its pending entries, and returns their number.
     pub fn remove_consumer(&mut self, name: &[u8]) -> usize {
         let Some(consumer) = self.consumer(name).cloned() else { return 0 };
-        self.consumers.remove(self.consumer_place(name));
+        self.consumers.remove(self.consumer_index(name));
         for id in consumer.pending.iter() {
-            self.pending.remove(self.place(*id));
+            self.pending.remove(self.pending_index(*id));
         }
         consumer.pending.len()
     }
@@ -154,11 +154,11 @@ impl Group {
         let previous = self.get(id).map(|previous| previous.consumer.clone());
         if previous.as_ref() != Some(&pending.consumer) {
             if let Some(previous) = &previous {
-                self.change_ids(previous, id, |ids, at| ids.remove(at));
+                self.update_ids(previous, id, |ids, at| ids.remove(at));
             }
-            self.change_ids(&pending.consumer, id, |ids, at| ids.insert(at, id));
+            self.update_ids(&pending.consumer, id, |ids, at| ids.insert(at, id));
         }
-        let at = self.place(id);
+        let at = self.pending_index(id);
         match previous {
             Some(_) => drop(self.pending.replace(at, pending)),
             None => self.pending.insert(at, pending),
@@ -170,19 +170,19 @@ impl Group {
         let Some(consumer) = self.get(id).map(|pending| pending.consumer.clone()) else {
             return false;
         };
-        self.pending.remove(self.place(id));
-        self.change_ids(&consumer, id, |ids, at| ids.remove(at));
+        self.pending.remove(self.pending_index(id));
+        self.update_ids(&consumer, id, |ids, at| ids.remove(at));
         true
     }
 
     /// Calls `change` with a consumer's pending ids and the position of `id` among them.
-    fn change_ids<R>(
+    fn update_ids<R>(
         &mut self,
         consumer: &[u8],
         id: Id,
         change: impl FnOnce(&mut Tree<Id>, usize) -> R,
     ) -> Option<R> {
-        self.consumers.change(self.consumer_place(consumer), |consumer| {
+        self.consumers.update(self.consumer_index(consumer), |consumer| {
             let at = consumer.pending.partition_point(|other| *other < id);
             change(&mut consumer.pending, at)
         })
@@ -205,8 +205,8 @@ impl Group {
         put_varint(out, self.pending.len() as u64);
         for pending in self.pending.iter() {
             pending.id.put(out);
-            put_varint(out, self.consumer_place(&pending.consumer) as u64);
-            put_varint(out, pending.given);
+            put_varint(out, self.consumer_index(&pending.consumer) as u64);
+            put_varint(out, pending.delivered_at);
             put_varint(out, pending.delivery_count.cast_unsigned());
         }
     }
@@ -229,12 +229,7 @@ impl Group {
                 .ok_or_else(|| BadBytes::new("stream: pending entry without a consumer"))?;
             ids.push(id);
             let (delivered_at, delivery_count) = (cursor.varint()?, cursor.varint()?.cast_signed());
-            pending.push(Pending {
-                id,
-                consumer: consumer.clone(),
-                given: delivered_at,
-                delivery_count,
-            });
+            pending.push(Pending { id, consumer: consumer.clone(), delivered_at, delivery_count });
         }
         let consumer = |(name, seen, ids): (Bytes, u64, Vec<Id>)| Consumer {
             name,

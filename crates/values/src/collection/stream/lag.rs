@@ -12,7 +12,7 @@ impl Stream {
         let read = match group.read {
             _ if self.added == 0 => Some(0),
             Some(read) if !self.has_gap_from(group.last) => Some(read),
-            _ => self.number(group.last),
+            _ => self.ordinal(group.last),
         };
         read.map(|read| self.added.cast_signed().wrapping_sub(read))
     }
@@ -22,13 +22,13 @@ impl Stream {
         group.read = match group.read {
             Some(read) if !self.has_gap_from(id) => Some(read.wrapping_add(1)),
             read if self.added == 0 => read,
-            _ => self.number(id),
+            _ => self.ordinal(id),
         };
         group.last = id;
     }
 
     /// Returns an entry's one-based ordinal, or `None` if it is unknown.
-    pub(crate) fn number(&self, id: Id) -> Option<i64> {
+    pub(crate) fn ordinal(&self, id: Id) -> Option<i64> {
         let added = self.added.cast_signed();
         let Some(first) = self.first() else { return (id <= self.last).then_some(added) };
         if id == self.last {

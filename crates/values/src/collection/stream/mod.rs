@@ -16,7 +16,7 @@ pub use self::group::{Consumer, Group, Pending};
 pub use self::id::Id;
 pub use self::pending_parts::PENDING_PARTS;
 use super::members::take_blob;
-use super::pages::{Paged, Pages, Part, Stored};
+use super::pages::{Paged, Pages, Stored, TreeItem};
 use super::tree::{Items, Tree};
 use super::{Collection, FormLimits, Typed};
 use crate::encoding::{Cursor, put_blob, put_varint};
@@ -57,7 +57,7 @@ pub struct Entry {
 
 impl Entry {
     /// Iterates over the alternating fields and values.
-    pub fn words(&self) -> impl Iterator<Item = Bytes> {
+    pub fn fields_and_values(&self) -> impl Iterator<Item = Bytes> {
         let mut cursor = Cursor::new(&self.body);
         std::iter::from_fn(move || take_blob(&mut cursor, &self.body).ok())
     }
@@ -106,7 +106,7 @@ impl Stream {
     }
 
     /// Returns the id of the last entry.
-    pub fn top(&self) -> Option<Id> {
+    pub fn last_entry_id(&self) -> Option<Id> {
         self.entries.get(self.len().checked_sub(1)?).map(|entry| entry.id)
     }
 
@@ -132,7 +132,7 @@ impl Stream {
         let bytes = pairs.iter().map(|(field, value)| field.len() + value.len()).sum();
         let last = self.blocks.len().checked_sub(1);
         match last.filter(|at| self.blocks.get(*at).is_some_and(|block| block.has_room(bytes))) {
-            Some(at) => drop(self.blocks.change(at, |block| block.add(&entry))),
+            Some(at) => drop(self.blocks.update(at, |block| block.add(&entry))),
             None => self.blocks.push(Block::new(&entry)),
         }
         self.bytes += entry.body.len();
@@ -173,7 +173,7 @@ impl Stream {
             };
             let part = total - entries;
             if part > 0 {
-                self.blocks.change(0, |block| {
+                self.blocks.update(0, |block| {
                     (block.live, block.deleted) = (block.live - part, block.deleted + part);
                 });
             }
@@ -191,7 +191,7 @@ impl Stream {
         }
         self.remove(at..at + 1);
         let block = self.blocks.partition_point(|block| block.first <= id) - 1;
-        let left = self.blocks.change(block, |block| {
+        let left = self.blocks.update(block, |block| {
             (block.live, block.deleted) = (block.live - 1, block.deleted + 1);
             block.live
         });
@@ -209,7 +209,7 @@ impl Stream {
 
     /// Returns a copy of the named group. Write changes back with [`Stream::set_group`].
     pub fn group(&self, name: &[u8]) -> Option<Group> {
-        self.groups.get(self.group_place(name)).filter(|group| group.name == name).cloned()
+        self.groups.get(self.group_index(name)).filter(|group| group.name == name).cloned()
     }
 
     /// Drops all consumers and their pending entries.
@@ -221,7 +221,7 @@ impl Stream {
 
     /// Adds a group, or replaces the one with the same name.
     pub fn set_group(&mut self, group: Group) {
-        let at = self.group_place(&group.name);
+        let at = self.group_index(&group.name);
         match self.groups.get(at) {
             Some(existing) if existing.name == group.name => drop(self.groups.replace(at, group)),
             _ => self.groups.insert(at, group),
@@ -232,12 +232,12 @@ impl Stream {
     pub fn remove_group(&mut self, name: &[u8]) -> bool {
         let exists = self.group(name).is_some();
         if exists {
-            self.groups.remove(self.group_place(name));
+            self.groups.remove(self.group_index(name));
         }
         exists
     }
 
-    fn group_place(&self, name: &[u8]) -> usize {
+    fn group_index(&self, name: &[u8]) -> usize {
         self.groups.partition_point(|group| group.name < name)
     }
 
@@ -282,10 +282,12 @@ impl Collection for Stream {
 
     fn bytes(&self) -> usize {
         /// The approximate encoding overhead per entry or pending entry.
-        const EACH: usize = 16;
-        let groups =
-            self.groups.iter().map(|group| group.name.len() + EACH * group.pending().len());
-        self.bytes + EACH * self.entries.len() + groups.sum::<usize>()
+        const ENTRY_OVERHEAD: usize = 16;
+        let groups = self
+            .groups
+            .iter()
+            .map(|group| group.name.len() + ENTRY_OVERHEAD * group.pending().len());
+        self.bytes + ENTRY_OVERHEAD * self.entries.len() + groups.sum::<usize>()
     }
 
     fn is_large(&self) -> bool {
@@ -333,7 +335,7 @@ impl Collection for Stream {
                 return false;
             }
             let entries = self.entries.range(first..at);
-            bytes += entries.map(Part::bytes).sum::<usize>();
+            bytes += entries.map(TreeItem::bytes).sum::<usize>();
             let fits = first == start || bytes <= bytes_max;
             end = if fits { at } else { end };
             fits
@@ -369,15 +371,15 @@ impl Typed for Stream {
         let mut previous = Id::ZERO;
         for _ in 0..cursor.varint()? {
             let block = Block::take(&mut cursor, encoded)?;
-            is_in_order(previous < block.first)?;
+            check_order(previous < block.first)?;
             for _ in 0..block.live {
                 let entry = take_entry(&mut cursor, encoded, block.first)?;
-                is_in_order(previous < entry.id)?;
+                check_order(previous < entry.id)?;
                 previous = entry.id;
                 bytes += entry.body.len();
                 entries.push(entry);
             }
-            is_in_order(previous <= block.last)?;
+            check_order(previous <= block.last)?;
             previous = block.last;
             blocks.push(block);
         }
@@ -419,7 +421,7 @@ fn take_groups(cursor: &mut Cursor<'_>, encoded: &Bytes) -> Result<Tree<Group>, 
     (0..count).map(|_| Group::take(cursor, encoded)).collect()
 }
 
-impl Part for Entry {
+impl TreeItem for Entry {
     fn bytes(&self) -> usize {
         self.body.len() + 12
     }
@@ -441,7 +443,7 @@ impl Stored for Entry {
     }
 }
 
-fn is_in_order(is_ordered: bool) -> Result<(), BadBytes> {
+fn check_order(is_ordered: bool) -> Result<(), BadBytes> {
     is_ordered.then_some(()).ok_or_else(|| BadBytes::new("stream: ids out of order"))
 }
 

@@ -51,7 +51,7 @@ impl Stream {
             let Some(mut group) = self.group(&slice.name) else { continue };
             for pending in slice.pending().iter() {
                 // The first part has brought the consumers, unless the input is malformed.
-                group.create_consumer(&pending.consumer, pending.given);
+                group.create_consumer(&pending.consumer, pending.delivered_at);
                 group.set(pending.clone());
             }
             self.set_group(group);

@@ -8,17 +8,17 @@ use super::Node;
 /// A pointer to a node, which may still have to be loaded from its page.
 #[derive(Clone, Debug)]
 pub(in crate::collection) enum Link<T> {
-    Read(Arc<Node<T>>),
+    Loaded(Arc<Node<T>>),
     /// A lazily loaded node. Shared between copies of the tree, so that its page is read only once.
-    Unread(Arc<Unread<T>>),
+    Lazy(Arc<LazyNode<T>>),
 }
 
-/// See [`Link::Unread`].
+/// See [`Link::Lazy`].
 #[derive(Debug)]
-pub(in crate::collection) struct Unread<T> {
+pub(in crate::collection) struct LazyNode<T> {
     node: OnceLock<Arc<Node<T>>>,
     node_ref: NodeRef,
-    reader: Arc<dyn Reader<T>>,
+    reader: Arc<dyn LoadNode<T>>,
 }
 
 /// A reference to a node's page.
@@ -33,32 +33,32 @@ pub(in crate::collection) struct NodeRef {
 }
 
 /// A loader of nodes.
-pub(in crate::collection) trait Reader<T>: Debug + Send + Sync {
+pub(in crate::collection) trait LoadNode<T>: Debug + Send + Sync {
     /// Loads a node. Returns an empty leaf if its page cannot be read.
     fn read(self: Arc<Self>, node_ref: NodeRef) -> Node<T>;
 }
 
 impl<T: Clone> Link<T> {
-    pub(in crate::collection) fn unread(node_ref: NodeRef, reader: Arc<dyn Reader<T>>) -> Self {
-        Self::Unread(Arc::new(Unread { node: OnceLock::new(), node_ref, reader }))
+    pub(in crate::collection) fn lazy(node_ref: NodeRef, reader: Arc<dyn LoadNode<T>>) -> Self {
+        Self::Lazy(Arc::new(LazyNode { node: OnceLock::new(), node_ref, reader }))
     }
 
     pub(in crate::collection) fn get(&self) -> &Arc<Node<T>> {
         match self {
-            Self::Read(node) => node,
-            Self::Unread(unread) => unread
+            Self::Loaded(node) => node,
+            Self::Lazy(unread) => unread
                 .node
                 .get_or_init(|| Arc::new(Arc::clone(&unread.reader).read(unread.node_ref))),
         }
     }
 
     /// Returns the node for modification, cloning it first if it is shared.
-    pub(in crate::collection) fn own(&mut self) -> &mut Node<T> {
+    pub(in crate::collection) fn make_mut(&mut self) -> &mut Node<T> {
         let loaded = Arc::clone(self.get());
-        *self = Self::Read(loaded);
+        *self = Self::Loaded(loaded);
         match self {
-            Self::Read(node) => Arc::make_mut(node),
-            Self::Unread(_) => unreachable!("the node was just loaded"),
+            Self::Loaded(node) => Arc::make_mut(node),
+            Self::Lazy(_) => unreachable!("the node was just loaded"),
         }
     }
 

@@ -28,15 +28,15 @@ pub(super) const LEAF_BYTES: usize = 8 << 10;
 
 /// The location of a collection's pages: their generation and edition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Home {
+pub struct PageLocation {
     /// The generation, which identifies the pages within the slot.
-    pub life: u64,
+    pub generation: u64,
     /// The key's version when its pages were last written.
     pub(crate) edition: u64,
 }
 
 /// An item of a tree.
-pub trait Part: Clone {
+pub trait TreeItem: Clone {
     /// Returns the item's approximate size in a page.
     fn bytes(&self) -> usize;
 
@@ -52,7 +52,7 @@ pub trait Part: Clone {
 pub struct Tree<T> {
     pub(super) root: Child<T>,
     /// The location of the tree's pages, if it has any.
-    pub(super) location: Option<Home>,
+    pub(super) location: Option<PageLocation>,
     /// The next page number to allocate.
     pub(super) next_page: u64,
     /// The pages of removed nodes, to be deleted.
@@ -78,7 +78,7 @@ pub(super) struct Child<T> {
     pub(super) rank: Rank,
 }
 
-/// The rank of a subtree's first item ([`Part::rank`]), cached in the parent so that searches need
+/// The rank of a subtree's first item ([`TreeItem::rank`]), cached in the parent so that searches need
 /// not chase pointers. It is filled in lazily, because pages don't store their children's ranks.
 #[derive(Debug)]
 pub(super) struct Rank(AtomicU64);
@@ -105,13 +105,13 @@ impl Clone for Rank {
 
 impl<T> Default for Tree<T> {
     fn default() -> Self {
-        let node = Link::Read(Arc::new(Node::Leaf(Vec::new())));
-        Self::of(Child { count: 0, node, mark: PageMark::default(), rank: Rank::default() })
+        let node = Link::Loaded(Arc::new(Node::Leaf(Vec::new())));
+        Self::from_root(Child { count: 0, node, mark: PageMark::default(), rank: Rank::default() })
     }
 }
 
 impl<T> Tree<T> {
-    fn of(root: Child<T>) -> Self {
+    fn from_root(root: Child<T>) -> Self {
         Self {
             root,
             location: None,
@@ -123,7 +123,7 @@ impl<T> Tree<T> {
     }
 }
 
-impl<T: Part> Tree<T> {
+impl<T: TreeItem> Tree<T> {
     pub fn len(&self) -> usize {
         self.root.count
     }
@@ -193,12 +193,12 @@ impl<T: Part> Tree<T> {
 
     /// Replaces the item at `at`, and returns the old one.
     pub(crate) fn replace(&mut self, at: usize, item: T) -> Option<T> {
-        self.change(at, |existing| std::mem::replace(existing, item))
+        self.update(at, |existing| std::mem::replace(existing, item))
     }
 
     /// Calls `change` with the item at `at`, and returns its result, or `None` if the index is out
     /// of bounds.
-    pub(crate) fn change<R>(&mut self, at: usize, change: impl FnOnce(&mut T) -> R) -> Option<R> {
+    pub(crate) fn update<R>(&mut self, at: usize, change: impl FnOnce(&mut T) -> R) -> Option<R> {
         self.edit(at, false, |items, index| items.get_mut(index).map(change))
     }
 
@@ -209,10 +209,10 @@ impl<T: Part> Tree<T> {
         edit: impl FnOnce(&mut Vec<T>, usize) -> R,
     ) -> R {
         let has_new_nodes = &mut self.has_new_nodes;
-        let (result, right) = self.root.change(|node| node.edit(at, inserts, edit, has_new_nodes));
+        let (result, right) = self.root.update(|node| node.edit(at, inserts, edit, has_new_nodes));
         if let Some(right) = right {
             let left = std::mem::take(&mut self.root);
-            self.root = Child::of(Node::Inner(vec![left, right]));
+            self.root = Child::from_node(Node::Inner(vec![left, right]));
         }
         result
     }
@@ -220,7 +220,7 @@ impl<T: Part> Tree<T> {
     /// Removes the item at `at`.
     pub(crate) fn remove(&mut self, at: usize) -> Option<T> {
         let freed_pages = &mut self.freed_pages;
-        let item = self.root.change(|node| node.remove(at, freed_pages));
+        let item = self.root.update(|node| node.remove(at, freed_pages));
         // Collapse the root while it has at most one child.
         while let Node::Inner(children) = &**self.root.node.get() {
             let only = match children.as_slice() {
@@ -261,10 +261,10 @@ impl<T> Default for Child<T> {
     }
 }
 
-impl<T: Part> Child<T> {
-    pub(super) fn of(node: Node<T>) -> Self {
+impl<T: TreeItem> Child<T> {
+    pub(super) fn from_node(node: Node<T>) -> Self {
         let (count, rank) = (node.count(), node.rank());
-        Self { count, node: Link::Read(Arc::new(node)), mark: PageMark::default(), rank }
+        Self { count, node: Link::Loaded(Arc::new(node)), mark: PageMark::default(), rank }
     }
 
     fn rank(&self) -> u64 {
@@ -272,16 +272,16 @@ impl<T: Part> Child<T> {
         if cached != Rank::UNKNOWN {
             return cached;
         }
-        let rank = self.node.get().first().map_or(Rank::UNKNOWN, Part::rank);
+        let rank = self.node.get().first().map_or(Rank::UNKNOWN, TreeItem::rank);
         self.rank.0.store(rank, Ordering::Relaxed);
         rank
     }
 
-    fn change<R>(&mut self, change: impl FnOnce(&mut Node<T>) -> R) -> R {
-        let node = self.node.own();
+    fn update<R>(&mut self, change: impl FnOnce(&mut Node<T>) -> R) -> R {
+        let node = self.node.make_mut();
         let result = change(node);
         (self.count, self.rank) = (node.count(), node.rank());
-        self.mark.changes();
+        self.mark.mark_dirty();
         result
     }
 
@@ -292,7 +292,7 @@ impl<T: Part> Child<T> {
     }
 }
 
-impl<T: Part> Node<T> {
+impl<T: TreeItem> Node<T> {
     pub(super) fn count(&self) -> usize {
         match self {
             Self::Leaf(items) => items.len(),
@@ -327,7 +327,7 @@ impl<T: Part> Node<T> {
     }
 
     /// Returns whether the node is underfull, and thus a candidate for merging.
-    fn is_thin(&self) -> bool {
+    fn is_underfull(&self) -> bool {
         self.width() < WIDTH / 4
     }
 
@@ -342,7 +342,7 @@ impl<T: Part> Node<T> {
     /// Returns the total size of a leaf's items, or 0 for an interior node.
     fn bytes(&self) -> usize {
         match self {
-            Self::Leaf(items) => items.iter().map(Part::bytes).sum(),
+            Self::Leaf(items) => items.iter().map(TreeItem::bytes).sum(),
             Self::Inner(_) => 0,
         }
     }
@@ -355,7 +355,7 @@ impl<T: Part> Node<T> {
                 Self::Leaf(items) => return (items, at),
                 Self::Inner(children) => {
                     let index;
-                    (index, at) = place_of(children, at);
+                    (index, at) = locate_child(children, at);
                     node = children[index].node.get();
                 }
             }
@@ -374,22 +374,22 @@ impl<T: Part> Node<T> {
         match self {
             Self::Leaf(items) => {
                 let result = edit(items, at);
-                let right = split(items, at).or_else(|| split_heavy(items));
+                let right = split(items, at).or_else(|| split_oversized(items));
                 *has_new_nodes |= right.is_some();
-                (result, right.map(|items| Child::of(Self::Leaf(items))))
+                (result, right.map(|items| Child::from_node(Self::Leaf(items))))
             }
             Self::Inner(children) => {
                 // At a boundary, append to the left child instead of prepending to the right one.
                 let before = usize::from(inserts && at > 0);
-                let (index, offset) = place_of(children, at - before);
+                let (index, offset) = locate_child(children, at - before);
                 let offset = offset + before;
                 let (result, sibling) =
-                    children[index].change(|node| node.edit(offset, inserts, edit, has_new_nodes));
+                    children[index].update(|node| node.edit(offset, inserts, edit, has_new_nodes));
                 let right = sibling.and_then(|sibling| {
                     children.insert(index + 1, sibling);
                     split(children, index + 1)
                 });
-                (result, right.map(|children| Child::of(Self::Inner(children))))
+                (result, right.map(|children| Child::from_node(Self::Inner(children))))
             }
         }
     }
@@ -399,12 +399,12 @@ impl<T: Part> Node<T> {
         match self {
             Self::Leaf(items) => (at < items.len()).then(|| items.remove(at)),
             Self::Inner(children) => {
-                let (index, offset) = place_of(children, at);
-                let item = children[index].change(|node| node.remove(offset, freed_pages));
+                let (index, offset) = locate_child(children, at);
+                let item = children[index].update(|node| node.remove(offset, freed_pages));
                 if children[index].count == 0 {
                     freed_pages.extend(children.remove(index).mark.page());
-                } else if children[index].node.get().is_thin() {
-                    join(children, index, freed_pages);
+                } else if children[index].node.get().is_underfull() {
+                    merge_siblings(children, index, freed_pages);
                 }
                 item
             }
@@ -413,7 +413,7 @@ impl<T: Part> Node<T> {
 }
 
 /// Returns the child that contains index `at`, or else the last child, and the offset in it.
-fn place_of<T>(children: &[Child<T>], mut at: usize) -> (usize, usize) {
+fn locate_child<T>(children: &[Child<T>], mut at: usize) -> (usize, usize) {
     for (index, child) in children[..children.len() - 1].iter().enumerate() {
         if at < child.count {
             return (index, at);
@@ -433,8 +433,8 @@ fn split<P>(entries: &mut Vec<P>, at: usize) -> Option<Vec<P>> {
 }
 
 /// Splits a leaf whose items are too large, and returns the right part.
-fn split_heavy<T: Part>(items: &mut Vec<T>) -> Option<Vec<T>> {
-    let bytes: usize = items.iter().map(Part::bytes).sum();
+fn split_oversized<T: TreeItem>(items: &mut Vec<T>) -> Option<Vec<T>> {
+    let bytes: usize = items.iter().map(TreeItem::bytes).sum();
     if bytes <= LEAF_BYTES || items.len() < 2 {
         return None;
     }
@@ -447,7 +447,11 @@ fn split_heavy<T: Part>(items: &mut Vec<T>) -> Option<Vec<T>> {
 }
 
 /// Merges an underfull node with a neighbour, if the result is small enough.
-fn join<T: Part>(children: &mut Vec<Child<T>>, index: usize, freed_pages: &mut Vec<u64>) {
+fn merge_siblings<T: TreeItem>(
+    children: &mut Vec<Child<T>>,
+    index: usize,
+    freed_pages: &mut Vec<u64>,
+) {
     let left = index.min(children.len().saturating_sub(2));
     let Some([left_child, right_child]) = children.get_mut(left..left + 2) else { return };
     let (left_node, right_node) = (left_child.node.get(), right_child.node.get());
@@ -459,7 +463,7 @@ fn join<T: Part>(children: &mut Vec<Child<T>>, index: usize, freed_pages: &mut V
     }
     let right = std::mem::take(right_child);
     freed_pages.extend(right.mark.page());
-    left_child.change(|node| match (node, right.node.into_node()) {
+    left_child.update(|node| match (node, right.node.into_node()) {
         (Node::Leaf(items), Node::Leaf(others)) => items.extend(others),
         (Node::Inner(children), Node::Inner(others)) => children.extend(others),
         _ => unreachable!("siblings have the same height"),
@@ -467,7 +471,7 @@ fn join<T: Part>(children: &mut Vec<Child<T>>, index: usize, freed_pages: &mut V
     children.remove(left + 1);
 }
 
-impl<T: Part> FromIterator<T> for Tree<T> {
+impl<T: TreeItem> FromIterator<T> for Tree<T> {
     fn from_iter<I: IntoIterator<Item = T>>(items: I) -> Self {
         let mut items = items.into_iter().peekable();
         let mut nodes = Vec::new();
@@ -481,17 +485,17 @@ impl<T: Part> FromIterator<T> for Tree<T> {
             }) {
                 leaf.push(item);
             }
-            nodes.push(Child::of(Node::Leaf(leaf)));
+            nodes.push(Child::from_node(Node::Leaf(leaf)));
         }
         while nodes.len() > 1 {
             let mut lower = nodes.into_iter().peekable();
             nodes = Vec::new();
             while lower.peek().is_some() {
                 let children = lower.by_ref().take(WIDTH).collect();
-                nodes.push(Child::of(Node::Inner(children)));
+                nodes.push(Child::from_node(Node::Inner(children)));
             }
         }
-        nodes.pop().map(Self::of).unwrap_or_default()
+        nodes.pop().map(Self::from_root).unwrap_or_default()
     }
 }
 
@@ -506,7 +510,7 @@ pub struct Items<'a, T> {
     back: &'a [T],
 }
 
-impl<'a, T: Part> Iterator for Items<'a, T> {
+impl<'a, T: TreeItem> Iterator for Items<'a, T> {
     type Item = &'a T;
 
     fn next(&mut self) -> Option<&'a T> {
@@ -528,7 +532,7 @@ impl<'a, T: Part> Iterator for Items<'a, T> {
     }
 }
 
-impl<T: Part> DoubleEndedIterator for Items<'_, T> {
+impl<T: TreeItem> DoubleEndedIterator for Items<'_, T> {
     fn next_back(&mut self) -> Option<Self::Item> {
         if self.range.is_empty() {
             return None;
@@ -544,23 +548,23 @@ impl<T: Part> DoubleEndedIterator for Items<'_, T> {
     }
 }
 
-impl<T: Part> ExactSizeIterator for Items<'_, T> {}
+impl<T: TreeItem> ExactSizeIterator for Items<'_, T> {}
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     /// A simple pseudorandom generator.
-    struct Choice(u64);
+    struct Rng(u64);
 
-    impl Choice {
+    impl Rng {
         fn below(&mut self, end: usize) -> usize {
             self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(99);
             (self.0 >> 33) as usize % end.max(1)
         }
     }
 
-    impl Part for u32 {
+    impl TreeItem for u32 {
         fn bytes(&self) -> usize {
             4
         }
@@ -575,7 +579,7 @@ mod tests {
     #[test]
     fn matches_vec_model_and_preserves_clones() {
         for seed in 0..20 {
-            let mut rng = Choice(seed);
+            let mut rng = Rng(seed);
             let (mut tree, mut model) = (Tree::default(), Vec::new());
             let mut copies = Vec::new();
             for step in 0..3000_u32 {
@@ -607,7 +611,7 @@ mod tests {
 
     #[test]
     fn iterates_and_removes_ranges() {
-        let mut rng = Choice(5);
+        let mut rng = Rng(5);
         for length in [0, 1, 31, 32, 33, 700, 5000] {
             let model: Vec<u32> = (0..length).collect();
             let tree: Tree<u32> = model.iter().copied().collect();

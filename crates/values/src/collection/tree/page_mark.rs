@@ -9,10 +9,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 #[derive(Debug)]
 pub(in crate::collection) struct PageMark(AtomicU64);
 
-const CHANGED: u64 = 1;
+const DIRTY: u64 = 1;
 
 impl PageMark {
-    pub(in crate::collection) fn written(page: u64) -> Self {
+    pub(in crate::collection) fn clean(page: u64) -> Self {
         Self(AtomicU64::new(page << 1))
     }
 
@@ -24,22 +24,22 @@ impl PageMark {
         Some(self.get() >> 1).filter(|page| *page > 0)
     }
 
-    pub(in crate::collection) fn changes(&mut self) {
-        *self.0.get_mut() |= CHANGED;
+    pub(in crate::collection) fn mark_dirty(&mut self) {
+        *self.0.get_mut() |= DIRTY;
     }
 
-    pub(in crate::collection) fn is_changed(&self) -> bool {
-        self.get() & CHANGED > 0
+    pub(in crate::collection) fn is_dirty(&self) -> bool {
+        self.get() & DIRTY > 0
     }
 
-    pub(in crate::collection) fn write(&self, page: u64) {
+    pub(in crate::collection) fn mark_clean(&self, page: u64) {
         self.0.store(page << 1, Ordering::Relaxed);
     }
 }
 
 impl Default for PageMark {
     fn default() -> Self {
-        Self(AtomicU64::new(CHANGED))
+        Self(AtomicU64::new(DIRTY))
     }
 }
 

@@ -82,18 +82,18 @@ impl Content {
         self.lost.append(&mut self.dirty);
     }
 
-    pub(super) fn sync_everything(&mut self) {
+    pub(super) fn sync_all(&mut self) {
         self.lost.clear();
         self.sync();
     }
 
     pub(super) fn lose_unsynced(&mut self) {
-        self.settle(|_, old| old, |durable, _| durable);
+        self.resolve_unsynced(|_, old| old, |durable, _| durable);
     }
 
     pub(super) fn crash(&mut self, random: &mut SplitMix64) {
         let keep_length = random.below(2) == 0;
-        self.settle(
+        self.resolve_unsynced(
             |new, old| tear(new, old, random),
             |durable, current| if keep_length { current } else { durable },
         );
@@ -144,7 +144,7 @@ impl Content {
         &self.bytes[start..end]
     }
 
-    fn settle(
+    fn resolve_unsynced(
         &mut self,
         mut choose: impl FnMut(Vec<u8>, Vec<u8>) -> Vec<u8>,
         length: impl FnOnce(u64, u64) -> u64,

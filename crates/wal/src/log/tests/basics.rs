@@ -229,7 +229,7 @@ fn works_on_real_disk() {
     let mut expected = Groups::new();
     for boot in 0..3 {
         let (mut log, recovered) =
-            Log::open(RealDisk, &path, config_of_life(1 << 14, boot)).unwrap();
+            Log::open(RealDisk, &path, config_for_boot(1 << 14, boot)).unwrap();
         let recovered: Groups =
             recovered.into_iter().map(|(group, state)| (group, state.into())).collect();
         assert_eq!(recovered, expected);

@@ -17,7 +17,7 @@ fn torn_frame_discards_later_unsynced_frames() {
     let path = log.current.path.clone();
     let disk = disk.crash(Crash::KeepAll);
     disk.rot(&path, torn + 20, |bytes| bytes[..30].fill(0));
-    let (_, recovered) = open(&disk, config_of_life(1 << 16, 2)).unwrap();
+    let (_, recovered) = open(&disk, config_for_boot(1 << 16, 2)).unwrap();
     assert_eq!(recovered[&ONE].last(), 2);
 }
 
@@ -29,11 +29,11 @@ fn recovery_syncs_frames_from_page_cache() {
     log.write(&[(ONE, append(3..=4, 1))]).unwrap();
     // The process is killed before the sync, so the frame is only in the page cache.
     let disk = disk.crash(Crash::KeepAll);
-    let (_, recovered) = open(&disk, config_of_life(1 << 16, 2)).unwrap();
+    let (_, recovered) = open(&disk, config_for_boot(1 << 16, 2)).unwrap();
     assert_eq!(recovered[&ONE].last(), 4);
     // The restarted node acknowledges entry 4; then the power fails.
     let disk = disk.crash(Crash::LoseAll);
-    let (_, recovered) = open(&disk, config_of_life(1 << 16, 3)).unwrap();
+    let (_, recovered) = open(&disk, config_for_boot(1 << 16, 3)).unwrap();
     assert_eq!(recovered[&ONE].last(), 4);
 }
 
@@ -48,11 +48,11 @@ fn discarded_tail_does_not_reappear() {
     let path = log.current.path.clone();
     let disk = disk.crash(Crash::KeepAll);
     disk.rot(&path, torn + 20, |bytes| bytes[..30].fill(0));
-    let (mut log, recovered) = open(&disk, config_of_life(1 << 16, 2)).unwrap();
+    let (mut log, recovered) = open(&disk, config_for_boot(1 << 16, 2)).unwrap();
     assert_eq!(recovered[&ONE].last(), 2);
     log.update(&[(ONE, append(3..=3, 2))]).unwrap();
     let disk = disk.crash(Crash::LoseAll);
-    let (_, recovered) = open(&disk, config_of_life(1 << 16, 3)).unwrap();
+    let (_, recovered) = open(&disk, config_for_boot(1 << 16, 3)).unwrap();
     assert_eq!(recovered[&ONE].entries.last(), Some(&commands(3..=3, 2)[0]));
 }
 
@@ -72,7 +72,7 @@ fn ignores_stale_frames_in_recycled_segment() {
     log.update(&[(ONE, append(index + 1..=index + 1, 1))]).unwrap();
     log.write(&[(ONE, append(index + 2..=index + 2, 1))]).unwrap();
     let disk = disk.crash(Crash::LoseAll);
-    let (_, recovered) = open(&disk, config_of_life(SEGMENT, 2)).unwrap();
+    let (_, recovered) = open(&disk, config_for_boot(SEGMENT, 2)).unwrap();
     assert_eq!(recovered[&ONE].last(), index + 1);
 }
 
@@ -84,30 +84,30 @@ fn missing_sync_loses_data() {
     disk.set_sync_lies(true);
     log.update(&[(ONE, append(3..=4, 1))]).unwrap();
     let disk = disk.crash(Crash::LoseAll);
-    let (_, recovered) = open(&disk, config_of_life(1 << 16, 2)).unwrap();
+    let (_, recovered) = open(&disk, config_for_boot(1 << 16, 2)).unwrap();
     assert_eq!(recovered[&ONE].last(), 2, "the simulated disk does not lose what was not synced");
 }
 
 /// A driver of repeated random workloads, each ended by a random crash.
-struct Lives {
+struct CrashDriver {
     random: SplitMix64,
     /// The state after the last acknowledged batch, and after each later one.
     possible: Vec<Groups>,
 }
 
-impl Lives {
-    fn now(&self) -> &Groups {
+impl CrashDriver {
+    fn latest(&self) -> &Groups {
         self.possible.last().unwrap()
     }
 
-    fn update(&mut self) -> Vec<(GroupId, Update)> {
+    fn random_updates(&mut self) -> Vec<(GroupId, Update)> {
         let mut updates = Vec::new();
         for group in [ONE, TWO, SEVEN] {
             let quiet = group == SEVEN && self.random.below(20) > 0;
             if quiet || self.random.below(3) == 0 {
                 continue;
             }
-            let state = self.now().get(&group).cloned().unwrap_or_default();
+            let state = self.latest().get(&group).cloned().unwrap_or_default();
             let mut update = Update::default();
             let (last, term) = (state.last(), state.entries.last().map_or(1, |e| e.id.term.get()));
             let start = state.base.as_ref().map_or(0, |base| base.id.index.get());
@@ -139,12 +139,12 @@ impl Lives {
     }
 
     /// Runs one boot, and returns the disk after its crash.
-    fn live(&mut self, disk: SimDisk, boot: u64) -> SimDisk {
+    fn run_boot(&mut self, disk: SimDisk, boot: u64) -> SimDisk {
         if self.random.below(2) == 0 {
             let long = self.random.below(3) == 0;
             disk.cut_power_after(self.random.below(if long { 900 } else { 100 }));
         }
-        let opened = open(&disk, config_of_life(SEGMENT, boot));
+        let opened = open(&disk, config_for_boot(SEGMENT, boot));
         if let Err(OpenError::Corrupt(corruption)) = &opened {
             panic!("recovery rejected a valid log: {corruption}");
         }
@@ -155,7 +155,7 @@ impl Lives {
             };
             // Everything that `open` returns is durable.
             self.possible = vec![self.possible.swap_remove(position)];
-            self.work(&mut log);
+            self.run_workload(&mut log);
         }
         let crash = match self.random.below(4) {
             0 => Crash::LoseAll,
@@ -165,11 +165,11 @@ impl Lives {
         disk.crash(crash)
     }
 
-    fn work(&mut self, log: &mut Log<SimDisk>) {
+    fn run_workload(&mut self, log: &mut Log<SimDisk>) {
         let steps = if self.random.below(4) == 0 { 200 } else { 40 };
         for _ in 0..self.random.below(steps) {
-            let updates = self.update();
-            let next = model(self.now(), &updates);
+            let updates = self.random_updates();
+            let next = model(self.latest(), &updates);
             self.possible.push(next);
             let result = match self.random.below(10) {
                 0 => log.write(&updates),
@@ -192,17 +192,18 @@ impl Lives {
 #[test]
 fn survives_random_crashes() {
     for seed in 0..120 {
-        let mut driver = Lives { random: SplitMix64::new(seed), possible: vec![Groups::new()] };
+        let mut driver =
+            CrashDriver { random: SplitMix64::new(seed), possible: vec![Groups::new()] };
         let mut disk = SimDisk::new();
         for boot in 1..20 {
-            disk = driver.live(disk, boot);
+            disk = driver.run_boot(disk, boot);
         }
     }
 }
 
 /// Appends and compacts alongside an idle group, so that segments are copied forward, released and
 /// reused. Returns the acknowledged state, and the state including the last batch.
-fn churn_until_the_power_fails(disk: &SimDisk) -> (Groups, Groups) {
+fn churn_until_power_cut(disk: &SimDisk) -> (Groups, Groups) {
     let mut acknowledged = Groups::new();
     let Ok((mut log, _)) = open(disk, config(SEGMENT)) else {
         return (acknowledged.clone(), acknowledged);
@@ -237,9 +238,9 @@ fn survives_power_cut_at_every_operation() {
         for crash in [Crash::LoseAll, Crash::KeepAll, Crash::Seed(operations)] {
             let disk = SimDisk::new();
             disk.cut_power_after(operations);
-            let (acknowledged, next) = churn_until_the_power_fails(&disk);
+            let (acknowledged, next) = churn_until_power_cut(&disk);
             let disk = disk.crash(crash);
-            let (_, recovered) = match open(&disk, config_of_life(SEGMENT, 2)) {
+            let (_, recovered) = match open(&disk, config_for_boot(SEGMENT, 2)) {
                 Ok(opened) => opened,
                 Err(error) => panic!("after {operations} operations, {crash:?}: {error}"),
             };

@@ -10,7 +10,7 @@ use super::*;
 const SEGMENT: u64 = 3 * PAGE;
 
 /// A log with several segments and groups, and its expected contents.
-struct Victim {
+struct Fixture {
     disk: SimDisk,
     files: Vec<PathBuf>,
     expected: Groups,
@@ -19,7 +19,7 @@ struct Victim {
     exempt: Option<(Groups, PathBuf, Range<usize>)>,
 }
 
-fn victim(sealed: bool) -> Victim {
+fn build_fixture(sealed: bool) -> Fixture {
     let disk = SimDisk::new();
     let (mut log, _) = open(&disk, config(SEGMENT)).unwrap();
     let filler = "v".repeat(120);
@@ -54,17 +54,17 @@ fn victim(sealed: bool) -> Victim {
     let files = disk.files().into_iter().map(|file| file.0);
     let files = files.filter(|path| path.to_string_lossy().contains("segment-")).collect();
     let exempt = (!sealed).then_some((before, last.0, last.1));
-    Victim { disk: disk.crash(Crash::LoseAll), files, expected, exempt }
+    Fixture { disk: disk.crash(Crash::LoseAll), files, expected, exempt }
 }
 
 /// Returns what recovery would find, without creating a new segment.
-fn examine(disk: &SimDisk) -> Result<Groups, OpenError> {
+fn dry_run_recovery(disk: &SimDisk) -> Result<Groups, OpenError> {
     let mut scan = scan::scan(disk, directory(), 7, scan::Indexes::Ignored)?;
     for frame in &scan.tail {
         scan.groups.replay(frame.segment, frame.offset, frame.body.clone()).unwrap();
     }
     scan.groups.check().unwrap();
-    let recovered = scan.groups.recovered(&BTreeMap::new());
+    let recovered = scan.groups.finish_recovery(&BTreeMap::new());
     Ok(recovered.into_iter().map(|(group, state)| (group, state.into())).collect())
 }
 
@@ -75,7 +75,7 @@ struct Tally {
     exempt: usize,
 }
 
-impl Victim {
+impl Fixture {
     /// Applies `damage` to one file, checks the outcome of recovery, and restores the file.
     fn damage(
         &self,
@@ -92,7 +92,7 @@ impl Victim {
         }
         assert!(self.disk.overwrite(file, bytes));
         let name = file.file_name().unwrap().to_string_lossy();
-        match examine(&self.disk) {
+        match dry_run_recovery(&self.disk) {
             Ok(recovered) if recovered == self.expected => tally.complete += 1,
             Ok(recovered) => {
                 let Some((before, path, frame)) = &self.exempt else {
@@ -114,7 +114,7 @@ impl Victim {
     }
 
     /// Corrupts every used offset, and every 16th offset of the padding.
-    fn everywhere(&self, from: usize, step: usize) -> Tally {
+    fn damage_all_offsets(&self, from: usize, step: usize) -> Tally {
         let mut tally = Tally::default();
         // An unsealed log differs from a sealed one only at its end.
         let skip = if self.exempt.is_some() { self.files.len() - 2 } else { 0 };
@@ -139,19 +139,19 @@ impl Victim {
     }
 }
 
-fn at_every_offset(sealed: bool) -> Tally {
-    let fixture = victim(sealed);
-    assert_eq!(examine(&fixture.disk).unwrap(), fixture.expected);
+fn check_every_offset(sealed: bool) -> Tally {
+    let fixture = build_fixture(sealed);
+    assert_eq!(dry_run_recovery(&fixture.disk).unwrap(), fixture.expected);
     let next = AtomicUsize::new(0);
     const PARTS: usize = 4;
     let part = || {
-        let fixture = Victim {
+        let fixture = Fixture {
             disk: fixture.disk.fork(),
             files: fixture.files.clone(),
             expected: fixture.expected.clone(),
             exempt: fixture.exempt.clone(),
         };
-        fixture.everywhere(next.fetch_add(1, Ordering::Relaxed), PARTS)
+        fixture.damage_all_offsets(next.fetch_add(1, Ordering::Relaxed), PARTS)
     };
     std::thread::scope(|scope| {
         let parts: Vec<_> = (0..PARTS).map(|_| scope.spawn(part)).collect();
@@ -167,7 +167,7 @@ fn at_every_offset(sealed: bool) -> Tally {
 
 #[test]
 fn sealed_log_never_loses_data_silently() {
-    let tally = at_every_offset(true);
+    let tally = check_every_offset(true);
     assert!(tally.refused > 20_000, "refused {}", tally.refused);
     assert!(tally.complete > 1_000, "complete {}", tally.complete);
     assert_eq!(tally.exempt, 0);
@@ -175,14 +175,14 @@ fn sealed_log_never_loses_data_silently() {
 
 #[test]
 fn unsealed_log_loses_at_most_last_batch() {
-    let tally = at_every_offset(false);
+    let tally = check_every_offset(false);
     assert!(tally.refused > 20_000, "refused {}", tally.refused);
     assert!(tally.exempt > 500, "too few cases hit the known limitation: {}", tally.exempt);
 }
 
 #[test]
 fn corruption_error_names_location_and_entries() {
-    let fixture = victim(true);
+    let fixture = build_fixture(true);
     let file = &fixture.files[1];
     let at = segment::START + 40;
     assert!(fixture.disk.rot(file, at as u64, |bytes| bytes[0] ^= 1));
@@ -199,7 +199,7 @@ fn corruption_error_names_location_and_entries() {
 #[test]
 fn rejects_missing_segment() {
     for missing in 0..3 {
-        let fixture = victim(true);
+        let fixture = build_fixture(true);
         fixture.disk.remove(&fixture.files[missing]).unwrap();
         let Err(OpenError::Corrupt(corruption)) = open(&fixture.disk, config(SEGMENT)) else {
             panic!("missing segment {missing} was not detected");
@@ -210,7 +210,7 @@ fn rejects_missing_segment() {
 
 #[test]
 fn failed_open_changes_nothing() {
-    let fixture = victim(true);
+    let fixture = build_fixture(true);
     fixture.disk.rot(&fixture.files[0], segment::START as u64 + 9, |bytes| bytes[0] ^= 1);
     let files = fixture.disk.files();
     assert!(open(&fixture.disk, config(SEGMENT)).is_err());

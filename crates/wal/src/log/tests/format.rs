@@ -104,7 +104,7 @@ proptest! {
         }
         let mut groups = groups::Groups::recovering();
         if groups.replay(1, 0, Bytes::from(body)).is_ok() && groups.check().is_ok() {
-            let _ = groups.recovered(&BTreeMap::new());
+            let _ = groups.finish_recovery(&BTreeMap::new());
         }
     }
 }

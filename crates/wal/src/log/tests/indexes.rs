@@ -10,7 +10,7 @@ const SEGMENT: u64 = 4 * PAGE;
 type Applied = BTreeMap<GroupId, LogId>;
 
 fn open_after(disk: &SimDisk, applied: &Applied, boot: u64) -> Result<Opened<SimDisk>, OpenError> {
-    Log::open_after(disk.clone(), directory(), config_of_life(SEGMENT, boot), applied)
+    Log::open_after(disk.clone(), directory(), config_for_boot(SEGMENT, boot), applied)
 }
 
 /// Checks the opened log against the model. Applied entries must be stored runs, and the rest in

@@ -81,7 +81,7 @@ proptest! {
                     boot += 1;
                     disk = disk.crash(if keep { Crash::KeepAll } else { Crash::LoseAll });
                     let found;
-                    (log, found) = open(&disk, config_of_life(SEGMENT, boot)).unwrap();
+                    (log, found) = open(&disk, config_for_boot(SEGMENT, boot)).unwrap();
                     // Groups start without a base here, so the log may omit one that has become
                     // empty.
                     groups.retain(|group, state| {
@@ -111,7 +111,7 @@ fn reads_frames_rewritten_by_recovery() {
     log.write(&[(ONE, append(3..=40, 1)), (TWO, append(1..=3, 1))]).unwrap();
     log.write(&[(ONE, append(41..=42, 1))]).unwrap();
     let disk = disk.crash(Crash::KeepAll);
-    let (log, recovered) = open(&disk, config_of_life(SEGMENT, 2)).unwrap();
+    let (log, recovered) = open(&disk, config_for_boot(SEGMENT, 2)).unwrap();
     assert_eq!((recovered[&ONE].last(), recovered[&TWO].last()), (42, 3));
     check(&log, &recovered);
 }

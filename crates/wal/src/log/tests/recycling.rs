@@ -31,7 +31,7 @@ fn idle_group_survives_recycling() {
     assert!(log.counters.read().bytes_rewritten > 0);
     drop(log);
     let disk = disk.crash(Crash::LoseAll);
-    let (_, recovered) = open(&disk, config_of_life(SEGMENT, 2)).unwrap();
+    let (_, recovered) = open(&disk, config_for_boot(SEGMENT, 2)).unwrap();
     assert_eq!(recovered[&SEVEN], expected[&SEVEN]);
     assert_eq!(recovered[&ONE].last(), index);
 }
@@ -49,7 +49,7 @@ fn copied_record_does_not_override_later_one() {
     log.update(&[(SEVEN, later)]).unwrap();
     churn(&mut log, &mut index, 8);
     drop(log);
-    let (_, recovered) = open(&disk, config_of_life(SEGMENT, 2)).unwrap();
+    let (_, recovered) = open(&disk, config_for_boot(SEGMENT, 2)).unwrap();
     assert_eq!(Some(recovered[&SEVEN].hard_state), vote(6, 3));
     let expected: Vec<_> = commands(1..=3, 5).into_iter().chain(commands(4..=4, 6)).collect();
     assert_eq!(recovered[&SEVEN].entries, expected);
@@ -74,11 +74,11 @@ fn spares_are_reused_after_restart() {
     let disk = SimDisk::new();
     let (log, _) = open(&disk, config(SEGMENT)).unwrap();
     let spares = log.spares();
-    assert!(spares.is_wanting());
+    assert!(spares.needs_fill());
     spares.fill().unwrap();
     assert_eq!(spares.ready(), 1);
     drop(log);
-    let (log, _) = open(&disk, config_of_life(SEGMENT, 2)).unwrap();
+    let (log, _) = open(&disk, config_for_boot(SEGMENT, 2)).unwrap();
     assert_eq!(log.counters.read().segments_recycled, 1);
     assert_eq!(log.spares().ready(), 0);
 }
@@ -109,7 +109,7 @@ fn taking_spare_wakes_allocator() {
     spares.fill().unwrap();
     let (sender, woken) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
-        spares.wait_until_wanting(Duration::from_secs(3600));
+        spares.wait_until_empty(Duration::from_secs(3600));
         sender.send(spares.ready()).unwrap();
     });
     let mut index = 0;

@@ -204,7 +204,7 @@ const REQUESTS: &[&str] = &[
     "SET  v",
 ];
 
-fn parsed(line: &str) -> Parsed {
+fn parse_line(line: &str) -> Parsed {
     let word = |word: &str| match word {
         "PAYLOAD" => rdb::dump(&Value::String(Bytes::from_static(b"v"))).unwrap(),
         word => Bytes::copy_from_slice(word.as_bytes()),
@@ -214,7 +214,7 @@ fn parsed(line: &str) -> Parsed {
 }
 
 fn samples() -> Vec<Parsed> {
-    let mut samples: Vec<Parsed> = REQUESTS.iter().map(|line| parsed(line)).collect();
+    let mut samples: Vec<Parsed> = REQUESTS.iter().map(|line| parse_line(line)).collect();
     let key = Bytes::from_static(b"key");
     let versions = vec![(key.clone(), 0), (Bytes::new(), u64::MAX)];
     let slot = |number| Slot::new(number).unwrap();
@@ -224,13 +224,13 @@ fn samples() -> Vec<Parsed> {
         Parsed::Write(Write::Exec { watched: versions.clone(), commands: commands.clone() }),
         ExecScripts { watched: versions.clone(), commands: commands.clone() }.into(),
         KeepScript { text: key.clone(), is_loaded: true }.into(),
-        Parsed::Read(text_of(&known_script()).unwrap()),
+        Parsed::Read(text_of(&evalsha()).unwrap()),
         keep_libraries(&key),
-        about_users("ACL SETUSER ann on >secret ~k"),
-        about_users("ACL DELUSER ann bob"),
-        about_users("ACL LIST"),
-        Parsed::Read(libraries_of(&called()).unwrap()),
-        Parsed::Write(with_libraries(&called(), vec![Reply::Bulk(key.clone())])),
+        acl_command("ACL SETUSER ann on >secret ~k"),
+        acl_command("ACL DELUSER ann bob"),
+        acl_command("ACL LIST"),
+        Parsed::Read(libraries_of(&fcall()).unwrap()),
+        Parsed::Write(with_libraries(&fcall(), vec![Reply::Bulk(key.clone())])),
         Parsed::Write(Write::Transaction { compare: versions, commands }),
         Parsed::Read(Read::Unsettled {}),
         Parsed::Write(Write::PutForm {
@@ -240,10 +240,10 @@ fn samples() -> Vec<Parsed> {
             expires: 300,
             before: 200,
         }),
-        parsed("OBJECT ENCODING k")
-            .by_limits(|| FormLimits { integers: 300, ..FormLimits::default() }),
-        parsed("FLUSHDB").in_database(0),
-        parsed("DBSIZE").in_database(15),
+        parse_line("OBJECT ENCODING k")
+            .with_encoding_limits(|| FormLimits { integers: 300, ..FormLimits::default() }),
+        parse_line("FLUSHDB").in_database(0),
+        parse_line("DBSIZE").in_database(15),
         Parsed::Write(Write::PutIfVersion { key: key.clone(), value: key.clone(), version: 300 }),
         Parsed::Read(Read::Versions { keys: vec![key.clone(), key.clone()] }),
         Parsed::Read(Read::Dated {
@@ -256,36 +256,36 @@ fn samples() -> Vec<Parsed> {
         Parsed::Write(Write::Steward { call: Bytes::from_static(b"any") }),
         Parsed::Read(Read::Steward { query: Bytes::new() }),
         Parsed::Read(Read::CountSlots { slots: slots.clone() }),
-        Parsed::Read(Read::Ready { attempts: vec![parsed("LPOP k")], watches: true }),
-        Parsed::Read(Read::Begin { reads: vec![parsed("LLEN k")] }),
+        Parsed::Read(Read::Ready { attempts: vec![parse_line("LPOP k")], watches: true }),
+        Parsed::Read(Read::Begin { reads: vec![parse_line("LLEN k")] }),
         Parsed::Read(Read::Wait {
             client: ClientId { connection: 5, ..ClientId::default() },
             since: LogTime(300),
             is_new: true,
-            attempts: vec![parsed("LPOP k")],
+            attempts: vec![parse_line("LPOP k")],
         }),
         Parsed::Read(Read::KeysOfSlots { slots, pattern: Some(key), limit: 300 }),
     ]);
-    samples.extend(joint_steps());
+    samples.extend(txn_steps());
     samples.extend(replies().into_iter().map(|reply| Parsed::Read(Read::Answer(reply))));
     samples
 }
 
-fn called() -> Write {
-    let Parsed::Write(call) = parsed("FCALL f 0") else { unreachable!("a call is a write") };
+fn fcall() -> Write {
+    let Parsed::Write(call) = parse_line("FCALL f 0") else { unreachable!("a call is a write") };
     call
 }
 
-fn known_script() -> Write {
-    match parsed(&format!("EVALSHA {} 1 k", "a".repeat(40))) {
+fn evalsha() -> Write {
+    match parse_line(&format!("EVALSHA {} 1 k", "a".repeat(40))) {
         Parsed::Write(write) => write,
         read => panic!("{read:?}"),
     }
 }
 
-fn about_users(line: &str) -> Parsed {
+fn acl_command(line: &str) -> Parsed {
     let args: Vec<Bytes> = line.split(' ').map(|word| word.to_owned().into()).collect();
-    crate::command::server::users::question(&args).expect("a command")
+    crate::command::server::users::parse_request(&args).expect("a command")
 }
 
 fn keep_libraries(text: &Bytes) -> Parsed {
@@ -327,7 +327,7 @@ fn replies() -> Vec<Reply> {
 }
 
 /// Returns sample steps of a cross-group transaction.
-fn joint_steps() -> impl Iterator<Item = Parsed> {
+fn txn_steps() -> impl Iterator<Item = Parsed> {
     let (client, home) = (ClientId::from_bytes(&[7; ClientId::BYTES]), Slot::of(b"k"));
     let (id, deadline) = (TxnId { client, seq: Seq(9) }, LogTime(1 << 40));
     let (key, other) = (Bytes::from_static(b"k"), Bytes::from_static(b"other"));
@@ -363,7 +363,7 @@ fn joint_steps() -> impl Iterator<Item = Parsed> {
     steps.map(|step| Parsed::Write(Write::Joint { step: Box::new(step) })).into_iter()
 }
 
-fn encoded(command: &Parsed) -> Vec<u8> {
+fn encode(command: &Parsed) -> Vec<u8> {
     let mut bytes = Vec::new();
     match command {
         Parsed::Read(read) => read.encode(&mut bytes),
@@ -375,7 +375,7 @@ fn encoded(command: &Parsed) -> Vec<u8> {
 #[test]
 fn commands_round_trip() {
     for command in samples() {
-        let bytes = Bytes::from(encoded(&command));
+        let bytes = Bytes::from(encode(&command));
         let decoded = match &command {
             Parsed::Read(_) => Read::decode(&bytes).map(Parsed::Read),
             Parsed::Write(_) => Write::decode(&bytes).map(Parsed::Write),
@@ -391,7 +391,7 @@ fn samples_cover_every_tag() {
         samples()
             .iter()
             .filter(|command| matches_kind(command))
-            .map(|sample| encoded(sample)[1])
+            .map(|sample| encode(sample)[1])
             .collect()
     };
     // A known tag never yields `UnknownTag`, whatever follows it.
@@ -420,17 +420,18 @@ fn replies_round_trip() {
 #[test]
 fn encoding_is_stable() {
     let hex = |command: &Parsed| -> String {
-        encoded(command).iter().map(|byte| format!("{byte:02x}")).collect()
+        encode(command).iter().map(|byte| format!("{byte:02x}")).collect()
     };
-    assert_eq!(hex(&parsed("SET key value")), "0101036b65790576616c7565000000");
-    assert_eq!(hex(&parsed("SET k v NX GET EX 10")), "0101016b017601010201a09c01");
-    assert_eq!(hex(&parsed("SET k v KEEPTTL")), "0101016b0176000001");
-    assert_eq!(hex(&parsed("INCRBY k -3")), "0109016b05");
-    assert_eq!(hex(&parsed("INCRBYFLOAT k 1.5")), "010a016b00ffc1c000000000000000");
-    assert_eq!(hex(&parsed("DEL a b")), "010e0201610162");
-    assert_eq!(hex(&parsed("EXPIREAT k 1 GT")), "0111016b00d00f04");
-    assert_eq!(hex(&parsed("GET key")), "0103036b6579");
-    let exec = Write::Exec { watched: vec![], commands: vec![parsed("GET k"), parsed("INCR k")] };
+    assert_eq!(hex(&parse_line("SET key value")), "0101036b65790576616c7565000000");
+    assert_eq!(hex(&parse_line("SET k v NX GET EX 10")), "0101016b017601010201a09c01");
+    assert_eq!(hex(&parse_line("SET k v KEEPTTL")), "0101016b0176000001");
+    assert_eq!(hex(&parse_line("INCRBY k -3")), "0109016b05");
+    assert_eq!(hex(&parse_line("INCRBYFLOAT k 1.5")), "010a016b00ffc1c000000000000000");
+    assert_eq!(hex(&parse_line("DEL a b")), "010e0201610162");
+    assert_eq!(hex(&parse_line("EXPIREAT k 1 GT")), "0111016b00d00f04");
+    assert_eq!(hex(&parse_line("GET key")), "0103036b6579");
+    let exec =
+        Write::Exec { watched: vec![], commands: vec![parse_line("GET k"), parse_line("INCR k")] };
     assert_eq!(hex(&Parsed::Write(exec)), "011400020003016b0109016b02");
 }
 
@@ -443,7 +444,7 @@ fn rejects_unknown_version() {
 
 #[test]
 fn rejects_trailing_bytes() {
-    let mut bytes = encoded(&parsed("GET k"));
+    let mut bytes = encode(&parse_line("GET k"));
     bytes.push(0);
     assert_eq!(Read::decode(&bytes.into()), Err(DecodeError::Trailing { count: 1 }));
 }
@@ -467,13 +468,13 @@ fn rejects_deep_nesting() {
     assert_eq!(Reply::decode(&bytes.into()), Err(DecodeError::TooDeep));
     let exec = Write::Exec { watched: Vec::new(), commands: Vec::new() };
     let nested = Write::Exec { watched: Vec::new(), commands: vec![Parsed::Write(exec)] };
-    let bytes = encoded(&Parsed::Write(nested));
+    let bytes = encode(&Parsed::Write(nested));
     assert_eq!(Write::decode(&bytes.into()), Err(DecodeError::TooDeep));
 }
 
 #[test]
 fn decoding_is_zero_copy() {
-    let bytes = Bytes::from(encoded(&parsed("SET key value")));
+    let bytes = Bytes::from(encode(&parse_line("SET key value")));
     let set = Write::decode(&bytes).unwrap();
     let Set { value, .. } = set.data().unwrap();
     assert!(bytes.as_ptr_range().contains(&value.as_ptr()));
@@ -484,14 +485,14 @@ fn decoding_is_zero_copy() {
 fn check(bytes: Vec<u8>) {
     let bytes = Bytes::from(bytes);
     if let Ok(write) = Write::decode(&bytes) {
-        let bytes = encoded(&Parsed::Write(write));
+        let bytes = encode(&Parsed::Write(write));
         let decoded = Write::decode(&bytes.clone().into()).unwrap();
-        assert_eq!(encoded(&Parsed::Write(decoded)), bytes);
+        assert_eq!(encode(&Parsed::Write(decoded)), bytes);
     }
     if let Ok(read) = Read::decode(&bytes) {
-        let bytes = encoded(&Parsed::Read(read));
+        let bytes = encode(&Parsed::Read(read));
         let decoded = Read::decode(&bytes.clone().into()).unwrap();
-        assert_eq!(encoded(&Parsed::Read(decoded)), bytes);
+        assert_eq!(encode(&Parsed::Read(decoded)), bytes);
     }
     let encoded = |reply: &Reply| {
         let mut bytes = Vec::new();
@@ -520,7 +521,7 @@ proptest! {
         cut: bool,
     ) {
         let samples = samples();
-        let mut bytes = encoded(sample.get(&samples));
+        let mut bytes = encode(sample.get(&samples));
         for (position, byte) in corruptions {
             *position.get_mut(&mut bytes) = byte;
         }
@@ -545,7 +546,7 @@ proptest! {
 fn command_list_size_matches_exec() {
     let mut list = CommandList::default();
     // Few enough that their count encodes as one byte.
-    let commands: Vec<Parsed> = REQUESTS.iter().take(100).map(|line| parsed(line)).collect();
+    let commands: Vec<Parsed> = REQUESTS.iter().take(100).map(|line| parse_line(line)).collect();
     commands.iter().for_each(|command| list.push(command));
     let mut exec = Vec::new();
     Write::Exec { watched: Vec::new(), commands: commands.clone() }.encode(&mut exec);

@@ -23,7 +23,7 @@ pub(super) fn dump(libraries: &Libraries) -> Bytes {
 ///
 /// # Errors
 /// The error reply for a malformed payload.
-pub(crate) fn codes(dump: &Bytes) -> Result<Vec<Bytes>, Reply> {
+pub(crate) fn parse_sources(dump: &Bytes) -> Result<Vec<Bytes>, Reply> {
     let invalid_payload = || error::fixed("ERR DUMP payload version or checksum are wrong");
     let mut reader = rdb::open(dump).ok_or_else(invalid_payload)?;
     let mut codes = Vec::new();

@@ -90,12 +90,12 @@ const UNREADABLE: &str = "ERR some stored function libraries are unreadable; FUN
      change of a library, discards them";
 
 /// Returns the readable libraries. Updates start from these, and thus discard the unreadable ones.
-pub(crate) fn all(state: &dyn Access) -> Libraries {
+pub(crate) fn load_readable(state: &dyn Access) -> Libraries {
     load(state).0
 }
 
 /// Returns all libraries, or an error if the list would be incomplete.
-pub(super) fn complete(state: &dyn Access) -> Result<Libraries, Reply> {
+pub(super) fn load_all(state: &dyn Access) -> Result<Libraries, Reply> {
     let (libraries, is_complete) = load(state);
     if is_complete { Ok(libraries) } else { Err(error::fixed(UNREADABLE)) }
 }
@@ -104,7 +104,7 @@ pub(super) fn complete(state: &dyn Access) -> Result<Libraries, Reply> {
 /// write anything to the key, so an unreadable value does not indicate disk corruption.
 fn load(state: &dyn Access) -> (Libraries, bool) {
     let Some(record) = state.get(&FUNCTIONS_KEY) else { return (Libraries::new(), true) };
-    let Ok(stored) = typed::typed::<Hash>(state, &record.value) else {
+    let Ok(stored) = typed::downcast::<Hash>(state, &record.value) else {
         return (Libraries::new(), false);
     };
     let (mut libraries, mut is_complete) = (Libraries::new(), true);
@@ -118,21 +118,21 @@ fn load(state: &dyn Access) -> (Libraries, bool) {
 }
 
 /// Returns the library that defines the function `name`.
-pub(crate) fn with_function(state: &dyn Access, name: &[u8]) -> Option<Library> {
-    all(state).into_values().find(|library| library.function(name).is_some())
+pub(crate) fn find_by_function(state: &dyn Access, name: &[u8]) -> Option<Library> {
+    load_readable(state).into_values().find(|library| library.function(name).is_some())
 }
 
-/// Writes back the libraries obtained from [`all`].
-pub(super) fn keep(state: &mut dyn AccessMut, libraries: &Libraries) -> Result<(), Reply> {
+/// Writes back the libraries obtained from [`load_readable`].
+pub(super) fn store(state: &mut dyn AccessMut, libraries: &Libraries) -> Result<(), Reply> {
     let mut hash = Hash::default();
     for (name, library) in libraries {
         hash.0.insert(name, library.to_bytes());
     }
-    typed::fits(&hash)?;
+    typed::check_size(&hash)?;
     if libraries.is_empty() {
         state.remove(&FUNCTIONS_KEY);
     } else {
-        typed::keep(state, &FUNCTIONS_KEY, &hash, None);
+        typed::write_back(state, &FUNCTIONS_KEY, &hash, None);
     }
     Ok(())
 }
@@ -148,7 +148,7 @@ pub fn header(text: &Bytes) -> Result<(Bytes, Bytes), Reply> {
     }
     let invalid = || error::fixed("ERR Invalid library metadata");
     let end = text.iter().position(|byte| *byte == b'\n').ok_or_else(invalid)?;
-    let words = words(&text[2..end]).ok_or_else(invalid)?;
+    let words = split_words(&text[2..end]).ok_or_else(invalid)?;
     // The engine name must follow `#!` directly, or it is empty.
     let has_engine = text.get(2).is_some_and(|byte| !byte.is_ascii_whitespace());
     let (engine, words) = if has_engine { words.split_at(1) } else { words.split_at(0) };
@@ -161,16 +161,16 @@ pub fn header(text: &Bytes) -> Result<(Bytes, Bytes), Reply> {
                 let text = "ERR Invalid metadata value, name argument was given multiple times";
                 return Err(error::fixed(text));
             }
-            (None, _) => return Err(error::made(&[b"ERR Invalid metadata value given: ", word])),
+            (None, _) => return Err(error::concat(&[b"ERR Invalid metadata value given: ", word])),
         }
     }
     let name = name.ok_or_else(|| error::fixed("ERR Library name was not given"))?;
     if !is_name(&name) {
-        return Err(error::made(&[b"ERR ", BAD_NAME.as_bytes()]));
+        return Err(error::concat(&[b"ERR ", BAD_NAME.as_bytes()]));
     }
     let engine = engine.first().map_or(&[][..], |engine| engine);
     if !engine.eq_ignore_ascii_case(b"lua") {
-        return Err(error::made(&[b"ERR Engine '", engine, b"' not found"]));
+        return Err(error::concat(&[b"ERR Engine '", engine, b"' not found"]));
     }
     Ok((name, text.slice(end..)))
 }
@@ -185,7 +185,7 @@ pub fn is_name(name: &[u8]) -> bool {
 }
 
 /// Splits a line at whitespace, honouring quotes. Returns `None` for an unclosed quote.
-fn words(line: &[u8]) -> Option<Vec<Vec<u8>>> {
+fn split_words(line: &[u8]) -> Option<Vec<Vec<u8>>> {
     let (mut words, mut word, mut quote) = (Vec::new(), None, None);
     for &byte in line {
         match (quote, byte) {
@@ -229,7 +229,7 @@ mod tests {
             prop_assert_eq!(&Library::read(&library.to_bytes()).expect("a library"), &library);
             let code = library.code.clone();
             let dumped = dump::dump(&Libraries::from([(library.name.clone(), library)]));
-            prop_assert_eq!(dump::codes(&dumped), Ok(vec![code]));
+            prop_assert_eq!(dump::parse_sources(&dumped), Ok(vec![code]));
         }
     }
 
@@ -256,7 +256,7 @@ mod tests {
             ("#! name=a\n", "Engine '' not found"),
             ("#!lua name=a x=b\n", "Invalid metadata value given: x=b"),
         ] {
-            assert_eq!(read(text), Err(error::made(&[b"ERR ", expected.as_bytes()])), "{text}");
+            assert_eq!(read(text), Err(error::concat(&[b"ERR ", expected.as_bytes()])), "{text}");
         }
     }
 }

@@ -10,20 +10,23 @@ use kontiki_values::Reply;
 use kontiki_values::codec::{DecodeError, Field, Reader};
 
 use super::scripts::{
-    ExecScripts, FLAGS as CALL_FLAGS, FLAGS_RO, counted, not_rehearsed, with_calls,
+    ExecScripts, FLAGS as CALL_FLAGS, FLAGS_RO, map_calls, not_speculated_error, numkeys_spec,
 };
 use crate::command::framework::args::{Args, fail, is};
 use crate::command::framework::declare::{Keys, ReadCommand, WriteCommand, command};
 use crate::command::framework::entry::{Category, Entry, Flag, Group};
 use crate::command::framework::error;
-use crate::command::framework::system_keys::{FUNCTIONS_KEY, LASTING};
+use crate::command::framework::system_keys::{FUNCTIONS_KEY, SYSTEM_KEYS};
 use crate::command::numeric::text;
 use crate::command::{Parsed, Read, Write, glob};
 use crate::{Access, AccessMut};
 
-pub(crate) use dump::codes;
+pub(crate) use dump::parse_sources;
 pub use library::{BAD_NAME, FLAGS, Function, Library, header, is_name};
-pub(crate) use library::{all, with_function};
+pub(crate) use library::{find_by_function, load_readable};
+
+#[doc(hidden)]
+pub use crate::compat::renamed::command_scripting_functions::*;
 
 pub(crate) const COMMANDS: &[&Entry] = &[&FCALL, &FCALL_RO, &FUNCTION];
 
@@ -34,9 +37,9 @@ const DIFFERS: &str = "A function is aborted with an error after 5 seconds. A li
 const FCALL: Entry = Entry::new("fcall", -3, Group::Scripting, "7.0.0")
     .flags(CALL_FLAGS)
     .categories(&[Category::Scripting])
-    .keys(&[counted("RW access update")])
+    .keys(&[numkeys_spec("RW access update")])
     .syntax("function numkeys [key...] [arg...]")
-    .parses_to::<Fcall>(|args| call(args, false))
+    .parses_to::<Fcall>(|args| parse_call(args, false))
     .also::<RefusedCall>()
     .doc("as the function", "Calls a function.")
     .differs(DIFFERS);
@@ -44,9 +47,9 @@ const FCALL: Entry = Entry::new("fcall", -3, Group::Scripting, "7.0.0")
 const FCALL_RO: Entry = Entry::new("fcall_ro", -3, Group::Scripting, "7.0.0")
     .flags(FLAGS_RO)
     .categories(&[Category::Scripting])
-    .keys(&[counted("RO access")])
+    .keys(&[numkeys_spec("RO access")])
     .syntax("function numkeys [key...] [arg...]")
-    .parses_to::<Fcall>(|args| call(args, true))
+    .parses_to::<Fcall>(|args| parse_call(args, true))
     .also::<KeepLibraries>()
     .doc("as the function", "Calls a read-only function.")
     .differs(DIFFERS);
@@ -103,7 +106,7 @@ const FUNCTION: Entry = Entry::new("function", -2, Group::Scripting, "7.0.0")
             .categories(&[Category::Scripting])
             .tips(&["nondeterministic_output_order"])
             .syntax("[LIBRARYNAME library-name-pattern] [WITHCODE]")
-            .parses_to::<FunctionList>(list)
+            .parses_to::<FunctionList>(parse_list)
             .also::<LibrariesOf>()
             .doc("O(N) in the size of all libraries", "Lists libraries and their functions."),
         Entry::new("function|load", -3, Group::Scripting, "7.0.0")
@@ -111,14 +114,14 @@ const FUNCTION: Entry = Entry::new("function", -2, Group::Scripting, "7.0.0")
             .categories(&[Category::Scripting])
             .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
             .syntax("[REPLACE] function-code")
-            .parses_to::<FunctionLoad>(load)
+            .parses_to::<FunctionLoad>(parse_load)
             .doc("O(N) in the size of all libraries", "Loads a library and returns its name."),
         Entry::new("function|restore", -3, Group::Scripting, "7.0.0")
             .flags(&[Flag::Write, Flag::Denyoom, Flag::Noscript])
             .categories(&[Category::Scripting])
             .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
             .syntax("serialized-value [policy:FLUSH|APPEND|REPLACE]")
-            .parses_to::<FunctionRestore>(restore)
+            .parses_to::<FunctionRestore>(parse_restore)
             .doc(
                 "O(N) in the size of all libraries",
                 "Loads libraries from a FUNCTION DUMP payload.",
@@ -182,7 +185,7 @@ command! {
         home: Home,
         code: Bytes,
         replaces: bool,
-        /// See [`sent_to_each_node`].
+        /// See [`mark_broadcast`].
         is_repeated: bool,
     }
 }
@@ -195,7 +198,7 @@ command! {
         dump: Bytes,
         flushes: bool,
         replaces: bool,
-        /// See [`sent_to_each_node`].
+        /// See [`mark_broadcast`].
         is_repeated: bool,
     }
 }
@@ -228,7 +231,7 @@ command! {
     write 166 since SECOND: FunctionDelete [home] {
         home: Home,
         name: Bytes,
-        /// See [`sent_to_each_node`].
+        /// See [`mark_broadcast`].
         is_repeated: bool,
     }
 }
@@ -262,7 +265,7 @@ command! {
 /// The error for an unknown function.
 pub(crate) const NOT_FOUND: &str = "ERR Function not found";
 
-fn call(args: &Args<'_>, only_reads: bool) -> Result<Parsed, Reply> {
+fn parse_call(args: &Args<'_>, only_reads: bool) -> Result<Parsed, Reply> {
     let function = args.at(1);
     let reject = |text| {
         let refusal = error::fixed(text);
@@ -281,16 +284,16 @@ fn call(args: &Args<'_>, only_reads: bool) -> Result<Parsed, Reply> {
     Ok(Fcall { function, keys, args, only_reads, database: 0, library: None, user: None }.into())
 }
 
-fn load(args: &Args<'_>) -> Result<Parsed, Reply> {
+fn parse_load(args: &Args<'_>) -> Result<Parsed, Reply> {
     let last = args.len() - 1;
     if let Some(option) = args[2..last].iter().find(|option| !is(option, "REPLACE")) {
-        return Err(error::made(&[b"ERR Unknown option given: ", option]));
+        return Err(error::concat(&[b"ERR Unknown option given: ", option]));
     }
     Ok(FunctionLoad { home: Home, code: args.at(last), replaces: last > 2, is_repeated: false }
         .into())
 }
 
-fn restore(args: &Args<'_>) -> Result<Parsed, Reply> {
+fn parse_restore(args: &Args<'_>) -> Result<Parsed, Reply> {
     if args.len() > 4 {
         return Err(error::wrong_subcommand("function", &args[1]));
     }
@@ -306,7 +309,7 @@ fn restore(args: &Args<'_>) -> Result<Parsed, Reply> {
     Ok(FunctionRestore { home: Home, dump, flushes, replaces, is_repeated: false }.into())
 }
 
-fn list(args: &Args<'_>) -> Result<Parsed, Reply> {
+fn parse_list(args: &Args<'_>) -> Result<Parsed, Reply> {
     let (mut pattern, mut with_code) = (None, false);
     let mut rest = args[2..].iter();
     while let Some(argument) = rest.next() {
@@ -318,7 +321,7 @@ fn list(args: &Args<'_>) -> Result<Parsed, Reply> {
             };
             pattern = Some(name.clone());
         } else {
-            return Err(error::made(&[b"ERR Unknown argument ", argument]));
+            return Err(error::concat(&[b"ERR Unknown argument ", argument]));
         }
     }
     Ok(FunctionList { home: Home, pattern, with_code }.into())
@@ -326,40 +329,40 @@ fn list(args: &Args<'_>) -> Result<Parsed, Reply> {
 
 impl WriteCommand for Fcall {
     fn execute(&self, _: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        not_rehearsed()
+        not_speculated_error()
     }
 }
 
 impl WriteCommand for FunctionLoad {
     fn execute(&self, _: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        not_rehearsed()
+        not_speculated_error()
     }
 }
 
 impl WriteCommand for FunctionRestore {
     fn execute(&self, _: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        not_rehearsed()
+        not_speculated_error()
     }
 }
 
 impl WriteCommand for FunctionKill {
     fn execute(&self, _: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        not_rehearsed()
+        not_speculated_error()
     }
 }
 
 impl WriteCommand for FunctionStats {
     fn execute(&self, _: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        not_rehearsed()
+        not_speculated_error()
     }
 }
 
 impl WriteCommand for KeepLibraries {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let mut libraries = if self.flushes { Default::default() } else { all(state) };
+        let mut libraries = if self.flushes { Default::default() } else { load_readable(state) };
         for Library { name, .. } in &self.libraries {
             if libraries.remove(name).is_some() && !self.replaces {
-                return Err(error::made(&[b"ERR Library ", name, b" already exists"]));
+                return Err(error::concat(&[b"ERR Library ", name, b" already exists"]));
             }
         }
         for library in &self.libraries {
@@ -367,25 +370,25 @@ impl WriteCommand for KeepLibraries {
                 libraries.values().any(|other| other.function(&function.name).is_some())
             };
             if let Some(function) = library.functions.iter().find(is_taken) {
-                return Err(error::made(&[b"ERR Function ", &function.name, b" already exists"]));
+                return Err(error::concat(&[b"ERR Function ", &function.name, b" already exists"]));
             }
             libraries.insert(library.name.clone(), library.clone());
         }
-        library::keep(state, &libraries)?;
+        library::store(state, &libraries)?;
         Ok(Reply::Ok)
     }
 }
 
 impl WriteCommand for FunctionDelete {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let mut libraries = all(state);
+        let mut libraries = load_readable(state);
         if libraries.remove(&self.name).is_none() {
             if self.is_repeated {
                 return Ok(Reply::Ok);
             }
             return Err(error::fixed("ERR Library not found"));
         }
-        library::keep(state, &libraries)?;
+        library::store(state, &libraries)?;
         Ok(Reply::Ok)
     }
 }
@@ -401,10 +404,13 @@ impl ReadCommand for FunctionList {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         let pattern = self.pattern.as_ref().map(|pattern| pattern.to_ascii_lowercase());
         let mut selected = Vec::new();
-        for library in library::complete(state)?.into_values() {
-            if glob::selects(state.meter(), pattern.as_deref(), &library.name.to_ascii_lowercase())?
-            {
-                selected.push(listed(library, self.with_code));
+        for library in library::load_all(state)?.into_values() {
+            if glob::matches_optional(
+                state.meter(),
+                pattern.as_deref(),
+                &library.name.to_ascii_lowercase(),
+            )? {
+                selected.push(library_reply(library, self.with_code));
             }
         }
         Ok(Reply::Array(selected))
@@ -413,7 +419,7 @@ impl ReadCommand for FunctionList {
 
 impl ReadCommand for FunctionDump {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
-        Ok(Reply::Bulk(dump::dump(&library::complete(state)?)))
+        Ok(Reply::Bulk(dump::dump(&library::load_all(state)?)))
     }
 }
 
@@ -439,7 +445,7 @@ pub(crate) fn stats(state: &dyn Access, running: Option<Running>) -> Reply {
             ("duration_ms", Reply::Integer(millis.cast_signed())),
         ])
     });
-    let libraries = all(state);
+    let libraries = load_readable(state);
     let count = |count: usize| Reply::Integer(count as i64);
     let engine = map([
         ("libraries_count", count(libraries.len())),
@@ -449,7 +455,7 @@ pub(crate) fn stats(state: &dyn Access, running: Option<Running>) -> Reply {
 }
 
 /// Formats a library for FUNCTION LIST.
-fn listed(library: Library, with_code: bool) -> Reply {
+fn library_reply(library: Library, with_code: bool) -> Reply {
     let function = |Function { name, description, .. }: &Function, flags| {
         map([
             ("name", Reply::Bulk(name.clone())),
@@ -480,7 +486,7 @@ fn text(text: &'static str) -> Reply {
 
 impl ReadCommand for LibrariesOf {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
-        let library = |name: &Bytes| match with_function(state, name) {
+        let library = |name: &Bytes| match find_by_function(state, name) {
             Some(library) => Reply::Bulk(library.to_bytes()),
             None => Reply::Nil,
         };
@@ -502,7 +508,7 @@ pub fn with_libraries(write: &Write, replies: Vec<Reply>) -> Write {
         Reply::Bulk(library) => library,
         _ => Bytes::new(),
     });
-    with_calls(write, |call: &Fcall| Fcall { library: libraries.next(), ..call.clone() })
+    map_calls(write, |call: &Fcall| Fcall { library: libraries.next(), ..call.clone() })
 }
 
 fn calls(write: &Write) -> impl Iterator<Item = &Fcall> {
@@ -514,7 +520,7 @@ fn calls(write: &Write) -> impl Iterator<Item = &Fcall> {
 /// copy of its libraries, so it is no error if an earlier copy of the command has already taken
 /// effect.
 #[must_use]
-pub fn sent_to_each_node(command: Parsed) -> Parsed {
+pub fn mark_broadcast(command: Parsed) -> Parsed {
     if let Some(load) = command.data::<FunctionLoad>() {
         FunctionLoad { is_repeated: true, ..load.clone() }.into()
     } else if let Some(restore) = command.data::<FunctionRestore>() {
@@ -528,13 +534,13 @@ pub fn sent_to_each_node(command: Parsed) -> Parsed {
 
 /// Returns whether a command accesses the function libraries or ACL users, in which case any node
 /// accepts it.
-pub fn is_of_system(command: &Parsed) -> bool {
-    command.keys().first().is_some_and(|key| LASTING.contains(key))
+pub fn accesses_system_key(command: &Parsed) -> bool {
+    command.keys().first().is_some_and(|key| SYSTEM_KEYS.contains(key))
 }
 
 impl ReadCommand for RefusedCall {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
-        match with_function(state, &self.function) {
+        match find_by_function(state, &self.function) {
             Some(_) => Err(self.refusal.clone()),
             None => Err(error::fixed(NOT_FOUND)),
         }

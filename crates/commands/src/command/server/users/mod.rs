@@ -34,6 +34,9 @@ pub use selector::Denied;
 use selector::RuleOrigin;
 pub use user::User;
 
+#[doc(hidden)]
+pub use crate::compat::renamed::command_server_users::*;
+
 pub(crate) const COMMANDS: &[&Entry] = &[&ACL];
 
 /// The name of the built-in user.
@@ -187,7 +190,7 @@ impl Users {
     ///
     /// # Errors
     /// [`BadBytes`] if a rule is invalid.
-    pub fn made_of(version: u64, all: Vec<(Bytes, Vec<Bytes>)>) -> Result<Self, BadBytes> {
+    pub fn from_rules(version: u64, all: Vec<(Bytes, Vec<Bytes>)>) -> Result<Self, BadBytes> {
         Self::parse(version, all, RuleOrigin::Client)
     }
 
@@ -197,7 +200,7 @@ impl Users {
         origin: RuleOrigin,
     ) -> Result<Self, BadBytes> {
         let user = |(name, words): (Bytes, Vec<Bytes>)| {
-            let user = User::new(&name).changed(&words, origin);
+            let user = User::new(&name).with_rules(&words, origin);
             let user =
                 user.map_err(|_| BadBytes::new(format!("invalid ACL rules for user {name:?}")))?;
             Ok((name, Arc::new(user)))
@@ -227,7 +230,7 @@ impl Users {
     /// Loads the users for an update, dropping unreadable ones, and advances their version. Also
     /// returns how the update must interpret its rules.
     fn load_for_change(state: &dyn Access) -> (Self, RuleOrigin) {
-        let stored = match typed::string(state, &USERS_KEY) {
+        let stored = match typed::get_string(state, &USERS_KEY) {
             Ok(Some(record)) => Encoded::take(&mut Reader::new(&record.value)).ok(),
             Ok(None) | Err(_) => Some(Encoded::default()),
         };
@@ -255,7 +258,7 @@ impl Users {
     }
 
     /// Stores the updated users, and returns them together with `reply`.
-    fn keep(&self, state: &mut dyn AccessMut, reply: Reply) -> Result<Reply, Reply> {
+    fn store(&self, state: &mut dyn AccessMut, reply: Reply) -> Result<Reply, Reply> {
         let bytes = self.to_bytes();
         if bytes.len() > BYTES_MAX {
             return Err(error::fixed("ERR all users together may have at most 1 MiB of rules"));
@@ -270,16 +273,16 @@ impl Users {
 ///
 /// # Errors
 /// The reply itself, if it contains no users.
-pub fn answered(response: Reply) -> Result<(Reply, Users), Reply> {
-    let (reply, users) = answered_if_changed(response, &Users::default())?;
+pub fn split_reply(response: Reply) -> Result<(Reply, Users), Reply> {
+    let (reply, users) = split_reply_if_changed(response, &Users::default())?;
     Ok((reply, users.unwrap_or_default()))
 }
 
-/// Works like [`answered`], but skips parsing and returns `None` if the users are the `known` ones.
+/// Works like [`split_reply`], but skips parsing and returns `None` if the users are the `known` ones.
 ///
 /// # Errors
 /// The reply itself, if it contains no users; [`UNREADABLE`] if they cannot be parsed.
-pub fn answered_if_changed(
+pub fn split_reply_if_changed(
     response: Reply,
     known: &Users,
 ) -> Result<(Reply, Option<Users>), Reply> {
@@ -302,7 +305,7 @@ pub fn answered_if_changed(
 ///
 /// # Errors
 /// The error reply for the client.
-pub fn question(args: &[Bytes]) -> Result<Parsed, Reply> {
+pub fn parse_request(args: &[Bytes]) -> Result<Parsed, Reply> {
     let is = |word: &str| args[1].eq_ignore_ascii_case(word.as_bytes());
     if !args[0].eq_ignore_ascii_case(b"acl") || !is("setuser") && !is("deluser") {
         return Ok(AllUsers { home: Home }.into());
@@ -342,9 +345,9 @@ pub fn question(args: &[Bytes]) -> Result<Parsed, Reply> {
 
 /// Attaches `user` to a script or function call, so that it runs with the user's permissions.
 #[must_use]
-pub fn by(user: &User, command: Parsed) -> Parsed {
+pub fn attach_user(user: &User, command: Parsed) -> Parsed {
     let bytes = || {
-        (!user.may_everything()).then(|| {
+        (!user.is_unrestricted()).then(|| {
             let mut bytes = Vec::new();
             (user.name.clone(), user.words()).put(&mut bytes);
             Bytes::from(bytes)
@@ -360,7 +363,7 @@ pub fn by(user: &User, command: Parsed) -> Parsed {
 }
 
 /// Decodes the user attached to a script. An unreadable user has no permissions.
-pub fn of_script(bytes: &Bytes) -> User {
+pub fn decode_script_user(bytes: &Bytes) -> User {
     let decoded = <(Bytes, Vec<Bytes>)>::take(&mut Reader::new(bytes)).unwrap_or_default();
     User::from_stored(&decoded.0, &decoded.1).unwrap_or_else(|| User::new(&decoded.0))
 }
@@ -375,8 +378,8 @@ impl WriteCommand for ChangeUser {
         let (mut users, origin) = Users::load_for_change(state);
         let user = users.all.get(&self.name).cloned();
         let user = user.unwrap_or_else(|| Arc::new(User::new(&self.name)));
-        users.all.insert(self.name.clone(), Arc::new(user.changed(&self.words, origin)?));
-        users.keep(state, Reply::Ok)
+        users.all.insert(self.name.clone(), Arc::new(user.with_rules(&self.words, origin)?));
+        users.store(state, Reply::Ok)
     }
 }
 
@@ -384,14 +387,14 @@ impl WriteCommand for DeleteUsers {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
         let (mut users, _) = Users::load_for_change(state);
         let count = self.names.iter().filter(|name| users.all.remove(*name).is_some()).count();
-        users.keep(state, Reply::Integer(count as i64))
+        users.store(state, Reply::Integer(count as i64))
     }
 }
 
 impl ReadCommand for AllUsers {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         // Every login comes here. The client's node parses the value, and only if it has changed.
-        let stored = typed::string(state, &USERS_KEY).map_err(|_| error::fixed(UNREADABLE))?;
+        let stored = typed::get_string(state, &USERS_KEY).map_err(|_| error::fixed(UNREADABLE))?;
         let bytes = stored.map_or_else(|| Users::default().to_bytes(), |record| record.value);
         Ok(Reply::Array(vec![Reply::Ok, Reply::Bulk(bytes)]))
     }

@@ -25,7 +25,7 @@ pub(super) enum RuleOrigin {
     Client,
     /// ACL SETUSER below cluster version 3, which must have the same effect as on older replicas.
     Version2,
-    /// The output of [`Selector::words`]. Rules are loaded verbatim, in linear time.
+    /// The output of [`Selector::rules`]. Rules are loaded verbatim, in linear time.
     Stored,
 }
 
@@ -53,7 +53,7 @@ enum RuleTarget {
     /// A command with all its subcommands, or a single subcommand such as `client|id`.
     Command(&'static str),
     /// A command with this first argument.
-    With(&'static str, Bytes),
+    FirstArgument(&'static str, Bytes),
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -72,7 +72,11 @@ const ALL_CHANNELS: &str = "Adding a pattern after the * pattern (or the 'allcha
 
 impl Selector {
     /// Applies one ACL SETUSER rule.
-    pub(super) fn change(&mut self, rule: &[u8], origin: RuleOrigin) -> Result<(), &'static str> {
+    pub(super) fn apply_rule(
+        &mut self,
+        rule: &[u8],
+        origin: RuleOrigin,
+    ) -> Result<(), &'static str> {
         match (rule, &*rule.to_ascii_lowercase()) {
             (_, b"allkeys" | b"~*") => self.allow_all_keys(),
             (_, b"resetkeys") => (self.keys, self.has_all_keys) = (Vec::new(), false),
@@ -85,7 +89,7 @@ impl Selector {
                 if self.has_all_channels() {
                     return Err(ALL_CHANNELS);
                 }
-                let channel = name(channel)?;
+                let channel = parse_pattern(channel)?;
                 if origin == RuleOrigin::Stored || !self.channels.contains(&channel) {
                     self.channels.push(channel);
                 }
@@ -120,7 +124,7 @@ impl Selector {
             // Version 2 stores `%R~* ~a %W~*` as `~* ~a`.
             return if origin == RuleOrigin::Stored { Ok(()) } else { Err(ALL_KEYS) };
         }
-        let pattern = name(&rule[separator + 1..])?;
+        let pattern = parse_pattern(&rule[separator + 1..])?;
         let is_any = pattern == ANY;
         let existing = match origin {
             RuleOrigin::Stored => None,
@@ -152,7 +156,7 @@ impl Selector {
                 let has_name = |category: &Category| category.word().as_bytes()[1..] == *name;
                 RuleTarget::Category(Category::ALL.into_iter().find(has_name).ok_or(UNKNOWN)?)
             }
-            None => command(name, allows)?,
+            None => resolve_command(name, allows)?,
         };
         if origin == RuleOrigin::Stored {
             self.commands.push(Rule { allows, target });
@@ -165,21 +169,22 @@ impl Selector {
         // `-@connection` also revokes an earlier `+select|0`, although SELECT as a whole was not
         // allowed.
         let is_revoked = |rule: &Rule| match rule.target {
-            RuleTarget::With(name, _) => {
+            RuleTarget::FirstArgument(name, _) => {
                 table::lookup(name.as_bytes()).is_some_and(|entry| target.covers(entry, &[]))
             }
             _ => false,
         };
         let revokes =
             origin == RuleOrigin::Client && !allows && self.commands.iter().any(is_revoked);
-        if matches!(target, RuleTarget::With(..)) || revokes || every_command().any(changes) {
+        if matches!(target, RuleTarget::FirstArgument(..)) || revokes || all_commands().any(changes)
+        {
             self.commands.push(Rule { allows, target });
         }
         Ok(())
     }
 
     /// Returns the rules that recreate these permissions from an empty selector.
-    pub(super) fn words(&self) -> Vec<Bytes> {
+    pub(super) fn rules(&self) -> Vec<Bytes> {
         let keys = self.keys.iter().map(|KeyPattern { reads, writes, pattern }| {
             let sign: &[u8] = match (reads, writes) {
                 (true, true) => b"~",
@@ -194,12 +199,12 @@ impl Selector {
         }
         words
             .extend(self.channels.iter().map(|channel| Bytes::from([b"&", &channel[..]].concat())));
-        words.extend(self.command_words());
+        words.extend(self.command_rules());
         words
     }
 
     /// Returns only the command rules.
-    pub(super) fn command_words(&self) -> Vec<Bytes> {
+    pub(super) fn command_rules(&self) -> Vec<Bytes> {
         let deny_all = (self.commands.first() != Some(&All::rule(true))).then(|| "-@all".into());
         let rules = self.commands.iter().map(|Rule { allows, target }| {
             let sign = if *allows { b'+' } else { b'-' };
@@ -207,7 +212,9 @@ impl Selector {
                 RuleTarget::All => b"@all".to_vec(),
                 RuleTarget::Category(category) => category.word().into(),
                 RuleTarget::Command(name) => (*name).into(),
-                RuleTarget::With(name, argument) => [name.as_bytes(), b"|", argument].concat(),
+                RuleTarget::FirstArgument(name, argument) => {
+                    [name.as_bytes(), b"|", argument].concat()
+                }
             };
             [&[sign], &name[..]].concat().into()
         });
@@ -215,8 +222,8 @@ impl Selector {
     }
 
     /// Returns only the key rules.
-    pub(super) fn key_words(&self) -> Vec<Bytes> {
-        self.words().into_iter().filter(|word| matches!(word.first(), Some(b'~' | b'%'))).collect()
+    pub(super) fn key_rules(&self) -> Vec<Bytes> {
+        self.rules().into_iter().filter(|word| matches!(word.first(), Some(b'~' | b'%'))).collect()
     }
 
     /// Returns the channel patterns.
@@ -225,7 +232,7 @@ impl Selector {
     }
 
     /// Returns whether all commands, keys and channels are permitted.
-    pub(super) fn are_all(&self) -> bool {
+    pub(super) fn allows_everything(&self) -> bool {
         self.commands == [All::rule(true)] && self.has_all_keys && self.has_all_channels()
     }
 
@@ -243,13 +250,13 @@ impl Selector {
                 continue;
             }
             let flags = table::key_flags(args, spec);
-            for position in spec.places(args) {
-                if args.get(position).is_some_and(|key| !self.has_key(key, flags)) {
+            for position in spec.positions(args) {
+                if args.get(position).is_some_and(|key| !self.allows_key(key, flags)) {
                     return Err(Denied::Key(position));
                 }
             }
         }
-        if let Some(option) = unnamed_keys(entry, args)
+        if let Some(option) = dynamic_key_option(entry, args)
             && !self.keys.iter().any(|keys| keys.reads && keys.pattern == ANY)
         {
             return Err(Denied::Option(option));
@@ -262,7 +269,7 @@ impl Selector {
         };
         // A script may check a request that has too few arguments.
         let is_denied = |position: &usize| {
-            args.get(*position).is_some_and(|channel| !self.has_channel(channel, is_pattern))
+            args.get(*position).is_some_and(|channel| !self.allows_channel(channel, is_pattern))
         };
         match channels.into_iter().find(is_denied) {
             Some(position) => Err(Denied::Channel(position)),
@@ -275,7 +282,7 @@ impl Selector {
         entry.is(Flag::NoAuth) || rule.is_some_and(|rule| rule.allows)
     }
 
-    fn has_key(&self, key: &[u8], flags: &str) -> bool {
+    fn allows_key(&self, key: &[u8], flags: &str) -> bool {
         let is = |wanted: &[&str]| flags.split(' ').any(|flag| wanted.contains(&flag));
         let (reads, writes) = (is(&["access"]), is(&["insert", "delete", "update"]));
         self.keys.iter().any(|keys| {
@@ -284,7 +291,7 @@ impl Selector {
     }
 
     /// Returns whether a channel is permitted. A pattern must equal a permitted pattern literally.
-    pub(super) fn has_channel(&self, channel: &[u8], is_pattern: bool) -> bool {
+    pub(super) fn allows_channel(&self, channel: &[u8], is_pattern: bool) -> bool {
         self.channels.iter().any(|allowed| match is_pattern {
             true => allowed == channel || *allowed == ANY,
             false => glob::matches(allowed, channel),
@@ -315,7 +322,7 @@ impl RuleTarget {
                         && table::lookup(entry.command().as_bytes()).is_some_and(is_in_category)
             }
             Self::Command(name) => entry.name == *name || entry.command() == *name,
-            Self::With(name, argument) => {
+            Self::FirstArgument(name, argument) => {
                 let first = args.get(1);
                 entry.name == *name
                     && first.is_some_and(|first| first.eq_ignore_ascii_case(argument))
@@ -327,7 +334,7 @@ impl RuleTarget {
     fn is_within(&self, other: &Self) -> bool {
         match (self, other) {
             (left, other) if left == other => true,
-            (Self::Command(name) | Self::With(name, _), Self::Command(other)) => {
+            (Self::Command(name) | Self::FirstArgument(name, _), Self::Command(other)) => {
                 name == other || name.split_once('|').is_some_and(|(command, _)| command == *other)
             }
             _ => false,
@@ -336,7 +343,7 @@ impl RuleTarget {
 }
 
 /// Resolves the command name that follows `+` or `-`.
-fn command(name: &[u8], allows: bool) -> Result<RuleTarget, &'static str> {
+fn resolve_command(name: &[u8], allows: bool) -> Result<RuleTarget, &'static str> {
     if let Some(entry) = table::lookup_full(name) {
         return Ok(RuleTarget::Command(entry.name));
     }
@@ -348,16 +355,16 @@ fn command(name: &[u8], allows: bool) -> Result<RuleTarget, &'static str> {
         }
         _ if !entry.subcommands.is_empty() => Err(UNKNOWN),
         [] => Err(SYNTAX),
-        argument => Ok(RuleTarget::With(entry.name, Bytes::copy_from_slice(argument))),
+        argument => Ok(RuleTarget::FirstArgument(entry.name, Bytes::copy_from_slice(argument))),
     }
 }
 
-fn every_command() -> impl Iterator<Item = &'static Entry> {
+fn all_commands() -> impl Iterator<Item = &'static Entry> {
     table::all().flat_map(|entry| std::iter::once(entry).chain(entry.subcommands))
 }
 
 /// Validates a key or channel pattern, and copies it.
-fn name(name: &[u8]) -> Result<Bytes, &'static str> {
+fn parse_pattern(name: &[u8]) -> Result<Bytes, &'static str> {
     if super::has_space(name) {
         return Err(SYNTAX);
     }
@@ -365,7 +372,7 @@ fn name(name: &[u8]) -> Result<Bytes, &'static str> {
 }
 
 /// Returns the SORT option, if any, that reads keys whose names depend on stored data.
-fn unnamed_keys(entry: &Entry, args: &[Bytes]) -> Option<&'static str> {
+fn dynamic_key_option(entry: &Entry, args: &[Bytes]) -> Option<&'static str> {
     if !matches!(entry.name, "sort" | "sort_ro") {
         return None;
     }

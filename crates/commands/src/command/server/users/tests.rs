@@ -8,15 +8,15 @@ fn words(line: &str) -> Vec<Bytes> {
 }
 
 fn user(rules: &str) -> User {
-    User::new(&"ann".into()).changed(&words(rules), RuleOrigin::Client).expect("rules")
+    User::new(&"ann".into()).with_rules(&words(rules), RuleOrigin::Client).expect("rules")
 }
 
-fn may(user: &User, request: &str) -> Result<(), Denied> {
+fn check(user: &User, request: &str) -> Result<(), Denied> {
     let args = words(request);
     user.check(table::resolve(&args).expect("a command"), &args)
 }
 
-fn shown(user: &User) -> String {
+fn rules_text(user: &User) -> String {
     String::from_utf8(user.words().join(&b' ')).expect("text")
 }
 
@@ -39,10 +39,10 @@ fn last_command_rule_wins() {
     ] {
         let user = user(rules);
         for request in allowed {
-            assert_eq!(may(&user, request), Ok(()), "{rules}: {request}");
+            assert_eq!(check(&user, request), Ok(()), "{rules}: {request}");
         }
         for request in denied {
-            assert!(may(&user, request).is_err(), "{rules}: {request}");
+            assert!(check(&user, request).is_err(), "{rules}: {request}");
         }
     }
 }
@@ -76,16 +76,16 @@ fn checks_key_and_channel_patterns() {
         ("PSUBSCRIBE news:1*", Err(Denied::Channel(1))),
         ("UNSUBSCRIBE other", Ok(())),
     ] {
-        assert_eq!(may(&ann, request), expected, "{request}");
+        assert_eq!(check(&ann, request), expected, "{request}");
     }
     for entry in table::all() {
         let _ = ann.check(entry, &words(entry.name));
     }
     let with_selector = user("+get ~a (+set ~b)");
-    assert_eq!(may(&with_selector, "GET a"), Ok(()));
-    assert_eq!(may(&with_selector, "SET b x"), Ok(()));
-    assert_eq!(may(&with_selector, "SET a x"), Err(Denied::Key(1)));
-    assert_eq!(may(&with_selector, "DEL a"), Err(Denied::Command));
+    assert_eq!(check(&with_selector, "GET a"), Ok(()));
+    assert_eq!(check(&with_selector, "SET b x"), Ok(()));
+    assert_eq!(check(&with_selector, "SET a x"), Err(Denied::Key(1)));
+    assert_eq!(check(&with_selector, "DEL a"), Err(Denied::Command));
 }
 
 #[test]
@@ -104,12 +104,12 @@ fn rules_recreate_user() {
         ("( +get ~a ) (+set", "an error"),
         ("on ( +get ~a )", "on resetchannels -@all (~a resetchannels -@all +get)"),
     ] {
-        let Ok(ann) = User::new(&"ann".into()).changed(&words(rules), RuleOrigin::Client) else {
+        let Ok(ann) = User::new(&"ann".into()).with_rules(&words(rules), RuleOrigin::Client) else {
             assert_eq!(expected, "an error", "{rules}");
             continue;
         };
-        assert_eq!(shown(&ann), expected, "{rules}");
-        assert_eq!(User::new(&ann.name).changed(&ann.words(), RuleOrigin::Client), Ok(ann));
+        assert_eq!(rules_text(&ann), expected, "{rules}");
+        assert_eq!(User::new(&ann.name).with_rules(&ann.words(), RuleOrigin::Client), Ok(ann));
     }
 }
 
@@ -133,7 +133,7 @@ fn rejects_invalid_rules() {
         ),
     ] {
         let result =
-            User::new(&"ann".into()).changed(&words(&format!("on {rule}")), RuleOrigin::Client);
+            User::new(&"ann".into()).with_rules(&words(&format!("on {rule}")), RuleOrigin::Client);
         let line = format!("ERR Error in ACL SETUSER modifier '{rule}': {expected}");
         assert_eq!(result, Err(Reply::Error(line.into())));
     }
@@ -141,34 +141,37 @@ fn rejects_invalid_rules() {
 
 #[test]
 fn passwords_are_hashed() {
-    let question = question(&words("ACL SETUSER ann on >secret >other <other")).expect("a write");
+    let question =
+        parse_request(&words("ACL SETUSER ann on >secret >other <other")).expect("a write");
     let change: &ChangeUser = question.data().expect("a change");
     let hash = "#2bb80d537b1da3e38bd30361aa855686bde0eacd7162fef6a25fe97bf527a25b";
     assert_eq!(change.words[1], hash);
-    let ann = User::new(&change.name).changed(&change.words, RuleOrigin::Client).expect("rules");
+    let ann = User::new(&change.name).with_rules(&change.words, RuleOrigin::Client).expect("rules");
     assert!(ann.accepts(b"secret") && !ann.accepts(b"other") && !ann.accepts(b""));
-    let off = ann.changed(&words("off"), RuleOrigin::Client).expect("a rule");
+    let off = ann.with_rules(&words("off"), RuleOrigin::Client).expect("a rule");
     assert!(!off.accepts(b"secret"));
     assert!(
-        off.changed(&words("on nopass"), RuleOrigin::Client).expect("rules").accepts(b"whatever")
+        off.with_rules(&words("on nopass"), RuleOrigin::Client)
+            .expect("rules")
+            .accepts(b"whatever")
     );
 }
 
 #[test]
 fn scripts_inherit_user_permissions() {
     let script = || table::parse(&words("EVAL x 0"), 0).expect("a script");
-    let command = by(&user("on +eval ~a"), script());
+    let command = attach_user(&user("on +eval ~a"), script());
     let bytes = command.data::<scripts::Eval>().and_then(|script| script.user.clone());
-    let decoded = of_script(&bytes.expect("a user"));
+    let decoded = decode_script_user(&bytes.expect("a user"));
     assert_eq!(decoded, user("on +eval ~a"));
-    assert_eq!(by(&user("+@all ~* &*"), script()), script());
-    assert_eq!(may(&of_script(&"?".into()), "GET a"), Err(Denied::Command));
+    assert_eq!(attach_user(&user("+@all ~* &*"), script()), script());
+    assert_eq!(check(&decode_script_user(&"?".into()), "GET a"), Err(Denied::Command));
 }
 
 #[test]
 fn limits_rules_per_request() {
     let request =
-        |rules: String| question(&[&words("ACL SETUSER ann")[..], &[rules.into()]].concat());
+        |rules: String| parse_request(&[&words("ACL SETUSER ann")[..], &[rules.into()]].concat());
     assert!(request(format!("({})", vec!["+get"; RULES_MAX].join(" "))).is_ok());
     assert!(request(format!("({})", vec!["+get"; RULES_MAX + 1].join(" "))).is_err());
 }
@@ -193,18 +196,18 @@ proptest! {
         let origin = if is_old { RuleOrigin::Version2 } else { RuleOrigin::Client };
         let mut user = User::new(&"ann".into());
         for rule in rules {
-            user = user.changed(&[rule.into()], origin).unwrap_or(user);
+            user = user.with_rules(&[rule.into()], origin).unwrap_or(user);
         }
         let all = BTreeMap::from([(user.name.clone(), Arc::new(user.clone()))]);
         let users = Users { version: 7, all, source: None };
         let read = Users::read(&users.to_bytes()).expect("readable users");
         let decoded = read.get(b"ann").expect("the user");
         for request in ["GET a", "GET ab", "SET a 1", "INCR b", "SELECT 0", "CLIENT ID", "PUBLISH a b"] {
-            prop_assert_eq!(may(decoded, request), may(&user, request), "{}", request);
+            prop_assert_eq!(check(decoded, request), check(&user, request), "{}", request);
         }
         // Version 2 stores patterns alongside `*`, and decoding drops them.
         prop_assert!(is_old || read == users);
         // ACL SETUSER accepts the output of ACL LIST.
-        prop_assert!(User::new(&user.name).changed(&decoded.words(), RuleOrigin::Client).is_ok());
+        prop_assert!(User::new(&user.name).with_rules(&decoded.words(), RuleOrigin::Client).is_ok());
     }
 }

@@ -38,18 +38,18 @@ impl User {
 
     /// Rebuilds a user from the output of [`User::words`]. Returns `None` for invalid rules.
     pub(super) fn from_stored(name: &Bytes, rules: &[Bytes]) -> Option<Self> {
-        Self::new(name).changed(rules, RuleOrigin::Stored).ok()
+        Self::new(name).with_rules(rules, RuleOrigin::Stored).ok()
     }
 
     /// Returns a copy with ACL SETUSER rules applied, all or nothing.
     ///
     /// # Errors
     /// The error reply for the client.
-    pub(super) fn changed(&self, rules: &[Bytes], origin: RuleOrigin) -> Result<Self, Reply> {
+    pub(super) fn with_rules(&self, rules: &[Bytes], origin: RuleOrigin) -> Result<Self, Reply> {
         let mut user = self.clone();
-        for rule in joined(rules)? {
-            user.change(&rule, origin).map_err(|reason| {
-                error::made(&[
+        for rule in join_selectors(rules)? {
+            user.apply_rule(&rule, origin).map_err(|reason| {
+                error::concat(&[
                     b"ERR Error in ACL SETUSER modifier '",
                     &rule,
                     b"': ",
@@ -60,7 +60,7 @@ impl User {
         Ok(user)
     }
 
-    fn change(&mut self, word: &[u8], origin: RuleOrigin) -> Result<(), &'static str> {
+    fn apply_rule(&mut self, word: &[u8], origin: RuleOrigin) -> Result<(), &'static str> {
         match (word, &*word.to_ascii_lowercase()) {
             // No-ops: RESTORE payloads are always validated.
             (b"", _) | (_, b"sanitize-payload" | b"skip-sanitize-payload") => {}
@@ -71,14 +71,14 @@ impl User {
             (_, b"clearselectors") => self.selectors.truncate(1),
             (_, b"reset") => *self = Self::new(&self.name),
             ([b'#', hash @ ..], _) => {
-                let hash = checked(hash)?;
+                let hash = parse_password_hash(hash)?;
                 self.is_nopass = false;
                 if origin == RuleOrigin::Stored || !self.passwords.contains(&hash) {
                     self.passwords.push(hash);
                 }
             }
             ([b'!', hash @ ..], _) => {
-                let hash = checked(hash)?;
+                let hash = parse_password_hash(hash)?;
                 let index = self.passwords.iter().position(|stored| *stored == hash);
                 let index = index
                     .ok_or("The password you are trying to remove from the user does not exist")?;
@@ -87,10 +87,10 @@ impl User {
             ([b'(', inner @ .., b')'], _) => {
                 let mut selector = Selector::default();
                 let words = inner.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
-                words.into_iter().try_for_each(|word| selector.change(word, origin))?;
+                words.into_iter().try_for_each(|word| selector.apply_rule(word, origin))?;
                 self.selectors.push(selector);
             }
-            _ => self.selectors.first_mut().ok_or(SYNTAX)?.change(word, origin)?,
+            _ => self.selectors.first_mut().ok_or(SYNTAX)?.apply_rule(word, origin)?,
         }
         Ok(())
     }
@@ -101,7 +101,7 @@ impl User {
         let mut words = vec![word(if self.is_enabled { "on" } else { "off" })];
         words.extend(self.is_nopass.then(|| word("nopass")));
         words.extend(self.passwords.iter().map(|hash| Bytes::from([b"#", &hash[..]].concat())));
-        let mut selectors = self.selectors.iter().map(Selector::words);
+        let mut selectors = self.selectors.iter().map(Selector::rules);
         words.extend(selectors.next().unwrap_or_default());
         words.extend(
             selectors.map(|rules| Bytes::from([b"(", &rules.join(&b' ')[..], b")"].concat())),
@@ -122,8 +122,8 @@ impl User {
     }
 
     /// Returns whether the user has full permissions.
-    pub fn may_everything(&self) -> bool {
-        self.selectors.iter().any(Selector::are_all)
+    pub fn is_unrestricted(&self) -> bool {
+        self.selectors.iter().any(Selector::allows_everything)
     }
 
     /// Checks whether the user may execute a request.
@@ -142,23 +142,23 @@ impl User {
     }
 
     /// Returns whether this user may access every channel that `other` may.
-    pub fn hears_as_much_as(&self, other: &Self) -> bool {
+    pub fn covers_channels_of(&self, other: &Self) -> bool {
         let is_allowed = |channel: &Bytes| {
-            self.selectors.iter().any(|selector| selector.has_channel(channel, true))
+            self.selectors.iter().any(|selector| selector.allows_channel(channel, true))
         };
         other.selectors.iter().flat_map(Selector::channels).all(is_allowed)
     }
 
     /// Builds the reply to ACL GETUSER.
-    pub fn shown(&self) -> Reply {
+    pub fn describe(&self) -> Reply {
         let text = |text: &'static str| Reply::Bulk(Bytes::from_static(text.as_bytes()));
         let line = |words: Vec<Bytes>| Reply::Bulk(words.join(&b' ').into());
         let describe = |selector: &Selector| {
             let channels = selector.channels().iter();
             let channels = channels.map(|channel| Bytes::from([b"&", &channel[..]].concat()));
             [
-                (text("commands"), line(selector.command_words())),
-                (text("keys"), line(selector.key_words())),
+                (text("commands"), line(selector.command_rules())),
+                (text("keys"), line(selector.key_rules())),
                 (text("channels"), line(channels.collect())),
             ]
         };
@@ -178,7 +178,7 @@ impl User {
 }
 
 /// Joins the arguments of each parenthesised selector into a single rule.
-fn joined(words: &[Bytes]) -> Result<Vec<Bytes>, Reply> {
+fn join_selectors(words: &[Bytes]) -> Result<Vec<Bytes>, Reply> {
     let (mut rules, mut open): (Vec<Bytes>, Option<(&Bytes, Vec<u8>)>) = (Vec::new(), None);
     for word in words {
         let ends = word.ends_with(b")");
@@ -194,7 +194,7 @@ fn joined(words: &[Bytes]) -> Result<Vec<Bytes>, Reply> {
     }
     match open {
         None => Ok(rules),
-        Some((first, _)) => Err(error::made(&[
+        Some((first, _)) => Err(error::concat(&[
             b"ERR Unmatched parenthesis in acl selector starting at '",
             first,
             b"'.",
@@ -209,7 +209,7 @@ pub(super) fn password_hash(password: &[u8]) -> Vec<u8> {
     Sha256::digest(password).iter().flat_map(|byte| digits(*byte)).collect()
 }
 
-fn checked(hash: &[u8]) -> Result<Bytes, &'static str> {
+fn parse_password_hash(hash: &[u8]) -> Result<Bytes, &'static str> {
     let is_digit = |byte: &u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
     if hash.len() != 64 || !hash.iter().all(is_digit) {
         return Err("The password hash must be exactly 64 characters and contain only lowercase \

@@ -4,9 +4,9 @@ use bytes::Bytes;
 use kontiki_values::Reply;
 use kontiki_values::codec::tagged;
 use kontiki_values::collection::sorted_set::SortedSet;
-use kontiki_values::geo::Place;
+use kontiki_values::geo::Point;
 
-use super::{coordinates, place, shown, unit};
+use super::{coordinates_reply, distance_reply, parse_point, parse_unit};
 use crate::Access;
 use crate::command::Parsed;
 use crate::command::framework::args::{Args, fail, is};
@@ -24,10 +24,10 @@ const GEOADD: Entry = Entry::new("geoadd", -5, Group::Geo, "3.2.0")
     .categories(&[Category::Geo])
     .keys(&[KeySpec::new("RW update", 1, 0, 1)])
     .syntax("key [condition:NX|XX] [CH] (longitude_latitude_member:longitude% latitude% member)...")
-    .parses_to::<ZAdd>(add)
+    .parses_to::<ZAdd>(parse_add)
     .doc("O(log(N)) for each member", "Adds members with their coordinates to a geospatial index.");
 
-fn add(args: &Args<'_>) -> Result<Parsed, Reply> {
+fn parse_add(args: &Args<'_>) -> Result<Parsed, Reply> {
     let (mut absent, mut present, mut answer) = (false, false, ZAddAnswer::Added);
     let mut rest = &args[2..];
     while let Some((option, tail)) = rest.split_first() {
@@ -46,7 +46,8 @@ fn add(args: &Args<'_>) -> Result<Parsed, Reply> {
         (false, true) => Condition::IfPresent,
         (false, false) => Condition::Always,
     };
-    let member = |words: &[Bytes]| Ok((place(&words[0], &words[1])?.score(), words[2].clone()));
+    let member =
+        |words: &[Bytes]| Ok((parse_point(&words[0], &words[1])?.score(), words[2].clone()));
     let members = rest.chunks_exact(3).map(member).collect::<Result<Vec<_>, Reply>>()?;
     if members.is_empty() {
         return fail(error::SYNTAX);
@@ -59,7 +60,7 @@ const GEOPOS: Entry = Entry::new("geopos", -2, Group::Geo, "3.2.0")
     .categories(&[Category::Geo])
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .syntax("key [member...]")
-    .parses_to::<GeoLook>(|args| look(args, GeoFact::Place))
+    .parses_to::<GeoLook>(|args| parse_lookup(args, GeoFact::Place))
     .doc("O(1) for each member", "Returns the longitude and latitude of members.");
 
 const GEOHASH: Entry = Entry::new("geohash", -2, Group::Geo, "3.2.0")
@@ -67,7 +68,7 @@ const GEOHASH: Entry = Entry::new("geohash", -2, Group::Geo, "3.2.0")
     .categories(&[Category::Geo])
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .syntax("key [member...]")
-    .parses_to::<GeoLook>(|args| look(args, GeoFact::Hash))
+    .parses_to::<GeoLook>(|args| parse_lookup(args, GeoFact::Hash))
     .doc("O(1) for each member", "Returns the standard geohash strings of members.");
 
 command! {
@@ -86,15 +87,16 @@ pub enum GeoFact {
 
 tagged!(GeoFact, "geo member property", { 0 => Place {} 1 => Hash {} });
 
-fn look(args: &Args<'_>, fact: GeoFact) -> Result<Parsed, Reply> {
+fn parse_lookup(args: &Args<'_>, fact: GeoFact) -> Result<Parsed, Reply> {
     Ok(GeoLook { key: args.at(1), members: args.from(2), fact }.into())
 }
 
 impl ReadCommand for GeoLook {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         let set = look_up::<SortedSet>(state, &self.key)?.unwrap_or_default();
-        let describe = |member: &Bytes| match (set.score(member).map(Place::of_score), self.fact) {
-            (Some(point), GeoFact::Place) => coordinates(point),
+        let describe = |member: &Bytes| match (set.score(member).map(Point::from_score), self.fact)
+        {
+            (Some(point), GeoFact::Place) => coordinates_reply(point),
             (Some(point), GeoFact::Hash) => Reply::Bulk(point.hash().into()),
             (None, GeoFact::Place) => Reply::NilArray,
             (None, GeoFact::Hash) => Reply::Nil,
@@ -111,7 +113,7 @@ const GEODIST: Entry = Entry::new("geodist", -4, Group::Geo, "3.2.0")
     .parses_to::<GeoDist>(|args| {
         let unit = match &args[4..] {
             [] => 1.0,
-            [word] => unit(word)?,
+            [word] => parse_unit(word)?,
             _ => return fail(error::SYNTAX),
         };
         Ok(GeoDist { key: args.at(1), members: (args.at(2), args.at(3)), unit }.into())
@@ -131,8 +133,8 @@ command! {
 impl ReadCommand for GeoDist {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         let set = look_up::<SortedSet>(state, &self.key)?.unwrap_or_default();
-        let point = |member: &Bytes| set.score(member).map(Place::of_score);
+        let point = |member: &Bytes| set.score(member).map(Point::from_score);
         let points = point(&self.members.0).zip(point(&self.members.1));
-        Ok(points.map_or(Reply::Nil, |(from, to)| shown(from.distance(to) / self.unit)))
+        Ok(points.map_or(Reply::Nil, |(from, to)| distance_reply(from.distance(to) / self.unit)))
     }
 }

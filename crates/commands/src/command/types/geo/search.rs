@@ -6,12 +6,12 @@ use bytes::Bytes;
 use kontiki_values::Reply;
 use kontiki_values::codec::{fields, tagged};
 use kontiki_values::collection::sorted_set::{Scored, SortedSet};
-use kontiki_values::geo::{Area, Place};
+use kontiki_values::geo::{Area, Point};
 
-use super::{coordinates, place, shown, unit};
+use super::{coordinates_reply, distance_reply, parse_point, parse_unit};
 use crate::budget::STORE_PASSES;
 use crate::command::Parsed;
-use crate::command::framework::args::{Args, integer, is};
+use crate::command::framework::args::{Args, is, parse_integer};
 use crate::command::framework::declare::{Cost, LARGE, ReadCommand, WriteCommand, command};
 use crate::command::framework::entry::{Begin, Category, Entry, Find, Flag, Group, KeySpec};
 use crate::command::framework::error;
@@ -39,9 +39,9 @@ const GEOSEARCH: Entry = Entry::new("geosearch", -7, Group::Geo, "6.2.0")
          (by:(circle:BYRADIUS radius% (unit:M|KM|FT|MI))|(box:BYBOX width% height% (unit:M|KM|FT|MI))) \
          [order:ASC|DESC] [count:COUNT count# [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]",
     )
-    .parses_to::<GeoSearch>(|args| search(args, SearchVariant::Search))
+    .parses_to::<GeoSearch>(|args| parse_search(args, SearchVariant::Search))
     .also::<GeoRefused>()
-    .doc(FOUND, "Returns the members within a radius or a box.");
+    .doc(COMPLEXITY, "Returns the members within a radius or a box.");
 
 const GEOSEARCHSTORE: Entry = Entry::new("geosearchstore", -8, Group::Geo, "6.2.0")
     .flags(&[Flag::Write, Flag::Denyoom])
@@ -53,10 +53,10 @@ const GEOSEARCHSTORE: Entry = Entry::new("geosearchstore", -8, Group::Geo, "6.2.
          (by:(circle:BYRADIUS radius% (unit:M|KM|FT|MI))|(box:BYBOX width% height% (unit:M|KM|FT|MI))) \
          [order:ASC|DESC] [count:COUNT count# [ANY]] [STOREDIST]",
     )
-    .parses_to::<GeoSearchStore>(|args| search(args, SearchVariant::SearchStore))
-    .doc(FOUND, "Stores the members within a radius or a box, with their positions or distances.");
+    .parses_to::<GeoSearchStore>(|args| parse_search(args, SearchVariant::SearchStore))
+    .doc(COMPLEXITY, "Stores the members within a radius or a box, with their positions or distances.");
 
-const FOUND: &str = "O(N+log(M)) for N members around the area, of M";
+const COMPLEXITY: &str = "O(N+log(M)) for N members around the area, of M";
 
 /// Returns the key specifications of GEORADIUS or GEORADIUSBYMEMBER, whose options start at
 /// position `options`.
@@ -77,9 +77,9 @@ const GEORADIUS: Entry = Entry::new("georadius", -6, Group::Geo, "3.2.0")
         "key longitude% latitude% radius% (unit:M|KM|FT|MI) [WITHCOORD] [WITHDIST] [WITHHASH] \
          [count:COUNT count# [ANY]] [order:ASC|DESC] [STORE key] [STOREDIST key]",
     )
-    .parses_to::<GeoSearch>(|args| search(args, SearchVariant::Radius))
+    .parses_to::<GeoSearch>(|args| parse_search(args, SearchVariant::Radius))
     .also::<GeoSearchStore>()
-    .doc(FOUND, "Returns or stores the members within a radius of a point.");
+    .doc(COMPLEXITY, "Returns or stores the members within a radius of a point.");
 
 const GEORADIUS_RO: Entry = Entry::new("georadius_ro", -6, Group::Geo, "3.2.10")
     .flags(&[Flag::Readonly])
@@ -89,8 +89,8 @@ const GEORADIUS_RO: Entry = Entry::new("georadius_ro", -6, Group::Geo, "3.2.10")
         "key longitude% latitude% radius% (unit:M|KM|FT|MI) [WITHCOORD] [WITHDIST] [WITHHASH] \
          [count:COUNT count# [ANY]] [order:ASC|DESC]",
     )
-    .parses_to::<GeoSearch>(|args| search(args, SearchVariant::RadiusRead))
-    .doc(FOUND, "Read-only variant of GEORADIUS.");
+    .parses_to::<GeoSearch>(|args| parse_search(args, SearchVariant::RadiusRead))
+    .doc(COMPLEXITY, "Read-only variant of GEORADIUS.");
 
 const GEORADIUSBYMEMBER: Entry = Entry::new("georadiusbymember", -5, Group::Geo, "3.2.0")
     .flags(&[Flag::Write, Flag::Denyoom, Flag::MovableKeys])
@@ -100,9 +100,9 @@ const GEORADIUSBYMEMBER: Entry = Entry::new("georadiusbymember", -5, Group::Geo,
         "key member radius% (unit:M|KM|FT|MI) [WITHCOORD] [WITHDIST] [WITHHASH] \
          [count:COUNT count# [ANY]] [order:ASC|DESC] [STORE key] [STOREDIST key]",
     )
-    .parses_to::<GeoSearch>(|args| search(args, SearchVariant::Member))
+    .parses_to::<GeoSearch>(|args| parse_search(args, SearchVariant::Member))
     .also::<GeoSearchStore>()
-    .doc(FOUND, "Returns or stores the members within a radius of a member.");
+    .doc(COMPLEXITY, "Returns or stores the members within a radius of a member.");
 
 const GEORADIUSBYMEMBER_RO: Entry = Entry::new("georadiusbymember_ro", -5, Group::Geo, "3.2.10")
     .flags(&[Flag::Readonly])
@@ -112,8 +112,8 @@ const GEORADIUSBYMEMBER_RO: Entry = Entry::new("georadiusbymember_ro", -5, Group
         "key member radius% (unit:M|KM|FT|MI) [WITHCOORD] [WITHDIST] [WITHHASH] \
          [count:COUNT count# [ANY]] [order:ASC|DESC]",
     )
-    .parses_to::<GeoSearch>(|args| search(args, SearchVariant::MemberRead))
-    .doc(FOUND, "Read-only variant of GEORADIUSBYMEMBER.");
+    .parses_to::<GeoSearch>(|args| parse_search(args, SearchVariant::MemberRead))
+    .doc(COMPLEXITY, "Read-only variant of GEORADIUSBYMEMBER.");
 
 command! {
     /// A geospatial search that returns its results.
@@ -259,16 +259,16 @@ struct SearchOptions {
     member: Option<Bytes>,
 }
 
-fn search(args: &Args<'_>, variant: SearchVariant) -> Result<Parsed, Reply> {
+fn parse_search(args: &Args<'_>, variant: SearchVariant) -> Result<Parsed, Reply> {
     let key = args.at(if variant == SearchVariant::SearchStore { 2 } else { 1 });
     let mut options = SearchOptions::default();
-    let refusal = match options.read(args, variant, true) {
-        Ok(()) => return Ok(options.command(key, variant)),
+    let refusal = match options.parse(args, variant, true) {
+        Ok(()) => return Ok(options.into_command(key, variant)),
         Err(refusal) => refusal,
     };
     // Redis validates fewer arguments if the key is absent, so parse again for that case.
     let mut if_absent = SearchOptions::default();
-    let absent = match if_absent.read(args, variant, false) {
+    let absent = match if_absent.parse(args, variant, false) {
         Ok(()) if if_absent.to.is_none() => Reply::Array(Vec::new()),
         Ok(()) => refusal.clone(),
         Err(refusal) => refusal,
@@ -279,7 +279,7 @@ fn search(args: &Args<'_>, variant: SearchVariant) -> Result<Parsed, Reply> {
 impl SearchOptions {
     /// Parses a request in the same order as Redis. `key_exists` says whether to assume that the
     /// key exists.
-    fn read(
+    fn parse(
         &mut self,
         args: &Args<'_>,
         variant: SearchVariant,
@@ -293,26 +293,26 @@ impl SearchOptions {
                 &args[3..]
             }
             SearchVariant::Radius | SearchVariant::RadiusRead => {
-                self.center = Some(center(&args[2], &args[3])?);
-                self.circle(&args[4], &args[5])?;
+                self.center = Some(parse_center(&args[2], &args[3])?);
+                self.parse_circle(&args[4], &args[5])?;
                 &args[6..]
             }
             SearchVariant::Member | SearchVariant::MemberRead => {
-                self.look_for(&args[2]);
+                self.center_on_member(&args[2]);
                 if key_exists {
-                    self.circle(&args[3], &args[4])?;
+                    self.parse_circle(&args[3], &args[4])?;
                 }
                 &args[5..]
             }
         };
         while let Some((option, tail)) = rest.split_first() {
-            rest = self.option(option, tail, variant)?;
+            rest = self.parse_option(option, tail, variant)?;
         }
         self.check(&args[0], is_search)
     }
 
     /// Parses one option, and returns the remaining arguments.
-    fn option<'a>(
+    fn parse_option<'a>(
         &mut self,
         option: &Bytes,
         rest: &'a [Bytes],
@@ -329,7 +329,7 @@ impl SearchOptions {
             _ if is("ASC") => self.order = Some(Order::Near),
             _ if is("DESC") => self.order = Some(Order::Far),
             [count, rest @ ..] if is("COUNT") => {
-                let count = u64::try_from(integer(count)?).ok().filter(|count| *count > 0);
+                let count = u64::try_from(parse_integer(count)?).ok().filter(|count| *count > 0);
                 self.count = count.ok_or_else(|| error::fixed(error::GEO_COUNT))?;
                 return Ok(rest);
             }
@@ -345,7 +345,7 @@ impl SearchOptions {
                     && is("FROMMEMBER")
                     && !matches!(self.center, Some(Center::Place { .. })) =>
             {
-                self.look_for(member);
+                self.center_on_member(member);
                 return Ok(rest);
             }
             [longitude, latitude, rest @ ..]
@@ -353,7 +353,7 @@ impl SearchOptions {
                     && is("FROMLONLAT")
                     && !matches!(self.center, Some(Center::Member { .. })) =>
             {
-                self.center = Some(center(longitude, latitude)?);
+                self.center = Some(parse_center(longitude, latitude)?);
                 return Ok(rest);
             }
             [radius, unit, rest @ ..]
@@ -361,7 +361,7 @@ impl SearchOptions {
                     && is("BYRADIUS")
                     && !matches!(self.shape, Some(Shape::Box { .. })) =>
             {
-                self.circle(radius, unit)?;
+                self.parse_circle(radius, unit)?;
                 return Ok(rest);
             }
             [width, height, word, rest @ ..]
@@ -369,12 +369,12 @@ impl SearchOptions {
                     && is("BYBOX")
                     && !matches!(self.shape, Some(Shape::Circle { .. })) =>
             {
-                let width = distance(width, error::WIDTH)?;
-                let height = distance(height, error::HEIGHT)?;
+                let width = parse_distance(width, error::WIDTH)?;
+                let height = parse_distance(height, error::HEIGHT)?;
                 if width < 0.0 || height < 0.0 {
                     return Err(error::fixed(error::NEGATIVE_BOX));
                 }
-                self.unit = unit(word)?;
+                self.unit = parse_unit(word)?;
                 self.shape = Some(Shape::Box { width, height });
                 return Ok(rest);
             }
@@ -383,17 +383,17 @@ impl SearchOptions {
         Ok(rest)
     }
 
-    fn look_for(&mut self, member: &Bytes) {
+    fn center_on_member(&mut self, member: &Bytes) {
         self.center = Some(Center::Member { name: member.clone() });
         self.member = Some(member.clone());
     }
 
-    fn circle(&mut self, radius: &Bytes, word: &Bytes) -> Result<(), Reply> {
-        let radius = distance(radius, error::RADIUS)?;
+    fn parse_circle(&mut self, radius: &Bytes, word: &Bytes) -> Result<(), Reply> {
+        let radius = parse_distance(radius, error::RADIUS)?;
         if radius < 0.0 {
             return Err(error::fixed(error::NEGATIVE_RADIUS));
         }
-        self.unit = unit(word)?;
+        self.unit = parse_unit(word)?;
         self.shape = Some(Shape::Circle { radius });
         Ok(())
     }
@@ -402,13 +402,13 @@ impl SearchOptions {
     fn check(&self, command: &Bytes, is_search: bool) -> Result<(), Reply> {
         if self.to.is_some() && self.shows != Shows::default() {
             return Err(error::fixed(match is_search {
-                true => error::SEARCH_STORE_SHOWS,
-                false => error::RADIUS_STORE_SHOWS,
+                true => error::SEARCH_STORE_WITH_OPTIONS,
+                false => error::RADIUS_STORE_WITH_OPTIONS,
             }));
         }
         let missing = |options: &str| {
-            let command = error::shown(command, usize::MAX);
-            error::made(&[
+            let command = error::truncate(command, usize::MAX);
+            error::concat(&[
                 b"ERR exactly one of ",
                 options.as_bytes(),
                 b" can be specified for ",
@@ -427,7 +427,7 @@ impl SearchOptions {
         Ok(())
     }
 
-    fn command(self, key: Bytes, variant: SearchVariant) -> Parsed {
+    fn into_command(self, key: Bytes, variant: SearchVariant) -> Parsed {
         let order = match self.order {
             Some(order) => order,
             None if self.count > 0 && !self.any => Order::Near,
@@ -453,19 +453,19 @@ impl SearchOptions {
     }
 }
 
-fn center(longitude: &Bytes, latitude: &Bytes) -> Result<Center, Reply> {
-    let Place { longitude, latitude } = place(longitude, latitude)?;
+fn parse_center(longitude: &Bytes, latitude: &Bytes) -> Result<Center, Reply> {
+    let Point { longitude, latitude } = parse_point(longitude, latitude)?;
     Ok(Center::Place { longitude, latitude })
 }
 
-fn distance(argument: &Bytes, message: &'static str) -> Result<f64, Reply> {
+fn parse_distance(argument: &Bytes, message: &'static str) -> Result<f64, Reply> {
     text::parse_f64(argument).ok_or_else(|| error::fixed(message))
 }
 
 /// A search result.
 struct GeoMatch {
     member: Scored,
-    point: Place,
+    point: Point,
     /// The distance from the centre, in metres.
     distance: f64,
 }
@@ -473,12 +473,12 @@ struct GeoMatch {
 impl Around {
     /// Returns the centre and the area, and the ranks of the members in the geohash cells that
     /// cover the area.
-    fn cover(&self, set: &SortedSet) -> Result<(Place, Area, Vec<Range<usize>>), Reply> {
+    fn cover(&self, set: &SortedSet) -> Result<(Point, Area, Vec<Range<usize>>), Reply> {
         let center = match &self.center {
             Center::Place { longitude, latitude } => {
-                Place { longitude: *longitude, latitude: *latitude }
+                Point { longitude: *longitude, latitude: *latitude }
             }
-            Center::Member { name } => place_of(set, name)?,
+            Center::Member { name } => member_position(set, name)?,
         };
         let area = match self.shape {
             Shape::Circle { radius } => Area::Circle { radius: radius * self.unit },
@@ -504,7 +504,7 @@ impl Around {
         }
         let count = usize::try_from(self.count).unwrap_or(usize::MAX);
         let is_inside =
-            |member: &&Scored| area.distance(center, Place::of_score(member.score)).is_some();
+            |member: &&Scored| area.distance(center, Point::from_score(member.score)).is_some();
         let members = ranks.into_iter().flat_map(|ranks| set.range(ranks));
         self.any && members.take(limit).filter(is_inside).take(count).count() == count
     }
@@ -513,7 +513,7 @@ impl Around {
         let (center, area, ranks) = self.cover(set)?;
         let members = ranks.into_iter().flat_map(|ranks| set.range(ranks));
         let matches = members.filter_map(|member| {
-            let point = Place::of_score(member.score);
+            let point = Point::from_score(member.score);
             let distance = area.distance(center, point)?;
             Some(GeoMatch { member: member.clone(), point, distance })
         });
@@ -530,9 +530,9 @@ impl Around {
     }
 }
 
-fn place_of(set: &SortedSet, member: &[u8]) -> Result<Place, Reply> {
+fn member_position(set: &SortedSet, member: &[u8]) -> Result<Point, Reply> {
     let score = set.score(member).ok_or_else(|| error::fixed(error::NO_SUCH_MEMBER))?;
-    Ok(Place::of_score(score))
+    Ok(Point::from_score(score))
 }
 
 impl ReadCommand for GeoSearch {
@@ -547,9 +547,9 @@ impl ReadCommand for GeoSearch {
             }
             let Shows { places, distances, scores } = self.shows;
             let parts = [
-                distances.then(|| shown(found.distance / self.around.unit)),
+                distances.then(|| distance_reply(found.distance / self.around.unit)),
                 scores.then_some(Reply::Integer(found.member.score as i64)),
-                places.then(|| coordinates(found.point)),
+                places.then(|| coordinates_reply(found.point)),
             ];
             Reply::Array([Some(name)].into_iter().chain(parts).flatten().collect())
         };
@@ -583,7 +583,7 @@ impl WriteCommand for GeoSearchStore {
             true => Scored { score: found.distance / self.around.unit, ..found.member },
             false => found.member,
         };
-        let set = SortedSet::of(found.into_iter().map(scored).collect());
+        let set = SortedSet::from_members(found.into_iter().map(scored).collect());
         typed::store(state, &self.to, &set)?;
         if set.len() > 0 {
             let event = if self.is_search { "geosearchstore" } else { "georadiusstore" };
@@ -603,7 +603,7 @@ impl ReadCommand for GeoRefused {
             return Ok(self.absent.clone());
         };
         if let Some(member) = &self.member {
-            place_of(&set, member)?;
+            member_position(&set, member)?;
         }
         Err(self.refusal.clone())
     }

@@ -13,9 +13,11 @@ use crate::command::framework::args::{Args, fail, is};
 use crate::command::framework::declare::{Cost, FEW, LARGE, ReadCommand, WriteCommand, command};
 use crate::command::framework::entry::{Begin, Category, Entry, Find, Flag, Group, KeySpec};
 use crate::command::framework::error;
-use crate::command::framework::reply::{length, name};
+use crate::command::framework::reply::{key_name, length};
 use crate::command::framework::traits::short_search_max;
-use crate::command::framework::typed::{bulk, collection, extend, keep, look_up};
+use crate::command::framework::typed::{
+    bulk, get_collection, look_up, update_in_place, write_back,
+};
 use crate::command::numeric::text;
 use crate::command::{Parsed, Read};
 use crate::{Access, AccessMut, EventClass, Meter};
@@ -33,7 +35,7 @@ const LPUSH: Entry = Entry::new("lpush", -3, Group::List, "1.0.0")
     .categories(&[Category::List])
     .keys(&[KeySpec::new("RW insert", 1, 0, 1)])
     .syntax("key element...")
-    .parses_to::<Push>(|args| push(args, End::Left, false))
+    .parses_to::<Push>(|args| parse_push(args, End::Left, false))
     .doc("O(N) in the number of elements given", "Pushes elements onto the head of a list.");
 
 const RPUSH: Entry = Entry::new("rpush", -3, Group::List, "1.0.0")
@@ -41,7 +43,7 @@ const RPUSH: Entry = Entry::new("rpush", -3, Group::List, "1.0.0")
     .categories(&[Category::List])
     .keys(&[KeySpec::new("RW insert", 1, 0, 1)])
     .syntax("key element...")
-    .parses_to::<Push>(|args| push(args, End::Right, false))
+    .parses_to::<Push>(|args| parse_push(args, End::Right, false))
     .doc("O(N) in the number of elements given", "Pushes elements onto the tail of a list.");
 
 const LPUSHX: Entry = Entry::new("lpushx", -3, Group::List, "2.2.0")
@@ -49,7 +51,7 @@ const LPUSHX: Entry = Entry::new("lpushx", -3, Group::List, "2.2.0")
     .categories(&[Category::List])
     .keys(&[KeySpec::new("RW insert", 1, 0, 1)])
     .syntax("key element...")
-    .parses_to::<Push>(|args| push(args, End::Left, true))
+    .parses_to::<Push>(|args| parse_push(args, End::Left, true))
     .doc("O(N) in the number of elements given", "Pushes like LPUSH, but only if the list exists.");
 
 const RPUSHX: Entry = Entry::new("rpushx", -3, Group::List, "2.2.0")
@@ -57,7 +59,7 @@ const RPUSHX: Entry = Entry::new("rpushx", -3, Group::List, "2.2.0")
     .categories(&[Category::List])
     .keys(&[KeySpec::new("RW insert", 1, 0, 1)])
     .syntax("key element...")
-    .parses_to::<Push>(|args| push(args, End::Right, true))
+    .parses_to::<Push>(|args| parse_push(args, End::Right, true))
     .doc("O(N) in the number of elements given", "Pushes like RPUSH, but only if the list exists.");
 
 command! {
@@ -71,13 +73,13 @@ command! {
     }
 }
 
-fn push(args: &Args<'_>, end: End, only_if_live: bool) -> Result<Parsed, Reply> {
+fn parse_push(args: &Args<'_>, end: End, only_if_live: bool) -> Result<Parsed, Reply> {
     Ok(Push { key: args.at(1), elements: args.from(2), end, only_if_live }.into())
 }
 
 impl WriteCommand for Push {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let (len, has_grown) = extend(state, &self.key, |list: &mut List| {
+        let (len, has_grown) = update_in_place(state, &self.key, |list: &mut List| {
             let grows = !self.only_if_live || list.len() > 0;
             if grows {
                 self.elements.iter().for_each(|element| list.push(self.end, element));
@@ -85,14 +87,14 @@ impl WriteCommand for Push {
             Ok(((list.len(), grows), grows))
         })?;
         if has_grown {
-            state.tell(EventClass::List, pushed(self.end), &self.key);
+            state.tell(EventClass::List, push_event(self.end), &self.key);
         }
         Ok(length(len))
     }
 }
 
 /// Returns the notification name for a push at `end`.
-fn pushed(end: End) -> &'static str {
+fn push_event(end: End) -> &'static str {
     match end {
         End::Left => "lpush",
         End::Right => "rpush",
@@ -100,7 +102,7 @@ fn pushed(end: End) -> &'static str {
 }
 
 /// Returns the notification name for a pop at `end`.
-fn popped(end: End) -> &'static str {
+fn pop_event(end: End) -> &'static str {
     match end {
         End::Left => "lpop",
         End::Right => "rpop",
@@ -112,7 +114,7 @@ const LPOP: Entry = Entry::new("lpop", -2, Group::List, "1.0.0")
     .categories(&[Category::List])
     .keys(&[KeySpec::new("RW access delete", 1, 0, 1)])
     .syntax("key [count]")
-    .parses_to::<Pop>(|args| pop(args, End::Left, "lpop"))
+    .parses_to::<Pop>(|args| parse_pop(args, End::Left, "lpop"))
     .doc("O(N) in the number of elements answered", "Pops elements from the head of a list.");
 
 const RPOP: Entry = Entry::new("rpop", -2, Group::List, "1.0.0")
@@ -120,7 +122,7 @@ const RPOP: Entry = Entry::new("rpop", -2, Group::List, "1.0.0")
     .categories(&[Category::List])
     .keys(&[KeySpec::new("RW access delete", 1, 0, 1)])
     .syntax("key [count]")
-    .parses_to::<Pop>(|args| pop(args, End::Right, "rpop"))
+    .parses_to::<Pop>(|args| parse_pop(args, End::Right, "rpop"))
     .doc("O(N) in the number of elements answered", "Pops elements from the tail of a list.");
 
 command! {
@@ -133,17 +135,17 @@ command! {
     }
 }
 
-fn pop(args: &Args<'_>, end: End, command: &str) -> Result<Parsed, Reply> {
+fn parse_pop(args: &Args<'_>, end: End, command: &str) -> Result<Parsed, Reply> {
     let count = match args.len() {
         2 => None,
-        3 => Some(at_least(0, args.get(2), error::NOT_POSITIVE)?),
+        3 => Some(parse_at_least(0, args.get(2), error::NOT_POSITIVE)?),
         _ => return Err(error::wrong_arity(command)),
     };
     Ok(Pop { key: args.at(1), end, count }.into())
 }
 
 /// Parses an integer of at least `min`, and otherwise fails with `text`.
-pub(crate) fn at_least(
+pub(crate) fn parse_at_least(
     min: i64,
     argument: Option<&Bytes>,
     text: &'static str,
@@ -157,16 +159,16 @@ pub(crate) fn at_least(
 
 impl WriteCommand for Pop {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let Some((mut list, expires)) = collection::<List>(state, &self.key)? else {
+        let Some((mut list, expires)) = get_collection::<List>(state, &self.key)? else {
             return Ok(if self.count.is_some() { Reply::NilArray } else { Reply::Nil });
         };
         let reply = match self.count {
             Some(0) => return Ok(Reply::Array(Vec::new())),
-            Some(count) => Reply::Array(take(state.meter(), &mut list, self.end, count)?),
+            Some(count) => Reply::Array(pop_elements(state.meter(), &mut list, self.end, count)?),
             None => list.pop(self.end).map_or(Reply::Nil, Reply::Bulk),
         };
-        state.tell(EventClass::List, popped(self.end), &self.key);
-        keep(state, &self.key, &list, expires);
+        state.tell(EventClass::List, pop_event(self.end), &self.key);
+        write_back(state, &self.key, &list, expires);
         Ok(reply)
     }
 
@@ -176,7 +178,12 @@ impl WriteCommand for Pop {
 }
 
 /// Pops up to `count` elements from `end`, outermost first.
-fn take(meter: Meter<'_>, list: &mut List, end: End, count: u64) -> Result<Vec<Reply>, Reply> {
+fn pop_elements(
+    meter: Meter<'_>,
+    list: &mut List,
+    end: End,
+    count: u64,
+) -> Result<Vec<Reply>, Reply> {
     let count = usize::try_from(count).unwrap_or(usize::MAX).min(list.len());
     let (range, elements) = match end {
         End::Left => (0..count, meter.collect(list.range(0..count).map(bulk))?),
@@ -230,7 +237,7 @@ command! {
 impl ReadCommand for LRange {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         let list = look_up::<List>(state, &self.key)?.unwrap_or_default();
-        let range = span(self.start, self.stop, list.len());
+        let range = resolve_range(self.start, self.stop, list.len());
         Ok(Reply::Array(state.meter().collect(list.range(range).map(bulk))?))
     }
 
@@ -242,13 +249,13 @@ impl ReadCommand for LRange {
 
     fn elements(&self, state: &dyn Access) -> u64 {
         let list = look_up::<List>(state, &self.key).ok().flatten();
-        list.map_or(0, |list| span(self.start, self.stop, list.len()).len() as u64)
+        list.map_or(0, |list| resolve_range(self.start, self.stop, list.len()).len() as u64)
     }
 }
 
 /// Resolves the inclusive range `start..=stop` in a list of `len` elements. Negative indexes count
 /// from the end.
-fn span(start: i64, stop: i64, len: usize) -> Range<usize> {
+fn resolve_range(start: i64, stop: i64, len: usize) -> Range<usize> {
     let len = i64::try_from(len).unwrap_or(i64::MAX);
     let from_front =
         |position: i64| if position < 0 { position.saturating_add(len) } else { position };
@@ -258,7 +265,7 @@ fn span(start: i64, stop: i64, len: usize) -> Range<usize> {
 }
 
 /// Resolves an index, or returns `None` if it is out of range. Negative indexes count from the end.
-fn place(index: i64, len: usize) -> Option<usize> {
+fn resolve_index(index: i64, len: usize) -> Option<usize> {
     let from_end = |index: i64| len.checked_sub(usize::try_from(index.unsigned_abs()).ok()?);
     let position = usize::try_from(index).ok().or_else(|| from_end(index));
     position.filter(|&position| position < len)
@@ -290,7 +297,7 @@ command! {
 impl ReadCommand for LIndex {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         let list = look_up::<List>(state, &self.key)?.unwrap_or_default();
-        let element = place(self.index, list.len()).and_then(|at| list.get(at));
+        let element = resolve_index(self.index, list.len()).and_then(|at| list.get(at));
         Ok(element.map_or(Reply::Nil, bulk))
     }
 
@@ -319,12 +326,13 @@ command! {
 
 impl WriteCommand for LSet {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let Some((mut list, expires)) = collection::<List>(state, &self.key)? else {
+        let Some((mut list, expires)) = get_collection::<List>(state, &self.key)? else {
             return Err(error::fixed(error::NO_SUCH_KEY));
         };
-        let at = place(self.index, list.len()).ok_or_else(|| error::fixed(error::INDEX_RANGE))?;
+        let at = resolve_index(self.index, list.len())
+            .ok_or_else(|| error::fixed(error::INDEX_RANGE))?;
         list.replace(at, &self.element);
-        keep(state, &self.key, &list, expires);
+        write_back(state, &self.key, &list, expires);
         state.tell(EventClass::List, "lset", &self.key);
         Ok(Reply::Ok)
     }
@@ -363,7 +371,7 @@ command! {
 
 impl WriteCommand for LInsert {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let Some((mut list, expires)) = collection::<List>(state, &self.key)? else {
+        let Some((mut list, expires)) = get_collection::<List>(state, &self.key)? else {
             return Ok(Reply::Integer(0));
         };
         let position = list.iter().position(|element| *element == self.pivot);
@@ -372,7 +380,7 @@ impl WriteCommand for LInsert {
             return Ok(Reply::Integer(-1));
         };
         list.insert(at + usize::from(self.is_behind), &self.element);
-        keep(state, &self.key, &list, expires);
+        write_back(state, &self.key, &list, expires);
         state.tell(EventClass::List, "linsert", &self.key);
         Ok(length(list.len()))
     }
@@ -401,7 +409,7 @@ command! {
 
 impl WriteCommand for LRem {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let Some((mut list, expires)) = collection::<List>(state, &self.key)? else {
+        let Some((mut list, expires)) = get_collection::<List>(state, &self.key)? else {
             return Ok(Reply::Integer(0));
         };
         let count = match self.count {
@@ -426,7 +434,7 @@ impl WriteCommand for LRem {
         if !indexes.is_empty() {
             list.remove_all(&indexes);
             state.tell(EventClass::List, "lrem", &self.key);
-            keep(state, &self.key, &list, expires);
+            write_back(state, &self.key, &list, expires);
         }
         Ok(length(indexes.len()))
     }
@@ -453,12 +461,12 @@ command! {
 
 impl WriteCommand for LTrim {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        if let Some((mut list, expires)) = collection::<List>(state, &self.key)? {
-            let range = span(self.start, self.stop, list.len());
+        if let Some((mut list, expires)) = get_collection::<List>(state, &self.key)? {
+            let range = resolve_range(self.start, self.stop, list.len());
             list.remove_range(range.end..list.len());
             list.remove_range(0..range.start);
             state.tell(EventClass::List, "ltrim", &self.key);
-            keep(state, &self.key, &list, expires);
+            write_back(state, &self.key, &list, expires);
         }
         Ok(Reply::Ok)
     }
@@ -473,7 +481,7 @@ const LPOS: Entry = Entry::new("lpos", -3, Group::List, "6.0.6")
     .categories(&[Category::List])
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .syntax("key element [RANK rank] [COUNT num-matches] [MAXLEN len]")
-    .parses_to::<LPos>(position)
+    .parses_to::<LPos>(parse_position)
     .doc("O(N) in the length of the list", "Returns the indexes at which an element occurs.");
 
 command! {
@@ -491,7 +499,7 @@ command! {
     }
 }
 
-fn position(args: &Args<'_>) -> Result<Parsed, Reply> {
+fn parse_position(args: &Args<'_>) -> Result<Parsed, Reply> {
     let (mut rank, mut count, mut compared_max) = (1, None, 0);
     let mut options = args[3..].chunks(2);
     while let Some([option, value]) = options.next() {
@@ -502,9 +510,9 @@ fn position(args: &Args<'_>) -> Result<Parsed, Reply> {
                 None => return fail(error::NOT_AN_INTEGER),
             };
         } else if is(option, "COUNT") {
-            count = Some(at_least(0, Some(value), error::COUNT_NEGATIVE)?);
+            count = Some(parse_at_least(0, Some(value), error::COUNT_NEGATIVE)?);
         } else if is(option, "MAXLEN") {
-            compared_max = at_least(0, Some(value), error::MAXLEN_NEGATIVE)?;
+            compared_max = parse_at_least(0, Some(value), error::MAXLEN_NEGATIVE)?;
         } else {
             return fail(error::SYNTAX);
         }
@@ -517,7 +525,7 @@ fn position(args: &Args<'_>) -> Result<Parsed, Reply> {
 }
 
 /// Converts an argument of LPOS for which 0 means "no limit".
-fn or_all(count: u64) -> usize {
+fn zero_as_unlimited(count: u64) -> usize {
     match count {
         0 => usize::MAX,
         count => usize::try_from(count).unwrap_or(usize::MAX),
@@ -531,7 +539,7 @@ impl LPos {
         let elements = list.iter().enumerate();
         let elements: Box<dyn Iterator<Item = (usize, &Blob)>> =
             if self.rank < 0 { Box::new(elements.rev()) } else { Box::new(elements) };
-        elements.take(or_all(self.compared_max))
+        elements.take(zero_as_unlimited(self.compared_max))
     }
 
     /// Returns the requested positions among `candidates`.
@@ -541,11 +549,11 @@ impl LPos {
     ) -> impl Iterator<Item = usize> {
         let skipped = usize::try_from(self.rank.unsigned_abs() - 1).unwrap_or(usize::MAX);
         let matches = candidates.filter(|(_, element)| **element == self.element);
-        matches.map(|(at, _)| at).skip(skipped).take(self.wanted())
+        matches.map(|(at, _)| at).skip(skipped).take(self.match_limit())
     }
 
-    fn wanted(&self) -> usize {
-        self.count.map_or(1, or_all)
+    fn match_limit(&self) -> usize {
+        self.count.map_or(1, zero_as_unlimited)
     }
 }
 
@@ -566,8 +574,8 @@ impl ReadCommand for LPos {
 
     fn is_short(&self, state: &dyn Access) -> bool {
         let Ok(Some(list)) = look_up::<List>(state, &self.key) else { return true };
-        let (limit, wanted) = (short_search_max(list.len()), self.wanted());
-        or_all(self.compared_max).min(list.len()) <= limit
+        let (limit, wanted) = (short_search_max(list.len()), self.match_limit());
+        zero_as_unlimited(self.compared_max).min(list.len()) <= limit
             || wanted <= limit
                 && self.positions(self.candidates(&list).take(limit)).count() == wanted
     }
@@ -583,7 +591,7 @@ const LMOVE: Entry = Entry::new("lmove", 5, Group::List, "6.2.0")
     .keys(&[KeySpec::new("RW access delete", 1, 0, 1), KeySpec::new("RW insert", 2, 0, 1)])
     .syntax("source:key destination:key (wherefrom:LEFT|RIGHT) (whereto:LEFT|RIGHT)")
     .parses_to::<LMove>(|args| {
-        let (pop, push) = (end(args.get(3))?, end(args.get(4))?);
+        let (pop, push) = (parse_end(args.get(3))?, parse_end(args.get(4))?);
         Ok(LMove { from: args.at(1), to: args.at(2), pop, push }.into())
     })
     .doc("O(1)", "Pops an element from one list and pushes it onto another.");
@@ -600,7 +608,7 @@ const RPOPLPUSH: Entry = Entry::new("rpoplpush", 3, Group::List, "1.2.0")
     .doc("O(1)", "Pops the tail of one list and pushes it onto the head of another.");
 
 /// Parses LEFT or RIGHT.
-pub(crate) fn end(argument: Option<&Bytes>) -> Result<End, Reply> {
+pub(crate) fn parse_end(argument: Option<&Bytes>) -> Result<End, Reply> {
     match argument {
         Some(word) if is(word, "LEFT") => Ok(End::Left),
         Some(word) if is(word, "RIGHT") => Ok(End::Right),
@@ -622,27 +630,27 @@ command! {
 
 impl WriteCommand for LMove {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let Some((mut from, from_expires)) = collection::<List>(state, &self.from)? else {
+        let Some((mut from, from_expires)) = get_collection::<List>(state, &self.from)? else {
             return Ok(Reply::Nil);
         };
         let destination =
-            if self.from == self.to { None } else { collection::<List>(state, &self.to)? };
+            if self.from == self.to { None } else { get_collection::<List>(state, &self.to)? };
         let Some(element) = from.pop(self.pop) else { return Ok(Reply::Nil) };
         if self.from == self.to {
             from.push(self.push, &element);
         } else {
             let (mut to, to_expires) = destination.unwrap_or_default();
             to.push(self.push, &element);
-            keep(state, &self.to, &to, to_expires);
+            write_back(state, &self.to, &to, to_expires);
         }
-        state.tell(EventClass::List, pushed(self.push), &self.to);
-        state.tell(EventClass::List, popped(self.pop), &self.from);
-        keep(state, &self.from, &from, from_expires);
+        state.tell(EventClass::List, push_event(self.push), &self.to);
+        state.tell(EventClass::List, pop_event(self.pop), &self.from);
+        write_back(state, &self.from, &from, from_expires);
         Ok(Reply::Bulk(element))
     }
 
     fn ready(&self, state: &dyn Access) -> Result<u64, Reply> {
-        elements(state, &self.from)
+        list_len(state, &self.from)
     }
 }
 
@@ -656,8 +664,8 @@ const LMPOP: Entry = Entry::new("lmpop", -4, Group::List, "7.0.0")
     }])
     .syntax("numkeys:integer key... (where:LEFT|RIGHT) [COUNT count]")
     .parses_to::<PopFirst>(|args| {
-        let (keys, rest) = counted_keys(args, 1)?;
-        let (end, count) = (end(rest.first())?, pop_count(&rest[1..])?);
+        let (keys, rest) = split_numkeys(args, 1)?;
+        let (end, count) = (parse_end(rest.first())?, parse_pop_count(&rest[1..])?);
         Ok(PopFirst { keys: keys.to_vec(), end, count: Some(count) }.into())
     })
     .doc(
@@ -667,11 +675,11 @@ const LMPOP: Entry = Entry::new("lmpop", -4, Group::List, "7.0.0")
 
 /// Splits off the keys counted by the `numkeys` argument at `at`. Returns them and the remaining
 /// arguments, of which there is at least one.
-pub(crate) fn counted_keys<'a>(
+pub(crate) fn split_numkeys<'a>(
     args: &'a Args<'_>,
     at: usize,
 ) -> Result<(&'a [Bytes], &'a [Bytes]), Reply> {
-    let count = at_least(1, args.get(at), error::NO_KEYS)?;
+    let count = parse_at_least(1, args.get(at), error::NO_KEYS)?;
     let rest = &args[at + 1..];
     match usize::try_from(count) {
         Ok(count) if count < rest.len() => Ok(rest.split_at(count)),
@@ -680,11 +688,11 @@ pub(crate) fn counted_keys<'a>(
 }
 
 /// Parses the trailing COUNT option of LMPOP, ZMPOP and their blocking variants. The default is 1.
-pub(crate) fn pop_count(options: &[Bytes]) -> Result<u64, Reply> {
+pub(crate) fn parse_pop_count(options: &[Bytes]) -> Result<u64, Reply> {
     match options {
         [] => Ok(1),
         [option, count, rest @ ..] if is(option, "COUNT") => {
-            let count = at_least(1, Some(count), error::COUNT_ZERO)?;
+            let count = parse_at_least(1, Some(count), error::COUNT_ZERO)?;
             if rest.is_empty() { Ok(count) } else { Err(error::fixed(error::SYNTAX)) }
         }
         _ => Err(error::fixed(error::SYNTAX)),
@@ -704,14 +712,16 @@ command! {
 impl WriteCommand for PopFirst {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
         for key in &self.keys {
-            let Some((mut list, expires)) = collection::<List>(state, key)? else { continue };
+            let Some((mut list, expires)) = get_collection::<List>(state, key)? else { continue };
             let taken = match self.count {
-                Some(count) => Reply::Array(take(state.meter(), &mut list, self.end, count)?),
+                Some(count) => {
+                    Reply::Array(pop_elements(state.meter(), &mut list, self.end, count)?)
+                }
                 None => list.pop(self.end).map_or(Reply::Nil, Reply::Bulk),
             };
-            state.tell(EventClass::List, popped(self.end), key);
-            keep(state, key, &list, expires);
-            return Ok(Reply::Array(vec![Reply::Bulk(name(key)), taken]));
+            state.tell(EventClass::List, pop_event(self.end), key);
+            write_back(state, key, &list, expires);
+            return Ok(Reply::Array(vec![Reply::Bulk(key_name(key)), taken]));
         }
         Ok(Reply::NilArray)
     }
@@ -723,12 +733,12 @@ impl WriteCommand for PopFirst {
     fn ready(&self, state: &dyn Access) -> Result<u64, Reply> {
         self.keys
             .iter()
-            .try_fold(0, |total: u64, key| Ok(total.saturating_add(elements(state, key)?)))
+            .try_fold(0, |total: u64, key| Ok(total.saturating_add(list_len(state, key)?)))
     }
 }
 
-fn elements(state: &dyn Access, key: &[u8]) -> Result<u64, Reply> {
-    Ok(collection::<List>(state, key)?.map_or(0, |(list, _)| list.len() as u64))
+fn list_len(state: &dyn Access, key: &[u8]) -> Result<u64, Reply> {
+    Ok(get_collection::<List>(state, key)?.map_or(0, |(list, _)| list.len() as u64))
 }
 
 /// Charges a search that compared `needle` with `compared` elements.

@@ -17,7 +17,7 @@ use crate::command::framework::error;
 use crate::command::framework::reply::length;
 use crate::command::framework::traits::short_search_max;
 use crate::command::framework::typed::{self, look_up};
-use crate::command::types::lists::at_least;
+use crate::command::types::lists::parse_at_least;
 use crate::{Access, AccessMut, EventClass, Meter};
 
 pub(in crate::command) const COMMANDS: &[&Entry] =
@@ -83,7 +83,7 @@ tagged!(Combination, "set operation", {
 
 impl ReadCommand for SCombine {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
-        let set = combined(charged_sets(state, &self.keys, self.by)?, self.by);
+        let set = combine(load_sets_metered(state, &self.keys, self.by)?, self.by);
         Ok(Reply::Set(state.meter().collect(set.iter().map(Reply::Bulk))?))
     }
 
@@ -105,7 +105,7 @@ const SUNIONSTORE: Entry = Entry::new("sunionstore", -3, Group::Set, "1.0.0")
     .categories(&[Category::Set])
     .keys(&[KeySpec::new("OW update", 1, 0, 1), KeySpec::new("RO access", 2, -1, 1)])
     .syntax("destination key...")
-    .parses_to::<SCombineStore>(|args| store(args, Combination::Union))
+    .parses_to::<SCombineStore>(|args| parse_store(args, Combination::Union))
     .doc("O(N) in the number of all members", "Stores the result of SUNION in a key.");
 
 const SINTERSTORE: Entry = Entry::new("sinterstore", -3, Group::Set, "1.0.0")
@@ -113,7 +113,7 @@ const SINTERSTORE: Entry = Entry::new("sinterstore", -3, Group::Set, "1.0.0")
     .categories(&[Category::Set])
     .keys(&[KeySpec::new("RW update", 1, 0, 1), KeySpec::new("RO access", 2, -1, 1)])
     .syntax("destination key...")
-    .parses_to::<SCombineStore>(|args| store(args, Combination::Intersection))
+    .parses_to::<SCombineStore>(|args| parse_store(args, Combination::Intersection))
     .doc("O(N*M) for M sets, the smallest with N members", "Stores the result of SINTER in a key.");
 
 const SDIFFSTORE: Entry = Entry::new("sdiffstore", -3, Group::Set, "1.0.0")
@@ -121,7 +121,7 @@ const SDIFFSTORE: Entry = Entry::new("sdiffstore", -3, Group::Set, "1.0.0")
     .categories(&[Category::Set])
     .keys(&[KeySpec::new("OW update", 1, 0, 1), KeySpec::new("RO access", 2, -1, 1)])
     .syntax("destination key...")
-    .parses_to::<SCombineStore>(|args| store(args, Combination::Difference))
+    .parses_to::<SCombineStore>(|args| parse_store(args, Combination::Difference))
     .doc("O(N) in the number of all members", "Stores the result of SDIFF in a key.");
 
 command! {
@@ -129,13 +129,13 @@ command! {
     write 94 since SECOND long: SCombineStore [to, keys] { to: Bytes, keys: Vec<Bytes>, by: Combination }
 }
 
-fn store(args: &Args<'_>, by: Combination) -> Result<Parsed, Reply> {
+fn parse_store(args: &Args<'_>, by: Combination) -> Result<Parsed, Reply> {
     Ok(SCombineStore { to: args.at(1), keys: args.from(2), by }.into())
 }
 
 impl WriteCommand for SCombineStore {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let set = combined(charged_sets(state, &self.keys, self.by)?, self.by);
+        let set = combine(load_sets_metered(state, &self.keys, self.by)?, self.by);
         let event = match self.by {
             Combination::Union => "sunionstore",
             Combination::Intersection => "sinterstore",
@@ -162,7 +162,7 @@ const SINTERCARD: Entry = Entry::new("sintercard", -3, Group::Set, "7.0.0")
         find: Find::Count { at: 0, first: 1, step: 1 },
     }])
     .syntax("numkeys# key... [LIMIT limit#]")
-    .parses_to::<SInterCard>(count)
+    .parses_to::<SInterCard>(parse_count)
     .doc(
         "O(N*M) for M sets, the smallest with N members",
         "Returns the cardinality of the intersection of sets.",
@@ -177,23 +177,23 @@ command! {
     }
 }
 
-fn count(args: &Args<'_>) -> Result<Parsed, Reply> {
-    let count = at_least(1, args.get(1), error::NO_KEYS)?;
+fn parse_count(args: &Args<'_>) -> Result<Parsed, Reply> {
+    let count = parse_at_least(1, args.get(1), error::NO_KEYS)?;
     let count = usize::try_from(count).unwrap_or(usize::MAX);
     let Some((keys, options)) = args[2..].split_at_checked(count) else {
         return fail(error::TOO_MANY_KEYS);
     };
-    Ok(SInterCard { keys: keys.to_vec(), limit: limit(options)? }.into())
+    Ok(SInterCard { keys: keys.to_vec(), limit: parse_limit(options)? }.into())
 }
 
 /// Parses LIMIT options, and returns the last one, or 0 if there is none.
-pub(in crate::command) fn limit(mut options: &[Bytes]) -> Result<u64, Reply> {
+pub(in crate::command) fn parse_limit(mut options: &[Bytes]) -> Result<u64, Reply> {
     let mut limit = 0;
     while let Some((option, rest)) = options.split_first() {
         let Some((value, rest)) = rest.split_first().filter(|_| is(option, "LIMIT")) else {
             return Err(error::fixed(error::SYNTAX));
         };
-        limit = at_least(0, Some(value), error::LIMIT_NEGATIVE)?;
+        limit = parse_at_least(0, Some(value), error::LIMIT_NEGATIVE)?;
         options = rest;
     }
     Ok(limit)
@@ -201,9 +201,9 @@ pub(in crate::command) fn limit(mut options: &[Bytes]) -> Result<u64, Reply> {
 
 impl ReadCommand for SInterCard {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
-        let sets = charged_sets(state, &self.keys, Combination::Intersection)?;
+        let sets = load_sets_metered(state, &self.keys, Combination::Intersection)?;
         let limit = if self.limit == 0 { u64::MAX } else { self.limit };
-        Ok(length(common(&sets).take(usize::try_from(limit).unwrap_or(usize::MAX)).count()))
+        Ok(length(intersection(&sets).take(usize::try_from(limit).unwrap_or(usize::MAX)).count()))
     }
 
     fn is_short(&self, state: &dyn Access) -> bool {
@@ -237,25 +237,29 @@ pub(in crate::command) fn is_short_intersection(
 }
 
 fn intersects_quickly(state: &dyn Access, keys: &[Bytes], limit: u64) -> bool {
-    let Ok(sets) = sets(state, keys) else { return true };
+    let Ok(sets) = load_sets(state, keys) else { return true };
     let members = sets.iter().min_by_key(|set| set.len()).into_iter().flat_map(Set::iter);
     let hits = members.map(|member| sets.iter().all(|set| set.contains(&member)));
     is_short_intersection(&sets.iter().map(Set::len).collect::<Vec<_>>(), limit, hits)
 }
 
-fn sets(state: &dyn Access, keys: &[Bytes]) -> Result<Vec<Set>, Reply> {
+fn load_sets(state: &dyn Access, keys: &[Bytes]) -> Result<Vec<Set>, Reply> {
     let set = |key: &Bytes| {
         let set: Set = look_up(state, key)?.unwrap_or_default();
-        Operand::of(&set, set.len()).hold(state.meter())?;
+        Operand::new(&set, set.len()).hold(state.meter())?;
         Ok(set)
     };
     keys.iter().map(set).collect()
 }
 
 /// Returns the sets of `keys`, and charges the work to combine them.
-fn charged_sets(state: &dyn Access, keys: &[Bytes], by: Combination) -> Result<Vec<Set>, Reply> {
-    let sets = sets(state, keys)?;
-    let operands: Vec<Operand> = sets.iter().map(|set| Operand::of(set, set.len())).collect();
+fn load_sets_metered(
+    state: &dyn Access,
+    keys: &[Bytes],
+    by: Combination,
+) -> Result<Vec<Set>, Reply> {
+    let sets = load_sets(state, keys)?;
+    let operands: Vec<Operand> = sets.iter().map(|set| Operand::new(set, set.len())).collect();
     by.charge(state.meter(), keys, &operands)?;
     Ok(sets)
 }
@@ -269,7 +273,7 @@ pub(in crate::command) struct Operand {
 }
 
 impl Operand {
-    pub(in crate::command) fn of(collection: &dyn Collection, len: usize) -> Self {
+    pub(in crate::command) fn new(collection: &dyn Collection, len: usize) -> Self {
         Self { len, bytes: collection.bytes(), is_large: collection.is_large() }
     }
 
@@ -303,7 +307,7 @@ impl Combination {
     }
 }
 
-fn combined(mut sets: Vec<Set>, by: Combination) -> Set {
+fn combine(mut sets: Vec<Set>, by: Combination) -> Set {
     match by {
         Combination::Union => {
             // Merge the other sets into the largest.
@@ -312,9 +316,9 @@ fn combined(mut sets: Vec<Set>, by: Combination) -> Set {
             for member in sets.iter().flat_map(Set::iter) {
                 union.insert(&member);
             }
-            union.settled()
+            union.normalized()
         }
-        Combination::Intersection => Set::of(common(&sets).collect()),
+        Combination::Intersection => Set::from_members(intersection(&sets).collect()),
         Combination::Difference => {
             let mut difference = sets.remove(0);
             let others: usize = sets.iter().map(Set::len).sum();
@@ -322,7 +326,7 @@ fn combined(mut sets: Vec<Set>, by: Combination) -> Set {
                 for member in sets.iter().flat_map(Set::iter) {
                     difference.remove(&member);
                 }
-                return difference.settled();
+                return difference.normalized();
             }
             // Scanning a smaller set once is cheaper than probing it for each member of the first.
             let (smaller, larger): (Vec<_>, Vec<_>) =
@@ -337,13 +341,13 @@ fn combined(mut sets: Vec<Set>, by: Combination) -> Set {
             let is_exclusive = |member: &Bytes| {
                 !excluded.contains(member) && !larger.iter().any(|set| set.contains(member))
             };
-            Set::of(difference.iter().filter(is_exclusive).collect())
+            Set::from_members(difference.iter().filter(is_exclusive).collect())
         }
     }
 }
 
 /// Returns the members common to all sets.
-fn common(sets: &[Set]) -> impl Iterator<Item = Bytes> {
+fn intersection(sets: &[Set]) -> impl Iterator<Item = Bytes> {
     let smallest = sets.iter().min_by_key(|set| set.len());
     let is_in_all = |member: &Bytes| sets.iter().all(|set| set.contains(member));
     smallest.into_iter().flat_map(Set::iter).filter(is_in_all)

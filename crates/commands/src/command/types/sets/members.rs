@@ -11,10 +11,12 @@ use crate::command::framework::declare::{Cost, LARGE, ReadCommand, WriteCommand,
 use crate::command::framework::entry::{Category, Entry, Flag, Group, KeySpec};
 use crate::command::framework::error;
 use crate::command::framework::reply::length;
-use crate::command::framework::typed::{collection, extend, fits, keep, look_up};
-use crate::command::types::element_scan::{Walk, scan_reply, walk};
-use crate::command::types::lists::at_least;
-use crate::command::types::sampling::{Draw, charged_draw, draw_count};
+use crate::command::framework::typed::{
+    check_size, get_collection, look_up, update_in_place, write_back,
+};
+use crate::command::types::element_scan::{Walk, parse_scan, scan_reply};
+use crate::command::types::lists::parse_at_least;
+use crate::command::types::sampling::{Draw, parse_sample_count, sample_metered};
 use crate::{Access, AccessMut, EventClass};
 
 pub(in crate::command) const COMMANDS: &[&Entry] = &[
@@ -45,7 +47,7 @@ command! {
 
 impl WriteCommand for SAdd {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let added = extend(state, &self.key, |set: &mut Set| {
+        let added = update_in_place(state, &self.key, |set: &mut Set| {
             let added = self.members.iter().filter(|member| set.insert(member)).count();
             Ok((added, added > 0))
         })?;
@@ -71,13 +73,13 @@ command! {
 
 impl WriteCommand for SRem {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let Some((mut set, expires)) = collection::<Set>(state, &self.key)? else {
+        let Some((mut set, expires)) = get_collection::<Set>(state, &self.key)? else {
             return Ok(Reply::Integer(0));
         };
         let removed = self.members.iter().filter(|member| set.remove(member)).count();
         if removed > 0 {
             state.tell(EventClass::Set, "srem", &self.key);
-            keep(state, &self.key, &set, expires);
+            write_back(state, &self.key, &set, expires);
         }
         Ok(length(removed))
     }
@@ -105,19 +107,19 @@ command! {
 impl WriteCommand for SMove {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
         let Self { from, to, member } = self;
-        let Some((mut source, expires)) = collection::<Set>(state, from)? else {
+        let Some((mut source, expires)) = get_collection::<Set>(state, from)? else {
             return Ok(Reply::Integer(0));
         };
-        let (mut target, target_expires) = collection::<Set>(state, to)?.unwrap_or_default();
+        let (mut target, target_expires) = get_collection::<Set>(state, to)?.unwrap_or_default();
         if from == to || !source.remove(member) {
             return Ok(Reply::Integer(i64::from(source.contains(member))));
         }
         let is_new = target.insert(member);
-        fits(&target)?;
+        check_size(&target)?;
         state.tell(EventClass::Set, "srem", from);
-        keep(state, from, &source, expires);
+        write_back(state, from, &source, expires);
         if is_new {
-            keep(state, to, &target, target_expires);
+            write_back(state, to, &target, target_expires);
             state.tell(EventClass::Set, "sadd", to);
         }
         Ok(Reply::Integer(1))
@@ -225,7 +227,7 @@ const SPOP: Entry = Entry::new("spop", -2, Group::Set, "1.0.0")
     .keys(&[KeySpec::new("RW access delete", 1, 0, 1)])
     .tips(&["nondeterministic_output"])
     .syntax("key [count]")
-    .parses_to::<SPop>(pop)
+    .parses_to::<SPop>(parse_pop)
     .doc("O(1) for each member", "Pops random members from a set.");
 
 command! {
@@ -233,19 +235,19 @@ command! {
     write 93 since SECOND: SPop [key] { key: Bytes, draw: Draw }
 }
 
-fn pop(args: &Args<'_>) -> Result<Parsed, Reply> {
+fn parse_pop(args: &Args<'_>) -> Result<Parsed, Reply> {
     if args.len() > 3 {
         return fail(error::SYNTAX);
     }
-    let count = args.get(2).map(|count| at_least(0, Some(count), error::NOT_POSITIVE));
+    let count = args.get(2).map(|count| parse_at_least(0, Some(count), error::NOT_POSITIVE));
     let count = count.transpose()?.map(u64::cast_signed);
     Ok(SPop { key: args.at(1), draw: Draw { count, seed: args.random() } }.into())
 }
 
 impl WriteCommand for SPop {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let (mut set, expires) = collection::<Set>(state, &self.key)?.unwrap_or_default();
-        let indexes = charged_draw(state.meter(), &self.key, &self.draw, set.len())?;
+        let (mut set, expires) = get_collection::<Set>(state, &self.key)?.unwrap_or_default();
+        let indexes = sample_metered(state.meter(), &self.key, &self.draw, set.len())?;
         let sample: Vec<Bytes> = indexes.into_iter().filter_map(|at| set.at(at)).collect();
         if !sample.is_empty() {
             state.tell(EventClass::Set, "spop", &self.key);
@@ -256,7 +258,7 @@ impl WriteCommand for SPop {
             for member in &sample {
                 set.remove(member);
             }
-            keep(state, &self.key, &set, expires);
+            write_back(state, &self.key, &set, expires);
         }
         let mut sample = sample.into_iter().map(Reply::Bulk);
         Ok(match self.draw.count {
@@ -280,7 +282,7 @@ const SRANDMEMBER: Entry = Entry::new("srandmember", -2, Group::Set, "1.0.0")
         if args.len() > 3 {
             return fail(error::SYNTAX);
         }
-        let count = args.get(2).map(draw_count).transpose()?;
+        let count = args.get(2).map(parse_sample_count).transpose()?;
         let draw = Draw::new(count, args.random(), false)?;
         Ok(SRandMember { key: args.at(1), draw }.into())
     })
@@ -294,7 +296,7 @@ command! {
 impl ReadCommand for SRandMember {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         let set = look_up::<Set>(state, &self.key)?.unwrap_or_default();
-        let indexes = charged_draw(state.meter(), &self.key, &self.draw, set.len())?;
+        let indexes = sample_metered(state.meter(), &self.key, &self.draw, set.len())?;
         let mut sample = indexes.into_iter().filter_map(|at| set.at(at)).map(Reply::Bulk);
         Ok(match self.draw.count {
             None => sample.next().unwrap_or(Reply::Nil),
@@ -315,7 +317,7 @@ const SSCAN: Entry = Entry::new("sscan", -3, Group::Set, "2.8.0")
     .syntax("key cursor [MATCH pattern] [COUNT count]")
     .parses_to::<SScan>(|args| {
         let key = args.at(1);
-        walk(args, Kind::Set, |walk| SScan { key: key.clone(), walk }.into())
+        parse_scan(args, Kind::Set, |walk| SScan { key: key.clone(), walk }.into())
     })
     .doc("O(COUNT) for each call", "Iterates over the members of a set with a cursor.");
 
@@ -330,7 +332,7 @@ impl ReadCommand for SScan {
         scan_reply(
             state.meter(),
             (&self.key, &self.walk),
-            |cursor, count| set.walk(cursor, count),
+            |cursor, count| set.scan(cursor, count),
             |(), _| {},
         )
     }

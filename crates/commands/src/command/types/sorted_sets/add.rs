@@ -11,7 +11,7 @@ use crate::command::framework::declare::{WriteCommand, command};
 use crate::command::framework::entry::{Category, Entry, Flag, Group, KeySpec};
 use crate::command::framework::error;
 use crate::command::framework::reply::length;
-use crate::command::framework::typed::extend;
+use crate::command::framework::typed::update_in_place;
 use crate::command::numeric::text;
 use crate::command::types::strings::Condition;
 use crate::{AccessMut, EventClass};
@@ -23,7 +23,7 @@ const ZADD: Entry = Entry::new("zadd", -4, Group::SortedSet, "1.2.0")
     .categories(&[Category::SortedSet])
     .keys(&[KeySpec::new("RW update", 1, 0, 1)])
     .syntax("key [condition:NX|XX] [comparison:GT|LT] [CH] [INCR] (score_member:score% member)...")
-    .parses_to::<ZAdd>(|args| add(args, ZAddAnswer::Added))
+    .parses_to::<ZAdd>(|args| parse_add(args, ZAddAnswer::Added))
     .doc("O(log(N)) for each member", "Adds members to a sorted set, or updates their scores.");
 
 const ZINCRBY: Entry = Entry::new("zincrby", 4, Group::SortedSet, "1.2.0")
@@ -31,7 +31,7 @@ const ZINCRBY: Entry = Entry::new("zincrby", 4, Group::SortedSet, "1.2.0")
     .categories(&[Category::SortedSet])
     .keys(&[KeySpec::new("RW access update", 1, 0, 1)])
     .syntax("key increment member")
-    .parses_to::<ZAdd>(|args| add(args, ZAddAnswer::Score))
+    .parses_to::<ZAdd>(|args| parse_add(args, ZAddAnswer::Score))
     .doc("O(log(N))", "Increments a member's score.");
 
 command! {
@@ -73,7 +73,7 @@ pub enum ZAddAnswer {
 
 tagged!(ZAddAnswer, "ZADD reply mode", { 0 => Added {} 1 => Changed {} 2 => Score {} });
 
-fn add(args: &Args<'_>, mut answer: ZAddAnswer) -> Result<Parsed, Reply> {
+fn parse_add(args: &Args<'_>, mut answer: ZAddAnswer) -> Result<Parsed, Reply> {
     let (mut absent, mut present, mut up, mut down) = (false, false, false, false);
     let mut rest = &args[2..];
     while let Some((option, tail)) = rest.split_first() {
@@ -122,12 +122,12 @@ fn add(args: &Args<'_>, mut answer: ZAddAnswer) -> Result<Parsed, Reply> {
 
 impl WriteCommand for ZAdd {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let (added, changed, last) = extend(state, &self.key, |set: &mut SortedSet| {
+        let (added, changed, last) = update_in_place(state, &self.key, |set: &mut SortedSet| {
             let (mut added, mut changed, mut last) = (0, 0, None);
             for (score, name) in &self.members {
                 let before = set.score(name);
                 // Only INCR can fail, and it has a single member, so no update is left half done.
-                last = self.score(before, *score)?;
+                last = self.new_score(before, *score)?;
                 if let Some(score) = last.filter(|score| before != Some(*score)) {
                     set.insert(name, score);
                     changed += 1;
@@ -154,7 +154,7 @@ impl WriteCommand for ZAdd {
 
 impl ZAdd {
     /// Returns a member's new score, or `None` if NX, XX, GT or LT prevents the update.
-    fn score(&self, before: Option<f64>, score: f64) -> Result<Option<f64>, Reply> {
+    fn new_score(&self, before: Option<f64>, score: f64) -> Result<Option<f64>, Reply> {
         let Some(before) = before else {
             return Ok(Some(score).filter(|_| self.condition != Condition::IfPresent));
         };

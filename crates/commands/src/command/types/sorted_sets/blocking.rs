@@ -4,15 +4,15 @@ use bytes::Bytes;
 use kontiki_types::LogTime;
 use kontiki_values::Reply;
 
-use super::pop::{End, ZMPop, members, pop_end, take};
+use super::pop::{End, ZMPop, count_members, parse_end, pop_members};
 use crate::command::Parsed;
 use crate::command::framework::args::Args;
-use crate::command::framework::blocking::{Blocking, timeout};
+use crate::command::framework::blocking::{Blocking, parse_timeout};
 use crate::command::framework::declare::{WriteCommand, command};
 use crate::command::framework::entry::{Begin, Category, Entry, Find, Flag, Group, KeySpec};
-use crate::command::framework::reply::name;
+use crate::command::framework::reply::key_name;
 use crate::command::framework::typed::bulk;
-use crate::command::types::lists::{counted_keys, pop_count};
+use crate::command::types::lists::{parse_pop_count, split_numkeys};
 use crate::{Access, AccessMut};
 
 pub(in crate::command) const COMMANDS: &[&Entry] = &[&BZMPOP, &BZPOPMAX, &BZPOPMIN];
@@ -22,8 +22,8 @@ const BZPOPMIN: Entry = Entry::new("bzpopmin", -3, Group::SortedSet, "5.0.0")
     .categories(&[Category::SortedSet, Category::Blocking])
     .keys(&[KeySpec::new("RW access delete", 1, -2, 1)])
     .syntax("key... timeout:double")
-    .parses_to::<BZPop>(|args| pop(args, End::Min))
-    .blocks(|args| wait_to_pop(args, End::Min))
+    .parses_to::<BZPop>(|args| parse_pop(args, End::Min))
+    .blocks(|args| parse_blocking_pop(args, End::Min))
     .doc(
         "O(log(N))",
         "Pops the lowest-scored member of the first non-empty sorted set, blocking while all are \
@@ -35,8 +35,8 @@ const BZPOPMAX: Entry = Entry::new("bzpopmax", -3, Group::SortedSet, "5.0.0")
     .categories(&[Category::SortedSet, Category::Blocking])
     .keys(&[KeySpec::new("RW access delete", 1, -2, 1)])
     .syntax("key... timeout:double")
-    .parses_to::<BZPop>(|args| pop(args, End::Max))
-    .blocks(|args| wait_to_pop(args, End::Max))
+    .parses_to::<BZPop>(|args| parse_pop(args, End::Max))
+    .blocks(|args| parse_blocking_pop(args, End::Max))
     .doc(
         "O(log(N))",
         "Pops the highest-scored member of the first non-empty sorted set, blocking while all are \
@@ -48,24 +48,24 @@ command! {
     write 78 since SECOND: BZPop [keys] { keys: Vec<Bytes>, end: End }
 }
 
-fn pop(args: &Args<'_>, end: End) -> Result<Parsed, Reply> {
-    timeout(args.last())?;
+fn parse_pop(args: &Args<'_>, end: End) -> Result<Parsed, Reply> {
+    parse_timeout(args.last())?;
     Ok(BZPop { keys: args[1..args.len() - 1].to_vec(), end }.into())
 }
 
-fn wait_to_pop(args: &Args<'_>, end: End) -> Result<Option<Blocking>, Reply> {
+fn parse_blocking_pop(args: &Args<'_>, end: End) -> Result<Option<Blocking>, Reply> {
     let attempt = |key: &Bytes| BZPop { keys: vec![key.clone()], end }.into();
     let attempts = args[1..args.len() - 1].iter().map(attempt).collect();
-    Ok(Some(Blocking { attempts, whole: None, timeout_ms: timeout(args.last())? }))
+    Ok(Some(Blocking { attempts, whole: None, timeout_ms: parse_timeout(args.last())? }))
 }
 
 impl WriteCommand for BZPop {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
         for key in &self.keys {
             if let Some(member) =
-                take(state, key, self.end, 1)?.and_then(|popped| popped.into_iter().next())
+                pop_members(state, key, self.end, 1)?.and_then(|popped| popped.into_iter().next())
             {
-                let key = Reply::Bulk(name(key));
+                let key = Reply::Bulk(key_name(key));
                 let reply = vec![key, bulk(&member.name), Reply::Double(member.score)];
                 return Ok(Reply::Array(reply));
             }
@@ -78,7 +78,7 @@ impl WriteCommand for BZPop {
     }
 
     fn ready(&self, state: &dyn Access) -> Result<u64, Reply> {
-        members(state, &self.keys)
+        count_members(state, &self.keys)
     }
 }
 
@@ -92,19 +92,19 @@ const BZMPOP: Entry = Entry::new("bzmpop", -5, Group::SortedSet, "7.0.0")
     }])
     .syntax("timeout:double numkeys# key... (where:MIN|MAX) [COUNT count]")
     .parser(|args| {
-        let (keys, end, count, _) = pop_many(args)?;
+        let (keys, end, count, _) = parse_mpop_args(args)?;
         Ok(ZMPop { keys, end, count }.into())
     })
     .blocks(|args| {
-        let (keys, end, count, timeout_ms) = pop_many(args)?;
+        let (keys, end, count, timeout_ms) = parse_mpop_args(args)?;
         let attempt = |key| ZMPop { keys: vec![key], end, count }.into();
         let attempts = keys.into_iter().map(attempt).collect();
         Ok(Some(Blocking { attempts, whole: None, timeout_ms }))
     })
     .doc("O(K+M*log(N)) for K keys and M members", "Blocking variant of ZMPOP.");
 
-fn pop_many(args: &Args<'_>) -> Result<(Vec<Bytes>, End, u64, u64), Reply> {
-    let timeout_ms = timeout(args.get(1))?;
-    let (keys, rest) = counted_keys(args, 2)?;
-    Ok((keys.to_vec(), pop_end(&rest[0])?, pop_count(&rest[1..])?, timeout_ms))
+fn parse_mpop_args(args: &Args<'_>) -> Result<(Vec<Bytes>, End, u64, u64), Reply> {
+    let timeout_ms = parse_timeout(args.get(1))?;
+    let (keys, rest) = split_numkeys(args, 2)?;
+    Ok((keys.to_vec(), parse_end(&rest[0])?, parse_pop_count(&rest[1..])?, timeout_ms))
 }

@@ -6,49 +6,51 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use kontiki_values::codec::{fields, tagged};
 use kontiki_values::collection::set::Set;
-use kontiki_values::collection::sorted_set::{Scored, SortedSet, in_order};
+use kontiki_values::collection::sorted_set::{Scored, SortedSet, sort_members};
 use kontiki_values::{Kind, Reply};
 
-use super::answer;
+use super::members_reply;
 use crate::command::Parsed;
-use crate::command::framework::args::{Args, integer, is};
+use crate::command::framework::args::{Args, is, parse_integer};
 use crate::command::framework::declare::{Cost, FEW, LARGE, ReadCommand, WriteCommand, command};
 use crate::command::framework::entry::{Begin, Category, Entry, Find, Flag, Group, KeySpec};
 use crate::command::framework::error;
 use crate::command::framework::reply::length;
-use crate::command::framework::typed::{store as store_result, typed};
+use crate::command::framework::typed::{downcast, store as store_result};
 use crate::command::numeric::text;
-use crate::command::types::sets::combine::{Combination, Operand, is_short_intersection, limit};
+use crate::command::types::sets::combine::{
+    Combination, Operand, is_short_intersection, parse_limit,
+};
 use crate::{Access, AccessMut, EventClass};
 
 pub(in crate::command) const COMMANDS: &[&Entry] =
     &[&ZDIFF, &ZDIFFSTORE, &ZINTER, &ZINTERCARD, &ZINTERSTORE, &ZUNION, &ZUNIONSTORE];
 
 /// The keys counted by `numkeys` in the first argument.
-const COUNTED: KeySpec = KeySpec {
+const NUMKEYS: KeySpec = KeySpec {
     flags: "RO access",
     begin: Begin::Index(1),
     find: Find::Count { at: 0, first: 1, step: 1 },
 };
 
 /// The source keys of a STORE variant, whose `numkeys` follows the destination.
-const COUNTED_SOURCES: KeySpec = KeySpec { begin: Begin::Index(2), ..COUNTED };
+const NUMKEYS_SOURCES: KeySpec = KeySpec { begin: Begin::Index(2), ..NUMKEYS };
 
 const ZUNION: Entry = Entry::new("zunion", -3, Group::SortedSet, "6.2.0")
     .flags(&[Flag::Readonly, Flag::MovableKeys])
     .categories(&[Category::SortedSet])
-    .keys(&[COUNTED])
+    .keys(&[NUMKEYS])
     .syntax("numkeys# key... [WEIGHTS weight#...] [aggregate:AGGREGATE SUM|MIN|MAX] [WITHSCORES]")
-    .parses_to::<ZCombine>(|args| combine(args, Combination::Union, "zunion"))
+    .parses_to::<ZCombine>(|args| parse_combine(args, Combination::Union, "zunion"))
     .also::<ZRefused>()
     .doc("O(N*log(N)) in the number of all members", "Returns the union of sorted sets.");
 
 const ZINTER: Entry = Entry::new("zinter", -3, Group::SortedSet, "6.2.0")
     .flags(&[Flag::Readonly, Flag::MovableKeys])
     .categories(&[Category::SortedSet])
-    .keys(&[COUNTED])
+    .keys(&[NUMKEYS])
     .syntax("numkeys# key... [WEIGHTS weight#...] [aggregate:AGGREGATE SUM|MIN|MAX] [WITHSCORES]")
-    .parses_to::<ZCombine>(|args| combine(args, Combination::Intersection, "zinter"))
+    .parses_to::<ZCombine>(|args| parse_combine(args, Combination::Intersection, "zinter"))
     .doc(
         "O(N*M) for M sets, the smallest with N members",
         "Returns the intersection of sorted sets.",
@@ -57,9 +59,9 @@ const ZINTER: Entry = Entry::new("zinter", -3, Group::SortedSet, "6.2.0")
 const ZDIFF: Entry = Entry::new("zdiff", -3, Group::SortedSet, "6.2.0")
     .flags(&[Flag::Readonly, Flag::MovableKeys])
     .categories(&[Category::SortedSet])
-    .keys(&[COUNTED])
+    .keys(&[NUMKEYS])
     .syntax("numkeys# key... [WITHSCORES]")
-    .parses_to::<ZCombine>(|args| combine(args, Combination::Difference, "zdiff"))
+    .parses_to::<ZCombine>(|args| parse_combine(args, Combination::Difference, "zdiff"))
     .doc(
         "O(N*M) for M sets, the first with N members",
         "Returns the members of the first sorted set that are in none of the others.",
@@ -77,9 +79,12 @@ command! {
 
 impl ReadCommand for ZCombine {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
-        let members =
-            in_order(self.merge.members(charged_sources(state, &self.keys, self.merge.by)?));
-        answer(state.meter(), members.iter(), self.with_scores)
+        let members = sort_members(self.merge.members(load_sources_metered(
+            state,
+            &self.keys,
+            self.merge.by,
+        )?));
+        members_reply(state.meter(), members.iter(), self.with_scores)
     }
 
     fn is_short(&self, state: &dyn Access) -> bool {
@@ -98,11 +103,11 @@ impl ReadCommand for ZCombine {
 const ZINTERCARD: Entry = Entry::new("zintercard", -3, Group::SortedSet, "7.0.0")
     .flags(&[Flag::Readonly, Flag::MovableKeys])
     .categories(&[Category::SortedSet])
-    .keys(&[COUNTED])
+    .keys(&[NUMKEYS])
     .syntax("numkeys# key... [LIMIT limit#]")
     .parses_to::<ZInterCard>(|args| {
-        let (keys, options) = keys(args, 1, "zintercard")?;
-        Ok(match limit(options) {
+        let (keys, options) = split_numkeys(args, 1, "zintercard")?;
+        Ok(match parse_limit(options) {
             Ok(limit) => ZInterCard { keys, limit }.into(),
             Err(refusal) => ZRefused { keys, refusal }.into(),
         })
@@ -123,7 +128,8 @@ command! {
 
 impl ReadCommand for ZInterCard {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
-        let sources = by_size(charged_sources(state, &self.keys, Combination::Intersection)?);
+        let sources =
+            sort_by_size(load_sources_metered(state, &self.keys, Combination::Intersection)?);
         let limit = if self.limit == 0 { u64::MAX } else { self.limit };
         let common = hits(&sources).filter(|hit| *hit);
         Ok(length(common.take(usize::try_from(limit).unwrap_or(usize::MAX)).count()))
@@ -145,25 +151,25 @@ impl ReadCommand for ZInterCard {
 const ZUNIONSTORE: Entry = Entry::new("zunionstore", -4, Group::SortedSet, "2.0.0")
     .flags(&[Flag::Write, Flag::Denyoom, Flag::MovableKeys])
     .categories(&[Category::SortedSet])
-    .keys(&[KeySpec::new("OW update", 1, 0, 1), COUNTED_SOURCES])
+    .keys(&[KeySpec::new("OW update", 1, 0, 1), NUMKEYS_SOURCES])
     .syntax("destination numkeys# key... [WEIGHTS weight#...] [aggregate:AGGREGATE SUM|MIN|MAX]")
-    .parses_to::<ZCombineStore>(|args| store(args, Combination::Union, "zunionstore"))
+    .parses_to::<ZCombineStore>(|args| parse_store(args, Combination::Union, "zunionstore"))
     .doc("O(N*log(N)) in the number of all members", "Stores the result of ZUNION in a key.");
 
 const ZINTERSTORE: Entry = Entry::new("zinterstore", -4, Group::SortedSet, "2.0.0")
     .flags(&[Flag::Write, Flag::Denyoom, Flag::MovableKeys])
     .categories(&[Category::SortedSet])
-    .keys(&[KeySpec::new("OW update", 1, 0, 1), COUNTED_SOURCES])
+    .keys(&[KeySpec::new("OW update", 1, 0, 1), NUMKEYS_SOURCES])
     .syntax("destination numkeys# key... [WEIGHTS weight#...] [aggregate:AGGREGATE SUM|MIN|MAX]")
-    .parses_to::<ZCombineStore>(|args| store(args, Combination::Intersection, "zinterstore"))
+    .parses_to::<ZCombineStore>(|args| parse_store(args, Combination::Intersection, "zinterstore"))
     .doc("O(N*M) for M sets, the smallest with N members", "Stores the result of ZINTER in a key.");
 
 const ZDIFFSTORE: Entry = Entry::new("zdiffstore", -4, Group::SortedSet, "6.2.0")
     .flags(&[Flag::Write, Flag::Denyoom, Flag::MovableKeys])
     .categories(&[Category::SortedSet])
-    .keys(&[KeySpec::new("OW update", 1, 0, 1), COUNTED_SOURCES])
+    .keys(&[KeySpec::new("OW update", 1, 0, 1), NUMKEYS_SOURCES])
     .syntax("destination numkeys# key...")
-    .parses_to::<ZCombineStore>(|args| store(args, Combination::Difference, "zdiffstore"))
+    .parses_to::<ZCombineStore>(|args| parse_store(args, Combination::Difference, "zdiffstore"))
     .doc("O(N*M) for M sets, the first with N members", "Stores the result of ZDIFF in a key.");
 
 command! {
@@ -173,8 +179,11 @@ command! {
 
 impl WriteCommand for ZCombineStore {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let set =
-            SortedSet::of(self.merge.members(charged_sources(state, &self.keys, self.merge.by)?));
+        let set = SortedSet::from_members(self.merge.members(load_sources_metered(
+            state,
+            &self.keys,
+            self.merge.by,
+        )?));
         let event = match self.merge.by {
             Combination::Union => "zunionstore",
             Combination::Intersection => "zinterstore",
@@ -204,21 +213,21 @@ command! {
 
 impl ReadCommand for ZRefused {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
-        sources(state, &self.keys)?;
+        load_sources(state, &self.keys)?;
         Err(self.refusal.clone())
     }
 }
 
-fn combine(args: &Args<'_>, by: Combination, command: &str) -> Result<Parsed, Reply> {
-    let (keys, options) = keys(args, 1, command)?;
+fn parse_combine(args: &Args<'_>, by: Combination, command: &str) -> Result<Parsed, Reply> {
+    let (keys, options) = split_numkeys(args, 1, command)?;
     Ok(match Merge::parse(by, keys.len(), options, true) {
         Ok((merge, with_scores)) => ZCombine { keys, merge, with_scores }.into(),
         Err(refusal) => ZRefused { keys, refusal }.into(),
     })
 }
 
-fn store(args: &Args<'_>, by: Combination, command: &str) -> Result<Parsed, Reply> {
-    let (keys, options) = keys(args, 2, command)?;
+fn parse_store(args: &Args<'_>, by: Combination, command: &str) -> Result<Parsed, Reply> {
+    let (keys, options) = split_numkeys(args, 2, command)?;
     Ok(match Merge::parse(by, keys.len(), options, false) {
         Ok((merge, _)) => ZCombineStore { to: args.at(1), keys, merge }.into(),
         Err(refusal) => ZRefused { keys, refusal }.into(),
@@ -227,12 +236,12 @@ fn store(args: &Args<'_>, by: Combination, command: &str) -> Result<Parsed, Repl
 
 /// Splits off the keys counted by the `numkeys` argument at `at`, and returns them and the
 /// remaining arguments.
-fn keys<'a>(
+fn split_numkeys<'a>(
     args: &'a Args<'_>,
     at: usize,
     command: &str,
 ) -> Result<(Vec<Bytes>, &'a [Bytes]), Reply> {
-    let count @ 1.. = integer(&args[at])? else { return Err(error::no_sorted_sets(command)) };
+    let count @ 1.. = parse_integer(&args[at])? else { return Err(error::no_sorted_sets(command)) };
     let keys = args[at + 1..].split_at_checked(usize::try_from(count).unwrap_or(usize::MAX));
     let (keys, options) = keys.ok_or_else(|| error::fixed(error::SYNTAX))?;
     Ok((keys.to_vec(), options))
@@ -313,8 +322,8 @@ impl Merge {
             source.weight = *weight;
         }
         match self.by {
-            Combination::Union => self.union(by_size(sources)),
-            Combination::Intersection => self.intersection(&by_size(sources)),
+            Combination::Union => self.union(sort_by_size(sources)),
+            Combination::Intersection => self.intersection(&sort_by_size(sources)),
             Combination::Difference => {
                 let Some((first, others)) = sources.split_first() else { return Vec::new() };
                 // Scanning a smaller set once is cheaper than probing it for each member of the
@@ -358,7 +367,7 @@ impl Merge {
         members.dedup_by(|next, a| {
             let is_same = next.name == a.name;
             if is_same {
-                a.score = self.aggregate.of(a.score, next.score);
+                a.score = self.aggregate.apply(a.score, next.score);
             }
             is_same
         });
@@ -368,7 +377,7 @@ impl Merge {
         let Some((smallest, others)) = sources.split_first() else { return Vec::new() };
         let in_all = |member: Scored| {
             let scores = others.iter().map(|set| set.score(&member.name));
-            let aggregate = |sum, score: Option<f64>| Some(self.aggregate.of(sum, score?));
+            let aggregate = |sum, score: Option<f64>| Some(self.aggregate.apply(sum, score?));
             let score = scores.into_iter().try_fold(member.score, aggregate)?;
             Some(Scored { score, ..member })
         };
@@ -377,7 +386,7 @@ impl Merge {
 }
 
 impl Aggregate {
-    fn of(self, left: f64, right: f64) -> f64 {
+    fn apply(self, left: f64, right: f64) -> f64 {
         match self {
             Self::Sum => number_or_zero(left + right),
             Self::Min if right < left => right,
@@ -403,13 +412,13 @@ enum SourceSet {
     Plain(Set),
 }
 
-fn sources(state: &dyn Access, keys: &[Bytes]) -> Result<Vec<WeightedSet>, Reply> {
+fn load_sources(state: &dyn Access, keys: &[Bytes]) -> Result<Vec<WeightedSet>, Reply> {
     let source = |key: &Bytes| {
         let set = match state.look_up(key) {
             Some(record) if record.value.kind() == Kind::Set => {
-                SourceSet::Plain(typed(state, &record.value)?)
+                SourceSet::Plain(downcast(state, &record.value)?)
             }
-            Some(record) => SourceSet::Sorted(typed(state, &record.value)?),
+            Some(record) => SourceSet::Sorted(downcast(state, &record.value)?),
             None => SourceSet::Plain(Set::default()),
         };
         let source = WeightedSet { set, weight: 1.0 };
@@ -420,12 +429,12 @@ fn sources(state: &dyn Access, keys: &[Bytes]) -> Result<Vec<WeightedSet>, Reply
 }
 
 /// Returns the sources of `keys`, and charges the work to combine them.
-fn charged_sources(
+fn load_sources_metered(
     state: &dyn Access,
     keys: &[Bytes],
     by: Combination,
 ) -> Result<Vec<WeightedSet>, Reply> {
-    let sources = sources(state, keys)?;
+    let sources = load_sources(state, keys)?;
     let operands: Vec<Operand> = sources.iter().map(WeightedSet::operand).collect();
     by.charge(state.meter(), keys, &operands)?;
     Ok(sources)
@@ -433,7 +442,7 @@ fn charged_sources(
 
 /// Sorts the sources by ascending size. Floating-point sums depend on the order, and this is Redis'
 /// order.
-fn by_size(mut sources: Vec<WeightedSet>) -> Vec<WeightedSet> {
+fn sort_by_size(mut sources: Vec<WeightedSet>) -> Vec<WeightedSet> {
     sources.sort_by_key(|source| source.operand().len);
     sources
 }
@@ -453,7 +462,7 @@ fn hits(sources: &[WeightedSet]) -> impl Iterator<Item = bool> {
 }
 
 fn intersects_quickly(state: &dyn Access, keys: &[Bytes], limit: u64) -> bool {
-    let Ok(sources) = sources(state, keys).map(by_size) else { return true };
+    let Ok(sources) = load_sources(state, keys).map(sort_by_size) else { return true };
     let lengths: Vec<_> = sources.iter().map(|source| source.operand().len).collect();
     is_short_intersection(&lengths, limit, hits(&sources))
 }
@@ -461,8 +470,8 @@ fn intersects_quickly(state: &dyn Access, keys: &[Bytes], limit: u64) -> bool {
 impl WeightedSet {
     fn operand(&self) -> Operand {
         match &self.set {
-            SourceSet::Sorted(set) => Operand::of(set, set.len()),
-            SourceSet::Plain(set) => Operand::of(set, set.len()),
+            SourceSet::Sorted(set) => Operand::new(set, set.len()),
+            SourceSet::Plain(set) => Operand::new(set, set.len()),
         }
     }
 

@@ -5,13 +5,13 @@ use kontiki_types::LogTime;
 use kontiki_values::Reply;
 use kontiki_values::collection::sorted_set::SortedSet;
 
-use super::range::{By, Range};
+use super::range::{Range, RangeKind};
 use crate::command::Parsed;
 use crate::command::framework::args::Args;
 use crate::command::framework::declare::{Cost, ReadCommand, WriteCommand, command};
 use crate::command::framework::entry::{Category, Entry, Flag, Group, KeySpec};
 use crate::command::framework::reply::length;
-use crate::command::framework::typed::{collection, keep, look_up};
+use crate::command::framework::typed::{get_collection, look_up, write_back};
 use crate::{Access, AccessMut, EventClass};
 
 pub(in crate::command) const COMMANDS: &[&Entry] =
@@ -22,7 +22,7 @@ const ZCOUNT: Entry = Entry::new("zcount", 4, Group::SortedSet, "2.0.0")
     .categories(&[Category::SortedSet])
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .syntax("key min% max%")
-    .parses_to::<ZCount>(|args| count(args, By::Score))
+    .parses_to::<ZCount>(|args| parse_count(args, RangeKind::Score))
     .doc("O(log(N))", "Counts the members in a score range.");
 
 const ZLEXCOUNT: Entry = Entry::new("zlexcount", 4, Group::SortedSet, "2.8.9")
@@ -30,7 +30,7 @@ const ZLEXCOUNT: Entry = Entry::new("zlexcount", 4, Group::SortedSet, "2.8.9")
     .categories(&[Category::SortedSet])
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .syntax("key min max")
-    .parses_to::<ZCount>(|args| count(args, By::Name))
+    .parses_to::<ZCount>(|args| parse_count(args, RangeKind::Lex))
     .doc("O(log(N))", "Counts the members in a lexicographic range.");
 
 command! {
@@ -38,14 +38,14 @@ command! {
     read 41 since SECOND: ZCount [key] { key: Bytes, range: Range }
 }
 
-fn count(args: &Args<'_>, by: By) -> Result<Parsed, Reply> {
+fn parse_count(args: &Args<'_>, by: RangeKind) -> Result<Parsed, Reply> {
     Ok(ZCount { key: args.at(1), range: Range::parse(by, &args[2], &args[3])? }.into())
 }
 
 impl ReadCommand for ZCount {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         let set = look_up::<SortedSet>(state, &self.key)?.unwrap_or_default();
-        Ok(length(self.range.of(&set, false).len()))
+        Ok(length(self.range.resolve(&set, false).len()))
     }
 
     fn cost(&self) -> Cost {
@@ -58,7 +58,7 @@ const ZREMRANGEBYRANK: Entry = Entry::new("zremrangebyrank", 4, Group::SortedSet
     .categories(&[Category::SortedSet])
     .keys(&[KeySpec::new("RW delete", 1, 0, 1)])
     .syntax("key start stop#")
-    .parses_to::<ZRemRange>(|args| remove(args, By::Rank))
+    .parses_to::<ZRemRange>(|args| parse_remove(args, RangeKind::Rank))
     .doc("O(log(N)+M) for M members removed", "Removes the members in a rank range.");
 
 const ZREMRANGEBYSCORE: Entry = Entry::new("zremrangebyscore", 4, Group::SortedSet, "1.2.0")
@@ -66,7 +66,7 @@ const ZREMRANGEBYSCORE: Entry = Entry::new("zremrangebyscore", 4, Group::SortedS
     .categories(&[Category::SortedSet])
     .keys(&[KeySpec::new("RW delete", 1, 0, 1)])
     .syntax("key min% max%")
-    .parses_to::<ZRemRange>(|args| remove(args, By::Score))
+    .parses_to::<ZRemRange>(|args| parse_remove(args, RangeKind::Score))
     .doc("O(log(N)+M) for M members removed", "Removes the members in a score range.");
 
 const ZREMRANGEBYLEX: Entry = Entry::new("zremrangebylex", 4, Group::SortedSet, "2.8.9")
@@ -74,7 +74,7 @@ const ZREMRANGEBYLEX: Entry = Entry::new("zremrangebylex", 4, Group::SortedSet, 
     .categories(&[Category::SortedSet])
     .keys(&[KeySpec::new("RW delete", 1, 0, 1)])
     .syntax("key min max")
-    .parses_to::<ZRemRange>(|args| remove(args, By::Name))
+    .parses_to::<ZRemRange>(|args| parse_remove(args, RangeKind::Lex))
     .doc("O(log(N)+M) for M members removed", "Removes the members in a lexicographic range.");
 
 command! {
@@ -82,16 +82,16 @@ command! {
     write 42 since SECOND: ZRemRange [key] { key: Bytes, range: Range }
 }
 
-fn remove(args: &Args<'_>, by: By) -> Result<Parsed, Reply> {
+fn parse_remove(args: &Args<'_>, by: RangeKind) -> Result<Parsed, Reply> {
     Ok(ZRemRange { key: args.at(1), range: Range::parse(by, &args[2], &args[3])? }.into())
 }
 
 impl WriteCommand for ZRemRange {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let Some((mut set, expires)) = collection::<SortedSet>(state, &self.key)? else {
+        let Some((mut set, expires)) = get_collection::<SortedSet>(state, &self.key)? else {
             return Ok(Reply::Integer(0));
         };
-        let ranks = self.range.of(&set, false);
+        let ranks = self.range.resolve(&set, false);
         let removed = ranks.len();
         if removed > 0 {
             set.remove_range(ranks);
@@ -101,7 +101,7 @@ impl WriteCommand for ZRemRange {
                 Range::Names { .. } => "zremrangebylex",
             };
             state.tell(EventClass::SortedSet, event, &self.key);
-            keep(state, &self.key, &set, expires);
+            write_back(state, &self.key, &set, expires);
         }
         Ok(length(removed))
     }

@@ -6,16 +6,16 @@ use kontiki_values::collection::Collection;
 use kontiki_values::collection::sorted_set::SortedSet;
 use kontiki_values::{Kind, Reply};
 
-use super::answer;
+use super::members_reply;
 use crate::command::Parsed;
 use crate::command::framework::args::Args;
 use crate::command::framework::declare::{Cost, ReadCommand, WriteCommand, command};
 use crate::command::framework::entry::{Category, Entry, Flag, Group, KeySpec};
 use crate::command::framework::reply::length;
-use crate::command::framework::typed::{bulk, collection, keep, look_up};
+use crate::command::framework::typed::{bulk, get_collection, look_up, write_back};
 use crate::command::numeric::text;
-use crate::command::types::element_scan::{Walk, scan_reply, walk};
-use crate::command::types::sampling::{Draw, charged_draw, draw_options};
+use crate::command::types::element_scan::{Walk, parse_scan, scan_reply};
+use crate::command::types::sampling::{Draw, parse_sample_options, sample_metered};
 use crate::{Access, AccessMut, EventClass};
 
 pub(in crate::command) const COMMANDS: &[&Entry] =
@@ -94,7 +94,7 @@ const ZRANK: Entry = Entry::new("zrank", 3, Group::SortedSet, "2.0.0")
     .categories(&[Category::SortedSet])
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .syntax("key member")
-    .parses_to::<ZRank>(|args| rank(args, false))
+    .parses_to::<ZRank>(|args| parse_rank(args, false))
     .doc("O(log(N))", "Returns a member's rank, from the lowest score.");
 
 const ZREVRANK: Entry = Entry::new("zrevrank", 3, Group::SortedSet, "2.0.0")
@@ -102,7 +102,7 @@ const ZREVRANK: Entry = Entry::new("zrevrank", 3, Group::SortedSet, "2.0.0")
     .categories(&[Category::SortedSet])
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .syntax("key member")
-    .parses_to::<ZRank>(|args| rank(args, true))
+    .parses_to::<ZRank>(|args| parse_rank(args, true))
     .doc("O(log(N))", "Returns a member's rank, from the highest score.");
 
 command! {
@@ -115,7 +115,7 @@ command! {
     }
 }
 
-fn rank(args: &Args<'_>, is_reversed: bool) -> Result<Parsed, Reply> {
+fn parse_rank(args: &Args<'_>, is_reversed: bool) -> Result<Parsed, Reply> {
     Ok(ZRank { key: args.at(1), member: args.at(2), is_reversed }.into())
 }
 
@@ -146,13 +146,13 @@ command! {
 
 impl WriteCommand for ZRem {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let Some((mut set, expires)) = collection::<SortedSet>(state, &self.key)? else {
+        let Some((mut set, expires)) = get_collection::<SortedSet>(state, &self.key)? else {
             return Ok(Reply::Integer(0));
         };
         let removed = self.members.iter().filter(|member| set.remove(member)).count();
         if removed > 0 {
             state.tell(EventClass::SortedSet, "zrem", &self.key);
-            keep(state, &self.key, &set, expires);
+            write_back(state, &self.key, &set, expires);
         }
         Ok(length(removed))
     }
@@ -169,7 +169,7 @@ const ZRANDMEMBER: Entry = Entry::new("zrandmember", -2, Group::SortedSet, "6.2.
     .tips(&["nondeterministic_output"])
     .syntax("key [options:count [WITHSCORES]]")
     .parses_to::<ZRandMember>(|args| {
-        let (draw, with_scores) = draw_options(args, "WITHSCORES")?;
+        let (draw, with_scores) = parse_sample_options(args, "WITHSCORES")?;
         Ok(ZRandMember { key: args.at(1), draw, with_scores }.into())
     })
     .doc("O(N) in the number of members answered", "Returns random members of a sorted set.");
@@ -187,11 +187,11 @@ command! {
 impl ReadCommand for ZRandMember {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         let set = look_up::<SortedSet>(state, &self.key)?.unwrap_or_default();
-        let indexes = charged_draw(state.meter(), &self.key, &self.draw, set.len())?;
+        let indexes = sample_metered(state.meter(), &self.key, &self.draw, set.len())?;
         let mut sample = indexes.into_iter().filter_map(|at| set.at(at));
         Ok(match self.draw.count {
             None => sample.next().map_or(Reply::Nil, |member| bulk(&member.name)),
-            Some(_) => answer(state.meter(), sample, self.with_scores)?,
+            Some(_) => members_reply(state.meter(), sample, self.with_scores)?,
         })
     }
 
@@ -208,7 +208,7 @@ const ZSCAN: Entry = Entry::new("zscan", -3, Group::SortedSet, "2.8.0")
     .syntax("key cursor [MATCH pattern] [COUNT count]")
     .parses_to::<ZScan>(|args| {
         let key = args.at(1);
-        walk(args, Kind::SortedSet, |walk| ZScan { key: key.clone(), walk }.into())
+        parse_scan(args, Kind::SortedSet, |walk| ZScan { key: key.clone(), walk }.into())
     })
     .doc("O(COUNT) for each call", "Iterates over the members of a sorted set with a cursor.");
 
@@ -230,7 +230,7 @@ impl ReadCommand for ZScan {
                 text::format_f64(score).into()
             }
         };
-        let step = |cursor, count| set.walk(cursor, count);
+        let step = |cursor, count| set.scan(cursor, count);
         scan_reply(state.meter(), (&self.key, &self.walk), step, |score, replies| {
             replies.push(Reply::Bulk(text(*score)))
         })

@@ -16,7 +16,7 @@ use crate::Meter;
 use crate::command::framework::typed::bulk;
 
 /// Builds a reply of members, optionally with their scores.
-fn answer<'a>(
+fn members_reply<'a>(
     meter: Meter<'_>,
     members: impl Iterator<Item = &'a Scored>,
     with_scores: bool,

@@ -12,9 +12,9 @@ use crate::command::framework::args::{Args, fail, is};
 use crate::command::framework::declare::{WriteCommand, command};
 use crate::command::framework::entry::{Begin, Category, Entry, Find, Flag, Group, KeySpec};
 use crate::command::framework::error;
-use crate::command::framework::reply::name;
-use crate::command::framework::typed::{bulk, collection, keep};
-use crate::command::types::lists::{at_least, counted_keys, pop_count};
+use crate::command::framework::reply::key_name;
+use crate::command::framework::typed::{bulk, get_collection, write_back};
+use crate::command::types::lists::{parse_at_least, parse_pop_count, split_numkeys};
 use crate::{Access, AccessMut, EventClass};
 
 pub(in crate::command) const COMMANDS: &[&Entry] = &[&ZMPOP, &ZPOPMAX, &ZPOPMIN];
@@ -24,7 +24,7 @@ const ZPOPMIN: Entry = Entry::new("zpopmin", -2, Group::SortedSet, "5.0.0")
     .categories(&[Category::SortedSet])
     .keys(&[KeySpec::new("RW access delete", 1, 0, 1)])
     .syntax("key [count]")
-    .parses_to::<ZPop>(|args| pop(args, End::Min))
+    .parses_to::<ZPop>(|args| parse_pop(args, End::Min))
     .doc("O(M*log(N)) for M members", "Pops the members with the lowest scores.");
 
 const ZPOPMAX: Entry = Entry::new("zpopmax", -2, Group::SortedSet, "5.0.0")
@@ -32,7 +32,7 @@ const ZPOPMAX: Entry = Entry::new("zpopmax", -2, Group::SortedSet, "5.0.0")
     .categories(&[Category::SortedSet])
     .keys(&[KeySpec::new("RW access delete", 1, 0, 1)])
     .syntax("key [count]")
-    .parses_to::<ZPop>(|args| pop(args, End::Max))
+    .parses_to::<ZPop>(|args| parse_pop(args, End::Max))
     .doc("O(M*log(N)) for M members", "Pops the members with the highest scores.");
 
 command! {
@@ -56,17 +56,17 @@ pub enum End {
 
 tagged!(End, "sorted set end", { 0 => Min {} 1 => Max {} });
 
-fn pop(args: &Args<'_>, end: End) -> Result<Parsed, Reply> {
+fn parse_pop(args: &Args<'_>, end: End) -> Result<Parsed, Reply> {
     if args.len() > 3 {
         return fail(error::SYNTAX);
     }
-    let count = args.get(2).map(|count| at_least(0, Some(count), error::NOT_POSITIVE));
+    let count = args.get(2).map(|count| parse_at_least(0, Some(count), error::NOT_POSITIVE));
     Ok(ZPop { key: args.at(1), end, count: count.transpose()? }.into())
 }
 
 impl WriteCommand for ZPop {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let popped = take(state, &self.key, self.end, self.count.unwrap_or(1))?;
+        let popped = pop_members(state, &self.key, self.end, self.count.unwrap_or(1))?;
         let pairs = popped.unwrap_or_default().into_iter().map(pair);
         Ok(match self.count {
             Some(_) => Reply::Pairs(pairs.collect()),
@@ -85,13 +85,15 @@ fn pair(member: Scored) -> (Reply, Reply) {
 
 /// Pops up to `count` members from one end of a sorted set, outermost first. Returns `None` if the
 /// key is absent.
-pub(super) fn take(
+pub(super) fn pop_members(
     state: &mut dyn AccessMut,
     key: &[u8],
     end: End,
     count: u64,
 ) -> Result<Option<Vec<Scored>>, Reply> {
-    let Some((mut set, expires)) = collection::<SortedSet>(state, key)? else { return Ok(None) };
+    let Some((mut set, expires)) = get_collection::<SortedSet>(state, key)? else {
+        return Ok(None);
+    };
     let count = usize::try_from(count).unwrap_or(usize::MAX).min(set.len());
     let ranks = match end {
         End::Min => 0..count,
@@ -109,7 +111,7 @@ pub(super) fn take(
             End::Max => "zpopmax",
         };
         state.tell(EventClass::SortedSet, event, key);
-        keep(state, key, &set, expires);
+        write_back(state, key, &set, expires);
     }
     Ok(Some(popped))
 }
@@ -123,7 +125,7 @@ const ZMPOP: Entry = Entry::new("zmpop", -4, Group::SortedSet, "7.0.0")
         find: Find::Count { at: 0, first: 1, step: 1 },
     }])
     .syntax("numkeys# key... (where:MIN|MAX) [COUNT count]")
-    .parses_to::<ZMPop>(pop_first)
+    .parses_to::<ZMPop>(parse_pop_first)
     .doc(
         "O(K+M*log(N)) for K keys and M members",
         "Pops members from the first non-empty sorted set.",
@@ -134,14 +136,14 @@ command! {
     write 44 since SECOND: ZMPop [keys] { keys: Vec<Bytes>, end: End, count: u64 }
 }
 
-fn pop_first(args: &Args<'_>) -> Result<Parsed, Reply> {
-    let (keys, rest) = counted_keys(args, 1)?;
-    let end = pop_end(&rest[0])?;
-    Ok(ZMPop { keys: keys.to_vec(), end, count: pop_count(&rest[1..])? }.into())
+fn parse_pop_first(args: &Args<'_>) -> Result<Parsed, Reply> {
+    let (keys, rest) = split_numkeys(args, 1)?;
+    let end = parse_end(&rest[0])?;
+    Ok(ZMPop { keys: keys.to_vec(), end, count: parse_pop_count(&rest[1..])? }.into())
 }
 
 /// Parses MIN or MAX.
-pub(super) fn pop_end(argument: &Bytes) -> Result<End, Reply> {
+pub(super) fn parse_end(argument: &Bytes) -> Result<End, Reply> {
     match argument {
         end if is(end, "MIN") => Ok(End::Min),
         end if is(end, "MAX") => Ok(End::Max),
@@ -152,10 +154,10 @@ pub(super) fn pop_end(argument: &Bytes) -> Result<End, Reply> {
 impl WriteCommand for ZMPop {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
         for key in &self.keys {
-            if let Some(popped) = take(state, key, self.end, self.count)? {
+            if let Some(popped) = pop_members(state, key, self.end, self.count)? {
                 let pairs = popped.into_iter().map(pair);
                 let pairs = pairs.map(|(name, score)| Reply::Array(vec![name, score])).collect();
-                return Ok(Reply::Array(vec![Reply::Bulk(name(key)), Reply::Array(pairs)]));
+                return Ok(Reply::Array(vec![Reply::Bulk(key_name(key)), Reply::Array(pairs)]));
             }
         }
         Ok(Reply::NilArray)
@@ -166,14 +168,14 @@ impl WriteCommand for ZMPop {
     }
 
     fn ready(&self, state: &dyn Access) -> Result<u64, Reply> {
-        members(state, &self.keys)
+        count_members(state, &self.keys)
     }
 }
 
 /// Returns the total number of members in these sorted sets.
-pub(super) fn members(state: &dyn Access, keys: &[Bytes]) -> Result<u64, Reply> {
+pub(super) fn count_members(state: &dyn Access, keys: &[Bytes]) -> Result<u64, Reply> {
     keys.iter().try_fold(0, |total: u64, key| {
-        let entry = collection::<SortedSet>(state, key)?;
+        let entry = get_collection::<SortedSet>(state, key)?;
         Ok(total.saturating_add(entry.map_or(0, |(set, _)| set.len() as u64)))
     })
 }

@@ -7,7 +7,7 @@ use kontiki_values::Reply;
 use kontiki_values::codec::{fields, tagged};
 use kontiki_values::collection::sorted_set::SortedSet;
 
-use crate::command::framework::args::integer;
+use crate::command::framework::args::parse_integer;
 use crate::command::framework::error;
 use crate::command::numeric::text;
 
@@ -76,34 +76,36 @@ tagged!(NameLimit, "lexicographic bound", {
 
 /// The kind of a range's bounds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum By {
+pub(super) enum RangeKind {
     Rank,
     Score,
-    Name,
+    Lex,
 }
 
 impl Range {
     /// Parses the lower and upper bound.
-    pub(super) fn parse(by: By, min: &Bytes, max: &Bytes) -> Result<Self, Reply> {
+    pub(super) fn parse(by: RangeKind, min: &Bytes, max: &Bytes) -> Result<Self, Reply> {
         Ok(match by {
-            By::Rank => Self::Ranks { start: integer(min)?, stop: integer(max)? },
-            By::Score => match (ScoreLimit::parse(min), ScoreLimit::parse(max)) {
+            RangeKind::Rank => {
+                Self::Ranks { start: parse_integer(min)?, stop: parse_integer(max)? }
+            }
+            RangeKind::Score => match (ScoreLimit::parse(min), ScoreLimit::parse(max)) {
                 (Some(min), Some(max)) => Self::Scores { min, max },
                 _ => return Err(error::fixed(error::SCORE_RANGE)),
             },
-            By::Name => match (NameLimit::parse(min), NameLimit::parse(max)) {
+            RangeKind::Lex => match (NameLimit::parse(min), NameLimit::parse(max)) {
                 (Some(min), Some(max)) => Self::Names { min, max },
-                _ => return Err(error::fixed(error::NAME_RANGE)),
+                _ => return Err(error::fixed(error::LEX_RANGE)),
             },
         })
     }
 
     /// Returns the ranks of the members in the range. With `is_reversed`, rank bounds count from
     /// the last member.
-    pub(super) fn of(&self, set: &SortedSet, is_reversed: bool) -> ops::Range<usize> {
+    pub(super) fn resolve(&self, set: &SortedSet, is_reversed: bool) -> ops::Range<usize> {
         match self {
             Self::Ranks { start, stop } => {
-                let ranks = ranks(*start, *stop, set.len());
+                let ranks = resolve_ranks(*start, *stop, set.len());
                 if is_reversed { set.len() - ranks.end..set.len() - ranks.start } else { ranks }
             }
             Self::Scores { min, max } => set.span(
@@ -132,7 +134,7 @@ impl Range {
 
 /// Resolves the inclusive range `start..=stop` in a set of `len` members. Negative ranks count from
 /// the end.
-fn ranks(start: i64, stop: i64, len: usize) -> ops::Range<usize> {
+fn resolve_ranks(start: i64, stop: i64, len: usize) -> ops::Range<usize> {
     let resolve = |at: i64| if at < 0 { at.saturating_add(len as i64) } else { at };
     let start = resolve(start).max(0) as usize;
     let end = (resolve(stop).saturating_add(1).max(0) as usize).min(len);

@@ -7,11 +7,11 @@ use kontiki_values::Reply;
 use kontiki_values::codec::fields;
 use kontiki_values::collection::sorted_set::SortedSet;
 
-use super::answer;
-use super::range::{By, Range};
+use super::members_reply;
+use super::range::{Range, RangeKind};
 use crate::budget::STORE_PASSES;
 use crate::command::Parsed;
-use crate::command::framework::args::{Args, integer, is};
+use crate::command::framework::args::{Args, is, parse_integer};
 use crate::command::framework::declare::{FEW, LARGE, ReadCommand, WriteCommand, command};
 use crate::command::framework::entry::{Category, Entry, Flag, Group, KeySpec};
 use crate::command::framework::error;
@@ -36,7 +36,7 @@ const ZRANGE: Entry = Entry::new("zrange", -4, Group::SortedSet, "1.2.0")
     .syntax(
         "key start stop [sortby:BYSCORE|BYLEX] [REV] [offset_count:LIMIT offset count] [WITHSCORES]",
     )
-    .parses_to::<ZRange>(|args| range(args, None, None))
+    .parses_to::<ZRange>(|args| parse_range(args, None, None))
     .doc(
         "O(log(N)+M) for M members answered",
         "Returns the members in a rank, score or lexicographic range.",
@@ -47,7 +47,7 @@ const ZREVRANGE: Entry = Entry::new("zrevrange", -4, Group::SortedSet, "1.2.0")
     .categories(&[Category::SortedSet])
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .syntax("key start stop [WITHSCORES]")
-    .parses_to::<ZRange>(|args| range(args, Some(By::Rank), Some(true)))
+    .parses_to::<ZRange>(|args| parse_range(args, Some(RangeKind::Rank), Some(true)))
     .doc(
         "O(log(N)+M) for M members answered",
         "Returns the members in a rank range, in descending order.",
@@ -58,7 +58,7 @@ const ZRANGEBYSCORE: Entry = Entry::new("zrangebyscore", -4, Group::SortedSet, "
     .categories(&[Category::SortedSet])
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .syntax("key min max [WITHSCORES] [offset_count:LIMIT offset count]")
-    .parses_to::<ZRange>(|args| range(args, Some(By::Score), Some(false)))
+    .parses_to::<ZRange>(|args| parse_range(args, Some(RangeKind::Score), Some(false)))
     .doc("O(log(N)+M) for M members answered", "Returns the members in a score range.");
 
 const ZREVRANGEBYSCORE: Entry = Entry::new("zrevrangebyscore", -4, Group::SortedSet, "2.2.0")
@@ -66,7 +66,7 @@ const ZREVRANGEBYSCORE: Entry = Entry::new("zrevrangebyscore", -4, Group::Sorted
     .categories(&[Category::SortedSet])
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .syntax("key max min [WITHSCORES] [offset_count:LIMIT offset count]")
-    .parses_to::<ZRange>(|args| range(args, Some(By::Score), Some(true)))
+    .parses_to::<ZRange>(|args| parse_range(args, Some(RangeKind::Score), Some(true)))
     .doc(
         "O(log(N)+M) for M members answered",
         "Returns the members in a score range, in descending order.",
@@ -77,7 +77,7 @@ const ZRANGEBYLEX: Entry = Entry::new("zrangebylex", -4, Group::SortedSet, "2.8.
     .categories(&[Category::SortedSet])
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .syntax("key min max [offset_count:LIMIT offset count]")
-    .parses_to::<ZRange>(|args| range(args, Some(By::Name), Some(false)))
+    .parses_to::<ZRange>(|args| parse_range(args, Some(RangeKind::Lex), Some(false)))
     .doc("O(log(N)+M) for M members answered", "Returns the members in a lexicographic range.");
 
 const ZREVRANGEBYLEX: Entry = Entry::new("zrevrangebylex", -4, Group::SortedSet, "2.8.9")
@@ -85,7 +85,7 @@ const ZREVRANGEBYLEX: Entry = Entry::new("zrevrangebylex", -4, Group::SortedSet,
     .categories(&[Category::SortedSet])
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .syntax("key max min [offset_count:LIMIT offset count]")
-    .parses_to::<ZRange>(|args| range(args, Some(By::Name), Some(true)))
+    .parses_to::<ZRange>(|args| parse_range(args, Some(RangeKind::Lex), Some(true)))
     .doc(
         "O(log(N)+M) for M members answered",
         "Returns the members in a lexicographic range, in descending order.",
@@ -101,7 +101,11 @@ command! {
     }
 }
 
-fn range(args: &Args<'_>, by: Option<By>, is_reversed: Option<bool>) -> Result<Parsed, Reply> {
+fn parse_range(
+    args: &Args<'_>,
+    by: Option<RangeKind>,
+    is_reversed: Option<bool>,
+) -> Result<Parsed, Reply> {
     let (selection, with_scores) = Selection::parse(&args[2..], by, is_reversed, true)?;
     Ok(ZRange { key: args.at(1), selection, with_scores }.into())
 }
@@ -111,9 +115,9 @@ impl ReadCommand for ZRange {
         let set = look_up::<SortedSet>(state, &self.key)?.unwrap_or_default();
         let members = set.range(self.selection.ranks(&set));
         if self.selection.is_reversed {
-            answer(state.meter(), members.rev(), self.with_scores)
+            members_reply(state.meter(), members.rev(), self.with_scores)
         } else {
-            answer(state.meter(), members, self.with_scores)
+            members_reply(state.meter(), members, self.with_scores)
         }
     }
 
@@ -151,7 +155,7 @@ impl WriteCommand for ZRangeStore {
         let ranks = self.selection.ranks(&set);
         let count = ranks.len();
         state.meter().scan_elements(&self.from, STORE_PASSES * count, 0)?;
-        store(state, &self.to, &SortedSet::of(set.range(ranks).cloned().collect()))?;
+        store(state, &self.to, &SortedSet::from_members(set.range(ranks).cloned().collect()))?;
         if count > 0 {
             state.tell(EventClass::SortedSet, "zrangestore", &self.to);
         }
@@ -183,7 +187,7 @@ impl Selection {
     /// `by` and `is_reversed` are set if the command's name implies them.
     fn parse(
         args: &[Bytes],
-        mut by: Option<By>,
+        mut by: Option<RangeKind>,
         mut is_reversed: Option<bool>,
         may_have_scores: bool,
     ) -> Result<(Self, bool), Reply> {
@@ -196,28 +200,28 @@ impl Selection {
             } else if is(option, "LIMIT")
                 && let [first, second, tail @ ..] = rest
             {
-                (offset, count, rest) = (integer(first)?, integer(second)?, tail);
+                (offset, count, rest) = (parse_integer(first)?, parse_integer(second)?, tail);
             } else if is_reversed.is_none() && is(option, "REV") {
                 is_reversed = Some(true);
             } else if by.is_none() && is(option, "BYLEX") {
-                by = Some(By::Name);
+                by = Some(RangeKind::Lex);
             } else if by.is_none() && is(option, "BYSCORE") {
-                by = Some(By::Score);
+                by = Some(RangeKind::Score);
             } else {
                 return Err(error::fixed(error::SYNTAX));
             }
         }
-        let (by, is_reversed) = (by.unwrap_or(By::Rank), is_reversed.unwrap_or(false));
-        if by == By::Rank {
+        let (by, is_reversed) = (by.unwrap_or(RangeKind::Rank), is_reversed.unwrap_or(false));
+        if by == RangeKind::Rank {
             if count != -1 {
                 return Err(error::fixed(error::LIMIT_BY_RANK));
             }
             offset = 0;
         }
-        if by == By::Name && with_scores {
-            return Err(error::fixed(error::SCORES_BY_NAME));
+        if by == RangeKind::Lex && with_scores {
+            return Err(error::fixed(error::SCORES_BY_LEX));
         }
-        let (min, max) = match is_reversed && by != By::Rank {
+        let (min, max) = match is_reversed && by != RangeKind::Rank {
             true => (&args[1], &args[0]),
             false => (&args[0], &args[1]),
         };
@@ -240,7 +244,7 @@ impl Selection {
 
     /// Returns the ranks of the selected members.
     fn ranks(&self, set: &SortedSet) -> ops::Range<usize> {
-        let ops::Range { start, end } = self.range.of(set, self.is_reversed);
+        let ops::Range { start, end } = self.range.resolve(set, self.is_reversed);
         let offset = usize::try_from(self.offset).unwrap_or(usize::MAX).min(end - start);
         let count = usize::try_from(self.count).unwrap_or(usize::MAX).min(end - start - offset);
         if self.is_reversed {

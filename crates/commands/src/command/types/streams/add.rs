@@ -5,13 +5,13 @@ use kontiki_values::codec::{fields, tagged};
 use kontiki_values::collection::stream::{Id, Keep, Stream};
 use kontiki_values::{Kind, Reply};
 
-use super::ids::{id, new_id};
-use crate::command::framework::args::{Args, fail, integer, is};
+use super::ids::{parse_id, parse_new_id};
+use crate::command::framework::args::{Args, fail, is, parse_integer};
 use crate::command::framework::declare::{WriteCommand, command};
 use crate::command::framework::entry::{Category, Entry, Flag, Group, KeySpec};
 use crate::command::framework::error;
 use crate::command::framework::reply::length;
-use crate::command::framework::typed::{collection, keep};
+use crate::command::framework::typed::{get_collection, write_back};
 use crate::command::{Parsed, Read};
 use crate::{AccessMut, EventClass};
 
@@ -25,7 +25,7 @@ pub(super) const XADD: Entry = Entry::new("xadd", -5, Group::Stream, "5.0.0")
          [trim:(strategy:MAXLEN|MINID) [operator:=|~] threshold [LIMIT count]] \
          (id_or_auto:*|id) (field_value:field value)...",
     )
-    .parses_to::<XAdd>(add)
+    .parses_to::<XAdd>(parse_add)
     .doc("O(1), and O(N) in the number of entries removed", "Appends an entry to a stream.");
 
 command! {
@@ -73,7 +73,7 @@ pub struct Trim {
 fields!(Trim { keep, limit });
 
 /// The default LIMIT of an approximate trim.
-const LIMIT: i64 = 10_000;
+const DEFAULT_TRIM_LIMIT: i64 = 10_000;
 
 /// The options of XADD or XTRIM.
 #[derive(Default)]
@@ -81,28 +81,28 @@ struct TrimOptions {
     /// Whether the command is XADD.
     is_add: bool,
     keep: Option<Keep>,
-    is_rough: bool,
+    is_approximate: bool,
     limit: Option<i64>,
     needs_stream: bool,
 }
 
 impl TrimOptions {
     /// Parses options up to the first argument that is not one, and returns its position.
-    fn read(&mut self, args: &Args<'_>) -> Result<usize, Reply> {
+    fn parse(&mut self, args: &Args<'_>) -> Result<usize, Reply> {
         let mut at = 2;
         while let Some(option) = args.get(at) {
             let has_more = at + 1 < args.len();
             if is(option, "MAXLEN") && has_more {
-                let count = integer(self.threshold(args, &mut at)?)?;
+                let count = parse_integer(self.threshold(args, &mut at)?)?;
                 let count = u64::try_from(count)
                     .map_err(|_| error::fixed("ERR The MAXLEN argument must be >= 0."))?;
                 self.keep = Some(Keep::Last { count });
             } else if is(option, "MINID") && has_more {
-                let id = id(self.threshold(args, &mut at)?, 0)?;
+                let id = parse_id(self.threshold(args, &mut at)?, 0)?;
                 self.keep = Some(Keep::From { id });
             } else if is(option, "LIMIT") && has_more {
                 at += 1;
-                let limit = integer(&args[at])?;
+                let limit = parse_integer(&args[at])?;
                 if limit < 0 {
                     return Err(error::fixed("ERR The LIMIT argument must be >= 0."));
                 }
@@ -128,7 +128,7 @@ impl TrimOptions {
         *at += 1;
         let word = &args[*at][..];
         let has_operator = (word == b"~" || word == b"=") && *at + 1 < args.len();
-        self.is_rough = has_operator && word == b"~";
+        self.is_approximate = has_operator && word == b"~";
         *at += usize::from(has_operator);
         Ok(&args[*at])
     }
@@ -137,23 +137,27 @@ impl TrimOptions {
         let message = match (self.keep, self.limit) {
             (None, Some(1..)) => "LIMIT cannot be used without specifying a trimming strategy",
             (None, _) if !self.is_add => "XTRIM must be called with a trimming strategy",
-            (_, Some(_)) if !self.is_rough => "LIMIT cannot be used without the special ~ option",
+            (_, Some(_)) if !self.is_approximate => {
+                "LIMIT cannot be used without the special ~ option"
+            }
             _ => {
-                let limit = self.is_rough.then(|| self.limit.unwrap_or(LIMIT).unsigned_abs());
+                let limit = self
+                    .is_approximate
+                    .then(|| self.limit.unwrap_or(DEFAULT_TRIM_LIMIT).unsigned_abs());
                 return Ok(self.keep.map(|keep| Trim { keep, limit }));
             }
         };
-        Err(error::made(&[b"ERR syntax error, ", message.as_bytes()]))
+        Err(error::concat(&[b"ERR syntax error, ", message.as_bytes()]))
     }
 }
 
-fn add(args: &Args<'_>) -> Result<Parsed, Reply> {
+fn parse_add(args: &Args<'_>) -> Result<Parsed, Reply> {
     let mut options = TrimOptions { is_add: true, ..TrimOptions::default() };
-    let at = options.read(args)?;
+    let at = options.parse(args)?;
     let id = match args.get(at) {
         None => None,
         Some(word) if word == "*" => Some(NewId::Auto),
-        Some(word) => Some(match new_id(word)? {
+        Some(word) => Some(match parse_new_id(word)? {
             Ok(id) => NewId::Given { id },
             Err(ms) => NewId::Within { ms },
         }),
@@ -172,7 +176,7 @@ fn add(args: &Args<'_>) -> Result<Parsed, Reply> {
 
 impl WriteCommand for XAdd {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let existing = collection::<Stream>(state, &self.key)?;
+        let existing = get_collection::<Stream>(state, &self.key)?;
         if existing.is_none() && self.needs_stream {
             return Ok(Reply::Nil);
         }
@@ -197,7 +201,7 @@ impl WriteCommand for XAdd {
         }
         stream.append(id, &self.pairs);
         let trimmed = self.trim.as_ref().map_or(0, |trim| stream.trim(trim.keep, trim.limit));
-        keep(state, &self.key, &stream, expires);
+        write_back(state, &self.key, &stream, expires);
         state.tell(EventClass::Stream, "xadd", &self.key);
         if trimmed > 0 {
             state.tell(EventClass::Stream, "xtrim", &self.key);
@@ -212,7 +216,7 @@ pub(super) const XTRIM: Entry = Entry::new("xtrim", -4, Group::Stream, "5.0.0")
     .keys(&[KeySpec::new("RW delete", 1, 0, 1)])
     .tips(&["nondeterministic_output"])
     .syntax("key (trim:(strategy:MAXLEN|MINID) [operator:=|~] threshold [LIMIT count])")
-    .parses_to::<XTrim>(trim)
+    .parses_to::<XTrim>(parse_trim)
     .doc("O(N) in the number of entries removed", "Trims the oldest entries from a stream.");
 
 command! {
@@ -220,9 +224,9 @@ command! {
     write 111 since SECOND: XTrim [key] { key: Bytes, trim: Trim }
 }
 
-fn trim(args: &Args<'_>) -> Result<Parsed, Reply> {
+fn parse_trim(args: &Args<'_>) -> Result<Parsed, Reply> {
     let mut options = TrimOptions::default();
-    if options.read(args)? < args.len() {
+    if options.parse(args)? < args.len() {
         return fail(error::SYNTAX);
     }
     match options.trim()? {
@@ -233,12 +237,12 @@ fn trim(args: &Args<'_>) -> Result<Parsed, Reply> {
 
 impl WriteCommand for XTrim {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let Some((mut stream, expires)) = collection::<Stream>(state, &self.key)? else {
+        let Some((mut stream, expires)) = get_collection::<Stream>(state, &self.key)? else {
             return Ok(Reply::Integer(0));
         };
         let removed = stream.trim(self.trim.keep, self.trim.limit);
         if removed > 0 {
-            keep(state, &self.key, &stream, expires);
+            write_back(state, &self.key, &stream, expires);
             state.tell(EventClass::Stream, "xtrim", &self.key);
         }
         Ok(length(removed))
@@ -256,7 +260,7 @@ pub(super) const XDEL: Entry = Entry::new("xdel", -3, Group::Stream, "5.0.0")
     .syntax("key id...")
     .parses_to::<XDel>(|args| {
         let key = args.at(1);
-        Ok(match args[2..].iter().map(|argument| id(argument, 0)).collect() {
+        Ok(match args[2..].iter().map(|argument| parse_id(argument, 0)).collect() {
             Ok(ids) => XDel { key, ids }.into(),
             Err(live) => {
                 let (kind, absent) = (Kind::Stream, Reply::Integer(0));
@@ -273,12 +277,12 @@ command! {
 
 impl WriteCommand for XDel {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let Some((mut stream, expires)) = collection::<Stream>(state, &self.key)? else {
+        let Some((mut stream, expires)) = get_collection::<Stream>(state, &self.key)? else {
             return Ok(Reply::Integer(0));
         };
         let removed = self.ids.iter().filter(|id| stream.delete(**id)).count();
         if removed > 0 {
-            keep(state, &self.key, &stream, expires);
+            write_back(state, &self.key, &stream, expires);
             state.tell(EventClass::Stream, "xdel", &self.key);
         }
         Ok(length(removed))
@@ -294,7 +298,7 @@ pub(super) const XSETID: Entry = Entry::new("xsetid", -3, Group::Stream, "5.0.0"
     .categories(&[Category::Stream])
     .keys(&[KeySpec::new("RW update", 1, 0, 1)])
     .syntax("key last-id [ENTRIESADDED entries_added] [MAXDELETEDID max_deleted_entry_id]")
-    .parses_to::<XSetId>(set_id)
+    .parses_to::<XSetId>(parse_set_id)
     .doc("O(1)", "Sets a stream's last id, entries-added count and highest deleted id.");
 
 command! {
@@ -309,17 +313,17 @@ command! {
     }
 }
 
-fn set_id(args: &Args<'_>) -> Result<Parsed, Reply> {
-    let last = id(&args[2], 0)?;
+fn parse_set_id(args: &Args<'_>) -> Result<Parsed, Reply> {
+    let last = parse_id(&args[2], 0)?;
     let (mut added, mut deleted) = (None, None);
     let mut rest = args[3..].iter();
     while let Some(option) = rest.next() {
         let value = rest.next().ok_or_else(|| error::fixed(error::SYNTAX))?;
         if is(option, "ENTRIESADDED") {
-            let number = u64::try_from(integer(value)?);
+            let number = u64::try_from(parse_integer(value)?);
             added = Some(number.map_err(|_| error::fixed("ERR entries_added must be positive"))?);
         } else if is(option, "MAXDELETEDID") {
-            let id = id(value, 0)?;
+            let id = parse_id(value, 0)?;
             if last < id {
                 return fail(
                     "ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id",
@@ -335,10 +339,10 @@ fn set_id(args: &Args<'_>) -> Result<Parsed, Reply> {
 
 impl WriteCommand for XSetId {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let Some((mut stream, expires)) = collection::<Stream>(state, &self.key)? else {
+        let Some((mut stream, expires)) = get_collection::<Stream>(state, &self.key)? else {
             return Err(error::fixed(error::NO_SUCH_KEY));
         };
-        let message = if stream.top() > Some(self.last) {
+        let message = if stream.last_entry_id() > Some(self.last) {
             "The ID specified in XSETID is smaller than the target stream top item"
         } else if self.added.is_some_and(|added| added < stream.len() as u64) {
             "The entries_added specified in XSETID is smaller than the target stream length"
@@ -346,10 +350,10 @@ impl WriteCommand for XSetId {
             stream.last = self.last;
             stream.added = self.added.unwrap_or(stream.added);
             stream.deleted = self.deleted.unwrap_or(stream.deleted);
-            keep(state, &self.key, &stream, expires);
+            write_back(state, &self.key, &stream, expires);
             state.tell(EventClass::Stream, "xsetid", &self.key);
             return Ok(Reply::Ok);
         };
-        Err(error::made(&[b"ERR ", message.as_bytes()]))
+        Err(error::concat(&[b"ERR ", message.as_bytes()]))
     }
 }

@@ -5,14 +5,14 @@ use kontiki_values::Reply;
 use kontiki_values::codec::tagged;
 use kontiki_values::collection::stream::{Group as Consumers, Id, Stream};
 
-use super::ids::{After, id};
+use super::ids::{After, parse_id};
 use crate::command::Parsed;
-use crate::command::framework::args::{Args, integer, is};
+use crate::command::framework::args::{Args, is, parse_integer};
 use crate::command::framework::declare::{ReadCommand, WriteCommand, command};
 use crate::command::framework::entry::{Category, Entry, Flag, Group, KeySpec};
 use crate::command::framework::error;
-use crate::command::framework::reply::{length, name};
-use crate::command::framework::typed::{collection, keep, look_up};
+use crate::command::framework::reply::{key_name, length};
+use crate::command::framework::typed::{get_collection, look_up, write_back};
 use crate::{Access, AccessMut, EventClass};
 
 pub(super) const XGROUP: Entry = Entry::new("xgroup", -2, Group::Stream, "5.0.0")
@@ -22,35 +22,39 @@ pub(super) const XGROUP: Entry = Entry::new("xgroup", -2, Group::Stream, "5.0.0"
             .categories(&[Category::Stream])
             .keys(&[KeySpec::new("RW insert", 2, 0, 1)])
             .syntax("key groupname (id:id|$) [MKSTREAM] [ENTRIESREAD entries_read]")
-            .parses_to::<XGroup>(create)
+            .parses_to::<XGroup>(parse_create)
             .doc("O(1)", "Creates a consumer group that starts after an id."),
         Entry::new("xgroup|setid", -5, Group::Stream, "5.0.0")
             .flags(&[Flag::Write])
             .categories(&[Category::Stream])
             .keys(&[KeySpec::new("RW update", 2, 0, 1)])
             .syntax("key groupname (id:id|$) [ENTRIESREAD entries_read]")
-            .parses_to::<XGroup>(set_id)
+            .parses_to::<XGroup>(parse_set_id)
             .doc("O(1)", "Sets a consumer group's last-delivered id."),
         Entry::new("xgroup|destroy", 4, Group::Stream, "5.0.0")
             .flags(&[Flag::Write])
             .categories(&[Category::Stream])
             .keys(&[KeySpec::new("RW delete", 2, 0, 1)])
             .syntax("key groupname")
-            .parses_to::<XGroup>(|args| change(args, GroupChange::Destroy))
+            .parses_to::<XGroup>(|args| parse_subcommand(args, GroupChange::Destroy))
             .doc("O(N) in the number of pending entries", "Deletes a consumer group."),
         Entry::new("xgroup|createconsumer", 5, Group::Stream, "6.2.0")
             .flags(&[Flag::Write, Flag::Denyoom])
             .categories(&[Category::Stream])
             .keys(&[KeySpec::new("RW insert", 2, 0, 1)])
             .syntax("key groupname consumername")
-            .parses_to::<XGroup>(|args| change(args, GroupChange::Join { consumer: args.at(4) }))
+            .parses_to::<XGroup>(|args| {
+                parse_subcommand(args, GroupChange::Join { consumer: args.at(4) })
+            })
             .doc("O(1)", "Adds a consumer to a consumer group."),
         Entry::new("xgroup|delconsumer", 5, Group::Stream, "5.0.0")
             .flags(&[Flag::Write])
             .categories(&[Category::Stream])
             .keys(&[KeySpec::new("RW delete", 2, 0, 1)])
             .syntax("key groupname consumername")
-            .parses_to::<XGroup>(|args| change(args, GroupChange::Leave { consumer: args.at(4) }))
+            .parses_to::<XGroup>(|args| {
+                parse_subcommand(args, GroupChange::Leave { consumer: args.at(4) })
+            })
             .doc(
                 "O(N) in the number of its pending entries",
                 "Deletes a consumer and its pending entries, and returns their number.",
@@ -108,34 +112,37 @@ tagged!(GroupChange, "XGROUP subcommand", {
     4 => Leave { consumer }
 });
 
-fn change(args: &Args<'_>, change: GroupChange) -> Result<Parsed, Reply> {
+fn parse_subcommand(args: &Args<'_>, change: GroupChange) -> Result<Parsed, Reply> {
     Ok(XGroup { key: args.at(2), group: args.at(3), change }.into())
 }
 
-fn create(args: &Args<'_>) -> Result<Parsed, Reply> {
-    let (read, makes_stream) = options(args, true)?;
-    change(args, GroupChange::Create { after: After::read(&args[4]), read, makes_stream })
+fn parse_create(args: &Args<'_>) -> Result<Parsed, Reply> {
+    let (read, makes_stream) = parse_options(args, true)?;
+    parse_subcommand(
+        args,
+        GroupChange::Create { after: After::parse(&args[4]), read, makes_stream },
+    )
 }
 
-fn set_id(args: &Args<'_>) -> Result<Parsed, Reply> {
-    let (read, _) = options(args, false)?;
+fn parse_set_id(args: &Args<'_>) -> Result<Parsed, Reply> {
+    let (read, _) = parse_options(args, false)?;
     let after = match &args[4][..] {
         b"-" => After::Id { id: Id::ZERO },
         b"+" => After::Id { id: Id::MAX },
-        _ => After::read(&args[4]),
+        _ => After::parse(&args[4]),
     };
-    change(args, GroupChange::SetId { after, read })
+    parse_subcommand(args, GroupChange::SetId { after, read })
 }
 
 /// Parses the ENTRIESREAD and MKSTREAM options.
-fn options(args: &Args<'_>, is_create: bool) -> Result<(Option<i64>, bool), Reply> {
+fn parse_options(args: &Args<'_>, is_create: bool) -> Result<(Option<i64>, bool), Reply> {
     let (mut read, mut makes_stream) = (None, false);
     let mut rest = args[5..].iter();
     while let Some(option) = rest.next() {
         if is_create && is(option, "MKSTREAM") {
             makes_stream = true;
         } else if let Some(number) = rest.next().filter(|_| is(option, "ENTRIESREAD")) {
-            read = match integer(number)? {
+            read = match parse_integer(number)? {
                 -1 => None,
                 read @ 0.. => Some(read),
                 _ => {
@@ -152,22 +159,22 @@ fn options(args: &Args<'_>, is_create: bool) -> Result<(Option<i64>, bool), Repl
 
 /// Returns the error for a missing consumer group.
 pub(super) fn no_group(key: &Bytes, group: &[u8]) -> Reply {
-    let (key, group) = (name(key), error::shown(group, usize::MAX));
-    let key = error::shown(&key, usize::MAX);
-    error::made(&[b"NOGROUP No such consumer group '", group, b"' for key name '", key, b"'"])
+    let (key, group) = (key_name(key), error::truncate(group, usize::MAX));
+    let key = error::truncate(&key, usize::MAX);
+    error::concat(&[b"NOGROUP No such consumer group '", group, b"' for key name '", key, b"'"])
 }
 
 /// Returns the error for a missing stream or consumer group. `command` is appended to the message.
 pub(super) fn no_key_or_group(key: &Bytes, group: &[u8], command: &str) -> Reply {
-    let (key, group) = (name(key), error::shown(group, usize::MAX));
-    let key = error::shown(&key, usize::MAX);
+    let (key, group) = (key_name(key), error::truncate(group, usize::MAX));
+    let key = error::truncate(&key, usize::MAX);
     let group = [b"' or consumer group '", group, b"'", command.as_bytes()].concat();
-    error::made(&[b"NOGROUP No such key '", key, &group])
+    error::concat(&[b"NOGROUP No such key '", key, &group])
 }
 
 impl WriteCommand for XGroup {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let found = collection::<Stream>(state, &self.key)?;
+        let found = get_collection::<Stream>(state, &self.key)?;
         let may_create = matches!(self.change, GroupChange::Create { makes_stream: true, .. });
         if found.is_none() && !may_create {
             return Err(error::fixed(
@@ -212,7 +219,7 @@ impl WriteCommand for XGroup {
                 (length(pending), existed.then_some("xgroup-delconsumer"))
             }
         };
-        keep(state, &self.key, &stream, expires);
+        write_back(state, &self.key, &stream, expires);
         event.into_iter().for_each(|name| state.tell(EventClass::Stream, name, &self.key));
         Ok(reply)
     }
@@ -244,7 +251,7 @@ pub(super) const XACK: Entry = Entry::new("xack", -4, Group::Stream, "5.0.0")
     .syntax("key group id...")
     .parses_to::<XAck>(|args| {
         let (key, group) = (args.at(1), args.at(2));
-        let ids = args[3..].iter().map(|argument| id(argument, 0)).collect();
+        let ids = args[3..].iter().map(|argument| parse_id(argument, 0)).collect();
         Ok(match ids {
             Ok(ids) => XAck { key, group, ids }.into(),
             Err(live) => IfGroup { key, group, live, absent: Reply::Integer(0) }.into(),
@@ -260,14 +267,14 @@ command! {
 
 impl WriteCommand for XAck {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let Some((mut stream, expires)) = collection::<Stream>(state, &self.key)? else {
+        let Some((mut stream, expires)) = get_collection::<Stream>(state, &self.key)? else {
             return Ok(Reply::Integer(0));
         };
         let Some(mut group) = stream.group(&self.group) else { return Ok(Reply::Integer(0)) };
         let acknowledged = self.ids.iter().filter(|id| group.remove(**id)).count();
         if acknowledged > 0 {
             stream.set_group(group);
-            keep(state, &self.key, &stream, expires);
+            write_back(state, &self.key, &stream, expires);
         }
         Ok(length(acknowledged))
     }

@@ -10,23 +10,23 @@ use crate::command::framework::error;
 const INVALID: &str = "ERR Invalid stream ID specified as stream command argument";
 
 /// Parses an id. `seq` is the default for a missing sequence number.
-pub(super) fn id(argument: &Bytes, seq: u64) -> Result<Id, Reply> {
-    match parts(argument)? {
+pub(super) fn parse_id(argument: &Bytes, seq: u64) -> Result<Id, Reply> {
+    match split_id(argument)? {
         (ms, None) => Ok(Id::new(ms, seq)),
-        (ms, Some(seq)) => Ok(Id::new(ms, number(seq)?)),
+        (ms, Some(seq)) => Ok(Id::new(ms, parse_number(seq)?)),
     }
 }
 
 /// Parses the id of a new entry. For `<ms>-*`, returns only the milliseconds, as the inner `Err`.
-pub(super) fn new_id(argument: &Bytes) -> Result<Result<Id, u64>, Reply> {
-    match parts(argument)? {
+pub(super) fn parse_new_id(argument: &Bytes) -> Result<Result<Id, u64>, Reply> {
+    match split_id(argument)? {
         (ms, Some(b"*")) => Ok(Err(ms)),
-        _ => id(argument, 0).map(Ok),
+        _ => parse_id(argument, 0).map(Ok),
     }
 }
 
 /// Splits an id into its milliseconds and the text of its sequence number.
-fn parts(argument: &Bytes) -> Result<(u64, Option<&[u8]>), Reply> {
+fn split_id(argument: &Bytes) -> Result<(u64, Option<&[u8]>), Reply> {
     const LENGTH_MAX: usize = 127;
     if argument.len() > LENGTH_MAX {
         return Err(error::fixed(INVALID));
@@ -35,12 +35,12 @@ fn parts(argument: &Bytes) -> Result<(u64, Option<&[u8]>), Reply> {
     let end = argument.iter().position(|&byte| byte == 0).unwrap_or(argument.len());
     let text = &argument[..end];
     match text.iter().position(|&byte| byte == b'-') {
-        Some(at) => Ok((number(&text[..at])?, Some(&text[at + 1..]))),
-        None => Ok((number(text)?, None)),
+        Some(at) => Ok((parse_number(&text[..at])?, Some(&text[at + 1..]))),
+        None => Ok((parse_number(text)?, None)),
     }
 }
 
-fn number(text: &[u8]) -> Result<u64, Reply> {
+fn parse_number(text: &[u8]) -> Result<u64, Reply> {
     // As in C, leading whitespace and a plus sign are allowed.
     let text = std::str::from_utf8(text.trim_ascii_start());
     let number = text.ok().and_then(|text| text.parse().ok());
@@ -48,36 +48,36 @@ fn number(text: &[u8]) -> Result<u64, Reply> {
 }
 
 /// Parses the start of a range, and returns the first id that it includes.
-pub(super) fn first(argument: &Bytes) -> Result<Id, Reply> {
-    match excluded(argument) {
+pub(super) fn parse_start(argument: &Bytes) -> Result<Id, Reply> {
+    match strip_exclusive(argument) {
         Some(bound) => {
-            let next = id(&bound, 0)?.next();
+            let next = parse_id(&bound, 0)?.next();
             next.ok_or_else(|| error::fixed("ERR invalid start ID for the interval"))
         }
-        None => end(argument, 0),
+        None => parse_bound(argument, 0),
     }
 }
 
 /// Parses the end of a range, and returns the last id that it includes.
-pub(super) fn last(argument: &Bytes) -> Result<Id, Reply> {
-    match excluded(argument) {
+pub(super) fn parse_end(argument: &Bytes) -> Result<Id, Reply> {
+    match strip_exclusive(argument) {
         Some(bound) => {
-            let previous = id(&bound, u64::MAX)?.previous();
+            let previous = parse_id(&bound, u64::MAX)?.previous();
             previous.ok_or_else(|| error::fixed("ERR invalid end ID for the interval"))
         }
-        None => end(argument, u64::MAX),
+        None => parse_bound(argument, u64::MAX),
     }
 }
 
-fn excluded(argument: &Bytes) -> Option<Bytes> {
+fn strip_exclusive(argument: &Bytes) -> Option<Bytes> {
     (argument.len() > 1 && argument[0] == b'(').then(|| argument.slice(1..))
 }
 
-fn end(argument: &Bytes, seq: u64) -> Result<Id, Reply> {
+fn parse_bound(argument: &Bytes, seq: u64) -> Result<Id, Reply> {
     match &argument[..] {
         b"-" => Ok(Id::ZERO),
         b"+" => Ok(Id::MAX),
-        _ => id(argument, seq),
+        _ => parse_id(argument, seq),
     }
 }
 
@@ -118,8 +118,8 @@ impl After {
     }
 
     /// Parses an id or `$`.
-    pub(super) fn read(argument: &Bytes) -> Self {
-        match id(argument, 0) {
+    pub(super) fn parse(argument: &Bytes) -> Self {
+        match parse_id(argument, 0) {
             _ if argument == "$" => Self::Last,
             Ok(id) => Self::Id { id },
             Err(error) => Self::Refused { error },

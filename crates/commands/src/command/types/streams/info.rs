@@ -6,8 +6,8 @@ use kontiki_values::collection::stream::{Consumer, Group as Consumers, Id, Pendi
 use kontiki_values::{Kind, Reply};
 
 use super::groups::no_group;
-use super::read::{entry, limit};
-use crate::command::framework::args::{Args, integer, is};
+use super::read::{entry_reply, limit};
+use crate::command::framework::args::{Args, is, parse_integer};
 use crate::command::framework::declare::{ReadCommand, command};
 use crate::command::framework::entry::{Category, Entry, Flag, Group, KeySpec};
 use crate::command::framework::error;
@@ -23,7 +23,7 @@ pub(super) const XINFO: Entry = Entry::new("xinfo", -2, Group::Stream, "5.0.0")
             .categories(&[Category::Stream])
             .keys(&[KeySpec::new("RO access", 2, 0, 1)])
             .syntax("key [full:FULL [COUNT count]]")
-            .parses_to::<XInfo>(stream)
+            .parses_to::<XInfo>(parse_stream)
             .doc("O(1), with FULL O(N) in what it answers", "Returns details of a stream."),
         Entry::new("xinfo|groups", 3, Group::Stream, "5.0.0")
             .flags(&[Flag::Readonly])
@@ -82,14 +82,14 @@ tagged!(About, "XINFO subcommand", {
     3 => Consumers { group }
 });
 
-fn stream(args: &Args<'_>) -> Result<Parsed, Reply> {
+fn parse_stream(args: &Args<'_>) -> Result<Parsed, Reply> {
     const COUNT: u64 = 10;
     let key = args.at(2);
     let count = match &args[3..] {
         [] => return Ok(XInfo { key, about: About::Stream }.into()),
         [full] if is(full, "FULL") => Ok(COUNT),
         [full, option, count] if is(full, "FULL") && is(option, "COUNT") => {
-            integer(count).map(|count| u64::try_from(count).unwrap_or(COUNT))
+            parse_integer(count).map(|count| u64::try_from(count).unwrap_or(COUNT))
         }
         _ => Err(error::wrong_subcommand("xinfo", &args[1])),
     };
@@ -110,11 +110,11 @@ impl ReadCommand for XInfo {
         let stream = look_up::<Stream>(state, &self.key)?;
         let stream = stream.ok_or_else(|| error::fixed(error::NO_SUCH_KEY))?;
         match &self.about {
-            About::Stream => Ok(map(brief(&stream))),
-            About::All { count } => Ok(map(full(state.meter(), &stream, limit(*count))?)),
-            About::Groups => {
-                Ok(Reply::Array(stream.groups().iter().map(|item| group(&stream, item)).collect()))
-            }
+            About::Stream => Ok(map(summary_fields(&stream))),
+            About::All { count } => Ok(map(full_fields(state.meter(), &stream, limit(*count))?)),
+            About::Groups => Ok(Reply::Array(
+                stream.groups().iter().map(|item| group_reply(&stream, item)).collect(),
+            )),
             About::Consumers { group } => {
                 let consumers = stream.group(group).ok_or_else(|| no_group(&self.key, group))?;
                 let now = state.now().millis();
@@ -145,7 +145,7 @@ fn map(fields: InfoFields) -> Reply {
 }
 
 /// Returns the fields common to both forms of XINFO STREAM.
-fn common(stream: &Stream) -> InfoFields {
+fn common_fields(stream: &Stream) -> InfoFields {
     let id = |id: Id| Reply::Bulk(id.text());
     vec![
         ("length", length(stream.len())),
@@ -158,19 +158,19 @@ fn common(stream: &Stream) -> InfoFields {
     ]
 }
 
-fn brief(stream: &Stream) -> InfoFields {
+fn summary_fields(stream: &Stream) -> InfoFields {
     let entries = || stream.range(Id::ZERO, Id::MAX);
     let (first, last) = (entries().next(), entries().next_back());
-    let mut fields = common(stream);
+    let mut fields = common_fields(stream);
     fields.extend([
         ("groups", length(stream.groups().len())),
-        ("first-entry", first.map_or(Reply::Nil, entry)),
-        ("last-entry", last.map_or(Reply::Nil, entry)),
+        ("first-entry", first.map_or(Reply::Nil, entry_reply)),
+        ("last-entry", last.map_or(Reply::Nil, entry_reply)),
     ]);
     fields
 }
 
-fn group(stream: &Stream, group: &Consumers) -> Reply {
+fn group_reply(stream: &Stream, group: &Consumers) -> Reply {
     let number = |number: Option<i64>| number.map_or(Reply::Nil, Reply::Integer);
     map(vec![
         ("name", Reply::Bulk(group.name.clone())),
@@ -182,25 +182,26 @@ fn group(stream: &Stream, group: &Consumers) -> Reply {
     ])
 }
 
-fn full(meter: Meter<'_>, stream: &Stream, count: usize) -> Result<InfoFields, Reply> {
-    let entries = meter.collect(stream.range(Id::ZERO, Id::MAX).take(count).map(entry))?;
-    let groups =
-        meter.collect(stream.groups().iter().map(|group| full_group(stream, group, count)))?;
-    let mut fields = common(stream);
+fn full_fields(meter: Meter<'_>, stream: &Stream, count: usize) -> Result<InfoFields, Reply> {
+    let entries = meter.collect(stream.range(Id::ZERO, Id::MAX).take(count).map(entry_reply))?;
+    let groups = meter
+        .collect(stream.groups().iter().map(|group| full_group_reply(stream, group, count)))?;
+    let mut fields = common_fields(stream);
     fields.extend([("entries", Reply::Array(entries)), ("groups", Reply::Array(groups))]);
     Ok(fields)
 }
 
-fn full_group(stream: &Stream, group: &Consumers, count: usize) -> Reply {
+fn full_group_reply(stream: &Stream, group: &Consumers, count: usize) -> Reply {
     let number = |number: Option<i64>| number.map_or(Reply::Nil, Reply::Integer);
-    let pending = group.pending().iter().take(count).map(|item| pending(item, true)).collect();
+    let pending =
+        group.pending().iter().take(count).map(|item| pending_reply(item, true)).collect();
     let consumer = |item: &Consumer| {
         let owned = item.pending.iter().take(count).filter_map(|id| group.get(*id));
         map(vec![
             ("name", Reply::Bulk(item.name.clone())),
             ("seen-time", Reply::Integer(item.seen.cast_signed())),
             ("pel-count", length(item.pending.len())),
-            ("pending", Reply::Array(owned.map(|item| self::pending(item, false)).collect())),
+            ("pending", Reply::Array(owned.map(|item| self::pending_reply(item, false)).collect())),
         ])
     };
     map(vec![
@@ -214,11 +215,11 @@ fn full_group(stream: &Stream, group: &Consumers, count: usize) -> Reply {
     ])
 }
 
-fn pending(pending: &Pending, with_consumer: bool) -> Reply {
+fn pending_reply(pending: &Pending, with_consumer: bool) -> Reply {
     let mut parts = vec![Reply::Bulk(pending.id.text())];
     parts.extend(with_consumer.then(|| Reply::Bulk(pending.consumer.clone())));
     parts.extend([
-        Reply::Integer(pending.given.cast_signed()),
+        Reply::Integer(pending.delivered_at.cast_signed()),
         Reply::Integer(pending.delivery_count),
     ]);
     Reply::Array(parts)

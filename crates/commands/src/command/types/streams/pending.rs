@@ -6,16 +6,16 @@ use kontiki_values::codec::{fields, tagged};
 use kontiki_values::collection::stream::{Group as Consumers, Id, Pending, Stream};
 
 use super::groups::{IfGroup, no_key_or_group, put_group};
-use super::ids::{first, id, last};
-use super::read::entry;
+use super::ids::{parse_end, parse_id, parse_start};
+use super::read::entry_reply;
 use crate::budget::ELEMENT_STEPS;
 use crate::command::Parsed;
-use crate::command::framework::args::{Args, fail, integer, is};
+use crate::command::framework::args::{Args, fail, is, parse_integer};
 use crate::command::framework::declare::{ReadCommand, WriteCommand, command};
 use crate::command::framework::entry::{Category, Entry, Flag, Group, KeySpec};
 use crate::command::framework::error;
 use crate::command::framework::reply::length;
-use crate::command::framework::typed::{collection, keep, look_up};
+use crate::command::framework::typed::{get_collection, look_up, write_back};
 use crate::command::numeric::text;
 use crate::{Access, AccessMut, Meter};
 
@@ -25,7 +25,7 @@ pub(super) const XPENDING: Entry = Entry::new("xpending", -3, Group::Stream, "5.
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .tips(&["nondeterministic_output"])
     .syntax("key group [filters:[IDLE min-idle-time] start end count [consumer]]")
-    .parses_to::<XPending>(pending)
+    .parses_to::<XPending>(parse_pending)
     .doc(
         "O(N) in the number of entries answered, or looked at with IDLE",
         "Returns a consumer group's pending entries, or a summary per consumer.",
@@ -53,7 +53,7 @@ pub struct Filter {
 
 fields!(Filter { idle, first, last, count, consumer });
 
-fn pending(args: &Args<'_>) -> Result<Parsed, Reply> {
+fn parse_pending(args: &Args<'_>) -> Result<Parsed, Reply> {
     let (key, group) = (args.at(1), args.at(2));
     if args.len() == 3 {
         return Ok(XPending { key, group, filter: None }.into());
@@ -63,13 +63,13 @@ fn pending(args: &Args<'_>) -> Result<Parsed, Reply> {
     }
     let (mut idle, mut rest) = (0, &args[3..]);
     if is(&rest[0], "IDLE") {
-        idle = integer(&rest[1])?;
+        idle = parse_integer(&rest[1])?;
         rest = &rest[2..];
     }
     let ([start, end, count], consumer) =
         rest.split_first_chunk().ok_or_else(|| error::fixed(error::SYNTAX))?;
-    let count = u64::try_from(integer(count)?).unwrap_or(0);
-    let (first, last, consumer) = (first(start)?, last(end)?, consumer.first().cloned());
+    let count = u64::try_from(parse_integer(count)?).unwrap_or(0);
+    let (first, last, consumer) = (parse_start(start)?, parse_end(end)?, consumer.first().cloned());
     Ok(XPending { key, group, filter: Some(Filter { idle, first, last, count, consumer }) }.into())
 }
 
@@ -79,12 +79,12 @@ impl ReadCommand for XPending {
         let group = stream.group(&self.group);
         let group = group.ok_or_else(|| no_key_or_group(&self.key, &self.group, ""))?;
         Ok(match &self.filter {
-            None => summary(&group),
+            None => summary_reply(&group),
             Some(filter) => {
                 // With IDLE, the scan may skip over every pending entry.
                 let scanned = if filter.idle > 0 { group.pending().len() } else { 0 };
                 state.meter().scan(&self.key, scanned as u64 * ELEMENT_STEPS / 16)?;
-                filter.answer(state.meter(), &group, state.now().millis())?
+                filter.reply(state.meter(), &group, state.now().millis())?
             }
         })
     }
@@ -95,7 +95,7 @@ impl ReadCommand for XPending {
 }
 
 /// Builds XPENDING's summary form: the count, the id range, and the count per consumer.
-fn summary(group: &Consumers) -> Reply {
+fn summary_reply(group: &Consumers) -> Reply {
     let id = |pending: Option<&Pending>| {
         pending.map_or(Reply::Nil, |pending| Reply::Bulk(pending.id.text()))
     };
@@ -113,11 +113,11 @@ fn summary(group: &Consumers) -> Reply {
 }
 
 impl Filter {
-    fn answer(&self, meter: Meter<'_>, group: &Consumers, now: u64) -> Result<Reply, Reply> {
+    fn reply(&self, meter: Meter<'_>, group: &Consumers, now: u64) -> Result<Reply, Reply> {
         let selected: Vec<&Pending> = match &self.consumer {
             None => {
-                let (start, end) = (group.place(self.first), group.pending().len());
-                self.choose(group.pending().range(start..end), now)
+                let (start, end) = (group.pending_index(self.first), group.pending().len());
+                self.select(group.pending().range(start..end), now)
             }
             Some(consumer) => {
                 let Some(consumer) = group.consumer(consumer) else {
@@ -125,21 +125,21 @@ impl Filter {
                 };
                 let start = consumer.pending.partition_point(|id| *id < self.first);
                 let ids = consumer.pending.range(start..consumer.pending.len());
-                self.choose(ids.filter_map(|id| group.get(*id)), now)
+                self.select(ids.filter_map(|id| group.get(*id)), now)
             }
         };
         let entry = |pending: &Pending| {
             Reply::Array(vec![
                 Reply::Bulk(pending.id.text()),
                 Reply::Bulk(pending.consumer.clone()),
-                Reply::Integer(now.saturating_sub(pending.given).cast_signed()),
+                Reply::Integer(now.saturating_sub(pending.delivered_at).cast_signed()),
                 Reply::Integer(pending.delivery_count),
             ])
         };
         meter.collect(selected.into_iter().map(entry)).map(Reply::Array)
     }
 
-    fn choose<'a>(
+    fn select<'a>(
         &self,
         candidates: impl Iterator<Item = &'a Pending>,
         now: u64,
@@ -155,7 +155,7 @@ impl Filter {
 
 /// Returns whether an entry was last delivered at least `idle` milliseconds ago.
 fn is_idle(pending: &Pending, idle: i64, now: u64) -> bool {
-    idle <= 0 || now.saturating_sub(pending.given) >= idle.unsigned_abs()
+    idle <= 0 || now.saturating_sub(pending.delivered_at) >= idle.unsigned_abs()
 }
 
 pub(super) const XCLAIM: Entry = Entry::new("xclaim", -6, Group::Stream, "5.0.0")
@@ -170,7 +170,7 @@ pub(super) const XCLAIM: Entry = Entry::new("xclaim", -6, Group::Stream, "5.0.0"
     .parses_to::<XClaim>(|args| {
         let (key, group) = (args.at(1), args.at(2));
         let absent = no_key_or_group(&key, &group, "");
-        Ok(match claim(args) {
+        Ok(match parse_claim(args) {
             Ok(claim) => claim.into(),
             Err(live) => IfGroup { key, group, live, absent }.into(),
         })
@@ -231,13 +231,13 @@ impl Given {
     }
 }
 
-fn claim(args: &Args<'_>) -> Result<XClaim, Reply> {
+fn parse_claim(args: &Args<'_>) -> Result<XClaim, Reply> {
     let number = |argument: &Bytes, name: &str| {
         let text = [b"ERR Invalid ", name.as_bytes(), b" argument for XCLAIM"];
-        text::parse_i64(argument).ok_or_else(|| error::made(&text))
+        text::parse_i64(argument).ok_or_else(|| error::concat(&text))
     };
     let idle = number(&args[4], "min-idle-time")?;
-    let ids: Vec<Id> = args[5..].iter().map_while(|argument| id(argument, 0).ok()).collect();
+    let ids: Vec<Id> = args[5..].iter().map_while(|argument| parse_id(argument, 0).ok()).collect();
     let mut rest = args[5 + ids.len()..].iter();
     let (key, group, consumer) = (args.at(1), args.at(2), args.at(3));
     let (given, times, makes_pending, is_short) = (Given::Ago { ms: 0 }, None, false, false);
@@ -262,7 +262,7 @@ fn claim(args: &Args<'_>) -> Result<XClaim, Reply> {
             let times = number(value, "RETRYCOUNT option")?;
             claim.times = Some(times).filter(|times| *times >= 0);
         } else if is(option, "LASTID") {
-            claim.last = id(value, 0)?;
+            claim.last = parse_id(value, 0)?;
         } else {
             return Err(unrecognized(option));
         }
@@ -271,12 +271,12 @@ fn claim(args: &Args<'_>) -> Result<XClaim, Reply> {
 }
 
 fn unrecognized(option: &[u8]) -> Reply {
-    error::made(&[b"ERR Unrecognized XCLAIM option '", error::shown(option, usize::MAX), b"'"])
+    error::concat(&[b"ERR Unrecognized XCLAIM option '", error::truncate(option, usize::MAX), b"'"])
 }
 
 impl WriteCommand for XClaim {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let (mut stream, expires) = collection::<Stream>(state, &self.key)?.unwrap_or_default();
+        let (mut stream, expires) = get_collection::<Stream>(state, &self.key)?.unwrap_or_default();
         let group = stream.group(&self.group);
         let mut group = group.ok_or_else(|| no_key_or_group(&self.key, &self.group, ""))?;
         group.last = group.last.max(self.last);
@@ -295,18 +295,18 @@ impl WriteCommand for XClaim {
                 None => continue,
             };
             state.meter().hold(self.consumer.len() as u64)?;
-            group.see(&self.consumer, now);
+            group.touch_consumer(&self.consumer, now);
             group.set(Pending {
                 id,
                 consumer: self.consumer.clone(),
-                given: self.given.time(now),
+                delivered_at: self.given.time(now),
                 delivery_count: self.times.unwrap_or(times.wrapping_add(i64::from(!self.is_short))),
             });
-            let reply = if self.is_short { Reply::Bulk(id.text()) } else { entry(found) };
+            let reply = if self.is_short { Reply::Bulk(id.text()) } else { entry_reply(found) };
             claimed.push(state.meter().element(reply)?);
         }
         put_group(state, (&self.key, &mut stream), group, &self.consumer);
-        keep(state, &self.key, &stream, expires);
+        write_back(state, &self.key, &stream, expires);
         Ok(Reply::Array(claimed))
     }
 }
@@ -317,7 +317,7 @@ pub(super) const XAUTOCLAIM: Entry = Entry::new("xautoclaim", -6, Group::Stream,
     .keys(&[KeySpec::new("RW delete", 1, 0, 1)])
     .tips(&["nondeterministic_output"])
     .syntax("key group consumer min-idle-time start [COUNT count] [JUSTID]")
-    .parses_to::<XAutoClaim>(auto_claim)
+    .parses_to::<XAutoClaim>(parse_auto_claim)
     .doc("O(COUNT)", "Transfers idle pending entries to a consumer, and returns a cursor.");
 
 command! {
@@ -340,12 +340,12 @@ command! {
 /// The number of pending entries that XAUTOCLAIM examines per entry that it may claim.
 const ATTEMPTS: u64 = 10;
 
-fn auto_claim(args: &Args<'_>) -> Result<Parsed, Reply> {
+fn parse_auto_claim(args: &Args<'_>) -> Result<Parsed, Reply> {
     const COUNT_MAX: i64 = i64::MAX / 16;
     let idle = text::parse_i64(&args[4]);
     let idle =
         idle.ok_or_else(|| error::fixed("ERR Invalid min-idle-time argument for XAUTOCLAIM"))?;
-    let first = first(&args[5])?;
+    let first = parse_start(&args[5])?;
     let (mut count, mut is_short) = (100, false);
     let mut rest = args[6..].iter();
     while let Some(option) = rest.next() {
@@ -365,12 +365,12 @@ fn auto_claim(args: &Args<'_>) -> Result<Parsed, Reply> {
 
 impl WriteCommand for XAutoClaim {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let (mut stream, expires) = collection::<Stream>(state, &self.key)?.unwrap_or_default();
+        let (mut stream, expires) = get_collection::<Stream>(state, &self.key)?.unwrap_or_default();
         let group = stream.group(&self.group);
         let mut group = group.ok_or_else(|| no_key_or_group(&self.key, &self.group, ""))?;
         let now = state.now().millis();
         let pending_list = group.pending().clone();
-        let mut rest = pending_list.range(group.place(self.first)..pending_list.len());
+        let mut rest = pending_list.range(group.pending_index(self.first)..pending_list.len());
         let (mut claimed, mut deleted, mut attempts) = (Vec::new(), Vec::new(), 0);
         while attempts < self.count * ATTEMPTS
             && ((claimed.len() + deleted.len()) as u64) < self.count
@@ -386,21 +386,26 @@ impl WriteCommand for XAutoClaim {
             };
             if is_idle(pending, self.idle, now) {
                 state.meter().hold(self.consumer.len() as u64)?;
-                group.see(&self.consumer, now);
+                group.touch_consumer(&self.consumer, now);
                 let times = pending.delivery_count.wrapping_add(i64::from(!self.is_short));
                 let consumer = self.consumer.clone();
-                group.set(Pending { id: pending.id, consumer, given: now, delivery_count: times });
+                group.set(Pending {
+                    id: pending.id,
+                    consumer,
+                    delivered_at: now,
+                    delivery_count: times,
+                });
                 claimed.push(state.meter().element(if self.is_short {
                     text
                 } else {
-                    entry(found)
+                    entry_reply(found)
                 })?);
             }
         }
         state.meter().scan(&self.key, attempts * ELEMENT_STEPS)?;
         let next = rest.next().map_or(Id::ZERO, |pending| pending.id);
         put_group(state, (&self.key, &mut stream), group, &self.consumer);
-        keep(state, &self.key, &stream, expires);
+        write_back(state, &self.key, &stream, expires);
         let (claimed, deleted) = (Reply::Array(claimed), Reply::Array(deleted));
         Ok(Reply::Array(vec![Reply::Bulk(next.text()), claimed, deleted]))
     }

@@ -4,14 +4,14 @@ use bytes::Bytes;
 use kontiki_values::Reply;
 use kontiki_values::collection::stream::{self, Id, Stream};
 
-use super::ids::{After, first, last};
+use super::ids::{After, parse_end, parse_start};
 use super::request::ReadArgs;
 use crate::Access;
-use crate::command::framework::args::{Args, fail, integer, is};
+use crate::command::framework::args::{Args, fail, is, parse_integer};
 use crate::command::framework::declare::{Cost, FEW, LARGE, ReadCommand, command};
 use crate::command::framework::entry::{Begin, Category, Entry, Find, Flag, Group, KeySpec};
 use crate::command::framework::error;
-use crate::command::framework::reply::{length, name};
+use crate::command::framework::reply::{key_name, length};
 use crate::command::framework::typed::look_up;
 use crate::command::{Blocking, Parsed, Read};
 
@@ -43,7 +43,7 @@ pub(super) const XRANGE: Entry = Entry::new("xrange", -4, Group::Stream, "5.0.0"
     .categories(&[Category::Stream])
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .syntax("key start end [COUNT count]")
-    .parses_to::<XRange>(|args| range(args, false))
+    .parses_to::<XRange>(|args| parse_range(args, false))
     .doc(
         "O(N) in the number of entries answered",
         "Returns the entries in an id range, oldest first.",
@@ -54,7 +54,7 @@ pub(super) const XREVRANGE: Entry = Entry::new("xrevrange", -4, Group::Stream, "
     .categories(&[Category::Stream])
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .syntax("key end start [COUNT count]")
-    .parses_to::<XRange>(|args| range(args, true))
+    .parses_to::<XRange>(|args| parse_range(args, true))
     .doc(
         "O(N) in the number of entries answered",
         "Returns the entries in an id range, newest first.",
@@ -72,15 +72,15 @@ command! {
     }
 }
 
-fn range(args: &Args<'_>, is_backward: bool) -> Result<Parsed, Reply> {
+fn parse_range(args: &Args<'_>, is_backward: bool) -> Result<Parsed, Reply> {
     let (start, end) = if is_backward { (3, 2) } else { (2, 3) };
-    let (first, last) = (first(&args[start])?, last(&args[end])?);
+    let (first, last) = (parse_start(&args[start])?, parse_end(&args[end])?);
     let mut count = None;
     let mut rest = args[4..].iter();
     while let Some(option) = rest.next() {
         match rest.next() {
             Some(number) if is(option, "COUNT") => {
-                count = Some(u64::try_from(integer(number)?).unwrap_or(0));
+                count = Some(u64::try_from(parse_integer(number)?).unwrap_or(0));
             }
             _ => return fail(error::SYNTAX),
         }
@@ -99,9 +99,9 @@ impl ReadCommand for XRange {
         let entries = stream.range(self.first, self.last);
         let count = limit(self.count);
         Ok(Reply::Array(if self.is_backward {
-            state.meter().collect(entries.rev().take(count).map(entry))?
+            state.meter().collect(entries.rev().take(count).map(entry_reply))?
         } else {
-            state.meter().collect(entries.take(count).map(entry))?
+            state.meter().collect(entries.take(count).map(entry_reply))?
         }))
     }
 
@@ -121,8 +121,8 @@ pub(super) fn limit(count: Option<u64>) -> usize {
 }
 
 /// Formats an entry for a reply.
-pub(super) fn entry(entry: &stream::Entry) -> Reply {
-    let words = entry.words().map(Reply::Bulk).collect();
+pub(super) fn entry_reply(entry: &stream::Entry) -> Reply {
+    let words = entry.fields_and_values().map(Reply::Bulk).collect();
     Reply::Array(vec![Reply::Bulk(entry.id.text()), Reply::Array(words)])
 }
 
@@ -136,11 +136,11 @@ pub(super) const XREAD: Entry = Entry::new("xread", -4, Group::Stream, "5.0.0")
     }])
     .syntax("[COUNT count] [BLOCK milliseconds] (streams:STREAMS key... id...)")
     .parses_to::<XRead>(|args| {
-        let ReadArgs { streams, count, .. } = ReadArgs::read(args, false)?;
+        let ReadArgs { streams, count, .. } = ReadArgs::parse(args, false)?;
         Ok(XRead { streams, count }.into())
     })
     .blocks(|args| {
-        let ReadArgs { streams, count, timeout_ms, .. } = ReadArgs::read(args, false)?;
+        let ReadArgs { streams, count, timeout_ms, .. } = ReadArgs::parse(args, false)?;
         let attempt =
             |stream: &(Bytes, After)| XRead { streams: vec![stream.clone()], count }.into();
         let attempts = streams.iter().map(attempt).collect();
@@ -167,9 +167,9 @@ impl ReadCommand for XRead {
         for (key, after) in &self.streams {
             let stream = look_up::<Stream>(state, key)?.unwrap_or_default();
             let entries = stream.after(after.id(&stream)?).take(limit(self.count));
-            let entries = state.meter().collect(entries.map(entry))?;
+            let entries = state.meter().collect(entries.map(entry_reply))?;
             if !entries.is_empty() {
-                results.push((Reply::Bulk(name(key)), Reply::Array(entries)));
+                results.push((Reply::Bulk(key_name(key)), Reply::Array(entries)));
             }
         }
         Ok(if results.is_empty() { Reply::NilArray } else { Reply::Keyed(results) })

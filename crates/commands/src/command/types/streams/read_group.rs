@@ -6,13 +6,13 @@ use kontiki_values::collection::stream::{self, Group as Consumers, Id, Pending, 
 
 use super::groups::{no_key_or_group, put_group};
 use super::ids::After;
-use super::read::{entry, limit};
+use super::read::{entry_reply, limit};
 use super::request::ReadArgs;
 use crate::command::Blocking;
 use crate::command::framework::declare::{WriteCommand, command};
 use crate::command::framework::entry::{Begin, Category, Entry, Find, Flag, Group, KeySpec};
-use crate::command::framework::reply::name;
-use crate::command::framework::typed::{collection, keep, look_up};
+use crate::command::framework::reply::key_name;
+use crate::command::framework::typed::{get_collection, look_up, write_back};
 use crate::{Access, AccessMut, Meter};
 
 pub(super) const XREADGROUP: Entry = Entry::new("xreadgroup", -7, Group::Stream, "5.0.0")
@@ -27,11 +27,11 @@ pub(super) const XREADGROUP: Entry = Entry::new("xreadgroup", -7, Group::Stream,
         "(group_consumer:GROUP group consumer) [COUNT count] [BLOCK milliseconds] [NOACK] \
          (streams:STREAMS key... id...)",
     )
-    .parses_to::<XReadGroup>(|args| Ok(XReadGroup::of(ReadArgs::read(args, true)?).into()))
+    .parses_to::<XReadGroup>(|args| Ok(XReadGroup::from_args(ReadArgs::parse(args, true)?).into()))
     .blocks(|args| {
-        let request = ReadArgs::read(args, true)?;
+        let request = ReadArgs::parse(args, true)?;
         let timeout_ms = request.timeout_ms;
-        let whole = XReadGroup::of(request);
+        let whole = XReadGroup::from_args(request);
         // A read of the consumer's pending entries never blocks.
         let waits = whole.streams.iter().all(|(_, after)| !matches!(after, After::Id { .. }));
         let options = XReadGroup { streams: Vec::new(), ..whole.clone() };
@@ -72,17 +72,19 @@ impl WriteCommand for XReadGroup {
         let now = state.now().millis();
         let mut results = Vec::new();
         for (key, after) in &self.streams {
-            let Some((mut stream, expires)) = collection::<Stream>(state, key)? else { continue };
+            let Some((mut stream, expires)) = get_collection::<Stream>(state, key)? else {
+                continue;
+            };
             let Some(mut group) = stream.group(&self.group) else { continue };
             let entries = match after {
-                After::Id { id } => self.again(state.meter(), &stream, &mut group, *id, now)?,
+                After::Id { id } => self.redeliver(state.meter(), &stream, &mut group, *id, now)?,
                 // The consumer is created or marked as seen only if it receives an entry.
                 _ if stream.after(group.last).len() == 0 => continue,
-                _ => self.next(state.meter(), &stream, &mut group, now)?,
+                _ => self.deliver_new(state.meter(), &stream, &mut group, now)?,
             };
-            results.push((Reply::Bulk(name(key)), Reply::Array(entries)));
+            results.push((Reply::Bulk(key_name(key)), Reply::Array(entries)));
             put_group(state, (key, &mut stream), group, &self.consumer);
-            keep(state, key, &stream, expires);
+            write_back(state, key, &stream, expires);
         }
         Ok(if results.is_empty() { Reply::NilArray } else { Reply::Keyed(results) })
     }
@@ -100,7 +102,7 @@ impl XReadGroup {
         meter.hold(self.consumer.len() as u64).is_ok()
     }
 
-    fn of(request: ReadArgs) -> Self {
+    fn from_args(request: ReadArgs) -> Self {
         let ReadArgs { streams, count, group, is_acknowledged, .. } = request;
         let (group, consumer) = group.unwrap_or_default();
         Self { streams, group, consumer, count, is_acknowledged }
@@ -122,22 +124,27 @@ impl XReadGroup {
     }
 
     /// Delivers new entries to the consumer.
-    fn next(
+    fn deliver_new(
         &self,
         meter: Meter<'_>,
         stream: &Stream,
         group: &mut Consumers,
         now: u64,
     ) -> Result<Vec<Reply>, Reply> {
-        group.see(&self.consumer, now);
+        group.touch_consumer(&self.consumer, now);
         let undelivered = stream.after(group.last).take(limit(self.count));
         let mut deliver = |stored: &stream::Entry| {
             stream.advance(group, stored.id);
             if !self.is_acknowledged {
                 let consumer = self.consumer.clone();
-                group.set(Pending { id: stored.id, consumer, given: now, delivery_count: 1 });
+                group.set(Pending {
+                    id: stored.id,
+                    consumer,
+                    delivered_at: now,
+                    delivery_count: 1,
+                });
             }
-            entry(stored)
+            entry_reply(stored)
         };
         meter.collect(
             undelivered.map_while(|stored| self.charge_name(meter).then(|| deliver(stored))),
@@ -145,7 +152,7 @@ impl XReadGroup {
     }
 
     /// Redelivers the consumer's pending entries after `after`.
-    fn again(
+    fn redeliver(
         &self,
         meter: Meter<'_>,
         stream: &Stream,
@@ -153,18 +160,18 @@ impl XReadGroup {
         after: Id,
         now: u64,
     ) -> Result<Vec<Reply>, Reply> {
-        group.see(&self.consumer, now);
+        group.touch_consumer(&self.consumer, now);
         let Some(consumer) = group.consumer(&self.consumer).cloned() else { return Ok(Vec::new()) };
         let start = consumer.pending.partition_point(|id| *id <= after);
         let ids = consumer.pending.range(start..consumer.pending.len());
         let mut deliver = |id: &Id| match (stream.get(*id), group.get(*id).cloned()) {
             (Some(stored), Some(pending)) => {
                 group.set(Pending {
-                    given: now,
+                    delivered_at: now,
                     delivery_count: pending.delivery_count.wrapping_add(1),
                     ..pending
                 });
-                entry(stored)
+                entry_reply(stored)
             }
             _ => Reply::Array(vec![Reply::Bulk(id.text()), Reply::NilArray]),
         };

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use kontiki_values::Reply;
 
 use super::ids::After;
-use crate::command::framework::args::{Args, integer, is};
+use crate::command::framework::args::{Args, is, parse_integer};
 use crate::command::framework::error;
 
 /// The parsed arguments of either command.
@@ -23,7 +23,7 @@ pub(super) struct ReadArgs {
 
 impl ReadArgs {
     /// Parses the arguments of XREADGROUP if `has_group` is set, otherwise those of XREAD.
-    pub(super) fn read(args: &Args<'_>, has_group: bool) -> Result<Self, Reply> {
+    pub(super) fn parse(args: &Args<'_>, has_group: bool) -> Result<Self, Reply> {
         let mut request = Self {
             streams: Vec::new(),
             count: None,
@@ -35,21 +35,21 @@ impl ReadArgs {
         while let Some(option) = args.get(at) {
             let remaining = args.len() - at - 1;
             if is(option, "BLOCK") && remaining > 0 {
-                request.timeout_ms = Some(timeout(&args[at + 1])?);
+                request.timeout_ms = Some(parse_timeout(&args[at + 1])?);
                 at += 2;
             } else if is(option, "COUNT") && remaining > 0 {
                 request.count =
-                    u64::try_from(integer(&args[at + 1])?).ok().filter(|count| *count > 0);
+                    u64::try_from(parse_integer(&args[at + 1])?).ok().filter(|count| *count > 0);
                 at += 2;
             } else if is(option, "STREAMS") && remaining > 0 {
-                request.streams = streams(&args[at + 1..], has_group)?;
+                request.streams = parse_streams(&args[at + 1..], has_group)?;
                 break;
             } else if is(option, "GROUP") && remaining > 1 {
-                only_with_group("GROUP", has_group)?;
+                require_group("GROUP", has_group)?;
                 request.group = Some((args.at(at + 1), args.at(at + 2)));
                 at += 3;
             } else if is(option, "NOACK") {
-                only_with_group("NOACK", has_group)?;
+                require_group("NOACK", has_group)?;
                 request.is_acknowledged = true;
                 at += 1;
             } else {
@@ -66,23 +66,23 @@ impl ReadArgs {
     }
 }
 
-fn only_with_group(option: &str, has_group: bool) -> Result<(), Reply> {
+fn require_group(option: &str, has_group: bool) -> Result<(), Reply> {
     if has_group {
         return Ok(());
     }
     let text = " option is only supported by XREADGROUP. You called XREAD instead.";
-    Err(error::made(&[b"ERR The ", option.as_bytes(), text.as_bytes()]))
+    Err(error::concat(&[b"ERR The ", option.as_bytes(), text.as_bytes()]))
 }
 
 /// Parses a BLOCK timeout, in milliseconds.
-fn timeout(argument: &Bytes) -> Result<u64, Reply> {
-    let timeout = integer(argument)
+fn parse_timeout(argument: &Bytes) -> Result<u64, Reply> {
+    let timeout = parse_integer(argument)
         .map_err(|_| error::fixed("ERR timeout is not an integer or out of range"))?;
     u64::try_from(timeout).map_err(|_| error::fixed("ERR timeout is negative"))
 }
 
 /// Parses the operands of STREAMS: the keys, followed by as many ids.
-fn streams(words: &[Bytes], has_group: bool) -> Result<Vec<(Bytes, After)>, Reply> {
+fn parse_streams(words: &[Bytes], has_group: bool) -> Result<Vec<(Bytes, After)>, Reply> {
     if !words.len().is_multiple_of(2) {
         // Redis uses this message for both commands.
         return Err(error::fixed(
@@ -91,11 +91,11 @@ fn streams(words: &[Bytes], has_group: bool) -> Result<Vec<(Bytes, After)>, Repl
         ));
     }
     let (keys, ids) = words.split_at(words.len() / 2);
-    let place = |place| after(place, has_group);
+    let place = |place| parse_position(place, has_group);
     Ok(keys.iter().cloned().zip(ids.iter().map(place)).collect())
 }
 
-fn after(argument: &Bytes, has_group: bool) -> After {
+fn parse_position(argument: &Bytes, has_group: bool) -> After {
     let message = match (&argument[..], has_group) {
         (b">", true) => return After::Given,
         (b">", false) => {
@@ -107,7 +107,7 @@ fn after(argument: &Bytes, has_group: bool) -> After {
              of this consumer by specifying a proper ID, or use the > ID to get new messages. The $ \
              ID would just return an empty result set."
         }
-        _ => return After::read(argument),
+        _ => return After::parse(argument),
     };
     After::Refused { error: error::fixed(message) }
 }

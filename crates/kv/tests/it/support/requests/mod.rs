@@ -100,11 +100,11 @@ const SCORES: [&str; 20] = [
     "-inf", "+inf", "0x10", "1e-400", "", " 1",
 ];
 
-const NAME_LIMITS: [&str; 12] =
+const LEX_BOUNDS: [&str; 12] =
     ["-", "+", "-", "+", "[f1", "(f1", "[f3", "(f30", "[f9", "(", "[", "f1"];
 
 /// Relative expiries, chosen so that two of them set at different times never coincide.
-const SPANS: [&str; 9] = [
+const TTLS: [&str; 9] = [
     "1000",
     "20000",
     "50000",
@@ -117,7 +117,7 @@ const SPANS: [&str; 9] = [
 ];
 
 /// Absolute times in seconds, in the past and the far future.
-const MOMENTS: [&str; 8] =
+const TIMESTAMPS: [&str; 8] =
     ["1", "0", "-5", "4000000000", "5000000000", "9000000000", "9223372036854775", "x"];
 
 /// Unusual stream ids.
@@ -228,12 +228,12 @@ fn fill(word: &str, random: &mut Random, request: &mut Vec<Bytes>) {
             let bracket = if random.below(4) == 0 { "(" } else { "" };
             request.push(text(&format!("{bracket}{}", random.pick(&SCORES))));
         }
-        "l" => request.push(text(random.pick(&NAME_LIMITS))),
+        "l" => request.push(text(random.pick(&LEX_BOUNDS))),
         "n" => request.push(text(random.pick(&NUMBERS))),
-        "s" => request.push(text(random.pick(&SPANS))),
-        "m" => request.push(text(random.pick(&MOMENTS))),
+        "s" => request.push(text(random.pick(&TTLS))),
+        "m" => request.push(text(random.pick(&TIMESTAMPS))),
         "M" => {
-            let timestamp = random.pick(&MOMENTS);
+            let timestamp = random.pick(&TIMESTAMPS);
             let far = timestamp.len() == 10;
             request.push(text(&format!("{timestamp}{}", if far { "000" } else { "" })));
         }

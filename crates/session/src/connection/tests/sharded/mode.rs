@@ -14,7 +14,7 @@ fn with_cluster_ports() -> FakeHost {
 fn scope(mut client: Client) -> (usize, &'static str) {
     let is_cluster = client.reply("HELLO").contains("cluster");
     client.send("DBSIZE");
-    (client.asks().len(), if is_cluster { "cluster" } else { "standalone" })
+    (client.take_requests().len(), if is_cluster { "cluster" } else { "standalone" })
 }
 
 #[test]
@@ -32,8 +32,8 @@ fn port_determines_keyspace_view() {
 
 #[test]
 fn commands_determine_view_without_cluster_port() {
-    assert_eq!(scope(plain()), (3, "standalone"));
-    assert_eq!(scope(asked()), (1, "cluster"));
+    assert_eq!(scope(plain_client()), (3, "standalone"));
+    assert_eq!(scope(cluster_client()), (1, "cluster"));
 }
 
 #[test]
@@ -49,9 +49,9 @@ fn slot_map_advertises_cluster_port() {
 fn data_connections_on_the_cluster_port_are_not_redirected() {
     let mut client = Client::with(with_cluster_ports());
     client.connection = client.connection.on_cluster_port();
-    assert!(client.connection.is_of_cluster_library(&client.host));
+    assert!(client.connection.is_cluster_library_connection(&client.host));
     client.send("SET a 1");
-    assert_eq!(client.one_ask().1, Target::Slot(slot(A)));
+    assert_eq!(client.single_request().1, Target::Slot(slot(A)));
 }
 
 #[test]

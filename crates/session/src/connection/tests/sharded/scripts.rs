@@ -7,17 +7,17 @@ use kontiki_kv::{TxnStep, Values};
 
 use super::*;
 
-fn lacks_key(key: &'static str) -> Reply {
+fn missing_key(key: &'static str) -> Reply {
     Lacked { keys: [key.into()].into(), ..Lacked::default() }.reply()
 }
 
-fn lacks_script(sha1: &str) -> Reply {
+fn missing_script(sha1: &str) -> Reply {
     Lacked { scripts: [sha1.to_owned().into()].into(), ..Lacked::default() }.reply()
 }
 
 #[test]
 fn script_commands_reach_all_groups() {
-    let mut client = plain();
+    let mut client = plain_client();
     for (command, replies, expected) in [
         ("SCRIPT LOAD x", [bulk("sum"), bulk("sum"), bulk("sum")], "$3\r\nsum\r\n"),
         ("SCRIPT FLUSH", [Reply::Ok, Reply::Ok, Reply::Ok], "+OK\r\n"),
@@ -37,7 +37,7 @@ fn script_commands_reach_all_groups() {
         ),
     ] {
         client.send(command);
-        let requests = client.asks();
+        let requests = client.take_requests();
         let targets = [0, 5461, 10923].map(|first| Target::Slot(slot(first)));
         assert_eq!(requests.iter().map(|(_, to, _)| *to).collect::<Vec<_>>(), targets, "{command}");
         for ((ticket, ..), reply) in requests.into_iter().zip(replies) {
@@ -49,10 +49,10 @@ fn script_commands_reach_all_groups() {
 
 #[test]
 fn keyless_script_moves_to_the_key_owner() {
-    let mut client = plain();
+    let mut client = plain_client();
     client.send("EVAL x 0");
     let first = client.writes().remove(0);
-    client.answer(0, lacks_key("a"));
+    client.answer(0, missing_key("a"));
     assert_eq!(client.requests[0].to, Target::Slot(slot(A)));
     let (ticket, retry) = (client.requests[0].ticket, client.writes().remove(0));
     assert_eq!((retry.slot, retry.seq), (slot(A), first.seq.next()));
@@ -63,16 +63,16 @@ fn keyless_script_moves_to_the_key_owner() {
 
 #[test]
 fn undeclared_key_triggers_two_phase_commit() {
-    let mut client = plain();
+    let mut client = plain_client();
     client.send("EVAL x 1 a");
     client.writes();
-    client.answer(0, lacks_key("b"));
-    let (ticket, to, prepare) = client.one_ask();
+    client.answer(0, missing_key("b"));
+    let (ticket, to, prepare) = client.single_request();
     assert_eq!(to, Target::Slot(slot(B)));
     let Parsed::Write(Write::Joint { step }) = prepare else { panic!("{prepare:?}") };
     assert!(matches!(*step, TxnStep::Hold { keys, .. } if keys == ["b"]));
     client.answer(ticket, Values(vec![None]).reply());
-    let (ticket, to, commit) = client.one_ask();
+    let (ticket, to, commit) = client.single_request();
     assert_eq!(to, Target::Group(GroupId(3)));
     let Parsed::Write(Write::Joint { step }) = commit else { panic!("{commit:?}") };
     assert!(matches!(*step, TxnStep::Rehearse(_)));
@@ -88,12 +88,12 @@ fn missing_script_is_fetched_from_another_group() {
         (&[Reply::Nil, bulk("text")], "+OK\r\n".to_owned()),
         (&[Reply::Nil, Reply::Nil], format!("-{NO_SCRIPT}\r\n")),
     ] {
-        let mut client = plain();
+        let mut client = plain_client();
         client.send(&format!("EVALSHA {sha1} 1 a"));
         client.writes();
-        client.answer(0, lacks_script(&sha1));
+        client.answer(0, missing_script(&sha1));
         for text in texts {
-            let requests = client.asks();
+            let requests = client.take_requests();
             let [(ticket, Target::Group(_), _)] = requests[..] else { panic!("{requests:?}") };
             client.answer(ticket, text.clone());
         }
@@ -108,25 +108,25 @@ fn missing_script_is_fetched_from_another_group() {
 
 #[test]
 fn pipelined_script_is_not_retried() {
-    let mut client = plain();
+    let mut client = plain_client();
     let sha1 = "a".repeat(40);
     client.send(&format!("EVALSHA {sha1} 1 a"));
     client.send("SET a 1");
     client.writes();
-    client.answer(0, lacks_script(&sha1));
+    client.answer(0, missing_script(&sha1));
     client.answer(1, Reply::Ok);
     assert_eq!(client.output(), format!("-{NO_SCRIPT}\r\n+OK\r\n"));
     client.send("EVAL x 1 a");
     client.send("SET a 1");
     client.writes();
-    client.answer(2, lacks_key("b"));
+    client.answer(2, missing_key("b"));
     client.answer(3, Reply::Ok);
     assert_eq!(client.output(), format!("-{CROSS_SLOT}\r\n+OK\r\n"));
 }
 
 #[test]
 fn script_error_is_not_retried() {
-    let mut client = plain();
+    let mut client = plain_client();
     client.send(&format!("EVALSHA {} 1 a", "a".repeat(40)));
     client.writes();
     client.answer(0, Reply::Error(NO_SCRIPT.into()));
@@ -138,22 +138,22 @@ fn script_error_is_not_retried() {
 #[test]
 fn exec_fetches_only_missing_scripts() {
     let [known, elsewhere, nowhere] = ["a", "b", "c"].map(|digit| digit.repeat(40));
-    let mut client = plain();
+    let mut client = plain_client();
     client.send("MULTI");
     for sha1 in [&known, &elsewhere, &nowhere] {
         client.send(&format!("EVALSHA {sha1} 1 a"));
     }
     client.send("EXEC");
     client.output();
-    let (ticket, ..) = client.one_ask();
+    let (ticket, ..) = client.single_request();
     let missing = [&elsewhere, &nowhere].map(|sha1| sha1.clone().into());
     client.answer(ticket, Lacked { scripts: missing.into(), ..Lacked::default() }.reply());
     for text in [bulk("text"), Reply::Nil, Reply::Nil] {
-        let (ticket, to, _) = client.one_ask();
+        let (ticket, to, _) = client.single_request();
         assert!(matches!(to, Target::Group(_)), "{to:?}");
         client.answer(ticket, text);
     }
-    let (ticket, _, retry) = client.one_ask();
+    let (ticket, _, retry) = client.single_request();
     let Some(exec) = retry.data::<ExecScripts>() else { panic!("{retry:?}") };
     let sources =
         exec.commands.iter().map(|command| command.data::<Eval>().unwrap().source.clone());

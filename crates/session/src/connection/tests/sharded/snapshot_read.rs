@@ -10,8 +10,8 @@ fn integers(numbers: &[i64]) -> Reply {
 
 impl Client {
     /// Answers each part of the round with replies, and one version per key.
-    fn answer_shares(&mut self, mut respond: impl FnMut(&[Bytes]) -> (Vec<Reply>, i64)) {
-        for (ticket, _, parsed) in self.asks() {
+    fn answer_parts(&mut self, mut respond: impl FnMut(&[Bytes]) -> (Vec<Reply>, i64)) {
+        for (ticket, _, parsed) in self.take_requests() {
             let keys: Vec<Bytes> = parsed.keys().into_iter().cloned().collect();
             let (replies, version) = respond(&keys);
             let versions = integers(&vec![version; keys.len()]);
@@ -29,7 +29,7 @@ impl Client {
     }
 
     fn answer_values(&mut self, version: i64) {
-        self.answer_shares(|keys| {
+        self.answer_parts(|keys| {
             let value = |key: &Bytes| Reply::Bulk([b"of ", &key[..]].concat().into());
             (vec![Reply::Array(keys.iter().map(value).collect())], version)
         });
@@ -38,7 +38,7 @@ impl Client {
 
 #[test]
 fn reads_then_validates_each_group() {
-    let mut client = plain();
+    let mut client = plain_client();
     client.send("MGET a b d a");
     assert_eq!(client.requests.len(), 2, "a and d are in one group");
     client.answer_values(1);
@@ -49,24 +49,24 @@ fn reads_then_validates_each_group() {
 
 #[test]
 fn single_group_skips_validation() {
-    let mut client = plain();
+    let mut client = plain_client();
     client.send("EXISTS a d");
-    client.answer_shares(|_| (vec![Reply::Integer(2)], 1));
+    client.answer_parts(|_| (vec![Reply::Integer(2)], 1));
     assert_eq!(client.output(), ":2\r\n");
 }
 
 #[test]
 fn repeated_conflicts_fall_back_to_locking() {
-    let mut client = plain();
+    let mut client = plain_client();
     client.send("EXISTS a b");
     assert!(client.send("MGET a b"), "reads do not wait for each other");
     let second: Vec<_> = client.requests.drain(2..).collect();
     for version in 0..4 {
-        client.answer_shares(|_| (vec![Reply::Integer(1)], version));
+        client.answer_parts(|_| (vec![Reply::Integer(1)], version));
         assert_eq!(client.output(), "");
-        client.answer_shares(|_| (Vec::new(), version + 1));
+        client.answer_parts(|_| (Vec::new(), version + 1));
     }
-    let (_, _, parsed) = client.one_ask();
+    let (_, _, parsed) = client.single_request();
     let Parsed::Write(Write::Joint { step }) = parsed else { panic!("{parsed:?}") };
     assert!(matches!(*step, TxnStep::Hold { .. }));
     client.requests.extend(second);
@@ -78,15 +78,15 @@ fn repeated_conflicts_fall_back_to_locking() {
 #[test]
 fn unserved_slot_splits_by_slot() {
     for failure in [Failure::NotHere, Failure::ReplyTooLarge] {
-        let mut client = plain();
+        let mut client = plain_client();
         client.send("EXISTS a b d");
-        let (ticket, ..) = client.asks()[0];
+        let (ticket, ..) = client.take_requests()[0];
         client.fail(ticket, failure);
         let targets: Vec<Target> = client.requests.iter().map(|request| request.to).collect();
         assert_eq!(targets.len(), 3);
         assert!(targets.iter().all(|to| matches!(to, Target::Slot(_))), "{targets:?}");
         for _ in 0..2 {
-            client.answer_shares(|_| (vec![Reply::Integer(1)], 1));
+            client.answer_parts(|_| (vec![Reply::Integer(1)], 1));
         }
         assert_eq!(client.output(), ":3\r\n");
     }
@@ -95,16 +95,16 @@ fn unserved_slot_splits_by_slot() {
 #[test]
 fn read_only_exec_is_a_snapshot_read() {
     for (version, expected) in [(7, "*3\r\n$1\r\nx\r\n+PONG\r\n:5\r\n"), (8, "*-1\r\n")] {
-        let mut client = plain();
+        let mut client = plain_client();
         client.send("WATCH b");
-        let (ticket, ..) = client.one_ask();
+        let (ticket, ..) = client.single_request();
         client.answer(ticket, integers(&[7]));
         for command in ["MULTI", "GET a", "PING", "LLEN b", "EXEC"] {
             client.send(command);
         }
         client.output();
         for _ in 0..2 {
-            client.answer_shares(|keys| {
+            client.answer_parts(|keys| {
                 let reply = if keys[0] == "a" { bulk("x") } else { Reply::Integer(5) };
                 (vec![reply], version)
             });
@@ -115,9 +115,9 @@ fn read_only_exec_is_a_snapshot_read() {
 
 #[test]
 fn part_failure_fails_the_read() {
-    let mut client = plain();
+    let mut client = plain_client();
     client.send("MGET a b");
-    let requests = client.asks();
+    let requests = client.take_requests();
     client.fail(requests[0].0, Failure::Unavailable);
     assert_eq!(client.output(), format!("-{}\r\n", Failure::Unavailable.line()));
     client.fail(requests[1].0, Failure::Unavailable);
@@ -129,10 +129,10 @@ fn gateway_executes_on_fetched_values() {
     // `LCS` is quadratic, so this value is too large to process on the gateway.
     let long = "my text".to_owned() + &"x".repeat(5 << 10);
     for (other, expected) in [("my text", Some("$5\r\nmy te\r\n")), (&long, None)] {
-        let mut client = plain();
+        let mut client = plain_client();
         client.send("LCS a b");
         assert_eq!(client.requests.len(), 2);
-        client.answer_shares(|keys| {
+        client.answer_parts(|keys| {
             let text = if keys[0] == "a" { "my tea" } else { other };
             let form = Bytes::copy_from_slice(text.as_bytes());
             let value = TransferredValue { kind: Kind::String, form, expires: None, version: 1 };
@@ -141,10 +141,10 @@ fn gateway_executes_on_fetched_values() {
         assert_eq!(client.output(), "", "keys may have changed in between");
         let Some(expected) = expected else {
             // The read falls back to locking, and the coordinator executes it.
-            assert!(matches!(client.one_ask().2, Parsed::Write(Write::Joint { .. })));
+            assert!(matches!(client.single_request().2, Parsed::Write(Write::Joint { .. })));
             continue;
         };
-        client.answer_shares(|_| (Vec::new(), 1));
+        client.answer_parts(|_| (Vec::new(), 1));
         assert_eq!(client.output(), expected);
     }
 }

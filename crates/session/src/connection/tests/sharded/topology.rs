@@ -18,10 +18,10 @@ fn flushall_waits_and_then_reaches_every_group() {
     assert_eq!(client.reply("PING"), "+PONG\r\n");
     assert_eq!(client.reply("FLUSHALL"), "");
     tick(&mut client);
-    assert!(client.asks().is_empty());
+    assert!(client.take_requests().is_empty());
     client.host = host();
     tick(&mut client);
-    assert_eq!(client.asks().len(), 3);
+    assert_eq!(client.take_requests().len(), 3);
 }
 
 #[test]
@@ -42,14 +42,14 @@ fn timeout_discards_the_transaction() {
     client.host.now = client.connection.deadline().expect("a deadline");
     tick(&mut client);
     assert!(client.output().starts_with("-CLUSTERDOWN "));
-    assert!(!client.connection.is_in_transaction() && client.asks().is_empty());
+    assert!(!client.connection.is_in_transaction() && client.take_requests().is_empty());
 }
 
 #[test]
 fn script_overtaken_by_sharding_is_retryable() {
     let mut client = Client::with(FakeHost::default());
     client.send("EVAL return 2 a b");
-    let (ticket, ..) = client.one_ask();
+    let (ticket, ..) = client.single_request();
     client.answer(ticket, Lacked { keys: ["b".into()].into(), ..Lacked::default() }.reply());
     assert!(client.output().starts_with("-TRYAGAIN "));
 }

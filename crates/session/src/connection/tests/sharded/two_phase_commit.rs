@@ -5,30 +5,30 @@ use kontiki_kv::{Change, Decision, Kind, Stamp, TransferredValue, TxnStep, Value
 use kontiki_types::Instant;
 
 use super::*;
-use crate::connection::StampedWrite;
+use crate::connection::NativeTxn;
 use crate::connection::cluster::CROSS_SLOT;
 
 impl Client {
     /// Returns the only pending request, which must be a 2PC step.
     fn step(&mut self) -> (u64, Target, TxnStep) {
-        match self.one_ask() {
+        match self.single_request() {
             (ticket, to, Parsed::Write(Write::Joint { step })) => (ticket, to, *step),
             other => panic!("{other:?}"),
         }
     }
 
     /// Completes the prepare of `b`, and returns the commit request.
-    fn hold(&mut self) -> Decision {
+    fn prepare(&mut self) -> Decision {
         let (ticket, to, step) = self.step();
         assert_eq!(to, Target::Slot(slot(B)), "groups are prepared in ascending order");
         assert!(matches!(step, TxnStep::Hold { keys, .. } if keys == ["b"]));
         let form = Bytes::from_static(b"old");
         let value = TransferredValue { kind: Kind::String, form, expires: None, version: 1 };
         self.answer(ticket, Values(vec![Some(value)]).reply());
-        self.decision().1
+        self.commit_request().1
     }
 
-    fn decision(&mut self) -> (u64, Decision) {
+    fn commit_request(&mut self) -> (u64, Decision) {
         match self.step() {
             (ticket, Target::Group(GroupId(3)), TxnStep::Decide(decision)) => (ticket, decision),
             other => panic!("{other:?}"),
@@ -36,20 +36,20 @@ impl Client {
     }
 
     /// Answers the `count` slot lookups that precede a retry.
-    fn find_slots(&mut self, count: usize) {
+    fn answer_slot_lookups(&mut self, count: usize) {
         for _ in 0..count {
-            let (ticket, _, parsed) = self.one_ask();
+            let (ticket, _, parsed) = self.single_request();
             assert!(matches!(parsed, Parsed::Read(Read::Versions { .. })));
             self.answer(ticket, Reply::Array(vec![Reply::Integer(1)]));
         }
     }
 
     /// Advances the clock past the retry deadline.
-    fn be_late(&mut self) {
+    fn pass_retry_deadline(&mut self) {
         self.connection.set_clock(Instant(0) + Duration::from_secs(60));
     }
 
-    fn released(&mut self) -> (u64, Target, Vec<(Bytes, Change)>) {
+    fn unlock_request(&mut self) -> (u64, Target, Vec<(Bytes, Change)>) {
         match self.step() {
             (ticket, to, TxnStep::Release { keys, .. }) => (ticket, to, keys),
             other => panic!("{other:?}"),
@@ -60,9 +60,9 @@ impl Client {
 #[test]
 fn highest_group_coordinates() {
     for command in ["MSET a 1 b 2", "RENAME b a", "COPY a b", "BITOP OR a b"] {
-        let mut client = plain();
+        let mut client = plain_client();
         assert!(client.send(command));
-        let decision = client.hold();
+        let decision = client.prepare();
         assert_eq!((&decision.own[..], decision.home), (&[Bytes::from("a")][..], slot(A)));
         assert_eq!(decision.held[0].0, "b");
         assert!(!client.send("PING"), "{command}: nothing overtakes it");
@@ -82,7 +82,7 @@ fn unread_values_are_not_transferred() {
         ("SUNIONSTORE b a b", &[], false),
         ("LMOVE a b LEFT LEFT", &[], false),
     ] {
-        let mut client = plain();
+        let mut client = plain_client();
         client.send(command);
         let (.., step) = client.step();
         let TxnStep::Hold { unread: actual, frees: is_freeing, .. } = step else {
@@ -98,9 +98,9 @@ fn unread_values_are_not_transferred() {
 
 #[test]
 fn single_group_skips_two_phase_commit() {
-    let mut client = plain();
+    let mut client = plain_client();
     client.send("MSET a 1 d 2");
-    let (ticket, to, parsed) = client.one_ask();
+    let (ticket, to, parsed) = client.single_request();
     assert_eq!(to, Target::Group(GroupId(3)));
     assert_eq!(parsed.keys(), ["a", "d"]);
     client.answer(ticket, Reply::Ok);
@@ -109,11 +109,11 @@ fn single_group_skips_two_phase_commit() {
 
 #[test]
 fn rejected_commit_unlocks_participants() {
-    let mut client = plain();
+    let mut client = plain_client();
     client.send("MSET a 1 b 2");
-    client.hold();
+    client.prepare();
     client.fail(2, Failure::Overloaded);
-    let (ticket, to, keys) = client.released();
+    let (ticket, to, keys) = client.unlock_request();
     assert_eq!((to, keys), (Target::Group(GroupId(1)), vec![("b".into(), None)]));
     assert_eq!(client.output(), "");
     client.answer(ticket, Reply::Ok);
@@ -122,10 +122,10 @@ fn rejected_commit_unlocks_participants() {
 
 #[test]
 fn in_doubt_commit_keeps_locks() {
-    let mut client = plain();
+    let mut client = plain_client();
     client.send("MSET a 1 b 2");
-    client.hold();
-    client.be_late();
+    client.prepare();
+    client.pass_retry_deadline();
     client.fail(2, Failure::Unknown);
     assert!(client.requests.is_empty());
     assert_eq!(client.output(), format!("-{}\r\n", Failure::Unknown.line()));
@@ -134,40 +134,40 @@ fn in_doubt_commit_keeps_locks() {
 /// This happens when the participant's leader crashes.
 #[test]
 fn in_doubt_prepare_is_retried() {
-    let mut client = plain();
+    let mut client = plain_client();
     client.send("MSET a 1 b 2");
     let (ticket, ..) = client.step();
     client.fail(ticket, Failure::Unknown);
-    let (ticket, to, keys) = client.released();
+    let (ticket, to, keys) = client.unlock_request();
     assert_eq!((to, keys), (Target::Group(GroupId(1)), vec![("b".into(), None)]));
     client.answer(ticket, Reply::Ok);
-    client.find_slots(2);
-    client.be_late();
+    client.answer_slot_lookups(2);
+    client.pass_retry_deadline();
     let (ticket, _, step) = client.step();
     assert!(matches!(step, TxnStep::Hold { .. }), "{step:?}");
     client.fail(ticket, Failure::Unknown);
-    let (ticket, ..) = client.released();
+    let (ticket, ..) = client.unlock_request();
     client.answer(ticket, Reply::Ok);
     assert_eq!(client.output(), format!("-{}\r\n", Failure::Unavailable.line()));
 }
 
 #[test]
 fn fenced_commit_is_retried() {
-    let mut client = plain();
+    let mut client = plain_client();
     client.send("MSET a 1 b 2");
-    let first = client.hold();
+    let first = client.prepare();
     client.fail(2, Failure::NumberReused);
-    let (ticket, ..) = client.released();
+    let (ticket, ..) = client.unlock_request();
     client.answer(ticket, Reply::Ok);
-    client.find_slots(2);
-    assert!(client.hold().id.seq > first.id.seq);
+    client.answer_slot_lookups(2);
+    assert!(client.prepare().id.seq > first.id.seq);
 }
 
 #[test]
 fn participants_validate_watched_keys() {
-    let mut client = plain();
+    let mut client = plain_client();
     client.send("WATCH a b");
-    let requests = client.asks();
+    let requests = client.take_requests();
     assert_eq!(requests.len(), 2);
     assert!(!client.send("MULTI"), "the versions are not known yet");
     for (ticket, _, parsed) in requests {
@@ -186,27 +186,27 @@ fn participants_validate_watched_keys() {
 }
 
 /// Returns the answer to an abort that found the write committed.
-fn done() -> Reply {
+fn committed() -> Reply {
     Reply::Array(vec![Reply::Integer(1), Reply::Ok])
 }
 
 #[test]
 fn in_doubt_write_is_resolved_before_retry() {
     for (command, failure, answer, expected) in [
-        ("MSET a 1 d 2", Failure::NotHere, done(), Some("+OK\r\n")),
+        ("MSET a 1 d 2", Failure::NotHere, committed(), Some("+OK\r\n")),
         ("MSET a 1 d 2", Failure::NotHere, Reply::Integer(WITHDRAWN), None),
-        ("MSET a 1 b 2", Failure::NotHere, done(), Some("+OK\r\n")),
-        ("MSET a 1 d 2", Failure::Unknown, done(), Some("+OK\r\n")),
+        ("MSET a 1 b 2", Failure::NotHere, committed(), Some("+OK\r\n")),
+        ("MSET a 1 d 2", Failure::Unknown, committed(), Some("+OK\r\n")),
         ("MSET a 1 d 2", Failure::Unknown, Reply::Integer(WITHDRAWN), None),
     ] {
-        let mut client = plain();
+        let mut client = plain_client();
         client.send(command);
         let ticket = match command.contains('b') {
             true => {
-                client.hold();
+                client.prepare();
                 2
             }
-            false => client.one_ask().0,
+            false => client.single_request().0,
         };
         client.fail(ticket, failure);
         let (ticket, to, step) = client.step();
@@ -215,7 +215,9 @@ fn in_doubt_write_is_resolved_before_retry() {
         client.answer(ticket, answer);
         match expected {
             Some(reply) => assert_eq!(client.output(), reply),
-            None => assert!(matches!(client.one_ask().2, Parsed::Read(Read::Versions { .. }))),
+            None => {
+                assert!(matches!(client.single_request().2, Parsed::Read(Read::Versions { .. })))
+            }
         }
     }
 }
@@ -231,7 +233,7 @@ fn cross_slot_refuse_rejects_commands() {
         &["FCALL f 2 a b"],
         &["BLMOVE a b LEFT LEFT 0"],
     ] {
-        let mut client = plain();
+        let mut client = plain_client();
         client.host.cross_slot = CrossSlot::Refuse;
         for command in commands {
             client.output();
@@ -244,7 +246,7 @@ fn cross_slot_refuse_rejects_commands() {
 
 #[test]
 fn cross_slot_refuse_rejects_undeclared_keys() {
-    let mut client = plain();
+    let mut client = plain_client();
     client.host.cross_slot = CrossSlot::Refuse;
     client.send("EVAL x 1 a");
     client.writes();
@@ -253,26 +255,26 @@ fn cross_slot_refuse_rejects_undeclared_keys() {
 }
 
 /// Starts a native client's transaction on `a` and `b`. Also returns its first request.
-fn stamped(host: &FakeHost) -> (StampedWrite, Request) {
+fn begin_native_txn(host: &FakeHost) -> (NativeTxn, Request) {
     let commands = ["SET b 1", "SET a 1"].map(|line| {
         let words: Vec<Bytes> = line.split(' ').map(|word| word.to_owned().into()).collect();
         kontiki_kv::command::parse(&words, 0).expect("a command")
     });
     let write = Write::Transaction { compare: Vec::new(), commands: commands.into() };
-    assert_eq!(StampedWrite::target(&write, &host.routing_table), None);
+    assert_eq!(NativeTxn::target(&write, &host.routing_table), None);
     let client = ClientId { incarnation: Incarnation(5), boot: 1, connection: 1 };
     let (seq, deadline, digest) = (Seq(3), LogTime(1 << 40), 9);
     let request_id = Stamp { client, seq, low: seq, deadline, slot: slot(B), digest };
     let (session, mut requests) = (ClientId { boot: 2, ..client }, Vec::new());
     let limits = ConnectionLimits::default();
-    let txn = StampedWrite::begin(session, (write, request_id), limits, host, &mut requests);
+    let txn = NativeTxn::begin(session, (write, request_id), limits, host, &mut requests);
     (txn, requests.pop().expect("a request"))
 }
 
 #[test]
 fn committed_native_txn_returns_its_reply() {
     let (host, reply) = (host(), Reply::Array(vec![Reply::Ok]));
-    let (mut write, request) = stamped(&host);
+    let (mut write, request) = begin_native_txn(&host);
     assert!(write.result().is_none());
     let mut requests = Vec::new();
     let known = Answer::Reply(Reply::Array(vec![reply.clone()]));
@@ -284,7 +286,7 @@ fn committed_native_txn_returns_its_reply() {
 #[test]
 fn native_txn_reports_failure() {
     let host = host();
-    let (mut write, request) = stamped(&host);
+    let (mut write, request) = begin_native_txn(&host);
     let failed = Answer::Failed(Failure::Overloaded);
     write.answer(request.ticket, failed, &host, &mut Vec::new());
     assert!(matches!(write.result(), Some(Answer::Failed(Failure::Overloaded))));
@@ -292,7 +294,7 @@ fn native_txn_reports_failure() {
 
 #[test]
 fn swapdb_locks_a_group_and_not_the_current_owner_of_a_slot() {
-    let mut client = plain();
+    let mut client = plain_client();
     client.send("SWAPDB 0 1");
-    assert_eq!(client.one_ask().1, Target::Group(GroupId(1)));
+    assert_eq!(client.single_request().1, Target::Group(GroupId(1)));
 }

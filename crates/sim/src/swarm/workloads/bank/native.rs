@@ -7,38 +7,38 @@ use kontiki_kv::command::{Parsed, Write, parse};
 use kontiki_replica::{Answer, Ask, Failure, SessionWrite, Target};
 use kontiki_types::{ClientId, Incarnation, Instant, LogTime, Seq};
 
-use super::{Entry, LEDGERS, THINK, broken};
+use super::{LEDGERS, THINK, Transfer, violation};
 use crate::invariants::Violation;
 use crate::random::Random;
 use crate::store_cluster::CompletedRequest;
-use crate::swarm::session_writes::stamped;
+use crate::swarm::session_writes::session_write;
 use crate::swarm::{Alarm, Swarm};
 
 /// The timeout for one attempt at one node.
-const TRY: Duration = Duration::from_millis(700);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(700);
 /// The total time for which a transaction is retried.
 const TIMEOUT: Duration = Duration::from_secs(9);
 
 #[derive(Debug)]
 pub(super) struct NativeBankClient {
     session: ClientId,
-    next: u64,
+    next_seq: u64,
     random: Random,
     generation: u64,
-    sent: Option<PendingTransfer>,
+    in_flight: Option<PendingTransfer>,
 }
 
 #[derive(Debug)]
 struct PendingTransfer {
-    entry: u64,
+    transfer: u64,
     write: SessionWrite,
     ticket: Option<u64>,
-    give_up: Instant,
+    deadline: Instant,
 }
 
 impl NativeBankClient {
-    pub(super) fn is_free(&self) -> bool {
-        self.sent.is_none()
+    pub(super) fn is_idle(&self) -> bool {
+        self.in_flight.is_none()
     }
 }
 
@@ -49,7 +49,7 @@ impl Swarm {
             let incarnation = Incarnation(random.number());
             let session = ClientId { incarnation, boot: 0, connection };
             let native_client =
-                NativeBankClient { session, next: 1, random, generation: 0, sent: None };
+                NativeBankClient { session, next_seq: 1, random, generation: 0, in_flight: None };
             self.bank.native_clients.push(native_client);
             self.schedule_native_transfer(index, THINK);
         }
@@ -59,8 +59,8 @@ impl Swarm {
         let native_client = &mut self.bank.native_clients[index];
         let wait = native_client.random.time(low, high);
         native_client.generation += 1;
-        let alarm = Alarm::Notary(index, native_client.generation);
-        self.set(self.cluster.now() + wait, alarm);
+        let alarm = Alarm::NativeBankClient(index, native_client.generation);
+        self.set_alarm(self.cluster.now() + wait, alarm);
     }
 
     /// Handles a client's timer: sends a new transaction, or retries the current one.
@@ -70,13 +70,13 @@ impl Swarm {
         if native_client.generation != generation {
             return;
         }
-        match &native_client.sent {
+        match &native_client.in_flight {
             None if !self.is_serving => return,
             None => self.create_native_transfer(index),
             Some(sent) => {
-                sent.ticket.into_iter().for_each(|ticket| self.cluster.give_up(ticket));
-                if now >= sent.give_up {
-                    native_client.sent = None;
+                sent.ticket.into_iter().for_each(|ticket| self.cluster.abandon(ticket));
+                if now >= sent.deadline {
+                    native_client.in_flight = None;
                     return self.schedule_native_transfer(index, THINK);
                 }
             }
@@ -87,7 +87,7 @@ impl Swarm {
     /// Creates a transfer among two or three accounts.
     fn create_native_transfer(&mut self, index: usize) {
         let (now, nodes) = (self.cluster.now(), self.cluster.node_ids());
-        let entry = self.bank.entries.len() as u64;
+        let entry = self.bank.transfers.len() as u64;
         let native_client = &mut self.bank.native_clients[index];
         let (first, count) =
             (native_client.random.below(LEDGERS as u64), native_client.random.between(2, 3));
@@ -108,22 +108,25 @@ impl Swarm {
             .collect();
         let log_time = nodes.iter().filter_map(|node| self.cluster.log_time_of(*node)).max();
         let write = Write::Transaction { compare: Vec::new(), commands };
-        let seq = Seq(native_client.next);
-        native_client.next += 1;
-        let write = stamped(&write, native_client.session, seq, log_time.unwrap_or(LogTime(0)));
-        native_client.sent =
-            Some(PendingTransfer { entry, write, ticket: None, give_up: now + TIMEOUT });
-        self.bank.entries.insert(entry, Entry { ledgers, answered: None, is_refused: false });
+        let seq = Seq(native_client.next_seq);
+        native_client.next_seq += 1;
+        let write =
+            session_write(&write, native_client.session, seq, log_time.unwrap_or(LogTime(0)));
+        native_client.in_flight =
+            Some(PendingTransfer { transfer: entry, write, ticket: None, deadline: now + TIMEOUT });
+        self.bank
+            .transfers
+            .insert(entry, Transfer { ledgers, acknowledged_at: None, is_refused: false });
     }
 
     fn send_native_transfer(&mut self, index: usize) {
         let nodes = self.cluster.node_ids();
         let native_client = &mut self.bank.native_clients[index];
         let Some(node) = native_client.random.pick(&nodes).copied() else { return };
-        let Some(sent) = &mut native_client.sent else { return };
+        let Some(sent) = &mut native_client.in_flight else { return };
         let ask = Ask::Write(sent.write.clone());
-        sent.ticket = self.cluster.ask_of(Target::Slot(Default::default()), node, ask);
-        let wait = if sent.ticket.is_some() { TRY } else { TRY / 16 };
+        sent.ticket = self.cluster.request_to(Target::Slot(Default::default()), node, ask);
+        let wait = if sent.ticket.is_some() { ATTEMPT_TIMEOUT } else { ATTEMPT_TIMEOUT / 16 };
         self.schedule_native_transfer(index, (wait, wait + wait / 8));
     }
 
@@ -133,25 +136,28 @@ impl Swarm {
         response: CompletedRequest,
     ) -> Result<Option<CompletedRequest>, Violation> {
         let matches = |native_client: &NativeBankClient| {
-            native_client.sent.as_ref().is_some_and(|sent| sent.ticket == Some(response.ticket))
+            native_client
+                .in_flight
+                .as_ref()
+                .is_some_and(|sent| sent.ticket == Some(response.ticket))
         };
         let Some(index) = self.bank.native_clients.iter().position(matches) else {
             return Ok(Some(response));
         };
         match response.answer {
             Some(Answer::Reply(reply)) => {
-                let sent = self.bank.native_clients[index].sent.take();
+                let sent = self.bank.native_clients[index].in_flight.take();
                 if !matches!(reply, kontiki_kv::Reply::Array(_)) {
-                    broken(format!("a native bank client receives {reply:?}"))?;
+                    violation(format!("a native bank client receives {reply:?}"))?;
                 }
-                let entry = sent.and_then(|sent| self.bank.entries.get_mut(&sent.entry));
+                let entry = sent.and_then(|sent| self.bank.transfers.get_mut(&sent.transfer));
                 if let Some(entry) = entry {
-                    entry.answered = Some(response.at);
+                    entry.acknowledged_at = Some(response.at);
                 }
                 self.schedule_native_transfer(index, THINK);
             }
             Some(Answer::Failed(failure @ (Failure::NumberReused | Failure::TooLarge))) => {
-                broken(format!("a native bank client receives {failure:?}"))?;
+                violation(format!("a native bank client receives {failure:?}"))?;
             }
             // A retry with the same request id will reveal the outcome.
             Some(Answer::Failed(_)) | None => self.schedule_native_transfer(index, THINK),

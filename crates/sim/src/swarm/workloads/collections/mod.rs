@@ -17,7 +17,7 @@ use crate::random::Random;
 use crate::reference::order::{self, Found};
 use crate::store_cluster::{Call, ClientId, CompletedCall};
 use crate::swarm::{Alarm, Swarm};
-use requests::{Keys, WAITS_MAX};
+use requests::{BLOCK_MS_MAX, Keys};
 
 /// The number of slots that hold key sets. Other workloads share these slots.
 const SLOTS: usize = 2;
@@ -30,7 +30,7 @@ const STEPS_MAX: u64 = 50_000;
 /// The range of think times between calls.
 const THINK: (Duration, Duration) = (Duration::from_micros(200), Duration::from_millis(120));
 /// The client's reply timeout.
-const TIMEOUT: Duration = Duration::from_millis(WAITS_MAX + 1500);
+const TIMEOUT: Duration = Duration::from_millis(BLOCK_MS_MAX + 1500);
 
 /// The collections workload's clients and histories.
 #[derive(Debug, Default)]
@@ -71,7 +71,7 @@ impl Collections {
         })
     }
 
-    fn note(&mut self, key_set: usize, operation: Operation) {
+    fn record(&mut self, key_set: usize, operation: Operation) {
         let key_set = &mut self.key_sets[key_set];
         key_set.unknown += usize::from(operation.outcome == Outcome::Unknown);
         key_set.operations.push(operation);
@@ -80,12 +80,12 @@ impl Collections {
 
 fn keys(key_set: usize) -> Keys {
     Keys {
-        front: format!("{{r{}}}{key_set}", key_set % SLOTS),
+        prefix: format!("{{r{}}}{key_set}", key_set % SLOTS),
         are_large: key_set / SLOTS % 3 == 1,
     }
 }
 
-fn call_of(request: &Request) -> Call {
+fn to_call(request: &Request) -> Call {
     match request {
         Request::Command(words) => Call::of(vec![words.clone()]),
         Request::Transaction(inner) => {
@@ -96,14 +96,14 @@ fn call_of(request: &Request) -> Call {
 }
 
 impl Swarm {
-    pub(crate) fn make_clients_of_collections(&mut self) {
+    pub(crate) fn make_collection_clients(&mut self) {
         let nodes = self.cluster.node_ids();
         let mut random = Random::new(self.plan.seed ^ 0xc011);
-        for index in 0..self.plan.of_collections {
+        for index in 0..self.plan.collection_clients {
             let id = self.cluster.client(nodes[index % nodes.len()]);
             let random = random.fork();
             self.collections.clients.push(Client { id, random, generation: 0, in_flight: None });
-            self.collection_soon(index);
+            self.schedule_collection_call(index);
         }
     }
 
@@ -111,7 +111,7 @@ impl Swarm {
         self.collections.clients.iter().all(|client| client.in_flight.is_none())
     }
 
-    fn collection_soon(&mut self, index: usize) {
+    fn schedule_collection_call(&mut self, index: usize) {
         let wait = self.collections.clients[index].random.time(THINK.0, THINK.1);
         self.collection_alarm_in(index, wait);
     }
@@ -120,7 +120,7 @@ impl Swarm {
         let client = &mut self.collections.clients[index];
         client.generation += 1;
         let alarm = Alarm::Collection(index, client.generation);
-        self.set(self.cluster.now() + wait, alarm);
+        self.set_alarm(self.cluster.now() + wait, alarm);
     }
 
     /// Handles a client's timer: sends its next call, or times out the current one.
@@ -130,7 +130,7 @@ impl Swarm {
             return;
         }
         if client.in_flight.is_some() {
-            return self.collection_elsewhere(index);
+            return self.reconnect_collection_client(index);
         }
         if !self.is_serving {
             return;
@@ -141,20 +141,20 @@ impl Swarm {
         let unique = self.collections.requests;
         let client = &mut self.collections.clients[index];
         let request = keys(key_set).request(&mut client.random, unique);
-        if !self.cluster.call(client.id, &call_of(&request)) {
-            self.collection_elsewhere(index);
-            return self.collection_soon(index);
+        if !self.cluster.call(client.id, &to_call(&request)) {
+            self.reconnect_collection_client(index);
+            return self.schedule_collection_call(index);
         }
         client.in_flight = Some((key_set, request));
         self.collections.key_sets[key_set].called += 1;
         self.collection_alarm_in(index, TIMEOUT);
     }
 
-    fn collection_elsewhere(&mut self, index: usize) {
+    fn reconnect_collection_client(&mut self, index: usize) {
         let nodes = self.cluster.node_ids();
         let client = &mut self.collections.clients[index];
         let node = client.random.pick(&nodes).copied().unwrap_or(nodes[0]);
-        self.cluster.turn_to(client.id, node);
+        self.cluster.reconnect(client.id, node);
     }
 
     /// Handles a completed call. Returns the call if it belongs to another workload.
@@ -170,22 +170,22 @@ impl Swarm {
             let outcome = Outcome::of(completed.reply().cloned(), completed.at.0 * 1000);
             let call = completed.asked.0 * 1000;
             self.collections
-                .note(key_set, Operation { client: index as u64, request, call, outcome });
+                .record(key_set, Operation { client: index as u64, request, call, outcome });
         }
         if !completed.whole {
-            self.collection_elsewhere(index);
+            self.reconnect_collection_client(index);
         }
-        self.collection_soon(index);
+        self.schedule_collection_call(index);
         None
     }
 
     /// Reads each key set a final time, and checks its history for linearizability.
     pub(crate) fn verify_collections(&mut self, nodes: &[NodeId]) -> Checked {
         for index in 0..self.collections.key_sets.len() {
-            let request = keys(index).all();
+            let request = keys(index).read_all();
             let sent_at = self.cluster.now();
-            let reply = self.ask_finally(nodes[index % nodes.len()], &call_of(&request))?;
-            self.note_last(index, request, sent_at, reply);
+            let reply = self.final_call(nodes[index % nodes.len()], &to_call(&request))?;
+            self.record_final_read(index, request, sent_at, reply);
             let operations = &self.collections.key_sets[index].operations;
             match order::search(operations, STEPS_MAX) {
                 Found::Order => self.linearizable += 1,
@@ -202,9 +202,15 @@ impl Swarm {
         Ok(())
     }
 
-    fn note_last(&mut self, key_set: usize, request: Request, sent_at: Instant, reply: Reply) {
+    fn record_final_read(
+        &mut self,
+        key_set: usize,
+        request: Request,
+        sent_at: Instant,
+        reply: Reply,
+    ) {
         let outcome = Outcome::of(Some(reply), self.cluster.now().0 * 1000);
         let (client, call) = (self.collections.clients.len() as u64, sent_at.0 * 1000);
-        self.collections.note(key_set, Operation { client, request, call, outcome });
+        self.collections.record(key_set, Operation { client, request, call, outcome });
     }
 }

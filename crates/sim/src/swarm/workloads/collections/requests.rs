@@ -10,13 +10,13 @@ use crate::reference::scripts;
 /// The keys of one key set, which share a slot.
 pub(super) struct Keys {
     /// The common key prefix.
-    pub(super) front: String,
+    pub(super) prefix: String,
     /// Whether elements are large enough for a few of them to split a collection into pages.
     pub(super) are_large: bool,
 }
 
 /// The maximum timeout of a blocking command, in milliseconds.
-pub(super) const WAITS_MAX: u64 = 1200;
+pub(super) const BLOCK_MS_MAX: u64 = 1200;
 
 fn words(words: &[&str]) -> Vec<Bytes> {
     words.iter().map(|word| Bytes::copy_from_slice(word.as_bytes())).collect()
@@ -26,11 +26,11 @@ impl Keys {
     /// Returns a full key name: `h` is a hash, `l` and `m` are lists, `s` and `t` sets, `z` a
     /// sorted set and `q` a stream. `x` and `y` may have any type.
     fn key(&self, name: &str) -> String {
-        format!("{}{name}", self.front)
+        format!("{}{name}", self.prefix)
     }
 
     /// Returns a transaction that reads the whole key set.
-    pub(super) fn all(&self) -> Request {
+    pub(super) fn read_all(&self) -> Request {
         let [h, l, m, s, t, z, q, x] =
             ["h", "l", "m", "s", "t", "z", "q", "x"].map(|name| self.key(name));
         Request::Transaction(vec![
@@ -103,7 +103,7 @@ impl Keys {
 
     fn on_list(&self, random: &mut Random, value: &str, key: &str) -> Vec<Bytes> {
         let (key, other) = (self.key(key), self.key("m"));
-        let seconds = format!("{}", random.between(20, WAITS_MAX) as f64 / 1000.0);
+        let seconds = format!("{}", random.between(20, BLOCK_MS_MAX) as f64 / 1000.0);
         match random.below(13) {
             0..3 => words(&["RPUSH", &key, value]),
             3 => words(&["LPUSH", &key, value, &format!("{value}b")]),
@@ -137,7 +137,7 @@ impl Keys {
     fn on_sorted(&self, random: &mut Random, value: &str, key: &str) -> Vec<Bytes> {
         let key = self.key(key);
         let member = format!("w{}", random.below(3));
-        let seconds = format!("{}", random.between(20, WAITS_MAX) as f64 / 1000.0);
+        let seconds = format!("{}", random.between(20, BLOCK_MS_MAX) as f64 / 1000.0);
         match random.below(9) {
             0 => words(&["ZADD", &key, &random.below(9).to_string(), value]),
             1 => words(&["ZADD", &key, &random.below(9).to_string(), &member]),
@@ -156,7 +156,7 @@ impl Keys {
         let id = format!("1-{}", random.below(8));
         let consumer = format!("c{}", random.below(3));
         let max = random.between(1, 3).to_string();
-        let wait = random.between(20, WAITS_MAX).to_string();
+        let wait = random.between(20, BLOCK_MS_MAX).to_string();
         match random.below(14) {
             0..4 => words(&["XADD", &key, "1-*", "job", value]),
             4 => words(&["XGROUP", "CREATE", &key, "g", "0", "MKSTREAM"]),
