@@ -7,7 +7,7 @@
 //! - [`open_log`], [`bootstrap_groups`] and [`Opener`] recover the replicas at startup.
 //! - [`Stage`] owns the state machines. It takes work and collects the outputs in [`Outputs`]. Slow
 //!   work becomes a [`BackgroundJob`], which runs concurrently with the stage.
-//! - [`LogDriver`] wraps the log, and [`run_migration`] executes log requests in order.
+//! - [`LogDriver`] wraps the log, and [`execute_log_requests`] executes log requests in order.
 //! - [`Event`] reports completions, which the event loop delivers to the core.
 //! - [`notes`] stores per-group metadata in the data directory.
 

@@ -30,8 +30,8 @@ pub struct AccessStats {
     pub frequency: u8,
 }
 
-/// A bucket. The upper 24 bits are the access time in seconds since [`AccessTable`] was created, which
-/// wraps after about half a year. The lower 8 bits are the LFU counter.
+/// A bucket. The upper 24 bits are the access time in seconds since [`AccessTable`] was created,
+/// which wraps after about half a year. The lower 8 bits are the LFU counter.
 type Bucket = u32;
 
 const SECONDS_MAX: u64 = (1 << 24) - 1;

@@ -291,8 +291,8 @@ impl<S: Store> Machine<S> {
         self.read_budget = Budget::for_reads(bytes);
     }
 
-    /// Sets whether [`Machine::apply`] leaves garbage collection to [`Machine::run_gc_step`], for drivers
-    /// that schedule it in the background.
+    /// Sets whether [`Machine::apply`] leaves garbage collection to [`Machine::run_gc_step`], for
+    /// drivers that schedule it in the background.
     pub fn defer_gc(&mut self, defers: bool) {
         self.defers_gc = defers;
     }

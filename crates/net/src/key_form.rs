@@ -3,7 +3,8 @@
 use tonic::Request;
 use tonic::metadata::MetadataValue;
 
-/// The metadata entry that marks stored keys. Nodes of earlier releases ignore it, and accept any key.
+/// The metadata entry that marks stored keys. Nodes of earlier releases ignore it, and accept any
+/// key.
 const STORED_KEYS: &str = "kontiki-stored-keys";
 
 /// The encoding of a request's keys.

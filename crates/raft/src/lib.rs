@@ -7,10 +7,10 @@
 //!
 //! # The caller's responsibilities, in order
 //!
-//! 1. **Start.** Bootstrap each voter of a new group once, with [`Raft::bootstrap`]. On every restart,
-//!    load [`Recovered`] from stable storage and call [`Raft::new`]. A replica that is waiting to
-//!    be added to a group also calls `new`, with an empty `Recovered`. Never restart a removed
-//!    replica.
+//! 1. **Start.** Bootstrap each voter of a new group once, with [`Raft::bootstrap`]. On every
+//!    restart, load [`Recovered`] from stable storage and call [`Raft::new`]. A replica that is
+//!    waiting to be added to a group also calls `new`, with an empty `Recovered`. Never restart a
+//!    removed replica.
 //! 2. **Events.** Pass in each event with the current time `now`: [`Raft::receive`],
 //!    [`Raft::propose`], [`Raft::read`], [`Raft::persisted`], and so on. Deliver all queued
 //!    messages first, then call [`Raft::tick`] if [`Raft::next_deadline`] has passed. `now` must be

@@ -67,7 +67,7 @@ impl<P> Default for Recovered<P> {
 impl<P> Recovered<P> {
     /// Returns the state of a bootstrapping voter whose initial configuration is stored outside the
     /// log. No write batch will contain the configuration, whereas
-    /// [`Raft::bootstrap`](crate::Raft::found) includes it in the first batch.
+    /// [`Raft::bootstrap`](crate::Raft::bootstrap) includes it in the first batch.
     pub fn initial(membership: Membership) -> Self {
         let base = Base { membership: Arc::new(membership), ..Base::default() };
         Self { base: Some(base), ..Self::default() }

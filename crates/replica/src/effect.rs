@@ -99,9 +99,9 @@ pub enum Effect {
     /// Execute the reads against a single state that includes all entries emitted so far.
     ///
     /// Reads of a key that has expired by `log_time` but not yet in the log are returned through
-    /// [`Core::retry_expiring_reads`](crate::Core::due), and reads of an unserved slot through
-    /// [`Core::reroute_reads`](crate::Core::barred). Answers for [internal](Caller::is_internal) callers go
-    /// to [`Core::answered`](crate::Core::answered).
+    /// [`Core::retry_expiring_reads`](crate::Core::retry_expiring_reads), and reads of an unserved
+    /// slot through [`Core::reroute_reads`](crate::Core::reroute_reads). Answers for
+    /// [internal](Caller::is_internal) callers go to [`Core::answered`](crate::Core::answered).
     Query {
         /// The group.
         group: GroupId,
@@ -111,7 +111,7 @@ pub enum Effect {
         reads: Vec<PendingRead>,
     },
     /// Execute the writes speculatively ([`kontiki_kv::speculate`]), then call
-    /// [`Core::speculation_finished`](crate::Core::rehearsed).
+    /// [`Core::speculation_finished`](crate::Core::speculation_finished).
     Rehearse {
         /// The group.
         group: GroupId,
@@ -275,7 +275,7 @@ pub enum Effect {
     /// A node was removed from the cluster and is no longer alive. Nothing more will be sent to it.
     Forget(NodeId),
     /// Durably raise the cluster version of the data directory, then call
-    /// [`Core::directory_upgraded`](crate::Core::directory_raised). Repeated until that call.
+    /// [`Core::directory_upgraded`](crate::Core::directory_upgraded). Repeated until that call.
     RaiseDirectory(ClusterVersion),
     /// This node was removed from the cluster. Terminate the process.
     Dismissed,

@@ -52,7 +52,7 @@ mod methods {
 
     use crate::invariants::{Checked, CommitByMajority, Leading, ReadIndex};
     use crate::raft_cluster::RaftCluster;
-    use crate::scenarios::{Load, Registers};
+    use crate::scenarios::{Load, RandomFaults, Registers};
     use crate::store_cluster::{
         AppliedStep, ClientId, CompletedCall, CompletedRequest, StoreCluster,
     };
@@ -91,6 +91,14 @@ mod methods {
         #[deprecated(note = "renamed to `propose_unbatched`")]
         pub fn propose_alone(&mut self, id: NodeId, command: &[u8]) -> Option<LogId> {
             self.propose_unbatched(id, command)
+        }
+    }
+
+    impl RandomFaults {
+        #[doc(hidden)]
+        #[deprecated(note = "renamed to `inject`")]
+        pub fn strike(&self, cluster: &mut StoreCluster) -> Checked {
+            self.inject(cluster)
         }
     }
 

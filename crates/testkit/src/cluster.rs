@@ -55,7 +55,8 @@ impl Node {
     }
 }
 
-/// Waits until `up`, a `kontiki up` process with captured output, prints `ready`. Returns its nodes.
+/// Waits until `up`, a `kontiki up` process with captured output, prints `ready`. Returns its
+/// nodes.
 ///
 /// # Errors
 /// Fails with the end of the log if the process exits first, or after `timeout`.

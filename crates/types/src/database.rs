@@ -35,8 +35,8 @@ pub fn split_key(stored: &[u8]) -> (u8, &[u8]) {
     }
 }
 
-/// Returns whether a client's key is reserved: stored as it is, it would alias a key of another database,
-/// a system key, a page of a collection, or a cursor into one.
+/// Returns whether a client's key is reserved: stored as it is, it would alias a key of another
+/// database, a system key, a page of a collection, or a cursor into one.
 pub fn is_reserved(key: &[u8]) -> bool {
     const LAST_RESERVED: u8 = SYSTEM_DATABASE + 2;
     matches!(key.strip_prefix(&PREFIX), Some([1..=LAST_RESERVED, ..]))

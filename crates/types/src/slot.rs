@@ -1,4 +1,5 @@
-//! Hash slots as in Redis Cluster (<https://redis.io/docs/latest/operate/oss_and_stack/reference/cluster-spec/>).
+//! Hash slots as in Redis Cluster
+//! (<https://redis.io/docs/latest/operate/oss_and_stack/reference/cluster-spec/>).
 
 use core::fmt;
 

@@ -1,6 +1,7 @@
 //! The SplitMix64 generator (Steele, Lea, Flood 2014).
 
-/// A seeded pseudorandom generator that yields the same sequence on every platform. Not for secrets.
+/// A seeded pseudorandom generator that yields the same sequence on every platform. Not for
+/// secrets.
 #[derive(Clone, Copy, Debug)]
 pub struct SplitMix64(u64);
 
@@ -22,7 +23,8 @@ impl SplitMix64 {
         mixed ^ (mixed >> 31)
     }
 
-    /// Returns a number below `limit`, or 0 if `limit` is 0. The modulo bias is negligible for small limits.
+    /// Returns a number below `limit`, or 0 if `limit` is 0. The modulo bias is negligible for
+    /// small limits.
     pub fn below(&mut self, limit: u64) -> u64 {
         self.number() % limit.max(1)
     }

@@ -14,8 +14,8 @@ impl<S: Store> Machine<S> {
     ///
     /// Counts rows of slots that are not owned, rows of old incarnations, migration rows, pages of
     /// deleted collections, and collections with inconsistent pages. Without an active migration,
-    /// the count is 0 once [`Machine::run_gc_step`] has finished and entries have collected the dead
-    /// pages.
+    /// the count is 0 once [`Machine::run_gc_step`] has finished and entries have collected the
+    /// dead pages.
     ///
     /// # Errors
     /// Returns a [`MachineError`] if the state cannot be read.

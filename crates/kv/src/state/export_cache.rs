@@ -2,8 +2,8 @@
 //!
 //! Both can always be read from the store, but cutover leaves no time to scan a slot's rows or its
 //! whole dirty-key table. The source's leader therefore scans the rows in pieces between entries
-//! ([`Machine::advance_checksums`](crate::Machine::tally)), and then follows each change. The cache is
-//! replica-local, and a replica without it reads the store.
+//! ([`Machine::advance_checksums`](crate::Machine::advance_checksums)), and then follows each
+//! change. The cache is replica-local, and a replica without it reads the store.
 //!
 //! When a key changes, its old row is subtracted from the checksum and the key is marked as
 //! pending. Its current row is added when the checksum is needed. A key that the scan has not

@@ -44,8 +44,8 @@ pub(crate) struct Overlay {
     deferred: BTreeSet<Bytes>,
     /// The undo log while a savepoint is set: the original state of each row modified since.
     undo: Option<BTreeMap<Bytes, Saved>>,
-    /// Whether [`Overlay::take_for_update`] saves the row to the undo log, which costs a copy instead of an
-    /// in-place update.
+    /// Whether [`Overlay::take_for_update`] saves the row to the undo log, which costs a copy
+    /// instead of an in-place update.
     saves_borrowed: bool,
     /// The total bytes of the rows written since the last commit.
     bytes_put: u64,

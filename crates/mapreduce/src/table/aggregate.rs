@@ -1,4 +1,4 @@
-//! The aggregation job for a [`PendingRead`].
+//! The aggregation job for a [`Query`].
 //!
 //! The mapper builds a group key from each row's cells and a [`Tally`] from its number, and the
 //! combiner and the reducer merge the tallies. A key starts with a tag byte: [`GROUP_TAG`], or

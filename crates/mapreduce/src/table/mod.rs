@@ -1,7 +1,7 @@
 //! Tabular input (CSV, TSV and JSON Lines) and aggregate queries over it.
 //!
 //! - [`Tables`] detects the layout of each input file, and aligns splits to row boundaries.
-//! - [`ResponseFuture`] is the job that runs a [`PendingRead`], such as a sum grouped by city.
+//! - [`QueryJob`] is the job that runs a [`Query`], such as a sum grouped by city.
 //! - [`Rows`] adapts a row mapper to the mapper API, and [`RowLines`] passes rows to streaming
 //!   commands.
 //!

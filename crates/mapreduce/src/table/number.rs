@@ -2,8 +2,8 @@
 //! `1.2345E+03`.
 //!
 //! Most numbers reveal whether the decimal separator is a point or a comma, but some, such as
-//! `1.234`, are ambiguous. [`parse_cell`] returns both interpretations, and the job picks one after it
-//! has seen all cells.
+//! `1.234`, are ambiguous. [`parse_cell`] returns both interpretations, and the job picks one after
+//! it has seen all cells.
 
 use super::decimal::{Decimal, SCALE_MAX};
 

@@ -123,7 +123,8 @@ pub(crate) struct WriteTracker {
     /// The bytes submitted to the event loop. `pending_bytes` still need a reservation.
     submitted_bytes: usize,
     pending_bytes: usize,
-    /// The earliest start time of the writes completed since the last [`WriteTracker::finish_batch`].
+    /// The earliest start time of the writes completed since the last
+    /// [`WriteTracker::finish_batch`].
     earliest_start: Option<Instant>,
     pub(crate) reservation: Reservation,
 }

@@ -6,8 +6,9 @@
 //! answer:
 //!
 //! - A read is executed again. The connection's later writes still wait for it.
-//! - A write is retried under the same sequence number, and its completion record supplies the reply. The
-//!   connection's low-water mark stays below the write, which keeps the record until the write's deadline.
+//! - A write is retried under the same sequence number, and its completion record supplies the
+//!   reply. The connection's low-water mark stays below the write, which keeps the record until the
+//!   write's deadline.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -2,8 +2,8 @@
 //!
 //! The size of a reply is unknown until the read has been executed, so a read runs only while its
 //! connection has buffer space. Otherwise it is deferred, and resubmitted once the client has
-//! caught up; see [`Outbox::defer_if_full`]. This preserves ordering, because a connection's later writes
-//! wait for its earlier reads.
+//! caught up; see [`Outbox::defer_if_full`]. This preserves ordering, because a connection's later
+//! writes wait for its earlier reads.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -199,7 +199,7 @@ impl Registry {
     }
 
     /// Defers a read whose connection has a full outbox; it is resubmitted as
-    /// [`Input::DeferredReads`](crate::input::Input::Again). Returns any other read.
+    /// [`Input::DeferredReads`](crate::input::Input::DeferredReads). Returns any other read.
     pub(crate) fn defer_if_full(&self, read: PendingRead) -> Option<PendingRead> {
         if !self.is_any_full() || read.caller.is_internal() {
             return Some(read);

@@ -305,7 +305,7 @@ impl EventLoop {
                 }
             }
             Input::TakeView { group, reply } => {
-                self.apply.submit(vec![Work::TakeView { group, reply: reply }], &mut Vec::new());
+                self.apply.submit(vec![Work::TakeView { group, reply }], &mut Vec::new());
             }
             Input::Bootstrap { group, member, initial_state } => {
                 if core.replica(group).is_none() && !core.withheld().any(|other| other == group) {
@@ -316,8 +316,7 @@ impl EventLoop {
             Input::Remove { group, member } => core.remove(group, member),
             Input::ReadState { group, mut look, reply } => {
                 look.set_clock(core.next_timestamp(group));
-                self.apply
-                    .submit(vec![Work::ReadState { group, look, reply: reply }], &mut Vec::new());
+                self.apply.submit(vec![Work::ReadState { group, look, reply }], &mut Vec::new());
             }
             Input::PauseIo => core.pause_background_io(),
             Input::Peer(event) => self.event_log.record_peer_event(event, clock::now()),

@@ -13,7 +13,7 @@ use crate::shared::Shared;
 impl Shared {
     /// Caches the users if they are newer. Closes the connections of deleted users, and of
     /// subscribers who lost channel permissions. See
-    /// [`UserCache::update`](crate::clients::users::KnownUsers::keep) for `replaces`.
+    /// [`UserCache::update`](crate::clients::users::UserCache::update) for `replaces`.
     pub(crate) fn cache_users(&self, users: Users, replaces: Option<u64>) {
         let users = Arc::new(users);
         let Some(previous) = self.users.update(Arc::clone(&users), replaces) else { return };

@@ -3,8 +3,8 @@
 //!
 //! During graceful shutdown, a connection stays open until it has been idle briefly, which happens
 //! soon for clients that know other nodes. A busy connection closes at a command boundary after
-//! [`DRAIN_BUSY_MAX`]. The node half-closes the socket first, so all replies arrive, and commands sent
-//! too late are not executed.
+//! [`DRAIN_BUSY_MAX`]. The node half-closes the socket first, so all replies arrive, and commands
+//! sent too late are not executed.
 //!
 //! Data connections on a cluster port instead close on their next command, without executing it.
 //! The client library then retries on another node and refreshes its slot map. It would not refresh

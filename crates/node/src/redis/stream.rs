@@ -87,7 +87,8 @@ impl ClientStream {
     /// call must start with the unconsumed bytes.
     ///
     /// # Errors
-    /// Returns [`io::ErrorKind::WouldBlock`] if the caller must first wait with [`ClientStream::ready`].
+    /// Returns [`io::ErrorKind::WouldBlock`] if the caller must first wait with
+    /// [`ClientStream::ready`].
     pub(crate) fn try_write(&mut self, output: &[u8]) -> io::Result<usize> {
         match self {
             Self::Plain(stream) => stream.try_write(output),

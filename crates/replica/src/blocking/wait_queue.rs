@@ -5,8 +5,9 @@
 //! clients are woken than there are elements. A client that does not respond in time loses its
 //! reservation and is woken again: its gateway may be down, or the wake-up may have been lost.
 //!
-//! Invariant: every key with blocked clients is being [queried](WaitQueue::begin_query), or was queried
-//! after its last change and had nothing for them, or has as many woken clients as elements.
+//! Invariant: every key with blocked clients is being [queried](WaitQueue::begin_query), or was
+//! queried after its last change and had nothing for them, or has as many woken clients as
+//! elements.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -217,8 +218,8 @@ impl WaitQueue {
         Some(attempts)
     }
 
-    /// Handles the result of a query from [`WaitQueue::begin_query`]. Returns the wake-ups, and whether
-    /// the key must be queried again.
+    /// Handles the result of a query from [`WaitQueue::begin_query`]. Returns the wake-ups, and
+    /// whether the key must be queried again.
     pub(crate) fn finish_query(
         &mut self,
         name: &Bytes,

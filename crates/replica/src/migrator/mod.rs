@@ -2,9 +2,9 @@
 //!
 //! [`source_step`] and [`target_step`] choose a migration's next step from replicated state and the
 //! controller's answers, so the driver needs no durable state. It polls the controller for the
-//! migrations of locally led groups, has the apply stage inspect a group's state ([`Inspection`]), and
-//! executes the steps as exactly-once requests ([`Ask`]). A lost request is reissued after the next
-//! inspection.
+//! migrations of locally led groups, has the apply stage inspect a group's state ([`Inspection`]),
+//! and executes the steps as exactly-once requests ([`Ask`]). A lost request is reissued after the
+//! next inspection.
 //!
 //! - Chunks are pipelined. Each is assumed to have arrived until an answer indicates otherwise; the
 //!   target's progress is then queried.
@@ -128,15 +128,16 @@ pub enum MigratorOutput {
         /// The inspection to run.
         look: Box<Inspection>,
     },
-    /// Throttle writes to these slots for one second ([`Core::throttle`](crate::Core::slow)).
+    /// Throttle writes to these slots for one second ([`Core::throttle`](crate::Core::throttle)).
     Slow {
         /// The source group, which is led here.
         group: GroupId,
         /// The migrating slots.
         slots: SlotSet,
     },
-    /// Ask all nodes to pause background I/O ([`Core::pause_background_io`](crate::Core::hush)), because a cutover
-    /// is imminent or has started.
+    /// Ask all nodes to pause background I/O
+    /// ([`Core::pause_background_io`](crate::Core::pause_background_io)), because a cutover is
+    /// imminent or has started.
     Hush,
     /// A progress report.
     Report(Report),

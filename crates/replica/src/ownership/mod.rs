@@ -10,11 +10,11 @@
 //! Any node can reach the component with ordinary requests:
 //!
 //! - **Commands** are an `Ask::Write` to `Target::Group(group)`, with a `SessionWrite` whose
-//!   command is [`send_command`]`(&call)`. Like a client's write, it is applied exactly once by its client
-//!   id and sequence number. The answer is `Answer::Reply(reply)`, and [`publish_key_events`]`(&reply)` decodes
-//!   it. An operator's request is a `Call::Decide { op }` to [`CONTROLLER`], answered with
-//!   `Told::Decided { reply, .. }`. The request id and deadline make [`kontiki_shard::Session`]
-//!   unnecessary.
+//!   command is [`encode_command`]`(&call)`. Like a client's write, it is applied exactly once by
+//!   its client id and sequence number. The answer is `Answer::Reply(reply)`, and
+//!   [`decode_command_reply`]`(&reply)` decodes it. An operator's request is a
+//!   `Call::Decide { op }` to [`CONTROLLER`], answered with `Told::Decided { reply, .. }`. The
+//!   request id and deadline make [`kontiki_shard::Session`] unnecessary.
 //! - **Queries** are a linearizable `Ask::Read` of [`encode_query`]`(&query)`, decoded with
 //!   [`decode_query_reply`]`(&reply)`.
 //!
@@ -68,7 +68,7 @@ pub fn encode_command(call: &Call) -> Write {
     Write::Steward { call: call.to_bytes().into() }
 }
 
-/// Decodes the reply to a command from [`send_command`].
+/// Decodes the reply to a command from [`encode_command`].
 ///
 /// # Errors
 /// Returns [`OwnershipError`] if the command was rejected or the reply cannot be decoded.

@@ -54,7 +54,7 @@ impl Caller {
 #[derive(Clone, Debug)]
 pub struct Request {
     /// The id under which the answer is passed to
-    /// [`Connection::read_response`](crate::Connection::answer).
+    /// [`Connection::answer`](crate::Connection::answer).
     pub ticket: u64,
     /// The destination.
     pub to: Target,

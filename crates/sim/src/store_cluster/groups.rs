@@ -150,7 +150,8 @@ impl StoreCluster {
         log + self.state_bytes_of(group, node).unwrap_or(0)
     }
 
-    /// Enables or disables the recording of migration steps for [`StoreCluster::take_applied_steps`].
+    /// Enables or disables the recording of migration steps for
+    /// [`StoreCluster::take_applied_steps`].
     pub fn watch_for_steps(&mut self, watch: bool) {
         self.watches_steps = watch;
     }

@@ -10,7 +10,8 @@
 //! - Page contents are a function of the log. The assignment of items to nodes depends only on the
 //!   sequence of changes, not on restarts or on what a replica has in memory.
 //! - A tree updates its pages incrementally only if it derives from the key's current value, which
-//!   the *edition* in its [`PageLocation`] proves. Otherwise it is rewritten under a new generation.
+//!   the *edition* in its [`PageLocation`] proves. Otherwise it is rewritten under a new
+//!   generation.
 //!
 //! See `docs/design/large-collections.md` for the row format.
 

@@ -177,8 +177,9 @@ impl Groups {
         Ok(())
     }
 
-    /// Replays an original or copied-forward entry from a segment index, like [`Groups::append`] but
-    /// without its content. The content is loaded later if needed; see [`Groups::unloaded_frames`].
+    /// Replays an original or copied-forward entry from a segment index, like [`Groups::append`]
+    /// but without its content. The content is loaded later if needed; see
+    /// [`Groups::unloaded_frames`].
     pub(super) fn append_indexed(
         &mut self,
         group: GroupId,
@@ -337,8 +338,8 @@ impl Groups {
         Ok(())
     }
 
-    /// Returns the frame offsets, by segment, of the entries that [`Groups::finish_recovery`] needs and
-    /// that are not loaded yet. Entries covered by `applied` are not needed.
+    /// Returns the frame offsets, by segment, of the entries that [`Groups::finish_recovery`] needs
+    /// and that are not loaded yet. Entries covered by `applied` are not needed.
     pub(super) fn unloaded_frames(&self, applied: &Applied) -> BTreeMap<u64, BTreeSet<u32>> {
         let mut missing: BTreeMap<u64, BTreeSet<u32>> = BTreeMap::new();
         for (id, group) in self.groups.iter() {

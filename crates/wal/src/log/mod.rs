@@ -84,7 +84,8 @@ const BUFFER_MAX: usize = 4 << 20;
 /// The room for further frames in a short segment, which is used when the disk cannot fit a full
 /// one.
 const SHORT_SEGMENT: u64 = 1 << 20;
-/// The last `1 / CRITICAL_RESERVE_DIVISOR` of the reserve is only for votes, no-ops and configurations.
+/// The last `1 / CRITICAL_RESERVE_DIVISOR` of the reserve is only for votes, no-ops and
+/// configurations.
 const CRITICAL_RESERVE_DIVISOR: u64 = 4;
 /// Maximum number of groups created per frame.
 const GROUPS_PER_FRAME_MAX: usize = 256;

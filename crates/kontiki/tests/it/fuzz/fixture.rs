@@ -153,8 +153,8 @@ pub(super) fn protected(address: &str) -> Vec<Reply> {
     all(address, &requests)
 }
 
-/// Returns a checksum of every value, user and library, by name. Leaves out keys that expire within a day of `start`,
-/// since they may do so between two snapshots.
+/// Returns a checksum of every value, user and library, by name. Leaves out keys that expire within
+/// a day of `start`, since they may do so between two snapshots.
 pub(super) fn snapshot(address: &str, start: SystemTime) -> BTreeMap<String, String> {
     let horizon = start.duration_since(SystemTime::UNIX_EPOCH).expect("a clock")
         + Duration::from_secs(86_400);

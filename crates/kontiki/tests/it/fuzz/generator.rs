@@ -34,7 +34,8 @@ pub(super) fn request(
     }
 }
 
-/// Returns whether the request is a CLIENT PAUSE of noticeable length, whose purpose is to stall other clients.
+/// Returns whether the request is a CLIENT PAUSE of noticeable length, whose purpose is to stall
+/// other clients.
 fn pauses_everyone(args: &[Bytes]) -> bool {
     let is_long =
         |millis: &Bytes| String::from_utf8_lossy(millis).parse().is_ok_and(|n: i64| n > 10);
@@ -46,7 +47,8 @@ struct Builder<'a> {
     random: &'a mut Random,
     args: Request,
     bytes: usize,
-    /// How often the last repeatable argument was repeated. Weights and stream IDs must match their keys in number.
+    /// How often the last repeatable argument was repeated. Weights and stream IDs must match their
+    /// keys in number.
     count: Option<usize>,
     /// The position of a `numkeys` that is waiting for its keys.
     numkeys: Option<usize>,
@@ -93,7 +95,8 @@ impl Builder<'_> {
         }
     }
 
-    /// Appends up to `times` copies of what `once` appends, and returns their number. Long runs are identical copies.
+    /// Appends up to `times` copies of what `once` appends, and returns their number. Long runs are
+    /// identical copies.
     fn repeat(&mut self, times: usize, once: impl Fn(&mut Self)) -> usize {
         let start = self.args.len();
         once(self);

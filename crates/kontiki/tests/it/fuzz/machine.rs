@@ -95,7 +95,8 @@ impl Replica {
     }
 }
 
-/// Returns a DUMP payload in a form that ignores the order of a set's members, which RESTORE may change.
+/// Returns a DUMP payload in a form that ignores the order of a set's members, which RESTORE may
+/// change.
 fn comparable(payload: &[u8]) -> Vec<u8> {
     const SET: u8 = 2;
     const CHECKSUM_BYTES: usize = 8;

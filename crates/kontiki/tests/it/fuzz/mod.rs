@@ -1,7 +1,8 @@
 //! A seeded fuzzer for the Redis commands, against three real nodes with three groups.
 //!
-//! Requests are generated from the command table, so a new command is covered without a change here. They are sent
-//! alone, in MULTI, from scripts and functions, and as restricted users. The fuzzer checks that
+//! Requests are generated from the command table, so a new command is covered without a change
+//! here. They are sent alone, in MULTI, from scripts and functions, and as restricted users. The
+//! fuzzer checks that
 //! - no node exits, or uses more than 1.5 times its `memory`;
 //! - every request gets a well-formed reply, and a bystander does not wait for long;
 //! - restricted users neither see nor change protected data;
@@ -63,7 +64,8 @@ struct Case {
     may_block: bool,
 }
 
-/// The source of cases. It deals commands from a shuffled deck, so that even a short run has every command.
+/// The source of cases. It deals commands from a shuffled deck, so that even a short run has every
+/// command.
 struct CaseGenerator {
     random: Random,
     grammars: Vec<Grammar>,
@@ -95,7 +97,8 @@ impl CaseGenerator {
         }
         let (entry, request) = self.next_request(role);
         if entry.name == "publish" && self.random.chance(500) {
-            // Publishing costs little unless there is a pattern to match. RESP3 allows both on one connection.
+            // Publishing costs little unless there is a pattern to match. RESP3 allows both on one
+            // connection.
             let subscribe = vec!["PSUBSCRIBE".into(), values::pattern(&mut self.random)];
             pipeline.extend([words("HELLO 3"), subscribe]);
         }
@@ -115,7 +118,8 @@ impl CaseGenerator {
             2 => {
                 pipeline.push(words("MULTI"));
                 pipeline.extend(vec![request; times]);
-                // AUTH and RESET may legitimately change the user, and DISCARD lets a later command block.
+                // AUTH and RESET may legitimately change the user, and DISCARD lets a later command
+                // block.
                 let ends = |entry: &Entry| {
                     entry.is(Flag::NoAuth) || ["exec", "discard"].contains(&entry.name)
                 };

@@ -24,7 +24,8 @@ fn each_parsed(database: u8, check: impl Fn(&Request, Parsed)) {
     }
 }
 
-/// ACL rules and SELECT act on the keys that the command table finds, so a command must use no others.
+/// ACL rules and SELECT act on the keys that the command table finds, so a command must use no
+/// others.
 #[test]
 fn command_uses_only_declared_keys() {
     each_parsed(3, |request, command| {

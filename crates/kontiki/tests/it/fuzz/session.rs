@@ -16,8 +16,9 @@ pub(super) fn words(line: &str) -> Request {
     line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect()
 }
 
-/// Sends `requests` and QUIT, and returns all replies up to the end of the connection. This needs no knowledge of how
-/// many replies a command has. Fails if the node is silent for `timeout`, or violates the protocol.
+/// Sends `requests` and QUIT, and returns all replies up to the end of the connection. This needs
+/// no knowledge of how many replies a command has. Fails if the node is silent for `timeout`, or
+/// violates the protocol.
 pub(super) fn exchange(
     address: &str,
     requests: &[Request],
@@ -55,7 +56,8 @@ pub(super) fn exchange(
     }
 }
 
-/// Returns one reply for each request; `None` if one is missing, or is an error that a retry can clear.
+/// Returns one reply for each request; `None` if one is missing, or is an error that a retry can
+/// clear.
 pub(super) fn try_all(address: &str, requests: &[Request]) -> Option<Vec<Reply>> {
     let mut replies = exchange(address, requests, TIMEOUT).ok()?;
     replies.pop();

@@ -267,7 +267,8 @@ pub(super) fn pattern(random: &mut Random) -> Bytes {
     }
 }
 
-/// Returns a payload for RESTORE. A damaged one has a valid checksum, so that it reaches the decoder.
+/// Returns a payload for RESTORE. A damaged one has a valid checksum, so that it reaches the
+/// decoder.
 fn payload(is_damaged: bool, random: &mut Random) -> Bytes {
     // A string, a set, a hash, a sorted set, and a list of one plain node.
     let mut body = pick(

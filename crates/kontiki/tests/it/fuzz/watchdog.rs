@@ -81,7 +81,8 @@ impl Watchdog {
         })
     }
 
-    /// Reports a node that has exited. Kills and reports one above 1.5 times its `memory`, as a container would.
+    /// Reports a node that has exited. Kills and reports one above 1.5 times its `memory`, as a
+    /// container would.
     fn check_nodes(&self, cluster: &Cluster) -> bool {
         for (index, node) in cluster.nodes.iter().enumerate() {
             let Some(mib) = procfs::peak_rss_bytes(node.pid).map(|bytes| bytes >> 20) else {
@@ -98,7 +99,8 @@ impl Watchdog {
         true
     }
 
-    /// Writes and reads keys of all groups through all nodes until `is_done`, and reports waits beyond `wait_max`.
+    /// Writes and reads keys of all groups through all nodes until `is_done`, and reports waits
+    /// beyond `wait_max`.
     pub(super) fn run_bystander(
         &self,
         cluster: &Cluster,

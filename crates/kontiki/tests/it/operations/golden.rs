@@ -139,7 +139,8 @@ const AFTER_RESTART: [&str; 9] = [
     "HSET hash field other",
 ];
 
-/// Writes collections that are stored in pages, and a key that only scripts of version 2 could write.
+/// Writes collections that are stored in pages, and a key that only scripts of version 2 could
+/// write.
 const LARGE: &str = "
     for at = 1, 600 do
         redis.call('HSET', 'large:hash', at, string.rep('v', 30))

@@ -18,8 +18,8 @@ fn restart(cluster: &Cluster, dir: &Path, index: usize) -> Process {
     Process::spawn(command.stdout(Stdio::null())).expect("spawn the process")
 }
 
-/// Sends a signal to a node, and waits until both ports are closed. A dying process resets connections
-/// to a port that is still open.
+/// Sends a signal to a node, and waits until both ports are closed. A dying process resets
+/// connections to a port that is still open.
 fn stop(cluster: &Cluster, index: usize, signal: &str) {
     let node = &cluster.nodes[index];
     node.signal(signal);

@@ -1,4 +1,5 @@
-//! Scripts under contention: they are executed speculatively, and only the run that commits may be observable.
+//! Scripts under contention: they are executed speculatively, and only the run that commits may be
+//! observable.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -64,7 +65,8 @@ fn retried_script_publishes_and_counts_once() {
     subscriber.text(&["SUBSCRIBE", "news"]);
     let is_done = AtomicBool::new(false);
     let mut replies: Vec<String> = thread::scope(|scope| {
-        // Keeps the script's key locked most of the time. Bounded, so that the scripts cannot starve.
+        // Keeps the script's key locked most of the time. Bounded, so that the scripts cannot
+        // starve.
         scope.spawn(|| {
             let mut client = cluster.client(2);
             for _ in (0..200).take_while(|_| !is_done.load(Ordering::Relaxed)) {

@@ -98,8 +98,8 @@ impl S3Middleware {
         Ok(HttpResponse::from_parts(head, escape_listing(&list).into()))
     }
 
-    /// Makes `error` non-retryable if the service has never responded and `FIRST_CONTACT_TIMEOUT` has
-    /// elapsed.
+    /// Makes `error` non-retryable if the service has never responded and `FIRST_CONTACT_TIMEOUT`
+    /// has elapsed.
     fn limit_first_contact(&self, error: HttpError) -> HttpError {
         let since = self.first_failure.get_or_init(Instant::now);
         if self.has_responded.load(Relaxed) || since.elapsed() < FIRST_CONTACT_TIMEOUT {

@@ -172,7 +172,8 @@ impl Connection {
         }
     }
 
-    /// Rejects an `EXEC` with the error `reason`. Like any reply to `EXEC`, this ends the transaction.
+    /// Rejects an `EXEC` with the error `reason`. Like any reply to `EXEC`, this ends the
+    /// transaction.
     pub(crate) fn abort_exec(&mut self, reason: &Reply) -> Step {
         self.accounting.mark_rejected();
         self.discard_transaction();

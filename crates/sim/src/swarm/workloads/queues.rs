@@ -5,7 +5,7 @@
 //! - No job is delivered twice, and no job is delivered that was never pushed.
 //! - Every job is delivered or still queued, unless it was in a reply that was lost.
 //! - A pop times out only if the list was empty at some point while the worker was blocked.
-//! - Without faults, a blocked worker receives an available job within [`BLOCK_MS_MAX`].
+//! - Without faults, a blocked worker receives an available job within [`DELIVERY_TIMEOUT`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -78,8 +78,9 @@ pub(super) struct Child<T> {
     pub(super) rank: Rank,
 }
 
-/// The rank of a subtree's first item ([`TreeItem::rank`]), cached in the parent so that searches need
-/// not chase pointers. It is filled in lazily, because pages don't store their children's ranks.
+/// The rank of a subtree's first item ([`TreeItem::rank`]), cached in the parent so that searches
+/// need not chase pointers. It is filled in lazily, because pages don't store their children's
+/// ranks.
 #[derive(Debug)]
 pub(super) struct Rank(AtomicU64);
 

@@ -278,7 +278,8 @@ pub fn split_reply(response: Reply) -> Result<(Reply, Users), Reply> {
     Ok((reply, users.unwrap_or_default()))
 }
 
-/// Works like [`split_reply`], but skips parsing and returns `None` if the users are the `known` ones.
+/// Works like [`split_reply`], but skips parsing and returns `None` if the users are the `known`
+/// ones.
 ///
 /// # Errors
 /// The reply itself, if it contains no users; [`UNREADABLE`] if they cannot be parsed.
