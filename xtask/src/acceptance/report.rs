@@ -18,7 +18,8 @@ pub enum Outcome {
     Skipped,
 }
 
-/// The result of one item. Each item has its own commit, date and machine, since a run may try a single item.
+/// The result of one item. Each item has its own commit, date and machine, since a run may try a
+/// single item.
 #[derive(Serialize, Deserialize)]
 pub struct Entry {
     pub item: String,

@@ -68,8 +68,8 @@ pub fn build(root: &Path) -> Result<bool> {
     examples::check(root, &target)
 }
 
-/// Unpacks the files of a release, and changes the manifests so that its build shares the target directory and the
-/// compiled dependencies of `cargo test --workspace`.
+/// Unpacks the files of a release, and changes the manifests so that its build shares the target
+/// directory and the compiled dependencies of `cargo test --workspace`.
 fn source(root: &Path, target: &Path, release: &Release) -> Result<PathBuf> {
     let Release { commit, version, .. } = *release;
     let source = target.join("released/source");

@@ -3,7 +3,7 @@
 //! rustc's `unused_crate_dependencies` does not fit: it judges each target separately, so every
 //! test and example reports the package's other dependencies. It also ignores the workspace table.
 
-use super::Finding;
+use super::{Finding, modules};
 use crate::tree::Tree;
 use std::collections::BTreeSet;
 use toml::{Table, Value};
@@ -49,11 +49,14 @@ fn workspace_dependencies(tree: &Tree) -> Vec<String> {
     keys.filter(|key| !key.starts_with("kontiki-")).cloned().collect()
 }
 
-/// Returns the distinct tokens in a package's Rust sources.
+/// Returns the distinct tokens in a package's Rust sources, including those that it reaches by
+/// `#[path]`.
 fn tokens<'a>(tree: &'a Tree, dir: &str) -> BTreeSet<&'a str> {
-    let files = tree
-        .rust()
-        .filter(|(path, _)| path.strip_prefix(dir).is_some_and(|rest| rest.starts_with('/')));
+    let included = modules::reachable_files(tree, dir);
+    let files = tree.rust().filter(|(path, _)| {
+        path.strip_prefix(dir).is_some_and(|rest| rest.starts_with('/'))
+            || included.contains_key(*path)
+    });
     let sources = files.filter_map(|(path, _)| tree.source(path));
     sources.flat_map(|source| &source.tokens).map(|token| token.text).collect()
 }
