@@ -288,6 +288,8 @@ impl Connection {
 
     /// Encodes the ready replies at the front of the queue, and reports their commands to the node.
     pub(crate) fn flush(&mut self, host: Option<&dyn Host>) {
+        // Every command and every answer ends here, whichever way it changed the watched keys.
+        self.client.description_mut().watched = self.multi.watched_count();
         self.multi.release_memory();
         while let Some(front) = self.queue.front_mut() {
             if let Some(host) = host {

@@ -451,3 +451,18 @@ fn aborted_exec_rolls_back_select() {
         assert!(client.send("GET k"));
     }
 }
+
+#[test]
+fn description_tracks_watched_keys() {
+    for release in [&["UNWATCH"][..], &["RESET"], &["MULTI", "DISCARD"], &["MULTI", "EXEC"]] {
+        let mut client = Client::new();
+        client.send("WATCH a b");
+        let versions = Reply::Array(vec![Reply::Integer(1), Reply::Integer(2)]);
+        client.answer(client.requests[0].ticket, versions);
+        assert_eq!(client.connection.description().watched, 2);
+        for command in release {
+            client.send(command);
+        }
+        assert_eq!(client.connection.description().watched, 0, "after {release:?}");
+    }
+}

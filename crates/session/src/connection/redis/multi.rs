@@ -195,8 +195,6 @@ impl Connection {
     /// Stores the versions read by a `WATCH`, and returns its reply.
     pub(crate) fn on_watch_reply(&mut self, keys: &[Bytes], reply: Reply) -> Reply {
         let Reply::Array(versions) = reply else { return reply };
-        let refusal = self.multi.watch(keys, versions, self.limits.entry_bytes);
-        self.client.description_mut().watched = self.multi.watched_count();
-        refusal.unwrap_or(Reply::Ok)
+        self.multi.watch(keys, versions, self.limits.entry_bytes).unwrap_or(Reply::Ok)
     }
 }
