@@ -74,7 +74,8 @@ fn full_store_accepts_writes_that_need_no_memory() {
     };
     for node in 0..3 {
         let mut client = cluster.client(node);
-        let grows = ["RPUSH", "a", "z"];
+        // The write may still succeed while the new limit spreads, so it must not touch `a`.
+        let grows = ["RPUSH", "c", "z"];
         until("a rejection", || is_rejected(&mut client, &grows).then_some(()));
         assert!(is_rejected(&mut client, &["EVAL", "return redis.call('SET', 'n', 1)", "1", "n"]));
         client.text(&["MULTI"]);
