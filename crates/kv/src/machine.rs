@@ -5,6 +5,7 @@ mod consistency_check;
 mod counts;
 mod effects;
 mod evict;
+mod legacy;
 mod offload;
 mod savepoint;
 mod two_phase_commit;

@@ -10,8 +10,8 @@ use kontiki_commands::budget::{Budget, Scope, Usage, logical_bytes, reply_weight
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{LogTime, Slot};
 
-use super::Machine;
 use super::write::Completed;
+use super::{Machine, legacy};
 use crate::ownership::Closed;
 use crate::state::delta_log::free_reply;
 use crate::txn::TxnCounts;
@@ -79,7 +79,7 @@ impl<S: Store> Machine<S> {
             return self.txns.unresolved_slot().map(lock_wait);
         }
         let mut locked = None;
-        write.each_key(&mut |key| {
+        legacy::each_checked_key(write, self.cluster_version, &mut |key| {
             if locked.is_none() && self.txns.is_locked(key, own_txn) {
                 locked = Some(Slot::of(key));
             }

@@ -247,7 +247,7 @@ fn validate_keys(write: &Write, cluster_version: ClusterVersion) -> Option<Reply
     let is_legacy = cluster_version < ClusterVersion::THIRD;
     let bytes_max = if is_legacy { KEY_BYTES_MAX } else { STORED_KEY_BYTES_MAX };
     let (mut longest, mut is_page_key) = (0, false);
-    write.each_key(&mut |key| {
+    super::legacy::each_checked_key(write, cluster_version, &mut |key| {
         longest = longest.max(if is_legacy { key.len() } else { split_key(key).1.len() });
         is_page_key |= PageKey::is_page_key(key);
     });

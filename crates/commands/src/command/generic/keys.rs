@@ -103,7 +103,7 @@ const MOVE: Entry = Entry::new("move", 3, Group::Generic, "1.0.0")
 
 command! {
     /// MOVE: renames `from` to `to`, which is in the same slot.
-    write 151 since SECOND long: Move [from] { from: Bytes, to: Bytes }
+    write 151 since SECOND long: Move [from, to] { from: Bytes, to: Bytes }
 }
 
 impl WriteCommand for Move {

@@ -1,5 +1,5 @@
 use bytes::Bytes;
-use kontiki_types::{SYSTEM_DATABASE, split_key};
+use kontiki_types::split_key;
 
 use super::*;
 use crate::command::framework::declare::{WriteCommand, command};
@@ -214,7 +214,8 @@ fn key_specs_match_command_keys() {
         let spec_keys =
             if entry.key_specs.is_empty() { Vec::new() } else { keys_of(&request).unwrap() };
         let mut keys = command.keys();
-        keys.retain(|key| split_key(key).0 != SYSTEM_DATABASE);
+        // Key specifications omit system keys, and the destination of `MOVE`.
+        keys.retain(|key| split_key(key).0 == 0);
         assert_eq!(keys, spec_keys, "{name}");
         // Whether a script writes is not known in advance.
         let may_write = entry.is(Flag::Write) || entry.group == Group::Scripting;
