@@ -14,10 +14,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Args;
 use kontiki_sim::labs::{LABS, Lab};
-use kontiki_sim::mapreduce_cluster::SCENARIOS;
 use kontiki_sim::raft_cluster::speed;
 use kontiki_sim::swarm::{self, Report, Summary, SwarmConfig};
 use kontiki_sim::timeline;
+use kontiki_sim::{mapreduce_cluster, oracle};
 use kontiki_types::injection::{InjectedBug, PLANTABLE};
 
 /// The default scenario.
@@ -153,7 +153,7 @@ pub(crate) fn run(args: &SimArgs) -> Result<()> {
 
 /// Returns all scenarios except the swarms.
 fn scenarios() -> impl Iterator<Item = &'static Lab> {
-    LABS.iter().chain(SCENARIOS)
+    LABS.iter().chain(mapreduce_cluster::SCENARIOS).chain(oracle::SCENARIOS)
 }
 
 fn run_cores(seed: u64) -> Result<()> {

@@ -9,6 +9,7 @@
 //! - [`scenarios`]: targeted fault scenarios and their final checks.
 //! - [`mapreduce_cluster`]: a MapReduce coordinator and its workers.
 //! - [`swarm`]: swarm testing of complete nodes, with a random mix of faults for each seed.
+//! - [`oracle`]: generated concurrent programs, checked against one unsharded state machine.
 //! - [`history`], [`linearizability`]: client histories, and the linearizability checker for
 //!   strings.
 //! - [`mod@reference`]: a linearizability checker for all data types, based on a reference model.
@@ -28,6 +29,7 @@ pub mod labs;
 pub mod linearizability;
 pub mod mapreduce_cluster;
 pub mod network;
+pub mod oracle;
 pub mod raft_cluster;
 pub mod random;
 pub mod reference;

@@ -6,6 +6,7 @@ mod consistency_check;
 mod labs;
 mod linearizability;
 mod mapreduce;
+mod oracle;
 mod power_loss;
 mod store;
 mod swarm;

@@ -1,0 +1,323 @@
+//! The driver of an episode: setup, rounds of concurrent programs, recovery and the final reads.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kontiki_replica::ownership::{self, CONTROLLER};
+use kontiki_replica::{Ask, Target};
+use kontiki_resp::Reply;
+use kontiki_shard::Op;
+use kontiki_types::{ClientId as Session, LogTime, NodeId, Seq, Slot};
+
+use super::history::{History, Operation};
+use super::keyspace::DATABASES;
+use super::program::{self, Command, Container, Generator, Unit};
+use super::{Feature, model};
+use crate::invariants::{Checked, Violation};
+use crate::random::Random;
+use crate::scenarios::RandomFaults;
+use crate::store_cluster::{Call, ClientId, CompletedCall, StoreCluster};
+use crate::swarm::session_write;
+
+/// The injected faults. A majority of wrong wall clocks would legitimately expire keys.
+const FAULTS: RandomFaults = RandomFaults { clocks: false, ..RandomFaults::all() };
+/// The number of rounds per episode.
+const ROUNDS: u64 = 6;
+/// The maximum gap between the calls of a round. It is shorter than a call, so that they overlap.
+const CALL_GAP: Duration = Duration::from_micros(1500);
+/// The number of clients in a burst of contention.
+const BURST_CLIENTS: usize = 50;
+/// The maximum duration of a fault.
+const FAULT_MAX: Duration = Duration::from_secs(3);
+/// The time limit for a call once all faults have healed.
+const CALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// The time after which a failed write can no longer take effect. It exceeds the request timeout.
+const SETTLE_TIME: Duration = Duration::from_secs(7);
+/// The size of a clock jump. It exceeds every relative expiry time in the templates.
+const CLOCK_JUMP_MS: i64 = 1_000_000;
+
+/// A cluster, and the state that outlives its episodes.
+pub(super) struct Driver {
+    cluster: StoreCluster,
+    /// The sequence number of the last request to the controller.
+    controller_seq: u64,
+    payload: Bytes,
+}
+
+impl Driver {
+    /// Loads the scripts. It does not wait for an election, so start-up is tested too.
+    ///
+    /// # Errors
+    /// A request fails.
+    pub(super) fn new(cluster: StoreCluster) -> Result<Self, Violation> {
+        let mut driver = Self { cluster, controller_seq: 0, payload: model::string_payload() };
+        for command in program::load_scripts() {
+            driver.execute(&command)?;
+        }
+        Ok(driver)
+    }
+
+    /// Runs an episode on an empty store, and returns its history.
+    ///
+    /// # Errors
+    /// A request fails without a fault, or an invariant of the cluster is violated.
+    pub(super) fn run_episode(
+        &mut self,
+        features: BTreeSet<Feature>,
+        random: Random,
+    ) -> Result<History, Violation> {
+        let generator = Generator::new(features, self.payload.clone(), random);
+        if generator.has(Feature::ClockSkew) {
+            self.skew_log_times(&generator.keyspace.names()[0])?;
+        }
+        self.execute(&Command::new(&["FLUSHALL"]))?;
+        let history = History {
+            keyspace: generator.keyspace.clone(),
+            deadline: None,
+            allows_spurious_aborts: [Feature::Expiry, Feature::Migration, Feature::Faults]
+                .iter()
+                .any(|feature| generator.has(*feature)),
+            operations: Vec::new(),
+        };
+        let (in_flight, is_faulty) = (Vec::new(), false);
+        Episode { driver: self, generator, history, in_flight, is_faulty }.run()
+    }
+
+    /// Advances the log time of the group that owns `key`, by writing while all clocks are ahead.
+    fn skew_log_times(&mut self, key: &str) -> Checked {
+        // Leaders need a moment to sample the other nodes' clocks.
+        const SAMPLING: Duration = Duration::from_secs(3);
+        for offset_ms in [CLOCK_JUMP_MS, 0] {
+            for node in self.cluster.node_ids() {
+                self.cluster.set_wall_clock(node, offset_ms);
+            }
+            self.cluster.run(SAMPLING)?;
+            self.execute(&Command::new(&["SET", key, "0"]))?;
+        }
+        Ok(())
+    }
+
+    /// Executes a command outside the history, in a healthy cluster.
+    fn execute(&mut self, command: &Command) -> Checked {
+        let client = self.connect();
+        let call = self.call(client, vec![command.0.clone()])?;
+        self.disconnect(client);
+        match call.reply() {
+            None | Some(Reply::Error(_)) => {
+                let message = format!("{command} gets {:?}", call.reply());
+                Err(Violation::new("No request fails without a fault", message))
+            }
+            Some(_) => Ok(()),
+        }
+    }
+
+    /// Sends requests, and waits for their replies. No other call may be in flight.
+    fn call(
+        &mut self,
+        client: ClientId,
+        requests: Vec<Vec<Bytes>>,
+    ) -> Result<CompletedCall, Violation> {
+        self.cluster.call(client, &Call::of(requests));
+        self.wait(&[client], CALL_TIMEOUT)?;
+        let call = self.cluster.take_completed().pop();
+        call.ok_or_else(|| Violation::new("Liveness", "a request gets no reply"))
+    }
+
+    /// Waits until the clients are idle, and returns whether they are.
+    fn wait(&mut self, clients: &[ClientId], timeout: Duration) -> Result<bool, Violation> {
+        let end = self.cluster.now() + timeout;
+        self.cluster.run_until(end, |cluster| clients.iter().all(|&it| cluster.is_idle(it)))
+    }
+
+    fn connect(&mut self) -> ClientId {
+        let nodes = self.cluster.running();
+        let node = self.cluster.random().pick(&nodes).copied().unwrap_or(NodeId(1));
+        self.cluster.client(node)
+    }
+
+    fn disconnect(&mut self, client: ClientId) {
+        self.cluster.reconnect(client, NodeId(1));
+    }
+
+    /// Asks the controller to migrate the slot of `key` to another group.
+    fn migrate(&mut self, key: &str) {
+        let slot = Slot::of(key.as_bytes());
+        let Some(configuration) = self.cluster.configuration() else { return };
+        let Some(leader) = self.cluster.leader_of(CONTROLLER) else { return };
+        let groups = configuration.groups().map(|(group, _)| group);
+        let others: Vec<_> = groups.filter(|&it| configuration.owner(slot) != Some(it)).collect();
+        let Some(&target) = self.cluster.random().pick(&others) else { return };
+        let op = Op::Plan { at: None, parts: vec![([slot].into_iter().collect(), target)] };
+        let write = ownership::encode_command(&kontiki_shard::Call::Decide { op });
+        let now = self.cluster.log_time_in(CONTROLLER, leader).unwrap_or_default();
+        self.controller_seq += 1;
+        let write = session_write(&write, Session::default(), Seq(self.controller_seq), now);
+        self.cluster.request_to(Target::Group(CONTROLLER), leader, Ask::Write(write));
+    }
+}
+
+struct Episode<'a> {
+    driver: &'a mut Driver,
+    generator: Generator,
+    history: History,
+    /// The programs that are waiting for their replies.
+    in_flight: Vec<(ClientId, Vec<Unit>)>,
+    /// Whether a fault has occurred, from which the cluster may not have recovered yet.
+    is_faulty: bool,
+}
+
+impl Episode<'_> {
+    fn run(mut self) -> Result<History, Violation> {
+        let setup = self.generator.setup();
+        self.run_serially(0, setup)?;
+        if self.generator.has(Feature::Contention) && self.generator.random.chance(300) {
+            self.run_burst()?;
+        }
+        if self.generator.has(Feature::Expiry) {
+            self.set_deadline()?;
+        }
+        let faulty_round = self.generator.random.below(ROUNDS);
+        for round in 0..ROUNDS {
+            self.run_round(self.generator.has(Feature::Faults) && round == faulty_round)?;
+            // Every unknown outcome doubles the search.
+            if self.history.operations.iter().any(Operation::is_optional) {
+                break;
+            }
+        }
+        if self.is_faulty {
+            self.driver.cluster.run(SETTLE_TIME)?;
+            self.is_faulty = false;
+        }
+        (0..DATABASES).try_for_each(|database| self.read_all_keys(database))?;
+        self.driver.cluster.take_responses();
+        Ok(self.history)
+    }
+
+    /// Gives some keys a deadline that passes during the rounds.
+    fn set_deadline(&mut self) -> Checked {
+        let cluster = &self.driver.cluster;
+        let now = cluster.running().into_iter().filter_map(|node| cluster.log_time_of(node)).max();
+        let deadline = LogTime(now.unwrap_or_default().0 + self.generator.random.between(10, 80));
+        (self.generator.deadline, self.history.deadline) = (Some(deadline), Some(deadline));
+        let commands = self.generator.set_deadlines();
+        self.run_serially(0, commands)
+    }
+
+    fn run_round(&mut self, injects_faults: bool) -> Checked {
+        if self.generator.has(Feature::Migration) && self.generator.random.chance(400) {
+            let key = self.generator.random.pick(self.history.keyspace.names());
+            self.driver.migrate(key.expect("there are keys"));
+            self.idle(Duration::from_millis(30))?;
+        }
+        self.is_faulty |= injects_faults;
+        let (clients_max, units_max) = if self.is_faulty { (3, 2) } else { (4, 4) };
+        for _ in 0..self.generator.random.between(2, clients_max) {
+            let program = self.generator.program(units_max);
+            self.send(program);
+            self.idle(CALL_GAP)?;
+            if injects_faults {
+                FAULTS.inject(&mut self.driver.cluster)?;
+                FAULTS.inject(&mut self.driver.cluster)?;
+            }
+        }
+        if injects_faults {
+            self.idle(FAULT_MAX)?;
+            FAULTS.stop(&mut self.driver.cluster)?;
+        }
+        self.collect()
+    }
+
+    /// Runs many transactions on the same two counters at once.
+    fn run_burst(&mut self) -> Checked {
+        let keys = self.history.keyspace.strings()[..2].to_vec();
+        self.run_serially(0, keys.iter().map(|key| Command::new(&["SET", key, "0"])).collect())?;
+        let commands = keys.iter().map(|key| Command::new(&["INCR", key])).collect();
+        let unit = Unit { container: Container::Multi { watched: 0 }, commands };
+        (0..BURST_CLIENTS).for_each(|_| self.send(vec![unit.clone()]));
+        self.collect()
+    }
+
+    /// Reads every key with the commands for its type.
+    fn read_all_keys(&mut self, database: u8) -> Checked {
+        let names = self.history.keyspace.names().to_vec();
+        let types = names.iter().map(|key| Command::new(&["TYPE", key])).collect();
+        let types = self.run_pipeline(database, types)?;
+        let mut reads = Vec::new();
+        for (key, kind) in names.iter().zip(types) {
+            let Reply::Simple(kind) = kind else { continue };
+            let commands: &[&[&str]] = match &kind[..] {
+                b"string" => &[&["GET", key]],
+                b"list" => &[&["LRANGE", key, "0", "-1"]],
+                b"set" => &[&["SMEMBERS", key]],
+                b"zset" => &[&["ZRANGE", key, "0", "-1", "WITHSCORES"]],
+                b"hash" => &[&["HGETALL", key]],
+                b"stream" => &[
+                    &["XRANGE", key, "-", "+"],
+                    &["XINFO", "GROUPS", key],
+                    &["XPENDING", key, "g"],
+                ],
+                _ => continue,
+            };
+            reads.extend(commands.iter().map(|words| Command::new(words)));
+            reads.push(Command::new(&["PTTL", key]));
+        }
+        self.run_pipeline(database, reads).map(drop)
+    }
+
+    /// Runs commands one after the other, which leaves the search a single order to check.
+    fn run_serially(&mut self, database: u8, commands: Vec<Command>) -> Checked {
+        commands.into_iter().try_for_each(|it| self.run_pipeline(database, vec![it]).map(drop))
+    }
+
+    /// Runs a pipeline while no other call is in flight, and returns its replies.
+    fn run_pipeline(
+        &mut self,
+        database: u8,
+        commands: Vec<Command>,
+    ) -> Result<Vec<Reply>, Violation> {
+        if commands.is_empty() {
+            return Ok(Vec::new());
+        }
+        let client = self.driver.connect();
+        if database > 0 {
+            self.driver.call(client, vec![Command::new(&["SELECT", &database.to_string()]).0])?;
+        }
+        let call = self.driver.call(client, commands.iter().map(|it| it.0.clone()).collect())?;
+        self.driver.disconnect(client);
+        let program: Vec<_> = commands.into_iter().map(Unit::plain).collect();
+        self.history.record(&program, database, &call, self.is_faulty)?;
+        Ok(call.replies)
+    }
+
+    /// Sends a program on a new connection.
+    fn send(&mut self, program: Vec<Unit>) {
+        let client = self.driver.connect();
+        let requests = program.iter().flat_map(|unit| unit.requests(&self.history.keyspace));
+        if self.driver.cluster.call(client, &Call::of(requests.collect())) {
+            self.in_flight.push((client, program));
+        }
+    }
+
+    /// Waits for the programs in flight, and records them.
+    fn collect(&mut self) -> Checked {
+        let programs = std::mem::take(&mut self.in_flight);
+        let clients: Vec<_> = programs.iter().map(|(client, _)| *client).collect();
+        self.driver.wait(&clients, CALL_TIMEOUT)?;
+        let calls = self.driver.cluster.take_completed();
+        for (client, program) in programs {
+            let Some(call) = calls.iter().find(|call| call.client == client) else {
+                return Err(Violation::new("Liveness", format!("{program:?} gets no reply")));
+            };
+            self.driver.disconnect(client);
+            self.history.record(&program, 0, call, self.is_faulty)?;
+        }
+        Ok(())
+    }
+
+    /// Lets a random time of at most `max` pass.
+    fn idle(&mut self, max: Duration) -> Checked {
+        let time = self.generator.random.time(Duration::ZERO, max);
+        self.driver.cluster.run(time)
+    }
+}

@@ -1,0 +1,176 @@
+//! The serializability oracle: a store of any number of groups must behave like one Redis.
+//!
+//! A run is a sequence of *episodes*. In each, a few clients run generated programs on six keys,
+//! concurrently and possibly under faults. The oracle then searches for a serial order that respects
+//! real time, and in which a single unsharded state machine returns every reply that the clients
+//! received. An episode ends by reading all keys, so the search also checks the final state.
+//!
+//! - `templates` and `program` generate commands, and wrap them in pipelines, `MULTI`, `WATCH`,
+//!   scripts and functions.
+//! - `episode` runs the programs, and injects faults and slot migrations.
+//! - `history` turns calls into atomic operations, and checks that errors are truthful.
+//! - `model` executes an operation directly: without Lua, batching, speculation or locks.
+//! - `search` finds the order.
+//!
+//! The oracle observes only requests and replies, so it does not depend on the commit protocol.
+//!
+//! Not covered: pub/sub and keyspace notifications, eviction, and mixed cluster versions. The
+//! results of plain `DBSIZE`, `SCAN` and `RANDOMKEY` are not checked.
+
+mod episode;
+mod history;
+mod keyspace;
+mod model;
+mod program;
+mod replies;
+mod search;
+mod templates;
+
+use std::collections::BTreeSet;
+
+use kontiki_types::ClusterVersion;
+
+use crate::invariants::Violation;
+use crate::labs::Lab;
+use crate::random::Random;
+use crate::store_cluster::{StoreCluster, StoreConfig};
+
+/// The number of episodes per seed.
+const EPISODES: u64 = 6;
+
+/// An optional ingredient of a run. Single commands, `MULTI` and scripts that declare their keys
+/// are always generated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Feature {
+    /// Several requests in flight on one connection.
+    Pipelines,
+    /// `WATCH` before `MULTI`.
+    Watch,
+    /// Blocking commands with a short timeout.
+    Blocking,
+    /// Blocking commands that wait on several keys, of which the first with data must win.
+    BlockingOnSeveralKeys,
+    /// Collections that are large enough to be stored in pages.
+    PagedValues,
+    /// Scripts that access keys without declaring them.
+    UndeclaredKeys,
+    /// `SORT` with `BY` or `GET` patterns.
+    SortPatterns,
+    /// `FLUSHALL`, `FLUSHDB` and `SWAPDB` as plain commands.
+    KeyspaceWrites,
+    /// Whole-keyspace commands inside `MULTI` and scripts.
+    KeyspaceInTransactions,
+    /// Keys that share a deadline, which passes during the episode.
+    Expiry,
+    /// Clocks that jump ahead and back between episodes, so that log times differ by group.
+    ClockSkew,
+    /// Bursts of transactions from many clients on the same keys.
+    Contention,
+    /// Migrations of the keys' slots.
+    Migration,
+    /// Crashes, partitions, pauses and an unreliable network.
+    Faults,
+}
+
+impl Feature {
+    /// All features.
+    pub const ALL: [Self; 14] = [
+        Self::Pipelines,
+        Self::Watch,
+        Self::Blocking,
+        Self::BlockingOnSeveralKeys,
+        Self::PagedValues,
+        Self::UndeclaredKeys,
+        Self::SortPatterns,
+        Self::KeyspaceWrites,
+        Self::KeyspaceInTransactions,
+        Self::Expiry,
+        Self::ClockSkew,
+        Self::Contention,
+        Self::Migration,
+        Self::Faults,
+    ];
+}
+
+/// The store under test, and the features that a run may use.
+#[derive(Clone, Debug)]
+pub struct OracleConfig {
+    /// The number of data groups. 1 is an unsharded store.
+    pub groups: u32,
+    /// The highest cluster version that the nodes support.
+    pub version: ClusterVersion,
+    /// The allowed features. Each episode uses a random subset.
+    pub features: BTreeSet<Feature>,
+}
+
+impl OracleConfig {
+    /// Creates a configuration with the newest cluster version.
+    pub fn new(groups: u32, features: impl IntoIterator<Item = Feature>) -> Self {
+        Self { groups, version: ClusterVersion::NEWEST, features: features.into_iter().collect() }
+    }
+
+    /// Creates a configuration with all features that have no known failure.
+    pub fn supported(groups: u32) -> Self {
+        let fails =
+            |it: &Feature| FAILING.contains(it) || groups > 1 && FAILING_ACROSS_GROUPS.contains(it);
+        Self::new(groups, Feature::ALL.into_iter().filter(|feature| !fails(feature)))
+    }
+}
+
+/// The statistics of a run that passed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Coverage {
+    /// The number of operations whose replies were checked.
+    pub operations: u64,
+    /// The number of writes with an unknown outcome.
+    pub unknown: u64,
+}
+
+/// Runs one seed.
+///
+/// # Errors
+/// No serial order explains the replies, a request fails without a fault, or an invariant of the
+/// cluster is violated.
+pub fn run(seed: u64, config: &OracleConfig) -> Result<Coverage, Violation> {
+    let shards = if config.groups > 1 { config.groups } else { 0 };
+    let store = StoreConfig { shards, newest: config.version, ..StoreConfig::default() };
+    let mut driver = episode::Driver::new(StoreCluster::new(store, seed))?;
+    let mut random = Random::new(seed ^ 0x04ac1e).fork();
+    let mut coverage = Coverage::default();
+    for _ in 0..EPISODES {
+        let features = config.features.iter().copied().filter(|_| random.chance(600)).collect();
+        let history = driver.run_episode(features, random.fork())?;
+        search::check(&history)?;
+        let unknown = history.operations.iter().filter(|op| op.is_optional()).count() as u64;
+        coverage.operations += history.operations.len() as u64 - unknown;
+        coverage.unknown += unknown;
+    }
+    Ok(coverage)
+}
+
+/// The features with known failures in a store of one group.
+const FAILING: [Feature; 1] = [Feature::BlockingOnSeveralKeys];
+
+/// The further features with known failures in a store of several groups.
+const FAILING_ACROSS_GROUPS: [Feature; 6] = [
+    Feature::UndeclaredKeys,
+    Feature::SortPatterns,
+    Feature::KeyspaceWrites,
+    Feature::KeyspaceInTransactions,
+    Feature::Expiry,
+    Feature::ClockSkew,
+];
+
+/// The oracle's named scenarios.
+pub const SCENARIOS: &[Lab] = &[
+    Lab {
+        name: "oracle",
+        about: "generated programs on one group match a serial replay",
+        run: |seed| run(seed, &OracleConfig::supported(1)).map(drop),
+    },
+    Lab {
+        name: "oracle-shards",
+        about: "generated programs on three groups match a serial replay",
+        run: |seed| run(seed, &OracleConfig::supported(3)).map(drop),
+    },
+];

@@ -1,0 +1,249 @@
+//! The reference model: one unsharded state machine that executes one command at a time.
+//!
+//! A search must return to earlier states, so a [`State`] holds each key's `DUMP` payload, and the
+//! machine is brought to a state by restoring the keys that differ.
+//!
+//! The machine's clock stands still just before the episode's deadline. An operation runs either
+//! before or after that deadline, and sees all its keys at that one time. Once an operation has
+//! seen a key after the deadline, so must all later ones.
+
+use std::collections::BTreeMap;
+use std::hash::{Hash, Hasher};
+
+use bytes::Bytes;
+use kontiki_kv::command::{self, Parsed, Read};
+use kontiki_kv::{Machine, MemStore, Proposal, QueryAnswer, Verdict, hash64};
+use kontiki_resp::Reply;
+use kontiki_types::{ClientId, ClusterVersion, LogId, LogTime, Seq, Term, key_in};
+
+use super::history::{Action, History, Operation, Outcome};
+use super::keyspace::{DATABASES, KEYS, KeySet};
+use super::program::{Command, Unit};
+use super::replies;
+use crate::swarm::session_write;
+
+/// The number of (database, key) pairs. Key `k` of database `d` has the index `d * KEYS + k`.
+const ROWS: usize = DATABASES as usize * KEYS;
+
+/// The model's time in an episode without a deadline.
+const DEFAULT_TIME: LogTime = LogTime(1_800_000_000_000);
+
+/// A key's value and expiry time.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Value {
+    digest: u64,
+    payload: Bytes,
+    expires_at: Option<i64>,
+}
+
+impl Hash for Value {
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        (self.digest, self.expires_at).hash(hasher);
+    }
+}
+
+/// The effect on `EXEC` of the writes since `WATCH`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+enum Watch {
+    Clean,
+    /// The key was absent, and another key of its slot was deleted. They share a version.
+    MayAbort,
+    MustAbort,
+}
+
+/// A state of the store.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct State {
+    values: [Option<Value>; ROWS],
+    /// The keys that an operation has seen after the deadline.
+    past_deadline: KeySet,
+    /// The pending watches by operation, each with its key.
+    watches: BTreeMap<usize, (usize, Watch)>,
+}
+
+impl State {
+    fn notify_watchers(&mut self, row: usize, effect: Watch) {
+        for (_, watch) in self.watches.values_mut().filter(|(key, _)| *key == row) {
+            *watch = effect.max(*watch);
+        }
+    }
+}
+
+pub(super) struct Model<'a> {
+    history: &'a History,
+    machine: SerialMachine,
+    /// The values that the machine holds.
+    loaded: [Option<Value>; ROWS],
+}
+
+impl<'a> Model<'a> {
+    pub(super) fn new(history: &'a History) -> Self {
+        let now = history.deadline.map_or(DEFAULT_TIME, |deadline| LogTime(deadline.0 - 1));
+        Self { history, machine: SerialMachine::new(now), loaded: Default::default() }
+    }
+
+    /// Executes operation `id` in `state`, before the deadline or after it. Returns its outcome and
+    /// the next state, or `None` if the deadline has already passed for one of its keys.
+    pub(super) fn step(
+        &mut self,
+        state: &State,
+        id: usize,
+        is_late: bool,
+    ) -> Option<(Outcome, State)> {
+        let operation = &self.history.operations[id];
+        let mut state = state.clone();
+        if is_late {
+            self.expire(&mut state, operation.keys);
+        } else if state.past_deadline & operation.keys != 0 {
+            return None;
+        }
+        let outcome = match &operation.action {
+            Action::Watch => {
+                state.watches.insert(id, (operation.keys.trailing_zeros() as usize, Watch::Clean));
+                Outcome::Replies(Vec::new())
+            }
+            Action::Run(_) if self.aborts(&mut state, operation) => Outcome::Aborted,
+            Action::Run(unit) => self.run(&mut state, unit, operation.database, is_late),
+        };
+        Some((outcome, state))
+    }
+
+    fn expire(&self, state: &mut State, keys: KeySet) {
+        let deadline = self.history.deadline.map(|deadline| deadline.0.cast_signed());
+        state.past_deadline |= keys;
+        for row in (0..ROWS).filter(|row| keys & 1 << (row % KEYS) != 0) {
+            if state.values[row].take_if(|value| value.expires_at == deadline).is_some() {
+                state.notify_watchers(row, Watch::MustAbort);
+            }
+        }
+    }
+
+    /// Ends the operation's watches, and returns whether it aborts. Where both results are valid,
+    /// it follows the observed one.
+    fn aborts(&self, state: &mut State, operation: &Operation) -> bool {
+        let watches = operation.predecessors.iter().filter_map(|id| state.watches.remove(id));
+        let worst = watches.map(|(_, watch)| watch).max().unwrap_or(Watch::Clean);
+        let may_abort = worst == Watch::MayAbort || self.history.allows_spurious_aborts;
+        worst == Watch::MustAbort || may_abort && operation.outcome == Outcome::Aborted
+    }
+
+    fn run(&mut self, state: &mut State, unit: &Unit, database: u8, is_late: bool) -> Outcome {
+        self.load(state);
+        let before = unit.commands.iter().any(Command::may_write).then(|| self.versions());
+        let deadline = self.history.deadline.filter(|_| is_late).map(|time| time.0.to_string());
+        let mut results = Vec::new();
+        for command in &unit.commands {
+            let mut args = command.0.clone();
+            for arg in args.iter_mut().filter(|arg| deadline.as_ref().is_some_and(|it| *arg == it))
+            {
+                *arg = Bytes::from_static(b"1");
+            }
+            results.push(replies::canonical(command, self.machine.run(database, &args)));
+        }
+        if let Some(before) = before {
+            let after = self.versions();
+            for row in (0..ROWS).filter(|&row| before[row] != after[row]) {
+                self.loaded[row] = self.dump(row);
+                let existed = state.values[row].is_some() || self.loaded[row].is_some();
+                state
+                    .notify_watchers(row, if existed { Watch::MustAbort } else { Watch::MayAbort });
+            }
+            state.values = self.loaded.clone();
+        }
+        Outcome::Replies(results)
+    }
+
+    fn load(&mut self, state: &State) {
+        for (row, value) in state.values.iter().enumerate() {
+            if self.loaded[row] == *value {
+                continue;
+            }
+            self.run_on(row, "DEL", &[]);
+            if let Some(Value { payload, expires_at, .. }) = value {
+                let expires_at = expires_at.unwrap_or(0).to_string().into();
+                let reply =
+                    self.run_on(row, "RESTORE", &[expires_at, payload.clone(), "ABSTTL".into()]);
+                assert!(matches!(reply, Reply::Simple(_)), "cannot restore a dump: {reply:?}");
+            }
+            self.loaded[row] = value.clone();
+        }
+    }
+
+    fn dump(&mut self, row: usize) -> Option<Value> {
+        let Reply::Bulk(payload) = self.run_on(row, "DUMP", &[]) else { return None };
+        let expires_at = match self.run_on(row, "PEXPIRETIME", &[]) {
+            Reply::Integer(time @ 0..) => Some(time),
+            _ => None,
+        };
+        Some(Value { digest: hash64(0, &payload), payload, expires_at })
+    }
+
+    fn run_on(&mut self, row: usize, name: &'static str, rest: &[Bytes]) -> Reply {
+        let key = self.history.keyspace.names()[row % KEYS].clone();
+        let args = [&[name.into(), key.into()], rest].concat();
+        self.machine.run((row / KEYS) as u8, &args)
+    }
+
+    fn versions(&self) -> Vec<kontiki_kv::Reply> {
+        let names = self.history.keyspace.names();
+        let stored = |row: usize| key_in((row / KEYS) as u8, names[row % KEYS].as_bytes()).into();
+        match self.machine.query(&Read::Versions { keys: (0..ROWS).map(stored).collect() }) {
+            kontiki_kv::Reply::Array(versions) => versions,
+            other => panic!("the versions are {other:?}"),
+        }
+    }
+}
+
+/// Returns the `DUMP` payload of a string.
+pub(super) fn string_payload() -> Bytes {
+    let mut machine = SerialMachine::new(DEFAULT_TIME);
+    machine.run(0, &Command::new(&["SET", "key", "7"]).0);
+    match machine.run(0, &Command::new(&["DUMP", "key"]).0) {
+        Reply::Bulk(payload) => payload,
+        other => panic!("DUMP returns {other:?}"),
+    }
+}
+
+/// A state machine in memory that applies each write as its own entry, at a fixed time.
+struct SerialMachine {
+    machine: Machine<MemStore>,
+    now: LogTime,
+}
+
+impl SerialMachine {
+    fn new(now: LogTime) -> Self {
+        let machine = Machine::open(MemStore::new()).expect("an empty store opens");
+        let mut serial = Self { machine, now };
+        serial.apply(Proposal::upgrade(now, ClusterVersion::NEWEST).to_bytes());
+        serial
+    }
+
+    fn run(&mut self, database: u8, args: &[Bytes]) -> Reply {
+        replies::to_resp2(match command::parse_in(database, args, 0) {
+            Err(error) => error,
+            Ok(Parsed::Read(read)) => self.query(&read),
+            Ok(Parsed::Write(write)) => {
+                let seq = Seq(self.machine.applied().index.0);
+                let write = session_write(&write, ClientId::default(), seq, self.now);
+                match self.apply(write.proposal) {
+                    Some(Verdict::Done(reply)) => reply,
+                    other => panic!("the model's write ends as {other:?}"),
+                }
+            }
+        })
+    }
+
+    fn query(&self, read: &Read) -> kontiki_kv::Reply {
+        match self.machine.query(read, self.now) {
+            Ok(QueryAnswer::Reply(reply)) => reply,
+            other => panic!("the model's read ends as {other:?}"),
+        }
+    }
+
+    fn apply(&mut self, proposal: Bytes) -> Option<Verdict> {
+        let id = LogId::new(Term(1), self.machine.applied().index.next());
+        let mut outcomes = Vec::new();
+        self.machine.apply(&[(id, Some(proposal))], &mut outcomes).expect("memory does not fail");
+        outcomes.pop().map(|outcome| outcome.verdict)
+    }
+}

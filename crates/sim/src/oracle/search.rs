@@ -1,0 +1,144 @@
+//! Depth-first search for a serial order that explains a history (Wing and Gong's algorithm, with
+//! Lowe's memoization of visited states).
+
+use std::collections::BTreeSet;
+use std::fmt::Write as _;
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+use kontiki_types::Instant;
+
+use super::history::{Action, History, Operation, Outcome};
+use super::model::{Model, State};
+use super::program::{Command, Container};
+use crate::invariants::{Checked, Violation};
+
+/// The limit on visited states. Episodes are short, so that a search ends far below it.
+const STATES_MAX: usize = 200_000;
+
+/// Checks that the history is strictly serializable.
+///
+/// # Errors
+/// No order exists, or the search exceeds its limit. The message lists the longest valid order, and
+/// the operations that cannot follow it.
+pub(super) fn check(history: &History) -> Checked {
+    let mut by_reply: Vec<_> = (0..history.operations.len()).collect();
+    by_reply.sort_by_key(|&id| history.operations[id].returned);
+    let mut search = Search {
+        history,
+        model: Model::new(history),
+        is_placed: vec![false; by_reply.len()],
+        by_reply,
+        order: Vec::new(),
+        visited: BTreeSet::new(),
+        longest: None,
+    };
+    if search.extend(&State::default()) {
+        return Ok(());
+    }
+    let is_exhausted = search.visited.len() >= STATES_MAX;
+    let property = if is_exhausted { "The check is conclusive" } else { "Strict serializability" };
+    Err(Violation::new(property, search.longest.map(|it| it.describe(history)).unwrap_or_default()))
+}
+
+struct Search<'a> {
+    history: &'a History,
+    model: Model<'a>,
+    /// The operations in the order of their replies, which is usually close to the serial order.
+    by_reply: Vec<usize>,
+    is_placed: Vec<bool>,
+    order: Vec<usize>,
+    /// The hashes of the (placed operations, state) pairs that have been explored.
+    visited: BTreeSet<u64>,
+    longest: Option<DeadEnd>,
+}
+
+/// A valid order that cannot be extended.
+struct DeadEnd {
+    order: Vec<usize>,
+    /// The operations that could come next, with their outcomes in the model.
+    mismatches: Vec<(usize, Outcome)>,
+}
+
+impl Search<'_> {
+    /// Returns whether the current order, which leads to `state`, can be completed.
+    fn extend(&mut self, state: &State) -> bool {
+        let operations = &self.history.operations;
+        let pending = self.by_reply.iter().copied().filter(|&id| !self.is_placed[id]);
+        // An operation can come next only if it was invoked before every pending one returned.
+        let horizon = pending.clone().next().map_or(Instant::MAX, |id| operations[id].returned);
+        if horizon == Instant::MAX {
+            return true;
+        }
+        let mut hasher = DefaultHasher::new();
+        (&self.is_placed, state).hash(&mut hasher);
+        if self.visited.len() >= STATES_MAX || !self.visited.insert(hasher.finish()) {
+            return false;
+        }
+        let is_enabled = |id: &usize| {
+            let operation = &operations[*id];
+            operation.invoked <= horizon
+                && operation.predecessors.iter().all(|&earlier| self.is_placed[earlier])
+        };
+        let candidates: Vec<_> = pending.filter(is_enabled).collect();
+        let times: &[bool] =
+            if self.history.deadline.is_some() { &[false, true] } else { &[false] };
+
+        let mut mismatches = Vec::new();
+        for &is_late in times {
+            for &id in &candidates {
+                let operation = &operations[id];
+                let Some((outcome, next)) = self.model.step(state, id, is_late) else { continue };
+                let is_noop = next == *state;
+                if operation.is_optional() && is_noop {
+                    continue;
+                }
+                if !operation.is_optional() && outcome != operation.outcome {
+                    mismatches.push((id, outcome));
+                    continue;
+                }
+                if self.place(id, &next) {
+                    return true;
+                }
+                // A read that fits now constrains nothing, so deferring it cannot help.
+                if is_noop && is_pure_read(operation) {
+                    return false;
+                }
+            }
+        }
+        if self.longest.as_ref().is_none_or(|longest| longest.order.len() < self.order.len()) {
+            self.longest = Some(DeadEnd { order: self.order.clone(), mismatches });
+        }
+        false
+    }
+
+    fn place(&mut self, id: usize, next: &State) -> bool {
+        self.is_placed[id] = true;
+        self.order.push(id);
+        let is_complete = self.extend(next);
+        self.order.pop();
+        self.is_placed[id] = false;
+        is_complete
+    }
+}
+
+fn is_pure_read(operation: &Operation) -> bool {
+    let Action::Run(unit) = &operation.action else { return false };
+    !matches!(unit.container, Container::Multi { watched: 1.. })
+        && !unit.commands.iter().any(Command::may_write)
+}
+
+impl DeadEnd {
+    fn describe(&self, history: &History) -> String {
+        let mut text = format!("the keys are {:?}", history.keyspace.names());
+        text.push_str("\nthe longest valid order is");
+        for &id in &self.order {
+            let _ = write!(text, "\n  {}", history.operations[id]);
+        }
+        text.push_str("\nand none of these can follow:");
+        for (id, expected) in &self.mismatches {
+            let _ =
+                write!(text, "\n  {}\n    the model returns {expected}", history.operations[*id]);
+        }
+        text
+    }
+}
