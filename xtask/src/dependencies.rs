@@ -21,7 +21,7 @@ under none of the licences listed in `xtask/src/dependencies/licence.rs`.
 
 ";
 
-/// Checks all licences and regenerates the page. With `only_check`, reports whether the page is
+/// Checks all licences and regenerates the page. With `check_only`, reports whether the page is
 /// current instead.
 pub fn run(root: &Path, check_only: bool) -> Result<bool> {
     let packages = read(root)?;

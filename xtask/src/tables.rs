@@ -15,7 +15,7 @@ const BEGIN: &str = "<!-- table: ";
 const BEGIN_CLOSE: &str = " -->";
 const END: &str = "<!-- /table -->";
 
-/// Regenerates the tables. With `only_check`, reports whether they are current instead.
+/// Regenerates the tables. With `check_only`, reports whether they are current instead.
 pub fn run(root: &Path, check_only: bool) -> Result<bool> {
     let mut current = true;
     for document in DOCUMENTS {

@@ -27,7 +27,7 @@ use crate::{Gate, MachineError};
 /// The approximate maximum number of keys that one entry evicts.
 const VICTIMS_MAX: usize = 1024;
 
-/// The number of keys per sample. One in `PART` of them is evicted.
+/// The number of keys per sample. One in `SAMPLES_PER_VICTIM` of them is evicted.
 const SAMPLES: usize = 64;
 const SAMPLES_PER_VICTIM: usize = 4;
 

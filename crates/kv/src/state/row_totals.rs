@@ -43,7 +43,7 @@ pub(crate) struct RowTotals<A> {
     // Invariant: the sum over the live incarnations of all slots.
     live: A,
     progress: ScanProgress,
-    /// `live` and `walked` as of the savepoint, while there is one.
+    /// `live` and `progress` as of the savepoint, while there is one.
     saved: Option<(A, ScanProgress)>,
     /// The totals replaced since the savepoint, oldest first.
     undo: Vec<((Slot, u64), A)>,

@@ -12,7 +12,7 @@ pub(super) type Request = Vec<Bytes>;
 /// Repetition stops once a request has this size.
 const REQUEST_BYTES_MAX: usize = 2 << 20;
 
-/// Returns a request for a command. With `names_secrets`, some of its keys are the protected ones.
+/// Returns a request for a command. With `targets_protected_keys`, some keys are protected ones.
 pub(super) fn request(
     grammar: &Grammar,
     targets_protected_keys: bool,

@@ -26,7 +26,7 @@ struct RecipeStep {
     kinds: &'static [FaultKind],
     target: FaultTarget,
     /// The range of start times, relative to the start of the recipe. Like the duration range
-    /// `lasts`, it is in hundredths of an election timeout.
+    /// `duration`, it is in hundredths of an election timeout.
     start: (u64, u64),
     duration: (u64, u64),
 }
