@@ -1,6 +1,7 @@
 //! Simulated clients. A RESP client has one connection, and waits for all replies to a call before
 //! it sends the next. Native clients send requests with their own sessions.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -102,6 +103,9 @@ pub(super) struct Client {
 pub(super) struct PendingCall {
     started_at: Instant,
     sent: Vec<Instant>,
+    /// The segments in transit. Each delivery takes the first, so that they stay in order even if
+    /// a pause reorders the delivery events.
+    segments: VecDeque<Vec<Vec<Bytes>>>,
     expected_replies: usize,
     replies: Vec<Reply>,
     times: Vec<Instant>,
@@ -168,6 +172,7 @@ impl StoreCluster {
         state.in_flight = Some(PendingCall {
             started_at: now,
             sent: vec![now; expected_replies],
+            segments: VecDeque::new(),
             expected_replies,
             replies: Vec::new(),
             times: Vec::new(),
@@ -176,7 +181,10 @@ impl StoreCluster {
         let mut arrives_at =
             self.client_reachable_at(node) + self.random.time(CLIENT_MIN, CLIENT_MAX);
         let mut send = |commands, at| {
-            let arrives = Delivery::Commands { node, connection, commands };
+            if let Some(call) = self.clients.get_mut(&client).and_then(|it| it.in_flight.as_mut()) {
+                call.segments.push_back(commands);
+            }
+            let arrives = Delivery::Commands { node, connection };
             self.schedule.add(at, Event::Client { client, generation, delivery: arrives });
         };
         if commands.len() == 1 || self.random.chance(500) {
@@ -237,10 +245,12 @@ impl StoreCluster {
             return;
         };
         match arrives {
-            Delivery::Commands { node, connection, commands } => {
+            Delivery::Commands { node, connection } => {
                 if state.connection != Some(connection) {
                     return;
                 }
+                let segment = state.in_flight.as_mut().and_then(|call| call.segments.pop_front());
+                let Some(commands) = segment else { return };
                 self.with_node(node, |node| {
                     for args in commands {
                         node.command(connection, args);

@@ -177,8 +177,8 @@ pub enum Wakeup {
 }
 
 enum Delivery {
-    /// A client's commands arrive at the node.
-    Commands { node: NodeId, connection: u64, commands: Vec<Vec<Bytes>> },
+    /// The next segment of a client's call arrives at the node.
+    Commands { node: NodeId, connection: u64 },
     /// A reply arrives at the client.
     Reply(Reply),
 }

@@ -13,7 +13,7 @@ fn passes(name: &str, seeds: u64, config: &OracleConfig) {
 
 #[test]
 fn one_group_is_serializable() {
-    passes("one_group_is_serializable", 60, &OracleConfig::supported(1));
+    passes("one_group_is_serializable", 100, &OracleConfig::supported(1));
 }
 
 #[test]
