@@ -62,7 +62,10 @@ fn script_memory_limit_aborts_without_effect() {
     assert!(error.contains("a script may use at most 50331648 bytes"), "{error}");
     assert_eq!(client.text(&["DBSIZE"]), "0");
     if let Some(peak) = peak_bytes(&mut client) {
-        assert!(peak < MEMORY_BYTES * 3 / 2, "{} MiB", peak >> 20);
+        // Scripts are stopped once the node exceeds 20/16 of its memory. They notice with a delay,
+        // in which they can still fill their pool of 7/16, and one of them may have begun at the
+        // limit with its allowance of 1/16. Without limits, each would take 2 GiB.
+        assert!(peak < MEMORY_BYTES * 28 / 16, "{} MiB", peak >> 20);
     }
 }
 
