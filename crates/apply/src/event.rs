@@ -114,6 +114,13 @@ pub enum Event {
         /// The reads, each with the slot and its gate.
         reads: Vec<(PendingRead, Slot, Gate)>,
     },
+    /// These reads have found keys locked by a prepared transaction.
+    Locked {
+        /// The group.
+        group: GroupId,
+        /// The reads.
+        reads: Vec<PendingRead>,
+    },
     /// Answers to the core's internal reads and to reads forwarded by other nodes.
     Answered(Vec<(Caller, Answer)>),
     /// The group's slot ownership state has changed.
@@ -213,6 +220,7 @@ impl Event {
             Self::Checked { group, checked } => core.checked(group, checked),
             Self::Due { group, reads } => core.retry_expiring_reads(group, reads),
             Self::Barred { group, reads } => core.reroute_reads(group, reads),
+            Self::Locked { group, reads } => core.wait_for_unlock(group, reads),
             Self::Answered(answers) => core.answered(answers),
             Self::Stewarded { group, configuration } => {
                 core.ownership_changed(group);

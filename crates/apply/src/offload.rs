@@ -171,11 +171,13 @@ impl<E: Engine, D: Disk> Stage<E, D> {
         if !keys.is_empty() {
             outputs.events.push(Event::Changed { group, keys });
         }
-        if machine.txn_changes() != before.txn_changes {
-            outputs.events.push(Event::Joints { group });
-        }
         if machine.cluster_version() != before.cluster_version {
             outputs.events.push(Event::Raised { group, level: machine.cluster_version() });
+        }
+        // After the upgrade: a leader that replays its log at once recovers the transactions that are
+        // in doubt only if it knows that the group has their cluster version.
+        if machine.txn_changes() != before.txn_changes {
+            outputs.events.push(Event::Joints { group });
         }
         if let Some(checked) = machine.checked().filter(|checked| checked.at > before.applied) {
             outputs.events.push(Event::Checked { group, checked });

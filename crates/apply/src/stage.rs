@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use kontiki_kv::{Asked, EventFlags, Limit, Machine, OffloadedRead, QueryAnswer};
+use kontiki_kv::{Asked, EventFlags, Gate, Limit, Machine, OffloadedRead, QueryAnswer};
 use kontiki_raft::{Base, Config, Entries, EntryData, Membership, Recovered, SnapshotMeta};
 use kontiki_replica::ownership::{BEGINS_AFTER, InitialOwnership};
 use kontiki_replica::{Answer, Caller, Failure, Opened, PendingRead};
@@ -366,7 +366,8 @@ impl<E: Engine, D: Disk> Stage<E, D> {
     ) -> Result<(), StageError> {
         let machine = self.machines.get(group);
         let (mut internal, mut due, mut barred) = (Vec::new(), Vec::new(), Vec::new());
-        for question in reads {
+        let mut locked = Vec::new();
+        for mut question in reads {
             let result = machine.map(|machine| machine.query_or_offload(&question.read, log_time));
             let result = result
                 .transpose()
@@ -376,6 +377,16 @@ impl<E: Engine, D: Disk> Stage<E, D> {
                 Some(Asked::Answer(QueryAnswer::Reply(reply))) => Answer::Reply(reply),
                 Some(Asked::Answer(QueryAnswer::Due)) => {
                     due.push(question);
+                    continue;
+                }
+                Some(Asked::Answer(QueryAnswer::Closed { slot, .. }))
+                    if let Some(machine) = machine
+                        && machine
+                            .ownership()
+                            .is_some_and(|owned| owned.gate(slot) == Gate::Open) =>
+                {
+                    question.read = question.read.waiting_since(machine.applied().index);
+                    locked.push(question);
                     continue;
                 }
                 Some(Asked::Answer(QueryAnswer::Closed { slot, gate })) => {
@@ -401,6 +412,9 @@ impl<E: Engine, D: Disk> Stage<E, D> {
         }
         if !barred.is_empty() {
             outputs.events.push(Event::Barred { group, reads: barred });
+        }
+        if !locked.is_empty() {
+            outputs.events.push(Event::Locked { group, reads: locked });
         }
         if !due.is_empty() {
             outputs.events.push(Event::Due { group, reads: due });

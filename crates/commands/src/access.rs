@@ -25,6 +25,11 @@ pub trait Access {
     /// a query, it is the current log time, which may be ahead of the state's.
     fn now(&self) -> LogTime;
 
+    /// Returns the log time of the last applied entry, up to which expired keys may be deleted.
+    fn log_time(&self) -> LogTime {
+        self.now()
+    }
+
     /// Returns the group's cluster version. A write whose effect differs between versions branches
     /// on it, so that old logs replay unchanged and replicas of different releases agree.
     fn level(&self) -> ClusterVersion {
@@ -103,6 +108,18 @@ pub trait Access {
     /// Returns the source of the cached script with this SHA-1, given in lower-case hexadecimal.
     fn script(&self, sha1: &[u8]) -> Option<Bytes> {
         let _ = sha1;
+        None
+    }
+
+    /// Returns a number that changes whenever a key is written or deleted, or the set of served
+    /// slots changes.
+    fn keyspace_version(&self) -> u64 {
+        0
+    }
+
+    /// Returns a page of the collection under `key`, if it has one with this number.
+    fn page(&self, key: &[u8], number: u64) -> Option<Bytes> {
+        let _ = (key, number);
         None
     }
 

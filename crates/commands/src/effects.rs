@@ -2,13 +2,14 @@
 //! effects.
 
 use bytes::Bytes;
-use kontiki_types::{ClientId, Index, LogTime, Seq, Slot};
+use kontiki_types::{ClientId, GroupId, Index, LogTime, Seq, Slot};
 use kontiki_values::checksum::hash64;
 use kontiki_values::codec::{Field, decode_exact, fields};
 use kontiki_values::encoding::BadBytes;
 use kontiki_values::reply::Reply;
 
 use crate::command::Write;
+use crate::command::txn::writes::Assign;
 use crate::write_request::WriteRequest;
 
 /// The read set and effects of a batch of writes. The batch is applied atomically, or not at all.
@@ -59,18 +60,22 @@ impl Run {
         Self { client, seq, low, deadline, after, slot, digest, commands, reply }
     }
 
-    /// Returns the run's approximate size in the log, and checks that replicas can decode it.
+    /// Returns the run's approximate size in the log without its commands, and checks that replicas
+    /// can decode it and its `remote` effects.
     ///
     /// A script can build values that no parser produces, and an undecodable entry stops every
     /// replica.
-    pub(crate) fn checked_bytes(&self) -> Result<usize, BadBytes> {
+    pub(crate) fn checked_bytes(&self, remote: &[(GroupId, Write)]) -> Result<usize, BadBytes> {
         const FIXED_BYTES: usize = 80;
         let mut bytes = Vec::new();
-        self.commands.put(&mut bytes);
         self.reply.put(&mut bytes);
-        let bytes = Bytes::from(bytes);
-        decode_exact::<(Vec<Write>, Reply)>(&bytes, "its effects or its reply")?;
-        Ok(bytes.len() + FIXED_BYTES)
+        let reply_bytes = bytes.len();
+        // Whole values may be huge, and always decode.
+        let commands = self.commands.iter().chain(remote.iter().map(|(_, write)| write));
+        let commands = commands.filter(|write| write.data::<Assign>().is_none());
+        commands.cloned().collect::<Vec<_>>().put(&mut bytes);
+        decode_exact::<(Reply, Vec<Write>)>(&bytes.into(), "its effects or its reply")?;
+        Ok(reply_bytes + FIXED_BYTES)
     }
 }
 
@@ -79,7 +84,11 @@ impl ScriptEffects {
         self.put(out);
     }
 
-    pub(crate) fn decode(bytes: &Bytes) -> Result<Self, BadBytes> {
+    /// Decodes the payload of a [`Commit`](crate::command::txn::protocol::Commit).
+    ///
+    /// # Errors
+    /// [`BadBytes`] for malformed input.
+    pub fn decode(bytes: &Bytes) -> Result<Self, BadBytes> {
         decode_exact(bytes, "script effects")
     }
 }

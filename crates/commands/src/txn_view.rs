@@ -1,5 +1,5 @@
-//! The coordinator's view during a cross-group transaction: its own state plus the participants'
-//! locked keys.
+//! The coordinator's view during a transaction of cluster version 2: its own state plus the
+//! participants' locked keys.
 
 use std::collections::BTreeMap;
 

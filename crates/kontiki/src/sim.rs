@@ -68,7 +68,7 @@ pub(crate) struct SimArgs {
     /// Write an HTML timeline to this file if the swarm finds a linearizability violation.
     #[arg(long, value_name = "FILE")]
     timeline: Option<PathBuf>,
-    /// Inject this bug into the swarm's nodes, to check that it is detected. An unknown name lists
+    /// Inject this bug into the nodes, to check that it is detected. An unknown name lists
     /// the bugs. Requires a build with the feature `plants`.
     #[arg(long = "inject", alias = "plant", value_name = "NAME", value_parser = parse_bug, conflicts_with_all = ["all", "scenario"])]
     plant: Option<InjectedBug>,
@@ -141,6 +141,12 @@ pub(crate) fn run(args: &SimArgs) -> Result<()> {
     if args.cores {
         return run_cores(args.from);
     }
+    if let Some(bug) = args.plant {
+        inject_bug(bug)?;
+        if bug.affects_serializability() {
+            return run_lab(&Lab { name: "oracle", about: "", run: oracle::run_for(bug) }, args);
+        }
+    }
     match args.scenario.as_deref() {
         None | Some(SWARM) => run_swarm(args, args.plant.is_some_and(needs_groups)),
         Some(SHARDS | TRANSACTIONS) => run_swarm(args, true),
@@ -171,14 +177,16 @@ fn run_cores(seed: u64) -> Result<()> {
 fn run_lab(lab: &Lab, args: &SimArgs) -> Result<()> {
     let (first, count) = match args.seed {
         Some(seed) => (seed, 1),
-        None => (args.from, args.seeds.unwrap_or(1)),
+        None => (args.from, args.seeds.unwrap_or(if args.plant.is_some() { 1000 } else { 1 })),
     };
     for seed in first..first + count {
         println!("{}: seed {seed}", lab.name);
         let start = Instant::now();
         if let Err(violation) = (lab.run)(seed) {
             println!("violation: {violation}");
-            println!("replay: kontiki sim --scenario {} --seed {seed}", lab.name);
+            let scenario = format!("--scenario {}", lab.name);
+            let choice = args.plant.map_or(scenario, |bug| format!("--inject {bug}"));
+            println!("replay: kontiki sim {choice} --seed {seed}");
             bail!("{} failed with seed {seed}", lab.name);
         }
         eprintln!("{}: seed {seed} took {:.2?}", lab.name, start.elapsed());
@@ -209,6 +217,7 @@ fn config(args: &SimArgs, is_sharded: bool) -> SwarmConfig {
         clients: args.clients,
         faults_until: args.faults_until.map(Duration::from_secs),
         keep_trace: args.trace,
+        is_legacy: args.plant.is_some_and(|plant| plant.affects_legacy_transactions()),
         has_types: args
             .plant
             .is_some_and(|plant| plant.affects_data_types() || plant.affects_paging()),
@@ -219,9 +228,6 @@ fn config(args: &SimArgs, is_sharded: bool) -> SwarmConfig {
 
 fn run_swarm(args: &SimArgs, is_sharded: bool) -> Result<()> {
     let config = config(args, is_sharded);
-    if let Some(bug) = args.plant {
-        inject_bug(bug)?;
-    }
     if let Some(seed) = args.seed {
         return run_one_seed(seed, &config, args);
     }

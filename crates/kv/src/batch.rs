@@ -12,11 +12,12 @@ use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kontiki_types::{ClusterVersion, Index, LogTime, Slot};
+use kontiki_types::{ClusterVersion, Index, LogTime, SLOTS, Slot};
 
 pub(crate) use self::pages::PageGcCursor;
 
 use crate::ownership::first_unserved;
+use crate::prepared::PreparedTable;
 use crate::state::delta_log::{DeltaLog, Tables};
 use crate::state::expiry_cursor::ExpiryCursor;
 use crate::state::expiry_stats::Expiring;
@@ -25,6 +26,7 @@ use crate::state::lookup_stats::Lookups;
 use crate::state::overlay::{Merged, Overlay};
 use crate::state::pages::materialize;
 use crate::state::scan::KeyScanner;
+use crate::state::slots::Slots;
 use crate::txn::TxnTable;
 use crate::watched_keys::WatchedKeys;
 use crate::{Gate, MachineError, SlotOwnership};
@@ -32,6 +34,7 @@ use kontiki_commands::budget::SLOT_TABLE_STEPS;
 use kontiki_commands::key_usage::AccessTable;
 use kontiki_commands::notifications::Events;
 use kontiki_commands::{Access, AccessMut, EventClass, Meter, Record, Used};
+use kontiki_values::checksum::hash64;
 use kontiki_values::collection::pages::PageLocation;
 use kontiki_values::layout::{self, Header};
 use kontiki_values::page_key::PageKey;
@@ -61,6 +64,7 @@ pub(crate) struct Batch<'a, S> {
     /// it.
     pub(crate) last_read: &'a RefCell<LastRead>,
     pub(crate) export_cache: &'a mut ExportCache,
+    pub(crate) prepared: &'a PreparedTable,
     pub(crate) txns: &'a TxnTable,
     pub(crate) lookups: &'a Lookups,
     pub(crate) key_usage: Option<&'a AccessTable>,
@@ -213,7 +217,7 @@ impl<S: Store> Batch<'_, S> {
         let slot = position.slot();
         match old {
             // Overwriting an expired row counts as an expiry followed by a creation.
-            Some(header) if !header.is_expired(self.tables.log_time) => {}
+            Some(header) if !header.is_expired(self.now) => {}
             old => {
                 if old.is_some() {
                     self.tell(EventClass::Expired, "expired", key);
@@ -366,6 +370,10 @@ impl<S: Store> Batch<'_, S> {
 impl<S: Store> Access for Batch<'_, S> {
     fn now(&self) -> LogTime {
         self.now
+    }
+
+    fn keyspace_version(&self) -> u64 {
+        keyspace_version(&self.tables.slots, self.ownership)
     }
 
     fn level(&self) -> ClusterVersion {
@@ -585,4 +593,18 @@ pub(crate) fn version(header: Option<Header>, deleted: u64, now: LogTime) -> u64
         Some(header) => header.version,
         None => deleted,
     }
+}
+
+/// Returns a digest of the served slots and their counters. Every write, deletion and flush advances
+/// a counter, so their sum never repeats.
+pub(crate) fn keyspace_version(slots: &Slots, ownership: Option<&dyn SlotOwnership>) -> u64 {
+    let (mut served, mut sum) = ([0u8; SLOTS as usize / 8], 0u64);
+    for slot in (0..SLOTS).filter_map(Slot::new) {
+        if ownership.is_none_or(|ownership| ownership.gate(slot) == Gate::Open) {
+            served[usize::from(slot.get() / 8)] |= 1 << (slot.get() % 8);
+            let state = slots.get(slot);
+            sum = sum.wrapping_add(state.version).wrapping_add(state.incarnation);
+        }
+    }
+    hash64(sum, &served)
 }

@@ -7,6 +7,7 @@
 
 use kontiki_commands::{AccessMut, EventClass};
 use kontiki_types::LogTime;
+use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_values::Store;
 use kontiki_values::layout::{self, read_expiry_key};
 use kontiki_values::page_key::PageKey;
@@ -59,9 +60,15 @@ impl<S: Store> Batch<'_, S> {
                 let cursor = (!may_pass_row).then(|| row.clone());
                 let previous = std::mem::replace(&mut self.expiry_cursor.deleted, cursor);
                 let live = self.tables.slots.get(due.slot).incarnation;
-                if self.is_frozen(due.slot) || due.incarnation > live {
-                    // The slot is frozen or still staged. The row is revisited after an ownership
-                    // change.
+                let is_locked = live == due.incarnation
+                    && self.prepared.holder(&due.key).is_some()
+                    && !injected(InjectedBug::LockedKeyExpires);
+                if is_locked {
+                    self.prepared.has_skipped_expiry.set(true);
+                }
+                if is_locked || self.is_frozen(due.slot) || due.incarnation > live {
+                    // The key is locked, or the slot is frozen or still staged. The row is revisited
+                    // after an unlock or an ownership change.
                     resume_key = Some(layout::successor(&row));
                     has_skipped = true;
                     self.expiry_cursor.deleted = None;

@@ -41,6 +41,7 @@ mod machine;
 mod migration;
 mod outcome;
 mod ownership;
+mod prepared;
 mod query;
 mod sessions;
 mod snapshot;
@@ -54,10 +55,16 @@ pub use kontiki_commands::access::{Access, AccessMut, Record};
 pub use kontiki_commands::budget::Meter;
 pub use kontiki_commands::command;
 pub use kontiki_commands::command::table;
+pub use kontiki_commands::command::txn::fetch::{Fetch, Fetched};
+pub use kontiki_commands::command::txn::locks::{Footprint, LockSet};
+pub use kontiki_commands::command::txn::protocol::{
+    Commit, CommitRecord, InDoubt, Payload, Step, Txn,
+};
 pub use kontiki_commands::command::txn::steps::{
     Change, Decided, Decision, Held as HeldKeys, RequestId, TransferredValue, TxnId, TxnStep,
     Unresolved, Values, WITHDRAWN,
 };
+pub use kontiki_commands::command::txn::steps::{decode_field, encode_field};
 pub use kontiki_commands::command::txn::swap_db::{group_lock_key, is_missing_slots_error};
 pub use kontiki_commands::effects::{Run, ScriptEffects};
 pub use kontiki_commands::key_row::KeyRow;
@@ -70,7 +77,8 @@ pub use kontiki_commands::proposal::consistency_check::{Check, Checked};
 pub use kontiki_commands::proposal::{Body, Proposal};
 pub use kontiki_commands::sha1::sha1_hex;
 pub use kontiki_commands::speculation::{
-    Base, Emitted, Entry, Interpreter, Speculation, SpeculationFailure, speculate,
+    Base, Emitted, Entry, Execution, Groups, Interpreter, Plan, PlannedPart, Speculation,
+    SpeculationFailure, execute_batch, speculate,
 };
 pub use kontiki_commands::write_request::WriteRequest;
 pub use kontiki_values::checksum::hash64;

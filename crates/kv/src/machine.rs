@@ -1,12 +1,14 @@
 //! The state machine: applies committed entries and serves queries.
 
 mod checkpoint;
+mod commit;
 mod consistency_check;
 mod counts;
 mod effects;
 mod evict;
 mod legacy;
 mod offload;
+mod participant;
 mod savepoint;
 mod two_phase_commit;
 mod write;
@@ -19,6 +21,7 @@ use std::cell::{Cell, RefCell};
 
 use bytes::Bytes;
 use kontiki_commands::budget::{BATCH_EFFORT_MAX, Budget, Scope, Usage};
+use kontiki_commands::command::txn::steps::encode_field;
 use kontiki_commands::command::{Read, Write, not_sharded_error};
 use kontiki_commands::notifications::Events;
 use kontiki_commands::proposal::consistency_check::ChecksumHistory;
@@ -33,6 +36,7 @@ use crate::batch::{Batch, LastRead, PageGcCursor};
 use crate::expiry::{self, first_expiry};
 use crate::gc::{self, GarbageCollector};
 use crate::ownership::{Closed, first_closed};
+use crate::prepared::PreparedTable;
 use crate::query::QueryView;
 use crate::state::databases;
 use crate::state::delta_log::{DeltaLog, Tables};
@@ -43,8 +47,8 @@ use crate::state::overlay::{Merged, Overlay, Stored};
 use crate::txn::TxnTable;
 use crate::watched_keys::WatchedKeys;
 use crate::{
-    ChangedKeys, LookupCounts, MachineError, Outcome, OwnershipFactory, QueryAnswer, SlotOwnership,
-    SlotRows,
+    ChangedKeys, Gate, LookupCounts, MachineError, Outcome, OwnershipFactory, QueryAnswer,
+    SlotOwnership, SlotRows,
 };
 
 /// The replicated state machine of one Raft group, backed by a store.
@@ -75,6 +79,8 @@ pub struct Machine<S> {
     ownership_index: Index,
     /// Cached checksums and dirty keys of migrating slots.
     export_cache: ExportCache,
+    prepared: PreparedTable,
+    /// The locks of cluster version 2 and of snapshot barriers, and the statistics of all.
     txns: TxnTable,
     eviction: EvictionState,
     defers_gc: bool,
@@ -109,7 +115,7 @@ impl<S: Store> Machine<S> {
         let (delta_log, mut tables) = DeltaLog::open(&rows)?;
         let garbage = GarbageCollector::new(&tables);
         let next_due = first_expiry(&rows, tables.generation, 0)?;
-        let txns = TxnTable::open(&rows)?;
+        let (prepared, txns) = (PreparedTable::open(&rows)?, TxnTable::open(&rows)?);
         let progress = EntryProgress::open(&store)?;
         tables.slots.has_databases = databases::has_counters(&rows)?;
         if next_due == u64::MAX {
@@ -133,6 +139,7 @@ impl<S: Store> Machine<S> {
             factory: None,
             ownership_index: Index(0),
             export_cache: ExportCache::default(),
+            prepared,
             txns,
             eviction: EvictionState::default(),
             defers_gc: false,
@@ -339,9 +346,21 @@ impl<S: Store> Machine<S> {
         if let Read::Unsettled {} = read {
             return Ok(QueryAnswer::Reply(self.txns.unresolved()));
         }
-        if let Some(closed) = self.reject_if_closed(read) {
-            return Ok(closed);
+        if let Read::InDoubt {} = read {
+            return Ok(QueryAnswer::Reply(Reply::Bulk(encode_field(&self.prepared.in_doubt()))));
         }
+        if let Read::Fetch { now, .. } = read {
+            let mut reply = Reply::Nil;
+            self.inspect_at(*now, &mut |state, _| reply = read.execute(state))?;
+            return Ok(QueryAnswer::Reply(reply));
+        }
+        match self.admit_read(read, clock) {
+            Ok(read) => self.execute_read(read, clock),
+            Err(rejection) => Ok(rejection),
+        }
+    }
+
+    fn execute_read(&self, read: &Read, clock: LogTime) -> Result<QueryAnswer, MachineError> {
         if let Read::Ready { attempts, watches: true } = read {
             let first_keys = attempts.iter().filter_map(|attempt| attempt.keys().first().copied());
             first_keys.for_each(|key| self.watched_keys.watch(key));
@@ -361,7 +380,23 @@ impl<S: Store> Machine<S> {
         }
     }
 
-    /// Returns the rejection for a read that touches an unserved slot or a locked key.
+    /// Returns the read to execute, or the rejection of one that must wait or go elsewhere.
+    fn admit_read<'r>(&self, read: &'r Read, clock: LogTime) -> Result<&'r Read, QueryAnswer> {
+        let (since, read) = match read {
+            Read::Waiting { read, .. } if injected(InjectedBug::WaitingReadPassesLock) => {
+                (Index(0), &**read)
+            }
+            Read::Waiting { since, read } => (*since, &**read),
+            read => (Index(u64::MAX), read),
+        };
+        let locked = || {
+            let slot = self.read_conflict(read, since, clock)?;
+            Some(QueryAnswer::Closed { slot, gate: Gate::Frozen })
+        };
+        self.reject_if_closed(read).or_else(locked).map_or(Ok(read), Err)
+    }
+
+    /// Returns the rejection for a read that touches an unserved slot or a lock of cluster version 2.
     fn reject_if_closed(&self, read: &Read) -> Option<QueryAnswer> {
         let ownership = self.ownership.as_ref()?;
         let mut slots = Vec::new();
@@ -376,8 +411,21 @@ impl<S: Store> Machine<S> {
     /// # Errors
     /// Returns a [`MachineError`] if the state cannot be read.
     pub fn inspect(&self, look: &mut dyn FnMut(&dyn Access, Index)) -> Result<(), MachineError> {
+        self.inspect_at(self.tables.log_time, look)
+    }
+
+    /// Like [`Machine::inspect`], but keys that expire by `now` are absent too.
+    ///
+    /// # Errors
+    /// Returns a [`MachineError`] if the state cannot be read.
+    pub fn inspect_at(
+        &self,
+        now: LogTime,
+        look: &mut dyn FnMut(&dyn Access, Index),
+    ) -> Result<(), MachineError> {
         self.check_usable()?;
-        let view = self.view(self.tables.log_time);
+        let time = self.tables.log_time.max(now);
+        let view = QueryView { expired_by: time, ..self.view(time) };
         look(&view, self.store.applied().index);
         view.error.take().or_else(|| self.page_failure()).map_or(Ok(()), Err)
     }
@@ -397,6 +445,7 @@ impl<S: Store> Machine<S> {
             next_due: self.next_due,
             ownership: self.ownership.as_deref(),
             clock,
+            expired_by: self.tables.log_time,
             needs_tick: Cell::new(false),
             lookups: &self.query_lookups,
             key_usage: self.eviction.key_usage.as_ref(),
@@ -575,7 +624,9 @@ impl<S: Store> Machine<S> {
         self.tables.log_time = self.tables.log_time.max(timestamp);
         self.current_index = index;
         // An entry that resumes from a checkpoint has already expired its share of keys.
+        // Deleting keys before a transaction's entry would change the keyspace that it has read.
         if matches!(body, Body::Write(_) | Body::Rehearsed(_))
+            && !Proposal::is_txn_step(payload)
             && self.progress.completed_commands(index).is_none()
         {
             self.batch().expire(expiry::PER_WRITE)?;
@@ -586,6 +637,7 @@ impl<S: Store> Machine<S> {
             Body::Check(check) => self.apply_consistency_check(index, check),
             Body::Evict(victims) => self.evict(&victims),
             Body::Rehearsed(effects) => self.apply_effects(index, *effects, outcomes),
+            Body::Commit(commit) => self.apply_commit(index, *commit, outcomes),
             Body::Level(cluster_version) => {
                 self.cluster_version = self.cluster_version.max(cluster_version);
                 self.put_cluster_version();
@@ -665,6 +717,7 @@ impl<S: Store> Machine<S> {
             now,
             last_read: &self.last_read,
             export_cache: &mut self.export_cache,
+            prepared: &self.prepared,
             txns: &self.txns,
             lookups: &self.applied_lookups,
             key_usage: self.eviction.key_usage.as_ref(),

@@ -57,6 +57,9 @@ pub enum QueryAnswer {
     /// Propose a [`Tick`](kontiki_commands::Body::Tick) with that timestamp, then retry.
     Due,
     /// One of the query's slots is frozen or not owned. Retry once and where the slot is served.
+    ///
+    /// A slot that is reported as frozen while its gate is open has a locked key. Retry as a
+    /// [`Read::Waiting`](kontiki_commands::command::Read::Waiting) when a transaction is resolved.
     Closed {
         /// The unserved slot.
         slot: Slot,

@@ -12,7 +12,7 @@ use kontiki_values::page_key::PageKey;
 use kontiki_values::position::ScanPosition;
 use kontiki_values::{BadBytes, Row, Store};
 
-use crate::batch::{record, version};
+use crate::batch::{keyspace_version, record, version};
 use crate::expiry::first_expiry;
 use crate::ownership::first_unserved;
 use crate::state::delta_log::Tables;
@@ -33,6 +33,8 @@ pub(crate) struct QueryView<'a, S> {
     pub(crate) ownership: Option<&'a dyn SlotOwnership>,
     /// The caller's estimate of the leader's clock.
     pub(crate) clock: LogTime,
+    /// The time by which keys count as expired: log time, or the later timestamp of a transaction.
+    pub(crate) expired_by: LogTime,
     /// Whether the reply depends on a key that has expired by `clock`, but not by log time.
     pub(crate) needs_tick: Cell<bool>,
     pub(crate) lookups: &'a Lookups,
@@ -55,13 +57,18 @@ impl<S: Store> QueryView<'_, S> {
         Some((header, row))
     }
 
+    /// Returns the expiry in a key's row, even if it has passed.
+    pub(crate) fn expiry(&self, key: &[u8]) -> Option<LogTime> {
+        self.row(ScanPosition::of(key), key)?.0.expires
+    }
+
     fn row_key(&self, position: ScanPosition, key: &[u8]) -> layout::DataKey {
         layout::data(position, self.tables.slots.get(position.slot()).incarnation, key)
     }
 
     /// Returns whether the clock has reached the expiry `expiry`, but log time has not.
     fn is_expired_by_clock_only(&self, expiry: u64) -> bool {
-        self.tables.log_time.0 < expiry
+        self.expired_by.0 < expiry
             && expiry <= self.clock.0
             && !injected(InjectedBug::ExpiryByLocalClock)
     }
@@ -78,7 +85,7 @@ impl<S: Store> QueryView<'_, S> {
     /// then discarded.
     fn scanner(&self) -> Option<KeyScanner<'_, Stored<'_, S>>> {
         let rows = Stored(self.store);
-        let now = self.tables.log_time.0;
+        let now = self.expired_by.0;
         // Look past keys that have expired by log time but are not deleted yet.
         let next_due = match self.next_due <= now {
             true => self.check(first_expiry(&rows, self.tables.generation, now + 1))?,
@@ -91,7 +98,7 @@ impl<S: Store> QueryView<'_, S> {
         Some(KeyScanner {
             rows,
             slots: &self.tables.slots,
-            now: self.tables.log_time,
+            now: self.expired_by,
             generation: self.tables.generation,
             next_due: self.next_due,
             database: self.database.get().unwrap_or(0),
@@ -107,6 +114,22 @@ impl<S: Store> Access for QueryView<'_, S> {
         self.tables.log_time.max(self.clock)
     }
 
+    fn log_time(&self) -> LogTime {
+        self.tables.log_time
+    }
+
+    fn keyspace_version(&self) -> u64 {
+        keyspace_version(&self.tables.slots, self.ownership)
+    }
+
+    fn page(&self, key: &[u8], number: u64) -> Option<Bytes> {
+        let position = ScanPosition::of(key);
+        let generation = self.row(position, key)?.0.location?.generation;
+        let page = PageKey { slot: position.slot(), generation, page: number };
+        let row_key = layout::page(page, self.tables.slots.get(page.slot).incarnation);
+        Some(layout::value(&self.check(self.store.get(&row_key)).flatten()?.to_bytes()))
+    }
+
     fn level(&self) -> ClusterVersion {
         self.cluster_version
     }
@@ -120,7 +143,7 @@ impl<S: Store> Access for QueryView<'_, S> {
         let (header, mut row) = self.row(position, key)?;
         let now = match injected(InjectedBug::ExpiryByLocalClock) {
             true => self.clock,
-            false => self.tables.log_time,
+            false => self.expired_by,
         };
         if header.is_expired(now) {
             return None;
@@ -157,7 +180,7 @@ impl<S: Store> Access for QueryView<'_, S> {
     fn version(&self, key: &[u8]) -> u64 {
         let position = ScanPosition::of(key);
         let header = self.row(position, key).map(|(header, _)| header);
-        version(header, self.tables.slots.get(position.slot()).deleted, self.tables.log_time)
+        version(header, self.tables.slots.get(position.slot()).deleted, self.expired_by)
     }
 
     fn choose(&self, database: Option<u8>) -> Option<u8> {

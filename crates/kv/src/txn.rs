@@ -1,5 +1,5 @@
-//! The lock table and commit records of cross-group transactions (see
-//! [`TxnStep`](kontiki_commands::TxnStep)).
+//! The lock table and commit records of the transactions of cluster version 2 (see
+//! [`TxnStep`](kontiki_commands::TxnStep)). The module `prepared` has those of the current protocol.
 //!
 //! # Invariants
 //!
@@ -18,6 +18,7 @@ use kontiki_types::{LogTime, Slot};
 
 use crate::MachineError;
 use crate::state::overlay::{Overlay, Rows};
+use kontiki_commands::command::txn::locks::LockSet;
 pub(crate) use kontiki_commands::command::txn::steps::{
     Change, Decided, Held, TxnId, Unresolved, decode_field, encode_field,
 };
@@ -89,6 +90,18 @@ impl TxnTable {
     /// Returns whether `key` is locked by a transaction other than `except`.
     pub(crate) fn is_locked(&self, key: &[u8], except: Option<TxnId>) -> bool {
         self.by_key.get(key).is_some_and(|id| Some(*id) != except)
+    }
+
+    /// Returns whether any of `locks` is held. Ignores snapshot barriers.
+    pub(crate) fn conflicts(&self, locks: &LockSet) -> bool {
+        match locks {
+            _ if self.by_key.is_empty() || locks.is_empty() => false,
+            LockSet::Keys(keys) => {
+                self.group_lock_slot(None).is_some()
+                    || keys.iter().any(|key| self.by_key.contains_key(key))
+            }
+            LockSet::Group => self.by_key.keys().any(|key| !key.starts_with(BARRIER_PREFIX)),
+        }
     }
 
     /// Returns whether `slot` has locked keys.

@@ -4,18 +4,18 @@ use std::sync::mpsc;
 
 use bytes::Bytes;
 use kontiki_apply::{Event, FetchedSnapshot, StageError};
-use kontiki_kv::{EventFlags, Limit};
+use kontiki_kv::{EventFlags, Execution, Limit};
 use kontiki_net::PeerEvent;
 use kontiki_raft::SnapshotMeta;
 use kontiki_replica::ownership::InitialOwnership;
 use kontiki_replica::{
     Ask, Caller, ChangeFailure, ChangeKind, FIRST_GROUP, GroupStatus, Inspection, InspectionResult,
-    Message, NodeInfo, PendingRead, Request, ScriptTrace, Speculation, Target,
+    Message, NodeInfo, PendingRead, Request, ScriptTrace, Target,
 };
 use kontiki_shard::SlotSet;
 use kontiki_shard::balance::Loads;
 use kontiki_storage::engine::TableFile;
-use kontiki_types::{GroupId, Member, NodeId};
+use kontiki_types::{GroupId, Member, NodeId, Term};
 use tokio::sync::oneshot;
 use tracing::error;
 
@@ -46,7 +46,7 @@ pub(crate) enum Input {
     /// A fatal error on a storage thread.
     PersistFailed(String),
     /// The result of a speculative script execution.
-    Speculated { group: GroupId, speculation: Speculation, trace: ScriptTrace },
+    Executed { group: GroupId, id: (Term, u64), execution: Box<Execution>, trace: ScriptTrace },
     /// Deferred reads, resubmitted now that there is space for their replies.
     DeferredReads(Vec<PendingRead>),
     /// Retries of executed requests whose replies were discarded.

@@ -296,6 +296,7 @@ impl Node {
         };
         let mut core = Core::new(me, group, known.into_values(), tombstones);
         core.set_time(clock::now(), clock::wall_time());
+        core.set_chunk_bytes((settings.entry_bytes_max / 2).min(1 << 20));
         core.init_limit(settings.limit);
         core.init_events(key_events);
         node.pubsub.set_events(key_events.flags);

@@ -57,7 +57,7 @@ impl WallClocks {
 
     /// Returns the lower median of the local clock and all fresh samples, or `None` if there are
     /// peers but no fresh samples. Only a node without peers trusts its own clock alone.
-    fn lower_median_of_all(&self, now: Instant, local: LogTime) -> Option<LogTime> {
+    pub(crate) fn lower_median_of_all(&self, now: Instant, local: LogTime) -> Option<LogTime> {
         let samples = self.samples.values().map(|&(wall, at)| (wall, now.since(at)));
         let fresh = samples.filter(|(_, age)| *age < SAMPLE_LIFETIME);
         let mut clocks: Vec<LogTime> = fresh.map(|(wall, age)| advance_by(wall, age)).collect();

@@ -17,10 +17,9 @@ use kontiki_types::{ClusterVersion, GroupId, Index, LogTime, Member, NodeId, Ter
 pub enum Pace {
     /// Limited to [`Pace::QUICK`]; a slower script is deferred. Other scripts wait meanwhile.
     Quick,
-    /// Limited to [`Pace::URGENT`]; a slower script is deferred. All writes of the group wait
-    /// meanwhile.
+    /// Limited to [`Pace::URGENT`]; a slower script is deferred. The batch holds locks.
     Urgent,
-    /// Limited only by the script timeout. Runs in the background, and blocks nothing.
+    /// Limited only by the script timeout. Runs in the background.
     Slow,
 }
 
@@ -110,8 +109,8 @@ pub enum Effect {
         /// The reads.
         reads: Vec<PendingRead>,
     },
-    /// Execute the writes speculatively ([`kontiki_kv::speculate`]), then call
-    /// [`Core::speculation_finished`](crate::Core::speculation_finished).
+    /// Execute the writes speculatively ([`kontiki_kv::execute_batch`]), then call
+    /// [`Core::batch_executed`](crate::Core::batch_executed).
     Rehearse {
         /// The group.
         group: GroupId,
@@ -123,7 +122,7 @@ pub enum Effect {
         log_time: LogTime,
         /// The time limit for each write.
         pace: Pace,
-        /// The remaining time, after which a slow script is aborted with an error.
+        /// The time after which a slow script is aborted with an error.
         left: Duration,
         /// Encoded proposals.
         writes: Vec<Bytes>,

@@ -30,6 +30,7 @@ mod pubsub;
 mod replicas;
 mod routed_request;
 mod routing;
+mod txn;
 mod txn_recovery;
 
 pub use self::core::{Core, Opened};
@@ -57,6 +58,7 @@ pub use peer::{
     Asker, BootId, EventSetting, Forwarded, ForwardedAnswer, ForwardedRequest, Frame, FrameError,
     Gossip, GroupUsage, Led, LedGroup, LimitSetting, PEER_VERSION, PeerMessage, Published, Refusal,
 };
+pub use txn::messages::{LockMessage, LockMessageKind};
 
 #[doc(hidden)]
 pub use compat::*;

@@ -73,7 +73,7 @@ impl Routed {
 impl From<PendingRead> for Routed {
     fn from(question: PendingRead) -> Self {
         let PendingRead { caller, read, to, give_up } = question;
-        Self { caller, to, request: Ask::Read(read), deadline: give_up, attempts: 0 }
+        Self { caller, to, request: Ask::Read(read.not_waiting()), deadline: give_up, attempts: 0 }
     }
 }
 

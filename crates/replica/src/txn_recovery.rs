@@ -1,4 +1,5 @@
-//! Two-phase commit recovery for locally led groups (docs/design/transactions.md).
+//! Recovery of the transactions of cluster version 2, and of snapshot barriers, for locally led
+//! groups.
 //!
 //! The coordinator's leader delivers each commit decision to the participants, and deletes the
 //! commit record once all have acknowledged it. A participant's leader resolves a stale lock by

@@ -232,9 +232,8 @@ impl Engine {
             }
         };
         let (function, declared) = self.compile_cached(&sha1, &text, Some(speculation))?;
-        if matches!(script.source, Source::Text(_)) {
-            speculation.cache_script(&text, &sha1);
-        }
+        // A script that was called by its SHA-1 may have come from another group's cache.
+        speculation.cache_script(&text, &sha1);
         if script.only_reads && declared == AccessMode::ReadWrite {
             return Err(convert::error(NOT_READ_ONLY));
         }

@@ -44,6 +44,7 @@ use pause::PauseState;
 use pipeline::logged_reads::LoggedReads;
 use pipeline::order::{InFlight, OrderScope};
 use pipeline::queue::ReplyQueue;
+use pipeline::read_order::ReadOrder;
 use pipeline::request_ids::RequestIds;
 use pubsub::deferred::DeferredAction;
 use pubsub::subscriber::Subscriber;
@@ -192,6 +193,7 @@ pub struct Connection {
     tracking: ClientTracking,
     queue: ReplyQueue,
     in_flight: InFlight,
+    read_order: ReadOrder,
     logged_reads: LoggedReads,
     request_ids: RequestIds,
     accounting: Accounting,
@@ -211,6 +213,7 @@ impl Connection {
             tracking: ClientTracking::default(),
             queue: ReplyQueue::default(),
             in_flight: InFlight::default(),
+            read_order: ReadOrder::default(),
             logged_reads: LoggedReads::default(),
             request_ids: RequestIds::new(client, limits.entry_bytes),
             accounting: Accounting::default(),

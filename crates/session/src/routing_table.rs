@@ -3,12 +3,12 @@
 //! It is only a hint for routing and status output. Slot ownership is checked when a command is
 //! applied (rule "one owner"), and only a group itself knows its leader for certain.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use kontiki_kv::Reply;
-use kontiki_kv::command::Parsed;
+use kontiki_kv::command::{Parsed, Write, scripts};
 use kontiki_shard::Configuration;
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClusterVersion, Epoch, GroupId, NodeId, Slot};
@@ -144,6 +144,36 @@ impl RoutingTable {
     /// Returns whether the store has a controller.
     pub fn is_sharded(&self) -> bool {
         self.configuration.is_some()
+    }
+
+    /// Returns whether the store is sharded, and its leaders coordinate cross-group transactions.
+    /// Before cluster version 3, gateways do.
+    pub(crate) fn has_coordinators(&self) -> bool {
+        self.is_sharded()
+            && self.laggard.is_none_or(|laggard| laggard.level >= ClusterVersion::THIRD)
+    }
+
+    /// Returns the slot whose owner should coordinate a write. Writes that involve the same groups
+    /// get the same coordinator, which batches them.
+    pub(crate) fn coordinator_slot(&self, write: &Write) -> Slot {
+        let mut lowest = None;
+        write.each_key(&mut |key| {
+            let slot = Slot::of(key);
+            let candidate = (self.owner(slot).unwrap_or(GroupId(u32::MAX)), slot);
+            if lowest.is_none_or(|(group, _)| candidate.0 < group) {
+                lowest = Some(candidate);
+            }
+        });
+        let of_script = |write: &Write| write.data().and_then(scripts::home);
+        lowest.map(|(_, slot)| slot).or_else(|| of_script(write)).unwrap_or_default()
+    }
+
+    /// Returns the groups that own slots, in order.
+    pub fn owners(&self) -> Vec<GroupId> {
+        let Some(configuration) = &self.configuration else { return vec![FIRST_GROUP] };
+        let owners: BTreeSet<GroupId> =
+            configuration.runs().filter_map(|(.., owner)| owner).collect();
+        owners.into_iter().collect()
     }
 
     /// Returns the configuration's epoch, or 0 if the store is not sharded.

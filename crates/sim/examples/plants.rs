@@ -33,7 +33,7 @@ fn main() {
             bug if bug.affects_migration() => "handoff",
             bug if bug.affects_data_types() => "types",
             bug if bug.affects_paging() => "pages",
-            bug if bug.affects_transactions() => "joint",
+            bug if bug.affects_transactions() || bug.affects_serializability() => "joint",
             _ => "store",
         };
         if !names.is_empty() && !names.iter().any(|name| [bug.name(), area].contains(&&**name)) {

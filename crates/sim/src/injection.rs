@@ -16,6 +16,7 @@ pub use kontiki_types::injection::InjectedBug;
 
 use crate::invariants::{Checked, Violation};
 use crate::mapreduce_cluster;
+use crate::oracle;
 use crate::scenarios::{BlockedClients, Upgrade};
 use crate::swarm::{self, SwarmConfig};
 
@@ -51,6 +52,16 @@ pub fn run_of(bug: InjectedBug) -> fn(u64) -> Checked {
         InjectedBug::PageUncounted | InjectedBug::PageUntracked => |seed| {
             let config =
                 SwarmConfig { has_types: true, is_sharded: true, ..SwarmConfig::default() };
+            swarm::run(seed, &config).violation.map_or(Ok(()), Err)
+        },
+        bug if bug.affects_serializability() => oracle::run_for(bug),
+        bug if bug.affects_legacy_transactions() => |seed| {
+            let config = SwarmConfig {
+                has_ledgers: true,
+                is_sharded: true,
+                is_legacy: true,
+                ..SwarmConfig::default()
+            };
             swarm::run(seed, &config).violation.map_or(Ok(()), Err)
         },
         bug if bug.affects_transactions() => |seed| {

@@ -18,7 +18,7 @@ impl ClusterVersion {
     /// Version 2: collections, scripts, ACL users and multiple databases.
     pub const SECOND: Self = Self(2);
 
-    /// Version 3: memory and work budgets for writes.
+    /// Version 3: memory and work budgets for writes, and transactions that a leader coordinates.
     pub const THIRD: Self = Self(3);
 
     /// The newest version that this release supports.

@@ -247,6 +247,28 @@ injected_bugs! {
         "A retried cross-group transaction is not deduplicated.";
     ReadGroupByGroup "read-group-by-group"
         "A cross-group read does not validate its key versions.";
+    SlotsUncounted "slots-uncounted"
+        "A command on all keys does not check that the groups serve every slot.";
+    TransferDropsExpiry "transfer-drops-expiry"
+        "A value that moves to another group loses its expiry.";
+    ReadersUnprepared "readers-unprepared"
+        "A group that a transaction only reads does not prepare.";
+    ReadsUnlocked "reads-unlocked"
+        "A participant locks only the keys that the transaction writes.";
+    PrepareUnvalidated "prepare-unvalidated"
+        "A participant prepares without validating the read set.";
+    KeyspaceUnvalidated "keyspace-unvalidated"
+        "A read of all keys is neither locked nor validated.";
+    LockedKeyExpires "locked-key-expires"
+        "Expiry deletes a key that a prepared transaction has locked.";
+    ResolveAtLogTime "resolve-at-log-time"
+        "A participant executes its writes at its own log time, not at the transaction's.";
+    AbortApplies "abort-applies"
+        "A participant applies the writes of an aborted transaction.";
+    CommitOnFirstVote "commit-on-first-vote"
+        "The coordinator commits if any participant has voted to.";
+    WaitingReadPassesLock "waiting-read-passes-lock"
+        "A read that has waited once ignores the lock that it was waiting for.";
 }
 
 impl InjectedBug {
@@ -324,6 +346,26 @@ impl InjectedBug {
                 | Self::ReadGroupByGroup
                 | Self::StampUncompared
         )
+    }
+
+    /// Returns whether the bug shows only in the transactions of cluster version 2. Later, it is
+    /// absent, or masked by the leader's lock table.
+    pub const fn affects_legacy_transactions(self) -> bool {
+        matches!(
+            self,
+            Self::HeldKeysWritten
+                | Self::HeldKeysDecided
+                | Self::WithdrawnWithoutTrace
+                | Self::FrozenWhileHeld
+                | Self::LateReleaseCounts
+                | Self::ReleasedInDoubt
+                | Self::StampUncompared
+        )
+    }
+
+    /// Returns whether the bug shows only in combinations of commands, which the oracle generates.
+    pub const fn affects_serializability(self) -> bool {
+        self as u8 >= Self::SlotsUncounted as u8
     }
 
     /// Looks up a bug by name.

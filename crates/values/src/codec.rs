@@ -16,8 +16,11 @@
 //! Decoding is zero-copy. It accepts exactly the encoder's output, except for overlong varints, and
 //! never trusts a list's count for a large allocation.
 
+use crate::collection::pages::PageLocation;
 use bytes::Bytes;
-use kontiki_types::{ByteReader, ClientId, Index, LogTime, Seq, Slot, VarintError, put_varint};
+use kontiki_types::{
+    ByteReader, ClientId, GroupId, Index, LogTime, Seq, Slot, VarintError, put_varint,
+};
 use thiserror::Error;
 
 use crate::collection::list::End;
@@ -392,6 +395,26 @@ macro_rules! numbers {
 }
 
 numbers!(Index Seq);
+
+impl Field for GroupId {
+    fn put(&self, out: &mut Vec<u8>) {
+        u64::from(self.0).put(out);
+    }
+
+    fn take(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Ok(Self(u32::try_from(u64::take(reader)?).unwrap_or(u32::MAX)))
+    }
+}
+
+impl Field for PageLocation {
+    fn put(&self, out: &mut Vec<u8>) {
+        (self.generation, self.edition).put(out);
+    }
+
+    fn take(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Field::take(reader).map(|(generation, edition)| Self { generation, edition })
+    }
+}
 
 tagged!(End, "end of a list", { 0 => Left {} 1 => Right {} });
 tagged!(Keep, "trim", { 0 => Last { count } 1 => From { id } });

@@ -34,6 +34,9 @@ const TXN_LOCKS: u8 = 0x46;
 const TXN_COMMITS: u8 = 0x47;
 /// The key of the checkpoint within an entry that is committed in parts.
 pub const CHECKPOINT: [u8; 1] = [0x48];
+const TXN_PREPARED: u8 = 0x49;
+const TXN_DECISIONS: u8 = 0x4a;
+const TXN_CHUNKS: u8 = 0x4b;
 
 /// The format version of row values, independent of the cluster version.
 pub const FORMAT: u8 = 1;
@@ -230,7 +233,7 @@ pub fn migration_tables() -> Bounds {
 /// Returns the range of the auxiliary tables, which snapshots copy verbatim: migrations, scripts,
 /// transactions and the checkpoint.
 pub fn auxiliary_tables() -> Bounds {
-    (vec![STAGED], vec![CHECKPOINT[0] + 1])
+    (vec![STAGED], vec![TXN_CHUNKS + 1])
 }
 
 /// Returns the key of a cross-group transaction's locks.
@@ -241,6 +244,31 @@ pub fn txn_locks(client: ClientId, seq: Seq) -> Bytes {
 /// Returns the key of a cross-group transaction's commit record.
 pub fn txn_commit(client: ClientId, seq: Seq) -> Bytes {
     txn_key(TXN_COMMITS, client, seq)
+}
+
+/// Returns the key of a participant's prepare record.
+pub fn txn_prepared(client: ClientId, seq: Seq) -> Bytes {
+    txn_key(TXN_PREPARED, client, seq)
+}
+
+/// Returns the range of all prepare records.
+pub fn all_txn_prepared() -> Bounds {
+    (vec![TXN_PREPARED], vec![TXN_PREPARED + 1])
+}
+
+/// Returns the key of a coordinator's commit record.
+pub fn txn_decision(client: ClientId, seq: Seq) -> Bytes {
+    txn_key(TXN_DECISIONS, client, seq)
+}
+
+/// Returns the range of all commit records.
+pub fn all_txn_decisions() -> Bounds {
+    (vec![TXN_DECISIONS], vec![TXN_DECISIONS + 1])
+}
+
+/// Returns the key of a staged chunk of a transaction's payload.
+pub fn txn_chunk(client: ClientId, seq: Seq, number: u64) -> Bytes {
+    [&txn_key(TXN_CHUNKS, client, seq)[..], &number.to_be_bytes()].concat().into()
 }
 
 fn txn_key(table: u8, client: ClientId, seq: Seq) -> Bytes {

@@ -116,6 +116,23 @@ impl Value {
         is_loaded
     }
 
+    /// Returns the location of a stored collection's pages and its trunk, or `None` if the value is
+    /// not paged.
+    pub fn trunk(&self) -> Option<(PageLocation, Bytes)> {
+        let Self::Held(collection) = self else { return None };
+        let mut location = None;
+        self.each_tree(&mut |tree| location = location.or(tree.location()));
+        let location = location?;
+        let mut trunk = Vec::with_capacity(TRUNK_BYTES);
+        collection.put_trunk(&mut trunk);
+        Some((location, trunk.into()))
+    }
+
+    /// Opens a collection from its [trunk](Value::trunk) and pages.
+    pub fn open(kind: Kind, trunk: &[u8], pages: Pages) -> Result<Self, BadBytes> {
+        open(kind, trunk, pages).map(Self::Held)
+    }
+
     /// Visits the trees of a shallow copy, which shares its nodes with this value.
     fn each_tree(&self, visit: &mut dyn FnMut(&mut dyn Paged)) {
         if let Self::Held(collection) = self {

@@ -53,9 +53,11 @@ pub mod txn;
 pub(crate) mod types;
 
 use bytes::Bytes;
-use kontiki_types::{ClientId, LogTime};
+use kontiki_types::{ClientId, Index, LogTime};
 use kontiki_values::{Kind, Reply};
 
+use txn::fetch::Fetch;
+use txn::protocol::Step;
 use txn::steps::TxnStep;
 
 pub use dispatch::execute::not_sharded_error;
@@ -154,7 +156,12 @@ pub enum Write {
         /// The command. Not a transaction, a slot ownership command or another `InDatabase`.
         write: Box<Write>,
     },
-    /// A two-phase commit step of a cross-group transaction.
+    /// A step that the coordinator of a cross-group transaction submits to a participant.
+    Txn {
+        /// The step.
+        step: Box<Step>,
+    },
+    /// A recovery step of a cross-group transaction, or any step at cluster version 2.
     Joint {
         /// The step.
         step: Box<TxnStep>,
@@ -277,9 +284,36 @@ pub enum Read {
         /// The keys.
         keys: Vec<Bytes>,
     },
+    /// A read whose small values are shipped to the group that has its large ones. Replies with
+    /// [`Values::PAGED`](crate::Values::PAGED) unless it touches few of their elements.
+    WithValues {
+        /// The keys of other groups, with their values.
+        values: Vec<(Bytes, Option<txn::steps::TransferredValue>)>,
+        /// The read.
+        read: Box<Read>,
+    },
     /// A query for the unresolved cross-group transactions ([`Unresolved`](crate::Unresolved)). It
     /// is exempt from the ownership check.
     Unsettled {},
+    /// A query for the unfinished transactions ([`InDoubt`](txn::protocol::InDoubt)). It is exempt
+    /// from the ownership check.
+    InDoubt {},
+    /// A coordinator's read from a participant. Replies with an encoded
+    /// [`Fetched`](txn::fetch::Fetched).
+    Fetch {
+        /// The transaction's timestamp.
+        now: LogTime,
+        /// The request.
+        fetch: Box<Fetch>,
+    },
+    /// A read that has found a key locked. It waits only for the locks that existed at that point,
+    /// so later transactions cannot starve it.
+    Waiting {
+        /// The applied index at the first attempt.
+        since: Index,
+        /// The read.
+        read: Box<Read>,
+    },
     /// An opaque query to the group's slot ownership component (`SlotOwnership`), which replies
     /// with opaque bytes. It is exempt from the ownership check, and cannot be part of a
     /// transaction.

@@ -11,6 +11,7 @@ use kontiki_values::layout::read_cluster_version;
 use crate::ScriptEffects;
 use crate::budget::Budget;
 use crate::command::scripting::scripts;
+use crate::command::txn::protocol::Commit;
 use crate::command::txn::steps::TxnStep;
 use crate::command::{LARGE, Write};
 use crate::proposal::consistency_check::Check;
@@ -27,6 +28,7 @@ const CHECK: u8 = 3;
 const SCRIPT_EFFECTS: u8 = 4;
 const CLUSTER_VERSION: u8 = 5;
 const EVICT: u8 = 6;
+const COMMIT: u8 = 7;
 const TIMESTAMP: core::ops::Range<usize> = 2..10;
 /// The offset of a write's command.
 const COMMAND: usize = TIMESTAMP.end + WriteRequest::HEADER_BYTES;
@@ -54,7 +56,10 @@ pub enum Body {
     Slots(Bytes),
     /// Runs a replica consistency check.
     Check(Check),
-    /// Applies the effects of writes that the leader executed speculatively.
+    /// Applies the effects of writes that the leader executed speculatively, and decides their
+    /// cross-group transaction.
+    Commit(Box<Commit>),
+    /// The predecessor of [`Body::Commit`] at cluster version 2.
     Rehearsed(Box<ScriptEffects>),
     /// Raises the group's cluster version.
     Level(ClusterVersion),
@@ -99,6 +104,7 @@ impl Proposal {
             Body::Rehearsed(_) => SCRIPT_EFFECTS,
             Body::Level(_) => CLUSTER_VERSION,
             Body::Evict(_) => EVICT,
+            Body::Commit(_) => COMMIT,
         });
         out.extend_from_slice(&self.stamp.0.to_be_bytes());
         if let Body::Slots(payload) = &self.body {
@@ -109,6 +115,9 @@ impl Proposal {
         }
         if let Body::Rehearsed(effects) = &self.body {
             effects.encode(out);
+        }
+        if let Body::Commit(commit) = &self.body {
+            commit.put(out);
         }
         if let Body::Level(level) = &self.body {
             out.push(level.get());
@@ -128,6 +137,7 @@ impl Proposal {
             Body::Slots(payload) => payload.len(),
             Body::Check(_) => 32,
             Body::Rehearsed(_) => 256,
+            Body::Commit(commit) => 128 + commit.effects.tail.len(),
             Body::Level(_) => 1,
             Body::Evict(_) => 256,
             Body::Write(request) => WriteRequest::HEADER_BYTES + request.command.len(),
@@ -167,6 +177,7 @@ impl Proposal {
                 let effects = ScriptEffects::decode(&bytes.slice(cursor.position()..))?;
                 Body::Rehearsed(Box::new(effects))
             }
+            COMMIT => Body::Commit(decode_exact(&bytes.slice(cursor.position()..), "commit")?),
             EVICT => Body::Evict(decode_exact(&bytes.slice(cursor.position()..), "eviction")?),
             CLUSTER_VERSION => Body::Level(read_cluster_version("group", cursor.u8()?)?),
             _ => return Err(BadBytes::new("proposal: unknown kind")),
@@ -212,7 +223,8 @@ impl Proposal {
     /// Returns whether an encoded proposal is slow to apply because of its size alone. Script
     /// effects have a lower threshold, since they may contain a hundred thousand writes.
     pub fn is_large(encoded: &[u8]) -> bool {
-        let bytes_max = if encoded.get(1) == Some(&SCRIPT_EFFECTS) { LARGE / 8 } else { LARGE };
+        let has_effects = matches!(encoded.get(1), Some(&(SCRIPT_EFFECTS | COMMIT)));
+        let bytes_max = if has_effects { LARGE / 8 } else { LARGE };
         encoded.len() >= bytes_max
     }
 
@@ -221,16 +233,26 @@ impl Proposal {
         // Ignore decoding errors, which surface when the entry is applied.
         match *encoded.get(1)? {
             WRITE if Write::may_take_long(encoded.get(COMMAND..)?) => {}
-            SCRIPT_EFFECTS => {}
+            SCRIPT_EFFECTS | COMMIT => {}
             _ => return None,
         }
-        match Self::decode(encoded).ok()?.body {
-            Body::Write(request) => Some(vec![Write::decode(&request.command).ok()?]),
-            Body::Rehearsed(effects) => {
-                Some(effects.runs.into_iter().flat_map(|run| run.commands).collect())
+        let effects = match Self::decode(encoded).ok()?.body {
+            Body::Write(request) => return Some(vec![Write::decode(&request.command).ok()?]),
+            Body::Rehearsed(effects) => *effects,
+            Body::Commit(commit) if commit.effects.staged == 0 => {
+                ScriptEffects::decode(&commit.effects.tail).ok()?
             }
-            _ => None,
-        }
+            _ => return None,
+        };
+        Some(effects.runs.into_iter().flat_map(|run| run.commands).collect())
+    }
+
+    /// Returns whether an encoded proposal is a commit whose effects did not fit into one entry.
+    pub fn has_staged_effects(encoded: &Bytes) -> bool {
+        encoded.get(1) == Some(&COMMIT)
+            && Self::decode(encoded).is_ok_and(
+                |proposal| matches!(proposal.body, Body::Commit(commit) if commit.effects.staged > 0),
+            )
     }
 
     /// Returns the cluster version that an encoded proposal upgrades the group to, if any.
@@ -267,6 +289,11 @@ impl Proposal {
             && encoded.get(COMMAND..).is_some_and(TxnStep::is_encoded_decision)
     }
 
+    /// Returns whether an encoded proposal is a [`Write::Txn`].
+    pub fn is_txn_step(encoded: &[u8]) -> bool {
+        encoded.get(1) == Some(&WRITE) && encoded.get(COMMAND..).is_some_and(Write::is_txn_step)
+    }
+
     /// Returns the sequence number of an encoded write's predecessor, if it has one.
     pub fn after(encoded: &[u8]) -> Option<Seq> {
         let bytes = encoded.get(AFTER).filter(|_| encoded.get(1) == Some(&WRITE))?;
@@ -287,6 +314,7 @@ impl Proposal {
                 let commands = effects.runs.iter().flat_map(|run| &run.commands);
                 commands.into_iter().all(|write| write.only_frees(effects.now))
             }
+            Body::Commit(commit) => commit.frees,
             Body::Slots(_) | Body::Check(_) | Body::Level(_) => false,
         }
     }

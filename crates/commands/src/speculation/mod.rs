@@ -1,49 +1,51 @@
-//! Speculative script execution with effects replication.
+//! Speculative execution with effects replication.
 //!
-//! A script may be slow or non-deterministic, so replicas never run scripts at apply time. Instead,
-//! the group's leader executes the write speculatively against the applied state, buffering its
-//! changes in an overlay. It then proposes an entry with the read set (keys and versions), the
-//! commands that modified the state, and the reply ([`ScriptEffects`]). Each replica validates the
-//! read set. If all versions match, it executes the commands, which see the same data as on the
-//! leader. On a conflict, the entry has no effect and the leader reruns the write.
+//! A script may be slow or non-deterministic, and a cross-group command needs keys that its group
+//! does not have. Replicas therefore never run either at apply time. Instead, the leader executes
+//! the write against the applied state of all groups involved, buffering its changes in an overlay.
+//! The result is a [`Plan`] with a read set and effects for each group. Each replica validates its
+//! group's read set. If all versions match, it executes the effects, which see the same data as on
+//! the leader. On a conflict, nothing takes effect and the leader reruns the write.
 //!
 //! Several writes can be executed as a batch. Each sees the changes of those before it, and all are
-//! proposed as one entry.
+//! committed together.
 //!
 //! Invariants
-//! - Reads are consistent with a single point in the log. If entries are applied meanwhile, the
-//!   next read revalidates the read set, and aborts on a conflict. A script therefore never
-//!   observes, or loops forever on, a state that never existed.
-//! - A read that is not limited to individual keys (SCAN, DBSIZE, RANDOMKEY) depends on the whole
-//!   state. The entry then takes effect only if it directly follows the entry that the state was
-//!   read at.
+//! - No reply or effect is used unless everything that it depends on is in the plan's read set.
+//! - An execution may observe a state that never existed, since it reads groups and keys at
+//!   different times. Its plan then fails validation. That includes a script which exceeds a limit
+//!   because of what it has read.
 
+mod access;
+mod effects;
+mod interpreter;
 mod overlay;
+mod pages;
+mod plan;
 mod reads;
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use bytes::Bytes;
-use kontiki_types::{ClusterVersion, Index, LogTime, Slot, split_key};
-use kontiki_values::{BadBytes, Reply, Value};
+use kontiki_types::{GroupId, Index, LogTime, Slot};
+use kontiki_values::Reply;
 
-use crate::budget::{BATCH_EFFORT_MAX, Budget, SLOT_TABLE_STEPS, Scope, Usage, logical_bytes};
+use crate::budget::{BATCH_EFFORT_MAX, Budget, Scope, Usage, logical_bytes};
 use crate::command::framework::error;
-use crate::command::generic::keyspace::{Flush, SwapDb};
-use crate::command::scripting::functions::{
-    self, Fcall, Function, FunctionKill, FunctionLoad, FunctionRestore, FunctionStats,
-    KeepLibraries, Library, Running,
-};
-use crate::command::scripting::scripts::{
-    Eval, ExecScripts, KeepScript, Lacked, ScriptKill, ScriptLoad,
-};
-use crate::command::{Parsed, SYSTEM_KEYS, ScanPosition, Write};
-use crate::{
-    Access, AccessMut, Body, Decision, Meter, Proposal, Record, Run, ScriptEffects, WriteRequest,
-};
-use overlay::{Overlay, PendingWrite};
+use crate::command::scripting::functions::{self, Fcall, Function, Library, Running};
+use crate::command::scripting::scripts::{Eval, ExecScripts, KeepScript, Lacked};
+use crate::command::txn::fetch::{Fetch, Fetched};
+use crate::command::txn::locks::Footprint;
+use crate::command::{LARGE, Parsed, Write};
+use crate::{Access, Body, Decision, Proposal, Record, Run, ScriptEffects, WriteRequest};
+use effects::CommandTrace;
+use overlay::{Overlay, ReadSet};
+use plan::Batch;
+pub use plan::{Plan, PlannedPart};
+use reads::Source;
 
 /// The applied state that a speculative execution reads.
 pub trait Base {
@@ -55,10 +57,46 @@ pub trait Base {
     fn is_full(&self) -> bool {
         false
     }
+
+    /// Returns whether other writes wait for this execution, so that long commands are deferred.
+    fn is_quick(&self) -> bool {
+        false
+    }
+
+    /// Returns the groups of the store. Without them, only the own group can be read, and its large
+    /// collections are loaded entirely.
+    fn groups(&self) -> Option<Arc<dyn Groups>> {
+        None
+    }
+}
+
+/// The groups of a store, as a coordinator sees them.
+pub trait Groups: Send + Sync {
+    /// Returns the coordinator's group.
+    fn own(&self) -> GroupId;
+
+    /// Returns whether a transaction may involve other groups.
+    fn may_span(&self) -> bool;
+
+    /// Returns the owner of a slot, which may be outdated.
+    fn owner(&self, slot: Slot) -> Option<GroupId>;
+
+    /// Returns the groups that may own slots.
+    fn all(&self) -> Vec<GroupId>;
+
+    /// Returns whether a fetch from `group` takes a network round trip.
+    fn is_remote(&self, group: GroupId) -> bool;
+
+    /// Reads from any replica of a group at the execution's timestamp. Returns `None` if none is
+    /// available.
+    fn fetch(&self, group: GroupId, fetch: &Fetch) -> Option<Fetched>;
 }
 
 /// The reply to a command that needs memory in a full store.
 const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
+
+/// The start of the reply to a killed script.
+const KILLED: &[u8] = b"ERR Script killed";
 
 /// A script engine.
 pub trait Interpreter {
@@ -147,11 +185,33 @@ pub struct Entry {
     pub needs_memory: bool,
 }
 
-/// Executes a batch of encoded writes speculatively, in order.
-///
-/// Returns the entry for the writes that succeeded, of at most about `bytes_max` bytes, or `None`
-/// if none did. Also returns, for each write, the messages that it published or the reason why it
-/// must be retried.
+/// The result of executing a batch.
+#[derive(Debug, Default)]
+pub struct Execution {
+    /// The plan for the writes that succeeded, or `None` if none did.
+    pub plan: Option<Plan>,
+    /// For each write, the messages that it published or the reason why it must be retried.
+    pub fates: Vec<Result<Vec<Emitted>, SpeculationFailure>>,
+    /// For each write, the keys that it was the first of the batch to read, and those that it wrote.
+    pub footprints: Vec<Footprint>,
+}
+
+/// Executes a batch of encoded writes speculatively, in order. A script's effects and reply may take
+/// about `bytes_max` bytes, and so may a batch of several writes.
+pub fn execute_batch(
+    base: &dyn Base,
+    interpreter: &mut dyn Interpreter,
+    now: LogTime,
+    bytes_max: usize,
+    writes: &[Bytes],
+) -> Execution {
+    let mut speculation = Speculation::new(base, interpreter, now);
+    let (fates, footprints) = speculation.execute_all(writes, bytes_max);
+    Execution { plan: speculation.into_plan(), fates, footprints }
+}
+
+/// Executes a batch like [`execute_batch`], for a single group. Returns an entry in the format of
+/// cluster version 2.
 pub fn speculate(
     base: &dyn Base,
     interpreter: &mut dyn Interpreter,
@@ -160,31 +220,13 @@ pub fn speculate(
     writes: &[Bytes],
 ) -> (Option<Entry>, Vec<Result<Vec<Emitted>, SpeculationFailure>>) {
     let mut speculation = Speculation::new(base, interpreter, now);
-    let (mut bytes_left, mut failed) = (bytes_max, BTreeMap::new());
-    let outcomes = writes.iter().map(|write| {
-        let Ok(Proposal { body: Body::Write(request), .. }) = Proposal::decode(write) else {
-            return Ok(Vec::new());
-        };
-        let Ok(write) = Write::decode(&request.command) else { return Ok(Vec::new()) };
-        // A write whose predecessor failed would be deferred at apply time, voiding the whole
-        // entry.
-        let result = match request.after.and_then(|after| failed.get(&(request.client, after))) {
-            Some(failure) => Err(*failure),
-            None => speculation.speculate(&request, &write, bytes_left),
-        };
-        let bytes = result.inspect_err(|failure| {
-            failed.insert((request.client, request.seq), *failure);
-        })?;
-        bytes_left = bytes_left.saturating_sub(bytes);
-        Ok(std::mem::take(&mut speculation.messages))
-    });
-    let outcomes = outcomes.collect();
-    let needs_memory = speculation.needs_memory;
+    let (fates, _) = speculation.execute_all(writes, bytes_max);
+    let needs_memory = speculation.batch.needs_memory;
     let entry = speculation.finish().map(|effects| {
         let body = Body::Rehearsed(Box::new(effects));
         Entry { proposal: Proposal { stamp: LogTime(0), body }.to_bytes(), needs_memory }
     });
-    (entry, outcomes)
+    (entry, fates)
 }
 
 /// The reason why a speculative execution must be retried.
@@ -192,7 +234,7 @@ pub fn speculate(
 pub enum SpeculationFailure {
     /// The read set conflicts with a newly applied entry, or the state is unavailable.
     Stale,
-    /// The write needs a batch of its own, because it reads the whole state or does not fit.
+    /// The write must be the first of its batch, because it does not fit or needs key versions.
     NotAlone,
     /// The write is too slow to run while other writes wait for it.
     Slow,
@@ -200,32 +242,29 @@ pub enum SpeculationFailure {
 
 /// A speculative execution of a batch of writes against the applied state.
 pub struct Speculation<'a> {
-    base: &'a dyn Base,
+    source: Source<'a>,
     interpreter: Option<&'a mut dyn Interpreter>,
     now: LogTime,
-    /// The applied index at which the read set was last validated.
-    as_of: Cell<Option<Index>>,
-    /// The changes and read set of the batch's earlier writes.
-    earlier: Overlay,
-    /// The current write's read set. Its changes, effect commands and messages follow.
-    reads: RefCell<overlay::ReadSet>,
+    /// The writes that have succeeded so far.
+    batch: Batch,
+    /// The current write's read set. Its changes, effects and messages follow.
+    reads: RefCell<ReadSet>,
     changes: Overlay,
-    commands: Vec<Write>,
+    effects: Vec<(GroupId, Write)>,
     messages: Vec<Emitted>,
+    /// The encoded size of the current write's commands that have modified the overlay.
+    command_bytes: usize,
+    /// The groups and notifications of the running command.
+    trace: CommandTrace,
+    /// The footprint of the write that was executed last.
+    footprint: Footprint,
     failure: Cell<Option<SpeculationFailure>>,
     /// The reply of the current write, if it was aborted.
     aborted: Option<Reply>,
-    runs: Vec<Run>,
     /// The budget usage of the current write. Replicas replay its commands without a budget.
     usage: Rc<Usage>,
-    /// The total effort of the batch's earlier writes.
-    effort: u64,
-    /// Bytes of the values in the read set.
-    cached_bytes: Cell<usize>,
-    /// Whether a full store would have rejected one of the accepted writes.
+    /// Whether a full store would have rejected the current write.
     needs_memory: bool,
-    /// The same for the current write.
-    write_needs_memory: bool,
     /// Whether the running script is exempt from `maxmemory`: by its flags, or because it has
     /// already written.
     ignores_limit: bool,
@@ -235,46 +274,74 @@ pub struct Speculation<'a> {
     database: Cell<Option<u8>>,
     /// The slot of the current write.
     slot: Slot,
-    /// The keys that participants have locked for the current write, with their values.
-    participant_keys: BTreeMap<Bytes, Option<Record>>,
-    /// The keys and scripts that the current write found missing.
+    /// Whether the current write may access other groups. If not, it reports what is `missing`, and
+    /// its gateway retries it with `participant_keys`, as at cluster version 2.
+    may_span: bool,
     missing: RefCell<Lacked>,
-    /// A cache of the slots that the group is known to serve.
-    served: RefCell<BTreeSet<Slot>>,
+    participant_keys: BTreeMap<Bytes, Option<Record>>,
 }
+
+type Fates = Vec<Result<Vec<Emitted>, SpeculationFailure>>;
 
 impl<'a> Speculation<'a> {
     /// Starts a speculative execution at `now`, the leader's estimate of log time.
     pub fn new(base: &'a dyn Base, interpreter: &'a mut dyn Interpreter, now: LogTime) -> Self {
         Self {
-            base,
+            source: Source::new(base, now),
             interpreter: Some(interpreter),
             now,
-            as_of: Cell::new(None),
-            earlier: Overlay::default(),
+            batch: Batch::default(),
             reads: RefCell::default(),
             changes: Overlay::default(),
-            commands: Vec::new(),
+            effects: Vec::new(),
             messages: Vec::new(),
+            command_bytes: 0,
+            trace: CommandTrace::default(),
+            footprint: Footprint::default(),
             failure: Cell::new(None),
             aborted: None,
-            runs: Vec::new(),
             usage: Rc::new(Usage::new(Budget::STANDARD, Scope::Transaction)),
-            effort: 0,
-            cached_bytes: Cell::new(0),
             needs_memory: false,
-            write_needs_memory: false,
             ignores_limit: false,
             is_opaque: false,
             database: Cell::new(None),
             slot: Slot::default(),
-            participant_keys: BTreeMap::new(),
+            may_span: false,
             missing: RefCell::default(),
-            served: RefCell::default(),
+            participant_keys: BTreeMap::new(),
         }
     }
 
-    /// Executes the next write of the batch. Returns its approximate size in the log. A write that
+    fn execute_all(&mut self, writes: &[Bytes], bytes_max: usize) -> (Fates, Vec<Footprint>) {
+        let decode = |write: &Bytes| match Proposal::decode(write).ok()?.body {
+            Body::Write(request) => Some((Write::decode(&request.command).ok()?, request)),
+            _ => None,
+        };
+        let writes: Vec<_> = writes.iter().map(decode).collect();
+        self.source.prefetch(writes.iter().flatten().map(|(write, _)| write));
+        let (mut bytes_left, mut failed) = (bytes_max, BTreeMap::new());
+        let results = writes.iter().map(|decoded| {
+            let Some((write, request)) = decoded else {
+                return (Ok(Vec::new()), Footprint::default());
+            };
+            // A write whose predecessor failed would be deferred at apply time, voiding the whole
+            // entry.
+            let result = match request.after.and_then(|after| failed.get(&(request.client, after)))
+            {
+                Some(failure) => Err(*failure),
+                None => self.speculate(request, write, bytes_left),
+            };
+            match result {
+                Ok(bytes) => bytes_left = bytes_left.saturating_sub(bytes),
+                Err(failure) => drop(failed.insert((request.client, request.seq), failure)),
+            }
+            let messages = std::mem::take(&mut self.messages);
+            (result.map(|_| messages), std::mem::take(&mut self.footprint))
+        });
+        results.unzip()
+    }
+
+    /// Executes the next write of the batch. Returns its approximate size in the log. A script that
     /// exceeds `bytes_max` is not logged with its effects.
     ///
     /// # Errors
@@ -285,9 +352,13 @@ impl<'a> Speculation<'a> {
         write: &Write,
         bytes_max: usize,
     ) -> Result<usize, SpeculationFailure> {
-        let result = self.execute(request, write, bytes_max);
+        self.messages.clear();
+        let result = match self.batch.effort > BATCH_EFFORT_MAX {
+            true => Err(SpeculationFailure::NotAlone),
+            false => self.execute(request, write, bytes_max),
+        };
         let is_retried = |run: &Run| Lacked::read(&run.reply).is_some();
-        let is_final = result.is_ok() && !self.runs.last().is_some_and(is_retried);
+        let is_final = result.is_ok() && !self.batch.runs.last().is_some_and(is_retried);
         if let Some(interpreter) = &mut self.interpreter {
             interpreter.end_write(is_final);
         }
@@ -300,70 +371,34 @@ impl<'a> Speculation<'a> {
         write: &Write,
         bytes_max: usize,
     ) -> Result<usize, SpeculationFailure> {
-        self.messages.clear();
-        if self.effort > BATCH_EFFORT_MAX {
-            return Err(SpeculationFailure::NotAlone);
-        }
-        self.usage = Rc::new(Usage::new(Budget::STANDARD, Scope::Transaction));
-        // Reset the per-write state, and load the participants' values if this is a 2PC commit.
-        self.write_needs_memory = false;
-        self.slot = request.slot;
         let decision = match write {
             Write::Joint { step } => step.speculative_decision(),
             _ => None,
         };
-        self.participant_keys = match decision.map(Decision::records).transpose() {
-            Ok(foreign) => foreign.unwrap_or_default(),
-            Err(cause) => {
-                self.is_damaged(cause);
-                BTreeMap::new()
-            }
-        };
-        // Execute the write against the overlay.
         let write = decision.map_or(write, |decision| &decision.write);
-        let mut reply = match (write, write.data::<ExecScripts>()) {
-            (Write::Exec { watched, commands }, _)
-            | (_, Some(ExecScripts { watched, commands })) => self.exec(watched, commands),
-            _ => self.execute_top_level(write),
-        };
-        self.meter().transfer(|| {
-            let records =
-                self.participant_keys.keys().filter_map(|key| self.changes.get(key).flatten());
-            records.map(|record| logical_bytes(&record.value)).sum()
+        self.begin_write(request.slot, write, decision);
+        let reply = self.unless_cancelled(|this| {
+            let reply = this.execute_request(write);
+            this.end_write(reply, decision)
         });
-        let mut commands = std::mem::take(&mut self.commands);
-        let mut changes = std::mem::take(&mut self.changes);
-        let missing = std::mem::take(self.missing.get_mut());
-        let has_missing = !missing.keys.is_empty() || !missing.scripts.is_empty();
-        let aborted = self.aborted.take().or_else(|| self.usage.rollback_error());
-        if aborted.is_some() {
-            // An abort does not depend on the reads, so there is nothing to validate.
-            *self.reads.get_mut() = overlay::ReadSet::default();
-        }
-        // An aborted write, or one with missing keys, has only a reply and no effects.
-        if let Some(error_reply) = aborted.or_else(|| has_missing.then(|| missing.reply())) {
-            self.messages.clear();
-            (commands, changes, reply) = (Vec::new(), Overlay::default(), error_reply);
-        }
-        if let Some(decision) = decision {
-            // Wrap the effects in a commit step. Later writes in the batch must not see the
-            // participants' keys.
-            let foreign = std::mem::take(&mut self.participant_keys);
-            changes.discard(foreign.keys());
-            commands = vec![decision.with_effects(commands)];
-        }
-        let reads = std::mem::take(self.reads.get_mut());
+        let (reads, changes) = (self.reads.take(), std::mem::take(&mut self.changes));
+        let effects = std::mem::take(&mut self.effects);
+        self.footprint = plan::footprint(&reads, &effects);
         if let Some(failure) = self.failure.take() {
             return Err(failure);
         }
         // Add the write to the batch if it fits. Otherwise retry it alone, or fail it if it already
-        // is alone.
-        let mut run = Run::new(request, commands, reply);
-        let checked = run.checked_bytes();
+        // is alone. Only scripts are limited: other commands have their budget, as in one group.
+        let (own, others): (Vec<_>, Vec<_>) =
+            effects.into_iter().partition(|(group, _)| *group == self.source.own);
+        let mut run = Run::new(request, own.into_iter().map(|(_, write)| write).collect(), reply);
+        let checked = run.checked_bytes(&others).map(|bytes| bytes + self.command_bytes);
         let bytes = *checked.as_ref().unwrap_or(&bytes_max);
-        if checked.is_ok() && bytes <= bytes_max {
-            self.earlier.merge(changes, reads);
-        } else if self.runs.is_empty() {
+        let is_alone = self.batch.runs.is_empty();
+        let is_exempt = is_alone && self.may_span && !runs_scripts(write);
+        if checked.is_ok() && (bytes <= bytes_max || is_exempt) {
+            self.batch.add(changes, reads, request.client, others);
+        } else if is_alone {
             run.commands = decision.map(Decision::without_effects).into_iter().collect();
             self.messages.clear();
             let cause = match checked {
@@ -375,29 +410,77 @@ impl<'a> Speculation<'a> {
         } else {
             return Err(SpeculationFailure::NotAlone);
         }
-        self.needs_memory |= self.write_needs_memory;
-        self.effort = self.effort.saturating_add(self.usage.effort());
-        self.runs.push(run);
+        self.batch.needs_memory |= self.needs_memory;
+        self.batch.effort = self.batch.effort.saturating_add(self.usage.effort());
+        self.batch.runs.push(run);
         Ok(bytes)
     }
 
-    /// Returns the payload for the log, or `None` if every write failed.
-    pub fn finish(self) -> Option<ScriptEffects> {
-        if self.runs.is_empty() {
-            return None;
+    /// Runs commands, and marks the execution as stale if a page load cancels them.
+    fn unless_cancelled(&mut self, work: impl FnOnce(&mut Self) -> Reply) -> Reply {
+        let database = self.database.get();
+        let reply = pages::cancellable(|| work(self));
+        self.database.set(database);
+        reply.or_else(|| self.fail_as_stale()).unwrap_or(Reply::Nil)
+    }
+
+    /// Resets the per-write state.
+    fn begin_write(&mut self, slot: Slot, write: &Write, decision: Option<&Decision>) {
+        let has_several = matches!(write, Write::Exec { .. } | Write::Transaction { .. })
+            || crate::command::scripts::needs_leader(write);
+        let scope = if has_several { Scope::Transaction } else { Scope::Command };
+        self.usage = Rc::new(Usage::new(Budget::STANDARD, scope));
+        (self.needs_memory, self.command_bytes, self.slot) = (false, 0, slot);
+        (self.aborted, self.missing) = Default::default();
+        self.may_span = self.source.may_span && decision.is_none();
+        self.participant_keys = match decision.map(Decision::records).transpose() {
+            Ok(foreign) => foreign.unwrap_or_default(),
+            Err(cause) => {
+                self.is_damaged(cause);
+                BTreeMap::new()
+            }
+        };
+    }
+
+    /// Drops the effects of a write that was aborted, and returns the write's final reply.
+    fn end_write(&mut self, mut reply: Reply, decision: Option<&Decision>) -> Reply {
+        self.meter().transfer(|| {
+            let records =
+                self.participant_keys.keys().filter_map(|key| self.changes.get(key).flatten());
+            records.map(|record| logical_bytes(&record.value)).sum()
+        });
+        let missing = self.missing.take();
+        let has_missing = !missing.keys.is_empty() || !missing.scripts.is_empty();
+        let aborted = self.aborted.take().or_else(|| self.usage.rollback_error());
+        let is_killed = matches!(&aborted, Some(Reply::Error(line)) if line.starts_with(KILLED));
+        if is_killed || aborted.is_some() && self.source.is_consistent() {
+            // The abort stands whatever has changed since, so there is nothing to validate.
+            self.reads.take();
         }
-        let overlay::ReadSet { keys, versions, scripts, covers_keyspace } = self.earlier.reads;
-        let scripts = scripts.into_iter().collect();
-        let keys = keys.into_iter().map(|(key, read)| (key, read.version)).collect();
-        let directly_after = self.as_of.get().filter(|_| covers_keyspace);
-        Some(ScriptEffects {
-            now: self.now,
-            directly_after,
-            keys,
-            versions,
-            scripts,
-            runs: self.runs,
-        })
+        if let Some(error_reply) = aborted.or_else(|| has_missing.then(|| missing.reply())) {
+            self.messages.clear();
+            self.effects.clear();
+            (self.changes, self.command_bytes, reply) = (Overlay::default(), 0, error_reply);
+        }
+        if let Some(decision) = decision {
+            // Wrap the effects in a commit step. Later writes in the batch must not see the
+            // participants' keys.
+            let foreign = std::mem::take(&mut self.participant_keys);
+            self.changes.discard(foreign.keys());
+            let commands = self.effects.drain(..).map(|(_, write)| write).collect();
+            self.effects.push((self.source.own, decision.with_effects(commands)));
+        }
+        reply
+    }
+
+    /// Returns the payload of an entry of cluster version 2, or `None` if every write failed.
+    pub fn finish(self) -> Option<ScriptEffects> {
+        let as_of = self.source.validated_at();
+        self.batch.into_effects(self.source.own, self.now, as_of)
+    }
+
+    fn into_plan(self) -> Option<Plan> {
+        self.batch.into_plan(&self.source, self.now)
     }
 
     /// Exempts the running script from `maxmemory`.
@@ -417,10 +500,10 @@ impl<'a> Speculation<'a> {
     }
 
     fn check_memory(&mut self) -> Result<(), Reply> {
-        if self.base.is_full() {
+        if self.source.base.is_full() {
             return Err(error::fixed(OUT_OF_MEMORY));
         }
-        self.write_needs_memory = true;
+        self.needs_memory = true;
         Ok(())
     }
 
@@ -431,7 +514,7 @@ impl<'a> Speculation<'a> {
 
     /// Returns how many commands and messages the current write has queued as its effects.
     pub fn effect_count(&self) -> usize {
-        self.commands.len() + self.messages.len()
+        self.effects.len() + self.messages.len()
     }
 
     /// Defers the current write, to be rerun where it blocks no other write.
@@ -450,15 +533,13 @@ impl<'a> Speculation<'a> {
         self.failure.get().is_some()
     }
 
-    /// Returns whether a script's command uses keys that are neither local nor locked for this
-    /// write, and records them as missing. The script must then stop. The transaction's other
-    /// scripts continue, to discover their own missing keys. The whole write is rerun once the keys
-    /// are locked.
+    /// Returns whether a script's command uses keys of other groups although it may not, and records
+    /// them as missing. The script must then stop. The transaction's other scripts continue, to
+    /// discover their own missing keys.
     pub fn record_missing_keys(&mut self, command: &Parsed) -> bool {
         let mut missing = Vec::new();
         command.each_key(&mut |key| {
-            let slot = Slot::of(key);
-            if slot != self.slot && !self.participant_keys.contains_key(key) && !self.serves(slot) {
+            if self.is_out_of_reach(key) {
                 missing.push(key.clone());
             }
         });
@@ -467,25 +548,12 @@ impl<'a> Speculation<'a> {
         has_missing
     }
 
-    /// Records that the script with this SHA-1 is not cached here, if another group may have
-    /// it.
+    /// Records that the script with this SHA-1 is not cached here, if another group may have it and
+    /// could not be asked.
     pub fn record_missing_script(&mut self, sha1: &Bytes) {
-        if self.first_unserved(Slot::default(), Slot::LAST).is_some() {
+        if !self.may_span && self.first_unserved(Slot::default(), Slot::LAST).is_some() {
             self.missing.get_mut().scripts.insert(sha1.clone());
         }
-    }
-
-    /// Returns whether the group serves `slot`. If the slot migrates meanwhile, the entry has no
-    /// effect.
-    fn serves(&self, slot: Slot) -> bool {
-        if self.served.borrow().contains(&slot) {
-            return true;
-        }
-        let unserved = self.read_base(|state| state.first_unserved(slot, slot));
-        if unserved == Some(None) {
-            self.served.borrow_mut().insert(slot);
-        }
-        unserved.flatten().is_none()
     }
 
     /// Executes a command called by a script.
@@ -496,7 +564,9 @@ impl<'a> Speculation<'a> {
         let usage = Rc::clone(&self.usage);
         self.is_opaque = reads::is_opaque(command);
         let reply = usage.rollback_error().unwrap_or_else(|| {
-            usage.script_call(matches!(command, Parsed::Write(_)), || self.call(command))
+            usage.script_call(matches!(command, Parsed::Write(_)), || {
+                self.unless_cancelled(|this| this.call(command))
+            })
         });
         self.is_opaque = false;
         reply
@@ -507,7 +577,9 @@ impl<'a> Speculation<'a> {
             Parsed::Read(read) => return read.execute(self),
             Parsed::Write(write) => write,
         };
-        if spans_all_groups(write) && self.first_unserved(Slot::default(), Slot::LAST).is_some() {
+        if effects::needs_all_groups(write)
+            && self.first_unserved(Slot::default(), Slot::LAST).is_some()
+        {
             return error::fixed(
                 "ERR FLUSHALL and SWAPDB cannot be called from a script in a store of several groups",
             );
@@ -520,6 +592,50 @@ impl<'a> Speculation<'a> {
         }
         self.ignores_limit = true;
         self.write(write)
+    }
+
+    /// Executes a client's request.
+    fn execute_request(&mut self, write: &Write) -> Reply {
+        if self.source.base.is_quick() && self.is_long(write) {
+            self.defer();
+            return Reply::Nil;
+        }
+        let commands = match (write, write.data::<ExecScripts>()) {
+            (Write::Exec { watched, commands }, _)
+            | (_, Some(ExecScripts { watched, commands })) => {
+                if watched.iter().any(|(key, version)| self.is_modified(key, *version)) {
+                    return Reply::NilArray;
+                }
+                commands
+            }
+            (Write::Transaction { compare, commands }, _) => {
+                // A key has no version until the batch that wrote it is applied.
+                write.each_key(&mut |key| {
+                    if self.batch.changes.has_changed(key) {
+                        self.failure.set(Some(SpeculationFailure::NotAlone));
+                    }
+                });
+                let version = |key| self.current_record(key).map_or(0, |record| record.version);
+                if compare.iter().any(|(key, expected)| version(key) != *expected) {
+                    return Reply::NilArray;
+                }
+                commands
+            }
+            _ => return self.execute_top_level(write),
+        };
+        let replies = commands.iter().map(|command| match command {
+            _ if self.meter().is_aborted() || self.must_retry() => Reply::Nil,
+            Parsed::Read(read) => read.execute(self),
+            Parsed::Write(write) => self.execute_top_level(write),
+        });
+        Reply::Array(replies.collect())
+    }
+
+    /// Returns whether a write's commands process large values, or all keys.
+    fn is_long(&self, write: &Write) -> bool {
+        let mut weight =
+            |key: &Bytes| self.current_record(key).map_or(0, |record| record.value.weight());
+        write.effort(&mut weight) >= LARGE
     }
 
     /// Executes a write sent directly by the client, alone or in a transaction.
@@ -540,129 +656,26 @@ impl<'a> Speculation<'a> {
             let meter = self.meter();
             return meter.finish(meter.begin(true), reply);
         }
-        let before = self.changes.count();
-        let reply = write.execute(self);
-        // Replicate only the commands that modified the overlay.
-        if self.changes.count() > before {
-            self.commands.push(write.clone());
-        }
-        reply
+        self.execute_with_effects(write)
     }
 
-    /// Executes a write that needs the interpreter. Returns `None` for any other write.
-    fn run_scripting_write(&mut self, write: &Write) -> Option<Reply> {
-        // The interpreter is taken while a script runs, so scripts cannot nest.
-        let interpreter = self.interpreter.take()?;
-        let reply = if let Some(script) = write.data::<Eval>() {
-            Some(interpreter.run(script, self))
-        } else if let Some(ScriptLoad { text }) = write.data() {
-            Some(match interpreter.compile(text, self) {
-                Ok(()) => self.write(&KeepScript { text: text.clone(), is_loaded: true }.into()),
-                Err(error) => error,
-            })
-        } else if let Some(call) = write.data::<Fcall>() {
-            let library = match &call.library {
-                Some(encoded) => Library::read(encoded).ok(),
-                None => functions::find_by_function(self, &call.function),
-            };
-            Some(match library {
-                Some(library) => interpreter.call(call, &library, self),
-                None => error::fixed(functions::NOT_FOUND),
-            })
-        } else if let Some(load) = write.data::<FunctionLoad>() {
-            Some(self.load_library(interpreter, load).unwrap_or_else(std::convert::identity))
-        } else if let Some(restore) = write.data::<FunctionRestore>() {
-            Some(
-                self.restore_libraries(interpreter, restore).unwrap_or_else(std::convert::identity),
-            )
-        } else if write.data::<FunctionStats>().is_some() {
-            Some(functions::stats(self, interpreter.running()))
-        } else if write.data::<ScriptKill>().is_some() || write.data::<FunctionKill>().is_some() {
-            Some(match interpreter.kill(write.data::<FunctionKill>().is_some()) {
-                true => Reply::Ok,
-                false => error::fixed("NOTBUSY No scripts in execution right now."),
-            })
-        } else {
-            None
-        };
-        self.interpreter = Some(interpreter);
-        reply
-    }
-
-    fn load_library(
-        &mut self,
-        interpreter: &mut dyn Interpreter,
-        load: &FunctionLoad,
-    ) -> Result<Reply, Reply> {
-        let &FunctionLoad { ref code, replaces, home, is_repeated } = load;
-        let (name, _) = functions::header(code)?;
-        match functions::load_readable(self).get(&name).filter(|_| !replaces) {
-            Some(existing) if is_repeated && existing.code == *code => {
-                return Ok(Reply::Bulk(name));
-            }
-            Some(_) => {
-                return Err(error::concat(&[b"ERR Library '", &name, b"' already exists"]));
-            }
-            None => {}
-        }
-        let functions = interpreter.load(code, self)?;
-        let library = Library { name: name.clone(), code: code.clone(), functions };
-        let libraries = vec![library];
-        match self.write(&KeepLibraries { home, libraries, flushes: false, replaces }.into()) {
-            Reply::Ok => Ok(Reply::Bulk(name)),
-            error => Err(error),
-        }
-    }
-
-    fn restore_libraries(
-        &mut self,
-        interpreter: &mut dyn Interpreter,
-        restore: &FunctionRestore,
-    ) -> Result<Reply, Reply> {
-        let &FunctionRestore { ref dump, flushes, replaces, home, is_repeated } = restore;
-        let codes = functions::parse_sources(dump)?;
-        let existing = functions::load_readable(self);
-        let is_loaded =
-            |code: &&Bytes| is_repeated && existing.values().any(|loaded| loaded.code == **code);
-        let mut library = |code: &Bytes| {
-            let (name, _) = functions::header(code)?;
-            Ok(Library { name, code: code.clone(), functions: interpreter.load(code, self)? })
-        };
-        let codes = codes.iter().filter(|code| flushes || !is_loaded(code));
-        let libraries = codes.map(&mut library).collect::<Result<_, _>>()?;
-        Ok(self.write(&KeepLibraries { home, libraries, flushes, replaces }.into()))
-    }
-
-    /// Adds an evaluated script to the script cache, unless it is already there.
+    /// Adds an evaluated script to the coordinator's script cache, unless it is already there.
     pub fn cache_script(&mut self, text: &Bytes, sha1: &[u8]) {
-        let is_known = || self.read_base(|state| state.script(sha1)).flatten().is_some();
-        if self.changed_script(sha1).is_none() && !is_known() {
+        if self.changed_script(sha1).is_none() && !self.has_own_script(sha1) {
             self.write(&KeepScript { text: text.clone(), is_loaded: false }.into());
         }
     }
 
     /// Returns the uncommitted change to a script cache entry, if any.
     fn changed_script(&self, sha1: &[u8]) -> Option<Option<Bytes>> {
-        self.changes.script(sha1).or_else(|| self.earlier.script(sha1))
-    }
-
-    fn exec(&mut self, watched: &[(Bytes, u64)], commands: &[Parsed]) -> Reply {
-        if watched.iter().any(|(key, version)| self.is_modified(key, *version)) {
-            return Reply::NilArray;
-        }
-        let replies = commands.iter().map(|command| match command {
-            _ if self.meter().is_aborted() => Reply::Nil,
-            Parsed::Read(read) => read.execute(self),
-            Parsed::Write(write) => self.execute_top_level(write),
-        });
-        Reply::Array(replies.collect())
+        self.changes.script(sha1).or_else(|| self.batch.changes.script(sha1))
     }
 
     /// Returns whether a watched key was modified since it had `version`.
     fn is_modified(&self, key: &[u8], version: u64) -> bool {
         // Writes earlier in this batch are not applied yet, so the key's version does not show
         // them.
-        if self.earlier.has_changed(key) {
+        if self.batch.changes.has_changed(key) {
             return true;
         }
         // Replicas check locks and slot ownership only for the keys in the read set. A key that a
@@ -671,223 +684,15 @@ impl<'a> Speculation<'a> {
         self.base_record(key);
         self.version(key) != version
     }
-
-    /// Marks the current write as dependent on the whole state.
-    fn depend_on_whole_state(&self) {
-        self.read_base(|_| ());
-        self.reads.borrow_mut().covers_keyspace = true;
-        if !self.runs.is_empty() {
-            self.failure.set(Some(SpeculationFailure::NotAlone));
-        }
-    }
 }
 
-impl Speculation<'_> {
-    /// Returns whether a key is in the selected database.
-    fn is_in_selected_database(&self, key: &[u8]) -> bool {
-        split_key(key).0 == self.database.get().unwrap_or(0)
-    }
-
-    /// Reads the applied state with the same database selected.
-    fn read_selected_database<T>(&self, read: impl FnOnce(&dyn Access) -> T) -> Option<T> {
-        self.read_base(|state| {
-            let before = state.choose(self.database.get());
-            let result = read(state);
-            state.choose(before);
-            result
-        })
-    }
-}
-
-/// Returns the record of a key that is live at `now`, which may be ahead of log time.
-fn live_record(state: &dyn Access, key: &[u8], now: LogTime) -> Option<Record> {
-    state.get(key).filter(|record| record.expires.is_none_or(|expires| expires > now))
-}
-
-impl Access for Speculation<'_> {
-    fn now(&self) -> LogTime {
-        self.now
-    }
-
-    fn level(&self) -> ClusterVersion {
-        self.read_base(|state| state.level()).unwrap_or_default()
-    }
-
-    fn meter(&self) -> Meter<'_> {
-        self.usage.meter()
-    }
-
-    fn get(&self, key: &[u8]) -> Option<Record> {
-        self.current_record(key).filter(|record| self.load(&record.value))
-    }
-
-    fn version(&self, key: &[u8]) -> u64 {
-        let version = self.read_base(|state| state.version(key)).unwrap_or_default();
-        self.reads.borrow_mut().versions.push((Bytes::copy_from_slice(key), version));
-        version
-    }
-
-    fn choose(&self, database: Option<u8>) -> Option<u8> {
-        self.database.replace(database)
-    }
-
-    fn scan(&self, from: ScanPosition, limit: usize) -> Vec<Bytes> {
-        self.depend_on_whole_state();
-        let order = |key: &Bytes| (ScanPosition::of(key), key.clone());
-        let mut keys: Vec<Bytes> =
-            self.changes.keys_from(from).filter(|key| self.is_in_selected_database(key)).collect();
-        if !self.changes.is_cleared {
-            // Over-fetch, so that enough keys remain after dropping those deleted in the overlay.
-            let fetch_limit = limit.saturating_add(keys.len());
-            let stored = self
-                .read_selected_database(|state| state.scan(from, fetch_limit))
-                .unwrap_or_default();
-            if let Some(last) = stored.last().filter(|_| stored.len() == fetch_limit) {
-                keys.retain(|key| order(key) <= order(last));
-            }
-            keys.extend(stored);
-        }
-        keys.retain(|key| !matches!(self.changes.get(key), Some(None)));
-        keys.sort_by_cached_key(order);
-        keys.dedup();
-        keys.truncate(limit);
-        keys
-    }
-
-    fn is_damaged(&self, error: BadBytes) {
-        let mut error = Some(error);
-        self.read_base(|state| error.take().into_iter().for_each(|error| state.is_damaged(error)));
-        self.failure.set(Some(SpeculationFailure::Stale));
-    }
-
-    fn len(&self) -> u64 {
-        self.depend_on_whole_state();
-        let is_cleared = self.changes.is_cleared;
-        let was_live = |key: &Bytes| !is_cleared && self.base_record(key).is_some();
-        let count = if is_cleared {
-            0
-        } else {
-            self.read_selected_database(|state| state.len()).unwrap_or_default()
-        };
-        self.changes.keys().filter(|key| self.is_in_selected_database(key)).fold(
-            count,
-            |count, key| {
-                let is_live = self.current_record(key).is_some();
-                (count + u64::from(is_live)).saturating_sub(u64::from(was_live(key)))
-            },
-        )
-    }
-
-    fn random_key(&self, choice: u64) -> Option<Bytes> {
-        self.depend_on_whole_state();
-        let is_cleared = self.changes.is_cleared;
-        let key = self
-            .read_selected_database(|state| state.random_key(choice))
-            .flatten()
-            .filter(|_| !is_cleared);
-        if key.as_ref().is_some_and(|key| self.current_record(key).is_some()) {
-            return key;
-        }
-        // The key was deleted in the overlay. Take the next one, wrapping around to the first.
-        let position = key.map(|key| ScanPosition::of(&key)).unwrap_or_default();
-        [position, ScanPosition::default()].into_iter().find_map(|from| self.scan(from, 1).pop())
-    }
-
-    fn script(&self, sha1: &[u8]) -> Option<Bytes> {
-        if let Some(changed) = self.changed_script(sha1) {
-            return changed;
-        }
-        let text = self.read_base(|state| state.script(sha1)).flatten();
-        let sha1 = Bytes::copy_from_slice(sha1);
-        self.reads.borrow_mut().scripts.insert(sha1, text.is_some());
-        text
-    }
-
-    /// Returns `true`: missing keys are recorded, and the write is rerun with them.
-    fn finds_all(&self) -> bool {
-        true
-    }
-
-    fn first_unserved(&self, first: Slot, last: Slot) -> Option<Slot> {
-        self.read_base(|state| state.first_unserved(first, last)).flatten()
-    }
-}
-
-impl AccessMut for Speculation<'_> {
-    fn put_value(&mut self, key: &[u8], value: Value, expires: Option<LogTime>) {
-        self.meter().write(key, &value);
-        self.changes.set(key, PendingWrite::Put(Record { value, expires, version: 0 }));
-    }
-
-    fn borrow(&mut self, key: &[u8]) -> Option<Record> {
-        let now = self.now;
-        match self.changes.take(key) {
-            Some(record)
-                if record.expires.is_none_or(|at| at > now) && self.load(&record.value) =>
-            {
-                Some(record)
-            }
-            Some(record) => {
-                self.changes.put_back(key, record.value);
-                None
-            }
-            None => self.get(key),
-        }
-    }
-
-    fn give_back(&mut self, key: &[u8], value: Value) {
-        self.changes.put_back(key, value);
-    }
-
-    fn set_expiry(&mut self, key: &[u8], expires: Option<LogTime>) {
-        if let Some(record) = self.get(key) {
-            self.meter().write(key, &record.value);
-            self.changes.set(key, PendingWrite::Put(Record { expires, ..record }));
-        }
-    }
-
-    fn remove(&mut self, key: &[u8]) -> bool {
-        let is_live = self.current_record(key).is_some();
-        if is_live {
-            self.changes.set(key, PendingWrite::Delete);
-        }
-        is_live
-    }
-
-    fn clear(&mut self) {
-        // The meter retains the error, which aborts the write.
-        drop(self.meter().work(SLOT_TABLE_STEPS));
-        self.depend_on_whole_state();
-        if self.database.get().is_some() {
-            let keys = self.scan(ScanPosition::START, usize::MAX / 2);
-            for key in keys {
-                self.remove(&key);
-            }
-            return;
-        }
-        // The function libraries and ACL users survive FLUSHALL.
-        let system_records = SYSTEM_KEYS.map(|key| (key, self.get(key)));
-        self.changes.clear();
-        for (key, record) in system_records {
-            if let Some(record) = record {
-                self.changes.set(key, PendingWrite::Put(record));
-            }
-        }
-    }
-
-    fn keep_script(&mut self, text: &Bytes, _: bool) {
-        self.changes.cache_script(text);
-    }
-
-    fn forget_scripts(&mut self) {
-        self.changes.flush_scripts();
-    }
-}
-
-/// Returns whether a write is FLUSHALL or SWAPDB, which one group cannot execute for the others.
-fn spans_all_groups(write: &Write) -> bool {
-    match write {
-        Write::InDatabase { write, .. } => write.data::<SwapDb>().is_some(),
-        _ => write.data::<Flush>().is_some() || write.data::<SwapDb>().is_some(),
+/// Returns whether a request is a script, or a transaction with scripts.
+fn runs_scripts(write: &Write) -> bool {
+    let is_script = |write: &Write| crate::command::scripts::needs_leader(write);
+    match write.data::<ExecScripts>() {
+        Some(ExecScripts { commands, .. }) => commands
+            .iter()
+            .any(|command| matches!(command, Parsed::Write(write) if is_script(write))),
+        None => is_script(write),
     }
 }

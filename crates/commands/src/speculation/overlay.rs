@@ -3,16 +3,16 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kontiki_types::LogTime;
+use kontiki_types::{DATABASES, GroupId, split_key};
 use kontiki_values::Value;
 
-use super::live_record;
-use crate::command::ScanPosition;
-use crate::{Access, Record, sha1_hex};
+use crate::{Record, sha1_hex};
 
 /// A key in the read set.
 #[derive(Clone, Debug)]
 pub(super) struct KeyRead {
+    /// The group that it was read from.
+    pub(super) group: GroupId,
     /// The version read, or `None` if the key was absent.
     pub(super) version: Option<u64>,
     /// The cached record. `None` if the key was absent or its value is not cached. Its pages may
@@ -32,42 +32,42 @@ impl KeyRead {
 pub(super) struct ReadSet {
     pub(super) keys: BTreeMap<Bytes, KeyRead>,
     /// The results of version queries, including those for absent keys.
-    pub(super) versions: Vec<(Bytes, u64)>,
+    pub(super) versions: Vec<(GroupId, Bytes, u64)>,
     /// The script cache lookups, and whether each script was found.
-    pub(super) scripts: BTreeMap<Bytes, bool>,
-    /// Whether a read depends on the whole keyspace.
-    pub(super) covers_keyspace: bool,
+    pub(super) scripts: BTreeMap<(GroupId, Bytes), bool>,
+    /// The keyspace versions of the groups whose every key matters.
+    pub(super) keyspaces: BTreeMap<GroupId, u64>,
 }
 
 impl ReadSet {
-    /// Validates the read set against `state`. A key that was absent need only still be absent.
-    pub(super) fn validate(&self, state: &dyn Access, now: LogTime) -> bool {
-        let version = |key| live_record(state, key, now).map(|record| record.version);
-        !self.covers_keyspace
-            && self.keys.iter().all(|(key, read)| version(key) == read.version)
-            && self.versions.iter().all(|(key, version)| state.version(key) == *version)
-            && self.scripts.iter().all(|(sha1, cached)| state.script(sha1).is_some() == *cached)
+    pub(super) fn len(&self) -> usize {
+        self.keys.len() + self.versions.len() + self.scripts.len()
+    }
+
+    /// Adds later reads. The first result of a repeated read is the one to validate.
+    pub(super) fn extend(&mut self, later: Self) {
+        for (key, read) in later.keys {
+            self.keys.entry(key).or_insert(read);
+        }
+        for (script, is_cached) in later.scripts {
+            self.scripts.entry(script).or_insert(is_cached);
+        }
+        self.versions.extend(later.versions);
+        self.keyspaces.extend(later.keyspaces);
     }
 }
 
-/// An uncommitted write to a key.
-#[derive(Clone, Debug)]
-pub(super) enum PendingWrite {
-    Put(Record),
-    Delete,
-}
-
-/// An overlay of uncommitted changes, with the read set that they depend on.
+/// An overlay of uncommitted changes.
 #[derive(Debug, Default)]
 pub(super) struct Overlay {
-    changes: BTreeMap<Bytes, PendingWrite>,
+    /// Each modified key with the number of its last modification, and its record unless deleted.
+    changes: BTreeMap<Bytes, (u64, Option<Record>)>,
     /// The number of modifications so far.
     count: u64,
-    /// Whether the keyspace was flushed before these changes.
-    pub(super) is_cleared: bool,
+    /// A bitmap of the databases that were flushed before these changes.
+    flushed: u32,
     scripts: BTreeMap<Bytes, Bytes>,
     are_scripts_flushed: bool,
-    pub(super) reads: ReadSet,
 }
 
 impl Overlay {
@@ -78,35 +78,44 @@ impl Overlay {
     /// Returns the key's record in this layer: `Some(None)` if deleted, `None` if unchanged.
     pub(super) fn get(&self, key: &[u8]) -> Option<Option<Record>> {
         match self.changes.get(key) {
-            Some(PendingWrite::Put(record)) => Some(Some(record.clone())),
-            Some(PendingWrite::Delete) => Some(None),
-            None => self.is_cleared.then_some(None),
+            Some((_, record)) => Some(record.clone()),
+            None => self.has_flushed(split_key(key).0).then_some(None),
         }
     }
 
     /// Returns whether the key was written, deleted or flushed in this layer.
     pub(super) fn has_changed(&self, key: &[u8]) -> bool {
-        self.is_cleared || self.changes.contains_key(key)
+        self.changes.contains_key(key) || self.has_flushed(split_key(key).0)
     }
 
-    pub(super) fn set(&mut self, key: &[u8], change: PendingWrite) {
+    /// Returns whether the key was written or deleted since [`Overlay::count`] returned `count`.
+    pub(super) fn has_changed_since(&self, key: &[u8], count: u64) -> bool {
+        self.changes.get(key).is_some_and(|(number, _)| *number > count)
+    }
+
+    pub(super) fn has_flushed(&self, database: u8) -> bool {
+        database < DATABASES && self.flushed & 1 << database != 0
+    }
+
+    /// Writes a key, or deletes it if `record` is `None`.
+    pub(super) fn set(&mut self, key: &[u8], record: Option<Record>) {
         self.count += 1;
         match self.changes.get_mut(key) {
-            Some(existing) => *existing = change,
-            None => drop(self.changes.insert(Bytes::copy_from_slice(key), change)),
+            Some(existing) => *existing = (self.count, record),
+            None => drop(self.changes.insert(Bytes::copy_from_slice(key), (self.count, record))),
         }
     }
 
     /// Takes a key's value out of this layer. It must be returned with [`Overlay::set`] or
     /// [`Overlay::put_back`].
     pub(super) fn take(&mut self, key: &[u8]) -> Option<Record> {
-        let Some(PendingWrite::Put(record)) = self.changes.get_mut(key) else { return None };
+        let record = self.changes.get_mut(key)?.1.as_mut()?;
         let value = std::mem::replace(&mut record.value, Value::String(Bytes::new()));
         Some(Record { value, ..*record })
     }
 
     pub(super) fn put_back(&mut self, key: &[u8], value: Value) {
-        if let Some(PendingWrite::Put(record)) = self.changes.get_mut(key) {
+        if let Some((_, Some(record))) = self.changes.get_mut(key) {
             record.value = value;
         }
     }
@@ -116,10 +125,18 @@ impl Overlay {
         keys.for_each(|key| drop(self.changes.remove(key)));
     }
 
-    pub(super) fn clear(&mut self) {
+    /// Deletes the keys of one database, or of all. System keys survive.
+    pub(super) fn flush(&mut self, database: Option<u8>) {
         self.count += 1;
-        self.changes.clear();
-        self.is_cleared = true;
+        self.flush_databases(database.map_or(u32::MAX, |database| 1 << database.min(DATABASES)));
+    }
+
+    fn flush_databases(&mut self, databases: u32) {
+        let databases = databases & ((1 << DATABASES) - 1);
+        if databases != 0 {
+            self.flushed |= databases;
+            self.changes.retain(|key, _| databases & 1 << split_key(key).0.min(DATABASES) == 0);
+        }
     }
 
     /// Returns a script in this layer: `Some(None)` if flushed, `None` if unchanged.
@@ -144,28 +161,14 @@ impl Overlay {
         self.changes.keys()
     }
 
-    /// Returns the modified keys at or after `from`.
-    pub(super) fn keys_from(&self, from: ScanPosition) -> impl Iterator<Item = Bytes> {
-        self.keys().filter(move |key| ScanPosition::of(key) >= from).cloned()
-    }
-
-    /// Merges a newer layer and its read set into this one.
-    pub(super) fn merge(&mut self, newer: Self, reads: ReadSet) {
-        if newer.is_cleared {
-            self.changes.clear();
-            self.is_cleared = true;
-        }
+    /// Merges a newer layer into this one.
+    pub(super) fn merge(&mut self, newer: Self) {
+        self.flush_databases(newer.flushed);
         self.changes.extend(newer.changes);
         if newer.are_scripts_flushed {
             self.scripts.clear();
             self.are_scripts_flushed = true;
         }
         self.scripts.extend(newer.scripts);
-        for (sha1, cached) in reads.scripts {
-            self.reads.scripts.entry(sha1).or_insert(cached);
-        }
-        self.reads.covers_keyspace |= reads.covers_keyspace;
-        self.reads.versions.extend(reads.versions);
-        self.reads.keys.extend(reads.keys);
     }
 }

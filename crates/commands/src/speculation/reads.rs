@@ -1,19 +1,33 @@
-//! The read path of a speculative execution. It builds the read set, and loads the pages of large
-//! collections on demand.
+//! The read path of a speculative execution, which builds the read set.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use kontiki_types::Slot;
+use kontiki_types::injection::{InjectedBug, injected};
+use kontiki_types::{ClusterVersion, GroupId, Index, LogTime, SLOTS, Slot};
 use kontiki_values::Value;
+use kontiki_values::collection::pages::{self, Pages};
 
-use super::overlay::{self, KeyRead};
-use super::{Speculation, SpeculationFailure, live_record};
+use super::overlay::{KeyRead, ReadSet};
+use super::pages::FetchedPages;
+use super::{Base, Groups, Speculation, SpeculationFailure};
 use crate::command::generic::expiry::{Expire, Persist, Ttl};
 use crate::command::generic::keys::{Copy, Exists, Move, Rename, Type};
-use crate::command::{LARGE, Parsed, SYSTEM_KEYS};
+use crate::command::txn::fetch::{Detached, Fetch, Fetched, KeyState};
+use crate::command::{LARGE, Parsed, SYSTEM_KEYS, SlotRanges, Write};
 use crate::{Access, Record};
 
 /// The maximum bytes of values cached in the read set. For further keys, only the version is kept.
 const CACHED_BYTES_MAX: usize = 16 << 20;
+
+/// The number of keys that each read pays for revalidating. A larger read set is revalidated less
+/// often, so that an execution takes linear time however busy the group is.
+const REVALIDATED_PER_READ: usize = 16;
+
+/// The most other groups that are searched for a script. One that they all lack is usually new.
+const SCRIPT_SEARCH_GROUPS_MAX: usize = 8;
 
 /// Returns whether a command treats values as opaque: it may move them, but never looks at their
 /// elements.
@@ -28,87 +42,379 @@ pub(super) fn is_opaque(command: &Parsed) -> bool {
         || command.data::<Copy>().is_some()
 }
 
-impl Speculation<'_> {
-    /// Reads the applied state, first revalidating the read set if the applied index has changed.
-    /// On a conflict, marks the execution as stale and returns `None`.
-    pub(super) fn read_base<T>(&self, read: impl FnOnce(&dyn Access) -> T) -> Option<T> {
-        let (mut read, mut result) = (Some(read), None);
-        let is_available = self.base.look(&mut |state, applied| {
-            let validated_at = self.as_of.get();
-            if validated_at.is_some_and(|validated_at| validated_at != applied) {
-                let current = self.reads.borrow();
-                let is_valid = |reads: &overlay::ReadSet| reads.validate(state, self.now);
-                if !is_valid(&self.earlier.reads) || !is_valid(&current) {
+/// The applied states that a batch reads, and what is known about them.
+pub(super) struct Source<'a> {
+    pub(super) base: &'a dyn Base,
+    groups: Option<Arc<dyn Groups>>,
+    /// The coordinator's group.
+    pub(super) own: GroupId,
+    pub(super) level: ClusterVersion,
+    /// Whether the store has other groups, and transactions may involve them.
+    pub(super) may_span: bool,
+    /// The own group's applied index at which the read set was last validated.
+    validated_at: Cell<Option<Index>>,
+    /// The number of reads since then that found a newer state.
+    unvalidated_reads: Cell<usize>,
+    /// Whether another group was read.
+    has_spanned: Cell<bool>,
+    /// The latest log time at which a key was found absent, and so may have expired. Keys that were
+    /// found alive must still be alive then.
+    pub(super) horizon: Cell<LogTime>,
+    /// Bytes of the values in the read set.
+    cached_bytes: Cell<usize>,
+    /// A cache of the slots that the own group is known to serve.
+    served: RefCell<BTreeSet<Slot>>,
+    /// Declared keys of remote groups, with their group's log time.
+    prefetched: RefCell<BTreeMap<Bytes, (LogTime, KeyState)>>,
+    /// Each group's keyspace version and served slots, once a command has needed all keys.
+    keyspaces: RefCell<BTreeMap<GroupId, (u64, SlotRanges)>>,
+}
+
+impl<'a> Source<'a> {
+    pub(super) fn new(base: &'a dyn Base, now: LogTime) -> Self {
+        let groups = base.groups();
+        let mut level = ClusterVersion::default();
+        base.look(&mut |state, _| level = state.level());
+        let may_span = groups.as_ref().is_some_and(|groups| groups.may_span());
+        Self {
+            base,
+            own: groups.as_ref().map_or(GroupId(1), |groups| groups.own()),
+            groups,
+            level,
+            may_span: may_span && level >= ClusterVersion::THIRD,
+            validated_at: Cell::new(None),
+            unvalidated_reads: Cell::new(0),
+            has_spanned: Cell::new(false),
+            horizon: Cell::new(now),
+            cached_bytes: Cell::new(0),
+            served: RefCell::default(),
+            prefetched: RefCell::default(),
+            keyspaces: RefCell::default(),
+        }
+    }
+
+    pub(super) fn validated_at(&self) -> Option<Index> {
+        self.validated_at.get()
+    }
+
+    /// Returns whether all reads so far are known to come from a single state.
+    pub(super) fn is_consistent(&self) -> bool {
+        !self.has_spanned.get() && self.unvalidated_reads.get() == 0
+    }
+
+    /// Returns a slot that `group` owns.
+    pub(super) fn any_slot_of(&self, group: GroupId) -> Slot {
+        let owner = |slot| self.groups.as_ref().and_then(|groups| groups.owner(slot));
+        let mut slots = (0..SLOTS).filter_map(Slot::new);
+        slots.find(|slot| owner(*slot) == Some(group)).unwrap_or_default()
+    }
+
+    /// Fetches the declared keys of remote groups, with one round trip per group.
+    pub(super) fn prefetch<'w>(&self, writes: impl Iterator<Item = &'w Write>) {
+        let Some(groups) = self.groups.as_ref().filter(|_| self.may_span) else { return };
+        let mut remote: BTreeMap<GroupId, Vec<Bytes>> = BTreeMap::new();
+        for write in writes {
+            write.each_key(&mut |key| {
+                if let Some(group) = groups.owner(Slot::of(key)).filter(|id| groups.is_remote(*id))
+                {
+                    remote.entry(group).or_default().push(key.clone());
+                }
+            });
+        }
+        for (group, keys) in remote {
+            let mut rest = &keys[..];
+            while !rest.is_empty() && self.cached_bytes.get() <= CACHED_BYTES_MAX {
+                let chunk = &rest[..rest.len().min(1024)];
+                let Some(Fetched::Keys(time, states)) =
+                    groups.fetch(group, &Fetch::Keys(chunk.to_vec()))
+                else {
                     return;
+                };
+                rest = &rest[states.len().clamp(1, chunk.len())..];
+                for (key, state) in chunk.iter().zip(states) {
+                    let Some(state) = state else { continue };
+                    if let Some(Detached::Whole(value)) = &state.value {
+                        self.add_to_cache(value);
+                    }
+                    self.prefetched.borrow_mut().insert(key.clone(), (time, state));
                 }
             }
-            self.as_of.set(Some(applied));
-            result = read.take().map(|read| read(state));
-        });
-        if !is_available || result.is_none() {
-            self.failure.set(Some(SpeculationFailure::Stale));
         }
-        result
+    }
+
+    /// Returns whether a value may be cached. Strings and small collections are cheap to reread, and
+    /// a script may read any number of them.
+    fn add_to_cache(&self, value: &Value) -> bool {
+        let (Value::String(bytes) | Value::Form(_, bytes)) = value else { return true };
+        self.cached_bytes.set(self.cached_bytes.get().saturating_add(bytes.len()));
+        self.cached_bytes.get() <= CACHED_BYTES_MAX
+    }
+
+    fn raise_horizon(&self, time: LogTime) {
+        self.horizon.set(self.horizon.get().max(time));
+    }
+}
+
+impl Speculation<'_> {
+    pub(super) fn fail_as_stale<T>(&self) -> Option<T> {
+        self.failure.set(Some(SpeculationFailure::Stale));
+        None
+    }
+
+    /// Reads the own group's applied state. If entries have been applied since the last read, first
+    /// revalidates the read set. On a conflict, marks the execution as stale and returns `None`.
+    pub(super) fn read_base<T>(&self, read: impl FnOnce(&dyn Access) -> T) -> Option<T> {
+        let (mut read, mut result) = (Some(read), None);
+        let is_available = self.source.base.look(&mut |state, applied| {
+            if self.revalidate(state, applied) {
+                result = read.take().map(|read| read(state));
+            }
+        });
+        result.filter(|_| is_available).or_else(|| self.fail_as_stale())
+    }
+
+    /// Returns `false` if the own group's read set is known to conflict with `state`.
+    fn revalidate(&self, state: &dyn Access, applied: Index) -> bool {
+        let Source { validated_at, unvalidated_reads, .. } = &self.source;
+        if validated_at.get().is_some_and(|index| index != applied) {
+            let current = self.reads.borrow();
+            unvalidated_reads.set(unvalidated_reads.get() + 1);
+            let paid_for = unvalidated_reads.get() * REVALIDATED_PER_READ;
+            // Without `groups`, `load` relies on a valid read set.
+            if self.source.groups.is_some() && paid_for < current.len() + self.batch.reads.len() {
+                return true;
+            }
+            if !self.is_valid(&self.batch.reads, state) || !self.is_valid(&current, state) {
+                return false;
+            }
+        }
+        validated_at.set(Some(applied));
+        unvalidated_reads.set(0);
+        true
+    }
+
+    /// Validates the own group's reads. A key that was absent need only still be absent.
+    fn is_valid(&self, reads: &ReadSet, state: &dyn Access) -> bool {
+        let own = self.source.own;
+        let version = |key| state.get(key).filter(|record| self.is_live(record)).map(|r| r.version);
+        let mut keys = reads.keys.iter().filter(|(_, read)| read.group == own);
+        let mut versions = reads.versions.iter().filter(|(group, ..)| *group == own);
+        let mut scripts = reads.scripts.iter().filter(|((group, _), _)| *group == own);
+        reads.keyspaces.get(&own).is_none_or(|version| *version == state.keyspace_version())
+            && keys.all(|(key, read)| version(key) == read.version)
+            && versions.all(|(_, key, version)| state.version(key) == *version)
+            && scripts.all(|((_, sha1), is_cached)| state.script(sha1).is_some() == *is_cached)
+    }
+
+    /// Reads from any group.
+    pub(super) fn fetch(&self, group: GroupId, fetch: &Fetch) -> Option<Fetched> {
+        if group == self.source.own {
+            return self.read_base(|state| fetch.execute(state));
+        }
+        self.source.has_spanned.set(true);
+        let groups = self.source.groups.as_ref().filter(|_| !self.must_retry());
+        groups.and_then(|groups| groups.fetch(group, fetch)).or_else(|| self.fail_as_stale())
+    }
+
+    /// Returns the group to which a key's reads and writes go.
+    pub(super) fn group_of(&self, key: &[u8]) -> GroupId {
+        let groups = self.source.groups.as_ref().filter(|_| self.may_span);
+        let owner = groups.and_then(|groups| groups.owner(Slot::of(key)));
+        owner.unwrap_or(self.source.own)
+    }
+
+    /// Returns whether a key belongs to another group, which the current write may not access.
+    pub(super) fn is_out_of_reach(&self, key: &[u8]) -> bool {
+        !self.may_span && !self.participant_keys.contains_key(key) && !self.serves(Slot::of(key))
+    }
+
+    /// Returns whether the own group serves `slot`. If the slot migrates meanwhile, the entry has no
+    /// effect. That is also how the gateway learns that its request's slot has moved.
+    fn serves(&self, slot: Slot) -> bool {
+        if slot == self.slot || self.source.served.borrow().contains(&slot) {
+            return true;
+        }
+        let unserved = self.read_base(|state| state.first_unserved(slot, slot));
+        if unserved == Some(None) {
+            self.source.served.borrow_mut().insert(slot);
+        }
+        unserved.flatten().is_none()
+    }
+
+    /// Reads a key from its group, without adding it to the read set. Also returns the group's log
+    /// time.
+    fn key_state(&self, group: GroupId, key: &[u8]) -> Option<(LogTime, KeyState)> {
+        if group == self.source.own {
+            if self.may_span && !self.serves(Slot::of(key)) {
+                return self.fail_as_stale();
+            }
+            return self.read_base(|state| {
+                let mut key_state = KeyState::of(state, key);
+                if self.source.groups.is_none() && key_state.value.is_some() {
+                    key_state.value = state.get(key).map(|record| Detached::Whole(record.value));
+                }
+                (state.log_time(), key_state)
+            });
+        }
+        self.source.has_spanned.set(true);
+        if let Some(prefetched) = self.source.prefetched.borrow().get(key) {
+            return Some(prefetched.clone());
+        }
+        let fetch = Fetch::Keys(vec![Bytes::copy_from_slice(key)]);
+        let Fetched::Keys(time, mut states) = self.fetch(group, &fetch)? else { return None };
+        states.pop().flatten().map(|state| (time, state)).or_else(|| self.fail_as_stale())
+    }
+
+    /// Returns the key's version in the applied state, and adds it to the read set.
+    pub(super) fn base_version(&self, key: &[u8]) -> u64 {
+        let group = self.group_of(key);
+        let version = self.key_state(group, key).map_or(0, |(_, state)| state.version);
+        self.reads.borrow_mut().versions.push((group, Bytes::copy_from_slice(key), version));
+        version
     }
 
     /// Returns the key's record in the applied state, and adds the key to the read set. Reads no
     /// pages.
     pub(super) fn base_record(&self, key: &[u8]) -> Option<Record> {
         if let Some(record) = self.participant_keys.get(key) {
-            return record.clone().filter(|record| record.expires.is_none_or(|at| at > self.now));
+            return record.clone().filter(|record| self.is_live(record));
         }
-        let cached = |reads: &overlay::ReadSet| reads.keys.get(key).cloned();
-        let cached = cached(&self.reads.borrow()).or_else(|| cached(&self.earlier.reads));
-        if let Some(read) = cached.filter(KeyRead::is_cached) {
-            return read.record;
+        let cached = |reads: &ReadSet| reads.keys.get(key).cloned();
+        let earlier = cached(&self.reads.borrow()).or_else(|| cached(&self.batch.reads));
+        if let Some(read) = earlier.as_ref().filter(|read| read.is_cached()) {
+            return read.record.clone();
         }
-        let slot = Slot::of(key);
-        if slot != self.slot
-            && !SYSTEM_KEYS.iter().any(|system_key| **system_key == key[..])
-            && !self.serves(slot)
-        {
+        let key = Bytes::copy_from_slice(key);
+        if self.is_out_of_reach(&key) && !SYSTEM_KEYS.contains(&&key) {
             // The command derived this key from stored data, as SORT does.
-            self.missing.borrow_mut().keys.insert(Bytes::copy_from_slice(key));
+            self.missing.borrow_mut().keys.insert(key);
             return None;
         }
-        let record = self.read_base(|state| live_record(state, key, self.now))?;
-        // Limit the cache. Strings and small collections are cheap to reread, and a script may read
-        // any number of them.
-        let bytes = match record.as_ref().map(|record| &record.value) {
-            Some(Value::String(bytes) | Value::Form(_, bytes)) => bytes.len(),
-            _ => 0,
-        };
-        self.cached_bytes.set(self.cached_bytes.get().saturating_add(bytes));
-        let is_cached = bytes == 0 || self.cached_bytes.get() <= CACHED_BYTES_MAX;
+        let group = self.group_of(&key);
+        let state = self.key_state(group, &key);
+        let record = state.and_then(|(log_time, state)| {
+            let record = self.open(group, &key, state).filter(|record| self.is_live(record));
+            if record.is_none() {
+                self.source.raise_horizon(log_time);
+            }
+            record
+        });
         let version = record.as_ref().map(|record| record.version);
-        let entry = KeyRead { version, record: record.clone().filter(|_| is_cached) };
-        self.reads.borrow_mut().keys.insert(Bytes::copy_from_slice(key), entry);
+        if earlier.is_some_and(|read| read.version != version) {
+            return self.fail_as_stale();
+        }
+        let kept = record.clone().filter(|record| self.source.add_to_cache(&record.value));
+        // A failed read is recorded too, so that the retry locks the key.
+        self.reads.borrow_mut().keys.insert(key, KeyRead { group, version, record: kept });
         record
+    }
+
+    /// Turns a key's state into a record, whose pages are fetched on demand.
+    fn open(&self, group: GroupId, key: &Bytes, state: KeyState) -> Option<Record> {
+        let KeyState { version, expires, value } = state;
+        let value = match value? {
+            Detached::Whole(value) => value,
+            Detached::Paged(kind, location, trunk) => {
+                let loader = FetchedPages {
+                    groups: Arc::clone(self.source.groups.as_ref()?),
+                    group,
+                    key: key.clone(),
+                    version,
+                    readahead: Mutex::default(),
+                };
+                let pages = Pages::new(location, pages::Source::Lazy(Arc::new(loader)));
+                Value::open(kind, &trunk, pages).ok().or_else(|| self.fail_as_stale())?
+            }
+        };
+        Some(Record { value, expires, version })
+    }
+
+    /// Returns whether a record has not expired at the execution's timestamp.
+    pub(super) fn is_live(&self, record: &Record) -> bool {
+        record.expires.is_none_or(|expires| expires > self.now)
     }
 
     /// Returns the live record of a key, including uncommitted changes. Reads no pages.
     pub(super) fn current_record(&self, key: &[u8]) -> Option<Record> {
         match self.pending_change(key) {
-            Some(record) => record.filter(|record| record.expires.is_none_or(|at| at > self.now)),
+            Some(record) => record.filter(|record| self.is_live(record)),
             None => self.base_record(key),
         }
     }
 
-    /// Loads all pages of a value, unless it is large and the running command [is
-    /// opaque](is_opaque). Returns `false` if the execution is stale, in which case the value must
-    /// not be used.
+    /// Makes a value safe to use while entries are applied. Returns `false` if the execution is
+    /// stale, in which case the value must not be used.
     ///
-    /// Entries are applied concurrently, and may replace pages. But a value with unread pages came
-    /// from a key in the read set, and `look` checks that this key is unchanged.
+    /// With [`Base::groups`], every value already is. Otherwise this loads all its pages, unless it
+    /// is large and the running command [is opaque](is_opaque). A value with unread pages came from
+    /// a key in the read set, and `read_base` checks that this key is unchanged.
     pub(super) fn load(&self, value: &Value) -> bool {
         let is_large = matches!(value, Value::Held(collection) if collection.bytes() >= LARGE);
-        self.is_opaque && is_large
+        self.source.groups.is_some()
+            || self.is_opaque && is_large
             || value.is_loaded()
             || self.read_base(|_| value.read_all()).is_some()
     }
 
     /// Returns the uncommitted change to a key, if any.
-    fn pending_change(&self, key: &[u8]) -> Option<Option<Record>> {
-        self.changes.get(key).or_else(|| self.earlier.get(key))
+    pub(super) fn pending_change(&self, key: &[u8]) -> Option<Option<Record>> {
+        self.changes.get(key).or_else(|| self.batch.changes.get(key))
+    }
+
+    /// Returns the groups that hold keys or scripts which the current write can see.
+    fn visible_groups(&self) -> Vec<GroupId> {
+        let groups = self.source.groups.as_ref().filter(|_| self.may_span);
+        groups.map_or_else(|| vec![self.source.own], |groups| groups.all())
+    }
+
+    /// Adds every key of the store to the read set. Returns the groups with their served slots.
+    pub(super) fn read_keyspace(&self) -> Vec<(GroupId, SlotRanges)> {
+        let mut shares = Vec::new();
+        for group in self.visible_groups() {
+            let known = self.source.keyspaces.borrow().get(&group).cloned();
+            let fetched = known.or_else(|| match self.fetch(group, &Fetch::Keyspace)? {
+                Fetched::Keyspace(log_time, version, slots) => {
+                    self.source.raise_horizon(log_time);
+                    self.source.keyspaces.borrow_mut().insert(group, (version, slots.clone()));
+                    Some((version, slots))
+                }
+                _ => None,
+            });
+            let (version, slots) = fetched.unwrap_or_default();
+            self.reads.borrow_mut().keyspaces.insert(group, version);
+            shares.push((group, slots));
+        }
+        let ranges = shares.iter().flat_map(|(_, slots)| slots);
+        let served: u32 = ranges.map(|(first, last)| u32::from(last.get() - first.get()) + 1).sum();
+        if self.may_span && served != u32::from(SLOTS) && !injected(InjectedBug::SlotsUncounted) {
+            // A migration is in its cutover.
+            self.fail_as_stale::<()>();
+        }
+        shares
+    }
+
+    /// Returns whether the coordinator's script cache has this script, without depending on it.
+    pub(super) fn has_own_script(&self, sha1: &[u8]) -> bool {
+        let own = (self.source.own, Bytes::copy_from_slice(sha1));
+        let known = self.reads.borrow().scripts.get(&own).copied();
+        known.unwrap_or_else(|| self.read_base(|state| state.script(sha1)).flatten().is_some())
+    }
+
+    /// Returns the source of a cached script. `EVAL` caches a script in one group only, so others
+    /// are searched too.
+    pub(super) fn base_script(&self, sha1: &[u8]) -> Option<Bytes> {
+        let look_up = |group: GroupId| {
+            let sha1 = Bytes::copy_from_slice(sha1);
+            let text = match self.fetch(group, &Fetch::Script(sha1.clone())) {
+                Some(Fetched::Strings(mut texts)) => texts.pop(),
+                _ => None,
+            };
+            self.reads.borrow_mut().scripts.entry((group, sha1)).or_insert(text.is_some());
+            text
+        };
+        look_up(self.source.own).or_else(|| {
+            let others = self.visible_groups().into_iter().filter(|id| *id != self.source.own);
+            others.take(SCRIPT_SEARCH_GROUPS_MAX).find_map(look_up)
+        })
     }
 }

@@ -33,17 +33,24 @@ impl<S: Store> Machine<S> {
         if let Some(completed) = self.progress.completed_commands(index) {
             return self.resume_effects(index, effects, completed, outcomes);
         }
-        // Admit every write before executing any, because the entry is all-or-nothing.
-        let mut rejections = Vec::with_capacity(effects.runs.len());
-        let mut before: Vec<(ClientId, Seq)> = Vec::new();
-        for run in &effects.runs {
-            rejections.push(self.admit_run(run, &effects, &before)?);
-            before.push((run.client, run.seq));
-        }
+        let blocking_slot = |machine: &Self, run: &Run| machine.blocking_slot(run, &effects);
+        let rejections = self.admit_runs(&effects.runs, blocking_slot)?;
         let is_valid = rejections.iter().all(Option::is_none)
             && (self.validate_read_set(index, &effects)?
                 || injected(InjectedBug::ScriptOverOldState))
             && !self.writes_oversized_key(&effects)?;
+        self.finish_runs(index, effects, rejections, is_valid, outcomes)
+    }
+
+    /// Executes the writes if the entry `is_valid`, and reports each one's outcome.
+    pub(super) fn finish_runs(
+        &mut self,
+        index: Index,
+        effects: ScriptEffects,
+        rejections: Vec<Option<Verdict>>,
+        is_valid: bool,
+        outcomes: &mut Vec<Outcome>,
+    ) -> Result<(), MachineError> {
         if is_valid {
             self.effective_scripts.push(index);
         }
@@ -72,7 +79,7 @@ impl<S: Store> Machine<S> {
     }
 
     /// Finishes an entry of which `completed` commands were committed with a checkpoint.
-    fn resume_effects(
+    pub(super) fn resume_effects(
         &mut self,
         index: Index,
         effects: ScriptEffects,
@@ -95,16 +102,30 @@ impl<S: Store> Machine<S> {
         Ok(())
     }
 
-    /// Returns the verdict that prevents a write from executing, if any.
+    /// Returns, for each write, the verdict that prevents it from executing, if any. All are admitted
+    /// before any is executed, because the entry is all-or-nothing.
+    pub(super) fn admit_runs(
+        &mut self,
+        runs: &[Run],
+        blocking_slot: impl Fn(&Self, &Run) -> Option<Closed>,
+    ) -> Result<Vec<Option<Verdict>>, MachineError> {
+        let mut rejections = Vec::with_capacity(runs.len());
+        let mut before: Vec<(ClientId, Seq)> = Vec::new();
+        for run in runs {
+            rejections.push(match blocking_slot(self, run) {
+                Some(Closed { slot, gate }) => Some(Verdict::Closed { slot, gate }),
+                None => self.admit_run(run, &before)?,
+            });
+            before.push((run.client, run.seq));
+        }
+        Ok(rejections)
+    }
+
     fn admit_run(
         &mut self,
         run: &Run,
-        effects: &ScriptEffects,
         before: &[(ClientId, Seq)],
     ) -> Result<Option<Verdict>, MachineError> {
-        if let Some(Closed { slot, gate }) = self.blocking_slot(run, effects) {
-            return Ok(Some(Verdict::Closed { slot, gate }));
-        }
         let &Run { client, seq, low, deadline, after, slot, .. } = run;
         let request =
             WriteRequest { client, seq, low, deadline, after, slot, command: Bytes::new() };

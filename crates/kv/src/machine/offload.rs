@@ -15,7 +15,7 @@ use super::Machine;
 use crate::query::QueryView;
 use crate::{MachineError, QueryAnswer};
 pub(crate) use kontiki_commands::command::txn::steps::TransferredValue;
-use kontiki_commands::command::{LARGE, Read, ScanPosition};
+use kontiki_commands::command::{LARGE, Read, ScanPosition, Write};
 use kontiki_commands::{Access, Meter, Proposal, Record};
 use kontiki_values::layout;
 use kontiki_values::{BadBytes, Reply, Store, Value};
@@ -76,7 +76,13 @@ impl<S: Store> Machine<S> {
         if self.txns.group_lock_slot(None).is_some() || Proposal::is_large(payload) {
             return true;
         }
-        let Some(writes) = Proposal::long_writes(payload) else { return false };
+        let Some(mut writes) = Proposal::long_writes(payload) else {
+            return Proposal::has_staged_effects(payload);
+        };
+        if let [Write::Txn { step }] = &writes[..] {
+            let Some(resolved) = self.writes_of_step(step) else { return true };
+            writes = resolved;
+        }
         let view = self.view(self.tables.log_time);
         let mut weight = |key: &Bytes| view.get(key).map_or(0, |record| record.value.weight());
         let efforts = writes.iter().map(|write| write.effort(&mut weight));
@@ -104,14 +110,18 @@ impl<S: Store> Machine<S> {
     /// # Errors
     /// Returns a [`MachineError`] if the state cannot be read.
     pub fn query_or_offload(&self, read: &Read, clock: LogTime) -> Result<Asked, MachineError> {
-        let offload_threshold = read.long_from();
+        let offload_threshold = match read {
+            Read::Waiting { read, .. } => read.long_from(),
+            read => read.long_from(),
+        };
         if offload_threshold == usize::MAX {
             return self.query(read, clock).map(Asked::Answer);
         }
         self.check_usable()?;
-        if let Some(closed) = self.reject_if_closed(read) {
-            return Ok(Asked::Answer(closed));
-        }
+        let read = match self.admit_read(read, clock) {
+            Ok(read) => read,
+            Err(rejection) => return Ok(Asked::Answer(rejection)),
+        };
         let usage = Usage::new(self.read_budget, Scope::Query);
         let view = QueryView { meter: usage.meter(), ..self.view(clock) };
         let lookups = self.query_lookups.counts();

@@ -1,6 +1,5 @@
-//! The replicated steps of two-phase commit ([`TxnStep`]), and lock checks for other commands.
-//!
-//! See `docs/design/transactions.md` for the protocol.
+//! The replicated steps of two-phase commit in cluster version 2 ([`TxnStep`]), and the checks of
+//! their locks for other commands.
 
 use std::collections::BTreeSet;
 use std::convert::identity;
@@ -44,12 +43,17 @@ impl<S: Store> Machine<S> {
 
     /// Returns the slot of a lock that `write` must wait for, if any.
     pub(super) fn lock_conflict(&self, write: &Write) -> Option<Closed> {
+        let waits = !matches!(write, Write::Joint { step } if !step.waits());
+        if waits && let Some(slot) = self.prepared_conflict(write) {
+            return Some(lock_wait(slot));
+        }
         if self.txns.is_empty() {
             return None;
         }
         // `own_txn` is the step's own transaction, whose locks are not conflicts.
         let own_txn = match write {
             Write::Joint { step } if !step.waits() => return None,
+            Write::Txn { .. } => return None,
             Write::Joint { step }
                 if let TxnStep::Hold { id, .. } = &**step
                     && let Some(slot) = self.txns.barrier_slot(*id) =>
@@ -257,6 +261,7 @@ impl<S: Store> Machine<S> {
                 self.abort_txn(id, coordinator, deadline)
             }
             TxnStep::Forget { id, .. } => {
+                self.prepared.forget(id, &mut self.overlay);
                 self.txns.forget(id, &mut self.overlay);
                 Ok(Reply::Ok)
             }
@@ -368,7 +373,8 @@ impl<S: Store> Machine<S> {
         let (now, TxnId { client, seq }) = (self.tables.log_time, id);
         let session = self.tables.clients.get_or_create(client);
         let may_commit = seq >= session.low(now) && now <= deadline;
-        let has_commit_record = Reply::Integer(self.txns.is_committed(id).into());
+        let is_committed = self.prepared.is_committed(id) || self.txns.is_committed(id);
+        let has_commit_record = Reply::Integer(is_committed.into());
         match session.record(seq, slot, now).map(|record| (record.digest, record.reply.clone())) {
             Some((ABORT_DIGEST, _)) => {}
             Some((_, recorded)) => {
@@ -377,7 +383,7 @@ impl<S: Store> Machine<S> {
                     self.load_reply(&recorded, (client, seq, slot))?,
                 ]));
             }
-            None if self.txns.is_committed(id) => return Ok(Reply::Array(vec![has_commit_record])),
+            None if is_committed => return Ok(Reply::Array(vec![has_commit_record])),
             None if may_commit && !injected(InjectedBug::WithdrawnWithoutTrace) => {
                 let digest = ABORT_DIGEST;
                 let completed = Completed { seq, slot, deadline, digest, reply: &Reply::Nil };

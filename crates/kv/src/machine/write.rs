@@ -4,6 +4,7 @@ use bytes::Bytes;
 use kontiki_commands::WriteRequest;
 use kontiki_commands::budget::{Budget, reply_weight};
 use kontiki_commands::command::Write;
+use kontiki_commands::command::txn::protocol::Step;
 use kontiki_commands::key_rules::{KEY_BYTES_MAX, RESERVED, STORED_KEY_BYTES_MAX};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClientId, ClusterVersion, Index, LogTime, Seq, Slot, split_key};
@@ -30,26 +31,21 @@ pub(super) struct Completed<'a> {
 impl<S: Store> Machine<S> {
     /// Returns the slot that blocks `request`, if any: one that is frozen, not owned, or has a
     /// conflicting lock.
-    fn blocking_slot_of_write(
-        &self,
-        index: Index,
-        request: &WriteRequest,
-    ) -> Result<Option<Closed>, MachineError> {
-        let Some(ownership) = &self.ownership else { return Ok(None) };
-        let write = decode_command(index, &request.command)?;
+    fn blocking_slot_of_write(&self, slot: Slot, write: &Write) -> Option<Closed> {
+        let ownership = self.ownership.as_ref()?;
         if matches!(write, Write::Steward { .. }) {
-            return Ok(None);
+            return None;
         }
-        let mut slots = vec![request.slot];
+        let mut slots = vec![slot];
         write.each_key(&mut |key| slots.push(Slot::of(key)));
         let closed = first_closed(&**ownership, slots);
         if closed.is_none() && write.is_flush() {
             // A flush starts a new generation of the expiry index for all slots, including frozen
             // ones.
             let frozen = ownership.frozen().map(|slot| Closed { slot, gate: Gate::Frozen });
-            return Ok(frozen.or_else(|| self.lock_conflict(&write)));
+            return frozen.or_else(|| self.lock_conflict(write));
         }
-        Ok(closed.or_else(|| self.lock_conflict(&write)))
+        closed.or_else(|| self.lock_conflict(write))
     }
 
     /// Applies a client's write (rules "exactly once" and "connection order").
@@ -59,10 +55,19 @@ impl<S: Store> Machine<S> {
         request: WriteRequest,
         budget: Option<Budget>,
     ) -> Result<Verdict, MachineError> {
+        let write = match decode_command(index, &request.command)? {
+            // A decision must get through whatever has migrated or expired, and needs no record.
+            Write::Txn { step } if matches!(*step, Step::Resolve { .. }) => {
+                return self.participate(*step).map(Verdict::Done);
+            }
+            write => write,
+        };
         // Check ownership before deduplication: the completion record may have migrated with its
         // slot.
-        if let Some(Closed { slot, gate }) = self.blocking_slot_of_write(index, &request)? {
-            self.txns.counts.conflicts += u64::from(self.txns.has_locks_in(slot));
+        if let Some(Closed { slot, gate }) = self.blocking_slot_of_write(request.slot, &write) {
+            let is_locked =
+                self.prepared_conflict(&write).is_some() || self.txns.has_locks_in(slot);
+            self.txns.counts.conflicts += u64::from(is_locked);
             return Ok(Verdict::Closed { slot, gate });
         }
         let mut now = self.tables.log_time;
@@ -83,7 +88,6 @@ impl<S: Store> Machine<S> {
             return Ok(verdict);
         }
 
-        let write = decode_command(index, &request.command)?;
         let mut raised_low = raised_low.then_some(request.low);
         if let (Write::Steward { .. }, Some(low)) = (&write, raised_low) {
             // The ownership component may advance log time, and merge marks and records of the same
@@ -186,6 +190,9 @@ impl<S: Store> Machine<S> {
         }
         if let Write::Steward { call } = &write {
             return self.call_ownership(self.current_index, call);
+        }
+        if let Write::Txn { step } = write {
+            return self.participate(*step);
         }
         if let Write::Joint { step } = write {
             return self.txn_step(*step, self.tables.log_time, budget);

@@ -306,7 +306,8 @@ impl<S: Store> Batch<'_, S> {
 
 impl<S: Store> SlotRows for Batch<'_, S> {
     fn are_kept(&self, slots: &[Slot]) -> bool {
-        self.txns.pinned_slot(|slot| slots.binary_search(&slot).is_ok()).is_some()
+        let is_listed = |slot| slots.binary_search(&slot).is_ok();
+        (self.prepared.pins(is_listed) || self.txns.pinned_slot(is_listed).is_some())
             && !injected(InjectedBug::FrozenWhileHeld)
     }
 

@@ -1,4 +1,5 @@
-//! A model checker for two-phase commit, which explores every interleaving of a small system.
+//! A model checker for the two-phase commit of cluster version 2. It explores every interleaving of a
+//! small system.
 //!
 //! The system has two keys in separate slots, three groups, and two clients that atomically add 1
 //! to both keys. At any point, a client may crash, a message may be duplicated, a slot may migrate,

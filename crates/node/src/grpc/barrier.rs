@@ -11,12 +11,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_kv::command::{Read, Write};
-use kontiki_kv::{Proposal, Reply, TxnId, TxnStep, Unresolved, WriteRequest, barrier_key};
+use kontiki_kv::{
+    InDoubt, Proposal, Reply, TxnId, TxnStep, Unresolved, WriteRequest, barrier_key, decode_field,
+};
 use kontiki_net::proto::{EndRestResponse, Resting, RestingGroup};
 use kontiki_net::{Failure, FailureCode};
 use kontiki_replica::host::{Clock, Topology};
 use kontiki_replica::{Ask, RETENTION_MILLIS, SessionWrite, Target};
-use kontiki_types::{ClientId, GroupId, LogTime, Seq, Slot};
+use kontiki_types::{ClientId, ClusterVersion, GroupId, LogTime, Seq, Slot};
 use tonic::Status;
 
 use crate::grpc::service::{KvService, invalid, unexpected};
@@ -78,7 +80,8 @@ impl KvService {
         self.propose_step(id, group, prepare).await?;
         for _ in 0..POLLS_MAX {
             let locks = self.unresolved_txns(group).await?.held;
-            if locks.iter().all(|(other, _)| *other == id) {
+            if locks.iter().all(|(other, _)| *other == id) && !self.has_prepared_txns(group).await?
+            {
                 return Ok(RestingGroup { group: group.0, key });
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -116,6 +119,20 @@ impl KvService {
     async fn unresolved_txns(&self, group: GroupId) -> Result<Unresolved, Status> {
         let reply = self.ask(Target::Group(group), Ask::Read(Read::Unsettled {})).await?;
         Unresolved::read(&reply).map_err(|_| unexpected())
+    }
+
+    async fn has_prepared_txns(&self, group: GroupId) -> Result<bool, Status> {
+        if self
+            .0
+            .routing_table()
+            .laggard
+            .is_some_and(|laggard| laggard.level < ClusterVersion::THIRD)
+        {
+            return Ok(false);
+        }
+        let reply = self.ask(Target::Group(group), Ask::Read(Read::InDoubt {})).await?;
+        let Reply::Bulk(bytes) = reply else { return Err(unexpected()) };
+        Ok(!decode_field::<InDoubt>(&bytes).map_err(|_| unexpected())?.prepared.is_empty())
     }
 
     fn deadline(&self) -> LogTime {

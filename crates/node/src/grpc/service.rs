@@ -36,7 +36,7 @@ type RpcResult<T> = Result<Response<T>, Status>;
 impl KvService {
     pub(crate) async fn ask(&self, to: Target, ask: Ask) -> Result<Reply, Status> {
         let log_time = self.0.log_time().0;
-        answer_to_reply(self.submit(to, ask).await?, log_time)
+        answer_to_reply(self.submit(to, ask).await?.with_logged_failure(), log_time)
     }
 
     async fn submit(&self, to: Target, ask: Ask) -> Result<Answer, Status> {
@@ -139,7 +139,9 @@ impl KvService {
         }
         let routing = self.0.routing_table();
         let to = NativeTxn::target(&write, &routing);
-        let spans_slots = routing.is_sharded() && !matches!(to, Some(Target::Slot(_)));
+        let spans_slots = routing.is_sharded()
+            && write.slot().is_none()
+            && !Parsed::Write(write.clone()).keys().is_empty();
         if spans_slots && self.0.settings.cross_slot == CrossSlot::Refuse {
             return Err(invalid(CROSS_SLOT));
         }

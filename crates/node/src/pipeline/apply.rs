@@ -237,27 +237,22 @@ trait Inline: Send + Sync {
 
 /// Brief read access to the node's states from other threads.
 pub(crate) trait StateAccess: Send + Sync {
-    /// Returns whether the group's state is offloaded for a long write, so that access would block.
-    fn is_offloaded(&self, group: GroupId) -> bool;
-
-    /// Calls `look` with a group's state and applied index, and returns whether the state was
+    /// Calls `look` with a group's state at `now` and its applied index, and returns whether the state was
     /// available. If `waits` is set, first waits for an offloaded state to return.
     fn read_state(
         &self,
         group: GroupId,
+        now: LogTime,
         waits: bool,
         look: &mut dyn FnMut(&dyn Access, Index),
     ) -> bool;
 }
 
 impl<E: Engine> StateAccess for Mutex<ApplyStage<E>> {
-    fn is_offloaded(&self, group: GroupId) -> bool {
-        self.lock().unwrap_or_else(PoisonError::into_inner).offloaded.contains_key(&group)
-    }
-
     fn read_state(
         &self,
         group: GroupId,
+        now: LogTime,
         may_wait: bool,
         read: &mut dyn FnMut(&dyn Access, Index),
     ) -> bool {
@@ -267,7 +262,7 @@ impl<E: Engine> StateAccess for Mutex<ApplyStage<E>> {
             stage = returned.wait(stage).unwrap_or_else(PoisonError::into_inner);
         }
         let Some(machine) = stage.stage.machines().get(group) else { return false };
-        match machine.inspect(read) {
+        match machine.inspect_at(now, read) {
             Ok(()) => true,
             Err(error) => {
                 stage

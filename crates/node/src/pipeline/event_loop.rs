@@ -270,8 +270,8 @@ impl EventLoop {
                 core.persist_failed();
                 return Some(LoopExit::Failed(reason));
             }
-            Input::Speculated { group, speculation, trace } => {
-                core.speculation_finished_with_trace(group, speculation, trace);
+            Input::Executed { group, id, execution, trace } => {
+                core.batch_executed(group, id, *execution, trace);
             }
             Input::DeferredReads(reads) => core.resubmit_reads(reads),
             Input::Retries { connection, retries } => {

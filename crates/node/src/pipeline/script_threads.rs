@@ -1,7 +1,7 @@
 //! Threads for speculative script execution in the groups that this node leads.
 //!
 //! One thread runs quick scripts in batches. A slow script is rerun on a dedicated, low-priority
-//! thread.
+//! thread. So is a batch that reads from other nodes, at normal priority.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -12,15 +12,16 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kontiki_kv::command::functions::{self, Fcall};
-use kontiki_kv::{Access, Base, Emitted, SpeculationFailure, speculate};
-use kontiki_replica::host::Entropy;
-use kontiki_replica::{Pace, ScriptTrace, Speculation};
+use kontiki_kv::{Emitted, Execution, SpeculationFailure, execute_batch};
+use kontiki_replica::host::{Entropy, Topology};
+use kontiki_replica::{Pace, ScriptTrace};
 use kontiki_script::{Control, Engine, STACK_BYTES, Stop};
-use kontiki_types::{GroupId, Index, LogTime, Term};
+use kontiki_types::{GroupId, LogTime, Term};
 use tracing::warn;
 
 use crate::input::{FailOnPanic, Input};
 use crate::pipeline::apply::StateAccess;
+use crate::pipeline::groups::{GroupState, NodeGroups};
 use crate::pipeline::script_memory::{Lease, ResidentSize, ScriptMemory};
 use crate::pipeline::script_trace::Recorder;
 use crate::runtime::mailbox::{Sender, mailbox};
@@ -38,6 +39,7 @@ const FULL_TIMEOUTS_MAX: u32 = 8;
 const MEMORY_RETRY_INTERVAL: Duration = Duration::from_millis(1);
 
 /// A batch of script writes to execute speculatively against a group's state.
+#[derive(Clone)]
 pub(crate) struct ScriptBatch {
     pub(crate) group: GroupId,
     pub(crate) batch: u64,
@@ -46,7 +48,7 @@ pub(crate) struct ScriptBatch {
     pub(crate) pace: Pace,
     /// The remaining time budget of a slow script.
     pub(crate) time_left: Duration,
-    /// See [`Base::is_full`].
+    /// See [`kontiki_kv::Base::is_full`].
     pub(crate) is_full: bool,
     pub(crate) writes: Vec<Bytes>,
 }
@@ -86,25 +88,6 @@ impl SlowScripts {
     fn all(&self) -> Vec<Arc<Running>> {
         let scripts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         scripts.iter().filter_map(Weak::upgrade).collect()
-    }
-}
-
-/// A group's state, as the base of a speculative execution.
-struct GroupState<'a> {
-    states: &'a dyn StateAccess,
-    group: GroupId,
-    /// Whether this thread may block, because it runs only one script.
-    may_wait: bool,
-    is_full: bool,
-}
-
-impl Base for GroupState<'_> {
-    fn look(&self, look: &mut dyn FnMut(&dyn Access, Index)) -> bool {
-        self.states.read_state(self.group, self.may_wait, look)
-    }
-
-    fn is_full(&self) -> bool {
-        self.is_full
     }
 }
 
@@ -279,55 +262,74 @@ impl Runner {
         }
     }
 
-    fn run(&self, engine: &mut Option<(Engine, Rc<RefCell<Limits>>)>, work: ScriptBatch) {
-        let ScriptBatch { group, batch, term, log_time, pace, time_left, is_full, writes } = work;
+    /// Executes a batch and reports the result. Returns the batch instead if it must wait for a
+    /// state, and this thread `may_wait` not.
+    fn run(
+        &self,
+        engine: &mut Option<(Engine, Rc<RefCell<Limits>>)>,
+        work: ScriptBatch,
+        may_wait: bool,
+    ) -> Option<ScriptBatch> {
+        let ScriptBatch { group, log_time, pace, time_left, is_full, ref writes, .. } = work;
         // Recreate the interpreter: library variables can pin many times their size in fragmented
         // pages.
         engine.take_if(|(_, limits)| limits.borrow_mut().exceeds_node_memory());
         if engine.is_none() {
             *engine = self.create_engine(pace);
         }
-        let may_wait = pace == Pace::Slow;
-        let engine = engine.as_mut().filter(|_| may_wait || !self.states.is_offloaded(group));
-        let mut trace = ScriptTrace::default();
-        let (entry, outcomes) = match engine {
-            Some((engine, limits)) => {
-                limits.borrow_mut().begin_batch(pace, time_left);
-                let state = GroupState { states: &*self.states, group, may_wait, is_full };
-                let bytes_max = self.node.settings.entry_bytes_max();
-                let speculated =
-                    engine.batch(|engine| speculate(&state, engine, log_time, bytes_max, &writes));
-                trace = limits.borrow_mut().trace.take();
-                speculated
-            }
-            None => (None, writes.iter().map(|_| Err(SpeculationFailure::Slow)).collect()),
+        let Some((engine, limits)) = engine else {
+            self.report(&work, deferred(&work), ScriptTrace::default());
+            return None;
         };
-        let speculation = Speculation { batch, term, entry, fates: outcomes };
-        self.node.events.send(Input::Speculated { group, speculation, trace });
+        let groups = Arc::new(NodeGroups {
+            own: group,
+            now: log_time,
+            routing: self.node.routing_table(),
+            states: Arc::clone(&self.states),
+            node: Arc::clone(&self.node),
+            may_wait,
+            would_block: AtomicBool::new(false),
+        });
+        limits.borrow_mut().begin_batch(pace, time_left);
+        let state = GroupState { groups, is_full, is_quick: pace != Pace::Slow };
+        let bytes_max = self.node.settings.entry_bytes_max();
+        let execution =
+            engine.batch(|engine| execute_batch(&state, engine, log_time, bytes_max, writes));
+        let trace = limits.borrow_mut().trace.take();
+        if state.groups.would_block.load(Ordering::Relaxed) {
+            return Some(work);
+        }
+        self.report(&work, execution, trace);
+        None
     }
 
-    /// Runs a slow script on a dedicated thread.
-    fn spawn_slow(&self, work: ScriptBatch) {
-        let runner = self.clone();
-        let (group, batch, term) = (work.group, work.batch, work.term);
+    fn report(&self, work: &ScriptBatch, execution: Execution, trace: ScriptTrace) {
+        let (group, id) = (work.group, (work.term, work.batch));
+        self.node.events.send(Input::Executed { group, id, execution: Box::new(execution), trace });
+    }
+
+    /// Executes a batch on a dedicated thread, where it may take long or wait for other nodes.
+    fn spawn(&self, work: ScriptBatch) {
+        let (runner, owned) = (self.clone(), work.clone());
         let run = move || {
             let _guard = FailOnPanic(runner.node.events.clone(), "slow script");
-            lower_priority();
-            runner.run(&mut None, work);
+            if owned.pace == Pace::Slow {
+                lower_priority();
+            }
+            runner.run(&mut None, owned, true);
         };
         let thread = thread::Builder::new().name("slow script".into()).stack_size(STACK_BYTES);
         if let Err(error) = thread.spawn(run) {
             warn!(%error, "cannot start a thread for a script");
-            let speculation = Speculation {
-                batch,
-                term,
-                entry: None,
-                fates: vec![Err(SpeculationFailure::Slow)],
-            };
-            let trace = ScriptTrace::default();
-            self.node.events.send(Input::Speculated { group, speculation, trace });
+            self.report(&work, deferred(&work), ScriptTrace::default());
         }
     }
+}
+
+/// Returns the result for a batch that could not be executed.
+fn deferred(work: &ScriptBatch) -> Execution {
+    let fates = work.writes.iter().map(|_| Err(SpeculationFailure::Slow)).collect();
+    Execution { fates, ..Execution::default() }
 }
 
 /// Starts the quick script thread, and returns its mailbox.
@@ -344,10 +346,11 @@ pub(crate) fn start(
         loop {
             work.receive(&mut items, None);
             for work in items.drain(..) {
-                match work.pace {
-                    Pace::Slow => runner.spawn_slow(work),
-                    Pace::Quick | Pace::Urgent => runner.run(&mut engine, work),
-                }
+                let blocking = match work.pace {
+                    Pace::Slow => Some(work),
+                    Pace::Quick | Pace::Urgent => runner.run(&mut engine, work, false),
+                };
+                blocking.into_iter().for_each(|work| runner.spawn(work));
             }
         }
     };

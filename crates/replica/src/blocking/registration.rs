@@ -6,7 +6,7 @@
 //! that attempt should be made. Registrations are not logged and never time out; the connection
 //! enforces the client's timeout.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use kontiki_kv::Reply;
@@ -15,6 +15,9 @@ use kontiki_session::types::{Caller, Target};
 use kontiki_types::{GroupId, Instant, NodeId};
 
 use crate::peer::ForwardedAnswer;
+
+/// The number of woken clients that are remembered. The reservations of others time out.
+const WOKEN_MAX: usize = 1024;
 
 /// Interval at which registrations are refreshed, in case the leader dropped one or a message was
 /// lost.
@@ -41,6 +44,9 @@ struct BlockedClient {
 pub(crate) struct BlockedClients {
     clients: BTreeMap<u64, BlockedClient>,
     numbers: BTreeMap<Caller, u64>,
+    /// The registrations of recently woken clients. A client whose attempt goes to another group's
+    /// log cancels its registration afterwards, to release the element that it has reserved.
+    woken: VecDeque<(Caller, (u64, GroupId, NodeId))>,
     /// Earliest time at which a registration may be due.
     poll_at: Option<Instant>,
 }
@@ -84,7 +90,10 @@ impl BlockedClients {
 
     /// Removes a client. If it was registered, returns its request number, group and leader.
     pub(crate) fn cancel(&mut self, caller: Caller) -> Option<(u64, GroupId, NodeId)> {
-        let number = self.numbers.remove(&caller)?;
+        let Some(number) = self.numbers.remove(&caller) else {
+            let at = self.woken.iter().rposition(|(woken, _)| *woken == caller)?;
+            return self.woken.remove(at).map(|(_, registration)| registration);
+        };
         let (group, leader) = self.clients.remove(&number)?.registered_at?;
         Some((number, group, leader))
     }
@@ -139,6 +148,10 @@ impl BlockedClients {
                 is_first.then_some((caller, Reply::Nil))
             }
             ForwardedAnswer::Reply(Reply::Integer(attempt)) => {
+                if let Some((group, leader)) = client.registered_at {
+                    self.woken.drain(..self.woken.len().saturating_sub(WOKEN_MAX));
+                    self.woken.push_back((caller, (number, group, leader)));
+                }
                 self.clients.remove(&number);
                 self.numbers.remove(&caller);
                 Some((caller, Reply::Integer(*attempt)))

@@ -88,6 +88,7 @@ impl Core {
                 }
                 self.queues.returned.push_back(returned);
             }
+            ForwardedAnswer::Queued => self.forwarder.on_queued(number, self.now, &self.config),
             ForwardedAnswer::NotHere(epoch) => {
                 if epoch > self.gossip.epoch() {
                     self.request_gossip(from);

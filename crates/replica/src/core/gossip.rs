@@ -64,12 +64,17 @@ impl Core {
     ///
     /// Write deadlines are computed from it ([`kontiki_session::RETENTION_MILLIS`]), whichever
     /// group a write goes to. This is safe, because a group checks a deadline against its own log
-    /// time when it applies the write. It works in practice because serving groups stay close
-    /// together: each follows the wall clocks of a majority of its nodes, a slot never migrates to
-    /// a group that is a second ahead, and the target inherits the source's log time. A group that
-    /// is nevertheless 30 s behind rejects the write with "outcome unknown", without applying it.
+    /// time when it applies the write. It works in practice because all groups follow the highest
+    /// log time that their node knows. A group that is nevertheless 30 s behind rejects the write
+    /// with "outcome unknown", without applying it.
     pub fn latest_log_time(&self) -> LogTime {
-        self.log_time(FIRST_GROUP).max(self.gossip.latest_log_time(self.now))
+        let known = self.log_time(FIRST_GROUP).max(self.gossip.latest_log_time(self.now));
+        if self.gossip.configuration().is_none() {
+            return known;
+        }
+        // The next entry of an idle group catches up with the wall clocks.
+        let wall = self.nodes.clocks().lower_median_of_all(self.now, self.wall);
+        known.max(self.clock.estimate(self.now)).max(wall.unwrap_or_default())
     }
 
     /// Sets the key counts of the local replicas, to be gossiped to the nodes that lack those
@@ -119,6 +124,7 @@ impl Core {
             self.adopt_limit(summary.limit);
         }
         self.remote_keys.record(from, summary.keys);
+        self.clock.advance(self.now, summary.log_time);
         // Compare before recording, so that a change across a restart is detected.
         let has_space_changed = self.gossip.peer_space(from) != summary.space;
         let is_behind = self.gossip.record_summary(from, &summary, self.now);

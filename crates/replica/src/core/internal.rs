@@ -7,6 +7,7 @@ use kontiki_session::types::{Caller, Target};
 use kontiki_types::{GroupId, NodeId};
 
 use crate::peer::Asker;
+use crate::txn::messages::StepTicket;
 use crate::txn_recovery::RecoveryStep;
 
 /// The recipient of an answer to an internal request.
@@ -18,7 +19,9 @@ pub(super) enum InternalCaller {
     Probe(Caller, Target),
     /// The clients blocked on this key of the group.
     KeyQuery(GroupId, Bytes),
-    /// A step of 2PC recovery, with its sequence number if it is a write.
+    /// The coordinator of this group.
+    Coordinator(GroupId, StepTicket),
+    /// A step of 2PC recovery at cluster version 2, with its sequence number if it is a write.
     TxnRecovery(RecoveryStep, Option<u64>),
 }
 
@@ -49,6 +52,10 @@ impl InternalRequests {
     pub(super) fn insert(&mut self, number: u64, recipient: InternalCaller) -> Caller {
         self.callers.insert(number, recipient);
         Caller::internal(number)
+    }
+
+    pub(super) fn get(&self, number: u64) -> Option<&InternalCaller> {
+        self.callers.get(&number)
     }
 
     pub(super) fn remove(&mut self, number: u64) -> Option<InternalCaller> {

@@ -15,6 +15,7 @@ mod resources;
 mod routing;
 #[cfg(test)]
 mod tests;
+mod txn;
 mod txn_recovery;
 
 use std::collections::VecDeque;
@@ -29,6 +30,7 @@ use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClusterVersion, GroupId, Instant, LogId, LogTime, NodeId, ReplicaId};
 
 use crate::blocking::{BlockedClients, WaitQueues};
+use crate::clock::GroupClock;
 use crate::cluster::{CatchUp, Drain, GossipState, LoadStats, Nodes, RemoteKeys};
 use crate::effect::Effect;
 use crate::group::{Group, GroupConfig, Node};
@@ -38,6 +40,7 @@ use crate::pubsub::PubSub;
 use crate::replicas::{ConsistencyChecks, FailureDetector, Replicas};
 use crate::routed_request::Returned;
 use crate::routing::{Forwarder, Router};
+use crate::txn::messages::TxnOutput;
 use crate::txn_recovery::TxnRecovery;
 use internal::InternalRequests;
 
@@ -67,6 +70,11 @@ pub struct Core {
     config: GroupConfig,
     now: Instant,
     wall: LogTime,
+    /// The highest log time of any group. All local groups follow it, so that a transaction's
+    /// timestamp means the same in each.
+    clock: GroupClock,
+    /// See [`Core::set_chunk_bytes`].
+    chunk_bytes: usize,
     /// Total time that the clock has been stopped, for [`InjectedBug::LeaseClockStops`].
     #[cfg(feature = "plants")]
     stopped: Duration,
@@ -112,6 +120,8 @@ struct Queues {
     returned: VecDeque<Returned>,
     /// Answers for internal callers.
     internal_answers: VecDeque<(Caller, Answer)>,
+    /// The requests and messages of coordinators.
+    txn_outputs: VecDeque<TxnOutput>,
 }
 
 impl Core {
@@ -128,6 +138,8 @@ impl Core {
             config,
             now: Instant(0),
             wall: LogTime(0),
+            clock: GroupClock::default(),
+            chunk_bytes: 1 << 20,
             #[cfg(feature = "plants")]
             stopped: Duration::ZERO,
             replicas: Replicas::new(tombstones),
@@ -226,6 +238,7 @@ impl Core {
                 PeerMessage::Answer(asker, answer) => self.on_forwarded_answer(from, asker, answer),
                 PeerMessage::Asked(kind) => self.effects.push(Effect::Asked(kind)),
                 PeerMessage::Usage(groups) => self.receive_usage(groups),
+                PeerMessage::Lock(message) => self.on_lock_message(from, message),
                 PeerMessage::Hush => self.pause_local_io(),
                 PeerMessage::Work(report) => self.load.record_report(from, report, self.now),
                 PeerMessage::Published(published) => self.on_published(from, published),
@@ -348,7 +361,13 @@ impl Core {
         action: impl FnOnce(&mut Group, &mut Node<'_>) -> R,
     ) -> Option<R> {
         let replica = self.replicas.get_mut(group)?;
+        if self.gossip.configuration().is_some() {
+            replica.follow_log_time(self.now, self.clock.estimate(self.now));
+        }
         let mut node = Node {
+            configuration: self.gossip.configuration(),
+            chunk_bytes: self.chunk_bytes,
+            txn_outputs: &mut self.queues.txn_outputs,
             now: self.now,
             wall: self.wall,
             id: self.nodes.id(),

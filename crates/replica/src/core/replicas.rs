@@ -9,8 +9,8 @@ use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{GroupId, Index, LogId, LogTime, Member, ReplicaId};
 
 use super::{Core, Opened};
-use crate::effect::{Effect, ScriptTrace};
-use crate::group::{AppliedState, Group, GroupStatus, Speculation};
+use crate::effect::Effect;
+use crate::group::{AppliedState, Group, GroupStatus};
 
 // Lifecycle and membership.
 impl Core {
@@ -141,28 +141,13 @@ impl Core {
             let needs_timer_reset = group.applied(node.now, applied, log_time, next_due);
             group.on_outcomes(outcomes, log_time, node) || needs_timer_reset
         });
+        self.clock.advance(self.now, log_time);
         match needs_flush {
             Some(true) => self.replicas.mark_dirty(group),
             // The common case: the group needs no flush.
             Some(false) => self.replicas.update_pending_writes(group),
             None => {}
         }
-    }
-
-    /// Completes an [`Effect::Rehearse`].
-    pub fn speculation_finished(&mut self, group: GroupId, speculation: Speculation) {
-        self.speculation_finished_with_trace(group, speculation, ScriptTrace::default());
-    }
-
-    /// Completes an [`Effect::Rehearse`]. If the batch takes effect, `trace` is emitted as
-    /// [`Effect::Traced`].
-    pub fn speculation_finished_with_trace(
-        &mut self,
-        group: GroupId,
-        speculation: Speculation,
-        trace: ScriptTrace,
-    ) {
-        self.with_group(group, |group, node| group.on_speculation(speculation, trace, node));
     }
 
     /// Releases the messages of the [script entries that took

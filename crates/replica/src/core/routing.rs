@@ -35,6 +35,7 @@ use crate::group::{Group, SCRIPT_TIMEOUT};
 use crate::peer::ForwardedAnswer;
 use crate::routed_request::{ReturnReason, Returned, Routed, timeout_failure};
 use crate::routing::forwarding::InFlight;
+use crate::txn::messages::StepResult;
 
 // Submission.
 impl Core {
@@ -186,6 +187,13 @@ impl Core {
                 self.on_probe_result(to, is_served);
             }
             Some(InternalCaller::KeyQuery(group, key)) => self.on_key_counts(group, &key, answer),
+            Some(InternalCaller::Coordinator(group, ticket)) => {
+                let result = match answer {
+                    Answer::Reply(reply) => StepResult::Reply(reply),
+                    Answer::Failed(failure) => StepResult::Failed(failure),
+                };
+                self.on_step_result(group, ticket, result);
+            }
             Some(InternalCaller::TxnRecovery(step, seq)) => {
                 self.on_recovery_result(step, seq, Some(answer))
             }
@@ -218,13 +226,15 @@ impl Core {
         }
     }
 
-    /// Drains the queues of internal answers and of requests returned by groups.
+    /// Drains the queues of internal answers, of requests returned by groups, and of coordinators.
     pub(super) fn drain_returned(&mut self) {
         loop {
             if let Some((caller, answer)) = self.queues.internal_answers.pop_front() {
                 self.answer_internal(caller.ticket, answer);
             } else if let Some(returned) = self.queues.returned.pop_front() {
                 self.on_returned(returned);
+            } else if let Some(output) = self.queues.txn_outputs.pop_front() {
+                self.on_txn_output(output);
             } else {
                 return;
             }
@@ -253,6 +263,15 @@ impl Core {
                 Some(InternalCaller::KeyQuery(group, key)) => {
                     return self.dismiss_waiters(group, &key);
                 }
+                Some(InternalCaller::Coordinator(from, ticket)) => match reason {
+                    ReturnReason::Closed(..) | ReturnReason::MissingPredecessor => {
+                        return self.on_step_result(from, ticket, StepResult::Returned);
+                    }
+                    ReturnReason::Moved | ReturnReason::ReplicaUnavailable => {
+                        let recipient = InternalCaller::Coordinator(from, ticket);
+                        self.internal.insert(routed.caller.ticket, recipient);
+                    }
+                },
                 Some(InternalCaller::TxnRecovery(step, seq)) => {
                     return self.on_recovery_result(step, seq, None);
                 }

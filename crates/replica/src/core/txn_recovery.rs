@@ -6,11 +6,12 @@ use kontiki_kv::command::Read;
 use kontiki_kv::{Decided, HeldKeys, TxnId, TxnStep, Unresolved};
 use kontiki_session::types::{Answer, Ask, PendingRead, Target};
 use kontiki_types::injection::{InjectedBug, injected};
-use kontiki_types::{GroupId, Instant};
+use kontiki_types::{ClusterVersion, GroupId, Instant};
 
 use super::Core;
 use super::internal::InternalCaller;
 use crate::effect::Effect;
+use crate::group::Group;
 use crate::routed_request::Routed;
 use crate::txn_recovery::{FollowUp, RecoveryStep, RecoveryWrite};
 
@@ -19,13 +20,21 @@ impl Core {
     pub fn txns_changed(&mut self, group: GroupId) {
         self.ownership_changed(group);
         self.schedule_txn_scan(group);
+        self.with_group(group, |group, node| {
+            group.retry_locked_reads(node);
+            group.schedule_recovery(node);
+        });
     }
 
     /// Schedules a scan of a group for unresolved transactions, if this node leads it. A
     /// single-group store has none.
     pub(super) fn schedule_txn_scan(&mut self, group: GroupId) {
         if self.gossip.configuration().is_some() && self.replicas.leads(group) {
-            self.txn_recovery.schedule_scan(group, self.now);
+            // Later versions have only leftovers and snapshot barriers, among many other changes.
+            let is_current = |group: &Group| group.cluster_version() <= ClusterVersion::SECOND;
+            let is_urgent = self.replicas.get(group).is_some_and(is_current);
+            let delay = if is_urgent { Duration::ZERO } else { Duration::from_millis(100) };
+            self.txn_recovery.schedule_scan(group, self.now + delay);
         }
     }
 

@@ -8,13 +8,14 @@
 //! If the group does not serve a request's slot, the request has no effect, and is returned to the
 //! router ([`crate::routed_request`]).
 
+mod admission;
+mod coordinator;
 mod eviction;
 mod expiry;
 mod lag;
 mod membership;
 mod outbox;
 mod reads;
-mod speculation;
 mod throttle;
 mod writes;
 
@@ -26,7 +27,7 @@ use kontiki_kv::Checked;
 use kontiki_raft::{EntryData, Output, Raft, Receipt, Role, Status};
 use kontiki_session::routing_table::GroupPlacement;
 use kontiki_session::types::{Answer, Ask, Caller, Failure, PendingRead, Target};
-use kontiki_shard::SlotSet;
+use kontiki_shard::{Configuration, SlotSet};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{
     ClusterVersion, GroupId, Index, Instant, LogId, LogTime, Member, NodeId, Slot, Term,
@@ -36,18 +37,20 @@ use crate::clock::{GroupClock, WallClocks};
 use crate::effect::Effect;
 use crate::peer::Frames;
 use crate::routed_request::{ReturnReason, Returned, Routed};
+use crate::txn::locks::LockTable;
+use crate::txn::messages::TxnOutput;
+use coordinator::Coordinator;
 use eviction::Eviction;
 use expiry::Ticks;
 use lag::Lag;
 use membership::Change;
 use outbox::Outbox;
 use reads::Reads;
-use speculation::Scripts;
 use throttle::Throttle;
 use writes::{Pending, Writes};
 
-pub(crate) use speculation::SCRIPT_TIMEOUT;
-pub use speculation::Speculation;
+pub use coordinator::Speculation;
+pub(crate) use coordinator::{QUEUED_MAX, SCRIPT_TIMEOUT};
 pub use writes::required_version;
 pub(crate) use writes::{BYTES_PER_RETRY_EXTENSION, is_valid_write};
 
@@ -133,6 +136,12 @@ pub(crate) struct Node<'a> {
     pub(crate) clocks: &'a WallClocks,
     pub(crate) frames: &'a mut Frames,
     pub(crate) effects: &'a mut Vec<Effect>,
+    /// The newest known configuration, or `None` if the store is not sharded.
+    pub(crate) configuration: Option<&'a Configuration>,
+    /// The size of the chunks in which a transaction's payload is staged.
+    pub(crate) chunk_bytes: usize,
+    /// The requests and messages of coordinators.
+    pub(crate) txn_outputs: &'a mut VecDeque<TxnOutput>,
     /// Whether reads are disk-bound, and worth prefetching.
     pub(crate) reads_are_slow: bool,
     /// Whether the store exceeds `maxmemory` and cannot evict.
@@ -198,7 +207,8 @@ pub(crate) struct Group {
     ticks: Ticks,
     writes: Writes,
     throttle: Throttle,
-    scripts: Scripts,
+    locks: LockTable,
+    coordinator: Coordinator,
     outbox: Outbox,
     reads: Reads,
     change: Option<Change>,
@@ -274,7 +284,8 @@ impl Group {
             ticks: Ticks::default(),
             writes: Writes::default(),
             throttle: Throttle::default(),
-            scripts: Scripts::default(),
+            locks: LockTable::default(),
+            coordinator: Coordinator::default(),
             outbox: Outbox::default(),
             reads: Reads::default(),
             change: None,
@@ -343,8 +354,10 @@ impl Group {
         self.role == Role::Leader
     }
 
+    /// Returns the number of local callers' writes that are not applied yet. The leader's transactions
+    /// count as one, since they too wait for entries to be applied.
     pub(crate) fn pending_writes(&self) -> usize {
-        self.writes.len()
+        self.writes.len().max(usize::from(self.has_transactions()))
     }
 
     pub(crate) fn leader(&self) -> Option<Member> {
@@ -387,6 +400,13 @@ impl Group {
     /// Returns the estimated current log time.
     pub(crate) fn log_time(&self, now: Instant) -> LogTime {
         self.clock.estimate(now)
+    }
+
+    /// Moves the estimate of log time forward to `time`, which another group has reached.
+    pub(crate) fn follow_log_time(&mut self, now: Instant, time: LogTime) {
+        if time > self.clock.estimate(now) {
+            self.clock.advance(now, time);
+        }
     }
 
     /// Throttles writes to migrating slots. Has an effect only on the leader.
@@ -527,7 +547,9 @@ impl Group {
             self.retry_writes(node);
             self.expire_reads(node);
             self.drive_change(node);
+            self.tick_transactions(node);
         }
+        self.scan_if_due(node);
         self.tick_log_time(node);
     }
 
@@ -535,7 +557,7 @@ impl Group {
     /// writes (rule "log time").
     fn tick_log_time(&mut self, node: &mut Node<'_>) {
         let due = |group: &Self| group.next_due.is_some_and(|due| group.log_time(node.now) >= due);
-        let may_propose = self.ticks.earliest() <= node.now && !self.scripts.blocks_proposals();
+        let may_propose = self.ticks.earliest() <= node.now && self.locks.frozen_time().is_none();
         if self.role == Role::Leader && may_propose && due(self) {
             self.propose_tick(node);
         }
@@ -557,8 +579,9 @@ impl Group {
     }
 
     fn own_deadline(&self, now: Instant) -> Instant {
-        let mut deadline = self.retry_at;
+        let mut deadline = self.retry_at.min(self.coordinator.scan_at());
         if self.role == Role::Leader
+            && self.locks.frozen_time().is_none()
             && let Some(due) = self.next_due
         {
             let wait = due.0.saturating_sub(self.log_time(now).0);
@@ -577,14 +600,16 @@ impl Group {
         self.raft.keep_awake(node.now, self.has_waiting());
         self.flush_lag_if_due(node);
         self.begin_reads(node);
-        self.begin_scripts(node);
+        self.wake_waiters(node);
+        self.begin_batches(node);
         while let Some(output) = self.raft.poll(node.now) {
             self.handle_output(output, node);
         }
         if self.has_waiting() {
             // Writes that a leader already has are resent only after `retry_after`, so check less
             // often.
-            let are_dispatched = self.writes.are_dispatched() && self.reads.len() == 0;
+            let are_dispatched =
+                self.writes.are_dispatched() && self.reads.len() == 0 && !self.has_transactions();
             let wait = match are_dispatched && self.change.is_none() {
                 true => self.config.retry_after / 4,
                 false => self.config.retry_interval,
@@ -596,7 +621,7 @@ impl Group {
     }
 
     fn has_waiting(&self) -> bool {
-        self.writes.len() > 0 || self.reads.len() > 0 || self.change.is_some()
+        self.has_requests() || self.change.is_some() || self.has_transactions()
     }
 
     /// Returns the replica's role if the group is quiescent.
@@ -669,6 +694,9 @@ impl Group {
         node: &mut Node<'_>,
     ) {
         let has_new_leader = leader != self.leader || term != self.term;
+        if has_new_leader {
+            self.end_transactions(node);
+        }
         (self.role, self.term, self.leader) = (role, term, leader);
         node.leader_changes.push(self.id);
         node.effects.push(Effect::Role { group: self.id, role, term, leader });
@@ -676,12 +704,12 @@ impl Group {
         if has_new_leader {
             self.ticks = Ticks::default();
             self.check_index = Index(0);
-            self.clear_scripts();
             self.upgrade_index = Index(0);
             if role == Role::Leader {
                 // Establish the new leader's log time before any write deadline is checked against
                 // it.
                 self.propose_tick(node);
+                self.begin_recovery(node);
             }
             if leader.is_some() {
                 self.redispatch_writes(node);

@@ -24,6 +24,8 @@ pub(super) struct Reads {
     queued: Vec<PendingRead>,
     in_flight: BTreeMap<u64, Vec<PendingRead>>,
     confirmed: BTreeMap<Index, Vec<PendingRead>>,
+    /// The reads that wait for a prepared transaction to be resolved.
+    locked: Vec<PendingRead>,
     next_token: u64,
     count: usize,
 }
@@ -35,7 +37,7 @@ impl Reads {
 
     fn lists(&mut self) -> impl Iterator<Item = &mut Vec<PendingRead>> {
         let (asked, confirmed) = (self.in_flight.values_mut(), self.confirmed.values_mut());
-        std::iter::once(&mut self.queued).chain(asked).chain(confirmed)
+        [&mut self.locked, &mut self.queued].into_iter().chain(asked).chain(confirmed)
     }
 }
 
@@ -59,6 +61,21 @@ impl Group {
     pub(crate) fn requeue_reads(&mut self, reads: Vec<PendingRead>, node: &mut Node<'_>) {
         for question in reads {
             self.read(question, node);
+        }
+    }
+
+    /// Holds reads that have found a key locked.
+    pub(crate) fn hold_locked_reads(&mut self, reads: Vec<PendingRead>) {
+        self.reads.count += reads.len();
+        self.reads.locked.extend(reads);
+    }
+
+    /// Executes the held reads again. Their read index is still valid.
+    pub(crate) fn retry_locked_reads(&mut self, node: &mut Node<'_>) {
+        if !self.reads.locked.is_empty() {
+            let locked = std::mem::take(&mut self.reads.locked);
+            self.reads.confirmed.entry(Index(0)).or_default().extend(locked);
+            self.release_reads(node);
         }
     }
 
@@ -144,5 +161,7 @@ impl Group {
             }
         }
         self.reads.count -= expired;
+        // An unlock may have been reported before the reads that waited for it.
+        self.retry_locked_reads(node);
     }
 }

@@ -1,6 +1,7 @@
 //! Pending writes, from their arrival at the gateway until it has applied them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_kv::command::Write;
@@ -10,12 +11,15 @@ use kontiki_session::types::{Answer, Ask, Caller, Failure, SessionWrite, Target}
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClientId, ClusterVersion, Index, Instant, LogId, LogTime, NodeId, Seq, Term};
 
-use super::{Group, Node};
+use super::admission::Admission;
+use super::{Group, Node, QUEUED_MAX};
 use crate::ownership::required_version_of_call;
 use crate::peer::Refusal;
 use crate::routed_request::{
     ReturnReason, Returned, Routed, remove_matching, renew_deadline, timeout_failure,
 };
+use crate::txn::locks::QueuedWrite;
+use crate::txn::messages::TxnOutput;
 
 type Id = (ClientId, Seq);
 
@@ -52,6 +56,8 @@ pub(super) struct Pending {
     /// End of the backoff after the leader had no room for the write.
     backoff_until: Option<Instant>,
     deadline: Instant,
+    /// The time after which the deadline is no longer extended, once the leader has queued the write.
+    queued_until: Option<Instant>,
     /// The index at which this node appended the write to its own log.
     #[cfg(feature = "plants")]
     index: kontiki_types::Index,
@@ -125,6 +131,7 @@ impl Pending {
             skipped: false,
             backoff_until: None,
             deadline,
+            queued_until: None,
             #[cfg(feature = "plants")]
             index: kontiki_types::Index(0),
         }
@@ -134,6 +141,16 @@ impl Pending {
         let Self { caller, to, proposal, deadline, attempts, .. } = self;
         let request = Ask::Write(SessionWrite { client, seq, proposal });
         Routed { caller, to, request, deadline, attempts }
+    }
+
+    /// Restarts the timeout of a write that the leader has queued. It is waiting for other clients,
+    /// not for a majority.
+    fn extend_deadline(&mut self, timeout: Duration, node: &mut Node<'_>) {
+        let limit = *self.queued_until.get_or_insert(node.now + QUEUED_MAX);
+        self.deadline = self.deadline.max(node.now.min(limit) + timeout);
+        if self.caller.is_internal() {
+            node.txn_outputs.push_back(TxnOutput::Queued(self.caller));
+        }
     }
 
     /// Returns the error to report if the write times out.
@@ -245,16 +262,27 @@ impl Group {
                 _ => Dispatch::Later,
             };
         }
-        if self.enqueue_script(id, None, &pending.proposal, node.now) {
-            pending.last_dispatch = Some((self.term, node.id, node.now));
-            pending.attempts += 1;
-            return Dispatch::Sent;
-        }
-        if self.scripts.blocks_proposals() || !self.raft.has_room_for(pending.proposal.len()) {
+        if !self.raft.has_room_for(pending.proposal.len()) {
             pending.backoff_until = Some(node.now);
             return Dispatch::Later;
         }
-        match self.propose(&pending.proposal, node) {
+        let write = QueuedWrite { id, from: None, proposal: pending.proposal.clone() };
+        let (proposal, stamp) = match self.admit(write, node) {
+            Admission::Propose(proposal, stamp) => (proposal, stamp),
+            Admission::Later => {
+                pending.backoff_until = Some(node.now);
+                return Dispatch::Later;
+            }
+            admission @ (Admission::Queued | Admission::StillQueued) => {
+                if matches!(admission, Admission::StillQueued) {
+                    pending.extend_deadline(self.config.request_timeout, node);
+                }
+                pending.last_dispatch = Some((self.term, node.id, node.now));
+                pending.attempts += 1;
+                return Dispatch::Sent;
+            }
+        };
+        match self.propose_at(&proposal, stamp, node) {
             Ok(_id) => {
                 #[cfg(feature = "plants")]
                 {
@@ -282,7 +310,20 @@ impl Group {
         proposal: &[u8],
         node: &mut Node<'_>,
     ) -> Result<LogId, Reason> {
-        let timestamp = self.next_timestamp(node.now, node.wall, node.id, node.clocks);
+        self.propose_at(proposal, None, node)
+    }
+
+    /// Like [`Group::propose`], with the timestamp `stamp` if there is one.
+    pub(super) fn propose_at(
+        &mut self,
+        proposal: &[u8],
+        stamp: Option<LogTime>,
+        node: &mut Node<'_>,
+    ) -> Result<LogId, Reason> {
+        let timestamp = match stamp.or_else(|| self.locks.frozen_time()) {
+            Some(stamp) => stamp,
+            None => self.next_timestamp(node.now, node.wall, node.id, node.clocks),
+        };
         let mut entry = Proposal::for_log(proposal, self.cluster_version);
         if Proposal::restamp(&mut entry, timestamp).is_err() {
             return Err(Reason::TooLarge);
@@ -378,12 +419,16 @@ impl Group {
             let frames = node.frames.to(from);
             return frames.refused(self.id, id.0, id.1, Refusal::OutOfMemory);
         }
-        if self.enqueue_script(id, Some(from), proposal, node.now)
-            || self.scripts.blocks_proposals() && self.hold(from, id, proposal)
-        {
-            return;
-        }
-        let reason = match self.propose(proposal, node) {
+        let write = QueuedWrite { id, from: Some(from), proposal: proposal.clone() };
+        let (proposal, stamp) = match self.admit(write.clone(), node) {
+            Admission::Propose(proposal, stamp) => (proposal, stamp),
+            Admission::Later => return self.refuse(&write, Refusal::Overloaded, node),
+            Admission::StillQueued if self.cluster_version >= ClusterVersion::THIRD => {
+                return self.refuse(&write, Refusal::Queued, node);
+            }
+            Admission::Queued | Admission::StillQueued => return,
+        };
+        let reason = match self.propose_at(&proposal, stamp, node) {
             Ok(id) => return self.raft.commit_is_awaited(from, id.index),
             Err(Reason::Full | Reason::TooLarge) => Refusal::Overloaded,
             Err(Reason::StorageFull) => Refusal::StorageFull,
@@ -404,10 +449,13 @@ impl Group {
         if !matches!(pending.last_dispatch, Some((_, to, _)) if to == from) {
             return;
         }
+        if reason == Refusal::Queued {
+            return pending.extend_deadline(self.config.request_timeout, node);
+        }
         pending.last_dispatch = None;
         self.writes.has_undispatched = true;
         let failure = match reason {
-            Refusal::NotLeader => return,
+            Refusal::NotLeader | Refusal::Queued => return,
             Refusal::Overloaded => {
                 pending.backoff_until =
                     Some(node.now + self.config.retry_after / OVERLOAD_BACKOFF_DIVISOR);
@@ -425,8 +473,8 @@ impl Group {
         }
     }
 
-    /// Answers the callers whose writes were applied at `log_time`. Returns whether any write must
-    /// be rerouted or retried.
+    /// Answers the callers whose writes were applied at `log_time`. Returns whether the group needs
+    /// a flush.
     pub(crate) fn on_outcomes(
         &mut self,
         outcomes: Vec<Outcome>,
@@ -434,11 +482,14 @@ impl Group {
         node: &mut Node<'_>,
     ) -> bool {
         let (mut needs_dispatch, mut was_returned) = (false, false);
-        let mut stale = BTreeSet::new();
+        let mut answered = BTreeSet::new();
         for outcome in outcomes {
             // If the entry took effect, its side effects were released before.
             self.outbox.take(outcome.index);
             let id = (outcome.client, outcome.seq);
+            if outcome.verdict != Verdict::Stale && self.coordinator.queue.contains(id) {
+                answered.insert(id);
+            }
             #[cfg(feature = "plants")]
             let id = self.waits_for_index(id, outcome.index);
             match outcome.verdict {
@@ -447,10 +498,7 @@ impl Group {
                     needs_dispatch |= self.on_missing_predecessor(id, node);
                     continue;
                 }
-                Verdict::Stale => {
-                    stale.insert(id);
-                    continue;
-                }
+                Verdict::Stale => continue,
                 Verdict::Closed { slot, gate } => {
                     was_returned = true;
                     self.return_write(id, ReturnReason::Closed(slot, gate), node);
@@ -483,11 +531,14 @@ impl Group {
             // Dispatch is in sequence order, so missing predecessors go first.
             self.dispatch_pending(node);
         }
-        self.finish_applied_scripts(&stale, node);
+        let has_transactions = self.has_transactions();
+        if has_transactions {
+            self.finish_applied_batches(&answered, node);
+        }
         if !self.has_waiting() {
             self.raft.keep_awake(node.now, false);
         }
-        needs_dispatch || was_returned
+        needs_dispatch || was_returned || has_transactions
     }
 
     /// Handles a write whose predecessor on the slot is missing from the log.
@@ -625,6 +676,7 @@ pub fn required_version(proposal: &Bytes) -> Option<ClusterVersion> {
             write => Some(write.min_cluster_version()),
         },
         Body::Level(version) => Some(version),
+        Body::Commit(_) => Some(ClusterVersion::THIRD),
         Body::Rehearsed(_) | Body::Evict(_) => Some(ClusterVersion::SECOND),
         Body::Tick | Body::Slots(_) | Body::Check(_) => Some(ClusterVersion::FIRST),
     }

@@ -108,6 +108,17 @@ pub(crate) fn required_version_of_call(call: &Bytes) -> Option<ClusterVersion> {
     }
 }
 
+/// Returns whether an encoded ownership command freezes slots for a migration's cutover.
+pub(crate) fn is_freeze(call: &Bytes) -> bool {
+    // Do not decode a migration's chunks.
+    const FREEZE_BYTES_MAX: usize = 8 << 10;
+    call.len() <= FREEZE_BYTES_MAX
+        && matches!(
+            Call::from_bytes(call),
+            Ok(Call::Carry { command: GroupCommand { op: GroupOp::Freeze, .. } })
+        )
+}
+
 /// The initial ownership state of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum InitialOwnership {

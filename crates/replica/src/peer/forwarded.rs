@@ -62,6 +62,9 @@ pub enum ForwardedAnswer {
     SentBack,
     /// The receiver cannot serve the group. Carries the newest epoch that it knows.
     NotHere(Option<Epoch>),
+    /// The group's leader has queued the write, and another answer will follow. Only for nodes that
+    /// support cluster version 3.
+    Queued,
 }
 
 /// Reply size above which a read is cheaper to serve locally.
@@ -87,6 +90,7 @@ const FAILED: u8 = 2;
 const CLOSED: u8 = 3;
 const SENT_BACK: u8 = 4;
 const NOT_HERE: u8 = 5;
+const QUEUED: u8 = 6;
 
 const FROZEN: u8 = 1;
 const AWAY: u8 = 2;
@@ -132,6 +136,7 @@ impl FrameBuilder {
                     out.push(if *gate == Gate::Frozen { FROZEN } else { AWAY });
                 }
                 ForwardedAnswer::SentBack => out.push(SENT_BACK),
+                ForwardedAnswer::Queued => out.push(QUEUED),
                 ForwardedAnswer::NotHere(epoch) => {
                     out.push(NOT_HERE);
                     let epoch = epoch.map_or(0, |epoch| epoch.0.saturating_add(1));
@@ -212,6 +217,7 @@ impl Frame {
                 ForwardedAnswer::Closed { slot, gate }
             }
             SENT_BACK => ForwardedAnswer::SentBack,
+            QUEUED => ForwardedAnswer::Queued,
             NOT_HERE => ForwardedAnswer::NotHere(self.u64(end)?.checked_sub(1).map(Epoch)),
             _ => return self.malformed("unknown kind of answer"),
         };

@@ -11,6 +11,7 @@
 mod forwarded;
 mod frames;
 mod gossip;
+mod locks;
 mod published;
 mod usage;
 
@@ -26,6 +27,8 @@ use kontiki_types::{
     ByteReader, ClientId, ClusterVersion, GroupId, Incarnation, LogTime, NodeId, Seq, Slot,
 };
 use thiserror::Error;
+
+use crate::txn::messages::LockMessage;
 
 pub use forwarded::{Asker, Forwarded, ForwardedAnswer, ForwardedRequest};
 pub(crate) use frames::Frames;
@@ -47,6 +50,9 @@ pub enum Refusal {
     StorageFull,
     /// The store exceeds `maxmemory`.
     OutOfMemory,
+    /// The write is waiting for locks or for a batch, and the leader will propose it. Only for nodes
+    /// that support cluster version 3.
+    Queued,
 }
 
 /// A message in a frame.
@@ -82,6 +88,8 @@ pub enum PeerMessage {
     /// The memory usage of groups that the sender leads. Only for nodes that support cluster
     /// version 3.
     Usage(Vec<GroupUsage>),
+    /// A request or reply about a transaction's locks. Only for nodes that support cluster version 3.
+    Lock(LockMessage),
 }
 
 /// An error decoding a frame.
@@ -123,6 +131,7 @@ const IO_PAUSE: u8 = 11;
 const LOAD: u8 = 12;
 const PUBLISHED: u8 = 13;
 const USAGE: u8 = 14;
+const LOCK: u8 = 15;
 
 /// Position of the checksum, which covers all bytes after it.
 const CHECKSUM: Range<usize> = 1..5;
@@ -174,6 +183,7 @@ impl FrameBuilder {
                 Refusal::Overloaded => 2,
                 Refusal::StorageFull => 3,
                 Refusal::OutOfMemory => 4,
+                Refusal::Queued => 5,
             });
         });
     }
@@ -350,6 +360,7 @@ impl Frame {
                     2 => Refusal::Overloaded,
                     3 => Refusal::StorageFull,
                     4 => Refusal::OutOfMemory,
+                    5 => Refusal::Queued,
                     _ => return self.malformed("unknown refusal"),
                 };
                 PeerMessage::Refused(group, client, Seq(seq), reason)
@@ -368,6 +379,7 @@ impl Frame {
             LOAD => PeerMessage::Work(self.load(end)?),
             PUBLISHED => self.published(end)?,
             USAGE => self.usage(end)?,
+            LOCK => self.lock(end)?,
             _ => return self.malformed("unknown kind of message"),
         };
         self.offset = end;

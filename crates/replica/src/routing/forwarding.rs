@@ -23,7 +23,7 @@ use kontiki_shard::Configuration;
 use kontiki_types::{ClientId, GroupId, Instant, NodeId, Seq};
 
 use crate::cluster::{GossipState, Nodes};
-use crate::group::{BYTES_PER_RETRY_EXTENSION, GroupConfig};
+use crate::group::{BYTES_PER_RETRY_EXTENSION, GroupConfig, QUEUED_MAX};
 use crate::peer::{Asker, Forwarded, ForwardedRequest, Frames};
 use crate::routed_request::{ReturnReason, Returned, Routed, remove_matching};
 
@@ -40,6 +40,8 @@ pub(crate) struct InFlight {
     /// Number of nodes tried.
     tries: usize,
     retry_at: Instant,
+    /// The time after which the deadline is no longer extended, once the leader has queued the write.
+    queued_until: Option<Instant>,
 }
 
 impl InFlight {
@@ -90,12 +92,21 @@ impl Forwarder {
 
     /// Adds a request that has not been sent yet.
     pub(crate) fn insert(&mut self, number: u64, group: GroupId, routed: Routed, now: Instant) {
-        let request = InFlight { routed, group, sent_to: None, tries: 0, retry_at: now };
+        let request =
+            InFlight { routed, group, sent_to: None, tries: 0, retry_at: now, queued_until: None };
         self.requests.insert(number, request);
     }
 
     pub(crate) fn remove(&mut self, number: u64) -> Option<InFlight> {
         self.requests.remove(&number)
+    }
+
+    /// Restarts the timeout of a write that its leader has queued.
+    pub(crate) fn on_queued(&mut self, number: u64, now: Instant, config: &GroupConfig) {
+        if let Some(InFlight { routed, queued_until, .. }) = self.requests.get_mut(&number) {
+            let limit = *queued_until.get_or_insert(now + QUEUED_MAX);
+            routed.deadline = routed.deadline.max(now.min(limit) + config.request_timeout);
+        }
     }
 
     /// Sends the request with this `id` to a node. Without a node, only schedules another try.

@@ -19,6 +19,7 @@ use kontiki_types::{ClientId, Instant, LogTime, Seq, Slot};
 use super::cluster::CROSS_SLOT;
 use super::pipeline::order::OrderScope;
 use super::pipeline::queue::ReplyQueue;
+use super::txn::snapshot_read::SnapshotRead;
 use super::txn::two_phase_commit::{CrossGroupTxn, TICKETS_PER_TXN};
 use super::{CommandState, Connection, HeldCommand, QueueItem, Step, error, into_reply};
 use crate::host::{AsHost, CrossSlot, Host};
@@ -88,7 +89,8 @@ enum PendingOp {
     Txn {
         part: usize,
         first: u64,
-        txn: Box<CrossGroupTxn>,
+        /// The transaction or snapshot read.
+        state: Box<CommandState>,
     },
     /// The final read before a timeout is reported.
     FinalRead,
@@ -106,13 +108,15 @@ enum Registration {
 }
 
 impl Blocked {
-    fn new(client: ClientId, blocking: Blocking, routing: &RoutingTable) -> Self {
+    fn new(client: ClientId, blocking: Blocking, routing: &RoutingTable, may_span: bool) -> Self {
         let Blocking { mut attempts, whole, timeout_ms } = blocking;
-        let mut whole = whole.filter(|whole| !routing.is_sharded() || whole.slot().is_some());
         let only_reads = attempts.iter().all(|attempt| matches!(attempt, Parsed::Read(_)));
-        if only_reads && let Some(whole) = whole.take() {
+        let is_one_slot = |whole: &mut Parsed| !routing.is_sharded() || whole.slot().is_some();
+        let mut whole = whole;
+        if only_reads && let Some(whole) = whole.take_if(is_one_slot) {
             attempts = vec![whole];
         }
+        whole.take_if(|whole| !may_span && !is_one_slot(whole));
         Self {
             client,
             parts: split_by_target(&attempts, routing),
@@ -141,6 +145,11 @@ impl Blocked {
     /// nothing.
     pub(super) fn is_idle(&self) -> bool {
         matches!(self.pending, PendingOp::Idle)
+    }
+
+    /// Returns whether a read-only command has not registered yet.
+    fn is_beginning(&self) -> bool {
+        self.parts.iter().all(|part| matches!(part.state, PartState::InitialRead(_)))
     }
 
     /// Returns the part and index of the next attempt. The first listed key with data must win, so
@@ -202,8 +211,9 @@ impl Blocked {
         if let PendingOp::InitialRead | PendingOp::FinalRead = self.pending {
             return;
         }
-        let is_registered =
-            |part: &&Part| matches!(part.state, PartState::Requested | PartState::Waiting);
+        let is_registered = |part: &&Part| {
+            matches!(part.state, PartState::Requested | PartState::Waiting | PartState::Woken(_))
+        };
         let parts = self.parts.iter().filter(is_registered);
         requests.extend(parts.map(|part| self.registration_request(part, Registration::Cancel)));
     }
@@ -259,7 +269,9 @@ impl Connection {
         if routing.is_sharded() && host.cross_slot() == CrossSlot::Refuse && spans() {
             return Step::Reply(error(CROSS_SLOT));
         }
-        Step::Hold(HeldCommand::Blocking(Box::new(Blocked::new(self.client(), blocking, &routing))))
+        let may_span = routing.has_coordinators() && host.cross_slot() == CrossSlot::Allow;
+        let blocked = Blocked::new(self.client(), blocking, &routing, may_span);
+        Step::Hold(HeldCommand::Blocking(Box::new(blocked)))
     }
 
     /// Returns whether a blocked or paused command is stalling the connection.
@@ -413,6 +425,10 @@ impl Connection {
                 if attempt_ticket == ticket =>
             {
                 self.end_request(scope, seq);
+                // The leader has ended the registration on seeing the attempt in its log.
+                if seq.is_some() {
+                    blocked.parts[part].state = PartState::Empty;
+                }
                 blocked.pending = PendingOp::Idle;
                 self.on_attempt_result(&mut blocked, part, answer, host, requests)
             }
@@ -433,9 +449,17 @@ impl Connection {
         requests: &mut Vec<Request>,
     ) -> CommandState {
         let reply = match std::mem::replace(&mut blocked.pending, PendingOp::Idle) {
-            PendingOp::Txn { part, first, txn } => {
+            PendingOp::Txn { part, first, state } => {
                 let tickets = (first, ticket - first);
-                let state = self.on_txn_answer(txn, tickets, answer, host, requests);
+                let state = match *state {
+                    CommandState::Txn(txn) => {
+                        self.on_txn_answer(txn, tickets, answer, host, requests)
+                    }
+                    CommandState::SnapshotRead(snapshot) => {
+                        self.on_snapshot_answer(snapshot, tickets, answer, host, requests)
+                    }
+                    state => state,
+                };
                 self.on_txn_attempt_state(&mut blocked, (part, first), state, host, requests)
             }
             _ => None,
@@ -453,14 +477,24 @@ impl Connection {
         requests: &mut Vec<Request>,
     ) -> Option<Reply> {
         match state {
-            CommandState::Txn(txn) => {
-                blocked.pending = PendingOp::Txn { part, first, txn };
+            // The data of the initial read is gone again.
+            CommandState::Ready(Reply::NilArray) if blocked.is_beginning() => {
+                blocked.pending = PendingOp::InitialRead;
+                blocked.read_parts(&mut self.queue, requests, |reads| Read::Begin { reads });
                 None
             }
+            CommandState::Ready(reply) if blocked.is_beginning() => Some(reply),
             CommandState::Ready(reply) => {
+                // The attempt may be in another group's log, so this leader has not seen it.
+                requests
+                    .push(blocked.registration_request(&blocked.parts[part], Registration::Cancel));
+                blocked.parts[part].state = PartState::Empty;
                 self.on_attempt_result(blocked, part, Answer::Reply(reply), host, requests)
             }
-            _ => None,
+            state => {
+                blocked.pending = PendingOp::Txn { part, first, state: Box::new(state) };
+                None
+            }
         }
     }
 
@@ -513,10 +547,7 @@ impl Connection {
             {
                 PartState::InitialRead(results)
             }
-            Answer::Reply(Reply::Nil) => {
-                blocked.has_waited = true;
-                PartState::Waiting
-            }
+            Answer::Reply(Reply::Nil) => PartState::Waiting,
             Answer::Reply(Reply::Integer(index)) => PartState::Woken(attempt_at(index)?),
             Answer::Reply(Reply::Array(counts)) => {
                 let has_data = |count: &Reply| !matches!(count, Reply::Integer(..1));
@@ -526,6 +557,7 @@ impl Connection {
             }
             answer => return Some(into_reply(answer)),
         };
+        blocked.has_waited |= blocked.parts.iter().all(|part| part.state == PartState::Waiting);
         self.next_step(blocked, host, requests)
     }
 
@@ -586,6 +618,12 @@ impl Connection {
             let PartState::InitialRead(results) = &part.state else { return None };
             replies.extend(part.attempts.iter().copied().zip(results.iter().cloned()));
         }
+        let has_data = replies.iter().any(|(_, results)| matches!(results, Reply::Array(_)));
+        if has_data && let Some(whole) = blocked.combined.clone() {
+            // The keys are in several slots, and the reply must cover them all at one instant.
+            return self.start_spanning_attempt(blocked, 0, whole, host, requests);
+        }
+        blocked.combined = None;
         replies.sort_by_key(|(attempt, _)| *attempt);
         let mut attempts = Vec::new();
         for (_, results) in replies {
@@ -608,6 +646,26 @@ impl Connection {
         None
     }
 
+    fn start_spanning_attempt(
+        &mut self,
+        blocked: &mut Blocked,
+        part: usize,
+        command: Parsed,
+        host: &dyn Host,
+        requests: &mut Vec<Request>,
+    ) -> Option<Reply> {
+        let first = self.queue.next_ticket();
+        let state = match SnapshotRead::for_command(&command, &host.routing_table()) {
+            Some(snapshot) => {
+                self.in_flight.begin_read(OrderScope::Wide);
+                self.start_snapshot_round(Box::new(snapshot), first, requests)
+            }
+            None => self.begin_txn(Box::new(CrossGroupTxn::from_command(command)), host, requests),
+        };
+        self.queue.set_next_ticket(first + TICKETS_PER_TXN);
+        self.on_txn_attempt_state(blocked, (part, first), state, host, requests)
+    }
+
     fn start_attempt(
         &mut self,
         blocked: &mut Blocked,
@@ -617,13 +675,12 @@ impl Connection {
         requests: &mut Vec<Request>,
     ) -> Option<Reply> {
         let single = &blocked.attempts[attempt];
-        let command = blocked.combined.as_ref().unwrap_or(single).clone();
+        // A pop from the first key does not depend on the others.
+        let is_sufficient = attempt == 0 && single.data::<XReadGroup>().is_none();
+        let command =
+            blocked.combined.as_ref().filter(|_| !is_sufficient).unwrap_or(single).clone();
         if command.slot().is_none() && host.routing_table().is_sharded() {
-            let txn = Box::new(CrossGroupTxn::from_command(command));
-            let first = self.queue.next_ticket();
-            let state = self.begin_txn(txn, host, requests);
-            self.queue.set_next_ticket(first + TICKETS_PER_TXN);
-            return self.on_txn_attempt_state(blocked, (part, first), state, host, requests);
+            return self.start_spanning_attempt(blocked, part, command, host, requests);
         }
         let scope = OrderScope::of(&command);
         let (ask, seq) = match command {

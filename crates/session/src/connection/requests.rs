@@ -8,6 +8,7 @@ use super::accounting::CommandRecord;
 use super::pause::is_script_query;
 use super::pipeline::logged_reads::wrap_in_exec;
 use super::pipeline::order::OrderScope;
+use super::pipeline::read_order::KeyHashes;
 use super::pubsub::tracking::invalidate_if_stale;
 use super::txn::script_retry::{Script, without_retry};
 use super::txn::two_phase_commit::{CrossGroupTxn, TICKETS_PER_TXN};
@@ -50,6 +51,9 @@ impl Connection {
                     }
                     Parsed::Read(read) => {
                         self.in_flight.begin_read(scope);
+                        let keys = KeyHashes::of([&Parsed::Read(read.clone())]);
+                        let request = (!is_served_by_leader(&read)).then(|| (read.clone(), to));
+                        self.read_order.begin(self.queue.next_ticket(), keys, request);
                         (CommandState::Reading(scope, None), to, Ask::Read(read))
                     }
                     Parsed::Write(write) => match self.sequence_write(&write, scope, to, host) {
@@ -106,6 +110,7 @@ impl Connection {
             }
             HeldCommand::SnapshotRead(snapshot) => {
                 self.in_flight.begin_read(OrderScope::Wide);
+                self.read_order.begin(self.queue.next_ticket(), snapshot.key_hashes(), None);
                 let weight = snapshot.len() as u64;
                 let state = self.start_snapshot_round(snapshot, self.queue.next_ticket(), requests);
                 return self.enqueue_weighted(state, (TICKETS_PER_TXN, weight), silent);
@@ -129,9 +134,11 @@ impl Connection {
     /// Returns whether the ordering rules allow a command to be submitted now.
     fn can_submit(&self, held: &HeldCommand) -> bool {
         match held {
-            HeldCommand::Data(command @ Parsed::Read(_), _) => {
-                self.in_flight.may_read(OrderScope::of(command))
-                    || self.logged_reads.should_log(command, &self.in_flight)
+            HeldCommand::Data(command @ Parsed::Read(read), _) => {
+                let keys = || KeyHashes::of([command]);
+                (self.in_flight.may_read(OrderScope::of(command))
+                    || self.logged_reads.should_log(command, &self.in_flight))
+                    && self.read_order.may_begin(keys, is_served_by_leader(read))
             }
             HeldCommand::Data(command @ Parsed::Write(_), to) => {
                 self.in_flight.may_write(self.in_flight.log_scope(command, *to))
@@ -142,8 +149,10 @@ impl Connection {
             HeldCommand::ScatterGather(parts) if parts.is_write() => {
                 self.in_flight.may_write(OrderScope::Wide)
             }
-            HeldCommand::ScatterGather(_) | HeldCommand::SnapshotRead(_) => {
+            HeldCommand::ScatterGather(_) => self.in_flight.may_read(OrderScope::Wide),
+            HeldCommand::SnapshotRead(snapshot) => {
                 self.in_flight.may_read(OrderScope::Wide)
+                    && self.read_order.may_begin(|| snapshot.key_hashes(), true)
             }
             HeldCommand::Exec(_, Target::Group(_)) => self.in_flight.may_write(OrderScope::Chain),
             HeldCommand::Exec(..) | HeldCommand::Blocking(_) | HeldCommand::Wait(_) => {
@@ -210,6 +219,9 @@ impl Connection {
             return self.on_pause_answer(ticket, &answer, host, requests);
         }
         let Some((index, item)) = self.queue.find_mut(ticket) else { return };
+        if matches!(item.state, CommandState::Reading(..)) && self.read_order.discards(ticket) {
+            return;
+        }
         let first = item.ticket;
         let state = item.state.take();
         if let CommandState::Blocked(_) = state {
@@ -275,6 +287,9 @@ impl Connection {
                 self.submit_parts(parts, first, host, requests)
             }
         };
+        if matches!(state, CommandState::Ready(_)) {
+            self.read_order.end(first, requests);
+        }
         if let Some(item) = self.queue.get_mut(index) {
             item.state = state;
             item.record.end(self.accounting.now());
@@ -324,4 +339,9 @@ impl Connection {
         let oldest = self.queue.front().map(|item| &item.record);
         self.accounting.trim_arguments(oldest, self.queue.held().is_some());
     }
+}
+
+/// Returns whether a read goes to the group's leader instead of the local replica.
+fn is_served_by_leader(read: &Read) -> bool {
+    read.counts_down()
 }

@@ -4,8 +4,9 @@ use bytes::Bytes;
 use kontiki_kv::Reply;
 use kontiki_kv::command::functions::{accesses_system_key, libraries_of, mark_broadcast};
 use kontiki_kv::command::keyspace::SwapDb;
+use kontiki_kv::command::scripts::{self, ExecScripts};
 use kontiki_kv::command::sort::finds_other_slots;
-use kontiki_kv::command::{Parsed, Read, Spread, scripts};
+use kontiki_kv::command::{Parsed, Read, Spread, Write};
 use kontiki_types::{Slot, key_in};
 
 use super::args::is_whole_keyspace;
@@ -55,6 +56,18 @@ impl Connection {
                 command,
             ))));
         }
+        let has_coordinators = routing.has_coordinators() && host.cross_slot() == CrossSlot::Allow;
+        // A cluster client flushes each node in turn, and means that node's groups.
+        let is_per_node =
+            command.data::<SwapDb>().is_none() && self.cluster.visible_node(host).is_some();
+        if matches!(&command, Parsed::Write(write) if write.covers_keyspace())
+            && has_coordinators
+            && !is_per_node
+        {
+            return Step::Hold(HeldCommand::Txn(Box::new(CrossGroupTxn::with_dynamic_keys(
+                command,
+            ))));
+        }
         if command.data::<SwapDb>().is_some() && host.cross_slot() == CrossSlot::Allow {
             return Step::Hold(HeldCommand::Txn(Box::new(CrossGroupTxn::from_command(command))));
         }
@@ -64,6 +77,13 @@ impl Connection {
                 self.cluster.record_write(&routing, slot);
             }
             return Step::Hold(HeldCommand::Data(command, Target::Slot(slot)));
+        }
+        if let Parsed::Write(write) = &command
+            && has_coordinators
+            && !command.keys().is_empty()
+            && self.fits_in_entry(&command)
+        {
+            return self.route_to_coordinator(write.clone(), &routing);
         }
         if let Some(script_slot) = command.data().and_then(scripts::home) {
             return Step::Hold(HeldCommand::Data(command, Target::Slot(script_slot)));
@@ -107,6 +127,24 @@ impl Connection {
         }
     }
 
+    /// Routes a multi-slot write. It joins the connection's chain if that has the same coordinator.
+    fn route_to_coordinator(&mut self, write: Write, routing: &RoutingTable) -> Step {
+        self.cluster.record_groups_of(&write, routing);
+        let slot = routing.coordinator_slot(&write);
+        let chain = self.in_flight.chain_slot();
+        let slot =
+            chain.filter(|chain| routing.owner(*chain) == routing.owner(slot)).unwrap_or(slot);
+        Step::Hold(HeldCommand::Data(Parsed::Write(write), Target::Slot(slot)))
+    }
+
+    /// Returns whether a command must be atomic, or its keys leave room in an entry.
+    fn fits_in_entry(&self, command: &Parsed) -> bool {
+        const KEY_OVERHEAD_BYTES: usize = 16;
+        let mut bytes = 0;
+        command.each_key(&mut |key| bytes += key.len() + KEY_OVERHEAD_BYTES);
+        bytes <= self.limits.entry_bytes / 4 || !matches!(command.spread(), Spread::BySlot { .. })
+    }
+
     /// Returns whether a multi-slot command can run atomically. It must be split by slot if some
     /// node runs an older release, or its keys would take up too much of an entry.
     fn can_be_atomic(&self, command: &Parsed, routing: &RoutingTable, host: &dyn Host) -> bool {
@@ -129,18 +167,29 @@ impl Connection {
         slots.sort_unstable();
         slots.dedup();
         let is_sharded = routing.is_sharded();
-        let spans = slots.len() > 1 || commands.iter().any(is_whole_keyspace);
+        let has_coordinators = routing.has_coordinators() && host.cross_slot() == CrossSlot::Allow;
+        // The keys of these commands are known only when they run.
+        let has_dynamic_keys = commands.iter().any(|command| {
+            is_whole_keyspace(command) || has_coordinators && finds_other_slots(command)
+        });
+        let spans = slots.len() > 1 || has_dynamic_keys;
         if is_sharded && spans {
             let watched = self.multi.take_watched();
-            if commands.iter().any(is_whole_keyspace) || host.cross_slot() == CrossSlot::Refuse {
+            if has_dynamic_keys && !has_coordinators || host.cross_slot() == CrossSlot::Refuse {
                 return Step::Reply(error(CROSS_SLOT));
             }
             if let Some(snapshot) = SnapshotRead::for_exec(&commands, &watched, &routing) {
                 return Step::Hold(HeldCommand::SnapshotRead(Box::new(snapshot)));
             }
-            return Step::Hold(HeldCommand::Txn(Box::new(CrossGroupTxn::from_write(
-                scripts::exec(watched, commands),
-            ))));
+            let writes = commands.iter().any(|command| matches!(command, Parsed::Write(_)));
+            let write = match has_dynamic_keys {
+                true => ExecScripts { watched, commands }.into(),
+                false => scripts::exec(watched, commands),
+            };
+            if has_coordinators && writes && !has_dynamic_keys && libraries_of(&write).is_none() {
+                return self.route_to_coordinator(write, &routing);
+            }
+            return Step::Hold(HeldCommand::Txn(Box::new(CrossGroupTxn::from_write(write))));
         }
         let slot = slots.first().copied().filter(|_| !spans);
         if let Some(slot) = slot.filter(|_| !is_asking) {

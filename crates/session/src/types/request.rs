@@ -92,6 +92,15 @@ pub enum Answer {
     Failed(Failure),
 }
 
+impl Answer {
+    /// Turns an error reply that a coordinator has logged for a failure back into that failure.
+    #[must_use]
+    pub fn with_logged_failure(self) -> Self {
+        let Self::Reply(Reply::Error(line)) = &self else { return self };
+        Failure::from_line(line).map_or(self, Self::Failed)
+    }
+}
+
 /// The minimum retention of a write's completion record, in log time. It exceeds the retry period
 /// of every client and node (rule "exactly once"), and is half of what the state machine accepts,
 /// to tolerate clock skew.

@@ -8,10 +8,11 @@ use kontiki_replica::ownership::{self, CONTROLLER};
 use kontiki_replica::{Ask, Target};
 use kontiki_resp::Reply;
 use kontiki_shard::Op;
-use kontiki_types::{ClientId as Session, LogTime, NodeId, Seq, Slot};
+use kontiki_storage::disk::Crash;
+use kontiki_types::{ClientId as Session, ClusterVersion, LogTime, NodeId, Seq, Slot};
 
 use super::history::{History, Operation};
-use super::keyspace::DATABASES;
+use super::keyspace::{DATABASES, KEYS};
 use super::program::{self, Command, Container, Generator, Unit};
 use super::{Feature, model};
 use crate::invariants::{Checked, Violation};
@@ -24,6 +25,8 @@ use crate::swarm::session_write;
 const FAULTS: RandomFaults = RandomFaults { clocks: false, ..RandomFaults::all() };
 /// The number of rounds per episode.
 const ROUNDS: u64 = 6;
+/// The limit on the rounds that wait for the cluster version to rise.
+const UPGRADE_ROUNDS_MAX: u64 = 200;
 /// The maximum gap between the calls of a round. It is shorter than a call, so that they overlap.
 const CALL_GAP: Duration = Duration::from_micros(1500);
 /// The number of clients in a burst of contention.
@@ -58,13 +61,15 @@ impl Driver {
         Ok(driver)
     }
 
-    /// Runs an episode on an empty store, and returns its history.
+    /// Runs an episode on an empty store, and returns its history. The node `upgrade` restarts with
+    /// the newest version during the episode.
     ///
     /// # Errors
     /// A request fails without a fault, or an invariant of the cluster is violated.
     pub(super) fn run_episode(
         &mut self,
         features: BTreeSet<Feature>,
+        upgrade: Option<NodeId>,
         random: Random,
     ) -> Result<History, Violation> {
         let generator = Generator::new(features, self.payload.clone(), random);
@@ -81,7 +86,7 @@ impl Driver {
             operations: Vec::new(),
         };
         let (in_flight, is_faulty) = (Vec::new(), false);
-        Episode { driver: self, generator, history, in_flight, is_faulty }.run()
+        Episode { driver: self, generator, history, in_flight, is_faulty }.run(upgrade)
     }
 
     /// Advances the log time of the group that owns `key`, by writing while all clocks are ahead.
@@ -168,7 +173,7 @@ struct Episode<'a> {
 }
 
 impl Episode<'_> {
-    fn run(mut self) -> Result<History, Violation> {
+    fn run(mut self, upgrade: Option<NodeId>) -> Result<History, Violation> {
         let setup = self.generator.setup();
         self.run_serially(0, setup)?;
         if self.generator.has(Feature::Contention) && self.generator.random.chance(300) {
@@ -177,8 +182,14 @@ impl Episode<'_> {
         if self.generator.has(Feature::Expiry) {
             self.set_deadline()?;
         }
+        upgrade.map(|node| self.upgrade(node)).transpose()?;
         let faulty_round = self.generator.random.below(ROUNDS);
-        for round in 0..ROUNDS {
+        // After the last node's upgrade, keep transactions in flight until the version has risen.
+        let is_last_upgrade = upgrade.is_some() && upgrade == self.driver.cluster.node_ids().pop();
+        for round in 0..UPGRADE_ROUNDS_MAX {
+            if round >= ROUNDS && (!is_last_upgrade || self.driver.cluster.is_upgraded()) {
+                break;
+            }
             self.run_round(self.generator.has(Feature::Faults) && round == faulty_round)?;
             // Every unknown outcome doubles the search.
             if self.history.operations.iter().any(Operation::is_optional) {
@@ -192,6 +203,14 @@ impl Episode<'_> {
         (0..DATABASES).try_for_each(|database| self.read_all_keys(database))?;
         self.driver.cluster.take_responses();
         Ok(self.history)
+    }
+
+    fn upgrade(&mut self, node: NodeId) -> Checked {
+        self.is_faulty = true;
+        self.driver.cluster.crash(node, Crash::LoseAll);
+        self.driver.cluster.set_version(node, ClusterVersion::NEWEST);
+        let started = self.driver.cluster.start(node);
+        started.map_err(|error| Violation::new("A node starts after a crash", error))
     }
 
     /// Gives some keys a deadline that passes during the rounds.
@@ -216,6 +235,11 @@ impl Episode<'_> {
             let program = self.generator.program(units_max);
             self.send(program);
             self.idle(CALL_GAP)?;
+            if self.generator.has(Feature::Eviction) && self.generator.random.chance(50) {
+                let key = self.generator.random.below(KEYS as u64) as usize;
+                self.driver.cluster.evict(self.history.keyspace.names()[key].as_bytes());
+                self.history.record_eviction(key, self.driver.cluster.now());
+            }
             if injects_faults {
                 FAULTS.inject(&mut self.driver.cluster)?;
                 FAULTS.inject(&mut self.driver.cluster)?;
@@ -228,13 +252,21 @@ impl Episode<'_> {
         self.collect()
     }
 
-    /// Runs many transactions on the same two counters at once.
+    /// Runs many transactions on the same two counters at once, and pipelines that read them.
     fn run_burst(&mut self) -> Checked {
         let keys = self.history.keyspace.strings()[..2].to_vec();
         self.run_serially(0, keys.iter().map(|key| Command::new(&["SET", key, "0"])).collect())?;
         let commands = keys.iter().map(|key| Command::new(&["INCR", key])).collect();
         let unit = Unit { container: Container::Multi { watched: 0 }, commands };
-        (0..BURST_CLIENTS).for_each(|_| self.send(vec![unit.clone()]));
+        for client in 0..BURST_CLIENTS {
+            self.send(vec![unit.clone()]);
+            if self.generator.has(Feature::Pipelines) && client % 10 == 0 {
+                let both = Command::new(&["MGET", &keys[0], &keys[1]]);
+                let one = Command::new(&["GET", &keys[client / 10 % 2]]);
+                self.send([both, one.clone(), one].map(Unit::plain).into());
+                self.idle(CALL_GAP)?;
+            }
+        }
         self.collect()
     }
 

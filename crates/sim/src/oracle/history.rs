@@ -162,6 +162,21 @@ impl History {
         Ok(())
     }
 
+    /// Records an attempt to evict a key, which clients observe as a `DEL` that may take effect.
+    pub(super) fn record_eviction(&mut self, key: usize, now: Instant) {
+        let command = Command::new(&["DEL", &self.keyspace.names()[key]]);
+        self.operations.push(Operation {
+            client: u64::MAX,
+            database: 0,
+            action: Action::Run(Unit::plain(command)),
+            outcome: Outcome::Unknown,
+            keys: 1 << key,
+            invoked: now,
+            returned: Instant::MAX,
+            predecessors: Vec::new(),
+        });
+    }
+
     /// Records `KEYS` as an independent read of each key, since groups are read at different times.
     fn record_weak_read(&mut self, command: &Command, operation: &Operation) {
         let ("KEYS", Outcome::Replies(replies)) = (command.name(), &operation.outcome) else {

@@ -14,8 +14,7 @@
 //!
 //! The oracle observes only requests and replies, so it does not depend on the commit protocol.
 //!
-//! Not covered: pub/sub and keyspace notifications, eviction, and mixed cluster versions. The
-//! results of plain `DBSIZE`, `SCAN` and `RANDOMKEY` are not checked.
+//! Not covered: pub/sub, keyspace notifications, and the results of plain `DBSIZE`, `SCAN` and `RANDOMKEY`.
 
 mod episode;
 mod history;
@@ -29,8 +28,9 @@ mod templates;
 use std::collections::BTreeSet;
 
 use kontiki_types::ClusterVersion;
+use kontiki_types::injection::InjectedBug;
 
-use crate::invariants::Violation;
+use crate::invariants::{Checked, Violation};
 use crate::labs::Lab;
 use crate::random::Random;
 use crate::store_cluster::{StoreCluster, StoreConfig};
@@ -66,6 +66,8 @@ pub enum Feature {
     ClockSkew,
     /// Bursts of transactions from many clients on the same keys.
     Contention,
+    /// Evictions of the keys, at random times.
+    Eviction,
     /// Migrations of the keys' slots.
     Migration,
     /// Crashes, partitions, pauses and an unreliable network.
@@ -74,7 +76,7 @@ pub enum Feature {
 
 impl Feature {
     /// All features.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 15] = [
         Self::Pipelines,
         Self::Watch,
         Self::Blocking,
@@ -87,9 +89,16 @@ impl Feature {
         Self::Expiry,
         Self::ClockSkew,
         Self::Contention,
+        Self::Eviction,
         Self::Migration,
         Self::Faults,
     ];
+
+    /// Returns whether the transactions of cluster version 2 handle the feature correctly.
+    fn works_in_version_2(self) -> bool {
+        use Feature::*;
+        matches!(self, Pipelines | Watch | Blocking | PagedValues | Eviction | Migration | Faults)
+    }
 }
 
 /// The store under test, and the features that a run may use.
@@ -97,8 +106,13 @@ impl Feature {
 pub struct OracleConfig {
     /// The number of data groups. 1 is an unsharded store.
     pub groups: u32,
+    /// Whether each group has a node of its own, so that coordinators read from other nodes.
+    /// Otherwise three nodes replicate every group.
+    pub is_spread: bool,
     /// The highest cluster version that the nodes support.
     pub version: ClusterVersion,
+    /// Whether the first episodes upgrade the nodes one by one, from `version` to the newest.
+    pub is_upgrading: bool,
     /// The allowed features. Each episode uses a random subset.
     pub features: BTreeSet<Feature>,
 }
@@ -106,14 +120,24 @@ pub struct OracleConfig {
 impl OracleConfig {
     /// Creates a configuration with the newest cluster version.
     pub fn new(groups: u32, features: impl IntoIterator<Item = Feature>) -> Self {
-        Self { groups, version: ClusterVersion::NEWEST, features: features.into_iter().collect() }
+        let features = features.into_iter().collect();
+        Self {
+            groups,
+            is_spread: false,
+            is_upgrading: false,
+            version: ClusterVersion::NEWEST,
+            features,
+        }
     }
 
-    /// Creates a configuration with all features that have no known failure.
-    pub fn supported(groups: u32) -> Self {
-        let fails =
-            |it: &Feature| FAILING.contains(it) || groups > 1 && FAILING_ACROSS_GROUPS.contains(it);
-        Self::new(groups, Feature::ALL.into_iter().filter(|feature| !fails(feature)))
+    /// Creates a configuration with all features.
+    pub fn all(groups: u32) -> Self {
+        Self::new(groups, Feature::ALL)
+    }
+
+    /// Creates a configuration with all features, and a rolling upgrade from cluster version 2.
+    pub fn upgrade(groups: u32) -> Self {
+        Self { version: ClusterVersion::SECOND, is_upgrading: true, ..Self::all(groups) }
     }
 }
 
@@ -133,13 +157,21 @@ pub struct Coverage {
 /// cluster is violated.
 pub fn run(seed: u64, config: &OracleConfig) -> Result<Coverage, Violation> {
     let shards = if config.groups > 1 { config.groups } else { 0 };
-    let store = StoreConfig { shards, newest: config.version, ..StoreConfig::default() };
-    let mut driver = episode::Driver::new(StoreCluster::new(store, seed))?;
+    let mut store = StoreConfig { shards, newest: config.version, ..StoreConfig::default() };
+    if config.is_spread {
+        (store.voters, store.nodes_of_group) = (u64::from(shards) + 1, 1);
+    }
+    let cluster = StoreCluster::new(store, seed);
+    let mut upgrades = cluster.node_ids().into_iter().filter(|_| config.is_upgrading);
+    let mut driver = episode::Driver::new(cluster)?;
     let mut random = Random::new(seed ^ 0x04ac1e).fork();
     let mut coverage = Coverage::default();
     for _ in 0..EPISODES {
-        let features = config.features.iter().copied().filter(|_| random.chance(600)).collect();
-        let history = driver.run_episode(features, random.fork())?;
+        let upgrade = upgrades.next();
+        let features = config.features.iter().copied();
+        let allowed = features.filter(|feature| upgrade.is_none() || feature.works_in_version_2());
+        let features = allowed.filter(|_| random.chance(600)).collect();
+        let history = driver.run_episode(features, upgrade, random.fork())?;
         search::check(&history)?;
         let unknown = history.operations.iter().filter(|op| op.is_optional()).count() as u64;
         coverage.operations += history.operations.len() as u64 - unknown;
@@ -148,29 +180,49 @@ pub fn run(seed: u64, config: &OracleConfig) -> Result<Coverage, Violation> {
     Ok(coverage)
 }
 
-/// The features with known failures in a store of one group.
-const FAILING: [Feature; 1] = [Feature::BlockingOnSeveralKeys];
-
-/// The further features with known failures in a store of several groups.
-const FAILING_ACROSS_GROUPS: [Feature; 6] = [
-    Feature::UndeclaredKeys,
-    Feature::SortPatterns,
-    Feature::KeyspaceWrites,
-    Feature::KeyspaceInTransactions,
-    Feature::Expiry,
-    Feature::ClockSkew,
-];
+/// Returns a run on three groups with only the features that an injected bug needs, which finds it
+/// sooner than a run with all.
+pub fn run_for(bug: InjectedBug) -> fn(u64) -> Checked {
+    use Feature::*;
+    use InjectedBug::*;
+    fn run_with(seed: u64, features: &[Feature]) -> Checked {
+        run(seed, &OracleConfig::new(3, features.iter().copied())).map(drop)
+    }
+    match bug {
+        TransferDropsExpiry | LockedKeyExpires | ResolveAtLogTime => {
+            |seed| run_with(seed, &[Expiry])
+        }
+        KeyspaceUnvalidated => |seed| run_with(seed, &[KeyspaceInTransactions]),
+        SlotsUncounted => {
+            |seed| run_with(seed, &[KeyspaceInTransactions, KeyspaceWrites, Migration])
+        }
+        WaitingReadPassesLock => |seed| run_with(seed, &[Pipelines]),
+        ReadGroupByGroup => |seed| run_with(seed, &[Pipelines, Contention]),
+        DecisionUnkept => |seed| run_with(seed, &[Faults]),
+        _ => |seed| run_with(seed, &[]),
+    }
+}
 
 /// The oracle's named scenarios.
 pub const SCENARIOS: &[Lab] = &[
     Lab {
         name: "oracle",
         about: "generated programs on one group match a serial replay",
-        run: |seed| run(seed, &OracleConfig::supported(1)).map(drop),
+        run: |seed| run(seed, &OracleConfig::all(1)).map(drop),
     },
     Lab {
         name: "oracle-shards",
         about: "generated programs on three groups match a serial replay",
-        run: |seed| run(seed, &OracleConfig::supported(3)).map(drop),
+        run: |seed| run(seed, &OracleConfig::all(3)).map(drop),
+    },
+    Lab {
+        name: "oracle-spread",
+        about: "generated programs on three groups on separate nodes match a serial replay",
+        run: |seed| run(seed, &OracleConfig { is_spread: true, ..OracleConfig::all(3) }).map(drop),
+    },
+    Lab {
+        name: "oracle-upgrade",
+        about: "generated programs on three groups match a serial replay during a rolling upgrade",
+        run: |seed| run(seed, &OracleConfig::upgrade(3)).map(drop),
     },
 ];

@@ -1,28 +1,30 @@
 //! A node's simulated apply thread: the production apply stage, with background jobs run inline.
 
-use std::cell::Cell;
 use std::collections::VecDeque;
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use kontiki_apply::{
     BackgroundJob, Event, LogRequest, Outputs, Stage, StageError, StageErrorKind, Task,
 };
-use kontiki_kv::{Access, Base, Machine, MachineError, Store as _, speculate};
+use kontiki_kv::{Execution, Fetch, Store as _, execute_batch};
 use kontiki_raft::Entries;
 use kontiki_replica::ownership::owned_slots_of;
 use kontiki_replica::{
-    Answer, Caller, Inspection, InspectionResult, PendingRead, Speculation, required_version,
+    Answer, Caller, Inspection, InspectionResult, PendingRead, required_version,
 };
 use kontiki_script::Engine;
 use kontiki_storage::disk::SimDisk;
-use kontiki_storage::engine::{GroupStore, MemoryEngine, MemoryStore, Persist};
-use kontiki_types::{ClusterVersion, GroupId, Index, LogId, LogTime, Term};
+use kontiki_storage::engine::{GroupStore, MemoryEngine, Persist};
+use kontiki_types::{ClusterVersion, GroupId, LogId, LogTime, Term};
+
+use super::execution::{Job, Lent, SimBase, SimGroups};
 
 /// A request to the apply stage. Requests for one group execute in order.
 pub(super) enum Work {
     Apply { group: GroupId, entries: Entries<Bytes> },
     Query { group: GroupId, log_time: LogTime, reads: Vec<PendingRead> },
-    Speculate { group: GroupId, batch: u64, term: Term, log_time: LogTime, writes: Vec<Bytes> },
+    Execute(Box<Job>),
     Inspect { ticket: u64, group: GroupId, look: Box<Inspection> },
     Task(Task),
 }
@@ -36,7 +38,9 @@ pub(super) struct StageOutput {
     /// The applied entries: group, id and payload.
     pub(super) applied: Vec<(GroupId, LogId, Option<Bytes>)>,
     /// The results of speculative script execution.
-    pub(super) speculations: Vec<(GroupId, Speculation)>,
+    pub(super) executions: Vec<(GroupId, (Term, u64), Execution)>,
+    /// The batches that wait for an answer from another node.
+    pub(super) suspended: Vec<(Job, GroupId, Fetch)>,
     /// The results of the migration driver's state reads, by ticket.
     pub(super) inspections: Vec<(u64, Option<InspectionResult>)>,
     /// The number of installed snapshots that contained a migration in progress.
@@ -56,19 +60,6 @@ pub(super) struct ApplyStage {
 
 /// The size limit for an entry of script effects.
 const ENTRY_BYTES_MAX: usize = 8 << 20;
-
-/// The applied state that scripts execute against.
-struct ScriptBase<'a> {
-    machine: &'a Machine<MemoryStore>,
-    error: Cell<Option<MachineError>>,
-}
-
-impl Base for ScriptBase<'_> {
-    fn look(&self, look: &mut dyn FnMut(&dyn Access, Index)) -> bool {
-        let result = self.machine.inspect(look).map_err(|error| self.error.set(Some(error)));
-        result.is_ok()
-    }
-}
 
 impl ApplyStage {
     pub(super) fn new(stage: Stage<MemoryEngine, SimDisk>, newest: ClusterVersion) -> Self {
@@ -163,20 +154,7 @@ impl ApplyStage {
                 let answer = |caller, answer| answers.push((caller, answer));
                 self.stage.query(group, log_time, reads.into_iter(), answer, done)
             }
-            Work::Speculate { group, batch, term, log_time, writes } => {
-                let Some(machine) = self.stage.machines().get(group) else { return Ok(()) };
-                let engine = match &mut self.scripts {
-                    Some(engine) => engine,
-                    none => none.insert(Engine::new(log_time.0, ()).expect("memory for scripts")),
-                };
-                let state = ScriptBase { machine, error: Cell::new(None) };
-                let (entry, fates) = speculate(&state, engine, log_time, ENTRY_BYTES_MAX, &writes);
-                output.speculations.push((group, Speculation { batch, term, entry, fates }));
-                state
-                    .error
-                    .take()
-                    .map_or(Ok(()), |error| Err(StageError::from_machine_error(group, &error)))
-            }
+            Work::Execute(job) => self.execute_job(*job, output),
             Work::Inspect { ticket, group, look } => {
                 let machine = self.stage.machines_mut().get_mut(group);
                 let found = machine.map(|machine| look.run(machine)).transpose();
@@ -186,6 +164,29 @@ impl ApplyStage {
             }
             Work::Task(task) => self.stage.execute(task, done),
         }
+    }
+
+    fn execute_job(&mut self, job: Job, output: &mut StageOutput) -> Result<(), StageError> {
+        let (group, id, log_time, writes) = (job.group, job.id, job.log_time, job.writes.clone());
+        let machines = self.stage.machines_mut();
+        let groups: Vec<GroupId> = machines.iter_mut().map(|(group, _)| group).collect();
+        let lent = groups.into_iter().filter_map(|group| Some((group, machines.remove(group)?)));
+        let lent = Mutex::new(Lent { machines: lent.collect(), ..Lent::default() });
+        let base = SimBase(Arc::new(SimGroups { job, lent }));
+        let engine = match &mut self.scripts {
+            Some(engine) => engine,
+            none => none.insert(Engine::new(log_time.0, ()).expect("memory for scripts")),
+        };
+        let execution = execute_batch(&base, engine, log_time, ENTRY_BYTES_MAX, &writes);
+        let Lent { machines, error, unanswered } = std::mem::take(&mut *base.0.lent());
+        for (group, machine) in machines {
+            self.stage.machines_mut().insert(group, machine);
+        }
+        match unanswered.zip(Arc::into_inner(base.0)) {
+            Some(((remote, fetch), groups)) => output.suspended.push((groups.job, remote, fetch)),
+            None => output.executions.push((group, id, execution)),
+        }
+        error.map_or(Ok(()), |error| Err(StageError::from_machine_error(group, &error)))
     }
 
     /// Simulates an old release, which stops at an entry that needs a higher cluster version.

@@ -3,11 +3,15 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use bytes::Bytes;
+use kontiki_apply::Event;
+use kontiki_kv::Access;
 use kontiki_storage::disk::{Crash, SimDisk};
 use kontiki_storage::engine::MemoryEngine;
-use kontiki_types::{ClusterVersion, GroupId, Incarnation, Instant, NodeId};
+use kontiki_types::{ClusterVersion, GroupId, Incarnation, Instant, NodeId, Slot};
 
-use super::{Node, StoreCluster, startup};
+use super::node::Input;
+use super::{GROUP, Node, StoreCluster, startup};
 use crate::invariants::Violation;
 use crate::random::Random;
 
@@ -199,6 +203,23 @@ impl StoreCluster {
     pub fn corrupt_row(&mut self, id: NodeId, group: GroupId, key: &[u8]) -> Result<(), String> {
         let node = self.nodes.get_mut(&id).and_then(|node| node.running.as_mut());
         node.ok_or("the node is down")?.stage.corrupt_row(group, key)
+    }
+
+    /// Makes the leader of the key's group evict it, as if `maxmemory` had chosen it.
+    pub(crate) fn evict(&mut self, key: &[u8]) {
+        let owner = self.configuration().and_then(|it| it.owner(Slot::of(key)));
+        let group = owner.unwrap_or(GROUP);
+        let Some(leader) = self.leader_of(group) else { return };
+        let Some(machine) = self.machine(group, leader) else { return };
+        let mut victims = Vec::new();
+        let mut choose = |state: &dyn Access, _| {
+            victims.push((Bytes::copy_from_slice(key), state.version(key)));
+        };
+        if machine.inspect(&mut choose).is_ok() {
+            self.with_node(leader, |node| {
+                node.input(Input::Event(Event::Victims { group, victims }))
+            });
+        }
     }
 
     /// Sets the highest cluster version that the node supports from its next start on.

@@ -9,7 +9,7 @@ use kontiki_replica::GroupStatus;
 use kontiki_replica::ownership::{self, CONTROLLER, owned_slots_of};
 use kontiki_shard::{Answer, Configuration, Move, OwnedSlots, Query};
 use kontiki_storage::engine::MemoryStore;
-use kontiki_types::{GroupId, Index, LogTime, NodeId, Term};
+use kontiki_types::{ClusterVersion, GroupId, Index, LogTime, NodeId, Term};
 
 use super::migration_steps::{AppliedStep, MoveStep};
 use super::node::Running;
@@ -26,6 +26,14 @@ impl StoreCluster {
     /// Returns the state machine of a running node's replica.
     pub(super) fn machine(&self, group: GroupId, node: NodeId) -> Option<&Machine<MemoryStore>> {
         self.node(node)?.stage.stage.machines().get(group)
+    }
+
+    /// Returns whether all replicas on running nodes are at the newest cluster version.
+    pub(crate) fn is_upgraded(&self) -> bool {
+        self.config.groups().into_iter().all(|group| {
+            let mut machines = self.nodes.keys().filter_map(|&node| self.machine(group, node));
+            machines.all(|machine| machine.cluster_version() == ClusterVersion::NEWEST)
+        })
     }
 
     /// Returns the applied index of a running node's replica.

@@ -70,7 +70,12 @@ impl MoveStep {
                 Write::Steward { call } => call,
                 _ => return None,
             },
-            Body::Tick | Body::Check(_) | Body::Rehearsed(_) | Body::Level(_) | Body::Evict(_) => {
+            Body::Tick
+            | Body::Check(_)
+            | Body::Rehearsed(_)
+            | Body::Commit(_)
+            | Body::Level(_)
+            | Body::Evict(_) => {
                 return None;
             }
         };

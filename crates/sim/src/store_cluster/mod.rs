@@ -10,6 +10,7 @@ mod apply_stage;
 mod checks;
 mod client;
 mod clock;
+mod execution;
 mod faults;
 mod groups;
 mod host;

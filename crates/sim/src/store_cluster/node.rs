@@ -1,6 +1,8 @@
 //! A running node: the event loop around the replica core, the log and apply stages, and client
 //! connections. Steps scheduled by the cluster replace a real node's threads and sockets.
 
+mod native;
+
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -8,13 +10,14 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use kontiki_apply::{Event, FetchedSnapshot, LogRequest, LostReplica, Task};
-use kontiki_kv::command::Write;
-use kontiki_kv::{Body, Proposal, Stamp};
+use kontiki_kv::command::Read;
+use kontiki_kv::{Execution, Fetch, decode_field, encode_field};
 use kontiki_raft::{Role, SnapshotMeta};
 use kontiki_replica::ownership::InitialOwnership;
 use kontiki_replica::{
     Answer, Ask, Caller, ChangeFailure, ChangeKind, Connection, ConnectionLimits, Core, Effect,
-    FrameError, MigratorOutput, NativeTxn, NodeInfo, Report, Request, RoutingTable, Target,
+    FrameError, MigratorOutput, NativeTxn, NodeInfo, Report, Request, RoutingTable, ScriptTrace,
+    Target,
 };
 use kontiki_resp::{Reply, ReplyParse, ReplyParser};
 use kontiki_storage::disk::SimDisk;
@@ -22,6 +25,7 @@ use kontiki_storage::engine::MemoryEngine;
 use kontiki_types::{ClientId, GroupId, Instant, LogId, LogTime, Member, NodeId, Term};
 
 use super::apply_stage::{ApplyStage, Work};
+use super::execution::Job;
 use super::host::SimHost;
 use super::log_stage::LogStage;
 use super::migration::MigrationTask;
@@ -32,6 +36,12 @@ use crate::random::Random;
 pub(super) enum Input {
     /// A completion from the log or the apply stage.
     Event(Event),
+    /// The result of executing the batch with this term and number.
+    Executed {
+        group: GroupId,
+        id: (Term, u64),
+        execution: Box<Execution>,
+    },
     Request {
         to: Target,
         caller: Caller,
@@ -190,6 +200,9 @@ pub(super) struct Running {
     connections: BTreeMap<u64, ClientConnection>,
     /// The cross-group transactions of native clients, by ticket.
     native_txns: BTreeMap<u64, NativeTxn>,
+    /// The batches that wait for an answer from another node, by ticket.
+    suspended: BTreeMap<u64, (Job, GroupId, Fetch)>,
+    is_store_full: bool,
     next_connection: u64,
     clock: (Instant, LogTime),
     /// The time last passed to the core.
@@ -229,6 +242,8 @@ impl Running {
             persisting: BTreeSet::new(),
             connections: BTreeMap::new(),
             native_txns: BTreeMap::new(),
+            suspended: BTreeMap::new(),
+            is_store_full: false,
             next_connection: 1,
             clock,
             core_time: clock.0,
@@ -463,6 +478,9 @@ impl Running {
         let core = &mut self.core;
         match input {
             Input::Request { to, caller, ask } => core.request(to, caller, ask),
+            Input::Executed { group, id, execution } => {
+                core.batch_executed(group, id, *execution, ScriptTrace::default());
+            }
             Input::Change { group, caller, kind } => core.change(group, caller, kind),
             Input::Frame { from, frame, intact } => match core.receive(from, frame) {
                 Ok(()) if intact => {}
@@ -512,7 +530,16 @@ impl Running {
             }
             // Scripts execute in zero virtual time.
             Effect::Rehearse { group, batch, term, log_time, writes, .. } => {
-                queue.push_back(Work::Speculate { group, batch, term, log_time, writes });
+                queue.push_back(Work::Execute(Box::new(Job {
+                    group,
+                    id: (term, batch),
+                    log_time,
+                    writes,
+                    node: self.me.id,
+                    routing: Arc::new(self.core.routing_table()),
+                    is_full: self.is_store_full,
+                    answers: BTreeMap::new(),
+                })));
             }
             Effect::Answer { caller, answer } => self.answer(caller, answer),
             Effect::Changed { caller, result } => {
@@ -522,6 +549,7 @@ impl Running {
                 self.migration.on_role(group, (role == Role::Leader).then_some(term));
                 self.outputs.push(NodeOutput::Role { group, role, term, leader });
             }
+            Effect::Full(is_full) => self.is_store_full = is_full,
             Effect::Limit(limit) => queue.push_back(Work::Task(Task::Limit(limit))),
             Effect::Quota { group, bytes } => {
                 queue.push_back(Work::Task(Task::Quota { group, bytes }));
@@ -561,7 +589,6 @@ impl Running {
             | Effect::Publish(_)
             | Effect::Said(_)
             | Effect::Traced(_)
-            | Effect::Full(_)
             | Effect::Missed
             | Effect::Events(_)
             | Effect::Skipped
@@ -644,8 +671,16 @@ impl Running {
         for (caller, answer) in output.answers {
             self.answer(caller, answer);
         }
-        for (group, speculation) in output.speculations {
-            self.core.speculation_finished(group, speculation);
+        for (group, id, execution) in output.executions {
+            self.input(Input::Executed { group, id, execution: Box::new(execution) });
+        }
+        for (job, group, fetch) in output.suspended {
+            let ticket = self.next_connection;
+            self.next_connection += 1;
+            let ask = Ask::Read(Read::Fetch { now: job.log_time, fetch: Box::new(fetch.clone()) });
+            self.suspended.insert(ticket, (job, group, fetch));
+            let caller = Caller { connection: FETCHER, ticket };
+            self.input(Input::Request { to: Target::Group(group), caller, ask });
         }
         for (ticket, step) in output.inspections {
             self.migration.on_inspection(ticket, step);
@@ -683,58 +718,30 @@ impl Running {
             self.migration.on_answer(caller.ticket, answer);
             return self.wake_migration();
         }
+        if caller.connection == FETCHER {
+            return self.resume_execution(caller.ticket, answer);
+        }
         if caller.connection == NATIVE_TXN {
             return self.on_txn_answer(caller.ticket, answer);
         }
         if caller.connection == 0 {
+            let answer = answer.with_logged_failure();
             self.outputs.push(NodeOutput::Answer { ticket: caller.ticket, answer });
             return;
         }
         self.serve(caller.connection, Some((caller.ticket, answer)));
     }
 
-    /// Handles a native client's request. A transaction that spans groups runs two-phase commit
-    /// with this node as the gateway.
-    pub(super) fn on_native_request(&mut self, ticket: u64, to: Target, ask: Ask) {
-        let Some((write, request_id)) = transaction(&ask) else {
-            let caller = Caller { connection: 0, ticket };
-            return self.input(Input::Request { to, caller, ask });
+    /// Executes a batch again, with the answer that it was waiting for.
+    fn resume_execution(&mut self, ticket: u64, answer: Answer) {
+        let Some((mut job, group, fetch)) = self.suspended.remove(&ticket) else { return };
+        let fetched = match answer {
+            Answer::Reply(kontiki_kv::Reply::Bulk(bytes)) => decode_field(&bytes).ok(),
+            _ => None,
         };
-        if let Some(to) = NativeTxn::target(&write, &self.routing_table) {
-            let caller = Caller { connection: 0, ticket };
-            return self.input(Input::Request { to, caller, ask });
-        }
-        let NodeInfo { incarnation, boot, .. } = self.me;
-        let connection = self.next_connection;
-        self.next_connection += 1;
-        let (session, log_time) = (ClientId { incarnation, boot, connection }, self.log_time());
-        let (random, mut requests) = (RefCell::new(&mut self.random), Vec::new());
-        let host = SimHost::new(&self.core, (self.clock, log_time), random, &self.routing_table);
-        let (write, limits) = ((write, request_id), ConnectionLimits::default());
-        let txn = NativeTxn::begin(session, write, limits, &host, &mut requests);
-        self.advance_txn(ticket, txn, requests);
-    }
-
-    fn on_txn_answer(&mut self, ticket: u64, answer: Answer) {
-        let (client, ticket) = (ticket >> SUBREQUEST_BITS, ticket & ((1 << SUBREQUEST_BITS) - 1));
-        let Some(mut write) = self.native_txns.remove(&client) else { return };
-        let (log_time, mut requests) = (self.log_time(), Vec::new());
-        let random = RefCell::new(&mut self.random);
-        let host = SimHost::new(&self.core, (self.clock, log_time), random, &self.routing_table);
-        write.answer(ticket, answer, &host, &mut requests);
-        self.advance_txn(client, write, requests);
-    }
-
-    fn advance_txn(&mut self, client: u64, write: NativeTxn, requests: Vec<Request>) {
-        if let Some(answer) = write.result() {
-            return self.outputs.push(NodeOutput::Answer { ticket: client, answer });
-        }
-        self.native_txns.insert(client, write);
-        for Request { ticket, to, ask } in requests {
-            let ticket = client << SUBREQUEST_BITS | ticket;
-            let caller = Caller { connection: NATIVE_TXN, ticket };
-            self.input(Input::Request { to, caller, ask });
-        }
+        job.answers.insert((group, encode_field(&fetch)), fetched);
+        self.stage.queue.push_back(Work::Execute(Box::new(job)));
+        self.schedule_apply();
     }
 
     /// Returns the log time that is reported to clients.
@@ -823,10 +830,10 @@ impl Running {
 /// The pseudo connection id of the migrator's requests.
 const MIGRATOR: u64 = u64::MAX - 1;
 
-/// The pseudo connection id of native clients' transactions. Their tickets pack the client's ticket
-/// above the subrequest's.
+/// The pseudo connection id of native clients' transactions.
 const NATIVE_TXN: u64 = u64::MAX - 2;
-const SUBREQUEST_BITS: u32 = 20;
+/// The pseudo connection id of the reads of suspended batches.
+const FETCHER: u64 = u64::MAX - 3;
 const LOOP_MIN: Duration = Duration::from_micros(5);
 const LOOP_MAX: Duration = Duration::from_micros(40);
 const APPLY_MIN: Duration = Duration::from_micros(10);
@@ -835,13 +842,3 @@ const ENGINE_MIN: Duration = Duration::from_millis(1);
 const ENGINE_MAX: Duration = Duration::from_millis(20);
 const SEAL_AFTER: Duration = Duration::from_millis(20);
 const HOUSEKEEPING: Duration = Duration::from_millis(500);
-
-/// Decodes a native client's request as a transaction and its request id, if it is one.
-fn transaction(ask: &Ask) -> Option<(Write, Stamp)> {
-    let Ask::Write(write) = ask else { return None };
-    let Ok(Proposal { body: Body::Write(request), .. }) = Proposal::decode(&write.proposal) else {
-        return None;
-    };
-    let write = Write::decode(&request.command).ok()?;
-    matches!(write, Write::Transaction { .. }).then(|| (write, Stamp::of(&request)))
-}

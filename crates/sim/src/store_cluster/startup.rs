@@ -120,6 +120,8 @@ pub(super) fn open(
     let mut core = Core::new(me.clone(), config.group.clone(), peers, directory.removed());
     core.set_time(now, wall);
     core.set_reads_slow(config.reads_are_slow);
+    // Small chunks, so that modest values are staged.
+    core.set_chunk_bytes(4 << 10);
     core.init_limit(config.limit);
     // Open each replica. One whose state is lost does not serve until a peer restores it.
     let mut opener = Opener {

@@ -61,6 +61,9 @@ impl Plan {
         config.reads_are_slow = Random::new(seed ^ 0xd15c).chance(300);
         config.group.alive_interval = config.raft.election_timeout / 3;
         config.group.silent_after = config.raft.election_timeout;
+        if overrides.is_legacy {
+            config.newest = kontiki_types::ClusterVersion::SECOND;
+        }
         if overrides.is_calm {
             config.spares = 0;
         }

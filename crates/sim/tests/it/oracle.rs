@@ -13,35 +13,46 @@ fn passes(name: &str, seeds: u64, config: &OracleConfig) {
 
 #[test]
 fn one_group_is_serializable() {
-    passes("one_group_is_serializable", 100, &OracleConfig::supported(1));
+    passes("one_group_is_serializable", 100, &OracleConfig::all(1));
 }
 
 #[test]
 fn three_groups_are_serializable() {
-    passes("three_groups_are_serializable", 40, &OracleConfig::supported(3));
+    passes("three_groups_are_serializable", 100, &OracleConfig::all(3));
 }
 
 #[test]
-fn undeclared_keys_are_serializable_without_pipelines() {
-    let config = OracleConfig::new(3, [Feature::UndeclaredKeys, Feature::Watch]);
-    passes("undeclared_keys_are_serializable_without_pipelines", 40, &config);
+fn groups_on_separate_nodes_are_serializable() {
+    let config = OracleConfig { is_spread: true, ..OracleConfig::all(3) };
+    passes("groups_on_separate_nodes_are_serializable", 40, &config);
 }
 
-/// The transaction protocol of cluster version 3 has known anomalies, which test the oracle itself.
 #[test]
-fn detects_the_anomalies_of_version_3() {
+fn rolling_upgrade_is_serializable() {
+    passes("rolling_upgrade_is_serializable", 30, &OracleConfig::upgrade(3));
+}
+
+/// In this seed, a restarted leader replays a prepare together with the upgrade to cluster version
+/// 3. Its key used to stay locked.
+#[test]
+fn replayed_prepare_is_recovered() {
+    oracle::run(1218, &OracleConfig::all(3)).unwrap_or_else(|violation| panic!("{violation}"));
+}
+
+/// The transaction protocol of cluster version 2 has known anomalies, which test the oracle itself.
+#[test]
+fn detects_the_anomalies_of_version_2() {
     use Feature::*;
-    let cases: [(&[Feature], &str); 6] = [
+    let cases: [(&[Feature], &str); 5] = [
         (&[SortPatterns], "Strict serializability"),
         (&[KeyspaceWrites], "Strict serializability"),
         (&[KeyspaceInTransactions], "Strict serializability"),
         (&[KeyspaceInTransactions], "Valid transactions run"),
         (&[UndeclaredKeys, Pipelines], "Valid transactions run"),
-        (&[ClockSkew], "No request fails without a fault"),
     ];
     for (features, property) in cases {
         let config = OracleConfig {
-            version: ClusterVersion::THIRD,
+            version: ClusterVersion::SECOND,
             ..OracleConfig::new(3, features.iter().copied())
         };
         let violates = |seed| oracle::run(seed, &config).is_err_and(|it| it.property == property);

@@ -51,6 +51,7 @@ impl Write {
                 ClusterVersion::THIRD
             }
             Self::PutForm { .. } | Self::Joint { .. } => ClusterVersion::SECOND,
+            Self::Txn { .. } => ClusterVersion::THIRD,
         };
         required.max(version_of_keys(|visit| self.each_key(visit)))
     }
@@ -72,6 +73,10 @@ impl Read {
                 ClusterVersion::SECOND
             }
             Self::InDatabase { read, .. } => read.min_cluster_version().max(ClusterVersion::SECOND),
+            Self::InDoubt {}
+            | Self::Fetch { .. }
+            | Self::Waiting { .. }
+            | Self::WithValues { .. } => ClusterVersion::THIRD,
             Self::Ready { attempts: commands, .. }
             | Self::Wait { attempts: commands, .. }
             | Self::Begin { reads: commands }

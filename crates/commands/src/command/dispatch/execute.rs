@@ -4,13 +4,14 @@
 use std::convert::identity;
 
 use bytes::Bytes;
-use kontiki_types::LogTime;
 use kontiki_types::injection::{InjectedBug, injected};
+use kontiki_types::{ClusterVersion, LogTime};
 use kontiki_values::{Kind, Reply, Value};
 
 use crate::budget::logical_bytes;
 use crate::command::framework::{blocking, error};
-use crate::command::txn::steps::{TransferredValue, Values};
+use crate::command::txn::shipped_values;
+use crate::command::txn::steps::{TransferredValue, Values, encode_field};
 use crate::command::{Parsed, Read, Write, slot_ranges};
 use crate::{Access, AccessMut, EventClass, Record};
 
@@ -51,7 +52,7 @@ impl Write {
                 put_form(state, key, (*kind, form), *expires, *before)
             }
             // The state machine intercepts ownership commands and 2PC steps before dispatch.
-            Self::Steward { .. } | Self::Joint { .. } => not_sharded_error(),
+            Self::Steward { .. } | Self::Joint { .. } | Self::Txn { .. } => not_sharded_error(),
         }
     }
 }
@@ -107,11 +108,14 @@ impl Read {
             Self::Values { keys } => {
                 export_values(state, keys).map_or_else(identity, |values| values.reply())
             }
+            Self::WithValues { values, read } => shipped_values::execute(read, values, state),
             Self::Ready { attempts, .. } => blocking::check_ready(state, attempts),
             Self::Begin { reads } => blocking::begin_reads(state, reads),
             Self::Wait { .. } => Reply::Nil,
             Self::GetWithVersion { key } => get_with_version(state, key),
-            Self::Steward { .. } | Self::Unsettled {} => not_sharded_error(),
+            Self::Fetch { fetch, .. } => Reply::Bulk(encode_field(&fetch.execute(state))),
+            Self::Waiting { read, .. } => read.execute(state),
+            Self::Steward { .. } | Self::Unsettled {} | Self::InDoubt {} => not_sharded_error(),
         }
     }
 }
@@ -169,6 +173,10 @@ fn execute_all(state: &mut dyn AccessMut, commands: &[Parsed]) -> Reply {
 fn export_values(state: &dyn Access, keys: &[Bytes]) -> Result<Values, Reply> {
     let export = |key: &Bytes| {
         let Some(record) = state.look_up(key) else { return Ok(None) };
+        // Fetching pages on demand is cheaper. Gateways of earlier versions cannot do that.
+        if state.level() >= ClusterVersion::THIRD && record.value.trunk().is_some() {
+            return Err(Values::PAGED);
+        }
         state.meter().hold(logical_bytes(&record.value))?;
         Ok(Some(TransferredValue::of(&record)))
     };

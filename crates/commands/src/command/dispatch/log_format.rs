@@ -9,11 +9,19 @@ use crate::command::{Parsed, Read, Write};
 /// The tag of a slot ownership write.
 const OWNERSHIP_TAG: u8 = 24;
 
+/// The tag of a transaction step.
+const TXN_TAG: u8 = 231;
+
 impl Write {
     /// Appends the encoded command to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.push(VERSION);
         self.put(out);
+    }
+
+    /// Returns whether `encoded` is a [`Write::Txn`].
+    pub(crate) fn is_txn_step(encoded: &[u8]) -> bool {
+        encoded.get(1) == Some(&TXN_TAG)
     }
 
     /// Returns whether `encoded` is a [`Write::Steward`].
@@ -57,6 +65,7 @@ tagged!(Write, "write", {
     26 => PutForm { key, kind, form, expires, before }
     150 => InDatabase { database, write }
     230 => Joint { step }
+    231 => Txn { step }
 } else Data tags::write_decoder);
 
 tagged!(Read, "read", {
@@ -75,6 +84,10 @@ tagged!(Read, "read", {
     230 => Unsettled {}
     231 => Dated { reads, watched }
     232 => Values { keys }
+    233 => InDoubt {}
+    234 => Fetch { now, fetch }
+    235 => Waiting { since, read }
+    236 => WithValues { values, read }
 } else Data tags::read_decoder);
 
 /// The encoding of a command nested in a transaction.
@@ -102,6 +115,7 @@ impl Field for Parsed {
                 Write::Exec { .. }
                 | Write::Transaction { .. }
                 | Write::Joint { .. }
+                | Write::Txn { .. }
                 | Write::Steward { .. } => Err(DecodeError::TooDeep),
                 write => Ok(Self::Write(write)),
             },

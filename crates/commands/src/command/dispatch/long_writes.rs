@@ -25,6 +25,7 @@ impl Write {
         encoded.get(1).is_some_and(|tag| tags::is_long(*tag) || TRANSACTION_TAGS.contains(tag))
             || TxnStep::is_encoded_decision(encoded)
             || TxnStep::is_encoded_prepare(encoded)
+            || Self::is_txn_step(encoded)
     }
 
     /// Estimates the bytes of values that the write processes, given each key's size by `weight`.

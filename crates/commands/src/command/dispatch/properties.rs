@@ -3,10 +3,14 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use kontiki_types::{LogTime, Slot};
+use kontiki_types::{Index, LogTime, Slot};
 
 use crate::command::framework::traits::{Cost, Spread, WriteCommand};
+use crate::command::generic::keyspace::SwapDb;
+use crate::command::scripting::scripts::{ExecScripts, ScriptFlush};
 use crate::command::table::tags;
+use crate::command::txn::fetch::Fetch;
+use crate::command::txn::protocol::Step;
 use crate::command::{Parsed, Read, Write};
 use crate::{Access, TxnStep};
 
@@ -96,7 +100,7 @@ impl Write {
                 commands.iter().for_each(|command| command.each_key(visit));
             }
             Self::Joint { step } => step.each_key(visit),
-            Self::FlushSlots { .. } | Self::Steward { .. } => {}
+            Self::FlushSlots { .. } | Self::Steward { .. } | Self::Txn { .. } => {}
         }
     }
 
@@ -173,6 +177,11 @@ impl Write {
                 TxnStep::Release { .. } => true,
                 _ => false,
             },
+            Self::Txn { step } => match &**step {
+                Step::Stage { frees, .. } | Step::Prepare { frees, .. } => *frees,
+                // As for an unlock.
+                Step::Resolve { .. } => true,
+            },
             Self::PutIfVersion { .. } | Self::PutForm { .. } | Self::Steward { .. } => false,
         }
     }
@@ -196,7 +205,7 @@ impl Write {
                 matches!(&**step, TxnStep::Decide(decision) if decision.write.needs_memory())
             }
             Self::PutIfVersion { .. } | Self::PutForm { .. } => true,
-            Self::FlushSlots { .. } | Self::Steward { .. } => false,
+            Self::FlushSlots { .. } | Self::Steward { .. } | Self::Txn { .. } => false,
         }
     }
 
@@ -210,6 +219,25 @@ impl Write {
                 .any(|command| matches!(command, Parsed::Write(write) if write.is_flush())),
             _ => false,
         }
+    }
+
+    /// Returns whether the write, or a command in it, reads or modifies the whole store. Scripts may
+    /// do so too, but that shows only when they run.
+    pub fn covers_keyspace(&self) -> bool {
+        let commands = match (self, self.data::<ExecScripts>()) {
+            (Self::Exec { commands, .. }, _) | (_, Some(ExecScripts { commands, .. })) => commands,
+            (Self::FlushSlots { .. } | Self::InDatabase { .. }, _) => return true,
+            (Self::Joint { step }, _) => return step.needs_group_lock(),
+            _ => {
+                return self.is_flush()
+                    || self.data::<SwapDb>().is_some()
+                    || self.data::<ScriptFlush>().is_some();
+            }
+        };
+        commands.iter().any(|command| match command {
+            Parsed::Write(write) => write.covers_keyspace(),
+            read => matches!(read.spread(), Spread::Everywhere),
+        })
     }
 
     /// Returns whether the write may turn entire slots into garbage that needs collecting.
@@ -235,8 +263,16 @@ impl Read {
             Self::IfLive { key, .. } | Self::IfKind { key, .. } | Self::GetWithVersion { key } => {
                 visit(key)
             }
-            Self::InDatabase { read, .. } => read.each_key(visit),
+            Self::InDatabase { read, .. } | Self::Waiting { read, .. } => read.each_key(visit),
             Self::Versions { keys } | Self::Values { keys } => keys.iter().for_each(visit),
+            Self::WithValues { values, read } => {
+                let shipped: BTreeSet<_> = values.iter().map(|(key, _)| key).collect();
+                read.each_key(&mut |key| {
+                    if !shipped.contains(key) {
+                        visit(key);
+                    }
+                });
+            }
             Self::Begin { reads } => reads.iter().for_each(|read| read.each_key(visit)),
             Self::Dated { reads, watched } => {
                 reads.iter().for_each(|read| read.each_key(visit));
@@ -254,6 +290,8 @@ impl Read {
             | Self::CountSlots { .. }
             | Self::KeysOfSlots { .. }
             | Self::Unsettled {}
+            | Self::InDoubt {}
+            | Self::Fetch { .. }
             | Self::Steward { .. } => {}
         }
     }
@@ -270,7 +308,7 @@ impl Read {
     pub fn start_slot(&self) -> Option<Slot> {
         match self {
             Self::Data(command) => command.start_slot(),
-            Self::InDatabase { read, .. } => read.start_slot(),
+            Self::InDatabase { read, .. } | Self::Waiting { read, .. } => read.start_slot(),
             Self::CountSlots { slots } | Self::KeysOfSlots { slots, .. } => {
                 slots.first().map(|(first, _)| *first)
             }
@@ -278,11 +316,31 @@ impl Read {
         }
     }
 
+    /// Marks the read as [waiting](Read::Waiting) since the applied index `since`, unless it already
+    /// is.
+    #[must_use]
+    pub fn waiting_since(self, since: Index) -> Self {
+        match self {
+            Self::Waiting { .. } => self,
+            read => Self::Waiting { since, read: Box::new(read) },
+        }
+    }
+
+    /// Undoes [`Read::waiting_since`], whose index is meaningless in another group.
+    #[must_use]
+    pub fn not_waiting(self) -> Self {
+        if let Self::Waiting { read, .. } = self { *read } else { self }
+    }
+
     /// Returns the command's cost class.
     pub fn cost(&self) -> Cost {
         match self {
             Self::Data(command) => command.cost(),
-            Self::InDatabase { read, .. } => read.cost(),
+            Self::InDatabase { read, .. } | Self::Waiting { read, .. } => read.cost(),
+            Self::Fetch { fetch, .. } => match **fetch {
+                Fetch::Keys(_) | Fetch::Script(_) => Cost::Value,
+                _ => Cost::Long,
+            },
             Self::IfLive { .. } | Self::IfKind { .. } | Self::Ready { .. } | Self::Wait { .. } => {
                 Cost::Lookup
             }
@@ -300,7 +358,9 @@ impl Read {
             | Self::CountSlots { .. }
             | Self::GetWithVersion { .. }
             | Self::Values { .. }
+            | Self::WithValues { .. }
             | Self::Unsettled {}
+            | Self::InDoubt {}
             | Self::Steward { .. } => Cost::Value,
         }
     }

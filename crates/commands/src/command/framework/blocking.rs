@@ -27,8 +27,8 @@ pub struct Blocking {
     /// One command per key, with that key first. If several keys have data, the first such command
     /// is executed.
     pub attempts: Vec<Parsed>,
-    /// A single command for all keys. It replaces the attempts if one group owns all keys, so that
-    /// the reply can contain elements of several keys.
+    /// A single command for all keys. It is executed in place of an attempt, so that an earlier
+    /// key with data wins, and the reply can contain elements of several keys.
     pub whole: Option<Parsed>,
     /// The timeout in milliseconds, or 0 to block indefinitely. On timeout, the reply is
     /// [`Reply::NilArray`].

@@ -73,6 +73,13 @@ pub trait ReadCommand: Command {
         Spread::One
     }
 
+    /// Returns the command restricted to its `position`th key, if it replies with a
+    /// [`Reply::Keyed`] to which each key contributes independently.
+    fn for_key(&self, position: usize) -> Option<Read> {
+        let _ = position;
+        None
+    }
+
     /// Returns the slot to route by, for a command that iterates over slots and reports its own
     /// progress.
     fn start_slot(&self) -> Option<Slot> {
@@ -128,6 +135,14 @@ pub trait WriteCommand: Command {
     fn reads(&self, key: &Bytes) -> bool {
         let _ = key;
         true
+    }
+
+    /// Returns a command on `key` alone that has the effect which this command had on it, given its
+    /// `reply`. A command that spans groups is replicated that way. Without one, the key's whole
+    /// value is replicated, so commands that modify a collection in place should provide it.
+    fn effect_on(&self, key: &Bytes, reply: &Reply) -> Option<Write> {
+        let _ = (key, reply);
+        None
     }
 
     /// Returns whether the command flushes the whole keyspace.

@@ -12,6 +12,7 @@ use crate::command::framework::entry::{Category, Entry, Flag, Group, KeySpec};
 use crate::command::framework::error;
 use crate::command::framework::reply::length;
 use crate::command::numeric::text;
+use crate::command::txn::writes::Assign;
 use crate::command::{Parsed, Read};
 use crate::{Access, AccessMut, EventClass, Record, Used};
 
@@ -231,6 +232,7 @@ const RENAME: Entry = Entry::new("rename", 3, Group::Generic, "1.0.0")
     .categories(&[Category::Keyspace])
     .keys(&[KeySpec::new("RW access delete", 1, 0, 1), KeySpec::new("OW update", 2, 0, 1)])
     .syntax("key newkey")
+    .also::<Assign>()
     .parses_to::<Rename>(|args| {
         Ok(Rename { from: args.at(1), to: args.at(2), if_absent: false }.into())
     })

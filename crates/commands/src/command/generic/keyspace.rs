@@ -13,6 +13,7 @@ use crate::command::framework::error;
 use crate::command::framework::reply::key_name;
 use crate::command::slot_ranges::list_key;
 use crate::command::txn::swap_db::{self, SwapShare, group_lock_key};
+use crate::command::txn::writes::SwapSlots;
 use crate::command::{Parsed, glob};
 use crate::{Access, AccessMut};
 
@@ -47,8 +48,7 @@ const FLUSHALL: Entry = Entry::new("flushall", -1, Group::Server, "1.0.0")
     .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
     .syntax("[flush_type:ASYNC|SYNC]")
     .parses_to::<Flush>(parse_flush)
-    .doc("O(N) in the number of keys", "Deletes all keys in all databases.")
-    .differs("In a sharded cluster, the flush is not atomic across groups.");
+    .doc("O(N) in the number of keys", "Deletes all keys in all databases.");
 
 const FLUSHDB: Entry = Entry::new("flushdb", -1, Group::Server, "1.0.0")
     .flags(&[Flag::Write])
@@ -56,8 +56,7 @@ const FLUSHDB: Entry = Entry::new("flushdb", -1, Group::Server, "1.0.0")
     .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
     .syntax("[flush_type:ASYNC|SYNC]")
     .parses_to::<Flush>(parse_flush)
-    .doc("O(N) in the number of keys", "Deletes all keys in the selected database.")
-    .differs("In a sharded cluster, the flush is not atomic across groups.");
+    .doc("O(N) in the number of keys", "Deletes all keys in the selected database.");
 
 command! {
     /// FLUSHDB, FLUSHALL.
@@ -258,6 +257,7 @@ const SWAPDB: Entry = Entry::new("swapdb", 3, Group::Server, "4.0.0")
     .flags(&[Flag::Write, Flag::Fast])
     .categories(&[Category::Dangerous, Category::Keyspace])
     .syntax("index1# index2#")
+    .also::<SwapSlots>()
     .parses_to::<SwapDb>(|args| {
         let number = |at: usize, refusal| {
             let number = args.integer(at).ok().and_then(|number| i32::try_from(number).ok());
@@ -271,9 +271,7 @@ const SWAPDB: Entry = Entry::new("swapdb", 3, Group::Server, "4.0.0")
         }
     })
     .doc("O(N) in the number of keys of both databases", "Swaps the contents of two databases.")
-    .differs(
-        "Limited to 131,072 keys. In a sharded cluster, not allowed in transactions or scripts.",
-    );
+    .differs("Limited to 131,072 keys.");
 
 command! {
     /// SWAPDB.

@@ -36,8 +36,7 @@ pub(crate) const FLAGS_RO: &[Flag] = &[
 ];
 
 /// The differences from Redis that the four EVAL commands share.
-const DIFFERS: &str = "A script is aborted with an error after 5 seconds. In a sharded cluster, \
-    keyspace-wide commands see only one group.";
+const DIFFERS: &str = "A script is aborted with an error after 5 seconds.";
 
 /// The prefix of the internal error for scripts that need keys or scripts from other groups. An
 /// encoded [`Lacked`] follows. Nothing was written. The gateway intercepts the error and reruns the

@@ -15,8 +15,7 @@ const DISCARD: Entry = Entry::new("discard", 1, Group::Transactions, "2.0.0")
 const EXEC: Entry = Entry::new("exec", 1, Group::Transactions, "1.2.0")
     .flags(&[Flag::Noscript, Flag::Loading, Flag::Stale, Flag::SkipSlowlog])
     .categories(&[Category::Transaction])
-    .doc("as the commands queued", "Executes the queued commands atomically.")
-    .differs("In a sharded cluster, keyspace-wide commands are rejected in a transaction.");
+    .doc("as the commands queued", "Executes the queued commands atomically.");
 
 const MULTI: Entry = Entry::new("multi", 1, Group::Transactions, "1.2.0")
     .flags(&[Flag::Noscript, Flag::Loading, Flag::Stale, Flag::Fast, Flag::AllowBusy])

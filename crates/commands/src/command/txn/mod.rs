@@ -1,4 +1,9 @@
-//! Cross-group transactions: the log entries of two-phase commit.
+//! The log entries and queries of cross-group transactions (docs/design/transactions.md).
 
+pub mod fetch;
+pub mod locks;
+pub mod protocol;
+pub(crate) mod shipped_values;
 pub mod steps;
 pub mod swap_db;
+pub mod writes;

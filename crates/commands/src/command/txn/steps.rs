@@ -1,10 +1,10 @@
-//! The replicated steps of two-phase commit (2PC), for writes to keys of several groups.
+//! The replicated steps of two-phase commit (2PC) in cluster version 2. [`super::protocol`] has the
+//! current ones; these remain for old logs and rolling upgrades.
 //!
 //! One group is the coordinator, and its log records the commit decision. The other groups are
 //! participants, which lock their keys against all other reads and writes. The coordinator receives
 //! their values, executes the write, and keeps a commit record with the participants' writes until
-//! they have applied them. docs/design/transactions.md describes the protocol and its failure
-//! cases.
+//! they have applied them. The snapshot barrier of backups still uses these locks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -314,6 +314,10 @@ pub struct Unresolved {
 fields!(Unresolved { decided, held });
 
 impl Values {
+    /// The reply if a key holds a paged collection. The gateway then has a coordinator execute the
+    /// read.
+    pub const PAGED: Reply = Reply::Error(Bytes::from_static(b"TRYAGAIN the value is paged"));
+
     /// Decodes the values from a reply.
     ///
     /// # Errors

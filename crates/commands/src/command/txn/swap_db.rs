@@ -1,4 +1,4 @@
-//! SWAPDB across groups.
+//! SWAPDB across groups in cluster version 2.
 //!
 //! All groups swap two databases in one cross-group transaction ([`TxnStep`]). The
 //! transaction locks a reserved key in each group, whose name encodes the two databases
@@ -75,6 +75,11 @@ impl SwapShare {
         let (served, _) = split_served(state, &[all]);
         let count = |database| with_database(state, database, |state| state.count_in(&served));
         Self { slots: to_ranges(&served), keys: databases.map(count).sum() }
+    }
+
+    /// Returns a share that can only [swap](SwapShare::swap) these slots.
+    pub(crate) fn of_slots(slots: SlotRanges) -> Self {
+        Self { slots, keys: 0 }
     }
 
     /// Encodes the share as the value of the lock key.

@@ -224,19 +224,20 @@ fn monitor_shows_script_calls_on_any_node() {
     }
 }
 
-/// Regression test: these calls must fail immediately, not be retried until the request times out.
 #[test]
-fn script_cannot_flush_or_swap_sharded_store() {
+fn script_swaps_and_flushes_sharded_store() {
     let (_root, dir) = temp_dir();
     let cluster = Cluster::with_nodes(1, &dir.join("data"), &dir, 3);
     let mut client = cluster.client(0);
     for database in ["0", "1"] {
         client.text(&["SELECT", database]);
-        client.text(&["SET", "key", database]);
-        for script in ["return redis.call('FLUSHALL')", "return redis.call('SWAPDB', 0, 1)"] {
-            let error = client.run(&["EVAL", script, "1", "key"]).expect_err("an error");
-            assert!(error.contains("cannot be called from a script"), "{error}");
-        }
-        assert_eq!(client.text(&["GET", "key"]), database);
+        client.text(&["MSET", "a", database, "b", database]);
+    }
+    client.text(&["EVAL", "return redis.call('SWAPDB', 0, 1)", "1", "a"]);
+    assert_eq!(client.text(&["MGET", "a", "b"]), "0\n0");
+    client.text(&["EVAL", "return redis.call('FLUSHALL')", "1", "a"]);
+    for database in ["0", "1"] {
+        client.text(&["SELECT", database]);
+        assert_eq!(client.text(&["DBSIZE"]), "0");
     }
 }

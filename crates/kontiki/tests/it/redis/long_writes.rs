@@ -65,8 +65,6 @@ fn swapdb_is_atomic_across_groups() {
     });
     let mut client = cluster.client(others[0]);
     assert_eq!(client.text(&["DBSIZE"]), "30");
-    let error = client.run(&["EVAL", "return redis.call('SWAPDB', 0, 1)", "0"]);
-    assert!(error.expect_err("a part of the slots").contains("cannot be called from a script"));
 }
 
 /// Each of these writes is offloaded to another thread, along with the group's state.

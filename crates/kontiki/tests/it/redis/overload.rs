@@ -47,14 +47,12 @@ fn exceeding_budget_fails_atomically() {
         assert_rejected(exec(&mut client, marker, &["GET", "{a}big"], 200), "command-bytes-max");
         assert_rejected(exec(&mut client, marker, &["COPY", "{a}big", "{a}#"], 200), "bytes-max");
     }
-    let cross_group = exec(&mut client, "marker", &["SETRANGE", "key#", "1048575", "x"], 40);
-    assert_rejected(cross_group, "transfer-bytes-max");
+    let cross_group = exec(&mut client, "marker", &["SETRANGE", "key#", "1048575", "x"], 200);
+    assert_rejected(cross_group, "command-bytes-max");
     let script = "for i = 1, 200 do redis.pcall('COPY', KEYS[1], '{a}' .. i) end";
     assert_rejected(client.run(&["EVAL", script, "1", "{a}big"]), "command-bytes-max");
-    let script = "for _, key in ipairs(KEYS) do redis.call('SETRANGE', key, 5000000, 'x') end";
-    let keys = ["{a}1", "{a}2", "{b}1", "{b}2", "{c}1", "{c}2"];
-    let cross_group = client.run(&[&["EVAL", script, "6"], &keys[..]].concat());
-    assert_rejected(cross_group, "transfer-bytes-max");
+    let script = "for i = 1, 40 do redis.call('SETRANGE', 'key' .. i, 5000000, 'x') end";
+    assert_rejected(client.run(&["EVAL", script, "0"]), "command-bytes-max");
     let operands = vec!["{a}big"; 20_000];
     assert_rejected(client.run(&[&["BITOP", "OR", "{b}to"], &operands[..]].concat()), "work-max");
     assert_rejected(client.run(&[&["MGET"], &operands[..]].concat()), "bytes-max");

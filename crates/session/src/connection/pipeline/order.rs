@@ -11,7 +11,12 @@
 //!
 //! In a single-group store, multi-slot writes need not wait for each other. They form a *chain*, in
 //! which each references the previous one, and all completion records are stored under one slot.
-//! While a chain exists, single-slot writes join it.
+//! While a chain exists, single-slot writes join it. In a sharded store, multi-slot writes with the
+//! same coordinator form a chain too, but other commands wait for it.
+//!
+//! Reads on one slot are pipelined, and may overtake each other: one may wait for a lock, or be
+//! retried. The reply of a read that has overtaken is discarded, and the read is sent again
+//! ([`super::read_order`]). Reads that may be served by different replicas wait for each other instead.
 
 use std::collections::BTreeMap;
 
@@ -30,6 +35,8 @@ pub(crate) enum OrderScope {
     Wide,
     /// Any keys of a single-group store, ordered by the chain.
     Chain,
+    /// Any keys of a sharded store, ordered by a chain whose completion records are in this slot.
+    Coordinated(Slot),
 }
 
 impl OrderScope {
@@ -48,7 +55,7 @@ impl OrderScope {
     pub(crate) fn slot(self) -> Option<Slot> {
         match self {
             Self::One(slot) => Some(slot),
-            Self::Wide | Self::Chain => None,
+            Self::Wide | Self::Chain | Self::Coordinated(_) => None,
         }
     }
 }
@@ -71,6 +78,8 @@ pub(crate) struct InFlight {
     wide_reads: u32,
     chained: u32,
     last_chained: Seq,
+    /// The slot of the chain, if its writes go to a coordinator.
+    chain_slot: Option<Slot>,
 }
 
 impl InFlight {
@@ -79,7 +88,7 @@ impl InFlight {
             OrderScope::One(slot) => {
                 self.wide_writes == 0 && self.slots.get(&slot).is_none_or(|slot| slot.writes == 0)
             }
-            OrderScope::Wide | OrderScope::Chain => self.writes == 0,
+            _ => self.writes == 0,
         }
     }
 
@@ -88,14 +97,22 @@ impl InFlight {
     pub(crate) fn log_scope(&self, command: &Parsed, to: Target) -> OrderScope {
         match (OrderScope::of(command), to) {
             (OrderScope::Wide, Target::Group(_)) => OrderScope::Chain,
+            (OrderScope::Wide, Target::Slot(slot)) if !accesses_system_key(command) => {
+                OrderScope::Coordinated(slot)
+            }
             (_, Target::Group(_)) if self.is_chained() => OrderScope::Chain,
             (scope, _) => scope,
         }
     }
 
-    /// Returns whether a chain exists, which new writes must then join.
+    /// Returns whether a single-group store's chain exists, which new writes must then join.
     pub(crate) fn is_chained(&self) -> bool {
-        self.chained > 0
+        self.chained > 0 && self.chain_slot.is_none()
+    }
+
+    /// Returns the slot of a sharded store's chain, if one exists.
+    pub(crate) fn chain_slot(&self) -> Option<Slot> {
+        self.chain_slot.filter(|_| self.chained > 0)
     }
 
     /// Returns whether a read is blocked only by unanswered writes, and so could follow them
@@ -116,7 +133,13 @@ impl InFlight {
                     && self.slots.get(&slot).is_none_or(|slot| slot.reads == 0)
             }
             OrderScope::Wide => self.is_idle(),
-            OrderScope::Chain => self.reads == 0 && self.writes == self.chained,
+            OrderScope::Chain | OrderScope::Coordinated(_) => {
+                let slot =
+                    if let OrderScope::Coordinated(slot) = scope { Some(slot) } else { None };
+                self.reads == 0
+                    && self.writes == self.chained
+                    && (self.chained == 0 || self.chain_slot == slot)
+            }
         }
     }
 
@@ -128,7 +151,7 @@ impl InFlight {
         self.reads += 1;
         match scope {
             OrderScope::One(slot) => self.slots.entry(slot).or_default().reads += 1,
-            OrderScope::Wide | OrderScope::Chain => self.wide_reads += 1,
+            _ => self.wide_reads += 1,
         }
     }
 
@@ -148,8 +171,10 @@ impl InFlight {
                 self.wide_writes += 1;
                 None
             }
-            OrderScope::Chain => {
-                let after = self.is_chained().then_some(self.last_chained);
+            OrderScope::Chain | OrderScope::Coordinated(_) => {
+                let after = (self.chained > 0).then_some(self.last_chained);
+                self.chain_slot =
+                    if let OrderScope::Coordinated(slot) = scope { Some(slot) } else { None };
                 self.wide_writes += 1;
                 self.chained += 1;
                 self.last_chained = seq;
@@ -162,7 +187,7 @@ impl InFlight {
         self.reads -= 1;
         match scope {
             OrderScope::One(slot) => self.update_slot(slot, |slot| slot.reads -= 1),
-            OrderScope::Wide | OrderScope::Chain => self.wide_reads -= 1,
+            _ => self.wide_reads -= 1,
         }
     }
 
@@ -171,7 +196,7 @@ impl InFlight {
         match scope {
             OrderScope::One(slot) => self.update_slot(slot, |slot| slot.writes -= 1),
             OrderScope::Wide => self.wide_writes -= 1,
-            OrderScope::Chain => {
+            OrderScope::Chain | OrderScope::Coordinated(_) => {
                 self.wide_writes -= 1;
                 self.chained -= 1;
             }

@@ -51,7 +51,8 @@ fn wakeup_triggers_one_attempt_at_a_time() {
     client.answer(0, REGISTERED);
     assert!(take_requests(&mut client).is_empty());
     client.answer(0, Reply::Integer(1));
-    assert_eq!(take_requests(&mut client), [(1, Sent::Attempt("b".into()))]);
+    // The attempt includes the earlier key, which may have received an element meanwhile.
+    assert_eq!(take_requests(&mut client), [(1, Sent::Attempt("ab".into()))]);
     // A duplicate wake-up for the same element.
     client.answer(0, Reply::Integer(0));
     assert!(take_requests(&mut client).is_empty());

@@ -5,13 +5,15 @@ use std::collections::BTreeMap;
 
 use kontiki_kv::command::SlotRanges;
 use kontiki_shard::{Command, Controller, Op, SlotSet};
-use kontiki_types::{GroupId, Index, NodeId};
+use kontiki_types::{ClusterVersion, GroupId, Index, NodeId};
 
 use super::*;
-use crate::routing_table::GroupPlacement;
+use crate::routing_table::{GroupPlacement, Laggard};
 use crate::types::{NodeInfo, Readiness};
 
+mod coordinator;
 mod mode;
+mod read_order;
 mod scripts;
 mod snapshot_read;
 mod topology;
@@ -85,6 +87,18 @@ fn host() -> FakeHost {
 /// Returns a client that is not cluster-aware.
 fn plain_client() -> Client {
     Client::with(host())
+}
+
+/// Returns a host in a cluster that still has a node of version 2.
+fn version_2_host() -> FakeHost {
+    let laggard =
+        Some(Laggard { level: ClusterVersion::SECOND, node: NodeId(2), is_silent: false });
+    let routing_table = Arc::new(RoutingTable { laggard, ..routing_table([1, 2, 3]) });
+    FakeHost { routing_table, ..FakeHost::default() }
+}
+
+fn version_2_client() -> Client {
+    Client::with(version_2_host())
 }
 
 /// Returns a client whose multi-slot commands are split by slot.
@@ -346,10 +360,10 @@ fn parts_in_flight_are_bounded() {
 }
 
 #[test]
-fn exec_rejects_whole_keyspace_commands() {
+fn version_2_rejects_whole_keyspace_commands_in_exec() {
     let cross_slot = "-CROSSSLOT Keys in request don't hash to the same slot\r\n";
     for second in ["DBSIZE", "FLUSHALL", "SWAPDB 0 1"] {
-        let mut client = plain_client();
+        let mut client = version_2_client();
         for command in ["MULTI", "SET a 1", second] {
             client.send(command);
         }
@@ -419,7 +433,7 @@ fn dbsize_retries_migrated_slots() {
 
 #[test]
 fn keys_and_flushall_go_to_every_group() {
-    let mut client = plain_client();
+    let mut client = version_2_client();
     client.send("KEYS x*");
     for (index, (ticket, _, parsed)) in client.take_requests().into_iter().enumerate() {
         assert!(matches!(parsed, Parsed::Read(Read::KeysOfSlots { limit: u64::MAX, .. })));

@@ -14,7 +14,7 @@ use crate::connection::args::{is_whole_keyspace, parse_with_seed};
 use crate::connection::{CommandState, Connection, ConnectionLimits, error};
 use crate::host::AsHost;
 use crate::routing_table::RoutingTable;
-use crate::types::{Answer, FIRST_GROUP, Failure, Request, Target};
+use crate::types::{Answer, FIRST_GROUP, Request, Target};
 
 /// Parses a native client's command. `seed` seeds randomised commands, and must be the same for
 /// every retry.
@@ -51,14 +51,18 @@ pub struct NativeTxn {
 }
 
 impl NativeTxn {
-    /// Returns the target of a native client's write, or `None` if its keys span groups and it must
-    /// run as a `NativeTxn`.
+    /// Returns the target of a native client's write, or `None` if the gateway must run it as a
+    /// `NativeTxn`: its keys span groups, and the store has cluster version 2.
     pub fn target(write: &Write, routing: &RoutingTable) -> Option<Target> {
         if !routing.is_sharded() {
             return Some(Target::Group(FIRST_GROUP));
         }
         if let Some(slot) = write.slot() {
             return Some(Target::Slot(slot));
+        }
+        // Every gateway must choose the same slot, since it stores the completion record.
+        if routing.has_coordinators() {
+            return Some(Target::Slot(write.home_slot()));
         }
         let mut owners = BTreeSet::new();
         write.each_key(&mut |key| {
@@ -107,12 +111,6 @@ impl NativeTxn {
     /// Returns the outcome, or `None` if the transaction is still in progress.
     pub fn result(&self) -> Option<Answer> {
         let CommandState::Ready(reply) = &self.state else { return None };
-        Some(match reply {
-            Reply::Error(line) => match Failure::from_line(line) {
-                Some(failure) => Answer::Failed(failure),
-                None => Answer::Reply(reply.clone()),
-            },
-            reply => Answer::Reply(reply.clone()),
-        })
+        Some(Answer::Reply(reply.clone()).with_logged_failure())
     }
 }

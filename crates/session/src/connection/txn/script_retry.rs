@@ -1,4 +1,4 @@
-//! Retry of scripts in a sharded store, when a script needs a key from another group, or its SHA-1
+//! Retry of scripts in cluster version 2, when a script needs a key from another group, or its SHA-1
 //! is missing from the group's script cache.
 
 use kontiki_kv::Reply;

@@ -5,10 +5,11 @@
 //! parts were current at an instant between the two rounds.
 //!
 //! For `MGET`, `EXISTS` and `TOUCH`, each group computes a partial reply. For other commands, such
-//! as `SUNION`, the groups return their values, and the gateway executes the command.
+//! as `SUNION`, the groups return their values, and the gateway executes the command. If one group
+//! has a paged collection, an extra round ships the other values to that group instead.
 //!
-//! This writes nothing and blocks no other client. If validation keeps failing, the read falls back
-//! to locking the keys as a write does ([`super::two_phase_commit`]).
+//! This writes nothing and blocks no other client. If validation keeps failing, the read is
+//! executed like a write, which can lock its keys.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +22,9 @@ use kontiki_types::{LogTime, Seq, Slot};
 
 use super::scatter_gather::PARTS_MAX;
 use super::two_phase_commit::CrossGroupTxn;
+use crate::connection::args::is_whole_keyspace;
 use crate::connection::pipeline::order::OrderScope;
+use crate::connection::pipeline::read_order::KeyHashes;
 use crate::connection::{CommandState, Connection, error, into_reply};
 use crate::host::Host;
 use crate::routing_table::RoutingTable;
@@ -53,6 +56,8 @@ pub(crate) struct SnapshotRead {
     pending: usize,
     /// Bytes of values fetched for commands that the gateway executes.
     fetched_bytes: usize,
+    /// Whether a part has returned replies in this round, so that another must validate them.
+    has_new_replies: bool,
 }
 
 /// The part of a snapshot read that goes to one group or slot.
@@ -72,7 +77,7 @@ struct ReadPart {
 enum ReadStep {
     /// Wait for the remaining answers.
     Wait,
-    /// Start the validation round.
+    /// Start the next round, which validates the parts that have replied.
     Validate,
     /// Restart from the first round.
     Restart,
@@ -114,6 +119,7 @@ impl SnapshotRead {
             sent,
             pending,
             fetched_bytes: 0,
+            has_new_replies: false,
         };
         let parts = new.split(routing).filter(|parts| !parts.is_empty())?;
         Some(Self { parts, ..new })
@@ -122,6 +128,10 @@ impl SnapshotRead {
     /// Returns the number of parts.
     pub(crate) fn len(&self) -> usize {
         self.parts.len()
+    }
+
+    pub(crate) fn key_hashes(&self) -> KeyHashes {
+        KeyHashes::of(&self.commands)
     }
 
     /// Splits the commands by target. Returns `None` if a command cannot be split.
@@ -138,7 +148,7 @@ impl SnapshotRead {
         for (command_index, command) in self.commands.iter().enumerate() {
             match command {
                 Parsed::Read(Read::Answer(_)) => continue,
-                Parsed::Read(_) if !finds_other_slots(command) => {}
+                Parsed::Read(_) if !finds_other_slots(command) && !is_whole_keyspace(command) => {}
                 _ => return None,
             }
             let mut parts: BTreeMap<Target, (Vec<Bytes>, Vec<usize>)> = BTreeMap::new();
@@ -155,6 +165,14 @@ impl SnapshotRead {
                 return None;
             }
             for (to, (keys, positions)) in parts {
+                if let Some(reads) = per_key_reads(command, &positions).filter(|_| !is_whole) {
+                    update_part(to, &mut |part| {
+                        part.reads.extend(reads.iter().cloned());
+                        part.positions
+                            .extend(positions.iter().map(|at| (command_index, vec![*at])));
+                    });
+                    continue;
+                }
                 let read = match spread {
                     Spread::BySlot { part, .. } if !is_whole => part(keys),
                     _ if !is_whole => Parsed::Read(Read::Values { keys }),
@@ -183,7 +201,7 @@ impl SnapshotRead {
             }
             answer => into_reply(answer),
         };
-        let is_first_round = match (reply, &part.versions) {
+        self.has_new_replies |= match (reply, &part.versions) {
             (Reply::Array(versions), Some(previous)) if versions.len() == previous.len() => {
                 if versions != *previous {
                     self.attempts += 1;
@@ -197,8 +215,7 @@ impl SnapshotRead {
                 {
                     self.fetched_bytes += fetched_value_bytes(&part.reads, &replies);
                     if self.fetched_bytes > fetched_bytes_max {
-                        self.attempts = ATTEMPTS_MAX;
-                        return ReadStep::Restart;
+                        return self.give_up();
                     }
                     (part.replies, part.versions) = (replies, Some(versions));
                     true
@@ -209,13 +226,49 @@ impl SnapshotRead {
             _ => return ReadStep::Done(error(UNEXPECTED_ANSWER)),
         };
         self.pending -= 1;
-        match self.pending {
-            0 if is_first_round && !is_single_part && !injected(InjectedBug::ReadGroupByGroup) => {
-                ReadStep::Validate
-            }
-            0 => ReadStep::Done(self.finish(now)),
-            _ => ReadStep::Wait,
+        if self.pending > 0 {
+            return ReadStep::Wait;
         }
+        if self.ship_values().is_none() {
+            return self.give_up();
+        }
+        let needs_validation = std::mem::take(&mut self.has_new_replies) && !is_single_part;
+        if needs_validation && !injected(InjectedBug::ReadGroupByGroup) {
+            return ReadStep::Validate;
+        }
+        ReadStep::Done(self.finish(now))
+    }
+
+    /// Leaves the read to a coordinator.
+    fn give_up(&mut self) -> ReadStep {
+        self.attempts = ATTEMPTS_MAX;
+        ReadStep::Restart
+    }
+
+    /// Rewrites each part that has withheld a paged collection, so that it executes the command with
+    /// the other parts' values. Returns `None` if that is impossible, or has been tried.
+    fn ship_values(&mut self) -> Option<()> {
+        let mut rewrites = Vec::new();
+        for (number, part) in self.parts.iter().enumerate() {
+            for (at, _) in part.replies.iter().enumerate().filter(|(_, it)| **it == Values::PAGED) {
+                let command_index = part.positions[at].0;
+                let (Parsed::Read(Read::Values { .. }), Parsed::Read(read)) =
+                    (&part.reads[at], &self.commands[command_index])
+                else {
+                    return None;
+                };
+                let mut values = Vec::new();
+                for other in self.parts.iter().filter(|other| other.to != part.to) {
+                    values.extend(other.values_for(command_index)?);
+                }
+                rewrites.push((number, at, Read::WithValues { values, read: read.clone().into() }));
+            }
+        }
+        for (number, at, read) in rewrites {
+            let part = &mut self.parts[number];
+            (part.reads[at], part.versions) = (Parsed::Read(read), None);
+        }
+        Some(())
     }
 
     /// Returns the maximum bytes of values that the gateway may process for these commands.
@@ -242,10 +295,14 @@ impl SnapshotRead {
         }
         let mut merged: Vec<Reply> = self.commands.iter().map(initial_reply).collect();
         let mut fetched: BTreeMap<usize, Vec<(Bytes, Option<TransferredValue>)>> = BTreeMap::new();
+        let mut per_key: BTreeMap<usize, BTreeMap<usize, Reply>> = BTreeMap::new();
+        let mut executed = BTreeMap::new();
         for part in &mut self.parts {
             let replies = part.reads.iter().zip(part.replies.drain(..));
             for ((command_index, positions), (read, reply)) in part.positions.iter().zip(replies) {
-                if let Parsed::Read(Read::Values { keys }) = read {
+                if let Parsed::Read(Read::WithValues { .. }) = read {
+                    executed.insert(*command_index, reply);
+                } else if let Parsed::Read(Read::Values { keys }) = read {
                     let Ok(Values(values)) = Values::read(&reply) else {
                         return error(UNEXPECTED_ANSWER);
                     };
@@ -253,19 +310,28 @@ impl SnapshotRead {
                         .entry(*command_index)
                         .or_default()
                         .extend(keys.iter().cloned().zip(values));
+                } else if let ([position], Some(command)) =
+                    (&positions[..], self.commands.get(*command_index))
+                    && per_key_reads(command, positions).is_some()
+                {
+                    per_key.entry(*command_index).or_default().insert(*position, reply);
                 } else if let Some(merged) = merged.get_mut(*command_index) {
                     merge(merged, positions, reply);
                 }
+            }
+        }
+        for (command_index, replies) in per_key {
+            if let Some(merged) = merged.get_mut(command_index) {
+                *merged = concatenate(replies.into_values());
             }
         }
         for (command_index, values) in fetched {
             if let (Some(Parsed::Read(read)), Some(merged)) =
                 (self.commands.get(command_index), merged.get_mut(command_index))
             {
-                let reply =
-                    OffloadedRead::over(read.clone(), values, now).map(OffloadedRead::answer);
-                *merged =
-                    reply.ok().and_then(Result::ok).unwrap_or_else(|| error(UNEXPECTED_ANSWER));
+                let execute = || OffloadedRead::over(read.clone(), values, now).ok()?.answer().ok();
+                let reply = executed.remove(&command_index).or_else(execute);
+                *merged = reply.unwrap_or_else(|| error(UNEXPECTED_ANSWER));
             }
         }
         match self.watched {
@@ -307,6 +373,16 @@ impl ReadPart {
         Self { to, reads, positions, watched, replies: Vec::new(), versions: None }
     }
 
+    /// Returns the values that this part has fetched for a command, or `None` if it has withheld them.
+    fn values_for(&self, command_index: usize) -> Option<Vec<(Bytes, Option<TransferredValue>)>> {
+        let Some(at) = self.positions.iter().position(|(index, _)| *index == command_index) else {
+            return Some(Vec::new());
+        };
+        let Parsed::Read(Read::Values { keys }) = &self.reads[at] else { return None };
+        let Values(values) = Values::read(&self.replies[at]).ok()?;
+        Some(keys.iter().cloned().zip(values).collect())
+    }
+
     fn request(&self) -> Ask {
         let read = Read::Dated { reads: self.reads.clone(), watched: self.watched.clone() };
         Ask::Read(match self.versions {
@@ -318,6 +394,25 @@ impl ReadPart {
             }
         })
     }
+}
+
+/// Returns one read for each of these key positions, if the command's keys are independent.
+fn per_key_reads(command: &Parsed, positions: &[usize]) -> Option<Vec<Parsed>> {
+    let Parsed::Read(Read::Data(command)) = command else { return None };
+    positions.iter().map(|position| command.for_key(*position).map(Parsed::Read)).collect()
+}
+
+/// Merges the replies of [`per_key_reads`], in key order. The first error wins.
+fn concatenate(replies: impl Iterator<Item = Reply>) -> Reply {
+    let mut all = Vec::new();
+    for reply in replies {
+        match reply {
+            Reply::Keyed(entries) => all.extend(entries),
+            Reply::NilArray => {}
+            error => return error,
+        }
+    }
+    if all.is_empty() { Reply::NilArray } else { Reply::Keyed(all) }
 }
 
 /// Returns a command's initial reply, into which the parts are merged.

@@ -1,4 +1,5 @@
-//! The gateway's side of two-phase commit (docs/design/transactions.md).
+//! The gateway's side of two-phase commit in cluster version 2. From version 3 on, a group's leader
+//! coordinates instead (docs/design/transactions.md).
 //!
 //! The gateway prepares the participants in ascending group order: each locks its keys and returns
 //! their values. The highest group is the coordinator, whose log records the commit. A waiting
@@ -80,6 +81,8 @@ enum Stage {
     FetchingLibraries,
     /// Fetching the script with this SHA-1 from a group. The listed groups are tried next.
     FetchingScript(Bytes, Vec<GroupId>),
+    /// Waiting for the leader that coordinates the write.
+    Coordinated,
     /// Executing as an ordinary write, because one group owns all keys.
     SingleGroup,
     Preparing(Attempt),
@@ -177,6 +180,15 @@ impl CrossGroupTxn {
             ticket_offset: 0,
             seq: None,
         }
+    }
+
+    /// Returns whether the transaction consists of reads.
+    fn is_read(&self) -> bool {
+        let commands = match (&self.write, self.write.data::<ExecScripts>()) {
+            (Write::Exec { commands, .. }, _) | (_, Some(ExecScripts { commands, .. })) => commands,
+            _ => return false,
+        };
+        commands.iter().all(|command| matches!(command, Parsed::Read(_)))
     }
 
     /// Returns one key per slot.
@@ -296,7 +308,9 @@ impl Connection {
                 Answer::Reply(Reply::Nil) => self.fetch_script(&mut txn, sha1, groups_left, host),
                 answer => TxnAction::Done(into_reply(answer)),
             },
-            Stage::SingleGroup => self.on_write_reply(&mut txn, into_reply(answer), host),
+            Stage::SingleGroup | Stage::Coordinated => {
+                self.on_write_reply(&mut txn, into_reply(answer), host)
+            }
             Stage::Resolving(id, attempt) => {
                 self.request_ids.complete(id.seq);
                 match (answer, attempt) {
@@ -342,6 +356,10 @@ impl Connection {
             TxnAction::Done(reply) => {
                 self.in_flight.end_write(OrderScope::Wide);
                 CommandState::Ready(match reply {
+                    // A read has no effect, whatever became of its entries.
+                    Reply::Error(line) if txn.is_read() && line == Failure::Unknown.line() => {
+                        error(Failure::Unavailable.line())
+                    }
                     Reply::Array(mut replies) if txn.unwraps_reply && replies.len() == 1 => {
                         replies.pop().unwrap_or(Reply::Nil)
                     }
@@ -479,6 +497,9 @@ impl Connection {
             return TxnAction::Send(to, Ask::Read(read));
         }
         let routing = host.routing_table();
+        if routing.has_coordinators() && txn.request_id.is_none() {
+            return self.submit_to_coordinator(txn, host);
+        }
         let swapdb = txn.write.data::<SwapDb>();
         if let Some(swapdb) = swapdb {
             let keys = routing.key_in_each_group(|number| swapdb.key(number));
@@ -521,6 +542,16 @@ impl Connection {
             values,
         };
         self.prepare_next(txn, attempt, host)
+    }
+
+    fn submit_to_coordinator(&mut self, txn: &mut CrossGroupTxn, host: &dyn Host) -> TxnAction {
+        let routing = host.routing_table();
+        self.cluster.record_groups_of(&txn.write, &routing);
+        (txn.stage, txn.record_slot) = (Stage::Coordinated, routing.coordinator_slot(&txn.write));
+        match self.request_ids.assign(&txn.write, txn.record_slot, host) {
+            Ok(write) => TxnAction::Send(Target::Slot(txn.record_slot), Ask::Write(write)),
+            Err(refusal) => TxnAction::Done(refusal),
+        }
     }
 
     /// Submits the transaction as an ordinary write to the group that owns all its keys.

@@ -153,11 +153,11 @@ impl Stream {
         for block in self.blocks.iter() {
             let removed = entries + block.live;
             let is_old = match keep {
-                Keep::Last { count } => (len - removed) as u64 >= count,
+                Keep::Last { count } => len.saturating_sub(removed) as u64 >= count,
                 Keep::From { id } => block.last < id,
             };
             let exceeds_limit = limit.is_some_and(|limit| limit > 0 && removed as u64 > limit);
-            if is_enough(len - entries) || exceeds_limit || !is_old {
+            if is_enough(len.saturating_sub(entries)) || exceeds_limit || !is_old {
                 break;
             }
             (blocks, entries) = (blocks + 1, removed);

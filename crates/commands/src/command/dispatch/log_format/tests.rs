@@ -1,14 +1,18 @@
-use kontiki_types::{ClientId, LogTime, Seq, Slot};
+use kontiki_types::{ClientId, Index, LogTime, Seq, Slot};
 use kontiki_values::{FormLimits, Kind, Reply, Value, rdb};
 use proptest::prelude::*;
 
 use super::*;
-use crate::command::parse;
 use crate::command::scripting::functions::{
     Function, Home, KeepLibraries, Library, libraries_of, with_libraries,
 };
 use crate::command::scripting::scripts::{ExecScripts, KeepScript, text_of};
+use crate::command::txn::fetch::Fetch;
+use crate::command::txn::locks::LockSet;
+use crate::command::txn::protocol::{Payload, Step, Txn};
+use crate::command::txn::writes::{Assign, SwapSlots};
 use crate::command::types::strings::Set;
+use crate::command::{ScanPosition, parse};
 use crate::{Decision, RequestId, TransferredValue, TxnId, TxnStep};
 
 /// Requests that together cover every field of every command type.
@@ -267,6 +271,7 @@ fn samples() -> Vec<Parsed> {
         Parsed::Read(Read::KeysOfSlots { slots, pattern: Some(key), limit: 300 }),
     ]);
     samples.extend(txn_steps());
+    samples.extend(coordinator_requests());
     samples.extend(replies().into_iter().map(|reply| Parsed::Read(Read::Answer(reply))));
     samples
 }
@@ -327,6 +332,42 @@ fn replies() -> Vec<Reply> {
 }
 
 /// Returns sample steps of a cross-group transaction.
+fn coordinator_requests() -> Vec<Parsed> {
+    let (key, now) = (Bytes::from_static(b"k"), LogTime(300));
+    let id = TxnId { client: ClientId::from_bytes(&[7; ClientId::BYTES]), seq: Seq(9) };
+    let txn = Txn { id, home: Slot::of(&key), deadline: LogTime(1 << 40) };
+    let part = Payload { staged: 1, tail: key.clone() };
+    let prepare = |locks| Step::Prepare { txn, stamp: now, locks, frees: true, part: part.clone() };
+    let writes: [Write; 4] = [
+        Step::Stage { txn, number: 2, chunk: key.clone(), frees: false }.into(),
+        prepare(LockSet::Keys([key.clone()].into())).into(),
+        prepare(LockSet::Group).into(),
+        Step::Resolve { id, is_committed: true }.into(),
+    ];
+    let fetches = [
+        Fetch::Keys(vec![key.clone()]),
+        Fetch::Pages { key: key.clone(), version: 3, first: 4, count: 5 },
+        Fetch::Keyspace,
+        Fetch::Count(1),
+        Fetch::Scan { database: 1, from: ScanPosition::of(&key), limit: 10 },
+        Fetch::Random { database: 1, choice: 300 },
+        Fetch::Script(key.clone()),
+    ];
+    let mut requests = Vec::from(writes.map(Parsed::Write));
+    requests.extend(fetches.map(|fetch| Parsed::Read(Read::Fetch { now, fetch: Box::new(fetch) })));
+    requests.extend([
+        Parsed::Read(Read::InDoubt {}),
+        Parsed::Read(Read::WithValues {
+            values: vec![(key.clone(), None)],
+            read: Box::new(Read::InDoubt {}),
+        }),
+        Parsed::Read(Read::Waiting { since: Index(7), read: Box::new(Read::InDoubt {}) }),
+        Assign { key: key.clone(), value: None, events: vec![key] }.into(),
+        SwapSlots { one: 0, other: 1, slots: vec![(txn.home, txn.home)] }.into(),
+    ]);
+    requests
+}
+
 fn txn_steps() -> impl Iterator<Item = Parsed> {
     let (client, home) = (ClientId::from_bytes(&[7; ClientId::BYTES]), Slot::of(b"k"));
     let (id, deadline) = (TxnId { client, seq: Seq(9) }, LogTime(1 << 40));

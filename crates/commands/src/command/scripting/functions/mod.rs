@@ -31,8 +31,7 @@ pub use crate::compat::renamed::command_scripting_functions::*;
 pub(crate) const COMMANDS: &[&Entry] = &[&FCALL, &FCALL_RO, &FUNCTION];
 
 const DIFFERS: &str = "A function is aborted with an error after 5 seconds. A library's local \
-    variables may be reset at any time. In a sharded cluster, keyspace-wide commands see only \
-    one group.";
+    variables may be reset at any time.";
 
 const FCALL: Entry = Entry::new("fcall", -3, Group::Scripting, "7.0.0")
     .flags(CALL_FLAGS)

@@ -49,7 +49,8 @@ fn parse_blocking_pop(args: &Args<'_>, end: End) -> Result<Option<Blocking>, Rep
 fn blocking_pop(keys: &[Bytes], end: End, count: Option<u64>, timeout_ms: u64) -> Blocking {
     let attempt = |key: &Bytes| PopFirst { keys: vec![key.clone()], end, count }.into();
     let attempts = keys.iter().map(attempt).collect();
-    Blocking { attempts, whole: None, timeout_ms }
+    let whole = (keys.len() > 1).then(|| PopFirst { keys: keys.to_vec(), end, count }.into());
+    Blocking { attempts, whole, timeout_ms }
 }
 
 const BLMPOP: Entry = Entry::new("blmpop", -5, Group::List, "7.0.0")

@@ -9,6 +9,7 @@ use kontiki_types::LogTime;
 use kontiki_values::collection::blob::Blob;
 
 use crate::budget::ELEMENT_STEPS;
+use crate::command::Write;
 use crate::command::framework::args::{Args, fail, is};
 use crate::command::framework::declare::{Cost, FEW, LARGE, ReadCommand, WriteCommand, command};
 use crate::command::framework::entry::{Begin, Category, Entry, Find, Flag, Group, KeySpec};
@@ -652,6 +653,17 @@ impl WriteCommand for LMove {
     fn ready(&self, state: &dyn Access) -> Result<u64, Reply> {
         list_len(state, &self.from)
     }
+
+    fn effect_on(&self, key: &Bytes, reply: &Reply) -> Option<Write> {
+        let (Reply::Bulk(element), key) = (reply, key.clone()) else { return None };
+        Some(match key == self.from {
+            true => Pop { key, end: self.pop, count: None }.into(),
+            false => {
+                let elements = vec![element.clone()];
+                Push { key, elements, end: self.push, only_if_live: false }.into()
+            }
+        })
+    }
 }
 
 const LMPOP: Entry = Entry::new("lmpop", -4, Group::List, "7.0.0")
@@ -734,6 +746,10 @@ impl WriteCommand for PopFirst {
         self.keys
             .iter()
             .try_fold(0, |total: u64, key| Ok(total.saturating_add(list_len(state, key)?)))
+    }
+
+    fn effect_on(&self, key: &Bytes, _: &Reply) -> Option<Write> {
+        Some(Self { keys: vec![key.clone()], ..*self }.into())
     }
 }
 

@@ -6,6 +6,7 @@ use kontiki_values::collection::set::Set;
 use kontiki_values::{Kind, Reply};
 
 use crate::command::Parsed;
+use crate::command::Write;
 use crate::command::framework::args::{Args, fail};
 use crate::command::framework::declare::{Cost, LARGE, ReadCommand, WriteCommand, command};
 use crate::command::framework::entry::{Category, Entry, Flag, Group, KeySpec};
@@ -123,6 +124,15 @@ impl WriteCommand for SMove {
             state.tell(EventClass::Set, "sadd", to);
         }
         Ok(Reply::Integer(1))
+    }
+
+    fn effect_on(&self, key: &Bytes, _: &Reply) -> Option<Write> {
+        let (key, members) = (key.clone(), vec![self.member.clone()]);
+        Some(if key == self.from {
+            SRem { key, members }.into()
+        } else {
+            SAdd { key, members }.into()
+        })
     }
 }
 

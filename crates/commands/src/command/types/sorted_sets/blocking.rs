@@ -6,6 +6,7 @@ use kontiki_values::Reply;
 
 use super::pop::{End, ZMPop, count_members, parse_end, pop_members};
 use crate::command::Parsed;
+use crate::command::Write;
 use crate::command::framework::args::Args;
 use crate::command::framework::blocking::{Blocking, parse_timeout};
 use crate::command::framework::declare::{WriteCommand, command};
@@ -55,8 +56,10 @@ fn parse_pop(args: &Args<'_>, end: End) -> Result<Parsed, Reply> {
 
 fn parse_blocking_pop(args: &Args<'_>, end: End) -> Result<Option<Blocking>, Reply> {
     let attempt = |key: &Bytes| BZPop { keys: vec![key.clone()], end }.into();
-    let attempts = args[1..args.len() - 1].iter().map(attempt).collect();
-    Ok(Some(Blocking { attempts, whole: None, timeout_ms: parse_timeout(args.last())? }))
+    let keys = &args[1..args.len() - 1];
+    let attempts = keys.iter().map(attempt).collect();
+    let whole = (keys.len() > 1).then(|| BZPop { keys: keys.to_vec(), end }.into());
+    Ok(Some(Blocking { attempts, whole, timeout_ms: parse_timeout(args.last())? }))
 }
 
 impl WriteCommand for BZPop {
@@ -80,6 +83,10 @@ impl WriteCommand for BZPop {
     fn ready(&self, state: &dyn Access) -> Result<u64, Reply> {
         count_members(state, &self.keys)
     }
+
+    fn effect_on(&self, key: &Bytes, _: &Reply) -> Option<Write> {
+        Some(Self { keys: vec![key.clone()], ..*self }.into())
+    }
 }
 
 const BZMPOP: Entry = Entry::new("bzmpop", -5, Group::SortedSet, "7.0.0")
@@ -98,8 +105,9 @@ const BZMPOP: Entry = Entry::new("bzmpop", -5, Group::SortedSet, "7.0.0")
     .blocks(|args| {
         let (keys, end, count, timeout_ms) = parse_mpop_args(args)?;
         let attempt = |key| ZMPop { keys: vec![key], end, count }.into();
-        let attempts = keys.into_iter().map(attempt).collect();
-        Ok(Some(Blocking { attempts, whole: None, timeout_ms }))
+        let attempts = keys.iter().cloned().map(attempt).collect();
+        let whole = (keys.len() > 1).then(|| ZMPop { keys, end, count }.into());
+        Ok(Some(Blocking { attempts, whole, timeout_ms }))
     })
     .doc("O(K+M*log(N)) for K keys and M members", "Blocking variant of ZMPOP.");
 

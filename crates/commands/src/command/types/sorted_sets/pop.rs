@@ -8,6 +8,7 @@ use kontiki_values::collection::sorted_set::{Scored, SortedSet};
 
 use crate::budget::ELEMENT_BYTES;
 use crate::command::Parsed;
+use crate::command::Write;
 use crate::command::framework::args::{Args, fail, is};
 use crate::command::framework::declare::{WriteCommand, command};
 use crate::command::framework::entry::{Begin, Category, Entry, Find, Flag, Group, KeySpec};
@@ -169,6 +170,10 @@ impl WriteCommand for ZMPop {
 
     fn ready(&self, state: &dyn Access) -> Result<u64, Reply> {
         count_members(state, &self.keys)
+    }
+
+    fn effect_on(&self, key: &Bytes, _: &Reply) -> Option<Write> {
+        Some(Self { keys: vec![key.clone()], ..*self }.into())
     }
 }
 

@@ -192,4 +192,8 @@ impl ReadCommand for XRead {
         };
         self.streams.iter().filter_map(wait).collect()
     }
+
+    fn for_key(&self, position: usize) -> Option<Read> {
+        Some(Self { streams: vec![self.streams.get(position)?.clone()], count: self.count }.into())
+    }
 }

@@ -9,6 +9,7 @@ use super::ids::After;
 use super::read::{entry_reply, limit};
 use super::request::ReadArgs;
 use crate::command::Blocking;
+use crate::command::Write;
 use crate::command::framework::declare::{WriteCommand, command};
 use crate::command::framework::entry::{Begin, Category, Entry, Find, Flag, Group, KeySpec};
 use crate::command::framework::reply::key_name;
@@ -93,6 +94,11 @@ impl WriteCommand for XReadGroup {
         // If the group is gone, wake all blocked clients so that they receive the error.
         let undelivered = self.check(state).unwrap_or(usize::MAX);
         Ok(undelivered.div_ceil(limit(self.count)) as u64)
+    }
+
+    fn effect_on(&self, key: &Bytes, _: &Reply) -> Option<Write> {
+        let streams = self.streams.iter().filter(|(stream, _)| stream == key).cloned().collect();
+        Some(Self { streams, ..self.clone() }.into())
     }
 }
 

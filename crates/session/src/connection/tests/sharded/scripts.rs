@@ -1,4 +1,4 @@
-//! Tests of scripts in a sharded store, where each group has its own script cache.
+//! Tests of scripts in a sharded store of version 2, whose gateways find scripts and undeclared keys.
 
 use kontiki_kv::command::scripts::{
     CROSS_SLOT, Eval, ExecScripts, Lacked, NO_SCRIPT, Source, UNKNOWN,
@@ -17,7 +17,7 @@ fn missing_script(sha1: &str) -> Reply {
 
 #[test]
 fn script_commands_reach_all_groups() {
-    let mut client = plain_client();
+    let mut client = version_2_client();
     for (command, replies, expected) in [
         ("SCRIPT LOAD x", [bulk("sum"), bulk("sum"), bulk("sum")], "$3\r\nsum\r\n"),
         ("SCRIPT FLUSH", [Reply::Ok, Reply::Ok, Reply::Ok], "+OK\r\n"),
@@ -49,7 +49,7 @@ fn script_commands_reach_all_groups() {
 
 #[test]
 fn keyless_script_moves_to_the_key_owner() {
-    let mut client = plain_client();
+    let mut client = version_2_client();
     client.send("EVAL x 0");
     let first = client.writes().remove(0);
     client.answer(0, missing_key("a"));
@@ -63,7 +63,7 @@ fn keyless_script_moves_to_the_key_owner() {
 
 #[test]
 fn undeclared_key_triggers_two_phase_commit() {
-    let mut client = plain_client();
+    let mut client = version_2_client();
     client.send("EVAL x 1 a");
     client.writes();
     client.answer(0, missing_key("b"));
@@ -88,7 +88,7 @@ fn missing_script_is_fetched_from_another_group() {
         (&[Reply::Nil, bulk("text")], "+OK\r\n".to_owned()),
         (&[Reply::Nil, Reply::Nil], format!("-{NO_SCRIPT}\r\n")),
     ] {
-        let mut client = plain_client();
+        let mut client = version_2_client();
         client.send(&format!("EVALSHA {sha1} 1 a"));
         client.writes();
         client.answer(0, missing_script(&sha1));
@@ -108,7 +108,7 @@ fn missing_script_is_fetched_from_another_group() {
 
 #[test]
 fn pipelined_script_is_not_retried() {
-    let mut client = plain_client();
+    let mut client = version_2_client();
     let sha1 = "a".repeat(40);
     client.send(&format!("EVALSHA {sha1} 1 a"));
     client.send("SET a 1");
@@ -126,7 +126,7 @@ fn pipelined_script_is_not_retried() {
 
 #[test]
 fn script_error_is_not_retried() {
-    let mut client = plain_client();
+    let mut client = version_2_client();
     client.send(&format!("EVALSHA {} 1 a", "a".repeat(40)));
     client.writes();
     client.answer(0, Reply::Error(NO_SCRIPT.into()));
@@ -138,7 +138,7 @@ fn script_error_is_not_retried() {
 #[test]
 fn exec_fetches_only_missing_scripts() {
     let [known, elsewhere, nowhere] = ["a", "b", "c"].map(|digit| digit.repeat(40));
-    let mut client = plain_client();
+    let mut client = version_2_client();
     client.send("MULTI");
     for sha1 in [&known, &elsewhere, &nowhere] {
         client.send(&format!("EVALSHA {sha1} 1 a"));

@@ -1,6 +1,6 @@
 //! Tests of snapshot reads across groups.
 
-use kontiki_kv::{Kind, TransferredValue, TxnStep, Values};
+use kontiki_kv::{Kind, TransferredValue, Values};
 
 use super::*;
 
@@ -56,7 +56,7 @@ fn single_group_skips_validation() {
 }
 
 #[test]
-fn repeated_conflicts_fall_back_to_locking() {
+fn repeated_conflicts_fall_back_to_a_coordinator() {
     let mut client = plain_client();
     client.send("EXISTS a b");
     assert!(client.send("MGET a b"), "reads do not wait for each other");
@@ -67,8 +67,7 @@ fn repeated_conflicts_fall_back_to_locking() {
         client.answer_parts(|_| (Vec::new(), version + 1));
     }
     let (_, _, parsed) = client.single_request();
-    let Parsed::Write(Write::Joint { step }) = parsed else { panic!("{parsed:?}") };
-    assert!(matches!(*step, TxnStep::Hold { .. }));
+    assert!(matches!(parsed, Parsed::Write(Write::Exec { .. })), "{parsed:?}");
     client.requests.extend(second);
     client.answer_values(1);
     client.answer_values(1);
@@ -140,8 +139,8 @@ fn gateway_executes_on_fetched_values() {
         });
         assert_eq!(client.output(), "", "keys may have changed in between");
         let Some(expected) = expected else {
-            // The read falls back to locking, and the coordinator executes it.
-            assert!(matches!(client.single_request().2, Parsed::Write(Write::Joint { .. })));
+            // A coordinator executes the read instead.
+            assert!(matches!(client.single_request().2, Parsed::Write(Write::Exec { .. })));
             continue;
         };
         client.answer_parts(|_| (Vec::new(), 1));

@@ -1,4 +1,4 @@
-//! Tests of cross-group transactions.
+//! Tests of the cross-group transactions of cluster version 2.
 
 use kontiki_kv::command::scripts::Lacked;
 use kontiki_kv::{Change, Decision, Kind, Stamp, TransferredValue, TxnStep, Values, WITHDRAWN};
@@ -60,7 +60,7 @@ impl Client {
 #[test]
 fn highest_group_coordinates() {
     for command in ["MSET a 1 b 2", "RENAME b a", "COPY a b", "BITOP OR a b"] {
-        let mut client = plain_client();
+        let mut client = version_2_client();
         assert!(client.send(command));
         let decision = client.prepare();
         assert_eq!((&decision.own[..], decision.home), (&[Bytes::from("a")][..], slot(A)));
@@ -82,7 +82,7 @@ fn unread_values_are_not_transferred() {
         ("SUNIONSTORE b a b", &[], false),
         ("LMOVE a b LEFT LEFT", &[], false),
     ] {
-        let mut client = plain_client();
+        let mut client = version_2_client();
         client.send(command);
         let (.., step) = client.step();
         let TxnStep::Hold { unread: actual, frees: is_freeing, .. } = step else {
@@ -98,7 +98,7 @@ fn unread_values_are_not_transferred() {
 
 #[test]
 fn single_group_skips_two_phase_commit() {
-    let mut client = plain_client();
+    let mut client = version_2_client();
     client.send("MSET a 1 d 2");
     let (ticket, to, parsed) = client.single_request();
     assert_eq!(to, Target::Group(GroupId(3)));
@@ -109,7 +109,7 @@ fn single_group_skips_two_phase_commit() {
 
 #[test]
 fn rejected_commit_unlocks_participants() {
-    let mut client = plain_client();
+    let mut client = version_2_client();
     client.send("MSET a 1 b 2");
     client.prepare();
     client.fail(2, Failure::Overloaded);
@@ -122,7 +122,7 @@ fn rejected_commit_unlocks_participants() {
 
 #[test]
 fn in_doubt_commit_keeps_locks() {
-    let mut client = plain_client();
+    let mut client = version_2_client();
     client.send("MSET a 1 b 2");
     client.prepare();
     client.pass_retry_deadline();
@@ -134,7 +134,7 @@ fn in_doubt_commit_keeps_locks() {
 /// This happens when the participant's leader crashes.
 #[test]
 fn in_doubt_prepare_is_retried() {
-    let mut client = plain_client();
+    let mut client = version_2_client();
     client.send("MSET a 1 b 2");
     let (ticket, ..) = client.step();
     client.fail(ticket, Failure::Unknown);
@@ -153,7 +153,7 @@ fn in_doubt_prepare_is_retried() {
 
 #[test]
 fn fenced_commit_is_retried() {
-    let mut client = plain_client();
+    let mut client = version_2_client();
     client.send("MSET a 1 b 2");
     let first = client.prepare();
     client.fail(2, Failure::NumberReused);
@@ -165,7 +165,7 @@ fn fenced_commit_is_retried() {
 
 #[test]
 fn participants_validate_watched_keys() {
-    let mut client = plain_client();
+    let mut client = version_2_client();
     client.send("WATCH a b");
     let requests = client.take_requests();
     assert_eq!(requests.len(), 2);
@@ -199,7 +199,7 @@ fn in_doubt_write_is_resolved_before_retry() {
         ("MSET a 1 d 2", Failure::Unknown, committed(), Some("+OK\r\n")),
         ("MSET a 1 d 2", Failure::Unknown, Reply::Integer(WITHDRAWN), None),
     ] {
-        let mut client = plain_client();
+        let mut client = version_2_client();
         client.send(command);
         let ticket = match command.contains('b') {
             true => {
@@ -233,7 +233,7 @@ fn cross_slot_refuse_rejects_commands() {
         &["FCALL f 2 a b"],
         &["BLMOVE a b LEFT LEFT 0"],
     ] {
-        let mut client = plain_client();
+        let mut client = version_2_client();
         client.host.cross_slot = CrossSlot::Refuse;
         for command in commands {
             client.output();
@@ -246,7 +246,7 @@ fn cross_slot_refuse_rejects_commands() {
 
 #[test]
 fn cross_slot_refuse_rejects_undeclared_keys() {
-    let mut client = plain_client();
+    let mut client = version_2_client();
     client.host.cross_slot = CrossSlot::Refuse;
     client.send("EVAL x 1 a");
     client.writes();
@@ -273,7 +273,7 @@ fn begin_native_txn(host: &FakeHost) -> (NativeTxn, Request) {
 
 #[test]
 fn committed_native_txn_returns_its_reply() {
-    let (host, reply) = (host(), Reply::Array(vec![Reply::Ok]));
+    let (host, reply) = (version_2_host(), Reply::Array(vec![Reply::Ok]));
     let (mut write, request) = begin_native_txn(&host);
     assert!(write.result().is_none());
     let mut requests = Vec::new();
@@ -285,7 +285,7 @@ fn committed_native_txn_returns_its_reply() {
 
 #[test]
 fn native_txn_reports_failure() {
-    let host = host();
+    let host = version_2_host();
     let (mut write, request) = begin_native_txn(&host);
     let failed = Answer::Failed(Failure::Overloaded);
     write.answer(request.ticket, failed, &host, &mut Vec::new());
@@ -294,7 +294,7 @@ fn native_txn_reports_failure() {
 
 #[test]
 fn swapdb_locks_a_group_and_not_the_current_owner_of_a_slot() {
-    let mut client = plain_client();
+    let mut client = version_2_client();
     client.send("SWAPDB 0 1");
     assert_eq!(client.single_request().1, Target::Group(GroupId(1)));
 }

@@ -1,0 +1,213 @@
+//! The reads by which a coordinator executes commands on the keys of other groups.
+//!
+//! They ignore locks, and any replica may serve them: the participant validates them when it
+//! prepares. A large collection is fetched page by page, so the cost of a command depends on the
+//! elements that it touches.
+
+use bytes::Bytes;
+use kontiki_types::{LogTime, Slot};
+use kontiki_values::codec::{DecodeError, Field, Reader, fields, tagged};
+use kontiki_values::collection::pages::PageLocation;
+use kontiki_values::position::ScanPosition;
+use kontiki_values::{Kind, Value};
+
+use crate::Access;
+use crate::command::slot_ranges::{SlotRanges, split_served, to_ranges};
+
+/// The size at which a response with several keys or pages is cut short.
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
+
+/// A request for part of a group's state.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Fetch {
+    /// The state of these keys, or of a prefix of them.
+    Keys(Vec<Bytes>),
+    /// Up to `count` pages of a collection from page `first` on, if the key still has `version`.
+    Pages {
+        /// The collection's key.
+        key: Bytes,
+        /// The version at which its trunk was read.
+        version: u64,
+        /// The first page number.
+        first: u64,
+        /// The number of consecutive page numbers.
+        count: u64,
+    },
+    /// The keyspace version and the served slots.
+    Keyspace,
+    /// The number of keys of a database in the served slots.
+    Count(u8),
+    /// See [`Access::scan`].
+    Scan {
+        /// The database.
+        database: u8,
+        /// The first position.
+        from: ScanPosition,
+        /// The maximum number of keys.
+        limit: u64,
+    },
+    /// See [`Access::random_key`].
+    Random {
+        /// The database.
+        database: u8,
+        /// The random number.
+        choice: u64,
+    },
+    /// The source of the cached script with this SHA-1.
+    Script(Bytes),
+}
+
+tagged!(Fetch, "fetch", {
+    1 => Keys { 0: keys }
+    2 => Pages { key, version, first, count }
+    3 => Keyspace {}
+    4 => Count { 0: database }
+    5 => Scan { database, from, limit }
+    6 => Random { database, choice }
+    7 => Script { 0: sha1 }
+});
+
+/// The response to a [`Fetch`].
+#[derive(Clone, Debug)]
+pub enum Fetched {
+    /// For [`Fetch::Keys`]: the group's log time, and the keys' states. A key in a slot that the
+    /// group does not serve has none.
+    Keys(LogTime, Vec<Option<KeyState>>),
+    /// For [`Fetch::Pages`]: the pages by number, or none if the key has changed.
+    Pages(Vec<(u64, Bytes)>),
+    /// For [`Fetch::Keyspace`]: the group's log time, keyspace version and served slots.
+    Keyspace(LogTime, u64, SlotRanges),
+    /// For [`Fetch::Count`].
+    Count(u64),
+    /// The keys of a scan, a random key, or a script's source.
+    Strings(Vec<Bytes>),
+}
+
+tagged!(Fetched, "fetched state", {
+    1 => Keys { 0: time, 1: keys }
+    2 => Pages { 0: pages }
+    3 => Keyspace { 0: time, 1: version, 2: slots }
+    4 => Count { 0: count }
+    5 => Strings { 0: strings }
+});
+
+/// The state of one key.
+#[derive(Clone, Debug)]
+pub struct KeyState {
+    /// See [`Access::version`].
+    pub version: u64,
+    /// The expiry of a live key.
+    pub expires: Option<LogTime>,
+    /// The value, or `None` if the key is absent.
+    pub value: Option<Detached>,
+}
+
+fields!(KeyState { version, expires, value });
+
+/// A value that stays usable while its group applies further entries.
+#[derive(Clone, Debug)]
+pub enum Detached {
+    /// A value that is entirely in memory.
+    Whole(Value),
+    /// The trunk of a collection whose pages are fetched on demand.
+    Paged(Kind, PageLocation, Bytes),
+}
+
+impl Field for Detached {
+    fn put(&self, out: &mut Vec<u8>) {
+        let (kind, location, bytes) = match self {
+            Self::Paged(kind, location, trunk) => (*kind, Some(*location), trunk.clone()),
+            Self::Whole(value) => match value.trunk() {
+                Some((location, trunk)) => (value.kind(), Some(location), trunk),
+                None => (value.kind(), None, value.to_bytes()),
+            },
+        };
+        (kind, (location, bytes)).put(out);
+    }
+
+    fn take(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Ok(match Field::take(reader)? {
+            (kind, (Some(location), trunk)) => Self::Paged(kind, location, trunk),
+            (Kind::String, (None, bytes)) => Self::Whole(Value::String(bytes)),
+            (kind, (None, form)) => Self::Whole(Value::Form(kind, form)),
+        })
+    }
+}
+
+impl KeyState {
+    /// Reads the state of a key, without loading any pages.
+    pub(crate) fn of(state: &dyn Access, key: &[u8]) -> Self {
+        let Some(record) = state.get(key) else {
+            return Self { version: state.version(key), expires: None, value: None };
+        };
+        let trunk = if record.value.is_loaded() { None } else { record.value.trunk() };
+        let value = match trunk {
+            Some((location, trunk)) => Detached::Paged(record.value.kind(), location, trunk),
+            None => Detached::Whole(record.value),
+        };
+        Self { version: record.version, expires: record.expires, value: Some(value) }
+    }
+}
+
+impl Fetch {
+    /// Executes the request against a group's state.
+    pub fn execute(&self, state: &dyn Access) -> Fetched {
+        let served = || split_served(state, &[(Slot::default(), Slot::LAST)]).0;
+        match self {
+            Self::Keys(keys) => Fetched::Keys(state.log_time(), key_states(state, keys)),
+            Self::Pages { key, version, first, count } => {
+                let is_unchanged = state.get(key).is_some_and(|record| record.version == *version);
+                let numbers = (*first..first.saturating_add(*count)).filter(|_| is_unchanged);
+                let pages = numbers.filter_map(|number| Some((number, state.page(key, number)?)));
+                Fetched::Pages(take_bytes(pages, |(_, page)| page.len()))
+            }
+            Self::Keyspace => {
+                Fetched::Keyspace(state.log_time(), state.keyspace_version(), to_ranges(&served()))
+            }
+            Self::Count(database) => {
+                Fetched::Count(in_database(state, *database, || state.count_in(&served())))
+            }
+            Self::Scan { database, from, limit } => {
+                let limit = usize::try_from(*limit).unwrap_or(usize::MAX);
+                Fetched::Strings(in_database(state, *database, || state.scan(*from, limit)))
+            }
+            Self::Random { database, choice } => {
+                let key = in_database(state, *database, || state.random_key(*choice));
+                Fetched::Strings(key.into_iter().collect())
+            }
+            Self::Script(sha1) => Fetched::Strings(state.script(sha1).into_iter().collect()),
+        }
+    }
+}
+
+fn key_states(state: &dyn Access, keys: &[Bytes]) -> Vec<Option<KeyState>> {
+    let read = |key: &Bytes| {
+        let slot = Slot::of(key);
+        state.first_unserved(slot, slot).is_none().then(|| KeyState::of(state, key))
+    };
+    let bytes = |key: &Option<KeyState>| match key.as_ref().and_then(|key| key.value.as_ref()) {
+        Some(Detached::Whole(value)) => value.weight(),
+        _ => 0,
+    };
+    take_bytes(keys.iter().map(read), bytes)
+}
+
+/// Collects items until they fill a response. Always takes the first.
+fn take_bytes<T>(items: impl Iterator<Item = T>, bytes: impl Fn(&T) -> usize) -> Vec<T> {
+    let (mut taken, mut total) = (Vec::new(), 0);
+    for item in items {
+        total += bytes(&item);
+        if total > RESPONSE_BYTES_MAX && !taken.is_empty() {
+            break;
+        }
+        taken.push(item);
+    }
+    taken
+}
+
+fn in_database<T>(state: &dyn Access, database: u8, read: impl FnOnce() -> T) -> T {
+    let previous = state.choose(Some(database));
+    let result = read();
+    state.choose(previous);
+    result
+}

@@ -1,0 +1,98 @@
+//! The commands that need the script engine.
+
+use bytes::Bytes;
+use kontiki_values::Reply;
+
+use super::{Interpreter, Speculation};
+use crate::command::Write;
+use crate::command::framework::error;
+use crate::command::scripting::functions::{
+    self, Fcall, FunctionKill, FunctionLoad, FunctionRestore, FunctionStats, KeepLibraries, Library,
+};
+use crate::command::scripting::scripts::{Eval, KeepScript, ScriptKill, ScriptLoad};
+
+impl Speculation<'_> {
+    /// Executes a write that needs the interpreter. Returns `None` for any other write.
+    pub(super) fn run_scripting_write(&mut self, write: &Write) -> Option<Reply> {
+        // The interpreter is taken while a script runs, so scripts cannot nest.
+        let interpreter = self.interpreter.take()?;
+        let reply = if let Some(script) = write.data::<Eval>() {
+            Some(interpreter.run(script, self))
+        } else if let Some(ScriptLoad { text }) = write.data() {
+            Some(match interpreter.compile(text, self) {
+                Ok(()) => self.write(&KeepScript { text: text.clone(), is_loaded: true }.into()),
+                Err(error) => error,
+            })
+        } else if let Some(call) = write.data::<Fcall>() {
+            let library = match &call.library {
+                Some(encoded) => Library::read(encoded).ok(),
+                None => functions::find_by_function(self, &call.function),
+            };
+            Some(match library {
+                Some(library) => interpreter.call(call, &library, self),
+                None => error::fixed(functions::NOT_FOUND),
+            })
+        } else if let Some(load) = write.data::<FunctionLoad>() {
+            Some(self.load_library(interpreter, load).unwrap_or_else(std::convert::identity))
+        } else if let Some(restore) = write.data::<FunctionRestore>() {
+            Some(
+                self.restore_libraries(interpreter, restore).unwrap_or_else(std::convert::identity),
+            )
+        } else if write.data::<FunctionStats>().is_some() {
+            Some(functions::stats(self, interpreter.running()))
+        } else if write.data::<ScriptKill>().is_some() || write.data::<FunctionKill>().is_some() {
+            Some(match interpreter.kill(write.data::<FunctionKill>().is_some()) {
+                true => Reply::Ok,
+                false => error::fixed("NOTBUSY No scripts in execution right now."),
+            })
+        } else {
+            None
+        };
+        self.interpreter = Some(interpreter);
+        reply
+    }
+
+    fn load_library(
+        &mut self,
+        interpreter: &mut dyn Interpreter,
+        load: &FunctionLoad,
+    ) -> Result<Reply, Reply> {
+        let &FunctionLoad { ref code, replaces, home, is_repeated } = load;
+        let (name, _) = functions::header(code)?;
+        match functions::load_readable(self).get(&name).filter(|_| !replaces) {
+            Some(existing) if is_repeated && existing.code == *code => {
+                return Ok(Reply::Bulk(name));
+            }
+            Some(_) => {
+                return Err(error::concat(&[b"ERR Library '", &name, b"' already exists"]));
+            }
+            None => {}
+        }
+        let functions = interpreter.load(code, self)?;
+        let library = Library { name: name.clone(), code: code.clone(), functions };
+        let libraries = vec![library];
+        match self.write(&KeepLibraries { home, libraries, flushes: false, replaces }.into()) {
+            Reply::Ok => Ok(Reply::Bulk(name)),
+            error => Err(error),
+        }
+    }
+
+    fn restore_libraries(
+        &mut self,
+        interpreter: &mut dyn Interpreter,
+        restore: &FunctionRestore,
+    ) -> Result<Reply, Reply> {
+        let &FunctionRestore { ref dump, flushes, replaces, home, is_repeated } = restore;
+        let codes = functions::parse_sources(dump)?;
+        let existing = functions::load_readable(self);
+        let is_loaded =
+            |code: &&Bytes| is_repeated && existing.values().any(|loaded| loaded.code == **code);
+        let mut library = |code: &Bytes| {
+            let (name, _) = functions::header(code)?;
+            Ok(Library { name, code: code.clone(), functions: interpreter.load(code, self)? })
+        };
+        let codes = codes.iter().filter(|code| flushes || !is_loaded(code));
+        let libraries = codes.map(&mut library).collect::<Result<_, _>>()?;
+        Ok(self.write(&KeepLibraries { home, libraries, flushes, replaces }.into()))
+    }
+}

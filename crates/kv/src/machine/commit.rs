@@ -1,0 +1,82 @@
+//! The coordinator's side of two-phase commit: the entry that decides a batch of
+//! [speculatively executed](kontiki_commands::Speculation) requests.
+
+use bytes::Bytes;
+use kontiki_commands::command::txn::locks::LockSet;
+use kontiki_commands::command::txn::protocol::{Commit, Reads, Txn};
+use kontiki_commands::{Run, ScriptEffects};
+use kontiki_types::Index;
+use kontiki_types::injection::{InjectedBug, injected};
+use kontiki_values::Store;
+
+use super::Machine;
+use crate::ownership::first_closed;
+use crate::{MachineError, Outcome, expiry};
+
+impl<S: Store> Machine<S> {
+    /// Commits a batch if the coordinator's read set is valid. Each request gets an outcome, unless
+    /// staged chunks are missing.
+    pub(super) fn apply_commit(
+        &mut self,
+        index: Index,
+        Commit { record, keyspace, effects, .. }: Commit,
+        outcomes: &mut Vec<Outcome>,
+    ) -> Result<(), MachineError> {
+        let txn = record.txn;
+        let payload = self.load_payload(txn.id, &effects)?;
+        let Some(mut effects) = payload.and_then(|bytes| ScriptEffects::decode(&bytes).ok()) else {
+            return Ok(());
+        };
+        if let Some(completed) = self.progress.completed_commands(index) {
+            self.resume_effects(index, effects, completed, outcomes)?;
+        } else {
+            let own_slot =
+                |machine: &Self, run: &Run| first_closed(machine.ownership.as_deref()?, [run.slot]);
+            let rejections = self.admit_runs(&effects.runs, own_slot)?;
+            let is_distributed = !record.participants.is_empty();
+            let is_valid = rejections.iter().all(Option::is_none)
+                && !(is_distributed && self.is_fenced(txn))
+                && self.may_commit(&mut effects, keyspace)?;
+            if is_valid && is_distributed && !injected(InjectedBug::DecisionUnkept) {
+                self.txns.changes += 1;
+                self.txns.counts.decided += 1;
+                self.prepared.commit(record, &mut self.overlay);
+            }
+            self.finish_runs(index, effects, rejections, is_valid, outcomes)?;
+        }
+        self.prepared.release(txn.id, &mut self.overlay);
+        self.batch().expire(expiry::PER_WRITE)
+    }
+
+    /// Returns whether a participant may have been told that the transaction is aborted.
+    fn is_fenced(&mut self, Txn { id, home, deadline }: Txn) -> bool {
+        let now = self.tables.log_time;
+        let session = self.tables.clients.get_or_create(id.client);
+        now > deadline || session.record(id.seq, home, now).is_some()
+    }
+
+    /// Returns whether the coordinator's keys are served, unlocked and unchanged.
+    fn may_commit(
+        &mut self,
+        effects: &mut ScriptEffects,
+        keyspace: Option<u64>,
+    ) -> Result<bool, MachineError> {
+        use std::mem::take;
+        let (keys, versions) = (take(&mut effects.keys), take(&mut effects.versions));
+        let reads = Reads { keys, versions, scripts: take(&mut effects.scripts), keyspace };
+        let writes = || effects.runs.iter().flat_map(|run| &run.commands);
+        let is_held = |key: &Bytes| {
+            self.prepared.holder(key).is_some() || self.first_locked([key].into_iter()).is_some()
+        };
+        let is_keyspace_held = keyspace.is_some()
+            && (self.prepared.conflicts(&LockSet::Group) || self.txns.conflicts(&LockSet::Group));
+        let is_locked = is_keyspace_held
+            || reads.keys.iter().any(|(key, _)| is_held(key))
+            || writes().any(|write| self.lock_conflict(write).is_some());
+        if is_locked || !self.serves_all(&reads, writes()) {
+            self.txns.counts.conflicts += u64::from(is_locked);
+            return Ok(false);
+        }
+        Ok(self.validate(&reads, effects.now)? || injected(InjectedBug::ScriptOverOldState))
+    }
+}

@@ -1,0 +1,217 @@
+//! A participant's side of two-phase commit, and the lock checks of other commands.
+//!
+//! See `docs/design/transactions.md` for the protocol.
+
+use bytes::Bytes;
+use kontiki_commands::Access as _;
+use kontiki_commands::command::txn::locks::LockSet;
+use kontiki_commands::command::txn::protocol::{Part, Payload, Reads, Step, Txn};
+use kontiki_commands::command::txn::steps::{TxnId, decode_field};
+use kontiki_commands::command::{Read, Write};
+use kontiki_types::injection::{InjectedBug, injected};
+use kontiki_types::{Index, LogTime, Slot};
+use kontiki_values::position::ScanPosition;
+use kontiki_values::{Reply, Store, layout};
+
+use super::Machine;
+use crate::MachineError;
+use crate::expiry::first_expiry;
+use crate::ownership::first_closed;
+use crate::prepared::Prepared;
+use crate::state::expiry_cursor::ExpiryCursor;
+
+impl<S: Store> Machine<S> {
+    /// Executes a step. Replies OK, or nil for a vote to abort.
+    pub(super) fn participate(&mut self, step: Step) -> Result<Reply, MachineError> {
+        match step {
+            Step::Stage { txn, number, chunk, .. } => {
+                self.txns.changes += 1;
+                self.prepared.stage(txn, number, chunk, &mut self.overlay);
+            }
+            Step::Prepare { txn, locks, part, .. } => {
+                if !self.prepare(txn, locks, part)? {
+                    self.txns.counts.conflicts += 1;
+                    return Ok(Reply::Nil);
+                }
+            }
+            Step::Resolve { id, is_committed } => self.resolve(id, is_committed)?,
+        }
+        Ok(Reply::Ok)
+    }
+
+    /// Validates a part and takes its locks. Returns whether the group can commit it.
+    fn prepare(&mut self, txn: Txn, locks: LockSet, part: Payload) -> Result<bool, MachineError> {
+        let is_locked = self.prepared.conflicts(&locks) || self.txns.conflicts(&locks);
+        if is_locked || self.txns.barrier_slot(txn.id).is_some() {
+            return Ok(false);
+        }
+        let Some(Part { now, reads, writes }) = self.load_part(txn.id, &part)? else {
+            return Ok(false);
+        };
+        let is_valid = self.serves_all(&reads, writes.iter().map(|(_, write)| write))
+            && (self.validate(&reads, now)? || injected(InjectedBug::PrepareUnvalidated));
+        if is_valid {
+            self.txns.changes += 1;
+            let (index, since) = (self.current_index, self.tables.log_time);
+            self.prepared.prepare(txn, Prepared { index, since, locks, part }, &mut self.overlay);
+        }
+        Ok(is_valid)
+    }
+
+    /// Applies or drops a transaction's prepared writes, and releases its locks.
+    fn resolve(&mut self, id: TxnId, is_committed: bool) -> Result<(), MachineError> {
+        if let Some(prepared) = self.prepared.get(id) {
+            let held_ms = self.tables.log_time.0.saturating_sub(prepared.since.0);
+            self.txns.counts.longest_ms = self.txns.counts.longest_ms.max(held_ms);
+            if (is_committed || injected(InjectedBug::AbortApplies))
+                && let Some(part) = self.load_part(id, &prepared.part)?
+            {
+                self.replay_part(&part)?;
+            }
+        }
+        self.txns.changes += u64::from(self.prepared.release(id, &mut self.overlay));
+        if self.prepared.has_skipped_expiry.take() {
+            (self.next_due, self.expiry_cursor) = (0, ExpiryCursor::default());
+        }
+        Ok(())
+    }
+
+    /// Executes a part's writes at its timestamp. Its locks have kept its keys as they were then.
+    fn replay_part(&mut self, part: &Part) -> Result<(), MachineError> {
+        let bytes_before = self.overlay.bytes_put();
+        for (client, write) in &part.writes {
+            self.watched_keys.writer = Some(*client);
+            let mut batch = self.batch();
+            if !injected(InjectedBug::ResolveAtLogTime) {
+                batch.now = part.now;
+            }
+            write.execute(&mut batch);
+            batch.error.take().map_or(Ok(()), Err)?;
+        }
+        self.watched_keys.writer = None;
+        self.effort =
+            self.effort.saturating_add(self.overlay.bytes_put().saturating_sub(bytes_before));
+        if part.writes.iter().any(|(_, write)| write.leaves_garbage()) {
+            self.garbage.rescan(&self.tables);
+        }
+        Ok(())
+    }
+
+    fn load_part(&self, id: TxnId, payload: &Payload) -> Result<Option<Part>, MachineError> {
+        Ok(self.load_payload(id, payload)?.and_then(|bytes| decode_field(&bytes).ok()))
+    }
+
+    /// Joins a payload with its staged chunks. Returns `None` if one is missing.
+    pub(super) fn load_payload(
+        &self,
+        id: TxnId,
+        Payload { staged, tail }: &Payload,
+    ) -> Result<Option<Bytes>, MachineError> {
+        if *staged == 0 {
+            return Ok(Some(tail.clone()));
+        }
+        let mut bytes = Vec::new();
+        for number in 0..*staged {
+            let row = self.merged().get(&layout::txn_chunk(id.client, id.seq, number))?;
+            let Some(chunk) = row else { return Ok(None) };
+            bytes.extend_from_slice(&chunk.into_bytes());
+        }
+        bytes.extend_from_slice(tail);
+        Ok(Some(bytes.into()))
+    }
+
+    /// Returns whether the group serves every key that is read or written. The keys of a migrated
+    /// slot are indistinguishable from absent keys.
+    pub(super) fn serves_all<'a>(
+        &self,
+        reads: &Reads,
+        writes: impl Iterator<Item = &'a Write>,
+    ) -> bool {
+        let Some(ownership) = self.ownership.as_deref() else { return true };
+        let mut slots: Vec<Slot> = reads.keys.iter().map(|(key, _)| Slot::of(key)).collect();
+        writes.for_each(|write| write.each_key(&mut |key| slots.push(Slot::of(key))));
+        first_closed(ownership, slots).is_none()
+    }
+
+    /// Returns whether a read set from the time `now` is still valid. It must hold at that time,
+    /// because the writes are executed then, and at log time, because other clients may have seen a
+    /// key expire since.
+    pub(super) fn validate(&mut self, reads: &Reads, now: LogTime) -> Result<bool, MachineError> {
+        let log_time = self.tables.log_time;
+        if reads.keyspace.is_some()
+            && now < log_time
+            && first_expiry(&self.merged(), self.tables.generation, now.0 + 1)? <= log_time.0
+        {
+            return Ok(false);
+        }
+        let batch = self.batch();
+        let is_unchanged = |(key, version): &(Bytes, Option<u64>)| {
+            let header = batch.header(ScanPosition::of(key), key);
+            [now, log_time].into_iter().all(|time| {
+                header.filter(|header| !header.is_expired(time)).map(|live| live.version)
+                    == *version
+            })
+        };
+        let is_valid = reads.keys.iter().all(is_unchanged)
+            && reads.versions.iter().all(|(key, version)| batch.version(key) == *version)
+            && reads.scripts.iter().all(|(sha1, cached)| batch.script(sha1).is_some() == *cached)
+            && (reads.keyspace.is_none_or(|version| batch.keyspace_version() == version)
+                || injected(InjectedBug::KeyspaceUnvalidated));
+        batch.error.take().map_or(Ok(is_valid), Err)
+    }
+
+    /// Returns the slot of a prepared transaction's lock that `write` must wait for, if any.
+    pub(super) fn prepared_conflict(&self, write: &Write) -> Option<Slot> {
+        if self.prepared.has_no_participations() {
+            return None;
+        }
+        if write.covers_keyspace() {
+            return self.prepared.conflicts(&LockSet::Group).then(|| write.home_slot());
+        }
+        let mut locked = None;
+        write.each_key(&mut |key| {
+            locked = locked.or_else(|| self.prepared.holder(key).map(|_| Slot::of(key)));
+        });
+        locked
+    }
+
+    /// Returns the slot of a lock that a read must wait for, if it was taken at or before `since`.
+    ///
+    /// A later transaction cannot have been acknowledged when the read arrived, so the read may
+    /// precede it. But then it must not find a key expired that the transaction has seen alive.
+    pub(super) fn read_conflict(&self, read: &Read, since: Index, clock: LogTime) -> Option<Slot> {
+        if self.prepared.has_no_participations() || injected(InjectedBug::HeldKeysRead) {
+            return None;
+        }
+        // A read of all keys could miss those of an acknowledged transaction.
+        if let Some(slot) = read.start_slot() {
+            let mut earlier = self.prepared.all().filter(|held| held.index <= since);
+            return earlier.any(|held| !held.locks.is_empty()).then_some(slot);
+        }
+        let (view, mut locked) = (self.view(clock), None);
+        read.each_key(&mut |key| {
+            let is_expired = || view.expiry(key).is_some_and(|at| at <= view.now());
+            if self.prepared.holder(key).is_some_and(|held| held.index <= since || is_expired()) {
+                locked.get_or_insert_with(|| Slot::of(key));
+            }
+        });
+        locked
+    }
+
+    /// Returns the writes that a step executes, or `None` if they are certain to take long.
+    pub(super) fn writes_of_step(&self, step: &Step) -> Option<Vec<Write>> {
+        let (id, payload) = match step {
+            Step::Prepare { part, .. } if part.staged > 0 => return None,
+            Step::Resolve { id, is_committed: true } if let Some(held) = self.prepared.get(*id) => {
+                (*id, &held.part)
+            }
+            _ => return Some(Vec::new()),
+        };
+        let is_small = payload.staged == 0 && payload.tail.len() < RESOLVED_INLINE_BYTES_MAX;
+        let part = is_small.then(|| self.load_part(id, payload).ok().flatten()).flatten()?;
+        Some(part.writes.into_iter().map(|(_, write)| write).collect())
+    }
+}
+
+/// The size of a part from which its writes are slow to apply because of their number.
+const RESOLVED_INLINE_BYTES_MAX: usize = 64 << 10;

@@ -1,0 +1,170 @@
+//! The replicated state of two-phase commit: prepare records with their locks, staged chunks, and
+//! commit records.
+//!
+//! # Invariants
+//!
+//! - The lock sets of two prepared transactions never overlap.
+//! - A commit record is kept until every participant has resolved its transaction.
+
+#[cfg(test)]
+mod model;
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use kontiki_commands::command::txn::locks::LockSet;
+use kontiki_commands::command::txn::protocol::{CommitRecord, InDoubt, Payload, Txn};
+use kontiki_commands::command::txn::steps::{TxnId, decode_field, encode_field};
+use kontiki_types::injection::{InjectedBug, injected};
+use kontiki_types::{Index, LogTime, Slot};
+use kontiki_values::codec::fields;
+use kontiki_values::layout;
+
+use crate::MachineError;
+use crate::state::overlay::{Overlay, Rows};
+
+/// What a group stores for a transaction until it is resolved.
+#[derive(Clone, Debug)]
+struct Participation {
+    txn: Txn,
+    /// The number of chunk rows.
+    chunks: u64,
+    prepared: Option<Prepared>,
+}
+
+fields!(Participation { txn, chunks, prepared });
+
+/// A vote to commit, which binds the participant until it learns the decision.
+#[derive(Clone, Debug)]
+pub(crate) struct Prepared {
+    /// The index and log time of the prepare entry.
+    pub(crate) index: Index,
+    pub(crate) since: LogTime,
+    pub(crate) locks: LockSet,
+    pub(crate) part: Payload,
+}
+
+fields!(Prepared { index, since, locks, part });
+
+/// A group's unfinished transactions. There are few, because each is a whole batch of requests.
+#[derive(Debug, Default)]
+pub(crate) struct PreparedTable {
+    participations: BTreeMap<TxnId, Participation>,
+    commit_records: BTreeMap<TxnId, CommitRecord>,
+    /// Whether expiry has passed over a locked key, and must revisit it after the next unlock.
+    pub(crate) has_skipped_expiry: Cell<bool>,
+}
+
+impl PreparedTable {
+    pub(crate) fn open(rows: &impl Rows) -> Result<Self, MachineError> {
+        let mut table = Self::default();
+        if injected(InjectedBug::HoldsForgottenAtStart) {
+            return Ok(table);
+        }
+        let (from, to) = layout::all_txn_prepared();
+        for (_, row) in rows.range(&from, &to, usize::MAX)? {
+            let participation: Participation = decode_field(&row.into_bytes())?;
+            table.participations.insert(participation.txn.id, participation);
+        }
+        let (from, to) = layout::all_txn_decisions();
+        for (_, row) in rows.range(&from, &to, usize::MAX)? {
+            let record: CommitRecord = decode_field(&row.into_bytes())?;
+            table.commit_records.insert(record.txn.id, record);
+        }
+        Ok(table)
+    }
+
+    /// Returns the prepared transactions.
+    pub(crate) fn all(&self) -> impl Iterator<Item = &Prepared> {
+        self.participations.values().filter_map(|participation| participation.prepared.as_ref())
+    }
+
+    pub(crate) fn get(&self, id: TxnId) -> Option<&Prepared> {
+        self.participations.get(&id)?.prepared.as_ref()
+    }
+
+    /// Returns whether no transaction is prepared or has staged chunks.
+    pub(crate) fn has_no_participations(&self) -> bool {
+        self.participations.is_empty()
+    }
+
+    /// Returns the transaction that has locked `key`, if any.
+    pub(crate) fn holder(&self, key: &[u8]) -> Option<&Prepared> {
+        self.all().find(|prepared| prepared.locks.contains(key))
+    }
+
+    /// Returns whether any of `locks` is held.
+    pub(crate) fn conflicts(&self, locks: &LockSet) -> bool {
+        self.all().any(|prepared| prepared.locks.overlaps(locks))
+    }
+
+    /// Returns whether a slot matching `predicate` has a lock or a commit record, and thus cannot
+    /// migrate.
+    pub(crate) fn pins(&self, predicate: impl Fn(Slot) -> bool) -> bool {
+        let is_locked = |prepared: &Prepared| match &prepared.locks {
+            LockSet::Keys(keys) => keys.iter().any(|key| predicate(Slot::of(key))),
+            LockSet::Group => true,
+        };
+        self.all().any(is_locked)
+            || self.commit_records.values().any(|record| predicate(record.txn.home))
+    }
+
+    pub(crate) fn is_committed(&self, id: TxnId) -> bool {
+        self.commit_records.contains_key(&id)
+    }
+
+    /// Stores a chunk of a transaction's payload. Chunks arrive in order, and others are ignored.
+    pub(crate) fn stage(&mut self, txn: Txn, number: u64, chunk: Bytes, overlay: &mut Overlay) {
+        let chunks = self.participations.get(&txn.id).map_or(0, |existing| existing.chunks);
+        if number == chunks && self.get(txn.id).is_none() {
+            overlay.put(layout::txn_chunk(txn.id.client, txn.id.seq, number), chunk);
+            self.put(Participation { txn, chunks: chunks + 1, prepared: None }, overlay);
+        }
+    }
+
+    pub(crate) fn prepare(&mut self, txn: Txn, prepared: Prepared, overlay: &mut Overlay) {
+        let chunks = self.participations.get(&txn.id).map_or(0, |existing| existing.chunks);
+        self.put(Participation { txn, chunks, prepared: Some(prepared) }, overlay);
+    }
+
+    fn put(&mut self, participation: Participation, overlay: &mut Overlay) {
+        let id = participation.txn.id;
+        overlay.put(layout::txn_prepared(id.client, id.seq), encode_field(&participation));
+        self.participations.insert(id, participation);
+    }
+
+    /// Releases a transaction's locks and deletes its chunks. Returns whether it had any.
+    pub(crate) fn release(&mut self, id: TxnId, overlay: &mut Overlay) -> bool {
+        let Some(participation) = self.participations.remove(&id) else { return false };
+        overlay.delete(layout::txn_prepared(id.client, id.seq));
+        for number in 0..participation.chunks {
+            overlay.delete(layout::txn_chunk(id.client, id.seq, number));
+        }
+        true
+    }
+
+    pub(crate) fn commit(&mut self, record: CommitRecord, overlay: &mut Overlay) {
+        let id = record.txn.id;
+        overlay.put(layout::txn_decision(id.client, id.seq), encode_field(&record));
+        self.commit_records.insert(id, record);
+    }
+
+    pub(crate) fn forget(&mut self, id: TxnId, overlay: &mut Overlay) {
+        if self.commit_records.remove(&id).is_some() {
+            overlay.delete(layout::txn_decision(id.client, id.seq));
+        }
+    }
+
+    pub(crate) fn in_doubt(&self) -> InDoubt {
+        let committed = self.commit_records.values().cloned().collect();
+        let mut in_doubt = InDoubt { committed, ..InDoubt::default() };
+        for Participation { txn, prepared, .. } in self.participations.values() {
+            match prepared {
+                Some(prepared) => in_doubt.prepared.push((*txn, prepared.since)),
+                None => in_doubt.staged.push(*txn),
+            }
+        }
+        in_doubt
+    }
+}

@@ -1,0 +1,110 @@
+//! A coordinator's access to the groups of the store, from a thread that executes its batch.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use kontiki_kv::command::Read;
+use kontiki_kv::{Access, Base, Fetch, Fetched, Groups, Reply, decode_field};
+use kontiki_replica::host::Topology;
+use kontiki_replica::{Answer, Ask, Caller, CrossSlot, RoutingTable, Target};
+use kontiki_types::{GroupId, Index, LogTime, Slot};
+use tokio::sync::oneshot;
+
+use crate::input::Input;
+use crate::pipeline::apply::StateAccess;
+use crate::shared::Shared;
+
+/// The groups as of one execution.
+pub(super) struct NodeGroups {
+    pub(super) own: GroupId,
+    pub(super) now: LogTime,
+    pub(super) routing: Arc<RoutingTable>,
+    pub(super) states: Arc<dyn StateAccess>,
+    pub(super) node: Arc<Shared>,
+    /// Whether the thread may block, because it executes only this batch.
+    pub(super) may_wait: bool,
+    /// Whether a read has failed only because the thread may not block.
+    pub(super) would_block: AtomicBool,
+}
+
+impl NodeGroups {
+    /// Calls `look` with the state of a local replica, and returns whether there is one.
+    fn look(&self, group: GroupId, look: &mut dyn FnMut(&dyn Access, Index)) -> bool {
+        let is_available = self.states.read_state(group, self.now, self.may_wait, look);
+        self.would_block.fetch_or(!is_available && !self.may_wait, Ordering::Relaxed);
+        is_available
+    }
+
+    /// Asks another node, and blocks until it answers or the request times out.
+    fn fetch_remotely(&self, group: GroupId, fetch: &Fetch) -> Option<Fetched> {
+        if !self.may_wait {
+            self.would_block.store(true, Ordering::Relaxed);
+            return None;
+        }
+        let (sender, receiver) = oneshot::channel();
+        let caller = Caller { connection: 0, ticket: self.node.registry.register_call(sender) };
+        let ask = Ask::Read(Read::Fetch { now: self.now, fetch: Box::new(fetch.clone()) });
+        self.node.events.send(Input::Ask { to: Target::Group(group), caller, ask });
+        match receiver.blocking_recv().ok()? {
+            Answer::Reply(Reply::Bulk(bytes)) => decode_field(&bytes).ok(),
+            _ => None,
+        }
+    }
+}
+
+impl Groups for NodeGroups {
+    fn own(&self) -> GroupId {
+        self.own
+    }
+
+    fn may_span(&self) -> bool {
+        self.routing.is_sharded() && self.node.settings.cross_slot == CrossSlot::Allow
+    }
+
+    fn owner(&self, slot: Slot) -> Option<GroupId> {
+        self.routing.owner(slot)
+    }
+
+    fn all(&self) -> Vec<GroupId> {
+        self.routing.owners()
+    }
+
+    /// A learner's state may be empty or far behind, so only voters are read locally.
+    fn is_remote(&self, group: GroupId) -> bool {
+        let placement = self.routing.groups.get(&group);
+        group != self.own
+            && placement.is_none_or(|known| !known.nodes.contains(&self.node.node_id()))
+    }
+
+    fn fetch(&self, group: GroupId, fetch: &Fetch) -> Option<Fetched> {
+        let mut fetched = None;
+        let is_local = !self.is_remote(group)
+            && self.look(group, &mut |state, _| fetched = Some(fetch.execute(state)));
+        if is_local || group == self.own { fetched } else { self.fetch_remotely(group, fetch) }
+    }
+}
+
+/// The coordinator's state, as the base of an execution.
+pub(super) struct GroupState {
+    pub(super) groups: Arc<NodeGroups>,
+    pub(super) is_full: bool,
+    pub(super) is_quick: bool,
+}
+
+impl Base for GroupState {
+    fn look(&self, look: &mut dyn FnMut(&dyn Access, Index)) -> bool {
+        self.groups.look(self.groups.own, look)
+    }
+
+    fn is_full(&self) -> bool {
+        self.is_full
+    }
+
+    fn is_quick(&self) -> bool {
+        self.is_quick
+    }
+
+    fn groups(&self) -> Option<Arc<dyn Groups>> {
+        Some(self.groups.clone())
+    }
+}

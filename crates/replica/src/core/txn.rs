@@ -1,0 +1,103 @@
+//! The transport between coordinators and their participants.
+
+use kontiki_kv::Execution;
+use kontiki_session::types::{PendingRead, Target};
+use kontiki_types::{GroupId, NodeId, Term};
+
+use super::Core;
+use super::internal::InternalCaller;
+use crate::effect::ScriptTrace;
+use crate::group::Speculation;
+use crate::peer::ForwardedAnswer;
+use crate::routed_request::Routed;
+use crate::txn::messages::{LockMessage, LockMessageKind, StepResult, StepTicket, TxnOutput};
+
+impl Core {
+    /// Completes an [`Effect::Rehearse`](crate::Effect::Rehearse) with the result of
+    /// [`kontiki_kv::execute_batch`]. If the batch takes effect, `trace` is emitted as
+    /// [`Effect::Traced`](crate::Effect::Traced).
+    pub fn batch_executed(
+        &mut self,
+        group: GroupId,
+        (term, batch): (Term, u64),
+        execution: Execution,
+        trace: ScriptTrace,
+    ) {
+        self.with_group(group, |group, node| {
+            group.on_execution((term, batch), execution, trace, node)
+        });
+    }
+
+    /// Completes an [`Effect::Rehearse`](crate::Effect::Rehearse) in a single-group store.
+    pub fn speculation_finished(&mut self, group: GroupId, speculation: Speculation) {
+        let id = (speculation.term, speculation.batch);
+        self.batch_executed(group, id, speculation.into_execution(), ScriptTrace::default());
+    }
+
+    /// Sets the size of the chunks in which a large transaction is logged. Default 1 MiB. Must not be
+    /// called while transactions are in progress.
+    pub fn set_chunk_bytes(&mut self, bytes: usize) {
+        self.chunk_bytes = bytes.max(1);
+    }
+
+    /// Holds reads that have found a key locked, until a transaction of the group is resolved.
+    pub fn wait_for_unlock(&mut self, group: GroupId, reads: Vec<PendingRead>) {
+        if self.replicas.get(group).is_none() {
+            return reads.into_iter().for_each(|question| self.route(question.into()));
+        }
+        self.with_group(group, |group, _| group.hold_locked_reads(reads));
+    }
+
+    pub(super) fn on_txn_output(&mut self, output: TxnOutput) {
+        match output {
+            TxnOutput::Request { from, ticket, ask, timeout } => {
+                let caller = self.internal.register(InternalCaller::Coordinator(from, ticket));
+                let (to, deadline) = (Target::Group(ticket.to), self.now + timeout);
+                self.route(Routed { caller, to, request: ask, deadline, attempts: 0 });
+            }
+            TxnOutput::ToLeader(message) => {
+                let local = self.leader(message.group).map(|leader| leader.node);
+                let gossiped = || self.gossip.remote_leader(message.group).map(|(node, _)| node);
+                if let Some(leader) = local.or_else(gossiped) {
+                    self.send_lock_message(leader, message);
+                }
+            }
+            TxnOutput::ToNode(node, message) => self.send_lock_message(node, message),
+            TxnOutput::Queued(caller) => {
+                if let Some(&InternalCaller::Peer(node, asker)) = self.internal.get(caller.ticket) {
+                    self.frames.to(node).answer(asker, &ForwardedAnswer::Queued);
+                }
+            }
+        }
+    }
+
+    fn send_lock_message(&mut self, to: NodeId, message: LockMessage) {
+        match to == self.nodes.id() {
+            true => self.on_lock_message(to, message),
+            false => self.frames.to(to).lock(&message),
+        }
+    }
+
+    pub(super) fn on_lock_message(&mut self, from: NodeId, message: LockMessage) {
+        match message.kind {
+            LockMessageKind::Acquire(_) | LockMessageKind::Release => self
+                .with_group(message.group, |group, node| {
+                    group.on_lock_request(from, message, node)
+                }),
+            LockMessageKind::Waiting | LockMessageKind::Granted(_) => self
+                .with_group(message.coordinator, |group, node| group.on_lock_reply(message, node)),
+        };
+    }
+
+    pub(super) fn on_step_result(
+        &mut self,
+        group: GroupId,
+        ticket: StepTicket,
+        result: StepResult,
+    ) {
+        if matches!(result, StepResult::Returned) {
+            self.request_configuration();
+        }
+        self.with_group(group, |group, node| group.on_step_result(ticket, result, node));
+    }
+}

@@ -1,0 +1,215 @@
+//! The leader's admission of writes: to the log, to the lock queue, or to the coordinator.
+
+use bytes::Bytes;
+use kontiki_kv::command::Write;
+use kontiki_kv::{Body, Footprint, LockSet, Proposal, Step, TxnStep, WriteRequest};
+use kontiki_raft::Reason;
+use kontiki_types::{ClusterVersion, LogTime, NodeId, Slot};
+
+use super::{Group, Node};
+use crate::ownership::is_freeze;
+use crate::peer::Refusal;
+use crate::txn::locks::{QueuedWrite, Requester};
+use crate::txn::messages::{LockMessage, LockMessageKind, TxnOutput};
+use crate::txn::queue::Request;
+
+/// The leader's decision about a write.
+pub(super) enum Admission {
+    /// Propose this entry now, with this timestamp if it needs a particular one.
+    Propose(Bytes, Option<LogTime>),
+    /// The leader has queued the write, and will propose it.
+    Queued,
+    /// Like `Queued`, for a write that it had queued before.
+    StillQueued,
+    /// The write must be sent again later.
+    Later,
+}
+
+impl Group {
+    /// Decides what to do with a write.
+    pub(super) fn admit(&mut self, queued: QueuedWrite, node: &mut Node<'_>) -> Admission {
+        let is_script = Proposal::needs_speculation(&queued.proposal);
+        let is_plain = !is_script && node.configuration.is_none() && !self.has_transactions();
+        if is_plain || !self.is_leader() {
+            return Admission::Propose(queued.proposal, None);
+        }
+        if self.coordinator.queue.contains(queued.id) || self.locks.is_queued(queued.id) {
+            return Admission::StillQueued;
+        }
+        let Some((request, write)) = decode(&queued.proposal) else {
+            return Admission::Propose(queued.proposal, None);
+        };
+        if let Write::Txn { step } = write {
+            return self.admit_step(*step, request, queued.proposal, node);
+        }
+        let predecessor = request.after.map(|after| (request.client, after));
+        let is_coordinated = is_script
+            || predecessor.is_some_and(|id| self.coordinator.queue.contains(id))
+            || self.spans_groups(&write, request.slot, node);
+        let locks = (!is_coordinated && !self.locks.is_idle()).then(|| lock_set(&write));
+        let is_blocked = locks.as_ref().is_some_and(|locks| self.locks.is_held(locks))
+            || predecessor.is_some_and(|id| self.locks.is_queued(id));
+        if !is_coordinated && !is_blocked {
+            return Admission::Propose(queued.proposal, None);
+        }
+        // Gateways send a sharded store commands on all keys just before its version is raised.
+        let is_early = self.cluster_version < ClusterVersion::THIRD
+            && node.configuration.is_some()
+            && is_script
+            && write.covers_keyspace();
+        let waiting = self.coordinator.queue.len() + self.locks.queued_writes();
+        if is_early || waiting >= self.config.waiting_max {
+            return Admission::Later;
+        }
+        if is_coordinated {
+            let footprint = self.declared_footprint(&write, node);
+            self.coordinator.push(Request::new(queued, request.after, footprint, node.now));
+        } else {
+            self.locks.queue_write(queued, request.after, locks.unwrap_or_default());
+        }
+        Admission::Queued
+    }
+
+    /// Admits a step of another group's transaction. Steps never wait.
+    fn admit_step(
+        &mut self,
+        step: Step,
+        request: WriteRequest,
+        proposal: Bytes,
+        node: &Node<'_>,
+    ) -> Admission {
+        match step {
+            Step::Prepare { txn, stamp, locks, .. } if self.locks.may_log(txn.id, &locks, true) => {
+                self.locks.logged(txn.id, locks, node.now);
+                return Admission::Propose(proposal, Some(stamp));
+            }
+            Step::Prepare { txn, .. } => {
+                // Vote to abort: log an empty write under the request's id, whose reply is not OK.
+                self.locks.release(txn.id);
+                let mut command = Vec::new();
+                Write::Exec { watched: Vec::new(), commands: Vec::new() }.encode(&mut command);
+                let request = WriteRequest { command: command.into(), ..request };
+                return Admission::Propose(Proposal::write(LogTime(0), request).to_bytes(), None);
+            }
+            // The waiters are woken at the next flush, after this entry.
+            Step::Resolve { id, .. } => self.locks.release(id),
+            Step::Stage { .. } => {}
+        }
+        Admission::Propose(proposal, None)
+    }
+
+    /// Returns whether the group can execute transactions with others.
+    fn may_span(&self, node: &Node<'_>) -> bool {
+        node.configuration.is_some() && self.cluster_version >= ClusterVersion::THIRD
+    }
+
+    /// Returns whether a write has keys in other groups. If its own slot `home` has moved too, the
+    /// log returns it to the gateway.
+    fn spans_groups(&self, write: &Write, home: Slot, node: &Node<'_>) -> bool {
+        let Some(configuration) = node.configuration.filter(|_| self.may_span(node)) else {
+            return false;
+        };
+        let mut spans = false;
+        write.each_key(&mut |key| {
+            let slot = Slot::of(key);
+            spans |= slot != home && configuration.owner(slot) != Some(self.id);
+        });
+        spans && configuration.owner(home) == Some(self.id) && !matches!(write, Write::Joint { .. })
+    }
+
+    /// Returns the keys that a write declares, by group.
+    fn declared_footprint(&self, write: &Write, node: &Node<'_>) -> Footprint {
+        let configuration = node.configuration.filter(|_| self.may_span(node));
+        let mut footprint = Footprint::default();
+        footprint.in_group(self.id);
+        if write.covers_keyspace() {
+            let owners = configuration.into_iter().flat_map(|known| known.runs());
+            for group in owners.filter_map(|(.., owner)| owner).chain([self.id]) {
+                *footprint.in_group(group) = LockSet::Group;
+            }
+        }
+        write.each_key(&mut |key| {
+            let owner = configuration.and_then(|known| known.owner(Slot::of(key)));
+            footprint.in_group(owner.unwrap_or(self.id)).insert(key);
+        });
+        footprint
+    }
+
+    /// Handles a coordinator's request for locks in this group.
+    pub(crate) fn on_lock_request(
+        &mut self,
+        from: NodeId,
+        message: LockMessage,
+        node: &mut Node<'_>,
+    ) {
+        let LockMessage { coordinator, id, kind, .. } = message;
+        match kind {
+            _ if !self.is_leader() => {}
+            LockMessageKind::Acquire(locks) => {
+                let requester = Requester { node: from, coordinator };
+                let grant = self.locks.acquire(id, requester, locks, node.now);
+                let kind = grant.map_or(LockMessageKind::Waiting, LockMessageKind::Granted);
+                let reply = LockMessage { coordinator, group: self.id, id, kind };
+                node.txn_outputs.push_back(TxnOutput::ToNode(from, reply));
+            }
+            _ => self.locks.release(id),
+        }
+    }
+
+    /// Proposes the writes whose locks are free, and grants locks.
+    pub(super) fn wake_waiters(&mut self, node: &mut Node<'_>) {
+        if self.locks.is_idle() {
+            return;
+        }
+        for write in self.locks.wake(self.raft.last().index) {
+            self.coordinator.reschedule();
+            match self.propose(&write.proposal, node) {
+                Ok(id) => {
+                    write.from.into_iter().for_each(|to| self.raft.commit_is_awaited(to, id.index))
+                }
+                Err(Reason::StorageFull) => self.refuse(&write, Refusal::StorageFull, node),
+                Err(_) => self.refuse(&write, Refusal::Overloaded, node),
+            }
+        }
+        let time = self.next_timestamp(node.now, node.wall, node.id, node.clocks);
+        let indexes = (self.applied.index, self.raft.last().index);
+        for (id, Requester { node: to, coordinator }) in self.locks.take_grants(indexes, time) {
+            let kind = LockMessageKind::Granted(time);
+            let grant = LockMessage { coordinator, group: self.id, id, kind };
+            node.txn_outputs.push_back(TxnOutput::ToNode(to, grant));
+        }
+    }
+
+    /// Tells a write's gateway why the write is not in the log.
+    pub(super) fn refuse(&mut self, write: &QueuedWrite, reason: Refusal, node: &mut Node<'_>) {
+        match write.from {
+            Some(from) => node.frames.to(from).refused(self.id, write.id.0, write.id.1, reason),
+            None => self.on_refusal(node.id, write.id, reason, node),
+        }
+    }
+
+    /// Returns whether the leader has any locks, batches or queued writes.
+    pub(super) fn has_transactions(&self) -> bool {
+        !self.locks.is_idle() || !self.coordinator.is_idle()
+    }
+}
+
+/// Decodes a proposal that is a write.
+pub(super) fn decode(proposal: &Bytes) -> Option<(WriteRequest, Write)> {
+    let Body::Write(request) = Proposal::decode(proposal).ok()?.body else { return None };
+    let write = Write::decode(&request.command).ok()?;
+    Some((request, write))
+}
+
+/// Returns the locks that must be free before a write of this group is proposed.
+fn lock_set(write: &Write) -> LockSet {
+    let mut locks = LockSet::default();
+    match write {
+        // A freeze fails while its slots have locks, so it would starve without a place in the queue.
+        Write::Steward { call } if is_freeze(call) => locks = LockSet::Group,
+        Write::Joint { step } if matches!(**step, TxnStep::Release { .. }) => {}
+        _ if write.covers_keyspace() => locks = LockSet::Group,
+        _ => write.each_key(&mut |key| locks.insert(key)),
+    }
+    locks
+}

@@ -1,0 +1,289 @@
+//! The commit of an executed batch: staging, preparing, and the entry that decides.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kontiki_kv::{
+    Body, Commit, CommitRecord, LockSet, Payload, Plan, PlannedPart, Proposal, Reply, Step, Txn,
+};
+use kontiki_raft::Reason;
+use kontiki_session::types::Failure;
+use kontiki_types::injection::{InjectedBug, injected};
+use kontiki_types::{ClientId, GroupId, Index, Seq, Slot};
+
+use super::{Batch, PESSIMISTIC_FOR, Phase, Planned, Setback};
+use crate::effect::Effect;
+use crate::group::{Group, Node};
+use crate::peer::Refusal;
+use crate::txn::messages::{LockMessageKind, Purpose, StepResult};
+use crate::txn::queue::Lane;
+
+impl Planned {
+    fn part(&self, group: GroupId) -> &PlannedPart {
+        self.plan.participants.get(&group).unwrap_or(&self.plan.own)
+    }
+
+    /// Returns a group's payload, given the chunks staged so far.
+    fn payload(&self, group: GroupId, chunk_bytes: usize) -> Payload {
+        let staged = self.staged.get(&group).copied().unwrap_or(0);
+        Payload { staged, tail: self.part(group).payload.slice(staged as usize * chunk_bytes..) }
+    }
+}
+
+impl Group {
+    /// Starts to commit an executed batch.
+    pub(super) fn begin_commit(
+        &mut self,
+        mut batch: Batch,
+        plan: Plan,
+        side_effects: Vec<Effect>,
+        node: &mut Node<'_>,
+    ) {
+        // If the store was already full when the execution began, it rejected individual commands.
+        if plan.needs_memory && batch.was_full {
+            return self.refuse_batch(batch, Refusal::OutOfMemory, node);
+        }
+        if batch.lane != Lane::Slow && !plan.participants.is_empty() {
+            batch.lane = Lane::Distributed;
+        }
+        let txn = Txn { id: batch.id, home: plan.own.slot, deadline: self.retry_deadline(node) };
+        let groups: Vec<GroupId> = plan.participants.keys().copied().chain([self.id]).collect();
+        let (staged, involved) = (BTreeMap::new(), BTreeSet::new());
+        batch.planned = Some(Planned { txn, plan, staged, involved, side_effects });
+        batch.phase = Phase::Staging;
+        groups.into_iter().for_each(|group| self.stage_next(&mut batch, group, node));
+        self.advance(batch, node);
+    }
+
+    /// Sends a group the next chunk of its payload, unless the rest fits into one entry.
+    fn stage_next(&mut self, batch: &mut Batch, group: GroupId, node: &mut Node<'_>) {
+        let Some(planned) = batch.planned.as_mut().filter(|planned| !planned.plan.is_legacy) else {
+            return;
+        };
+        let Payload { staged: number, tail } = planned.payload(group, node.chunk_bytes);
+        if tail.len() > node.chunk_bytes {
+            let &PlannedPart { slot, frees, .. } = planned.part(group);
+            let chunk = tail.slice(..node.chunk_bytes);
+            let step = Step::Stage { txn: planned.txn, number, chunk, frees };
+            planned.staged.insert(group, number + 1);
+            planned.involved.insert(group);
+            batch.awaited.insert(group);
+            self.send_write((group, slot), &step.into(), Purpose::Batch(batch.id.seq.0), node);
+        }
+    }
+
+    fn prepare(&mut self, batch: &mut Batch, node: &mut Node<'_>) {
+        batch.phase = Phase::Preparing;
+        let Some(planned) = &mut batch.planned else { return };
+        let Planned { txn, plan: Plan { stamp, .. }, .. } = *planned;
+        planned.involved.extend(planned.plan.participants.keys());
+        for (&group, PlannedPart { locks, slot, frees, .. }) in &planned.plan.participants {
+            let (locks, part) = (locks.clone(), planned.payload(group, node.chunk_bytes));
+            let step = Step::Prepare { txn, stamp, locks, frees: *frees, part };
+            batch.awaited.insert(group);
+            batch.leased.remove(&group);
+            self.send_write((group, *slot), &step.into(), Purpose::Batch(txn.id.seq.0), node);
+        }
+    }
+
+    /// Handles a group's answer to the current phase of a batch.
+    pub(super) fn on_batch_result(
+        &mut self,
+        number: u64,
+        from: GroupId,
+        result: StepResult,
+        node: &mut Node<'_>,
+    ) {
+        let Some(mut batch) = self.coordinator.batches.remove(&number) else { return };
+        batch.awaited.remove(&from);
+        let setback = match result {
+            StepResult::Reply(_) if batch.phase == Phase::Syncing => None,
+            StepResult::Reply(Reply::Ok) => None,
+            StepResult::Reply(_) | StepResult::Returned => Some(Setback::Conflict),
+            StepResult::Failed(Failure::NumberReused) => Some(Setback::Conflict),
+            StepResult::Failed(failure @ (Failure::StorageFull | Failure::TooLarge)) => {
+                Some(Setback::Refused(failure))
+            }
+            StepResult::Failed(_) => {
+                self.coordinator.queue.suspect(from);
+                Some(Setback::Unavailable)
+            }
+        };
+        let is_outvoted = injected(InjectedBug::CommitOnFirstVote) && !batch.awaited.is_empty();
+        batch.setback = batch.setback.or(setback.filter(|_| !is_outvoted));
+        if batch.phase == Phase::Staging && batch.setback.is_none() {
+            self.stage_next(&mut batch, from, node);
+        }
+        self.advance(batch, node);
+    }
+
+    /// Moves a batch to its next phase once all groups have answered. Aborting earlier could
+    /// overtake a prepare, whose locks would then stay until they are recovered.
+    fn advance(&mut self, mut batch: Batch, node: &mut Node<'_>) {
+        if !batch.awaited.is_empty() {
+            return self.keep(batch);
+        }
+        match (batch.setback, batch.phase) {
+            (Some(setback), _) => self.abort(batch, setback, node),
+            (None, Phase::Syncing) => self.execute(batch, node),
+            (None, Phase::Staging) => {
+                self.prepare(&mut batch, node);
+                self.advance(batch, node);
+            }
+            (None, _) => self.propose_commit(batch, node),
+        }
+    }
+
+    fn propose_commit(&mut self, mut batch: Batch, node: &mut Node<'_>) {
+        let Some(planned) = &mut batch.planned else { return };
+        let Plan { own, keyspace, participants, .. } = &planned.plan;
+        let is_distributed = !participants.is_empty();
+        if !self.locks.may_log(batch.id, &own.locks, is_distributed) {
+            return self.abort(batch, Setback::Conflict, node);
+        }
+        let proposed = if planned.plan.is_legacy {
+            self.propose(&own.payload, node)
+        } else {
+            let effects = planned.payload(self.id, node.chunk_bytes);
+            let record = self.commit_record(planned, node);
+            let commit = Commit { record, keyspace: *keyspace, frees: own.frees, effects };
+            // A batch without keys must not advance a clock that a group-wide lock has stopped.
+            let frozen =
+                self.locks.frozen_time().filter(|_| own.locks.is_empty() && !is_distributed);
+            let stamp = frozen.unwrap_or(planned.plan.stamp);
+            let proposal = Proposal { stamp, body: Body::Commit(Box::new(commit)) }.to_bytes();
+            self.propose_at(&proposal, Some(stamp), node)
+        };
+        let entry = match proposed {
+            Ok(entry) => entry,
+            Err(Reason::StorageFull) => {
+                return self.refuse_batch(batch, Refusal::StorageFull, node);
+            }
+            Err(Reason::TooLarge) => {
+                return self.abort(batch, Setback::Refused(Failure::TooLarge), node);
+            }
+            // The log will have room, or another leader will take over.
+            Err(_) => return self.abort(batch, Setback::Unavailable, node),
+        };
+        for from in batch.requests.iter().filter_map(|request| request.write.from) {
+            self.raft.commit_is_awaited(from, entry.index);
+        }
+        self.outbox.proposed(entry, std::mem::take(&mut planned.side_effects));
+        // Later entries follow the commit, so the own keys are free at once.
+        batch.leased.remove(&self.id);
+        match is_distributed {
+            true => self.locks.logged(batch.id, LockSet::default(), node.now),
+            false => self.locks.release(batch.id),
+        }
+        for group in std::mem::take(&mut batch.leased) {
+            self.send_lock_message(batch.id, group, LockMessageKind::Release, node);
+        }
+        batch.phase = Phase::Committing { index: entry.index, took_effect: false };
+        self.keep(batch);
+    }
+
+    fn commit_record(&self, planned: &Planned, node: &Node<'_>) -> CommitRecord {
+        CommitRecord {
+            txn: planned.txn,
+            participants: planned.plan.participants.keys().copied().collect(),
+            epoch: node.configuration.map_or(0, |known| known.epoch().0),
+        }
+    }
+
+    /// Releases the side effects of commits that have taken effect, if this node proposed them.
+    pub(crate) fn scripts_took_effect(&mut self, entries: &[Index], node: &mut Node<'_>) {
+        node.effects.extend(entries.iter().flat_map(|index| self.outbox.take(*index)));
+        for batch in self.coordinator.batches.values_mut() {
+            if let Phase::Committing { index, took_effect } = &mut batch.phase {
+                *took_effect |= entries.contains(index);
+            }
+        }
+    }
+
+    /// Finishes the batches whose commit has been applied. The requests that are not `answered` have
+    /// had no effect, and are retried.
+    pub(in crate::group) fn finish_applied_batches(
+        &mut self,
+        answered: &BTreeSet<(ClientId, Seq)>,
+        node: &mut Node<'_>,
+    ) {
+        let applied = self.applied.index;
+        let is_applied = |batch: &Batch| match batch.phase {
+            Phase::Committing { index, .. } => index <= applied,
+            _ => false,
+        };
+        let batches = self.coordinator.batches.iter();
+        let finished: Vec<_> =
+            batches.filter(|(_, it)| is_applied(it)).map(|(id, _)| *id).collect();
+        for id in finished {
+            let Some(mut batch) = self.coordinator.batches.remove(&id) else { continue };
+            self.coordinator.reschedule();
+            let took_effect = matches!(batch.phase, Phase::Committing { took_effect: true, .. });
+            let queue = &mut self.coordinator.queue;
+            batch.requests.retain(|request| {
+                let is_done = took_effect || answered.contains(&request.write.id);
+                is_done.then(|| queue.finish(request.write.id)).is_none()
+            });
+            match batch.planned.as_ref().filter(|_| took_effect) {
+                Some(planned) if planned.plan.participants.is_empty() => {}
+                Some(planned) => {
+                    let record = self.commit_record(planned, node);
+                    batch.footprint.0.remove(&self.id);
+                    self.deliver(record, batch.footprint, node);
+                }
+                None => self.abort(batch, Setback::Conflict, node),
+            }
+        }
+    }
+
+    /// Aborts a batch that has not committed and never will, and retries its requests.
+    pub(super) fn abort(&mut self, mut batch: Batch, setback: Setback, node: &mut Node<'_>) {
+        self.release(&batch, node);
+        self.coordinator.reschedule();
+        let is_alone = batch.requests.len() == 1;
+        if setback == Setback::Conflict && batch.lane == Lane::Distributed {
+            self.coordinator.pessimistic_until = node.now + PESSIMISTIC_FOR;
+        }
+        for request in &mut batch.requests {
+            match setback {
+                Setback::Conflict => request.lose(node.now),
+                Setback::Unavailable => request.back_off(node.now),
+                // Find the request that is the cause.
+                Setback::Refused(_) => request.is_isolated = true,
+            }
+        }
+        match (setback, batch.requests.pop_if(|_| is_alone)) {
+            (Setback::Refused(Failure::StorageFull), Some(request)) => {
+                self.coordinator.queue.finish(request.write.id);
+                self.refuse(&request.write, Refusal::StorageFull, node);
+            }
+            (Setback::Refused(failure), Some(request)) => self.fail_request(request, failure, node),
+            (_, alone) => {
+                batch.requests.extend(alone);
+                self.coordinator.queue.requeue(batch.requests);
+            }
+        }
+    }
+
+    /// Aborts a batch that the own log does not accept, and returns its requests to their gateways.
+    fn refuse_batch(&mut self, batch: Batch, reason: Refusal, node: &mut Node<'_>) {
+        self.release(&batch, node);
+        self.coordinator.reschedule();
+        for request in batch.requests {
+            self.coordinator.queue.finish(request.write.id);
+            self.refuse(&request.write, reason, node);
+        }
+    }
+
+    /// Releases everything that an aborted batch holds in any group.
+    pub(super) fn release(&mut self, batch: &Batch, node: &mut Node<'_>) {
+        self.locks.release(batch.id);
+        let involved = batch.planned.as_ref().map(|planned| &planned.involved);
+        for &group in involved.into_iter().flatten() {
+            let step = Step::Resolve { id: batch.id, is_committed: false };
+            self.send_write((group, Slot::default()), &step.into(), Purpose::BestEffort, node);
+        }
+        for &group in &batch.leased {
+            self.send_lock_message(batch.id, group, LockMessageKind::Release, node);
+        }
+    }
+}

@@ -1,0 +1,219 @@
+//! The delivery of commit decisions, and the recovery of transactions that are in doubt.
+//!
+//! The coordinator's leader delivers a commit decision until every participant has acknowledged it,
+//! and then deletes the commit record. A participant whose locks are a second old asks the owner of
+//! the transaction's home slot. Unless that has a commit record, it logs an abort, which fences a
+//! late commit. Any new leader finds both kinds of work by scanning its group's state.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use kontiki_kv::command::{Read, Write};
+use kontiki_kv::{
+    CommitRecord, Footprint, InDoubt, Reply, Step, Txn, TxnId, TxnStep, decode_field,
+};
+use kontiki_types::injection::{InjectedBug, injected};
+use kontiki_types::{ClusterVersion, GroupId, Instant, Slot};
+
+use crate::group::{Group, Node};
+use crate::txn::messages::{Purpose, StepResult};
+
+/// The age at which a prepared transaction is in doubt. A normal one takes a few milliseconds.
+const DOUBT_AFTER: Duration = Duration::from_secs(1);
+
+/// The interval between scans while a group has unfinished transactions.
+const SCAN_INTERVAL: Duration = Duration::from_millis(250);
+
+/// A commit decision that participants have yet to acknowledge.
+#[derive(Debug)]
+struct Delivery {
+    record: CommitRecord,
+    /// The participants' keys, which stay locked meanwhile.
+    footprint: Footprint,
+    /// The groups that must still answer, each with whether a request is in flight. Once no
+    /// participant is left, the own group must delete the record.
+    pending: BTreeMap<GroupId, bool>,
+}
+
+/// The leader's deliveries, queries and scans.
+#[derive(Debug, Default)]
+pub(super) struct Decisions {
+    deliveries: BTreeMap<TxnId, Delivery>,
+    /// The transactions whose coordinator is being queried.
+    queried: BTreeSet<TxnId>,
+    scan_at: Option<Instant>,
+    /// The end of the period after an election in which the previous leader's commits are applied.
+    eager_until: Instant,
+}
+
+impl Decisions {
+    pub(super) fn is_idle(&self) -> bool {
+        self.deliveries.is_empty()
+    }
+
+    pub(super) fn footprints(&self) -> impl Iterator<Item = &Footprint> {
+        self.deliveries.values().map(|delivery| &delivery.footprint)
+    }
+
+    pub(super) fn scan_at(&self) -> Instant {
+        self.scan_at.unwrap_or(Instant::MAX)
+    }
+
+    fn schedule_scan(&mut self, now: Instant) {
+        let at = if now < self.eager_until { now } else { now + SCAN_INTERVAL };
+        self.scan_at = Some(self.scan_at().min(at));
+    }
+}
+
+impl Group {
+    /// Looks for the transactions that the previous leader has left unfinished.
+    pub(in crate::group) fn begin_recovery(&mut self, node: &Node<'_>) {
+        self.coordinator.decisions.eager_until = node.now + SCAN_INTERVAL;
+        self.schedule_recovery(node);
+    }
+
+    /// Schedules a scan for unfinished transactions, if this replica leads.
+    pub(crate) fn schedule_recovery(&mut self, node: &Node<'_>) {
+        if self.is_leader() && self.cluster_version >= ClusterVersion::THIRD {
+            self.coordinator.decisions.schedule_scan(node.now);
+        }
+    }
+
+    pub(in crate::group) fn scan_if_due(&mut self, node: &mut Node<'_>) {
+        if self.coordinator.decisions.scan_at.take_if(|at| *at <= node.now).is_some() {
+            self.send_read(self.id, Read::InDoubt {}, Purpose::Scan, node);
+        }
+    }
+
+    /// Starts to deliver a commit decision.
+    pub(super) fn deliver(
+        &mut self,
+        record: CommitRecord,
+        footprint: Footprint,
+        node: &mut Node<'_>,
+    ) {
+        let told = if injected(InjectedBug::DecisionHalfTold) { 1 } else { usize::MAX };
+        let pending = record.participants.iter().take(told).map(|group| (*group, false)).collect();
+        let deliveries = &mut self.coordinator.decisions.deliveries;
+        deliveries.entry(record.txn.id).or_insert(Delivery { record, footprint, pending });
+        self.retry_decisions(node);
+    }
+
+    /// Sends the steps of all deliveries that are not in flight.
+    pub(super) fn retry_decisions(&mut self, node: &mut Node<'_>) {
+        let mut steps = Vec::new();
+        for (&id, Delivery { record, pending, .. }) in &mut self.coordinator.decisions.deliveries {
+            // A group is removed only after its slots, and they do not move while they have locks.
+            let newer = node.configuration.filter(|known| known.epoch().0 >= record.epoch);
+            pending.retain(|group, _| newer.is_none_or(|known| known.group(*group).is_some()));
+            if pending.is_empty() {
+                pending.insert(self.id, false);
+            }
+            for (&group, is_in_flight) in pending.iter_mut().filter(|(_, in_flight)| !**in_flight) {
+                *is_in_flight = true;
+                steps.push((id, group, record.txn.home));
+            }
+        }
+        for (id, group, home) in steps {
+            if group == self.id {
+                let write = Write::Joint { step: Box::new(TxnStep::Forget { id, home }) };
+                self.send_write((group, home), &write, Purpose::Forget(id), node);
+            } else {
+                let step = Step::Resolve { id, is_committed: true };
+                self.send_write((group, Slot::default()), &step.into(), Purpose::Deliver(id), node);
+            }
+        }
+    }
+
+    pub(super) fn on_decision_result(
+        &mut self,
+        purpose: Purpose,
+        from: GroupId,
+        result: StepResult,
+        node: &mut Node<'_>,
+    ) {
+        let decisions = &mut self.coordinator.decisions;
+        match (purpose, result) {
+            (Purpose::Deliver(id), result) => {
+                let Some(delivery) = decisions.deliveries.get_mut(&id) else { return };
+                if matches!(result, StepResult::Reply(_)) {
+                    delivery.pending.remove(&from);
+                    delivery.footprint.0.remove(&from);
+                    if delivery.pending.is_empty() {
+                        delivery.footprint = Footprint::default();
+                        self.retry_decisions(node);
+                    }
+                    self.coordinator.reschedule();
+                } else {
+                    delivery.pending.insert(from, false);
+                    self.coordinator.queue.suspect(from);
+                }
+            }
+            (Purpose::Forget(id), _) => {
+                // If the record is still there, the next scan finds it.
+                decisions.deliveries.remove(&id);
+                decisions.schedule_scan(node.now);
+                self.locks.release(id);
+            }
+            (Purpose::Scan, StepResult::Reply(Reply::Bulk(bytes))) => {
+                self.recover(decode_field(&bytes).unwrap_or_default(), node);
+            }
+            (Purpose::Query(txn), result) => {
+                decisions.queried.remove(&txn.id);
+                if let StepResult::Reply(reply) = result {
+                    let is_committed =
+                        matches!(&reply, Reply::Array(parts) if parts[..] == [Reply::Integer(1)]);
+                    self.resolve_here(txn.id, is_committed, node);
+                }
+            }
+            _ => decisions.scan_at = Some(node.now + SCAN_INTERVAL),
+        }
+    }
+
+    /// Takes over the group's commit records, and queries the transactions that are in doubt.
+    fn recover(&mut self, in_doubt: InDoubt, node: &mut Node<'_>) {
+        if in_doubt != InDoubt::default() {
+            let decisions = &mut self.coordinator.decisions;
+            decisions.scan_at = Some(decisions.scan_at().min(node.now + SCAN_INTERVAL));
+        }
+        let InDoubt { prepared, staged, committed } = in_doubt;
+        let own_term = self.client(super::TXN_CONNECTION);
+        for record in committed {
+            // The batch of a commit that has only just been applied delivers it.
+            let id = record.txn.id;
+            if id.client != own_term || !self.coordinator.batches.contains_key(&id.seq.0) {
+                self.deliver(record, Footprint::default(), node);
+            }
+        }
+        let now = self.next_timestamp(node.now, node.wall, node.id, node.clocks);
+        for (txn, since) in prepared {
+            if Duration::from_millis(now.0.saturating_sub(since.0)) >= DOUBT_AFTER {
+                self.query_coordinator(txn, node);
+            }
+        }
+        // Without this group's vote, the transaction cannot have committed. The query still goes to
+        // the coordinator, since a prepare may be on its way.
+        for txn in staged.into_iter().filter(|txn| txn.deadline < now) {
+            self.query_coordinator(txn, node);
+        }
+    }
+
+    fn query_coordinator(&mut self, txn: Txn, node: &mut Node<'_>) {
+        if injected(InjectedBug::ReleasedByTimer) {
+            return self.resolve_here(txn.id, false, node);
+        }
+        let Txn { id, home, deadline } = txn;
+        let owner = node.configuration.map_or(Some(self.id), |known| known.owner(home));
+        if let Some(coordinator) = owner
+            && self.coordinator.decisions.queried.insert(id)
+        {
+            let write = Write::Joint { step: Box::new(TxnStep::Withdraw { id, home, deadline }) };
+            self.send_write((coordinator, home), &write, Purpose::Query(txn), node);
+        }
+    }
+
+    fn resolve_here(&mut self, id: TxnId, is_committed: bool, node: &mut Node<'_>) {
+        let step = Step::Resolve { id, is_committed };
+        self.send_write((self.id, Slot::default()), &step.into(), Purpose::BestEffort, node);
+    }
+}

@@ -1,0 +1,553 @@
+//! The coordinator: speculative execution of scripts and cross-group writes on the leader, and their
+//! two-phase commit (docs/design/transactions.md).
+//!
+//! Requests run in batches ([`crate::txn::queue`]). A batch passes through these phases, and skips
+//! those that it does not need:
+//!
+//! 1. *Locking*, one group after another, if a request has lost to other writes before.
+//! 2. *Syncing*: the local replicas of the participants catch up, which also shows that they have a
+//!    quorum.
+//! 3. *Executing* ([`kontiki_kv::execute_batch`]), on one of the driver's threads.
+//! 4. *Staging* the chunks of payloads that exceed an entry.
+//! 5. *Preparing* all participants in parallel.
+//! 6. *Committing* in the own log. [`decisions`] then delivers the decision.
+//!
+//! A batch that fails at any point releases its locks, and its requests return to the queue.
+
+mod commit;
+mod decisions;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+use kontiki_kv::command::{Read, Write};
+use kontiki_kv::{
+    Emitted, Entry, Execution, Footprint, LockSet, Plan, PlannedPart, Proposal, Reply,
+    SpeculationFailure, Txn, TxnId, WriteRequest,
+};
+use kontiki_session::types::{Ask, Failure, RETENTION_MILLIS, SessionWrite};
+use kontiki_types::{
+    ClientId, ClusterVersion, GroupId, Incarnation, Index, Instant, LogTime, Seq, Slot, Term,
+};
+
+use super::admission::decode;
+use super::{Group, Node};
+use crate::effect::{Effect, Pace, ScriptTrace};
+use crate::txn::messages::{
+    LockMessage, LockMessageKind, Purpose, StepResult, StepTicket, TxnOutput,
+};
+use crate::txn::queue::{Expiry, Lane, Request, RequestQueue, Schedule};
+use decisions::Decisions;
+
+/// The time limit of one execution of a script.
+pub(crate) const SCRIPT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The longest that a request waits at the leader. Its request id is valid for a little longer.
+pub(crate) const QUEUED_MAX: Duration = Duration::from_millis(RETENTION_MILLIS * 2 / 3);
+
+/// The time without an answer after which a participant is suspected to be unavailable.
+const STEP_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The interval at which lock requests are repeated and their leases renewed.
+const RENEW_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How long distributed batches lock their keys first after one has failed validation.
+const PESSIMISTIC_FOR: Duration = Duration::from_millis(100);
+
+/// The most distributed batches between syncing and their commit. More would make them smaller.
+const DISTRIBUTED_MAX: usize = 2;
+
+/// The most slow requests that run concurrently.
+const SLOW_MAX: usize = 4;
+
+/// The most batches in progress, including those that wait for locks.
+const BATCHES_MAX: usize = 32;
+
+/// The connection numbers in the client ids of transactions, and of their steps.
+const TXN_CONNECTION: u64 = u64::MAX - 2;
+const STEP_CONNECTION: u64 = u64::MAX - 3;
+
+/// The result of [`kontiki_kv::speculate`], which executes a batch for a single group.
+#[derive(Debug)]
+pub struct Speculation {
+    /// The batch id from the request.
+    pub batch: u64,
+    /// The term from the request.
+    pub term: Term,
+    /// The entry to timestamp and propose, or `None` if no write was executed.
+    pub entry: Option<Entry>,
+    /// The outcome of each write, with the messages that it published if it was executed.
+    pub fates: Vec<Result<Vec<Emitted>, SpeculationFailure>>,
+}
+
+impl Speculation {
+    pub(crate) fn into_execution(self) -> Execution {
+        let plan = self.entry.map(|Entry { proposal, needs_memory }| Plan {
+            stamp: LogTime(0),
+            own: PlannedPart { payload: proposal, ..PlannedPart::default() },
+            keyspace: None,
+            participants: BTreeMap::new(),
+            needs_memory,
+            is_legacy: true,
+        });
+        Execution { plan, fates: self.fates, footprints: Vec::new() }
+    }
+}
+
+/// One attempt to execute and commit some requests.
+#[derive(Debug)]
+struct Batch {
+    id: TxnId,
+    lane: Lane,
+    requests: Vec<Request>,
+    /// The keys that the requests are known to use.
+    footprint: Footprint,
+    /// The locks to take before executing. Empty for an optimistic attempt.
+    locks: Footprint,
+    /// The groups whose leaders have been asked for locks, and must hear renewals.
+    leased: BTreeSet<GroupId>,
+    renewed_at: Instant,
+    phase: Phase,
+    /// The groups whose answer the current phase waits for.
+    awaited: BTreeSet<GroupId>,
+    /// The first thing that has gone wrong in the current phase.
+    setback: Option<Setback>,
+    /// Whether the store was full when the execution began.
+    was_full: bool,
+    /// The plan, once the batch is executed.
+    planned: Option<Planned>,
+}
+
+#[derive(Debug)]
+struct Planned {
+    txn: Txn,
+    plan: Plan,
+    /// The number of chunks staged in each group.
+    staged: BTreeMap<GroupId, u64>,
+    /// The groups that may have stored something for the transaction.
+    involved: BTreeSet<GroupId>,
+    side_effects: Vec<Effect>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Phase {
+    /// Waiting for this group's grant. Its leader last answered at `heard_at`.
+    Locking {
+        group: GroupId,
+        heard_at: Instant,
+    },
+    Syncing,
+    Executing,
+    Staging,
+    Preparing,
+    /// The commit is in the log at `index`. `took_effect` is set when it is applied successfully.
+    Committing {
+        index: Index,
+        took_effect: bool,
+    },
+}
+
+/// The reason why a batch is aborted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Setback {
+    /// It has lost to another write.
+    Conflict,
+    /// A group has not answered, or a log has no room.
+    Unavailable,
+    /// A participant will not accept it.
+    Refused(Failure),
+}
+
+/// The leader's batches and their requests.
+#[derive(Debug, Default)]
+pub(super) struct Coordinator {
+    pub(super) queue: RequestQueue,
+    batches: BTreeMap<u64, Batch>,
+    last_batch: u64,
+    decisions: Decisions,
+    /// The sequence numbers of steps: the last one, and those that are unanswered.
+    last_step: u64,
+    unanswered: BTreeSet<u64>,
+    pessimistic_until: Instant,
+    /// Whether something has changed that may let a batch start.
+    may_start: bool,
+}
+
+impl Coordinator {
+    pub(super) fn is_idle(&self) -> bool {
+        self.queue.len() == 0 && self.decisions.is_idle()
+    }
+
+    pub(super) fn push(&mut self, request: Request) {
+        self.queue.push(request);
+        self.reschedule();
+    }
+
+    pub(super) fn reschedule(&mut self) {
+        self.may_start = true;
+    }
+
+    /// Returns when the next scan for unfinished transactions is due.
+    pub(super) fn scan_at(&self) -> Instant {
+        self.decisions.scan_at()
+    }
+
+    fn has_room(&self, lane: Lane) -> bool {
+        let count = |lane, is_counted: fn(Phase) -> bool| {
+            let batches = self.batches.values();
+            batches.filter(|batch| batch.lane == lane && is_counted(batch.phase)).count()
+        };
+        let is_running = |phase| !matches!(phase, Phase::Locking { .. });
+        self.batches.len() < BATCHES_MAX
+            && match lane {
+                // A script may use any key, so each batch must see the effects of the previous one.
+                Lane::Local => count(lane, is_running) == 0,
+                Lane::Blocked => true,
+                Lane::Distributed => {
+                    count(lane, |phase| matches!(phase, Phase::Syncing | Phase::Executing)) == 0
+                        && count(lane, is_running) < DISTRIBUTED_MAX
+                }
+                Lane::Slow => count(lane, |_| true) < SLOW_MAX,
+            }
+    }
+}
+
+// Starting batches.
+impl Group {
+    /// Starts the batches that are ready to run.
+    pub(super) fn begin_batches(&mut self, node: &mut Node<'_>) {
+        if !std::mem::take(&mut self.coordinator.may_start) || !self.is_leader() {
+            return;
+        }
+        while self.coordinator.queue.has_waiting() {
+            let mut queue = std::mem::take(&mut self.coordinator.queue);
+            let coordinator = &self.coordinator;
+            // Other writes do not wait for a slow request until it has lost to them.
+            let is_exclusive =
+                |batch: &&Batch| batch.lane != Lane::Slow || !batch.locks.0.is_empty();
+            let active = coordinator.batches.values().filter(is_exclusive);
+            let active = active.map(|batch| &batch.footprint);
+            let next = queue.next_batch(&Schedule {
+                own: self.id,
+                now: node.now,
+                active: active.chain(coordinator.decisions.footprints()).collect(),
+                has_room: &|lane| coordinator.has_room(lane),
+                is_held: &|locks| self.locks.is_held(locks),
+                is_queued: &|id| self.locks.is_queued(id),
+            });
+            self.coordinator.queue = queue;
+            let Some((lane, requests)) = next else { break };
+            let batch = self.new_batch(lane, requests, node);
+            self.lock_next(batch, None, node);
+        }
+        self.probe_suspects(node);
+    }
+
+    fn new_batch(&mut self, lane: Lane, requests: Vec<Request>, node: &Node<'_>) -> Batch {
+        let (mut footprint, mut locks) = (Footprint::default(), Footprint::default());
+        requests.iter().for_each(|request| footprint.extend(&request.footprint));
+        let is_pessimistic = lane == Lane::Blocked
+            || lane == Lane::Distributed && node.now < self.coordinator.pessimistic_until
+            || requests.iter().any(|request| request.conflicts > 0)
+            || footprint.0.values().any(|locks| *locks == LockSet::Group);
+        if is_pessimistic {
+            requests.iter().for_each(|request| locks.extend(&request.locks()));
+        }
+        self.coordinator.last_batch += 1;
+        Batch {
+            id: TxnId {
+                client: self.client(TXN_CONNECTION),
+                seq: Seq(self.coordinator.last_batch),
+            },
+            lane,
+            requests,
+            footprint,
+            locks,
+            leased: BTreeSet::new(),
+            renewed_at: node.now,
+            phase: Phase::Syncing,
+            awaited: BTreeSet::new(),
+            setback: None,
+            was_full: false,
+            planned: None,
+        }
+    }
+
+    /// Returns a client id that only this group's leader uses, and only in this term.
+    fn client(&self, connection: u64) -> ClientId {
+        ClientId { incarnation: Incarnation(self.term.0), boot: self.id.0, connection }
+    }
+
+    /// Requests the locks of the group after `granted`, or moves on once all are held.
+    fn lock_next(&mut self, mut batch: Batch, granted: Option<GroupId>, node: &mut Node<'_>) {
+        if let Some(&group) = batch.locks.0.keys().find(|group| Some(**group) > granted) {
+            batch.phase = Phase::Locking { group, heard_at: node.now };
+            batch.leased.insert(group);
+            self.request_locks(&batch, group, node);
+            return self.keep(batch);
+        }
+        batch.phase = Phase::Syncing;
+        batch.awaited = batch.footprint.others(self.id).collect();
+        if batch.awaited.is_empty() {
+            return self.execute(batch, node);
+        }
+        for &group in &batch.awaited {
+            self.ping(group, Purpose::Batch(batch.id.seq.0), node);
+        }
+        self.keep(batch);
+    }
+
+    fn request_locks(&self, batch: &Batch, group: GroupId, node: &mut Node<'_>) {
+        let locks = batch.locks.0.get(&group).cloned().unwrap_or_default();
+        self.send_lock_message(batch.id, group, LockMessageKind::Acquire(locks), node);
+    }
+
+    fn send_lock_message(
+        &self,
+        id: TxnId,
+        group: GroupId,
+        kind: LockMessageKind,
+        node: &mut Node<'_>,
+    ) {
+        let message = LockMessage { coordinator: self.id, group, id, kind };
+        node.txn_outputs.push_back(TxnOutput::ToLeader(message));
+    }
+
+    /// Handles a leader's reply to a request for locks.
+    pub(crate) fn on_lock_reply(&mut self, message: LockMessage, node: &mut Node<'_>) {
+        let LockMessage { group, id, kind, .. } = message;
+        let Some(batch) = self.coordinator.batches.get_mut(&id.seq.0) else { return };
+        if batch.id != id
+            || !matches!(batch.phase, Phase::Locking { group: next, .. } if next == group)
+        {
+            return;
+        }
+        batch.phase = Phase::Locking { group, heard_at: node.now };
+        if let LockMessageKind::Granted(time) = kind
+            && let Some(batch) = self.coordinator.batches.remove(&id.seq.0)
+        {
+            self.clock.advance(node.now, time);
+            self.lock_next(batch, Some(group), node);
+        }
+    }
+
+    fn execute(&mut self, mut batch: Batch, node: &mut Node<'_>) {
+        (batch.phase, batch.was_full) = (Phase::Executing, node.is_store_full);
+        let pace = match batch.lane {
+            Lane::Slow => Pace::Slow,
+            _ if batch.locks.0.is_empty() => Pace::Quick,
+            _ => Pace::Urgent,
+        };
+        node.effects.push(Effect::Rehearse {
+            group: self.id,
+            batch: batch.id.seq.0,
+            term: self.term,
+            log_time: self.next_timestamp(node.now, node.wall, node.id, node.clocks),
+            pace,
+            left: SCRIPT_TIMEOUT,
+            writes: batch.requests.iter().map(|request| request.write.proposal.clone()).collect(),
+        });
+        self.keep(batch);
+    }
+
+    fn keep(&mut self, batch: Batch) {
+        self.coordinator.batches.insert(batch.id.seq.0, batch);
+    }
+
+    /// Handles the result of an execution: requeues the requests that did not complete, and starts
+    /// to commit the others.
+    pub(crate) fn on_execution(
+        &mut self,
+        (term, number): (Term, u64),
+        Execution { plan, fates, footprints }: Execution,
+        trace: ScriptTrace,
+        node: &mut Node<'_>,
+    ) {
+        if term != self.term {
+            return;
+        }
+        let Some(mut batch) = self.coordinator.batches.remove(&number) else { return };
+        self.coordinator.reschedule();
+        let mut side_effects = Vec::new();
+        if !trace.is_empty() {
+            side_effects.push(Effect::Traced(Box::new(trace)));
+        }
+        for (request, footprint) in batch.requests.iter_mut().zip(&footprints) {
+            request.footprint.extend(footprint);
+            batch.footprint.extend(footprint);
+        }
+        let mut retried: Vec<Request> = Vec::new();
+        for (mut request, fate) in std::mem::take(&mut batch.requests).into_iter().zip(fates) {
+            match fate {
+                Ok(messages) => {
+                    side_effects.extend(messages.into_iter().map(|said| Effect::Said(said.into())));
+                    batch.requests.push(request);
+                    continue;
+                }
+                // It was not executed.
+                Err(_) if retried.iter().any(|earlier| request.follows(earlier.write.id)) => {}
+                Err(SpeculationFailure::NotAlone) => {}
+                Err(SpeculationFailure::Slow) => request.is_slow = true,
+                Err(SpeculationFailure::Stale) => request.lose(node.now),
+            }
+            retried.push(request);
+        }
+        self.coordinator.queue.requeue(retried);
+        match plan {
+            Some(plan) => self.begin_commit(batch, plan, side_effects, node),
+            None => self.abort(batch, Setback::Conflict, node),
+        }
+    }
+}
+
+// Requests to other groups, and timers.
+impl Group {
+    /// Sends a linearizable read without keys.
+    fn ping(&self, to: GroupId, purpose: Purpose, node: &mut Node<'_>) {
+        self.send_read(to, Read::Versions { keys: Vec::new() }, purpose, node);
+    }
+
+    fn send_read(&self, to: GroupId, read: Read, purpose: Purpose, node: &mut Node<'_>) {
+        let ticket = StepTicket { term: self.term, to, seq: None, purpose };
+        let (from, ask) = (self.id, Ask::Read(read));
+        node.txn_outputs.push_back(TxnOutput::Request { from, ticket, ask, timeout: STEP_TIMEOUT });
+    }
+
+    /// Submits a write to a group's log, with its completion record in `slot`.
+    fn send_write(
+        &mut self,
+        (to, slot): (GroupId, Slot),
+        write: &Write,
+        purpose: Purpose,
+        node: &mut Node<'_>,
+    ) {
+        let mut command = Vec::new();
+        write.encode(&mut command);
+        // A participant with a large write to log or to apply is slow, not unavailable.
+        let timeout = match command.len() < node.chunk_bytes / 4 {
+            true => STEP_TIMEOUT,
+            false => self.config.request_timeout,
+        };
+        let (client, coordinator) = (self.client(STEP_CONNECTION), &mut self.coordinator);
+        coordinator.last_step += 1;
+        coordinator.unanswered.insert(coordinator.last_step);
+        let seq = Seq(coordinator.last_step);
+        let low = coordinator.unanswered.first().map_or(seq, |low| Seq(*low));
+        let (deadline, command) = (self.retry_deadline(node), Bytes::from(command));
+        let request = WriteRequest { client, seq, low, deadline, after: None, slot, command };
+        let proposal = Proposal::write(LogTime(0), request).to_bytes();
+        let ticket = StepTicket { term: self.term, to, seq: Some(seq.0), purpose };
+        let (from, ask) = (self.id, Ask::Write(SessionWrite { client, seq, proposal }));
+        node.txn_outputs.push_back(TxnOutput::Request { from, ticket, ask, timeout });
+    }
+
+    fn retry_deadline(&mut self, node: &Node<'_>) -> LogTime {
+        let now = self.next_timestamp(node.now, node.wall, node.id, node.clocks);
+        LogTime(now.0.saturating_add(RETENTION_MILLIS))
+    }
+
+    /// Handles the result of one of the coordinator's requests.
+    pub(crate) fn on_step_result(
+        &mut self,
+        StepTicket { term, to, seq, purpose }: StepTicket,
+        result: StepResult,
+        node: &mut Node<'_>,
+    ) {
+        if term != self.term || !self.is_leader() {
+            return;
+        }
+        if let Some(seq) = seq {
+            self.coordinator.unanswered.remove(&seq);
+        }
+        match purpose {
+            Purpose::Batch(number) => self.on_batch_result(number, to, result, node),
+            Purpose::Probe => {
+                let is_available = matches!(result, StepResult::Reply(_));
+                self.coordinator.queue.probed(to, is_available);
+                self.coordinator.may_start |= is_available;
+            }
+            Purpose::BestEffort => {}
+            purpose => self.on_decision_result(purpose, to, result, node),
+        }
+    }
+
+    fn probe_suspects(&mut self, node: &mut Node<'_>) {
+        for group in self.coordinator.queue.begin_probes() {
+            if node.configuration.is_some_and(|known| known.group(group).is_none()) {
+                self.coordinator.queue.remove_group(group);
+            } else {
+                self.ping(group, Purpose::Probe, node);
+            }
+        }
+    }
+
+    /// Renews leases, and gives up on unavailable groups.
+    pub(super) fn tick_transactions(&mut self, node: &mut Node<'_>) {
+        if !self.has_transactions() {
+            return;
+        }
+        self.locks.expire(node.now);
+        for (_, mut batch) in std::mem::take(&mut self.coordinator.batches) {
+            if let Phase::Locking { group, heard_at } = batch.phase
+                && node.now.since(heard_at) >= STEP_TIMEOUT
+            {
+                self.coordinator.queue.suspect(group);
+                self.abort(batch, Setback::Unavailable, node);
+                continue;
+            }
+            if node.now.since(batch.renewed_at) >= RENEW_INTERVAL {
+                batch.renewed_at = node.now;
+                batch.leased.iter().for_each(|group| self.request_locks(&batch, *group, node));
+            }
+            self.keep(batch);
+        }
+        self.fail_expired_requests(node);
+        self.retry_decisions(node);
+        self.coordinator.reschedule();
+    }
+
+    fn fail_expired_requests(&mut self, node: &mut Node<'_>) {
+        let limits = (self.config.request_timeout.saturating_sub(STEP_TIMEOUT), QUEUED_MAX);
+        // A native client retries under the same request id, and would get a logged error for good.
+        let should_fail = |request: &Request, expiry| {
+            let write = decode(&request.write.proposal).map(|(_, write)| write);
+            expiry == Expiry::TooOld || !matches!(write, Some(Write::Transaction { .. }))
+        };
+        for (request, expiry) in self.coordinator.queue.take_expired(node.now, limits, should_fail)
+        {
+            let failure = match expiry {
+                Expiry::Stalled => Failure::Unavailable,
+                Expiry::TooOld => Failure::Overloaded,
+            };
+            self.fail_request(request, failure, node);
+        }
+    }
+
+    /// Logs an error as a request's reply. Only that guarantees that no other copy of the request
+    /// takes effect.
+    fn fail_request(&mut self, request: Request, failure: Failure, node: &mut Node<'_>) {
+        let decoded = decode(&request.write.proposal);
+        let Some((write, _)) = decoded.filter(|_| self.cluster_version >= ClusterVersion::THIRD)
+        else {
+            return self.coordinator.queue.finish(request.write.id);
+        };
+        let reply = Reply::Error(Bytes::from_static(failure.line().as_bytes()));
+        let now = self.next_timestamp(node.now, node.wall, node.id, node.clocks);
+        let now = self.locks.frozen_time().unwrap_or(now);
+        let mut batch = self.new_batch(Lane::Blocked, vec![request], node);
+        (batch.locks, batch.footprint) = Default::default();
+        self.begin_commit(batch, Plan::answering(&write, reply, now), Vec::new(), node);
+    }
+
+    /// Aborts the batches that cannot commit anymore, and drops all soft state. Must be called before
+    /// the term changes, since the steps that it sends are numbered within the term.
+    pub(super) fn end_transactions(&mut self, node: &mut Node<'_>) {
+        for (_, batch) in std::mem::take(&mut self.coordinator.batches) {
+            if !matches!(batch.phase, Phase::Committing { .. }) {
+                self.release(&batch, node);
+            }
+        }
+        (self.coordinator, self.locks) = Default::default();
+    }
+}

@@ -1,0 +1,376 @@
+//! The coordinator's queue of requests, and their grouping into batches.
+//!
+//! A batch executes its requests in order and commits them together, so a hotter key makes for
+//! larger batches instead of more conflicts. A request waits while a batch in progress uses one of
+//! its keys. The oldest request that can run starts the next batch, so none starves.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use kontiki_kv::{Footprint, LockSet};
+use kontiki_types::{ClientId, GroupId, Instant, Seq};
+
+use super::locks::QueuedWrite;
+
+type Id = (ClientId, Seq);
+
+/// Maximum requests and bytes per batch.
+const BATCH_MAX: usize = 256;
+const BATCH_BYTES_MAX: usize = 1 << 20;
+
+/// The number of conflicts after which a request locks whole groups. Its keys keep changing.
+const ESCALATE_AFTER: u32 = 3;
+
+/// The number of conflicts after which a request runs alone. Locks have not helped, so some request
+/// of its batch needs a slot that is not served or a key whose transaction is in doubt.
+const ISOLATE_AFTER: u32 = 5;
+
+/// The pause between the attempts of a request that runs alone.
+const BACKOFF: Duration = Duration::from_millis(20);
+
+/// A write that the leader has accepted for speculative execution.
+#[derive(Debug)]
+pub(crate) struct Request {
+    pub(crate) write: QueuedWrite,
+    /// The write that this one must follow.
+    predecessor: Option<Id>,
+    /// The keys that it declares, and those that earlier attempts have used.
+    pub(crate) footprint: Footprint,
+    received_at: Instant,
+    /// The number of attempts that have lost to other writes.
+    pub(crate) conflicts: u32,
+    /// Whether it is too slow to run while others wait for it.
+    pub(crate) is_slow: bool,
+    /// Whether it must not share a batch.
+    pub(crate) is_isolated: bool,
+    not_before: Instant,
+    /// Since when it has been waiting for an unavailable group or slot.
+    stalled_since: Option<Instant>,
+}
+
+impl Request {
+    pub(crate) fn new(
+        write: QueuedWrite,
+        after: Option<Seq>,
+        footprint: Footprint,
+        now: Instant,
+    ) -> Self {
+        Self {
+            predecessor: after.map(|after| (write.id.0, after)),
+            write,
+            footprint,
+            received_at: now,
+            conflicts: 0,
+            is_slow: false,
+            is_isolated: false,
+            not_before: now,
+            stalled_since: None,
+        }
+    }
+
+    /// Records a lost attempt. Each makes the next one more pessimistic.
+    pub(crate) fn lose(&mut self, now: Instant) {
+        self.conflicts += 1;
+        if self.conflicts >= ISOLATE_AFTER {
+            self.is_isolated = true;
+            self.stalled_since.get_or_insert(now);
+            self.back_off(now);
+        }
+    }
+
+    pub(crate) fn back_off(&mut self, now: Instant) {
+        self.not_before = now + BACKOFF;
+    }
+
+    /// Returns the locks to take before the next attempt.
+    pub(crate) fn locks(&self) -> Footprint {
+        let mut locks = self.footprint.clone();
+        if self.conflicts >= ESCALATE_AFTER {
+            locks.0.values_mut().for_each(|locks| *locks = LockSet::Group);
+        }
+        locks
+    }
+
+    pub(crate) fn follows(&self, id: Id) -> bool {
+        self.predecessor == Some(id)
+    }
+}
+
+/// The kind of a batch. Each has its own limit of batches in progress.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Lane {
+    /// Requests on the own group only, which need no two-phase commit.
+    Local,
+    /// Like `Local`, for requests whose keys are locked. They must not hold up the others.
+    Blocked,
+    /// Requests that involve other groups.
+    Distributed,
+    /// A single slow request, which runs in the background.
+    Slow,
+}
+
+/// What the coordinator knows when it forms a batch.
+pub(crate) struct Schedule<'a> {
+    pub(crate) own: GroupId,
+    pub(crate) now: Instant,
+    /// The footprints of the batches in progress.
+    pub(crate) active: Vec<&'a Footprint>,
+    pub(crate) has_room: &'a dyn Fn(Lane) -> bool,
+    /// Returns whether one of these keys of the own group is locked.
+    pub(crate) is_held: &'a dyn Fn(&LockSet) -> bool,
+    /// Returns whether this write waits for a lock.
+    pub(crate) is_queued: &'a dyn Fn(Id) -> bool,
+}
+
+/// The reason why a request leaves the queue without being executed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Expiry {
+    /// A group or slot that it needs has been unavailable for too long.
+    Stalled,
+    /// Its request id is about to expire.
+    TooOld,
+}
+
+/// The requests that wait for a batch.
+#[derive(Debug, Default)]
+pub(crate) struct RequestQueue {
+    waiting: VecDeque<Request>,
+    /// The ids of all waiting and batched requests.
+    unfinished: BTreeSet<Id>,
+    /// The groups that have failed to answer, each with whether a probe is in flight. Their requests
+    /// wait, so that they do not hold up the batches of others.
+    suspects: BTreeMap<GroupId, bool>,
+}
+
+impl RequestQueue {
+    /// Returns the number of waiting and batched requests.
+    pub(crate) fn len(&self) -> usize {
+        self.unfinished.len()
+    }
+
+    pub(crate) fn has_waiting(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
+    pub(crate) fn contains(&self, id: Id) -> bool {
+        self.unfinished.contains(&id)
+    }
+
+    pub(crate) fn push(&mut self, request: Request) {
+        self.unfinished.insert(request.write.id);
+        self.waiting.push_back(request);
+    }
+
+    /// Returns requests to the front of the queue, in their order.
+    pub(crate) fn requeue(&mut self, requests: Vec<Request>) {
+        requests.into_iter().rev().for_each(|request| self.waiting.push_front(request));
+    }
+
+    pub(crate) fn finish(&mut self, id: Id) {
+        self.unfinished.remove(&id);
+    }
+
+    pub(crate) fn suspect(&mut self, group: GroupId) {
+        self.suspects.entry(group).or_insert(false);
+    }
+
+    /// Returns the suspected groups that a request waits for and that have no probe in flight.
+    pub(crate) fn begin_probes(&mut self) -> Vec<GroupId> {
+        let is_needed = |group: &GroupId| {
+            self.waiting.iter().any(|request| request.footprint.0.contains_key(group))
+        };
+        let due =
+            self.suspects.iter_mut().filter(|(group, probing)| !**probing && is_needed(group));
+        due.map(|(group, is_probing)| {
+            *is_probing = true;
+            *group
+        })
+        .collect()
+    }
+
+    /// Records a probe's result.
+    pub(crate) fn probed(&mut self, group: GroupId, is_available: bool) {
+        match is_available {
+            true => drop(self.suspects.remove(&group)),
+            false => drop(self.suspects.insert(group, false)),
+        }
+    }
+
+    /// Forgets a group that no longer exists.
+    pub(crate) fn remove_group(&mut self, group: GroupId) {
+        self.suspects.remove(&group);
+        self.waiting.iter_mut().for_each(|request| drop(request.footprint.0.remove(&group)));
+    }
+
+    /// Removes the requests that `should_fail`, given how long they have waited.
+    pub(crate) fn take_expired(
+        &mut self,
+        now: Instant,
+        (stalled_max, age_max): (Duration, Duration),
+        should_fail: impl Fn(&Request, Expiry) -> bool,
+    ) -> Vec<(Request, Expiry)> {
+        let mut expired = Vec::new();
+        for mut request in std::mem::take(&mut self.waiting) {
+            if is_suspected(&self.suspects, &request) {
+                request.stalled_since.get_or_insert(now);
+            } else if request.conflicts < ISOLATE_AFTER {
+                request.stalled_since = None;
+            }
+            let expiry = match request.stalled_since {
+                _ if now.since(request.received_at) >= age_max => Some(Expiry::TooOld),
+                Some(since) if now.since(since) >= stalled_max => Some(Expiry::Stalled),
+                _ => None,
+            };
+            match expiry.filter(|expiry| should_fail(&request, *expiry)) {
+                Some(expiry) => expired.push((request, expiry)),
+                None => self.waiting.push_back(request),
+            }
+        }
+        expired
+    }
+
+    /// Removes the requests of the next batch, if one can start.
+    pub(crate) fn next_batch(&mut self, schedule: &Schedule<'_>) -> Option<(Lane, Vec<Request>)> {
+        let mut batch = Forming::default();
+        // The keys that earlier requests wait for.
+        let mut wanted = Footprint::default();
+        let mut kept = Vec::new();
+        while !batch.is_full
+            && let Some(request) = self.waiting.pop_front()
+        {
+            let is_behind = request.predecessor.is_some_and(|id| {
+                self.contains(id) && !batch.ids.contains(&id) || (schedule.is_queued)(id)
+            });
+            if is_behind
+                || request.not_before > schedule.now
+                || is_suspected(&self.suspects, &request)
+            {
+                kept.push(request);
+            } else if schedule.active.iter().any(|active| active.overlaps(&request.footprint))
+                || wanted.overlaps(&request.footprint)
+            {
+                wanted.extend(&request.footprint);
+                kept.push(request);
+            } else {
+                kept.extend(batch.offer(request, schedule));
+            }
+        }
+        self.requeue(kept);
+        Some((batch.lane?, batch.requests))
+    }
+}
+
+fn is_suspected(suspects: &BTreeMap<GroupId, bool>, request: &Request) -> bool {
+    suspects.keys().any(|group| request.footprint.0.contains_key(group))
+}
+
+/// A batch that is being formed.
+#[derive(Default)]
+struct Forming {
+    lane: Option<Lane>,
+    requests: Vec<Request>,
+    ids: BTreeSet<Id>,
+    /// The footprint, if the lane is distributed.
+    footprint: Footprint,
+    bytes: usize,
+    is_full: bool,
+}
+
+impl Forming {
+    /// Adds a request if it belongs in this batch, and otherwise returns it.
+    fn offer(&mut self, request: Request, schedule: &Schedule<'_>) -> Option<Request> {
+        let own_locks = request.footprint.0.get(&schedule.own);
+        let lane = match () {
+            () if request.is_slow => Lane::Slow,
+            () if request.footprint.others(schedule.own).next().is_some() => Lane::Distributed,
+            () if own_locks.is_some_and(schedule.is_held) => Lane::Blocked,
+            () => Lane::Local,
+        };
+        let is_alone = request.is_slow || request.is_isolated;
+        let belongs = match self.lane {
+            None => (schedule.has_room)(lane),
+            Some(_) if is_alone || self.bytes + request.write.proposal.len() > BATCH_BYTES_MAX => {
+                false
+            }
+            // A local request joins a distributed batch only if it would wait for it anyway.
+            Some(Lane::Distributed) if lane != Lane::Distributed => {
+                request.predecessor.is_some_and(|id| self.ids.contains(&id))
+                    || self.footprint.overlaps(&request.footprint)
+            }
+            Some(current) => current == lane,
+        };
+        if !belongs {
+            return Some(request);
+        }
+        if *self.lane.get_or_insert(lane) == Lane::Distributed {
+            self.footprint.extend(&request.footprint);
+        }
+        self.bytes += request.write.proposal.len();
+        self.ids.insert(request.write.id);
+        self.requests.push(request);
+        self.is_full = is_alone || self.requests.len() >= BATCH_MAX;
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+
+    fn footprint(keys: &[(u32, &'static str)]) -> Footprint {
+        let mut footprint = Footprint::default();
+        for (group, key) in keys {
+            footprint.in_group(GroupId(*group)).insert(&Bytes::from_static(key.as_bytes()));
+        }
+        footprint
+    }
+
+    fn queue(requests: &[&[(u32, &'static str)]]) -> RequestQueue {
+        let mut queue = RequestQueue::default();
+        for (seq, keys) in (1..).zip(requests) {
+            let id = (ClientId::default(), Seq(seq));
+            let write = QueuedWrite { id, from: None, proposal: Bytes::new() };
+            queue.push(Request::new(write, None, footprint(keys), Instant(0)));
+        }
+        queue
+    }
+
+    fn next(queue: &mut RequestQueue, active: &[&Footprint]) -> Option<(Lane, Vec<u64>)> {
+        let schedule = Schedule {
+            own: GroupId(1),
+            now: Instant(0),
+            active: active.to_vec(),
+            has_room: &|_| true,
+            is_held: &|_| false,
+            is_queued: &|_| false,
+        };
+        let (lane, requests) = queue.next_batch(&schedule)?;
+        Some((lane, requests.iter().map(|request| request.write.id.1.0).collect()))
+    }
+
+    #[test]
+    fn local_requests_join_only_batches_that_they_conflict_with() {
+        let mut queue = queue(&[&[(1, "a"), (2, "x")], &[(1, "b")], &[(1, "a")], &[(3, "y")]]);
+        assert_eq!(next(&mut queue, &[]), Some((Lane::Distributed, vec![1, 3, 4])));
+        assert_eq!(next(&mut queue, &[]), Some((Lane::Local, vec![2])));
+    }
+
+    #[test]
+    fn waiting_request_is_not_overtaken() {
+        let mut queue = queue(&[&[(1, "a"), (1, "b")], &[(1, "b")], &[(1, "c")]]);
+        assert_eq!(next(&mut queue, &[&footprint(&[(1, "a")])]), Some((Lane::Local, vec![3])));
+        assert_eq!(next(&mut queue, &[]), Some((Lane::Local, vec![1, 2])));
+    }
+
+    #[test]
+    fn unavailable_group_holds_up_only_its_own_requests() {
+        let mut queue = queue(&[&[(1, "a"), (2, "x")], &[(1, "a"), (3, "y")]]);
+        queue.suspect(GroupId(2));
+        assert_eq!(next(&mut queue, &[]), Some((Lane::Distributed, vec![2])));
+        assert_eq!((queue.begin_probes(), queue.begin_probes()), (vec![GroupId(2)], vec![]));
+        queue.probed(GroupId(2), true);
+        assert_eq!(next(&mut queue, &[]), Some((Lane::Distributed, vec![1])));
+    }
+}

@@ -1,0 +1,42 @@
+//! Tests of the requests that a gateway sends to a coordinator.
+
+use super::*;
+
+#[test]
+fn lowest_group_receives_the_whole_command() {
+    for command in ["MSET a 1 b 2", "RENAME b a", "LMOVE a b LEFT LEFT", "EVAL x 2 a b"] {
+        let mut client = plain_client();
+        client.send(command);
+        let (ticket, to, parsed) = client.single_request();
+        assert_eq!(to, Target::Slot(slot(B)), "{command}");
+        assert_eq!(parsed.keys().len(), 2, "{command}");
+        client.answer(ticket, Reply::Ok);
+        assert_eq!(client.output(), "+OK\r\n", "{command}");
+        assert!(client.requests.is_empty(), "the coordinator drives the participants");
+    }
+}
+
+#[test]
+fn whole_keyspace_write_is_one_request() {
+    let transaction = ["MULTI", "SET a 1", "DBSIZE", "EXEC"];
+    for commands in [&["FLUSHALL"][..], &["FLUSHDB"], &["SWAPDB 0 1"], &transaction] {
+        let mut client = plain_client();
+        commands.iter().for_each(|command| assert!(client.send(command)));
+        assert!(matches!(client.single_request().2, Parsed::Write(_)), "{commands:?}");
+        client.send("GET c");
+        assert!(client.requests.is_empty(), "later commands wait for {commands:?}");
+    }
+}
+
+/// One empty stream does not mean that the client has blocked, as long as another may fail.
+#[test]
+fn xreadgroup_reports_an_initial_error_unchanged() {
+    let mut client = plain_client();
+    client.send("XREADGROUP GROUP g c BLOCK 0 STREAMS a b > >");
+    let registrations = client.take_requests();
+    client.answer(registrations[0].0, Reply::Nil);
+    client.answer(registrations[1].0, Reply::Integer(0));
+    let (ticket, ..) = client.single_request();
+    client.answer(ticket, Reply::Error("WRONGTYPE Operation".into()));
+    assert_eq!(client.output(), "-WRONGTYPE Operation\r\n");
+}

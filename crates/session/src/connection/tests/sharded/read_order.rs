@@ -1,0 +1,38 @@
+//! Tests of the order of pipelined reads of one key.
+
+use super::*;
+
+#[test]
+fn read_that_overtakes_is_sent_again() {
+    let mut client = plain_client();
+    client.send("GET a");
+    client.send("GET a");
+    let requests = client.take_requests();
+    // The first read waits for a lock, so it returns a later state than the second.
+    client.answer(requests[1].0, bulk("1"));
+    client.answer(requests[0].0, bulk("2"));
+    assert_eq!(client.output(), "$1\r\n2\r\n");
+    let (ticket, ..) = client.single_request();
+    client.answer(ticket, bulk("3"));
+    assert_eq!(client.output(), "$1\r\n3\r\n");
+}
+
+#[test]
+fn reads_of_other_keys_may_overtake() {
+    let mut client = plain_client();
+    client.send("GET a");
+    client.send("GET b");
+    let requests = client.take_requests();
+    client.answer(requests[1].0, bulk("1"));
+    client.answer(requests[0].0, bulk("2"));
+    assert_eq!(client.output(), "$1\r\n2\r\n$1\r\n1\r\n");
+}
+
+#[test]
+fn read_waits_for_a_snapshot_read_of_its_key() {
+    let mut client = plain_client();
+    client.send("MGET a b");
+    client.take_requests();
+    client.send("GET a");
+    assert!(client.requests.is_empty());
+}

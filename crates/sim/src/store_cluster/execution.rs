@@ -1,0 +1,107 @@
+//! Speculative execution on a simulated node.
+//!
+//! A real node blocks a thread while it reads from a group without a local replica. The simulation
+//! has one thread, so the execution fails instead, and is repeated once the answers have arrived.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use kontiki_kv::{Access, Base, Fetch, Fetched, Groups, Machine, MachineError, encode_field};
+use kontiki_replica::RoutingTable;
+use kontiki_storage::engine::MemoryStore;
+use kontiki_types::{GroupId, Index, LogTime, NodeId, Slot, Term};
+
+/// A batch to execute.
+pub(super) struct Job {
+    pub(super) group: GroupId,
+    pub(super) id: (Term, u64),
+    pub(super) log_time: LogTime,
+    pub(super) writes: Vec<Bytes>,
+    pub(super) node: NodeId,
+    pub(super) routing: Arc<RoutingTable>,
+    pub(super) is_full: bool,
+    /// The answers from other nodes, by group and encoded request. `None` if a request has failed.
+    pub(super) answers: BTreeMap<(GroupId, Bytes), Option<Fetched>>,
+}
+
+/// A node's machines, lent to one execution.
+pub(super) struct SimGroups {
+    pub(super) job: Job,
+    pub(super) lent: Mutex<Lent>,
+}
+
+#[derive(Default)]
+pub(super) struct Lent {
+    pub(super) machines: BTreeMap<GroupId, Machine<MemoryStore>>,
+    pub(super) error: Option<MachineError>,
+    /// The first request for another node that has no answer yet.
+    pub(super) unanswered: Option<(GroupId, Fetch)>,
+}
+
+impl SimGroups {
+    pub(super) fn lent(&self) -> MutexGuard<'_, Lent> {
+        self.lent.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn look(&self, group: GroupId, look: &mut dyn FnMut(&dyn Access, Index)) -> bool {
+        let mut lent = self.lent();
+        let result =
+            lent.machines.get(&group).map(|state| state.inspect_at(self.job.log_time, look));
+        result.is_some_and(|result| result.map_err(|error| lent.error = Some(error)).is_ok())
+    }
+}
+
+impl Groups for SimGroups {
+    fn own(&self) -> GroupId {
+        self.job.group
+    }
+
+    fn may_span(&self) -> bool {
+        self.job.routing.is_sharded()
+    }
+
+    fn owner(&self, slot: Slot) -> Option<GroupId> {
+        self.job.routing.owner(slot)
+    }
+
+    fn all(&self) -> Vec<GroupId> {
+        self.job.routing.owners()
+    }
+
+    fn is_remote(&self, group: GroupId) -> bool {
+        let placement = self.job.routing.groups.get(&group);
+        group != self.own() && placement.is_none_or(|known| !known.nodes.contains(&self.job.node))
+    }
+
+    fn fetch(&self, group: GroupId, fetch: &Fetch) -> Option<Fetched> {
+        let mut fetched = None;
+        let is_local = !self.is_remote(group)
+            && self.look(group, &mut |state, _| fetched = Some(fetch.execute(state)));
+        if is_local || group == self.own() {
+            return fetched;
+        }
+        let answer = self.job.answers.get(&(group, encode_field(fetch)));
+        if answer.is_none() {
+            self.lent().unanswered.get_or_insert_with(|| (group, fetch.clone()));
+        }
+        answer.cloned().flatten()
+    }
+}
+
+/// The coordinator's state, as the base of an execution.
+pub(super) struct SimBase(pub(super) Arc<SimGroups>);
+
+impl Base for SimBase {
+    fn look(&self, look: &mut dyn FnMut(&dyn Access, Index)) -> bool {
+        self.0.look(self.0.own(), look)
+    }
+
+    fn is_full(&self) -> bool {
+        self.0.job.is_full
+    }
+
+    fn groups(&self) -> Option<Arc<dyn Groups>> {
+        Some(self.0.clone())
+    }
+}

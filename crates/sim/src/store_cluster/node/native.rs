@@ -1,0 +1,76 @@
+//! The requests of native clients on a simulated node.
+
+use std::cell::RefCell;
+
+use kontiki_kv::command::Write;
+use kontiki_kv::{Body, Proposal, Stamp};
+use kontiki_replica::{
+    Answer, Ask, Caller, ConnectionLimits, NativeTxn, NodeInfo, Request, Target,
+};
+use kontiki_types::ClientId;
+
+use super::{Input, NATIVE_TXN, NodeOutput, Running};
+use crate::store_cluster::host::SimHost;
+
+/// The low bits of a transaction's tickets number its subrequests. The rest is the client's ticket.
+const SUBREQUEST_BITS: u32 = 20;
+
+impl Running {
+    /// Handles a native client's request, with this node as the gateway.
+    pub(in crate::store_cluster) fn on_native_request(
+        &mut self,
+        ticket: u64,
+        to: Target,
+        ask: Ask,
+    ) {
+        let Some((write, request_id)) = transaction(&ask) else {
+            let caller = Caller { connection: 0, ticket };
+            return self.input(Input::Request { to, caller, ask });
+        };
+        if let Some(to) = NativeTxn::target(&write, &self.routing_table) {
+            let caller = Caller { connection: 0, ticket };
+            return self.input(Input::Request { to, caller, ask });
+        }
+        let NodeInfo { incarnation, boot, .. } = self.me;
+        let connection = self.next_connection;
+        self.next_connection += 1;
+        let (session, log_time) = (ClientId { incarnation, boot, connection }, self.log_time());
+        let (random, mut requests) = (RefCell::new(&mut self.random), Vec::new());
+        let host = SimHost::new(&self.core, (self.clock, log_time), random, &self.routing_table);
+        let (write, limits) = ((write, request_id), ConnectionLimits::default());
+        let txn = NativeTxn::begin(session, write, limits, &host, &mut requests);
+        self.advance_txn(ticket, txn, requests);
+    }
+
+    pub(super) fn on_txn_answer(&mut self, ticket: u64, answer: Answer) {
+        let (client, ticket) = (ticket >> SUBREQUEST_BITS, ticket & ((1 << SUBREQUEST_BITS) - 1));
+        let Some(mut write) = self.native_txns.remove(&client) else { return };
+        let (log_time, mut requests) = (self.log_time(), Vec::new());
+        let random = RefCell::new(&mut self.random);
+        let host = SimHost::new(&self.core, (self.clock, log_time), random, &self.routing_table);
+        write.answer(ticket, answer, &host, &mut requests);
+        self.advance_txn(client, write, requests);
+    }
+
+    fn advance_txn(&mut self, client: u64, write: NativeTxn, requests: Vec<Request>) {
+        if let Some(answer) = write.result() {
+            return self.outputs.push(NodeOutput::Answer { ticket: client, answer });
+        }
+        self.native_txns.insert(client, write);
+        for Request { ticket, to, ask } in requests {
+            let ticket = client << SUBREQUEST_BITS | ticket;
+            let caller = Caller { connection: NATIVE_TXN, ticket };
+            self.input(Input::Request { to, caller, ask });
+        }
+    }
+}
+
+/// Decodes a native client's request as a transaction and its request id, if it is one.
+fn transaction(ask: &Ask) -> Option<(Write, Stamp)> {
+    let Ask::Write(write) = ask else { return None };
+    let Ok(Proposal { body: Body::Write(request), .. }) = Proposal::decode(&write.proposal) else {
+        return None;
+    };
+    let write = Write::decode(&request.command).ok()?;
+    matches!(write, Write::Transaction { .. }).then(|| (write, Stamp::of(&request)))
+}
