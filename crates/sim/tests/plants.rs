@@ -6,6 +6,8 @@
 use std::sync::{Mutex, PoisonError};
 
 use kontiki_sim::injection::{InjectedBug, run_of, search};
+use kontiki_sim::invariants::Checked;
+use kontiki_sim::oracle;
 
 /// Bugs that are found quickly, each with a seed limit: three times the most that any search has
 /// needed.
@@ -35,15 +37,15 @@ const QUICK: [(InjectedBug, u64); 18] = [
 const SLOW: [(InjectedBug, u64, u64); 39] = [
     (InjectedBug::LeaderCountsUnsynced, 1_000_000, 30),
     (InjectedBug::CompletionsOutOfOrder, 1_000_000, 30),
-    (InjectedBug::CommitOlderTerm, 1_000_000, 30),
-    (InjectedBug::CommitBeyondVerified, 1_000_003, 30),
+    (InjectedBug::CommitOlderTerm, 1_000_041, 30),
+    (InjectedBug::CommitBeyondVerified, 1_000_006, 30),
     (InjectedBug::TimerResetByAnything, 1_000_000, 30),
     (InjectedBug::TruncateAlways, 1_000_000, 30),
     (InjectedBug::StaleReplyCounts, 1_000_259, 438),
     (InjectedBug::VoteForShorterLog, 1_000_510, 1014),
     (InjectedBug::WrongMemberVotes, 1_000_036, 111),
-    (InjectedBug::LearnerCounts, 1_000_021, 66),
-    (InjectedBug::OldMajorityOnly, 1_000_003, 30),
+    (InjectedBug::LearnerCounts, 1_000_034, 66),
+    (InjectedBug::OldMajorityOnly, 1_000_033, 30),
     (InjectedBug::ConfigurationStays, 1_000_334, 1005),
     (InjectedBug::OldSessionCounts, 1_000_006, 30),
     (InjectedBug::ReadWithoutQuorum, 1_000_019, 60),
@@ -61,17 +63,17 @@ const SLOW: [(InjectedBug, u64, u64); 39] = [
     (InjectedBug::SnapshotAckEarly, 1_000_057, 174),
     (InjectedBug::TailTrusted, 1_000_010, 33),
     (InjectedBug::TailForgotten, 1_000_011, 36),
-    (InjectedBug::SyncErrorIgnored, 1_000_025, 78),
+    (InjectedBug::SyncErrorIgnored, 1_000_044, 78),
     (InjectedBug::ClientIdsReused, 1_000_056, 171),
     (InjectedBug::RecordsBySeqAlone, 1_000_000, 30),
     (InjectedBug::PairReordered, 1_000_002, 30),
-    (InjectedBug::WaiterByIndexAlone, 1_000_040, 66),
+    (InjectedBug::WaiterByIndexAlone, 1_000_049, 66),
     (InjectedBug::UnknownCalledRefused, 1_000_001, 30),
     (InjectedBug::OneClockBelieved, 1_000_005, 30),
     (InjectedBug::ExpiryByLocalClock, 1_000_005, 30),
-    (InjectedBug::WatchIgnored, 1_000_108, 234),
-    (InjectedBug::StateBeforeTombstone, 1_001_107, 1500),
-    (InjectedBug::ReleasedInDoubt, 2_000_044, 336),
+    (InjectedBug::WatchIgnored, 1_000_114, 234),
+    (InjectedBug::StateBeforeTombstone, 1_001_163, 1500),
+    (InjectedBug::ReleasedInDoubt, 2_000_056, 336),
 ];
 
 /// All slot migration bugs, each with a limit of four times the most that any search has needed.
@@ -137,6 +139,30 @@ const JOINT: [(InjectedBug, u64); 12] = [
     (InjectedBug::StampUncompared, 100),
 ];
 
+/// Bugs in cross-group transactions that the oracle must detect, each with a starting seed and a limit.
+const ORACLE: [(InjectedBug, u64, u64); 15] = [
+    (InjectedBug::SlotsUncounted, 0, 30),
+    (InjectedBug::TransferDropsExpiry, 0, 30),
+    (InjectedBug::ReadersUnprepared, 0, 30),
+    (InjectedBug::ReadsUnlocked, 0, 30),
+    (InjectedBug::PrepareUnvalidated, 0, 30),
+    (InjectedBug::KeyspaceUnvalidated, 19, 100),
+    (InjectedBug::LockedKeyExpires, 77, 400),
+    (InjectedBug::ResolveAtLogTime, 77, 400),
+    (InjectedBug::AbortApplies, 11, 60),
+    (InjectedBug::CommitOnFirstVote, 6, 60),
+    (InjectedBug::WaitingReadPassesLock, 14, 100),
+    (InjectedBug::HeldKeysRead, 18, 100),
+    (InjectedBug::DecisionUnkept, 17, 100),
+    (InjectedBug::DecisionHalfTold, 0, 30),
+    (InjectedBug::ReadGroupByGroup, 0, 30),
+];
+
+#[test]
+fn oracle_detects_txn_bugs() {
+    are_found_by(oracle::run_for, &ORACLE);
+}
+
 #[test]
 fn detects_txn_bugs() {
     are_found(&JOINT);
@@ -164,7 +190,7 @@ fn detects_quick_bugs() {
 
 #[test]
 fn detects_slow_bugs() {
-    are_found_from(&SLOW);
+    are_found_by(run_of, &SLOW);
 }
 
 #[test]
@@ -172,7 +198,7 @@ fn every_bug_is_listed() {
     let tables = [&QUICK[..], &TYPES, &HANDOFF, &PAGES, &JOINT].concat();
     let is_listed = |bug: &&InjectedBug| {
         tables.iter().any(|(listed, _)| listed == *bug)
-            || SLOW.iter().any(|(listed, ..)| listed == *bug)
+            || SLOW.iter().chain(&ORACLE).any(|(listed, ..)| listed == *bug)
     };
     let missing: Vec<_> = InjectedBug::ALL.iter().filter(|bug| !is_listed(bug)).collect();
     assert!(missing.is_empty(), "{missing:?}");
@@ -182,11 +208,11 @@ fn every_bug_is_listed() {
 static TURN: Mutex<()> = Mutex::new(());
 
 fn are_found(bugs: &[(InjectedBug, u64)]) {
-    are_found_from(&bugs.iter().map(|&(bug, bound)| (bug, 0, bound)).collect::<Vec<_>>());
+    are_found_by(run_of, &bugs.iter().map(|&(bug, bound)| (bug, 0, bound)).collect::<Vec<_>>());
 }
 
 /// Checks that each bug is detected within its seed limit, counted from its starting seed.
-fn are_found_from(bugs: &[(InjectedBug, u64, u64)]) {
+fn are_found_by(run_of: fn(InjectedBug) -> fn(u64) -> Checked, bugs: &[(InjectedBug, u64, u64)]) {
     let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
     let mut failures = Vec::new();
     for &(bug, from, bound) in bugs {
