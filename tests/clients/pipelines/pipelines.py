@@ -52,7 +52,7 @@ class Pipeline:
         self.bytes_max = BYTES_MAX - 8 * VALUE_MAX if large else 10 ** self.random.uniform(3, 5.5)
         self.value_max = VALUE_MAX if large else 100_000
         self.mean = 10 ** self.random.uniform(0, 6 if large else 4.5)
-        self.keys = [f"{{p{seed}}}{number}" for number in range(self.random.randint(1, 12))]
+        self.keys = [f"p{seed}:{number}" for number in range(self.random.randint(1, 12))]
         # No shorter than the values are.
         self.sizes = dict.fromkeys(self.keys, 0)
         self.written = self.read = 0

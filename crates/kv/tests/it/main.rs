@@ -9,6 +9,7 @@ mod long_writes;
 mod migration;
 mod order;
 mod ownership;
+mod participant;
 mod replay;
 mod speculation;
 mod storage;

@@ -111,6 +111,36 @@ impl Writer {
     }
 }
 
+/// Accounts that are spread over all groups. Their balances add up to 0.
+const ACCOUNTS: [&str; 6] = ["acct:0", "acct:1", "acct:2", "acct:3", "acct:4", "acct:5"];
+const TRANSFER: &str = "redis.call('DECRBY', KEYS[1], 7) return redis.call('INCRBY', KEYS[2], 7)";
+
+/// Transfers between the accounts through one node until stopped, and checks their total after each
+/// transfer. Requests may fail: the old protocol times out under contention. Returns the number of
+/// totals that were checked.
+fn transfer(node: &Node, first: usize, stop: &AtomicBool) -> usize {
+    let (mut client, mut checked) = (None, 0);
+    for turn in (first..).take_while(|_| !stop.load(Ordering::Acquire)) {
+        client = client.or_else(|| Client::try_new(&node.resp));
+        let [from, to] = [turn, turn / 6 + 1].map(|number| ACCOUNTS[number % ACCOUNTS.len()]);
+        let balances = client.as_mut().and_then(|client| {
+            let _ = client.try_run(&["EVAL", TRANSFER, "2", from, to]).ok()?;
+            client.try_run(&[&["MGET"], &ACCOUNTS[..]].concat()).ok()
+        });
+        match balances {
+            Some(Ok(Some(balances))) => {
+                let total: i64 = balances.lines().filter_map(|it| it.parse::<i64>().ok()).sum();
+                assert_eq!(total, 0, "{balances}");
+                checked += 1;
+            }
+            Some(_) => {}
+            None => client = None,
+        }
+        thread::sleep(Duration::from_millis(2));
+    }
+    checked
+}
+
 /// A node of the cluster, run by successive binaries.
 struct UpgradedNode {
     arguments: Vec<OsString>,
@@ -217,6 +247,13 @@ fn check_rolling_upgrade(release: Release, groups: u32) {
 
     let writers: Vec<Writer> =
         (0..3).map(|at| Writer::start(&cluster.nodes[at], format!("client-{at}"))).collect();
+    let has_transactions = release == Release::Second;
+    let transfers: Vec<_> = (0..if has_transactions { 3 } else { 0 })
+        .map(|at| {
+            let (node, stop) = (cluster.nodes[at].clone(), Arc::clone(&writers[at].stop));
+            thread::spawn(move || transfer(&node, at, &stop))
+        })
+        .collect();
     let writes = scaled(2_000, 50);
     let mut started = Vec::new();
     let mut nodes: Vec<UpgradedNode> = cluster.nodes.iter().map(UpgradedNode::new).collect();
@@ -262,6 +299,9 @@ fn check_rolling_upgrade(release: Release, groups: u32) {
             let stored: u64 = client.text(&["GET", &key]).parse().expect("a number");
             assert!(count.is_consistent_with(stored), "{key}: {stored}, not {}", count.known);
         }
+    }
+    for thread in transfers {
+        assert!(thread.join().expect("the total stays exact") > 0);
     }
     for key in 0..scaled(20_000, 500) {
         let (name, value) = stored(key);

@@ -14,7 +14,7 @@ const CANNOT_INSTALL: i32 = 3;
 
 #[test]
 fn stock_applications_run_unchanged() {
-    let store = Store::with_memory(1, "64MiB");
+    let store = Store::with_memory(3, "64MiB");
     let mut command = Command::new("python3");
     command.arg(scripts_dir().join("apps/run.py")).arg("--home").arg(install_dir("client-apps"));
     command.args(["--kontiki", "--jobs", "50"]);

@@ -4,6 +4,7 @@ mod administration;
 mod apps;
 mod client_caching;
 mod cluster_clients;
+mod cross_group;
 mod disconnects;
 mod functions;
 mod long_writes;

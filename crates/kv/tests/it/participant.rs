@@ -1,0 +1,71 @@
+//! A participant's replicated locks. The leader's lock table usually keeps conflicting entries out of
+//! the log, so the simulator rarely reaches these checks.
+
+use kontiki_commands::command::txn::protocol::{Part, Payload, Reads, Step, Txn};
+use kontiki_kv::{LockSet, MemStore, QueryAnswer, Reply, TxnId, Verdict, encode_field};
+use kontiki_types::{ClientId, LogTime, Seq, Slot};
+
+use crate::ownership::ImportingOwnership;
+use crate::support::group::{Group, WINDOW, Write, bulk, done, write};
+
+const COORDINATOR: u64 = 1;
+const CLIENT: u64 = 2;
+
+fn id(number: u64) -> TxnId {
+    TxnId { client: ClientId::default(), seq: Seq(number) }
+}
+
+fn submit(group: &mut Group, seq: u64, step: Step) -> Verdict {
+    group.write(Write::from_command(COORDINATOR, seq, Slot::of(b"k"), &step.into()).proposal())
+}
+
+/// Returns the prepare of a transaction that appends to `k`.
+fn prepare(number: u64, reads: Reads) -> Step {
+    let txn = Txn { id: id(number), home: Slot::of(b"home"), deadline: LogTime(WINDOW) };
+    let writes = vec![(ClientId::default(), write(&format!("APPEND k {number}")))];
+    let part = Payload { staged: 0, tail: encode_field(&Part { now: LogTime(0), reads, writes }) };
+    let locks = LockSet::Keys(["k".into()].into());
+    Step::Prepare { txn, stamp: LogTime(0), locks, frees: false, part }
+}
+
+fn resolve(number: u64, is_committed: bool) -> Step {
+    Step::Resolve { id: id(number), is_committed }
+}
+
+#[test]
+fn prepared_key_excludes_everything_until_resolved() {
+    let sharded =
+        |store| Group { machine: ImportingOwnership::open_machine(store), log: Vec::new() };
+    let mut group = sharded(MemStore::new());
+    assert_eq!(submit(&mut group, 1, prepare(1, Reads::default())), done(Reply::Ok));
+    group.machine = sharded(group.machine.into_store()).machine;
+    assert_eq!(submit(&mut group, 2, prepare(2, Reads::default())), done(Reply::Nil));
+    for (seq, command) in [(1, "SET k x"), (2, "FLUSHALL")] {
+        let verdict = group.write(Write::new(CLIENT, seq, command).proposal());
+        assert!(!matches!(verdict, Verdict::Done(_)), "{command}: {verdict:?}");
+    }
+    assert!(!matches!(group.query_at("GET k", 0), QueryAnswer::Reply(_)));
+    assert_eq!(group.query("GET other"), Reply::Nil);
+    // The second decision finds nothing prepared.
+    for seq in [3, 4] {
+        submit(&mut group, seq, resolve(1, true));
+        assert_eq!(group.query("GET k"), bulk("1"));
+    }
+}
+
+#[test]
+fn abort_drops_the_writes() {
+    let mut group = Group::new();
+    submit(&mut group, 1, prepare(1, Reads::default()));
+    submit(&mut group, 2, resolve(1, false));
+    assert_eq!(group.query("GET k"), Reply::Nil);
+}
+
+#[test]
+fn stale_read_set_is_a_vote_to_abort() {
+    let mut group = Group::new();
+    group.write(Write::new(CLIENT, 1, "SET k x").proposal());
+    let reads = Reads { keys: vec![("k".into(), None)], ..Reads::default() };
+    assert_eq!(submit(&mut group, 1, prepare(1, reads)), done(Reply::Nil));
+    assert_eq!(group.query("GET k"), bulk("x"));
+}
