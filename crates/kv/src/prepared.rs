@@ -24,7 +24,7 @@ use kontiki_values::layout;
 use crate::MachineError;
 use crate::state::overlay::{Overlay, Rows};
 
-/// What a group stores for a transaction until it is resolved.
+/// A group's state for a transaction, kept until it is resolved.
 #[derive(Clone, Debug)]
 struct Participation {
     txn: Txn,

@@ -19,7 +19,7 @@ use crate::command::scripting::scripts::ScriptFlush;
 use crate::command::txn::writes::{Assign, SwapSlots};
 use crate::command::{SlotRanges, Write};
 
-/// What the running command has touched.
+/// The accesses of the running command.
 #[derive(Debug, Default)]
 pub(super) struct CommandTrace {
     /// The group of the first key.

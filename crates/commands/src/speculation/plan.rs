@@ -33,7 +33,7 @@ pub struct Plan {
     pub is_legacy: bool,
 }
 
-/// One group's share of a [`Plan`].
+/// A group's share of a [`Plan`].
 #[derive(Clone, Debug, Default)]
 pub struct PlannedPart {
     /// The keys that it reads or writes.

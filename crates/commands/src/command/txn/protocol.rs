@@ -12,7 +12,7 @@ use super::locks::LockSet;
 use super::steps::TxnId;
 use crate::command::Write;
 
-/// One attempt to commit a batch of requests.
+/// An attempt to commit a batch of requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Txn {
     /// The attempt's id, which is never reused.

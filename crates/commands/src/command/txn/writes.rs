@@ -64,7 +64,7 @@ impl WriteCommand for Assign {
 }
 
 command! {
-    /// One group's part of SWAPDB. It names the slots, so that a slot which has migrated in from a
+    /// A group's part of SWAPDB. It names the slots, so that a slot which has migrated in from a
     /// group that has already swapped is not swapped back.
     write 233 since THIRD long: SwapSlots [] { one: u8, other: u8, slots: SlotRanges }
 }

@@ -95,7 +95,7 @@ impl Speculation {
     }
 }
 
-/// One attempt to execute and commit some requests.
+/// An attempt to execute and commit some requests.
 #[derive(Debug)]
 struct Batch {
     id: TxnId,
