@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kontiki_types::Slot;
 
 use crate::collection::pages::{PageLoader, Pages, Source};
 use crate::{BadBytes, Row};
@@ -22,8 +23,8 @@ pub fn key_size(key: &[u8], row: &Row) -> Result<u64, BadBytes> {
         Row::Held(held) if has_pages => held.bytes(),
         // The trunk stores the size, so no page is read.
         Row::Bytes(_) => {
-            let pages =
-                |location| Ok::<_, BadBytes>(Pages::new(location, Source::Lazy(Arc::new(NoPages))));
+            let source = Source::Lazy(Arc::new(NoPages));
+            let pages = |location| Ok::<_, BadBytes>(Pages::new(Slot::of(key), location, source));
             match row.decode(pages)? {
                 Some(Row::Held(held)) => held.bytes(),
                 _ => 0,

@@ -4,6 +4,7 @@ use std::any::Any;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kontiki_types::Slot;
 use kontiki_types::injection::{InjectedBug, injected};
 
 use crate::collection::hash::Hash;
@@ -122,7 +123,7 @@ impl Value {
         let Self::Held(collection) = self else { return None };
         let mut location = None;
         self.each_tree(&mut |tree| location = location.or(tree.location()));
-        let location = location?;
+        let (_, location) = location?;
         let mut trunk = Vec::with_capacity(TRUNK_BYTES);
         collection.put_trunk(&mut trunk);
         Some((location, trunk.into()))
@@ -344,7 +345,7 @@ pub(crate) type Put<'a> = &'a mut dyn FnMut(u64, PageChange);
 const UNPAGED_BYTES_MAX: usize = 16 << 10;
 
 impl Value {
-    /// Prepares a value for storage as the key's version `edition`, and emits its page writes
+    /// Prepares a value for storage as the version `edition` of a key in `slot`, and emits its page writes
     /// through `put`.
     ///
     /// If the collection derives from the key's `known` pages, only the dirty pages are written.
@@ -355,7 +356,7 @@ impl Value {
     /// allocated or freed.
     pub fn into_pages(
         self,
-        known: Option<PageLocation>,
+        (slot, known): (Slot, Option<PageLocation>),
         edition: u64,
         may_defer: bool,
         put: Put<'_>,
@@ -370,14 +371,14 @@ impl Value {
         };
         let mut known = known;
         if injected(InjectedBug::DeathForRename) {
-            unshared.each_tree(&mut |tree| known = tree.location().or(known));
+            unshared.each_tree(&mut |tree| known = tree.location().map(|(_, at)| at).or(known));
         }
         let (mut trees, mut has_pages, mut is_known) = (0, false, known.is_some());
         let mut is_deferred = may_defer;
         unshared.each_tree(&mut |tree| {
             trees += 1;
             has_pages |= tree.location().is_some();
-            is_known &= tree.location() == known;
+            is_known &= tree.location() == known.map(|location| (slot, location));
             is_deferred &= tree.has_same_pages();
         });
         // A small collection stays in one row, unless its trees already have pages.
@@ -397,7 +398,7 @@ impl Value {
                 true => tree.write(&mut put),
                 false => tree.write_whole(&mut put),
             }
-            tree.set_location(location);
+            tree.set_location(slot, location);
             number += 1;
         });
         PagedValue { value: Self::Held(collection), location: Some(location), is_deferred }

@@ -17,6 +17,15 @@ impl Speculation<'_> {
         self.database.get().unwrap_or(0)
     }
 
+    /// Writes a key to the overlay.
+    fn put_record(&mut self, key: &[u8], record: Record) {
+        self.meter().write(key, &record.value);
+        if let Some(expiry) = record.expires.filter(|expiry| *expiry > self.now) {
+            self.earliest_expiry = Some(self.earliest_expiry.map_or(expiry, |at| at.min(expiry)));
+        }
+        self.changes.set(key, Some(record));
+    }
+
     /// Returns whether the batch has flushed the selected database.
     fn is_flushed(&self) -> bool {
         let database = self.selected_database();
@@ -166,15 +175,14 @@ impl Access for Speculation<'_> {
         if self.may_span {
             return None;
         }
-        self.read_base(|state| state.first_unserved(first, last)).flatten()
+        self.first_unserved_here(first, last).flatten()
     }
 }
 
 impl AccessMut for Speculation<'_> {
     fn put_value(&mut self, key: &[u8], value: Value, expires: Option<LogTime>) {
         self.trace_access(key);
-        self.meter().write(key, &value);
-        self.changes.set(key, Some(Record { value, expires, version: 0 }));
+        self.put_record(key, Record { value, expires, version: 0 });
     }
 
     fn borrow(&mut self, key: &[u8]) -> Option<Record> {
@@ -195,8 +203,7 @@ impl AccessMut for Speculation<'_> {
 
     fn set_expiry(&mut self, key: &[u8], expires: Option<LogTime>) {
         if let Some(record) = self.get(key) {
-            self.meter().write(key, &record.value);
-            self.changes.set(key, Some(Record { expires, ..record }));
+            self.put_record(key, Record { expires, ..record });
         }
     }
 

@@ -75,6 +75,10 @@ pub trait Groups: Send + Sync {
     /// Returns the coordinator's group.
     fn own(&self) -> GroupId;
 
+    /// Returns whether the node knows the store to be sharded. After a restart, a group may have a
+    /// leader before that.
+    fn is_sharded(&self) -> bool;
+
     /// Returns whether a transaction may involve other groups.
     fn may_span(&self) -> bool;
 
@@ -245,6 +249,8 @@ pub struct Speculation<'a> {
     source: Source<'a>,
     interpreter: Option<&'a mut dyn Interpreter>,
     now: LogTime,
+    /// The earliest expiry after `now` that the batch has given to a key.
+    earliest_expiry: Option<LogTime>,
     /// The writes that have succeeded so far.
     batch: Batch,
     /// The current write's read set. Its changes, effects and messages follow.
@@ -290,6 +296,7 @@ impl<'a> Speculation<'a> {
             source: Source::new(base, now),
             interpreter: Some(interpreter),
             now,
+            earliest_expiry: None,
             batch: Batch::default(),
             reads: RefCell::default(),
             changes: Overlay::default(),
@@ -386,6 +393,10 @@ impl<'a> Speculation<'a> {
         self.footprint = plan::footprint(&reads, &effects);
         if let Some(failure) = self.failure.take() {
             return Err(failure);
+        }
+        // Validation covers only stored keys. One in the overlay must not outlive its expiry either.
+        if self.earliest_expiry.is_some_and(|expiry| expiry <= self.source.horizon.get()) {
+            return Err(SpeculationFailure::Stale);
         }
         // Add the write to the batch if it fits. Otherwise retry it alone, or fail it if it already
         // is alone. Only scripts are limited: other commands have their budget, as in one group.

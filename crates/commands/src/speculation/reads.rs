@@ -51,6 +51,9 @@ pub(super) struct Source<'a> {
     pub(super) level: ClusterVersion,
     /// Whether the store has other groups, and transactions may involve them.
     pub(super) may_span: bool,
+    /// Whether the node believes that the own group serves all slots. If it does not, the write is
+    /// retried until the node has learned the routing table.
+    pub(super) assumes_one_group: bool,
     /// The own group's applied index at which the read set was last validated.
     validated_at: Cell<Option<Index>>,
     /// The number of reads since then that found a newer state.
@@ -73,6 +76,7 @@ pub(super) struct Source<'a> {
 impl<'a> Source<'a> {
     pub(super) fn new(base: &'a dyn Base, now: LogTime) -> Self {
         let groups = base.groups();
+        let assumes_one_group = groups.as_ref().is_some_and(|groups| !groups.is_sharded());
         let mut level = ClusterVersion::default();
         base.look(&mut |state, _| level = state.level());
         let may_span = groups.as_ref().is_some_and(|groups| groups.may_span());
@@ -82,6 +86,7 @@ impl<'a> Source<'a> {
             groups,
             level,
             may_span: may_span && level >= ClusterVersion::THIRD,
+            assumes_one_group: assumes_one_group && level >= ClusterVersion::THIRD,
             validated_at: Cell::new(None),
             unvalidated_reads: Cell::new(0),
             has_spanned: Cell::new(false),
@@ -234,11 +239,20 @@ impl Speculation<'_> {
         if slot == self.slot || self.source.served.borrow().contains(&slot) {
             return true;
         }
-        let unserved = self.read_base(|state| state.first_unserved(slot, slot));
+        let unserved = self.first_unserved_here(slot, slot);
         if unserved == Some(None) {
             self.source.served.borrow_mut().insert(slot);
         }
         unserved.flatten().is_none()
+    }
+
+    /// Returns the first slot of a range that the own group does not serve, if any. Returns `None`
+    /// if the execution is stale.
+    pub(super) fn first_unserved_here(&self, first: Slot, last: Slot) -> Option<Option<Slot>> {
+        match self.read_base(|state| state.first_unserved(first, last))? {
+            Some(_) if self.source.assumes_one_group => self.fail_as_stale(),
+            unserved => Some(unserved),
+        }
     }
 
     /// Reads a key from its group, without adding it to the read set. Also returns the group's log
@@ -322,7 +336,8 @@ impl Speculation<'_> {
                     version,
                     readahead: Mutex::default(),
                 };
-                let pages = Pages::new(location, pages::Source::Lazy(Arc::new(loader)));
+                let pages =
+                    Pages::new(Slot::of(key), location, pages::Source::Lazy(Arc::new(loader)));
                 Value::open(kind, &trunk, pages).ok().or_else(|| self.fail_as_stale())?
             }
         };
@@ -386,8 +401,9 @@ impl Speculation<'_> {
         }
         let ranges = shares.iter().flat_map(|(_, slots)| slots);
         let served: u32 = ranges.map(|(first, last)| u32::from(last.get() - first.get()) + 1).sum();
-        if self.may_span && served != u32::from(SLOTS) && !injected(InjectedBug::SlotsUncounted) {
-            // A migration is in its cutover.
+        let sees_all = self.may_span || self.source.assumes_one_group;
+        if sees_all && served != u32::from(SLOTS) && !injected(InjectedBug::SlotsUncounted) {
+            // A migration is in its cutover, or the routing table is outdated.
             self.fail_as_stale::<()>();
         }
         shares

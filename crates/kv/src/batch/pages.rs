@@ -42,7 +42,7 @@ impl<S: Store> Batch<'_, S> {
         let mut changes = Vec::new();
         // A migrating slot must track every dirty page, so its writes are not deferred.
         let may_defer = !self.is_tracked(slot);
-        let paged = value.into_pages(old_home, version, may_defer, &mut |page, change| {
+        let paged = value.into_pages((slot, old_home), version, may_defer, &mut |page, change| {
             changes.push((page, change));
         });
         for (page, change) in changes {

@@ -43,7 +43,7 @@ pub(crate) fn materialize(
             })),
             None => Source::Preloaded(read_pages(rows, (slot, incarnation), home)?),
         };
-        Ok(Pages::new(home, source))
+        Ok(Pages::new(slot, home, source))
     })
 }
 

@@ -57,6 +57,10 @@ impl Groups for NodeGroups {
         self.own
     }
 
+    fn is_sharded(&self) -> bool {
+        self.routing.is_sharded()
+    }
+
     fn may_span(&self) -> bool {
         self.routing.is_sharded() && self.node.settings.cross_slot == CrossSlot::Allow
     }

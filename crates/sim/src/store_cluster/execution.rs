@@ -58,6 +58,10 @@ impl Groups for SimGroups {
     }
 
     fn may_span(&self) -> bool {
+        self.is_sharded()
+    }
+
+    fn is_sharded(&self) -> bool {
         self.job.routing.is_sharded()
     }
 

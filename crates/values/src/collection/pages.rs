@@ -10,7 +10,7 @@
 //! - Page contents are a function of the log. The assignment of items to nodes depends only on the
 //!   sequence of changes, not on restarts or on what a replica has in memory.
 //! - A tree updates its pages incrementally only if it derives from the key's current value, which
-//!   the *edition* in its [`PageLocation`] proves. Otherwise it is rewritten under a new
+//!   its slot and the *edition* in its [`PageLocation`] prove. Otherwise it is rewritten under a new
 //!   generation.
 //!
 //! See `docs/design/large-collections.md` for the row format.
@@ -21,6 +21,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use kontiki_types::Slot;
 use kontiki_types::injection::{InjectedBug, injected};
 
 use super::tree::link::{Link, LoadNode, NodeRef};
@@ -61,8 +62,8 @@ pub struct PageChange {
 
 /// A tree whose nodes can have pages.
 pub trait Paged {
-    /// Returns the location of the tree's pages, if it has any.
-    fn location(&self) -> Option<PageLocation>;
+    /// Returns the slot and location of the tree's pages, if it has any.
+    fn location(&self) -> Option<(Slot, PageLocation)>;
 
     /// Returns whether no pages were allocated or freed since the last write.
     fn has_same_pages(&self) -> bool;
@@ -74,7 +75,7 @@ pub trait Paged {
     fn write_whole(&mut self, put: &mut dyn FnMut(PageChange));
 
     /// Records the location of the tree's pages.
-    fn set_location(&mut self, location: PageLocation);
+    fn set_location(&mut self, slot: Slot, location: PageLocation);
 
     /// Loads all pages that are not in memory yet.
     fn read_all(&self);
@@ -164,7 +165,7 @@ impl<T: Stored> Child<T> {
 }
 
 impl<T: Stored> Paged for Tree<T> {
-    fn location(&self) -> Option<PageLocation> {
+    fn location(&self) -> Option<(Slot, PageLocation)> {
         self.location
     }
 
@@ -196,8 +197,8 @@ impl<T: Stored> Paged for Tree<T> {
         self.root.write(true, &mut self.next_page, put);
     }
 
-    fn set_location(&mut self, location: PageLocation) {
-        self.location = Some(location);
+    fn set_location(&mut self, slot: Slot, location: PageLocation) {
+        self.location = Some((slot, location));
     }
 
     fn read_all(&self) {
@@ -245,16 +246,16 @@ pub enum Source {
 
 /// The pages of a collection that is being opened.
 pub struct Pages {
-    location: PageLocation,
+    location: (Slot, PageLocation),
     source: Source,
     /// The number of trees opened so far.
     trees: u8,
 }
 
 impl Pages {
-    /// Prepares to open the collection at `location` from `source`.
-    pub fn new(location: PageLocation, source: Source) -> Self {
-        Self { location, source, trees: 0 }
+    /// Prepares to open the collection at `location` in `slot` from `source`.
+    pub fn new(slot: Slot, location: PageLocation, source: Source) -> Self {
+        Self { location: (slot, location), source, trees: 0 }
     }
 
     /// Opens the next tree, reading its root reference from `cursor`.

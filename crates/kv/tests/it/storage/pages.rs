@@ -198,6 +198,25 @@ fn update_writes_few_pages_and_delete_none() {
     assert_eq!(group.query("SCAN 0"), group.query("SCAN 0 COUNT 1000"));
 }
 
+/// Versions count per slot, so two collections with the same history have equal page locations.
+#[test]
+fn collection_replaces_one_of_another_slot() {
+    let kinds =
+        [("RPUSH", "LRANGE live 0 -1"), ("SADD", "SMEMBERS live"), ("HSET", "HGETALL live")];
+    for (add, read_all) in kinds {
+        for replace in ["RENAME next live", "COPY next live REPLACE"] {
+            let mut group = Group::new();
+            for key in ["live", "next"] {
+                let elements: Vec<_> = (0..4000).map(|number| format!("{key}-{number}")).collect();
+                group.run(&format!("{add} {key} {}", elements.join(" ")));
+            }
+            let expected = group.query(&read_all.replace("live", "next"));
+            group.run(replace);
+            assert!(restarted(&group).query(read_all) == expected, "{add}, then {replace}");
+        }
+    }
+}
+
 /// A corrupt page fails only the commands that read it.
 #[test]
 fn commands_read_only_needed_pages() {

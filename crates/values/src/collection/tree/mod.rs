@@ -17,6 +17,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use kontiki_types::Slot;
 use link::Link;
 use page_mark::PageMark;
 
@@ -26,7 +27,8 @@ pub(super) const WIDTH: usize = 32;
 /// The approximate maximum size of a leaf's items. A single item may exceed it.
 pub(super) const LEAF_BYTES: usize = 8 << 10;
 
-/// The location of a collection's pages: their generation and edition.
+/// The location of a collection's pages: their generation and edition. Both count within a slot, so
+/// collections of different slots may have equal locations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PageLocation {
     /// The generation, which identifies the pages within the slot.
@@ -51,8 +53,8 @@ pub trait TreeItem: Clone {
 #[derive(Clone, Debug)]
 pub struct Tree<T> {
     pub(super) root: Child<T>,
-    /// The location of the tree's pages, if it has any.
-    pub(super) location: Option<PageLocation>,
+    /// The slot and location of the tree's pages, if it has any.
+    pub(super) location: Option<(Slot, PageLocation)>,
     /// The next page number to allocate.
     pub(super) next_page: u64,
     /// The pages of removed nodes, to be deleted.
