@@ -69,6 +69,7 @@ impl Connection {
                 }
             }
             HeldCommand::Watch(keys, to) => {
+                // Not in the read order, because no command is accepted until it is answered.
                 self.in_flight.begin_read(OrderScope::Wide);
                 let read = Read::Versions { keys: keys.clone() };
                 (CommandState::Watching(keys), to, Ask::Read(read))
@@ -103,6 +104,7 @@ impl Connection {
                     self.in_flight.begin_write(OrderScope::Wide, Seq(0));
                 } else {
                     self.in_flight.begin_read(OrderScope::Wide);
+                    self.read_order.begin(self.queue.next_ticket(), parts.key_hashes(), None);
                 }
                 let tickets = parts.len().max(1) as u64;
                 let state = self.submit_parts(parts, self.queue.next_ticket(), host, requests);
@@ -143,22 +145,24 @@ impl Connection {
             HeldCommand::Data(command @ Parsed::Write(_), to) => {
                 self.in_flight.may_write(self.in_flight.log_scope(command, *to))
             }
-            HeldCommand::Watch(..) => self.in_flight.may_read(OrderScope::Wide),
+            HeldCommand::Watch(keys, _) => self.may_read_exclusively(&|| KeyHashes::of_keys(keys)),
             HeldCommand::Users(_) => self.in_flight.is_idle(),
             HeldCommand::Txn(_) => self.in_flight.may_write(OrderScope::Wide),
             HeldCommand::ScatterGather(parts) if parts.is_write() => {
                 self.in_flight.may_write(OrderScope::Wide)
             }
-            HeldCommand::ScatterGather(_) => self.in_flight.may_read(OrderScope::Wide),
-            HeldCommand::SnapshotRead(snapshot) => {
-                self.in_flight.may_read(OrderScope::Wide)
-                    && self.read_order.may_begin(|| snapshot.key_hashes(), true)
-            }
+            HeldCommand::ScatterGather(parts) => self.may_read_exclusively(&|| parts.key_hashes()),
+            HeldCommand::SnapshotRead(read) => self.may_read_exclusively(&|| read.key_hashes()),
             HeldCommand::Exec(_, Target::Group(_)) => self.in_flight.may_write(OrderScope::Chain),
             HeldCommand::Exec(..) | HeldCommand::Blocking(_) | HeldCommand::Wait(_) => {
                 self.in_flight.is_idle()
             }
         }
+    }
+
+    /// Returns whether a multi-slot read may start, which waits for the earlier reads of its keys.
+    fn may_read_exclusively(&self, keys: &dyn Fn() -> KeyHashes) -> bool {
+        self.in_flight.may_read(OrderScope::Wide) && self.read_order.may_begin(keys, true)
     }
 
     /// Assigns a write its request id, and records it as in flight in `scope`.

@@ -17,6 +17,7 @@ use kontiki_types::{GroupId, NodeId, SLOTS, Seq, Slot};
 
 use super::two_phase_commit::SCRIPT_SEARCH_GROUPS_MAX;
 use crate::connection::pipeline::order::OrderScope;
+use crate::connection::pipeline::read_order::KeyHashes;
 use crate::connection::{CommandState, Connection, error};
 use crate::host::Host;
 use crate::routing_table::RoutingTable;
@@ -135,6 +136,12 @@ impl ScatterGather {
     /// Returns the keys, if this is a `WATCH`.
     pub(crate) fn watched(&self) -> Option<&Vec<Bytes>> {
         self.watched.as_ref()
+    }
+
+    /// Returns the keys of the parts that have not been sent yet.
+    pub(crate) fn key_hashes(&self) -> KeyHashes {
+        let requests = self.parts.iter().filter_map(|part| part.request.as_ref());
+        KeyHashes::of(requests.map(|(command, _)| command))
     }
 
     fn split_keys(

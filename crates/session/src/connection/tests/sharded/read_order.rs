@@ -36,3 +36,19 @@ fn read_waits_for_a_snapshot_read_of_its_key() {
     client.send("GET a");
     assert!(client.requests.is_empty());
 }
+
+/// Otherwise it could return the version from before a write that the read has seen.
+#[test]
+fn watch_waits_for_earlier_reads_of_its_keys() {
+    for (read, watch) in [("GET a", "WATCH a"), ("GET a", "WATCH a b"), ("MGET a b", "WATCH a")] {
+        let mut client = plain_client();
+        client.send(read);
+        client.take_requests();
+        client.send(watch);
+        assert!(client.requests.is_empty(), "{watch} overtakes {read}");
+    }
+    let mut client = plain_client();
+    client.send("GET a");
+    client.send("WATCH b");
+    assert_eq!(client.take_requests().len(), 2);
+}
