@@ -11,7 +11,7 @@
 
 use bytes::Bytes;
 use kontiki_kv::Reply;
-use kontiki_kv::command::streams::XReadGroup;
+use kontiki_kv::command::streams::{XReadGroup, combine_xreads};
 use kontiki_kv::command::{Blocking, Parsed, Read};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClientId, Instant, LogTime, Seq, Slot};
@@ -623,7 +623,7 @@ impl Connection {
             // The keys are in several slots, and the reply must cover them all at one instant.
             return self.start_spanning_attempt(blocked, 0, whole, host, requests);
         }
-        blocked.combined = None;
+        let may_combine = blocked.combined.is_some() || blocked.parts.len() == 1;
         replies.sort_by_key(|(attempt, _)| *attempt);
         let mut attempts = Vec::new();
         for (_, results) in replies {
@@ -640,6 +640,8 @@ impl Connection {
             return Some(blocked.final_reply.take().unwrap_or(Reply::NilArray));
         }
         blocked.parts = split_by_target(&attempts, &host.routing_table());
+        // The attempts name the ids that `$` stood for, so they replace the original command.
+        blocked.combined = combine_xreads(&attempts).filter(|_| may_combine && attempts.len() > 1);
         blocked.attempts = attempts;
         blocked.pending = PendingOp::Idle;
         blocked.register_parts(&mut self.queue, Registration::Renew, requests);
@@ -676,7 +678,8 @@ impl Connection {
     ) -> Option<Reply> {
         let single = &blocked.attempts[attempt];
         // A pop from the first key does not depend on the others.
-        let is_sufficient = attempt == 0 && single.data::<XReadGroup>().is_none();
+        let is_pop = matches!(single, Parsed::Write(_)) && single.data::<XReadGroup>().is_none();
+        let is_sufficient = attempt == 0 && is_pop;
         let command =
             blocked.combined.as_ref().filter(|_| !is_sufficient).unwrap_or(single).clone();
         if command.slot().is_none() && host.routing_table().is_sharded() {

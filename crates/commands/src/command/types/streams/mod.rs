@@ -9,6 +9,7 @@ mod read;
 mod read_group;
 mod request;
 
+pub use read::combine_xreads;
 pub use read_group::XReadGroup;
 
 use crate::command::framework::entry::Entry;

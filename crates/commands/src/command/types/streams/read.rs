@@ -161,6 +161,13 @@ command! {
     }
 }
 
+/// Returns one `XREAD` for the streams of several, or `None` if another command is among them.
+pub fn combine_xreads(commands: &[Parsed]) -> Option<Parsed> {
+    let reads: Vec<&XRead> = commands.iter().map(Parsed::data).collect::<Option<_>>()?;
+    let streams = reads.iter().flat_map(|read| read.streams.iter().cloned()).collect();
+    Some(XRead { streams, count: reads.first()?.count }.into())
+}
+
 impl ReadCommand for XRead {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         let mut results = Vec::new();

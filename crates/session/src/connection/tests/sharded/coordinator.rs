@@ -40,3 +40,22 @@ fn xreadgroup_reports_an_initial_error_unchanged() {
     client.answer(ticket, Reply::Error("WRONGTYPE Operation".into()));
     assert_eq!(client.output(), "-WRONGTYPE Operation\r\n");
 }
+
+#[test]
+fn woken_xread_reads_all_its_streams() {
+    let mut client = plain_client();
+    client.send("XREAD BLOCK 0 STREAMS a b 0 0");
+    for (ticket, _, request) in client.take_requests() {
+        let Parsed::Read(Read::Begin { reads }) = request else { panic!("{request:?}") };
+        let [Parsed::Read(read)] = &reads[..] else { panic!("{reads:?}") };
+        let mut awaited = Vec::new();
+        read.encode(&mut awaited);
+        client.answer(ticket, Reply::Array(vec![Reply::Set(vec![Reply::Bulk(awaited.into())])]));
+    }
+    let registrations = client.take_requests();
+    client.answer(registrations[0].0, Reply::Integer(0));
+    let reads = client.take_requests();
+    let mut keys: Vec<_> = reads.iter().flat_map(|(.., read)| read.keys()).collect();
+    keys.sort();
+    assert_eq!(keys, ["a", "b"]);
+}
