@@ -94,8 +94,8 @@ pub(crate) struct GossipState {
     has_new_epoch: bool,
     /// The highest log time of any group, and when it was observed.
     latest_log_time: (LogTime, Instant),
-    /// The recent highest log time among locally led groups.
-    led_log_time: LogTime,
+    /// The highest log time among locally led groups, and when it was computed.
+    led_log_time: (LogTime, Instant),
     /// Free space on the local disk.
     local_space: StorageSpace,
     /// The peers that were alive at the last gossip interval.
@@ -273,13 +273,13 @@ impl GossipState {
 impl GossipState {
     /// Builds the summary for a peer. The fields for pub/sub, `maxmemory` and key counts are left
     /// empty.
-    pub(crate) fn summary(&self, to: NodeId, boot_id: BootId) -> Gossip {
+    pub(crate) fn summary(&self, to: NodeId, boot_id: BootId, now: Instant) -> Gossip {
         let peer = self.peers.get(&to);
         Gossip {
             life: boot_id,
             epoch: self.epoch(),
             led: self.last_change,
-            log_time: self.led_log_time,
+            log_time: extrapolate(self.led_log_time, now),
             your_life: peer.map(|peer| peer.boot_id).unwrap_or_default(),
             your_led: peer.map_or(0, |peer| peer.last_change),
             space: self.local_space,
@@ -365,7 +365,7 @@ impl GossipState {
             self.peers.values().filter(is_fresh).map(|peer| extrapolate(peer.log_time, now));
         self.latest_log_time = (local.chain(remote).max().unwrap_or_default(), now);
         let led = replicas.led().map(|(_, group)| group.log_time(now));
-        self.led_log_time = led.max().unwrap_or_default();
+        self.led_log_time = (led.max().unwrap_or_default(), now);
     }
 
     pub(crate) fn local_space(&self) -> StorageSpace {

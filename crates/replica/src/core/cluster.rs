@@ -177,6 +177,7 @@ impl Core {
     /// Upgrades the data directory and the locally led groups as far as the other nodes allow.
     pub(super) fn upgrade_cluster_version(&mut self) {
         if let Some(version) = self.versions().directory_upgrade() {
+            self.next_version = version;
             self.effects.push(Effect::RaiseDirectory(version));
         }
         for group in self.replicas.select(Group::is_leader) {

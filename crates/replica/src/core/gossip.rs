@@ -150,7 +150,7 @@ impl Core {
             events: self.pubsub.events(),
             limit: self.maxmemory.setting(),
             keys: self.remote_keys.outgoing(to),
-            ..self.gossip.summary(to, self.nodes.boot_id())
+            ..self.gossip.summary(to, self.nodes.boot_id(), self.now)
         };
         self.frames.to(to).gossip(&summary);
     }

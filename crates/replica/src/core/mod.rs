@@ -73,6 +73,8 @@ pub struct Core {
     /// The highest log time of any group. All local groups follow it, so that a transaction's
     /// timestamp means the same in each.
     clock: GroupClock,
+    /// The version to which the data directory is being upgraded, if that is higher than its own.
+    next_version: ClusterVersion,
     /// See [`Core::set_chunk_bytes`].
     chunk_bytes: usize,
     /// Total time that the clock has been stopped, for [`InjectedBug::LeaseClockStops`].
@@ -139,6 +141,7 @@ impl Core {
             now: Instant(0),
             wall: LogTime(0),
             clock: GroupClock::default(),
+            next_version: ClusterVersion::FIRST,
             chunk_bytes: 1 << 20,
             #[cfg(feature = "plants")]
             stopped: Duration::ZERO,
@@ -366,6 +369,7 @@ impl Core {
         }
         let mut node = Node {
             configuration: self.gossip.configuration(),
+            supported_version: self.nodes.me().level.max(self.next_version),
             chunk_bytes: self.chunk_bytes,
             txn_outputs: &mut self.queues.txn_outputs,
             now: self.now,

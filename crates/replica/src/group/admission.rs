@@ -45,18 +45,20 @@ impl Group {
         let predecessor = request.after.map(|after| (request.client, after));
         let is_coordinated = is_script
             || predecessor.is_some_and(|id| self.coordinator.queue.contains(id))
-            || self.spans_groups(&write, request.slot, node);
+            || self.may_span(node) && self.spans_groups(&write, request.slot, node);
         let locks = (!is_coordinated && !self.locks.is_idle()).then(|| lock_set(&write));
         let is_blocked = locks.as_ref().is_some_and(|locks| self.locks.is_held(locks))
             || predecessor.is_some_and(|id| self.locks.is_queued(id));
         if !is_coordinated && !is_blocked {
             return Admission::Propose(queued.proposal, None);
         }
-        // Gateways send a sharded store commands on all keys just before its version is raised.
+        // Gateways switch to the protocol of version 3 just before the groups are upgraded.
         let is_early = self.cluster_version < ClusterVersion::THIRD
             && node.configuration.is_some()
             && is_script
-            && write.covers_keyspace();
+            && (write.covers_keyspace()
+                || node.supported_version >= ClusterVersion::THIRD
+                    && self.spans_groups(&write, request.slot, node));
         let waiting = self.coordinator.queue.len() + self.locks.queued_writes();
         if is_early || waiting >= self.config.waiting_max {
             return Admission::Later;
@@ -106,9 +108,7 @@ impl Group {
     /// Returns whether a write has keys in other groups. If its own slot `home` has moved too, the
     /// log returns it to the gateway.
     fn spans_groups(&self, write: &Write, home: Slot, node: &Node<'_>) -> bool {
-        let Some(configuration) = node.configuration.filter(|_| self.may_span(node)) else {
-            return false;
-        };
+        let Some(configuration) = node.configuration else { return false };
         let mut spans = false;
         write.each_key(&mut |key| {
             let slot = Slot::of(key);

@@ -138,6 +138,8 @@ pub(crate) struct Node<'a> {
     pub(crate) effects: &'a mut Vec<Effect>,
     /// The newest known configuration, or `None` if the store is not sharded.
     pub(crate) configuration: Option<&'a Configuration>,
+    /// The cluster version that all nodes are known to support, which the groups will soon have.
+    pub(crate) supported_version: ClusterVersion,
     /// The size of the chunks in which a transaction's payload is staged.
     pub(crate) chunk_bytes: usize,
     /// The requests and messages of coordinators.
