@@ -35,6 +35,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use kontiki_kv::command::Read;
 use kontiki_kv::{Body, Gate, Proposal};
 use kontiki_session::types::{Ask, Caller, Failure, PendingRead, RETENTION_MILLIS, Target};
 use kontiki_types::injection::{InjectedBug, injected};
@@ -75,6 +76,17 @@ impl From<PendingRead> for Routed {
         let PendingRead { caller, read, to, give_up } = question;
         Self { caller, to, request: Ask::Read(read.not_waiting()), deadline: give_up, attempts: 0 }
     }
+}
+
+/// Returns whether a client may have pipelined a read behind others of the same keys. A node sends
+/// all such reads of a group to the same replica, which changes only occasionally.
+pub(crate) fn is_ordered(caller: Caller, to: Target, read: &Read, is_sharded: bool) -> bool {
+    let names_keys = match to {
+        Target::Slot(_) => true,
+        Target::Group(_) => !is_sharded,
+        Target::Replica(_) => false,
+    };
+    names_keys && !caller.is_internal() && !read.counts_down()
 }
 
 /// Returns the proposal with a fresh deadline, if it is a write whose deadline has expired.

@@ -71,6 +71,11 @@ impl Nodes {
         self.peers.keys().copied()
     }
 
+    /// Returns whether a node's data directory has `version`, so that it understands its messages.
+    pub(crate) fn has_promised(&self, node: NodeId, version: ClusterVersion) -> bool {
+        self.get(node).is_some_and(|info| info.level >= version)
+    }
+
     pub(crate) fn clocks(&self) -> &WallClocks {
         &self.clocks
     }

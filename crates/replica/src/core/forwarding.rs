@@ -4,16 +4,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_kv::command::Read;
-use kontiki_kv::{Body, Proposal};
+use kontiki_kv::{Body, Proposal, Reply};
 use kontiki_session::types::{Answer, Ask, Failure, SessionWrite, Target};
 use kontiki_types::{GroupId, NodeId};
 
 use super::Core;
 use super::internal::InternalCaller;
 use crate::blocking::{Waiter, WakeTarget};
-use crate::group::is_valid_write;
+use crate::group::{Group, is_valid_write};
 use crate::peer::{Asker, Forwarded, ForwardedAnswer, ForwardedRequest};
-use crate::routed_request::{ReturnReason, Routed};
+use crate::routed_request::{ReturnReason, Routed, is_ordered};
 use crate::routing::forwarding;
 
 impl Core {
@@ -71,7 +71,10 @@ impl Core {
             }
         }
         match answer {
-            ForwardedAnswer::Reply(reply) => self.finish_forwarded(number, Answer::Reply(reply)),
+            ForwardedAnswer::Reply(reply) => self.on_forwarded_reply((from, 0), number, reply),
+            ForwardedAnswer::Numbered(order, reply) => {
+                self.on_forwarded_reply((from, order), number, reply)
+            }
             ForwardedAnswer::Closed { slot, gate } => {
                 let Some(request) = self.forwarder.remove(number) else { return };
                 let returned = request.into_returned(ReturnReason::Closed(slot, gate));
@@ -110,6 +113,27 @@ impl Core {
                 failure => self.finish_forwarded(number, Answer::Failed(failure)),
             },
         }
+    }
+
+    /// Delivers a reply, unless it could break the [order of reads](forwarding). `source` is its
+    /// sender and its number there, or 0 if it has none.
+    fn on_forwarded_reply(&mut self, source: (NodeId, u64), number: u64, reply: Reply) {
+        let Some(request) = self.forwarder.remove(number) else { return };
+        let (group, since, routed) = (request.group(), request.since(), request.into_routed());
+        let is_sharded = self.gossip.configuration().is_some();
+        if let Ask::Read(read) = &routed.request
+            && is_ordered(routed.caller, routed.to, read, is_sharded)
+        {
+            let local = self.replicas.get(group).and_then(Group::last_read_at);
+            if local.max(self.forwarder.last_rival_answer(group, source)) >= Some(since) {
+                return self.route(routed);
+            }
+            self.forwarder.record_answer(group, source, self.now);
+            let pending =
+                self.with_group_clean(group, |group, node| group.take_ordered_reads(node));
+            pending.into_iter().flatten().for_each(|read| self.route(read.into()));
+        }
+        self.answer(routed.caller, Answer::Reply(reply));
     }
 
     fn finish_forwarded(&mut self, number: u64, answer: Answer) {

@@ -26,7 +26,7 @@ use std::time::Duration;
 use kontiki_kv::command::{Read, Write};
 use kontiki_kv::{Body, Gate, Proposal};
 use kontiki_session::types::{Answer, Ask, Caller, FIRST_GROUP, Failure, PendingRead, Target};
-use kontiki_types::{GroupId, Slot};
+use kontiki_types::{ClusterVersion, GroupId, Slot};
 
 use super::Core;
 use super::internal::InternalCaller;
@@ -176,6 +176,11 @@ impl Core {
             None => {}
             Some(InternalCaller::Peer(node, asker)) => {
                 let answer = match answer {
+                    Answer::Reply(reply)
+                        if self.nodes.has_promised(node, ClusterVersion::THIRD) =>
+                    {
+                        ForwardedAnswer::Numbered(self.internal.next_number(), reply)
+                    }
                     Answer::Reply(reply) => ForwardedAnswer::Reply(reply),
                     Answer::Failed(failure) => ForwardedAnswer::Failed(failure),
                 };

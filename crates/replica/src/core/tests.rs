@@ -78,9 +78,8 @@ fn replacement_is_created_only_after_close() {
     assert_eq!(created_for(&mut core, replica(9)), [replica(9)]);
 }
 
-/// The known leader may be stale, and the next leader's announcement may be lost.
-#[test]
-fn blocked_client_tries_next_node() {
+/// Creates a node without replicas, which knows that node 2 leads a group on nodes 2 and 3.
+fn gateway() -> Core {
     let mut core = node();
     for (from, leads) in [(2, true), (3, false)] {
         let boot_id = BootId { incarnation: Incarnation(from), boot: 1 };
@@ -90,6 +89,39 @@ fn blocked_client_tries_next_node() {
         frame.leaderships(&Led { life: boot_id, from: 0, to: 1, groups });
         core.receive(NodeId(from), frame.take(LogTime(0)).unwrap()).unwrap();
     }
+    core
+}
+
+/// The later read may have been executed first, on an older state.
+#[test]
+fn read_is_repeated_if_answers_may_be_out_of_order() {
+    let is_delivered = |core: &mut Core, (from, number): (u64, u64), asker: Asker| {
+        let mut frame = FrameBuilder::default();
+        frame.answer(asker, &ForwardedAnswer::Numbered(number, Reply::Nil));
+        core.set_time(Instant(core.now.0 + 1), LogTime(0));
+        core.receive(NodeId(from), frame.take(LogTime(0)).unwrap()).unwrap();
+        effects(core).iter().any(|effect| matches!(effect, Effect::Answer { .. }))
+    };
+    for (second, is_in_order) in [((2, 6), true), ((2, 4), false), ((3, 6), false)] {
+        let mut core = gateway();
+        let askers = [0, 1].map(|ticket| {
+            let read = Ask::Read(Read::Versions { keys: vec!["k".into()] });
+            core.request(Target::Group(GROUP), Caller { connection: 1, ticket }, read);
+            take_forwarded(&mut core).1
+        });
+        assert!(is_delivered(&mut core, (2, 5), askers[0]));
+        assert_eq!(is_delivered(&mut core, second, askers[1]), is_in_order, "{second:?}");
+        if !is_in_order {
+            let (_, repeated) = take_forwarded(&mut core);
+            assert!(is_delivered(&mut core, second, repeated), "{second:?}");
+        }
+    }
+}
+
+/// The known leader may be stale, and the next leader's announcement may be lost.
+#[test]
+fn blocked_client_tries_next_node() {
+    let mut core = gateway();
     block_on_key(&mut core);
     let (first, asker) = take_forwarded(&mut core);
     assert_eq!(first, NodeId(2));

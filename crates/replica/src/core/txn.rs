@@ -2,7 +2,7 @@
 
 use kontiki_kv::Execution;
 use kontiki_session::types::{PendingRead, Target};
-use kontiki_types::{GroupId, NodeId, Term};
+use kontiki_types::{ClusterVersion, GroupId, NodeId, Term};
 
 use super::Core;
 use super::internal::InternalCaller;
@@ -64,7 +64,9 @@ impl Core {
             }
             TxnOutput::ToNode(node, message) => self.send_lock_message(node, message),
             TxnOutput::Queued(caller) => {
-                if let Some(&InternalCaller::Peer(node, asker)) = self.internal.get(caller.ticket) {
+                if let Some(&InternalCaller::Peer(node, asker)) = self.internal.get(caller.ticket)
+                    && self.nodes.has_promised(node, ClusterVersion::THIRD)
+                {
                     self.frames.to(node).answer(asker, &ForwardedAnswer::Queued);
                 }
             }

@@ -8,12 +8,12 @@
 use std::collections::BTreeMap;
 
 use kontiki_session::types::{Failure, PendingRead, Target};
-use kontiki_types::Index;
 use kontiki_types::injection::{InjectedBug, injected};
+use kontiki_types::{Index, Instant};
 
 use super::{Group, Node};
 use crate::effect::Effect;
-use crate::routed_request::{ReturnReason, Returned};
+use crate::routed_request::{ReturnReason, Returned, is_ordered};
 
 /// Maximum read index requests in flight. Two keep the pipeline full: one is in transit while the
 /// other is being confirmed.
@@ -28,6 +28,8 @@ pub(super) struct Reads {
     locked: Vec<PendingRead>,
     next_token: u64,
     count: usize,
+    /// When an [ordered](is_ordered) read was last sent to the apply stage.
+    served_at: Option<Instant>,
 }
 
 impl Reads {
@@ -123,6 +125,9 @@ impl Group {
         let ready = std::mem::replace(&mut self.reads.confirmed, later);
         for reads in ready.into_values() {
             self.reads.count -= reads.len();
+            if reads.iter().any(|read| is_ordered_at(read, node)) {
+                self.reads.served_at = Some(node.now);
+            }
             node.effects.push(Effect::Query {
                 group: self.id,
                 log_time: if injected(InjectedBug::ExpiryByLocalClock) {
@@ -133,6 +138,21 @@ impl Group {
                 reads,
             });
         }
+    }
+
+    /// Returns when this replica last served an [ordered](is_ordered) read.
+    pub(crate) fn last_read_at(&self) -> Option<Instant> {
+        self.reads.served_at
+    }
+
+    /// Removes the pending [ordered](is_ordered) reads.
+    pub(crate) fn take_ordered_reads(&mut self, node: &Node<'_>) -> Vec<PendingRead> {
+        let mut taken = Vec::new();
+        for list in self.reads.lists() {
+            taken.extend(list.extract_if(.., |read| is_ordered_at(read, node)));
+        }
+        self.reads.count -= taken.len();
+        taken
     }
 
     /// Returns to the router the reads whose target matches `predicate`.
@@ -164,4 +184,8 @@ impl Group {
         // An unlock may have been reported before the reads that waited for it.
         self.retry_locked_reads(node);
     }
+}
+
+fn is_ordered_at(read: &PendingRead, node: &Node<'_>) -> bool {
+    is_ordered(read.caller, read.to, &read.read, node.configuration.is_some())
 }

@@ -65,6 +65,9 @@ pub enum ForwardedAnswer {
     /// The group's leader has queued the write, and another answer will follow. Only for nodes that
     /// support cluster version 3.
     Queued,
+    /// The reply, with a number that increases with each that the node sends. Only for nodes that
+    /// have promised cluster version 3.
+    Numbered(u64, Reply),
 }
 
 /// Reply size above which a read is cheaper to serve locally.
@@ -75,7 +78,9 @@ impl ForwardedAnswer {
     /// instead.
     pub(crate) fn is_large(&self) -> bool {
         match self {
-            Self::Reply(reply) => encoded_size_max(reply) > LARGE_REPLY_BYTES,
+            Self::Reply(reply) | Self::Numbered(_, reply) => {
+                encoded_size_max(reply) > LARGE_REPLY_BYTES
+            }
             Self::Failed(failure) => *failure == Failure::ReplyTooLarge,
             _ => false,
         }
@@ -91,6 +96,7 @@ const CLOSED: u8 = 3;
 const SENT_BACK: u8 = 4;
 const NOT_HERE: u8 = 5;
 const QUEUED: u8 = 6;
+const NUMBERED: u8 = 7;
 
 const FROZEN: u8 = 1;
 const AWAY: u8 = 2;
@@ -122,11 +128,18 @@ impl FrameBuilder {
             put_boot_id(asker.life, out);
             out.extend_from_slice(&asker.number.to_be_bytes());
             match answer {
-                ForwardedAnswer::Reply(reply) if encoded_size_max(reply) > REPLY_BYTES_MAX => {
+                ForwardedAnswer::Reply(reply) | ForwardedAnswer::Numbered(_, reply)
+                    if encoded_size_max(reply) > REPLY_BYTES_MAX =>
+                {
                     put_failure(Failure::ReplyTooLarge, out);
                 }
                 ForwardedAnswer::Reply(reply) => {
                     out.push(REPLY);
+                    reply.encode(out);
+                }
+                ForwardedAnswer::Numbered(number, reply) => {
+                    out.push(NUMBERED);
+                    out.extend_from_slice(&number.to_be_bytes());
                     reply.encode(out);
                 }
                 ForwardedAnswer::Failed(failure) => put_failure(*failure, out),
@@ -197,11 +210,15 @@ impl Frame {
     pub(super) fn answer(&mut self, end: usize) -> Result<PeerMessage, FrameError> {
         let asker = self.asker(end)?;
         let answer = match self.u8(end)? {
-            REPLY => match Reply::decode(&self.bytes.slice(self.offset..end)) {
-                Ok(reply) => ForwardedAnswer::Reply(reply),
-                // The reply has a type from a newer release.
-                Err(_) => ForwardedAnswer::Failed(Failure::Unknown),
-            },
+            kind @ (REPLY | NUMBERED) => {
+                let number = (kind == NUMBERED).then(|| self.u64(end)).transpose()?;
+                match (Reply::decode(&self.bytes.slice(self.offset..end)), number) {
+                    (Ok(reply), None) => ForwardedAnswer::Reply(reply),
+                    (Ok(reply), Some(number)) => ForwardedAnswer::Numbered(number, reply),
+                    // The reply has a type from a newer release.
+                    (Err(_), _) => ForwardedAnswer::Failed(Failure::Unknown),
+                }
+            }
             FAILED => match Failure::ALL.get(usize::from(self.u8(end)?)) {
                 Some(&failure) => ForwardedAnswer::Failed(failure),
                 None => return self.malformed("unknown failure"),

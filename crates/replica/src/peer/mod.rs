@@ -563,6 +563,7 @@ mod tests {
         let slot = Slot::of(b"k");
         vec![
             ForwardedAnswer::Reply(Reply::Array(vec![Reply::Integer(7), Reply::Nil])),
+            ForwardedAnswer::Numbered(9, Reply::Ok),
             ForwardedAnswer::Failed(Failure::ReplyTooLarge),
             ForwardedAnswer::Closed { slot, gate: Gate::Frozen },
             ForwardedAnswer::Closed { slot, gate: Gate::Away },

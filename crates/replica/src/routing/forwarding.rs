@@ -13,6 +13,13 @@
 //! about a third of the rows, this gave 30% more reads per second.) A node that leads nothing reads
 //! locally, or the leaders of a few groups would bear the whole load. Any node also reads locally
 //! for a while after a large reply, which costs more to transfer than it saves.
+//!
+//! # Order of reads
+//! A connection takes the order in which the answers to its pipelined reads arrive for the order in
+//! which they were executed. That holds only for answers from one replica that arrive in order. A
+//! forwarded read is therefore repeated if a client has received a later answer since it was sent,
+//! or one from another replica. Otherwise its answer is delivered, and the reads that are pending at
+//! the local replica start over.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -37,6 +44,8 @@ pub(crate) struct InFlight {
     group: GroupId,
     /// The node that it was last sent to.
     sent_to: Option<NodeId>,
+    /// When it was first sent.
+    since: Instant,
     /// Number of nodes tried.
     tries: usize,
     retry_at: Instant,
@@ -51,6 +60,10 @@ impl InFlight {
 
     pub(crate) fn tries(&self) -> usize {
         self.tries
+    }
+
+    pub(crate) fn since(&self) -> Instant {
+        self.since
     }
 
     pub(crate) fn is_read(&self) -> bool {
@@ -79,6 +92,9 @@ pub(crate) struct Forwarder {
     reads_are_slow: bool,
     /// End of the period in which reads are not forwarded to leaders for cache locality.
     local_reads_until: Instant,
+    /// When each node last answered an [ordered](crate::routed_request::is_ordered) read of a group,
+    /// and the number of that answer.
+    answered_at: BTreeMap<(GroupId, NodeId), (Instant, u64)>,
 }
 
 impl Forwarder {
@@ -92,8 +108,16 @@ impl Forwarder {
 
     /// Adds a request that has not been sent yet.
     pub(crate) fn insert(&mut self, number: u64, group: GroupId, routed: Routed, now: Instant) {
-        let request =
-            InFlight { routed, group, sent_to: None, tries: 0, retry_at: now, queued_until: None };
+        let (since, retry_at) = (now, now);
+        let request = InFlight {
+            routed,
+            group,
+            sent_to: None,
+            since,
+            tries: 0,
+            retry_at,
+            queued_until: None,
+        };
         self.requests.insert(number, request);
     }
 
@@ -197,6 +221,27 @@ impl Forwarder {
     /// Removes the requests that have timed out.
     pub(crate) fn take_expired(&mut self, now: Instant) -> Vec<InFlight> {
         self.take(|request| request.routed.deadline <= now)
+    }
+
+    /// Returns when an ordered read of `group` last got an answer that may be newer than the answer
+    /// `number` of `node`.
+    pub(crate) fn last_rival_answer(
+        &self,
+        group: GroupId,
+        (node, number): (NodeId, u64),
+    ) -> Option<Instant> {
+        let answers = self.answered_at.range((group, NodeId(0))..=(group, NodeId(u64::MAX)));
+        let rivals = answers.filter(|((_, other), (_, last))| *other != node || *last > number);
+        rivals.map(|(_, (at, _))| *at).max()
+    }
+
+    pub(crate) fn record_answer(
+        &mut self,
+        group: GroupId,
+        (node, number): (NodeId, u64),
+        now: Instant,
+    ) {
+        self.answered_at.insert((group, node), (now, number));
     }
 
     pub(crate) fn reads_are_slow(&self) -> bool {
