@@ -24,6 +24,8 @@ use kontiki_types::injection::{InjectedBug, PLANTABLE};
 const SWARM: &str = "swarm";
 /// The swarm with a sharded store.
 const SHARDS: &str = "shards";
+/// The swarm with a steady load on all data types.
+const TYPES: &str = "types";
 /// The sharded swarm with cross-group transactions.
 const TRANSACTIONS: &str = "transactions";
 
@@ -124,7 +126,8 @@ fn parse_pair(text: &str) -> Result<(usize, usize), String> {
 pub(crate) fn run(args: &SimArgs) -> Result<()> {
     if args.list {
         println!("{SWARM:<48} all kinds of faults at once, on whole nodes");
-        println!("{SHARDS:<48} the same with several groups, whose slots move all the while");
+        println!("{TYPES:<48} the same with a steady load on all data types in every seed");
+        println!("{SHARDS:<48} the swarm with several groups, whose slots move all the while");
         println!("{TRANSACTIONS:<48} the same with transactions over these groups in every seed");
         for lab in scenarios() {
             println!("{:<48} {}", lab.name, lab.about);
@@ -149,6 +152,7 @@ pub(crate) fn run(args: &SimArgs) -> Result<()> {
     }
     match args.scenario.as_deref() {
         None | Some(SWARM) => run_swarm(args, args.plant.is_some_and(needs_groups)),
+        Some(TYPES) => run_swarm(args, false),
         Some(SHARDS | TRANSACTIONS) => run_swarm(args, true),
         Some(name) => match scenarios().find(|lab| lab.name == name) {
             Some(lab) => run_lab(lab, args),
@@ -199,6 +203,7 @@ fn scenario_name(config: &SwarmConfig) -> &'static str {
     match (config.is_sharded, config.has_ledgers) {
         (true, true) => TRANSACTIONS,
         (true, false) => SHARDS,
+        (false, _) if config.has_types => TYPES,
         (false, _) => SWARM,
     }
 }
@@ -218,9 +223,8 @@ fn config(args: &SimArgs, is_sharded: bool) -> SwarmConfig {
         faults_until: args.faults_until.map(Duration::from_secs),
         keep_trace: args.trace,
         is_legacy: args.plant.is_some_and(|plant| plant.affects_legacy_transactions()),
-        has_types: args
-            .plant
-            .is_some_and(|plant| plant.affects_data_types() || plant.affects_paging()),
+        has_types: args.scenario.as_deref() == Some(TYPES)
+            || args.plant.is_some_and(|plant| plant.affects_data_types() || plant.affects_paging()),
         has_ledgers: args.scenario.as_deref() == Some(TRANSACTIONS)
             || args.plant.is_some_and(InjectedBug::affects_transactions),
     }

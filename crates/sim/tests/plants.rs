@@ -72,7 +72,7 @@ const SLOW: [(InjectedBug, u64, u64); 39] = [
     (InjectedBug::OneClockBelieved, 1_000_005, 30),
     (InjectedBug::ExpiryByLocalClock, 1_000_005, 30),
     (InjectedBug::WatchIgnored, 1_000_114, 234),
-    (InjectedBug::StateBeforeTombstone, 1_001_163, 1500),
+    (InjectedBug::StateBeforeTombstone, 1_001_404, 1500),
     (InjectedBug::ReleasedInDoubt, 2_000_056, 336),
 ];
 

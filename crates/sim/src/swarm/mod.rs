@@ -62,7 +62,8 @@ pub struct SwarmConfig {
     pub is_sharded: bool,
     /// The faults to inject, as indexes into the plan, which is in time order. `None` injects all.
     pub only_faults: Option<Vec<usize>>,
-    /// Whether to force the collections and job queue workloads. If `false`, the seed chooses.
+    /// Whether to run the collections and job queue workloads at a steady rate. If `false`, some
+    /// seeds run them in bursts.
     pub has_types: bool,
     /// Whether to force the bank workload, whose transactions span groups in a sharded store. If
     /// `false`, the seed chooses.

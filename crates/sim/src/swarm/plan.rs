@@ -34,6 +34,8 @@ pub(super) struct Plan {
     pub(super) bank_clients: usize,
     /// The number of collections clients.
     pub(super) collection_clients: usize,
+    /// Whether the job queue and collections clients send at a steady rate, instead of in bursts.
+    pub(super) is_steady: bool,
     /// The share of read-heavy clients, and the share of reads among their calls, both per
     /// thousand.
     pub(super) read_mix: (u64, u64),
@@ -90,7 +92,7 @@ impl Plan {
         let is_quiet = !overrides.is_calm && config.raft.lease.is_some() && random.chance(500);
         let mut workload_random = Random::new(seed ^ 0x90b5);
         let (workers, collection_clients) =
-            match overrides.has_types || !overrides.is_calm && workload_random.chance(400) {
+            match overrides.has_types || !overrides.is_calm && workload_random.chance(250) {
                 true => {
                     let workers = (
                         workload_random.between(1, 2) as usize,
@@ -118,6 +120,7 @@ impl Plan {
             workers,
             bank_clients,
             collection_clients,
+            is_steady: overrides.has_types,
             read_mix: reading,
             faults_until,
             seed,

@@ -77,6 +77,17 @@ const SESSION_TIMEOUT: Duration = Duration::from_secs(7);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(900);
 const BURST_MAX: u64 = 9;
 
+/// Draws a think time from `range`. Unless `is_steady`, some calls end a burst, and a pause follows.
+/// Requests between faults cost as much as those during one, but rarely find a bug.
+pub(super) fn think_time(
+    random: &mut Random,
+    range: (Duration, Duration),
+    is_steady: bool,
+) -> Duration {
+    let (low, high) = if !is_steady && random.chance(350) { PAUSE } else { range };
+    random.time(low, high)
+}
+
 impl Swarm {
     pub(crate) fn make_clients(&mut self) {
         let (connections, sessions) = self.plan.clients;
@@ -133,6 +144,10 @@ impl Swarm {
                 client.burst = client.random.between(2, max);
                 self.schedule_next_call(index);
             }
+        }
+        if !self.plan.is_steady {
+            self.wake_queue_clients();
+            self.wake_collection_clients();
         }
     }
 

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use kontiki_resp::Reply;
 use kontiki_types::{Instant, NodeId};
 
+use super::clients::think_time;
 use crate::invariants::{Checked, Violation};
 use crate::random::Random;
 use crate::store_cluster::{Call, ClientId, CompletedCall};
@@ -114,9 +115,18 @@ impl Swarm {
         self.queues.calm_since = Some(self.cluster.now());
     }
 
+    /// Cuts short the pauses of the idle clients.
+    pub(super) fn wake_queue_clients(&mut self) {
+        for index in 0..self.queues.clients.len() {
+            if self.queues.clients[index].in_flight.is_none() {
+                self.schedule_queue_call(index);
+            }
+        }
+    }
+
     fn schedule_queue_call(&mut self, index: usize) {
         let queue_client = &mut self.queues.clients[index];
-        let wait = queue_client.random.time(THINK.0, THINK.1);
+        let wait = think_time(&mut queue_client.random, THINK, self.plan.is_steady);
         queue_client.generation += 1;
         let generation = queue_client.generation;
         self.set_alarm(self.cluster.now() + wait, Alarm::Worker(index, generation));

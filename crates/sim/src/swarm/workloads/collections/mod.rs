@@ -11,6 +11,7 @@ use std::time::Duration;
 use kontiki_resp::Reply;
 use kontiki_types::{Instant, NodeId};
 
+use super::clients::think_time;
 use crate::history::{Operation, Outcome, Request};
 use crate::invariants::{Checked, Violation};
 use crate::random::Random;
@@ -111,8 +112,18 @@ impl Swarm {
         self.collections.clients.iter().all(|client| client.in_flight.is_none())
     }
 
+    /// Cuts short the pauses of the idle clients.
+    pub(super) fn wake_collection_clients(&mut self) {
+        for index in 0..self.collections.clients.len() {
+            if self.collections.clients[index].in_flight.is_none() {
+                self.schedule_collection_call(index);
+            }
+        }
+    }
+
     fn schedule_collection_call(&mut self, index: usize) {
-        let wait = self.collections.clients[index].random.time(THINK.0, THINK.1);
+        let wait =
+            think_time(&mut self.collections.clients[index].random, THINK, self.plan.is_steady);
         self.collection_alarm_in(index, wait);
     }
 
