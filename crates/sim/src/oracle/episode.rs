@@ -1,6 +1,7 @@
 //! The driver of an episode: setup, rounds of concurrent programs, recovery and the final reads.
 
 use std::collections::BTreeSet;
+use std::fmt::Write as _;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -80,13 +81,13 @@ impl Driver {
         let history = History {
             keyspace: generator.keyspace.clone(),
             deadline: None,
-            allows_spurious_aborts: [Feature::Expiry, Feature::Migration, Feature::Faults]
-                .iter()
-                .any(|feature| generator.has(*feature)),
+            allows_spurious_aborts: generator.has(Feature::Expiry),
             operations: Vec::new(),
         };
         let (in_flight, is_faulty) = (Vec::new(), false);
-        Episode { driver: self, generator, history, in_flight, is_faulty }.run(upgrade)
+        let mut episode = Episode { driver: self, generator, history, in_flight, is_faulty };
+        episode.run(upgrade).map_err(|violation| episode.explain(violation))?;
+        Ok(episode.history)
     }
 
     /// Advances the log time of the group that owns `key`, by writing while all clocks are ahead.
@@ -173,7 +174,7 @@ struct Episode<'a> {
 }
 
 impl Episode<'_> {
-    fn run(mut self, upgrade: Option<NodeId>) -> Result<History, Violation> {
+    fn run(&mut self, upgrade: Option<NodeId>) -> Checked {
         let setup = self.generator.setup();
         self.run_serially(0, setup)?;
         if self.generator.has(Feature::Contention) && self.generator.random.chance(300) {
@@ -202,7 +203,20 @@ impl Episode<'_> {
         }
         (0..DATABASES).try_for_each(|database| self.read_all_keys(database))?;
         self.driver.cluster.take_responses();
-        Ok(self.history)
+        Ok(())
+    }
+
+    /// Appends the episode's features and operations to a violation.
+    fn explain(&self, Violation { property, seen: mut message }: Violation) -> Violation {
+        let _ = write!(message, "\nthe episode has {:?}, and has run", self.generator.features);
+        for operation in &self.history.operations {
+            let _ = write!(message, "\n  {operation}");
+        }
+        for unit in self.in_flight.iter().flat_map(|(_, program)| program) {
+            let commands: Vec<_> = unit.commands.iter().map(Command::to_string).collect();
+            let _ = write!(message, "\n  in flight: {:?} {}", unit.container, commands.join("; "));
+        }
+        Violation::new(property, message)
     }
 
     fn upgrade(&mut self, node: NodeId) -> Checked {
@@ -234,6 +248,7 @@ impl Episode<'_> {
         for _ in 0..self.generator.random.between(2, clients_max) {
             let program = self.generator.program(units_max);
             self.send(program);
+            self.switch_read_paths();
             self.idle(CALL_GAP)?;
             if self.generator.has(Feature::Eviction) && self.generator.random.chance(50) {
                 let key = self.generator.random.below(KEYS as u64) as usize;
@@ -268,6 +283,15 @@ impl Episode<'_> {
             }
         }
         self.collect()
+    }
+
+    /// Lets each node choose anew whether it forwards reads.
+    fn switch_read_paths(&mut self) {
+        if self.generator.has(Feature::ReadForwarding) {
+            for node in self.driver.cluster.running() {
+                self.driver.cluster.set_reads_slow(node, self.generator.random.chance(500));
+            }
+        }
     }
 
     /// Reads every key with the commands for its type.
@@ -333,11 +357,10 @@ impl Episode<'_> {
 
     /// Waits for the programs in flight, and records them.
     fn collect(&mut self) -> Checked {
-        let programs = std::mem::take(&mut self.in_flight);
-        let clients: Vec<_> = programs.iter().map(|(client, _)| *client).collect();
+        let clients: Vec<_> = self.in_flight.iter().map(|(client, _)| *client).collect();
         self.driver.wait(&clients, CALL_TIMEOUT)?;
         let calls = self.driver.cluster.take_completed();
-        for (client, program) in programs {
+        for (client, program) in std::mem::take(&mut self.in_flight) {
             let Some(call) = calls.iter().find(|call| call.client == client) else {
                 return Err(Violation::new("Liveness", format!("{program:?} gets no reply")));
             };

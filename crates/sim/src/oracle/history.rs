@@ -83,8 +83,8 @@ impl fmt::Display for Outcome {
 pub(super) struct History {
     pub(super) keyspace: Keyspace,
     pub(super) deadline: Option<LogTime>,
-    /// Whether `EXEC` may abort although no watched key was written. Migrations, recovery and
-    /// expiry can change key versions.
+    /// Whether `EXEC` may abort although no watched key was written. The deletion of an expired key
+    /// changes its version.
     pub(super) allows_spurious_aborts: bool,
     pub(super) operations: Vec<Operation>,
 }

@@ -68,6 +68,8 @@ pub enum Feature {
     Contention,
     /// Evictions of the keys, at random times.
     Eviction,
+    /// Nodes that switch between serving reads locally and forwarding them to leaders.
+    ReadForwarding,
     /// Migrations of the keys' slots.
     Migration,
     /// Crashes, partitions, pauses and an unreliable network.
@@ -76,7 +78,7 @@ pub enum Feature {
 
 impl Feature {
     /// All features.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 16] = [
         Self::Pipelines,
         Self::Watch,
         Self::Blocking,
@@ -90,6 +92,7 @@ impl Feature {
         Self::ClockSkew,
         Self::Contention,
         Self::Eviction,
+        Self::ReadForwarding,
         Self::Migration,
         Self::Faults,
     ];

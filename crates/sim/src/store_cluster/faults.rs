@@ -205,6 +205,11 @@ impl StoreCluster {
         node.ok_or("the node is down")?.stage.corrupt_row(group, key)
     }
 
+    /// Sets whether a node assumes that reads block on the disk, and so forwards them to leaders.
+    pub(crate) fn set_reads_slow(&mut self, node: NodeId, slow: bool) {
+        self.with_node(node, |node| node.core.set_reads_slow(slow));
+    }
+
     /// Makes the leader of the key's group evict it, as if `maxmemory` had chosen it.
     pub(crate) fn evict(&mut self, key: &[u8]) {
         let owner = self.configuration().and_then(|it| it.owner(Slot::of(key)));
