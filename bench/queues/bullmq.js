@@ -1,9 +1,9 @@
-// Jobs a second of BullMQ: sent in bulk, and run by one worker with 64 at a time. Called with URL COUNT.
+// Jobs a second of BullMQ: sent in bulk, and run by one worker with 64 at a time. Called with URL COUNT [TAG].
 
 const { Queue, Worker } = require("bullmq");
 
-const [url, count] = [new URL(process.argv[2]), Number(process.argv[3])];
-const options = { connection: { host: url.hostname, port: Number(url.port), maxRetriesPerRequest: null }, prefix: `bench-${Date.now()}` };
+const [url, count, tag] = [new URL(process.argv[2]), Number(process.argv[3]), process.argv[4] ?? ""];
+const options = { connection: { host: url.hostname, port: Number(url.port), maxRetriesPerRequest: null }, prefix: `${tag}bench-${Date.now()}` };
 
 async function main() {
   const queue = new Queue("work", options);
