@@ -184,9 +184,7 @@ impl SortedSet {
 
     /// Returns the ranks of the members that are neither `below` nor `above` a range.
     ///
-    /// A lexicographic range is ill-defined if the members have different scores. Redis' reply then
-    /// depends on the direction of the search (`from_end`), and for large sets on chance. Small
-    /// sets match Redis' behaviour.
+    /// A small set is searched from the end if `from_end` is set, as in Redis.
     pub fn span(
         &self,
         from_end: bool,
@@ -210,6 +208,38 @@ impl SortedSet {
             let inside = self.order.range(start..self.len()).take_while(|member| !above(member));
             start..start + inside.count()
         }
+    }
+
+    /// Like [`SortedSet::span`], for a lexicographic range.
+    ///
+    /// Such a range is ill-defined if the members have different scores, but all replicas must still
+    /// agree on it. A large set is then bisected by rank, because the shape of its tree may differ
+    /// between replicas.
+    pub fn span_by_name(
+        &self,
+        from_end: bool,
+        below: impl Fn(&Scored) -> bool,
+        above: impl Fn(&Scored) -> bool,
+    ) -> Range<usize> {
+        let score = |rank: usize| self.at(rank).map(|member| member.score);
+        if !self.is_large() || score(0) == score(self.len().saturating_sub(1)) {
+            return self.span(from_end, below, above);
+        }
+        let start = self.bisect(&below);
+        start..self.bisect(&|member| !above(member)).max(start)
+    }
+
+    /// Returns the rank at which `is_before` stops holding.
+    fn bisect(&self, is_before: &dyn Fn(&Scored) -> bool) -> usize {
+        let (mut low, mut high) = (0, self.len());
+        while low < high {
+            let middle = low.midpoint(high);
+            match self.at(middle).is_some_and(is_before) {
+                true => low = middle + 1,
+                false => high = middle,
+            }
+        }
+        low
     }
 
     /// Returns about `count` members starting at `cursor`, and the next cursor. A scan starts and
@@ -434,5 +464,22 @@ mod tests {
         }
         let swapped = [&encoded[..2], &encoded[12..], &encoded[2..12]].concat();
         assert!(SortedSet::take(&swapped.into()).is_err());
+    }
+
+    /// A replica that has restarted rebuilds its tree in another shape.
+    #[test]
+    fn ill_defined_range_does_not_depend_on_tree_shape() {
+        let mut grown = SortedSet::default();
+        for number in 0..400_u32 {
+            grown.insert(&format!("{:03}", number * 7 % 400).into(), f64::from(number % 11));
+        }
+        let rebuilt = SortedSet::from_members(grown.range(0..400).cloned().collect());
+        for first in 0..350 {
+            let (min, max) = (format!("{first:03}"), format!("{:03}", first + 50));
+            let below = |member: &Scored| *member.name < *min.as_bytes();
+            let above = |member: &Scored| *member.name > *max.as_bytes();
+            let spans = [&grown, &rebuilt].map(|set| set.span_by_name(false, below, above));
+            assert_eq!(spans[0], spans[1], "from {min} to {max}");
+        }
     }
 }

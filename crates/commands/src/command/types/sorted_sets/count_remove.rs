@@ -45,7 +45,7 @@ fn parse_count(args: &Args<'_>, by: RangeKind) -> Result<Parsed, Reply> {
 impl ReadCommand for ZCount {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         let set = look_up::<SortedSet>(state, &self.key)?.unwrap_or_default();
-        Ok(length(self.range.resolve(&set, false).len()))
+        Ok(length(self.range.resolve(&set, false, state.level()).len()))
     }
 
     fn cost(&self) -> Cost {
@@ -91,7 +91,7 @@ impl WriteCommand for ZRemRange {
         let Some((mut set, expires)) = get_collection::<SortedSet>(state, &self.key)? else {
             return Ok(Reply::Integer(0));
         };
-        let ranks = self.range.resolve(&set, false);
+        let ranks = self.range.resolve(&set, false, state.level());
         let removed = ranks.len();
         if removed > 0 {
             set.remove_range(ranks);

@@ -3,9 +3,10 @@
 use std::ops;
 
 use bytes::Bytes;
+use kontiki_types::ClusterVersion;
 use kontiki_values::Reply;
 use kontiki_values::codec::{fields, tagged};
-use kontiki_values::collection::sorted_set::SortedSet;
+use kontiki_values::collection::sorted_set::{Scored, SortedSet};
 
 use crate::command::framework::args::parse_integer;
 use crate::command::framework::error;
@@ -102,7 +103,12 @@ impl Range {
 
     /// Returns the ranks of the members in the range. With `is_reversed`, rank bounds count from
     /// the last member.
-    pub(super) fn resolve(&self, set: &SortedSet, is_reversed: bool) -> ops::Range<usize> {
+    pub(super) fn resolve(
+        &self,
+        set: &SortedSet,
+        is_reversed: bool,
+        version: ClusterVersion,
+    ) -> ops::Range<usize> {
         match self {
             Self::Ranks { start, stop } => {
                 let ranks = resolve_ranks(*start, *stop, set.len());
@@ -113,21 +119,25 @@ impl Range {
                 |member| member.score < min.score || min.is_excluded && member.score == min.score,
                 |member| member.score > max.score || max.is_excluded && member.score == max.score,
             ),
-            Self::Names { min, max } => set.span(
-                is_reversed,
-                |member| match min {
+            Self::Names { min, max } => {
+                let below = |member: &Scored| match min {
                     NameLimit::First => false,
                     NameLimit::Last => true,
                     NameLimit::Included(min) => *member.name < **min,
                     NameLimit::Excluded(min) => *member.name <= **min,
-                },
-                |member| match max {
+                };
+                let above = |member: &Scored| match max {
                     NameLimit::First => true,
                     NameLimit::Last => false,
                     NameLimit::Included(max) => *member.name > **max,
                     NameLimit::Excluded(max) => *member.name >= **max,
-                },
-            ),
+                };
+                // Entries of older versions must be applied as those releases apply them.
+                match version >= ClusterVersion::THIRD {
+                    true => set.span_by_name(is_reversed, below, above),
+                    false => set.span(is_reversed, below, above),
+                }
+            }
         }
     }
 }

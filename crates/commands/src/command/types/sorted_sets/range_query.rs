@@ -113,7 +113,7 @@ fn parse_range(
 impl ReadCommand for ZRange {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         let set = look_up::<SortedSet>(state, &self.key)?.unwrap_or_default();
-        let members = set.range(self.selection.ranks(&set));
+        let members = set.range(self.selection.ranks(&set, state));
         if self.selection.is_reversed {
             members_reply(state.meter(), members.rev(), self.with_scores)
         } else {
@@ -127,7 +127,7 @@ impl ReadCommand for ZRange {
 
     fn elements(&self, state: &dyn Access) -> u64 {
         let set = look_up::<SortedSet>(state, &self.key).ok().flatten();
-        set.map_or(0, |set| self.selection.ranks(&set).len() as u64)
+        set.map_or(0, |set| self.selection.ranks(&set, state).len() as u64)
     }
 }
 
@@ -152,7 +152,7 @@ command! {
 impl WriteCommand for ZRangeStore {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
         let set = look_up::<SortedSet>(state, &self.from)?.unwrap_or_default();
-        let ranks = self.selection.ranks(&set);
+        let ranks = self.selection.ranks(&set, state);
         let count = ranks.len();
         state.meter().scan_elements(&self.from, STORE_PASSES * count, 0)?;
         store(state, &self.to, &SortedSet::from_members(set.range(ranks).cloned().collect()))?;
@@ -243,8 +243,8 @@ impl Selection {
     }
 
     /// Returns the ranks of the selected members.
-    fn ranks(&self, set: &SortedSet) -> ops::Range<usize> {
-        let ops::Range { start, end } = self.range.resolve(set, self.is_reversed);
+    fn ranks(&self, set: &SortedSet, state: &dyn Access) -> ops::Range<usize> {
+        let ops::Range { start, end } = self.range.resolve(set, self.is_reversed, state.level());
         let offset = usize::try_from(self.offset).unwrap_or(usize::MAX).min(end - start);
         let count = usize::try_from(self.count).unwrap_or(usize::MAX).min(end - start - offset);
         if self.is_reversed {
