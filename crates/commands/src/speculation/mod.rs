@@ -30,7 +30,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kontiki_types::{GroupId, Index, LogTime, Slot};
+use kontiki_types::{GroupId, Index, LogTime, Slot, split_key};
 use kontiki_values::Reply;
 
 use crate::budget::{BATCH_EFFORT_MAX, Budget, Scope, Usage, logical_bytes};
@@ -687,6 +687,10 @@ impl<'a> Speculation<'a> {
         // Writes earlier in this batch are not applied yet, so the key's version does not show
         // them.
         if self.batch.changes.has_changed(key) {
+            // A flush does not modify an absent key, which only the applied state can tell.
+            if self.batch.changes.has_flushed(split_key(key).0) {
+                self.failure.set(Some(SpeculationFailure::NotAlone));
+            }
             return true;
         }
         // Replicas check locks and slot ownership only for the keys in the read set. A key that a

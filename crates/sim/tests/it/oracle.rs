@@ -44,6 +44,7 @@ fn rare_interleavings_are_serializable() {
         (2261, &shards, "a blocked XREAD names a stream twice"),
         (3471, &spread, "a restarted group learns the log time from gossip"),
         (40360, &OracleConfig { is_spread: true, ..OracleConfig::all(3) }, "a new key expires"),
+        (51225, &OracleConfig::all(3), "a batch flushes, then checks an absent watched key"),
         (20191, &OracleConfig::upgrade(3), "a script reaches its group just before the upgrade"),
     ] {
         oracle::run(seed, config).unwrap_or_else(|violation| panic!("{situation}: {violation}"));
