@@ -130,8 +130,10 @@ impl SnapshotRead {
         self.parts.len()
     }
 
+    /// Returns the keys that are read or watched.
     pub(crate) fn key_hashes(&self) -> KeyHashes {
-        KeyHashes::of(&self.commands)
+        let keys = self.watched.iter().flatten().map(|(key, _)| key.clone()).collect();
+        KeyHashes::of(self.commands.iter().chain([&Parsed::Read(Read::Versions { keys })]))
     }
 
     /// Splits the commands by target. Returns `None` if a command cannot be split.

@@ -52,3 +52,15 @@ fn watch_waits_for_earlier_reads_of_its_keys() {
     client.send("WATCH b");
     assert_eq!(client.take_requests().len(), 2);
 }
+
+#[test]
+fn watch_waits_for_an_exec_that_has_watched_its_key() {
+    let mut client = plain_client();
+    client.send("WATCH a");
+    let (ticket, ..) = client.single_request();
+    client.answer(ticket, Reply::Array(vec![Reply::Integer(1)]));
+    ["MULTI", "GET b", "EXEC"].iter().for_each(|command| assert!(client.send(command)));
+    client.take_requests();
+    client.send("WATCH a");
+    assert!(client.requests.is_empty());
+}
