@@ -73,7 +73,8 @@ impl Driver {
         upgrade: Option<NodeId>,
         random: Random,
     ) -> Result<History, Violation> {
-        let generator = Generator::new(features, self.payload.clone(), random);
+        let mut generator = Generator::new(features, self.payload.clone(), random);
+        generator.is_upgrading = upgrade.is_some();
         if generator.has(Feature::ClockSkew) {
             self.skew_log_times(&generator.keyspace.names()[0])?;
         }

@@ -171,6 +171,9 @@ pub(super) struct Generator {
     pub(super) features: BTreeSet<Feature>,
     /// The shared deadline. No command refers to it while it is `None`.
     pub(super) deadline: Option<LogTime>,
+    /// Whether the store may still be at cluster version 2, at which a lexicographic range over
+    /// different scores has no defined result.
+    pub(super) is_upgrading: bool,
     pub(super) random: Random,
     family: &'static Family,
     /// A `DUMP` payload.
@@ -183,7 +186,16 @@ impl Generator {
     pub(super) fn new(features: BTreeSet<Feature>, payload: Bytes, mut random: Random) -> Self {
         let family = random.pick(FAMILIES).expect("there are families");
         let keyspace = Keyspace::new(&mut random);
-        Self { keyspace, features, deadline: None, random, family, payload, unique: 0 }
+        Self {
+            keyspace,
+            features,
+            deadline: None,
+            is_upgrading: false,
+            random,
+            family,
+            payload,
+            unique: 0,
+        }
     }
 
     pub(super) fn has(&self, feature: Feature) -> bool {
@@ -263,6 +275,7 @@ impl Generator {
             };
             let template = *self.random.pick(templates).expect("there are templates");
             if template.contains("$D") && self.deadline.is_none()
+                || template.contains("LEX") && self.is_upgrading
                 || template.contains("$W") && !self.has(Feature::SortPatterns)
             {
                 continue;
