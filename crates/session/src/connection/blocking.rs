@@ -550,7 +550,11 @@ impl Connection {
             Answer::Reply(Reply::Nil) => PartState::Waiting,
             Answer::Reply(Reply::Integer(index)) => PartState::Woken(attempt_at(index)?),
             Answer::Reply(Reply::Array(counts)) => {
-                let has_data = |count: &Reply| !matches!(count, Reply::Integer(..1));
+                // A key of the wrong type fails a command, unless it has already blocked.
+                let has_data = |count: &Reply| match count {
+                    Reply::Integer(..0) => !blocked.has_waited,
+                    count => *count != Reply::Integer(0),
+                };
                 let first =
                     counts.iter().position(has_data).and_then(|index| attempt_at(index as i64));
                 first.map_or(PartState::Empty, PartState::Woken)

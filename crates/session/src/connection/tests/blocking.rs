@@ -134,3 +134,21 @@ fn xreadgroup_reports_deleted_stream() {
         }
     }
 }
+
+/// The registration, which would have reported the error, was lost with its leader.
+#[test]
+fn timeout_does_not_hide_a_wrong_type() {
+    for has_waited in [false, true] {
+        let mut client = Client::new();
+        client.send("BLPOP k 1");
+        if has_waited {
+            client.answer(0, REGISTERED);
+        }
+        client.connection.client_unblock(false, &client.host, &mut client.requests);
+        let (ticket, sent) = take_requests(&mut client).pop().unwrap();
+        assert_eq!(sent, Sent::FinalRead(1));
+        client.answer(ticket, Reply::Array(vec![Reply::Integer(-1)]));
+        let attempts = take_requests(&mut client);
+        assert_eq!(matches!(attempts[..], [(_, Sent::Attempt(_))]), !has_waited, "{attempts:?}");
+    }
+}
