@@ -52,6 +52,8 @@ pub(crate) struct Batch<'a, S> {
     pub(crate) overlay: &'a mut Overlay,
     pub(crate) tables: &'a mut Tables,
     pub(crate) next_due: &'a mut u64,
+    /// The earliest expiry that `next_due` has passed, although its key remains.
+    pub(crate) first_skipped: &'a mut u64,
     pub(crate) ownership: Option<&'a dyn SlotOwnership>,
     pub(crate) delta_log: &'a mut DeltaLog,
     pub(crate) cluster_version: ClusterVersion,
@@ -196,7 +198,7 @@ impl<S: Store> Batch<'_, S> {
             slots: &self.tables.slots,
             now: self.now,
             generation: self.tables.generation,
-            next_due: *self.next_due,
+            next_due: (*self.next_due).min(*self.first_skipped),
             database: self.database.get().unwrap_or(0),
         }
     }

@@ -71,6 +71,7 @@ impl<S: Store> Batch<'_, S> {
                     // after an unlock or an ownership change.
                     resume_key = Some(layout::successor(&row));
                     has_skipped = true;
+                    *self.first_skipped = due.expires_at.min(*self.first_skipped);
                     self.expiry_cursor.deleted = None;
                     continue;
                 }

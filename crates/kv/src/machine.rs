@@ -66,6 +66,9 @@ pub struct Machine<S> {
     effective_scripts: Vec<Index>,
     /// A lower bound on the earliest expiry in the expiry index, or `u64::MAX` if it is empty.
     next_due: u64,
+    /// The earliest expiry that `next_due` has passed because its key was locked, frozen or staged.
+    /// A restarted replica has not passed it, and both must count keys alike.
+    first_skipped: u64,
     /// The uncommitted row changes. Empty between calls, as is `changes`.
     overlay: Overlay,
     changes: WriteSet,
@@ -131,6 +134,7 @@ impl<S: Store> Machine<S> {
             expiry_cursor: ExpiryCursor::default(),
             effective_scripts: Vec::new(),
             next_due,
+            first_skipped: u64::MAX,
             overlay: Overlay::default(),
             changes: WriteSet::new(),
             last_read: RefCell::default(),
@@ -442,7 +446,7 @@ impl<S: Store> Machine<S> {
             tables: &self.tables,
             cluster_version: self.cluster_version,
             meter: Meter::UNLIMITED,
-            next_due: self.next_due,
+            next_due: self.next_due.min(self.first_skipped),
             ownership: self.ownership.as_deref(),
             clock,
             expired_by: self.tables.log_time,
@@ -697,7 +701,7 @@ impl<S: Store> Machine<S> {
         }
         if slots_changed || was_frozen {
             // Activated or unfrozen slots may contain expired keys, so rescan the expiry index.
-            self.next_due = 0;
+            (self.next_due, self.first_skipped) = (0, u64::MAX);
         }
         Ok(result)
     }
@@ -709,6 +713,7 @@ impl<S: Store> Machine<S> {
             overlay: &mut self.overlay,
             tables: &mut self.tables,
             next_due: &mut self.next_due,
+            first_skipped: &mut self.first_skipped,
             ownership: self.ownership.as_deref(),
             delta_log: &mut self.delta_log,
             cluster_version: self.cluster_version,

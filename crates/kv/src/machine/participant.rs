@@ -71,7 +71,8 @@ impl<S: Store> Machine<S> {
         }
         self.txns.changes += u64::from(self.prepared.release(id, &mut self.overlay));
         if self.prepared.has_skipped_expiry.take() {
-            (self.next_due, self.expiry_cursor) = (0, ExpiryCursor::default());
+            (self.next_due, self.first_skipped) = (0, u64::MAX);
+            self.expiry_cursor = ExpiryCursor::default();
         }
         Ok(())
     }

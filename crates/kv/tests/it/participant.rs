@@ -69,3 +69,20 @@ fn stale_read_set_is_a_vote_to_abort() {
     assert_eq!(submit(&mut group, 1, prepare(1, reads)), done(Reply::Nil));
     assert_eq!(group.query("GET k"), bulk("x"));
 }
+
+/// Expiry passes over a locked key. A flush that miscounted it took another path than on a restarted
+/// replica, so that their slot counters diverged.
+#[test]
+fn locked_key_that_has_expired_is_counted_alike_after_a_restart() {
+    let mut group = Group::new();
+    group.run("SET k x PXAT 500");
+    submit(&mut group, 1, prepare(1, Reads::default()));
+    group.tick(1000);
+    let count = |group: &Group| {
+        let mut count = None;
+        group.machine.inspect(&mut |state, _| count = Some(state.len())).unwrap();
+        count
+    };
+    assert_eq!(count(&group), Some(0));
+    assert_eq!(count(&Group::with_store(group.machine.into_store())), Some(0));
+}
