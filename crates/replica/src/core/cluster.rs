@@ -73,7 +73,13 @@ impl Core {
         match self.nodes.merge(from, &mut info) {
             InfoUpdate::Ignored => return,
             InfoUpdate::Changed => {}
-            InfoUpdate::Restarted => self.on_peer_down(info.id),
+            InfoUpdate::Restarted => {
+                self.on_peer_down(info.id);
+                // Its groups need the log time, which may be ahead of the wall clocks.
+                if self.gossip.configuration().is_some() {
+                    self.send_gossip(info.id);
+                }
+            }
         }
         self.gossip.routing_changed();
         self.effects.push(Effect::Info(info));
