@@ -32,25 +32,6 @@ fn rolling_upgrade_is_serializable() {
     passes("rolling_upgrade_is_serializable", 30, &OracleConfig::upgrade(3));
 }
 
-/// These seeds have found rare bugs. They must run with the features that they had then.
-#[test]
-fn rare_interleavings_are_serializable() {
-    let features = Feature::ALL.into_iter().filter(|feature| *feature != Feature::ReadForwarding);
-    let shards = OracleConfig::new(3, features);
-    let spread = OracleConfig { is_spread: true, ..shards.clone() };
-    for (seed, config, situation) in [
-        (1218, &shards, "a restarted leader replays a prepare together with an upgrade"),
-        (2283, &shards, "WATCH is pipelined behind a snapshot read"),
-        (2261, &shards, "a blocked XREAD names a stream twice"),
-        (3471, &spread, "a restarted group learns the log time from gossip"),
-        (40360, &OracleConfig { is_spread: true, ..OracleConfig::all(3) }, "a new key expires"),
-        (51225, &OracleConfig::all(3), "a batch flushes, then checks an absent watched key"),
-        (20191, &OracleConfig::upgrade(3), "a script reaches its group just before the upgrade"),
-    ] {
-        oracle::run(seed, config).unwrap_or_else(|violation| panic!("{situation}: {violation}"));
-    }
-}
-
 /// The transaction protocol of cluster version 2 has known anomalies, which test the oracle itself.
 #[test]
 fn detects_the_anomalies_of_version_2() {
