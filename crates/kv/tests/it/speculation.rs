@@ -6,7 +6,7 @@ use kontiki_kv::command::scripts::{self, Eval, Source};
 use kontiki_kv::command::{self, Parsed, parse};
 use kontiki_kv::{
     Access, Base, Interpreter, KeyRow, KeyView, Machine, MemStore, Proposal, Reply, Speculation,
-    Store, TxnId, TxnStep, Verdict, speculate,
+    SpeculationFailure, Store, TxnId, TxnStep, Verdict, speculate,
 };
 use kontiki_types::{Index, LogTime, Seq, Slot};
 
@@ -162,7 +162,7 @@ fn exec(connection: u64, watched: &[(&'static str, u64)], commands: &[command::W
 #[test]
 fn watch_sees_earlier_writes_of_the_same_batch() {
     for (earlier, aborts) in
-        [("INCR w", true), ("DEL w", true), ("FLUSHALL", true), ("GET w", false), ("INCR b", false)]
+        [("INCR w", true), ("DEL w", true), ("GET w", false), ("INCR b", false)]
     {
         let mut group = Group::new();
         group.run("SET w 1");
@@ -170,6 +170,24 @@ fn watch_sees_earlier_writes_of_the_same_batch() {
         let entry = entry(&group, 0, &[write(1, &[earlier]), watching]);
         assert_eq!(group.apply(&[entry])[1] == done(Reply::NilArray), aborts, "{earlier}");
         assert_eq!(group.query("EXISTS a"), Reply::Integer(i64::from(!aborts)), "{earlier}");
+    }
+}
+
+/// A flush modifies a watched key only if it exists, so the transaction waits for it to be applied.
+#[test]
+fn watch_is_checked_after_an_earlier_flush_of_the_same_batch() {
+    for (key, aborts) in [("w", true), ("absent", false)] {
+        let mut group = Group::new();
+        group.run("SET w 1");
+        let watching = exec(2, &[(key, group.version(key))], &[script(&[args("INCR a")])]);
+        let flush = write(1, &["FLUSHALL"]);
+        let batch = [&flush, &watching].map(|write| write.clone().proposal().to_bytes());
+        let (_, fates) =
+            speculate(&Applied(&group.machine), &mut Requests, LogTime(0), 1 << 20, &batch);
+        assert_eq!(fates[1], Err(SpeculationFailure::NotAlone), "{key}");
+        group.write(entry(&group, 0, &[flush]));
+        let verdict = group.write(entry(&group, 0, &[watching]));
+        assert_eq!(verdict == done(Reply::NilArray), aborts, "{key}");
     }
 }
 
