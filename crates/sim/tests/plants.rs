@@ -71,9 +71,9 @@ const SLOW: [(InjectedBug, u64, u64); 39] = [
     (InjectedBug::UnknownCalledRefused, 1_000_001, 30),
     (InjectedBug::OneClockBelieved, 1_000_005, 30),
     (InjectedBug::ExpiryByLocalClock, 1_000_005, 30),
-    (InjectedBug::WatchIgnored, 1_000_114, 234),
+    (InjectedBug::WatchIgnored, 1_000_168, 234),
     (InjectedBug::StateBeforeTombstone, 1_001_404, 1500),
-    (InjectedBug::ReleasedInDoubt, 2_000_056, 336),
+    (InjectedBug::ReleasedInDoubt, 2_000_070, 336),
 ];
 
 /// All slot migration bugs, each with a limit of four times the most that any search has needed.
