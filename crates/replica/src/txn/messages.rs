@@ -1,4 +1,4 @@
-//! What coordinators and the leaders of their participants send each other.
+//! Messages between coordinators and the leaders of their participants.
 
 use std::time::Duration;
 

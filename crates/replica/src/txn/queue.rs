@@ -109,7 +109,7 @@ pub(crate) enum Lane {
     Slow,
 }
 
-/// What the coordinator knows when it forms a batch.
+/// The scheduling state from which the coordinator forms a batch.
 pub(crate) struct Schedule<'a> {
     pub(crate) own: GroupId,
     pub(crate) now: Instant,

@@ -286,7 +286,7 @@ impl Episode<'_> {
         self.collect()
     }
 
-    /// Lets each node choose anew whether it forwards reads.
+    /// Randomly switches each node between local and forwarded reads.
     fn switch_read_paths(&mut self) {
         if self.generator.has(Feature::ReadForwarding) {
             for node in self.driver.cluster.running() {

@@ -151,7 +151,7 @@ enum Phase {
 /// The reason why a batch is aborted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Setback {
-    /// It has lost to another write.
+    /// The batch conflicts with another write.
     Conflict,
     /// A group has not answered, or a log has no room.
     Unavailable,

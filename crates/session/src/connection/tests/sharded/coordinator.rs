@@ -28,7 +28,7 @@ fn whole_keyspace_write_is_one_request() {
     }
 }
 
-/// One empty stream does not mean that the client has blocked, as long as another may fail.
+/// A client has not blocked until all its streams are known to be empty, since any may fail.
 #[test]
 fn xreadgroup_reports_an_initial_error_unchanged() {
     let mut client = plain_client();
