@@ -2,9 +2,9 @@
 //!
 //! Each [`Read::Wait`] is registered with the leader of the group that owns its keys
 //! ([`super::wakeup`]), and again whenever the leader or the slot's owner changes. It is answered
-//! twice: with [`Reply::Nil`] once the leader has queued it, and with the index of an attempt when
-//! that attempt should be made. Registrations are not logged and never time out; the connection
-//! enforces the client's timeout.
+//! twice: with [`Reply::Nil`] once the leader has found nothing for it, and with the index of an
+//! attempt when that attempt should be made. Registrations are not logged and never time out; the
+//! connection enforces the client's timeout.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;

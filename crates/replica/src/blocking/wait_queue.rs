@@ -60,6 +60,24 @@ pub(crate) struct Wakeup {
     pub(crate) attempt: usize,
 }
 
+/// The consequences of a query of one key.
+#[derive(Debug, Default)]
+pub(crate) struct QueryOutcome {
+    pub(crate) wakeups: Vec<Wakeup>,
+    /// The new clients whose keys have now all been queried, and have nothing for them.
+    pub(crate) blocked: Vec<WakeTarget>,
+    /// Whether the key must be queried again.
+    pub(crate) is_changed: bool,
+}
+
+/// A query of one key that has not been answered yet.
+#[derive(Debug, Default)]
+struct PendingQuery {
+    attempts: Vec<Parsed>,
+    /// The clients for which it is the first query of the key.
+    newcomers: BTreeSet<QueuePosition>,
+}
+
 #[derive(Debug)]
 struct WokenClient {
     key: Bytes,
@@ -76,13 +94,12 @@ struct KeyWaiters {
     /// The distinct attempts, each with the clients that are waiting to make it and have not been
     /// woken.
     waiters_by_attempt: Vec<(Parsed, BTreeSet<QueuePosition>)>,
-    /// The clients that should also be woken for errors.
-    woken_on_error: BTreeSet<QueuePosition>,
+    /// The clients that arrived after the last query began.
+    newcomers: BTreeSet<QueuePosition>,
     /// Number of woken clients that reserve an element.
     reservations: i64,
-    /// The attempts in the outstanding query, if there is one.
-    pending_query: Option<Vec<Parsed>>,
-    /// Whether the key has changed since that query was issued.
+    pending_query: Option<PendingQuery>,
+    /// Whether the key has changed since the pending query was issued.
     is_changed: bool,
 }
 
@@ -133,17 +150,25 @@ impl WaitQueue {
                 Some((_, positions)) => drop(positions.insert(position)),
                 None => key.waiters_by_attempt.push((attempt.clone(), BTreeSet::from([position]))),
             }
-            if waiter.is_new {
-                key.woken_on_error.insert(position);
-            }
+            key.newcomers.insert(position);
         }
+    }
+
+    /// Returns whether a client is queued, and all its keys have been queried since it arrived.
+    pub(crate) fn is_checked(&self, target: WakeTarget) -> bool {
+        let Some(position) = self.positions.get(&target) else { return false };
+        let Some((waiter, None)) = self.waiters.get(position) else { return false };
+        by_key(&waiter.attempts).filter_map(|(name, _)| self.keys.get(&name)).all(|key| {
+            let is_in = |query: &PendingQuery| query.newcomers.contains(position);
+            !key.newcomers.contains(position) && !key.pending_query.as_ref().is_some_and(is_in)
+        })
     }
 
     /// Removes a client from the queues of its keys.
     fn unlink(&mut self, position: QueuePosition, attempts: &[Parsed]) {
         for (name, _) in by_key(attempts) {
             let Some(key) = self.keys.get_mut(&name) else { continue };
-            key.woken_on_error.remove(&position);
+            key.newcomers.remove(&position);
             for (_, positions) in &mut key.waiters_by_attempt {
                 positions.remove(&position);
             }
@@ -214,21 +239,25 @@ impl WaitQueue {
         }
         let attempts: Vec<Parsed> =
             key.waiters_by_attempt.iter().map(|(attempt, _)| attempt.clone()).collect();
-        key.pending_query = Some(attempts.clone());
+        let newcomers = std::mem::take(&mut key.newcomers);
+        key.pending_query = Some(PendingQuery { attempts: attempts.clone(), newcomers });
         Some(attempts)
     }
 
-    /// Handles the result of a query from [`WaitQueue::begin_query`]. Returns the wake-ups, and
-    /// whether the key must be queried again.
+    /// Handles the result of a query from [`WaitQueue::begin_query`].
     pub(crate) fn finish_query(
         &mut self,
         name: &Bytes,
         counts: &[i64],
         now: Instant,
-    ) -> (Vec<Wakeup>, bool) {
-        let Some(key) = self.keys.get_mut(name) else { return (Vec::new(), false) };
-        let queried = key.pending_query.take().unwrap_or_default();
-        let new = std::mem::take(&mut key.woken_on_error);
+    ) -> QueryOutcome {
+        let Some(key) = self.keys.get_mut(name) else { return QueryOutcome::default() };
+        let PendingQuery { attempts: queried, newcomers } =
+            key.pending_query.take().unwrap_or_default();
+        let is_new = |position: &QueuePosition| {
+            self.waiters.get(position).is_some_and(|(waiter, _)| waiter.is_new)
+        };
+        let woken_on_error: BTreeSet<_> = newcomers.iter().copied().filter(is_new).collect();
         let mut wakeups = Vec::new();
         // Wake the longest-waiting client that can be served, until there is none. A count of -1
         // means that the attempt would fail, and `i64::MAX` that it consumes no element.
@@ -236,7 +265,7 @@ impl WaitQueue {
             let next = |(attempt, positions): &(Parsed, BTreeSet<QueuePosition>)| {
                 let count = counts.get(queried.iter().position(|known| known == attempt)?)?;
                 match count {
-                    -1 => positions.intersection(&new).next().copied(),
+                    -1 => positions.intersection(&woken_on_error).next().copied(),
                     count
                         if *count > key.reservations && injected(InjectedBug::LastServedFirst) =>
                     {
@@ -255,7 +284,9 @@ impl WaitQueue {
         }
         let is_changed = self.keys.get(name).is_some_and(|key| key.is_changed);
         self.remove_key_if_unused(name);
-        (wakeups, is_changed)
+        let targets = newcomers.into_iter().map(|(_, _, target)| target);
+        let blocked = targets.filter(|&target| self.is_checked(target)).collect();
+        QueryOutcome { wakeups, blocked, is_changed }
     }
 
     fn wake(

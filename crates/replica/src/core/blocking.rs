@@ -11,7 +11,7 @@ use kontiki_types::{GroupId, Instant, NodeId};
 
 use super::Core;
 use super::internal::InternalCaller;
-use crate::blocking::{Waiter, WakeTarget, Wakeup};
+use crate::blocking::{QueryOutcome, Waiter, WakeTarget, Wakeup};
 use crate::effect::Effect;
 use crate::peer::{Asker, Forwarded, ForwardedAnswer};
 use crate::routing::forwarding::encode_read;
@@ -37,12 +37,8 @@ impl Core {
     /// Registers a client with the leader of the group that owns its keys.
     fn register_with_leader(&mut self, number: u64) {
         let Some((target, tries)) = self.blocked_clients.target(number) else { return };
-        let leader = self.gossip.owner(target).and_then(|group| {
-            let known = self.leader(group).map(|leader| leader.node);
-            // After a failed try, trust the known leader only if it is this node.
-            let known = known.filter(|node| tries == 0 || *node == self.nodes.id());
-            Some((group, known.or_else(|| self.next_node(group, tries))?))
-        });
+        let group = self.gossip.owner(target);
+        let leader = group.and_then(|group| Some((group, self.presumed_leader(group, tries)?)));
         let timeout = match leader {
             Some(_) => self.config.retry_after,
             None => self.config.retry_interval,
@@ -52,6 +48,19 @@ impl Core {
             let read = read.clone();
             self.send_registration(group, node, number, &read);
         }
+    }
+
+    /// Returns the node to register with after `tries` attempts.
+    fn presumed_leader(&self, group: GroupId, tries: usize) -> Option<NodeId> {
+        let local = self.leader(group).map(|leader| leader.node);
+        // After a failed try, trust the local replica only if it is the leader.
+        let local = local.filter(|node| tries == 0 || *node == self.nodes.id());
+        // Followers do not relay registrations, so every other try goes to the gossiped leader,
+        // even if it is suspected: a leader sends no heartbeats to a node that has been removed.
+        let gossiped = self.gossip.remote_leader(group).filter(|_| tries.is_multiple_of(2));
+        local
+            .or(gossiped.map(|(leader, _)| leader))
+            .or_else(|| self.next_node(group, tries.div_ceil(2)))
     }
 
     fn send_registration(&mut self, group: GroupId, node: NodeId, number: u64, read: &Read) {
@@ -118,7 +127,10 @@ impl Core {
             return self.notify_waiter(target, ForwardedAnswer::Failed(Failure::Overloaded));
         }
         let keys = queue.add(target, waiter);
-        self.notify_waiter(target, ForwardedAnswer::Reply(Reply::Nil));
+        // A new client is acknowledged once its keys have been queried.
+        if queue.is_checked(target) {
+            self.notify_waiter(target, ForwardedAnswer::Reply(Reply::Nil));
+        }
         self.query_keys(group, keys);
     }
 
@@ -159,8 +171,12 @@ impl Core {
         let count = |reply| if let Reply::Integer(count) = reply { count } else { 0 };
         let counts: Vec<i64> = counts.into_iter().map(count).collect();
         let Some(queue) = self.wait_queues.get_mut(group) else { return };
-        let (wakeups, is_changed) = queue.finish_query(key, &counts, self.now);
+        let QueryOutcome { wakeups, blocked, is_changed } =
+            queue.finish_query(key, &counts, self.now);
         self.send_wakeups(group, wakeups);
+        for target in blocked {
+            self.notify_waiter(target, ForwardedAnswer::Reply(Reply::Nil));
+        }
         if is_changed {
             self.query_keys(group, [key.clone()]);
         }

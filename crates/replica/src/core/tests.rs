@@ -133,6 +133,16 @@ fn blocked_client_tries_next_node() {
     assert_eq!(take_forwarded(&mut core), (NodeId(3), asker));
 }
 
+/// A leader sends no heartbeats to a node outside its group, so only a follower may look alive.
+#[test]
+fn blocked_client_tries_suspected_leader() {
+    let mut core = gateway();
+    core.set_time(Instant(60_000_000), LogTime(0));
+    core.nodes.record_contact(NodeId(3), LogTime(0), core.now);
+    block_on_key(&mut core);
+    assert_eq!(take_forwarded(&mut core).0, NodeId(2));
+}
+
 #[test]
 fn blocked_client_retries_full_local_queue() {
     let mut core = node();

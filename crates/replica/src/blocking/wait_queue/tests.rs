@@ -38,8 +38,7 @@ impl Test {
     }
 
     fn finish_query(&mut self, name: &str, counts: &[i64]) -> Vec<(u64, usize)> {
-        let (wakeups, _) = self.queue.finish_query(&key(name), counts, self.now);
-        numbers(wakeups)
+        numbers(self.queue.finish_query(&key(name), counts, self.now).wakeups)
     }
 
     fn complete(&mut self, client: u64) -> Vec<Bytes> {
@@ -88,7 +87,8 @@ fn change_during_query_triggers_another() {
     test.wait(1, 10, &["LPOP k"]);
     assert!(test.queue.begin_query(&key("k")).is_some());
     assert!(test.queue.begin_query(&key("k")).is_none());
-    let (wakeups, is_changed) = test.queue.finish_query(&key("k"), &[0], test.now);
+    let QueryOutcome { wakeups, is_changed, .. } =
+        test.queue.finish_query(&key("k"), &[0], test.now);
     assert!(wakeups.is_empty() && is_changed);
     assert_eq!(test.query("k", &[1]), [(1, 0)]);
 }
@@ -132,6 +132,31 @@ fn only_new_waiters_wake_on_error() {
     let new = Waiter { is_new: true, ..waiter(2, 20, &["LPOP k"]) };
     test.queue.add(WakeTarget::Local(2), new);
     assert_eq!(test.query("k", &[-1]), [(2, 0)]);
+}
+
+#[test]
+fn waiter_that_arrives_during_a_query_wakes_on_error() {
+    let mut test = Test::default();
+    test.wait(1, 10, &["LPOP k"]);
+    assert!(test.queue.begin_query(&key("k")).is_some());
+    let new = Waiter { is_new: true, ..waiter(2, 20, &["LPOP k"]) };
+    test.queue.add(WakeTarget::Local(2), new);
+    assert_eq!(test.finish_query("k", &[0]), []);
+    assert_eq!(test.query("k", &[-1]), [(2, 0)]);
+}
+
+#[test]
+fn waiter_is_blocked_once_all_its_keys_are_queried() {
+    let mut test = Test::default();
+    test.wait(1, 10, &["LPOP a", "LPOP b"]);
+    test.wait(2, 20, &["LPOP b"]);
+    let mut blocked_by_query = |name| {
+        test.queue.begin_query(&key(name)).expect("a query");
+        test.queue.finish_query(&key(name), &[0], test.now).blocked
+    };
+    assert_eq!(blocked_by_query("b"), [WakeTarget::Local(2)]);
+    assert_eq!(blocked_by_query("a"), [WakeTarget::Local(1)]);
+    assert_eq!(blocked_by_query("a"), []);
 }
 
 #[test]
