@@ -204,7 +204,7 @@ impl Episode<'_> {
         }
         (0..DATABASES).try_for_each(|database| self.read_all_keys(database))?;
         self.driver.cluster.take_responses();
-        Ok(())
+        self.driver.cluster.check_states_agree()
     }
 
     /// Appends the episode's features and operations to a violation.

@@ -3,7 +3,8 @@
 //! A run is a sequence of *episodes*. In each, a few clients run generated programs on six keys,
 //! concurrently and possibly under faults. The oracle then searches for a serial order that respects
 //! real time, and in which a single unsharded state machine returns every reply that the clients
-//! received. An episode ends by reading all keys, so the search also checks the final state.
+//! received. An episode ends by reading all keys, so the search also checks the final state,
+//! and by comparing the states of the replicas.
 //!
 //! - `templates` and `program` generate commands, and wrap them in pipelines, `MULTI`, `WATCH`,
 //!   scripts and functions.

@@ -1,5 +1,6 @@
 //! Inspection of replicas. Methods without a group argument assume a single-group store.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -14,6 +15,7 @@ use kontiki_types::{ClusterVersion, GroupId, Index, LogTime, NodeId, Term};
 use super::migration_steps::{AppliedStep, MoveStep};
 use super::node::Running;
 use super::{GROUP, StoreCluster};
+use crate::invariants::{Checked, Violation};
 
 /// The maximum number of reported differences between two states.
 const DIFFERENCES_MAX: usize = 8;
@@ -116,6 +118,25 @@ impl StoreCluster {
     pub fn state_hash_of(&self, group: GroupId, node: NodeId) -> Option<(Index, u128)> {
         let machine = self.machine(group, node)?;
         Some((machine.applied().index, machine.state_hash().ok()?))
+    }
+
+    /// Checks that the replicas of a group that have applied the same entries have the same state.
+    pub(crate) fn check_states_agree(&self) -> Checked {
+        let mut states = BTreeMap::new();
+        for group in self.groups() {
+            for node in self.running() {
+                let Some((index, state)) = self.state_hash_of(group, node) else { continue };
+                let (other, first_state) = *states.entry((group, index)).or_insert((node, state));
+                if first_state != state {
+                    let difference = self.difference(group, other, node);
+                    return Err(Violation::new(
+                        "Replicas at the same position have the same state",
+                        format!("{other} and {node} differ at {index} of {group}: {difference}"),
+                    ));
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Describes the differences between the states of two replicas of a group.

@@ -1,7 +1,6 @@
 //! The swarm's recovery phase and final checks: bounded-time liveness after the faults stop, then
 //! safety.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kontiki_replica::FIRST_GROUP;
@@ -285,24 +284,9 @@ impl Swarm {
     /// Runs the periodic checks: replicas at the same index have the same state, and sizes are
     /// bounded.
     pub(super) fn periodic_check(&mut self) -> Checked {
-        let mut states = BTreeMap::new();
+        self.cluster.check_states_agree()?;
         let groups = self.cluster.groups();
         for node in self.cluster.running() {
-            for &group in &groups {
-                let Some((index, state)) = self.cluster.state_hash_of(group, node) else {
-                    continue;
-                };
-                let (other, first_state) = *states.entry((group, index)).or_insert((node, state));
-                if first_state != state {
-                    return Err(Violation::new(
-                        "Replicas at the same position have the same state",
-                        format!(
-                            "{other} and {node} differ at {index} of {group}: {}",
-                            self.cluster.difference(group, other, node)
-                        ),
-                    ));
-                }
-            }
             let Some((segments, inputs, _)) = self.cluster.sizes(node) else { continue };
             let config = &self.plan.config;
             let retained = config.group.log_keep_bytes * 4 * groups.len() as u64;
