@@ -75,10 +75,11 @@ impl Driver {
     ) -> Result<History, Violation> {
         let mut generator = Generator::new(features, self.payload.clone(), random);
         generator.is_upgrading = upgrade.is_some();
+        // A flush aligns the groups' log times, so it must come first.
+        self.execute(&Command::new(&["FLUSHALL"]))?;
         if generator.has(Feature::ClockSkew) {
             self.skew_log_times(&generator.keyspace.names()[0])?;
         }
-        self.execute(&Command::new(&["FLUSHALL"]))?;
         let history = History {
             keyspace: generator.keyspace.clone(),
             deadline: None,
@@ -102,7 +103,7 @@ impl Driver {
             self.cluster.run(SAMPLING)?;
             self.execute(&Command::new(&["SET", key, "0"]))?;
         }
-        Ok(())
+        self.execute(&Command::new(&["DEL", key]))
     }
 
     /// Executes a command outside the history, in a healthy cluster.
