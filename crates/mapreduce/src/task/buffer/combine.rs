@@ -3,6 +3,7 @@
 //! An open-addressing hash table holds one accumulated value per key. Keys and values live in a
 //! single arena, so there is no allocation per key or per pair.
 
+use super::order::{self, PREFETCH_ENTRIES, SortEntry};
 use super::prefix::window_prefix;
 use super::spill::Spiller;
 use crate::api::{Accumulator, Combiner, Emit, Partition};
@@ -16,6 +17,33 @@ struct Slot {
     key_length: u32,
     /// The entry's arena offset plus one, or 0 for an empty slot.
     offset: u32,
+}
+
+impl SortEntry for Slot {
+    #[inline]
+    fn bucket(&self) -> u32 {
+        self.hash
+    }
+
+    #[inline]
+    fn prefix(&self) -> u64 {
+        self.prefix
+    }
+
+    #[inline]
+    fn set_prefix(&mut self, prefix: u64) {
+        self.prefix = prefix;
+    }
+
+    #[inline]
+    fn offset(&self) -> u32 {
+        self.offset
+    }
+
+    #[inline]
+    fn key<'a>(&self, arena: &'a [u8]) -> &'a [u8] {
+        entry(arena, self).0
+    }
 }
 
 const SLOT_BYTES: usize = size_of::<Slot>();
@@ -194,39 +222,42 @@ impl<C: Combiner, P: Partition> CombineBuffer<C, P> {
 
     /// Writes the table as a sorted run and clears it. Returns false on error.
     fn spill(&mut self) -> bool {
-        // Move the occupied slots to the front, so that they can be sorted in place. Each slot's
-        // hash becomes its bucket, and its prefix becomes big-endian to sort like the key.
-        let mut count = 0;
-        for index in 0..self.slots.len() {
-            let Some(mut slot) = self.slots.get(index).copied() else { break };
-            if slot.offset == 0 || slot.key_length == DROPPED {
-                continue;
-            }
-            let (key, _) = entry(&self.arena, &slot);
-            slot.prefix = slot.prefix.swap_bytes();
-            slot.hash = self.partition.reduce_of(key, self.spiller.buckets());
-            if !self.spiller.check_bucket(slot.hash) {
-                return false;
-            }
-            if let Some(target) = self.slots.get_mut(count) {
-                *target = slot;
-                count += 1;
-            }
-        }
-        let arena = &self.arena;
-        let occupied = self.slots.get_mut(..count).unwrap_or_default();
-        sort_slots(occupied, arena);
-        let ok = self.spiller.spill(|writer| {
-            for slot in occupied.iter() {
-                let (key, value) = entry(arena, slot);
-                writer.push(slot.hash, key, value)?;
-            }
-            Ok(occupied.len() as u64)
-        });
-        self.slots.fill(Slot::default());
+        // Move the occupied slots to the front, so that they can be sorted in place.
+        let capacity = self.slots.len();
+        self.slots.retain(|slot| slot.offset != 0 && slot.key_length != DROPPED);
+        let ok = self.write_run();
+        self.slots.clear();
+        self.slots.resize(capacity, Slot::default());
         self.used = 0;
         self.arena.clear();
         ok
+    }
+
+    /// Sorts and writes the slots, which must all be occupied. Returns false on error.
+    fn write_run(&mut self) -> bool {
+        let arena = &self.arena;
+        // A slot's hash becomes its bucket, and its prefix becomes big-endian to sort like the key.
+        for batch in self.slots.chunks_mut(PREFETCH_ENTRIES) {
+            order::prefetch(batch, arena);
+            for slot in batch {
+                slot.prefix = slot.prefix.swap_bytes();
+                slot.hash = self.partition.reduce_of(slot.key(arena), self.spiller.buckets());
+                if !self.spiller.check_bucket(slot.hash) {
+                    return false;
+                }
+            }
+        }
+        sort_slots(&mut self.slots, arena);
+        self.spiller.spill(|writer| {
+            for batch in self.slots.chunks(PREFETCH_ENTRIES) {
+                order::prefetch(batch, arena);
+                for slot in batch {
+                    let (key, value) = entry(arena, slot);
+                    writer.push(slot.hash, key, value)?;
+                }
+            }
+            Ok(self.slots.len() as u64)
+        })
     }
 
     /// Spills the remaining pairs and returns the spiller.
@@ -240,11 +271,7 @@ impl<C: Combiner, P: Partition> CombineBuffer<C, P> {
 
 /// Sorts slots by bucket and key. It is not a method, so that it is compiled once for all jobs.
 fn sort_slots(slots: &mut [Slot], arena: &[u8]) {
-    slots.sort_unstable_by(|a, b| {
-        (a.hash, a.prefix)
-            .cmp(&(b.hash, b.prefix))
-            .then_with(|| entry(arena, a).0.cmp(entry(arena, b).0))
-    });
+    order::sort(slots, arena);
 }
 
 /// A `key_length` that excludes the slot from the next spill.

@@ -4,6 +4,7 @@
 //! - [`SortBuffer`]: for jobs without one. Keeps every pair.
 
 mod combine;
+mod order;
 mod prefix;
 mod sort;
 mod spill;

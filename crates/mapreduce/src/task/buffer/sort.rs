@@ -2,6 +2,7 @@
 //!
 //! It keeps every pair and sorts when full. The sort is stable: equal keys stay in emission order.
 
+use super::order::{self, PREFETCH_ENTRIES, SortEntry};
 use super::prefix::sort_prefix;
 use super::spill::Spiller;
 use crate::api::{Emit, Partition};
@@ -13,6 +14,33 @@ struct Entry {
     prefix: u64,
     bucket: u32,
     offset: u32,
+}
+
+impl SortEntry for Entry {
+    #[inline]
+    fn bucket(&self) -> u32 {
+        self.bucket
+    }
+
+    #[inline]
+    fn prefix(&self) -> u64 {
+        self.prefix
+    }
+
+    #[inline]
+    fn set_prefix(&mut self, prefix: u64) {
+        self.prefix = prefix;
+    }
+
+    #[inline]
+    fn offset(&self) -> u32 {
+        self.offset
+    }
+
+    #[inline]
+    fn key<'a>(&self, arena: &'a [u8]) -> &'a [u8] {
+        decode_record(arena, self.offset).1
+    }
 }
 
 const ENTRY_BYTES: usize = size_of::<Entry>();
@@ -49,8 +77,9 @@ impl<P: Partition> SortBuffer<P> {
         sort_entries(&mut self.entries, arena);
         let entries = &self.entries;
         let ok = self.spiller.spill(|writer| {
-            for entry in entries {
-                write_entry(writer, arena, entry)?;
+            for batch in entries.chunks(PREFETCH_ENTRIES) {
+                order::prefetch(batch, arena);
+                batch.iter().try_for_each(|entry| write_entry(writer, arena, entry))?;
             }
             Ok(entries.len() as u64)
         });
@@ -70,13 +99,8 @@ impl<P: Partition> SortBuffer<P> {
 
 /// Sorts entries by bucket and key. It is not a method, so that it is compiled once for all jobs.
 fn sort_entries(entries: &mut [Entry], arena: &[u8]) {
-    let key = |entry: &Entry| decode_record(arena, entry.offset).1;
-    // Breaking ties by arena offset makes the unstable sort stable.
-    entries.sort_unstable_by(|a, b| {
-        (a.bucket, a.prefix)
-            .cmp(&(b.bucket, b.prefix))
-            .then_with(|| key(a).cmp(key(b)).then(a.offset.cmp(&b.offset)))
-    });
+    // Ties are broken by arena offset, which makes the sort stable.
+    order::sort(entries, arena);
 }
 
 /// Decodes the pair at `offset` into the whole encoded record, its key and its value.
