@@ -46,6 +46,12 @@ pub trait Emit {
         self.emit(window.get(..length).unwrap_or(window), value);
     }
 
+    /// Emits a pair whose value the mapper has combined from `pairs` pairs. The job's statistics
+    /// count them all.
+    fn emit_combined(&mut self, key: &[u8], value: &[u8], _pairs: u64) {
+        self.emit(key, value);
+    }
+
     /// Adds `amount` to a job counter.
     fn count(&mut self, group: &str, name: &str, amount: i64);
 }
@@ -55,6 +61,12 @@ pub trait Mapper: Send {
     /// Returns whether the mapper takes raw lines, which keep a trailing carriage return and a
     /// leading byte-order mark.
     fn keeps_bytes(&self) -> bool {
+        false
+    }
+
+    /// Returns whether each member of an archive is a source of its own, which is named
+    /// `ARCHIVE/MEMBER` and starts at offset 0. By default, an archive is a single text.
+    fn separates_members(&self) -> bool {
         false
     }
 

@@ -5,9 +5,11 @@ mod indexer;
 mod sort;
 mod top;
 mod word_count;
+mod word_table;
 
 pub use grep::Grep;
 pub use indexer::Indexer;
 pub use sort::{RangePartition, SAMPLES_MAX, Sort, sample};
 pub use top::Top;
 pub use word_count::{Sum, WordCount};
+pub use word_table::CountingWordMapper;

@@ -4,7 +4,8 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-use super::word_count::{Sum, WordMapper, sum};
+use super::word_count::{Sum, sum};
+use super::word_table::CountingWordMapper;
 use crate::api::{HashPartition, Job, Output, Reducer, Values};
 use crate::error::TaskError;
 
@@ -57,13 +58,13 @@ impl Reducer for TopReducer {
 }
 
 impl Job for Top {
-    type Mapper = WordMapper;
+    type Mapper = CountingWordMapper;
     type Combiner = Sum;
     type Reducer = TopReducer;
     type Partition = HashPartition;
 
-    fn mapper(&self) -> WordMapper {
-        WordMapper
+    fn mapper(&self) -> CountingWordMapper {
+        CountingWordMapper::default()
     }
 
     fn combiner(&self) -> Option<Sum> {

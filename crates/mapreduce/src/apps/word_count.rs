@@ -1,37 +1,16 @@
 //! The `wc` job: counts word occurrences. Output lines are `word count`.
 
-use crate::api::{
-    Accumulator, Batch, Combiner, Emit, HashPartition, Job, Mapper, Output, Record, Reducer, Values,
-};
+use super::word_table::CountingWordMapper;
+use crate::api::{Accumulator, Combiner, HashPartition, Job, Output, Reducer, Values};
 use crate::error::{TaskError, UserError};
-use crate::text::tokenizer::words;
 
 /// The word count job.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct WordCount;
 
-/// A mapper that emits each word with a count of 1.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct WordMapper;
-
 /// A combiner and reducer that sums little-endian `u64` values.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Sum;
-
-const ONE: [u8; 8] = 1_u64.to_le_bytes();
-
-impl Mapper for WordMapper {
-    fn map<E: Emit>(&mut self, record: Record<'_>, out: &mut E) -> Result<(), UserError> {
-        words(record.bytes, |window, length| out.emit_within(window, length, &ONE));
-        Ok(())
-    }
-
-    // Words never span lines, so the batch can be scanned as a whole.
-    fn map_batch<E: Emit>(&mut self, batch: Batch<'_>, out: &mut E) -> Result<(), UserError> {
-        words(batch.bytes, |window, length| out.emit_within(window, length, &ONE));
-        Ok(())
-    }
-}
 
 impl Combiner for Sum {
     #[inline(always)]
@@ -71,13 +50,13 @@ impl Reducer for Sum {
 }
 
 impl Job for WordCount {
-    type Mapper = WordMapper;
+    type Mapper = CountingWordMapper;
     type Combiner = Sum;
     type Reducer = Sum;
     type Partition = HashPartition;
 
-    fn mapper(&self) -> WordMapper {
-        WordMapper
+    fn mapper(&self) -> CountingWordMapper {
+        CountingWordMapper::default()
     }
 
     fn combiner(&self) -> Option<Sum> {

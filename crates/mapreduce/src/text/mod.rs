@@ -1,4 +1,5 @@
 //! Text utilities: the word tokenizer and synthetic input.
 
 pub mod generate;
+mod letter_masks;
 pub mod tokenizer;

@@ -10,13 +10,15 @@
 //! `char::is_alphabetic` tests a different property, which also includes Roman numerals, vowel
 //! signs and circled letters.
 //!
-//! ASCII text is scanned in 64-byte blocks using bitmasks, and other text one character at a time.
+//! ASCII text is scanned in 64-byte blocks using the bitmasks of `letter_masks`, and other text one character at a time.
 
 use std::borrow::Cow;
 use std::sync::OnceLock;
 
 use icu_normalizer::ComposingNormalizerBorrowed;
 use unicode_properties::{GeneralCategoryGroup, UnicodeGeneralCategory};
+
+use super::letter_masks::{BLOCK_BYTES, Masks, fastest_classifier};
 
 /// Calls `on_word` for each word in `text`, passing a slice that starts with the word, and the
 /// word's length in bytes.
@@ -25,35 +27,39 @@ pub fn words(text: &[u8], mut on_word: impl FnMut(&[u8], usize)) {
     let mut offset = 0;
     // The start of a word that continues from the previous block.
     let mut word_start: Option<usize> = None;
-    while let Some(block) = text.get(offset..).and_then(|rest| rest.first_chunk::<BLOCK_BYTES>()) {
-        let (letters, ascii) = classify(block);
-        if !ascii {
+    let (classify, mut masks): (_, Masks) = (fastest_classifier(), [0; _]);
+    while let Some(rest) = text.get(offset..).filter(|rest| rest.len() >= BLOCK_BYTES) {
+        let ascii_blocks = classify(rest.as_chunks().0, &mut masks);
+        if ascii_blocks == 0 {
             let from = word_start.take().unwrap_or(offset);
             offset = scan_unicode(text, from, offset + BLOCK_BYTES, &mut on_word);
-            continue;
         }
-        // Bit `i` of `before` is set if byte `i - 1` is a letter. Words start and end where the two
-        // masks differ.
-        let before = letters << 1 | u64::from(word_start.is_some());
-        let mut starts = letters & !before;
-        let mut ends = !letters & before;
-        if let Some(start) = word_start {
-            if ends == 0 {
-                // The word spans the entire block.
-                offset += BLOCK_BYTES;
-                continue;
+        for letters in masks.iter().take(ascii_blocks) {
+            // Bit `i` of `before` is set if byte `i - 1` is a letter. Words start and end where the
+            // two masks differ.
+            let before = letters << 1 | u64::from(word_start.is_some());
+            let mut starts = letters & !before;
+            let mut ends = !letters & before;
+            if let Some(start) = word_start.take_if(|_| ends != 0) {
+                emit_word(text, start, offset + ends.trailing_zeros() as usize, &mut on_word);
+                ends &= ends - 1;
             }
-            emit_word(text, start, offset + ends.trailing_zeros() as usize, &mut on_word);
-            ends &= ends - 1;
+            while ends != 0 {
+                let start = starts.trailing_zeros() as usize;
+                starts &= starts - 1;
+                emit_word(
+                    text,
+                    offset + start,
+                    offset + ends.trailing_zeros() as usize,
+                    &mut on_word,
+                );
+                ends &= ends - 1;
+            }
+            if starts != 0 {
+                word_start = Some(offset + starts.trailing_zeros() as usize);
+            }
+            offset += BLOCK_BYTES;
         }
-        while ends != 0 {
-            let start = starts.trailing_zeros() as usize;
-            starts &= starts - 1;
-            emit_word(text, offset + start, offset + ends.trailing_zeros() as usize, &mut on_word);
-            ends &= ends - 1;
-        }
-        word_start = (starts != 0).then(|| offset + starts.trailing_zeros() as usize);
-        offset += BLOCK_BYTES;
     }
     scan_unicode(text, word_start.unwrap_or(offset), text.len(), &mut on_word);
 }
@@ -61,32 +67,6 @@ pub fn words(text: &[u8], mut on_word: impl FnMut(&[u8], usize)) {
 #[inline(always)]
 fn emit_word(text: &[u8], start: usize, end: usize, on_word: &mut impl FnMut(&[u8], usize)) {
     on_word(text.get(start..).unwrap_or_default(), end - start);
-}
-
-const BLOCK_BYTES: usize = 64;
-
-/// Returns a bitmask of the block's ASCII letters, and whether the whole block is ASCII.
-///
-/// Uses SWAR on eight bytes at a time. For bytes below 0x80, the additions do not carry between
-/// bytes.
-#[inline(always)]
-fn classify(block: &[u8; BLOCK_BYTES]) -> (u64, bool) {
-    const EACH: u64 = 0x0101_0101_0101_0101;
-    const HIGH: u64 = 0x80 * EACH;
-    /// A multiplier that gathers the low bit of each byte into the top byte.
-    const GATHER: u64 = 0x0102_0408_1020_4080;
-    let (mut letters, mut high) = (0, 0);
-    let (chunks, _) = block.as_chunks::<8>();
-    for (index, chunk) in chunks.iter().enumerate() {
-        let bytes = u64::from_le_bytes(*chunk);
-        high |= bytes;
-        let lower = bytes | (0x20 * EACH);
-        let from_a = lower.wrapping_add((0x80 - b'a' as u64) * EACH);
-        let beyond_z = lower.wrapping_add((0x7f - b'z' as u64) * EACH);
-        let marks = (from_a & !beyond_z & HIGH) >> 7;
-        letters |= (marks.wrapping_mul(GATHER) >> 56) << (8 * index);
-    }
-    (letters, high & HIGH == 0)
 }
 
 /// Scans words one character at a time, starting at `from`, which must not be in the middle of a

@@ -325,6 +325,13 @@ impl<C: Combiner, P: Partition> Emit for CombineBuffer<C, P> {
         self.insert(prefix, hash, key, value, value.len());
     }
 
+    fn emit_combined(&mut self, key: &[u8], value: &[u8], pairs: u64) {
+        let (stats, others) = (&mut self.spiller.stats, pairs.saturating_sub(1));
+        stats.emitted += others;
+        stats.emitted_bytes += others * (key.len() + value.len()) as u64;
+        self.emit(key, value);
+    }
+
     fn count(&mut self, group: &str, name: &str, amount: i64) {
         self.spiller.counters.add(group, name, amount);
     }
