@@ -109,7 +109,7 @@ fn main() -> ExitCode {
         Command::Bench(args) => bench::run(args),
         Command::Chaos(args) => chaos::run(&args),
         Command::Sim(args) => sim::run(&args),
-        Command::Mr(args) => mr::run(&args),
+        Command::Mr(args) => mr::run(args),
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,

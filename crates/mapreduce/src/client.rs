@@ -24,6 +24,11 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The timeout of a `Wait` long poll, which the coordinator answers within 5 s.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The time after which an unanswered call is reported as delayed.
+const DELAY_MAX: Duration = Duration::from_millis(1500);
+/// The duration of the long poll in [`Client::poll`], which is well below [`DELAY_MAX`].
+const POLL_TIME: Duration = Duration::from_millis(500);
+
 type Coordinator = CoordinatorClient<Authenticated>;
 
 /// The [`JobStatus`] state of a job that succeeded. State 0 means that the job is still running.
@@ -81,6 +86,7 @@ pub struct Client {
     url: String,
     coordinators: Coordinators,
     security: Security,
+    on_delay: Option<fn(&str)>,
 }
 
 impl Client {
@@ -102,7 +108,38 @@ impl Client {
         let token = security.secret.as_ref().or(security.password.as_ref());
         let coordinators = Coordinators::connect(url, token, security.tls.as_ref());
         let coordinators = coordinators.map_err(ClientError::Address)?;
-        Ok(Self { url: url.to_owned(), coordinators, security: security.clone() })
+        Ok(Self { url: url.to_owned(), coordinators, security: security.clone(), on_delay: None })
+    }
+
+    /// Sets a function that is called with the URL when [`Client::submit`] or [`Client::poll`] has
+    /// had no answer for a second and a half.
+    #[must_use]
+    pub fn on_delay(self, report: fn(&str)) -> Self {
+        Self { on_delay: Some(report), ..self }
+    }
+
+    /// Repeats `call` while the coordinator is unreachable, for at most `limit`.
+    async fn retry<T>(
+        &self,
+        limit: Duration,
+        call: impl AsyncFn() -> Result<T, ClientError>,
+    ) -> Result<T, ClientError> {
+        let start = std::time::Instant::now();
+        let mut retries = std::pin::pin!(async {
+            loop {
+                match call().await {
+                    Err(ClientError::Unreachable { .. }) if start.elapsed() < limit => {
+                        sleep(RETRY_DELAY).await
+                    }
+                    result => return result,
+                }
+            }
+        });
+        if let Ok(result) = timeout(DELAY_MAX, &mut retries).await {
+            return result;
+        }
+        self.on_delay.inspect(|report| report(&self.url));
+        retries.await
     }
 
     /// Submits a job and returns its id. Retries carry the same token, so they create no
@@ -125,18 +162,8 @@ impl Client {
             token: random_u64()? | 1,
             payload: payload.into(),
         };
-        let start = std::time::Instant::now();
-        loop {
-            let request = request.clone();
-            let submit =
-                async |mut coordinator: Coordinator| coordinator.submit(request.clone()).await;
-            match self.call(CALL_TIMEOUT, submit).await {
-                Ok(job) => return Ok(job.job),
-                Err(ClientError::Unreachable { .. }) if start.elapsed() < options.patience => {}
-                Err(error) => return Err(error),
-            }
-            sleep(RETRY_DELAY).await;
-        }
+        let submit = async |mut coordinator: Coordinator| coordinator.submit(request.clone()).await;
+        Ok(self.retry(options.patience, async || self.call(CALL_TIMEOUT, &submit).await).await?.job)
     }
 
     /// Waits up to `time`, capped at 5 s, for the job to end, and returns its current status.
@@ -150,6 +177,15 @@ impl Client {
             coordinator.wait(request).await
         })
         .await
+    }
+
+    /// Waits briefly for the job to end, and returns its current status. Retries for at most `limit`
+    /// while the coordinator is unreachable.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn poll(&self, job: u64, limit: Duration) -> Result<JobStatus, ClientError> {
+        self.retry(limit, async || self.wait(job, POLL_TIME).await).await
     }
 
     /// Submits a job and waits for it to end, tolerating coordinator restarts. Then removes the
@@ -167,17 +203,10 @@ impl Client {
         let fenced = run_blocking(move || fenced.prepare()).await;
         let description = &fenced.map_err(std::io::Error::other)??;
         let job = self.submit(description, options).await?;
-        let mut last_contact = std::time::Instant::now();
         let result = loop {
-            match self.wait(job, Duration::from_secs(5)).await {
-                Ok(status) if status.state != 0 => break Ok(status),
-                Ok(_) => last_contact = std::time::Instant::now(),
-                Err(ClientError::Unreachable { .. })
-                    if last_contact.elapsed() < options.patience =>
-                {
-                    sleep(RETRY_DELAY).await;
-                }
-                Err(error) => break Err(error),
+            match self.poll(job, options.patience).await {
+                Ok(status) if status.state == 0 => {}
+                result => break result,
             }
         };
         let is_done = result.as_ref().is_ok_and(|status| status.state == JOB_DONE);

@@ -94,7 +94,7 @@ pub enum JobError {
     Cancelled,
 }
 
-/// The number of failures of one task that fails the job.
+/// The default number of failures of one task that fails the job.
 const FAILURES_MAX: u32 = 4;
 
 /// The limit on machine-level failures, such as a full disk, per task.
@@ -172,6 +172,19 @@ pub fn run_named(
     names: Names,
     progress: &Progress,
 ) -> Result<Summary, JobError> {
+    run_with_attempts(job, names, FAILURES_MAX, progress)
+}
+
+/// Like [`run_named`], but fails the job after `attempts` failed attempts of one task.
+///
+/// # Errors
+/// Same as [`run`].
+pub fn run_with_attempts(
+    job: &LocalJob<'_>,
+    names: Names,
+    attempts: u32,
+    progress: &Progress,
+) -> Result<Summary, JobError> {
     let config = Config {
         // Threads neither fail independently nor straggle, so disable leases and backups.
         lease: Duration::from_secs(1 << 32),
@@ -182,7 +195,7 @@ pub fn run_named(
     let mut scheduler = Scheduler::new(config, 0, Instant(0));
     let maps = u32::try_from(job.maps.len()).unwrap_or(u32::MAX);
     let mut spec = JobSpec::new("local", maps, job.reduces);
-    spec.failures_max = FAILURES_MAX;
+    spec.failures_max = attempts;
     spec.skip_bad_records = job.skip_bad_records;
     let id =
         scheduler.submit(spec, Instant(0)).map_err(|error| JobError::Failed(error.to_string()))?;
@@ -351,7 +364,8 @@ impl Runner<'_> {
         match self.job.program.map(task, &self.attempt(assignment), &monitor) {
             Ok(output) if self.job.reduces == 0 => {
                 let file = output.file.clone();
-                if self.commit_output(worker, id, &file, |state| {
+                let name = self.job.program.output_name(id.task.number, &output);
+                if self.commit_output(worker, id, &file, name, |state| {
                     state.outputs.insert(id.attempt, output);
                     state.accepted.insert(id.task.number, id.attempt);
                 }) {
@@ -405,7 +419,7 @@ impl Runner<'_> {
         match result {
             Ok(output) => {
                 let file = output.file.clone();
-                if self.commit_output(worker, id, &file, |state| {
+                if self.commit_output(worker, id, &file, None, |state| {
                     state.reduce_outputs.insert(id.task.number, output);
                 }) {
                     self.progress.reduces_done.fetch_add(1, Relaxed);
@@ -446,6 +460,7 @@ impl Runner<'_> {
         worker: WorkerId,
         id: AttemptRef,
         file: &Path,
+        name: Option<String>,
         record: impl FnOnce(&mut SharedState),
     ) -> bool {
         let failed = |source| {
@@ -454,7 +469,8 @@ impl Runner<'_> {
             self.report_failure(worker, id, &error, Cause::Worker);
             false
         };
-        let prepared = match self.destination.prepare(file, id.task.number, self.names) {
+        let name = name.unwrap_or_else(|| self.names.file_name(id.task.number));
+        let prepared = match self.destination.prepare(file, id.task.number, name) {
             Ok(prepared) => prepared,
             Err(error) => return failed(error),
         };

@@ -51,6 +51,16 @@ impl Default for Config {
     }
 }
 
+/// Limits on a job's attempts. They are not journaled, so a driver sets them again after recovery.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct JobLimits {
+    /// Whether stragglers get no backup attempts, because tasks have side effects.
+    pub has_no_backups: bool,
+    /// The maximum number of tasks that run at a time.
+    pub running_max: Option<u32>,
+}
+
 /// The maximum number of tasks in one phase of a job.
 pub const TASKS_MAX: u32 = 1_000_000;
 /// The maximum number of slots per worker.

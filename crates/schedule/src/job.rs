@@ -6,7 +6,9 @@ use kontiki_types::Instant;
 
 use crate::task::Tasks;
 use crate::worker::truncate;
-use crate::{AttemptId, Counters, JobId, JobSpec, Outcome, Phase, Task, TaskId, WorkerId};
+use crate::{
+    AttemptId, Counters, JobId, JobLimits, JobSpec, Outcome, Phase, Task, TaskId, WorkerId,
+};
 
 /// The number of most recent errors retained per job.
 const ERRORS_MAX: usize = 20;
@@ -17,6 +19,7 @@ pub const ERROR_BYTES_MAX: usize = 8 << 10;
 pub(crate) struct Job {
     pub(crate) id: JobId,
     pub(crate) spec: JobSpec,
+    pub(crate) limits: JobLimits,
     pub(crate) maps: Tasks,
     pub(crate) reduces: Tasks,
     /// The map tasks in the order in which their outputs were accepted, each with the journal batch
@@ -53,6 +56,7 @@ impl Job {
         Self {
             id,
             spec,
+            limits: JobLimits::default(),
             maps,
             reduces,
             outputs: Vec::new(),

@@ -59,7 +59,7 @@ mod scheduler;
 mod task;
 mod worker;
 
-pub use config::{Config, JobSpec, SLOTS_MAX, TASKS_MAX};
+pub use config::{Config, JobLimits, JobSpec, SLOTS_MAX, TASKS_MAX};
 pub use counters::{COUNTERS_MAX, Counters, NAME_BYTES_MAX};
 pub use ids::{
     AttemptId, AttemptRef, JobId, ParseJobIdError, Phase, TaskId, WorkerEpoch, WorkerId,

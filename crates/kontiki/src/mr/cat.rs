@@ -1,41 +1,43 @@
 //! `kontiki mr cat`: prints a job's output files as one text.
 
-use std::io::{self, BufWriter, Write, stdout};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
-use kontiki_mapreduce::output::results::{copy, outputs};
+use kontiki_mapreduce::output::results::outputs;
 use kontiki_mapreduce::storage::objects::is_url;
+use kontiki_mapreduce::table::Schema;
 
-use super::data::ignore_broken_pipe;
+use super::export::ExportArgs;
 use super::output_lock;
 
 #[derive(Args, Debug)]
-#[command(after_help = "Example:\n  kontiki mr cat counts")]
+#[command(after_help = "Example:\n  kontiki mr cat counts\n  kontiki mr cat --header totals")]
 pub(super) struct CatArgs {
     /// The --output of a finished job.
     #[arg(required = true, value_name = "DIR")]
     output: Vec<PathBuf>,
+    /// Print a table job's output as CSV with a header, like `--output-file -`.
+    #[arg(long)]
+    header: bool,
+    #[command(flatten)]
+    export: ExportArgs,
 }
 
 pub(super) fn run(args: &CatArgs) -> Result<()> {
-    let mut out = BufWriter::with_capacity(256 * 1024, stdout().lock());
+    let mut parts = Vec::new();
     for dir in &args.output {
-        let display = dir.display();
-        for output in list_outputs(dir)? {
-            let mut error = None;
-            let result = copy(&output, &mut ErrorRecorder { out: &mut out, error: &mut error });
-            match error {
-                Some(error) => {
-                    return ignore_broken_pipe(Err(error)).context("cannot write to stdout");
-                }
-                None => result.with_context(|| format!("cannot read the output in {display}"))?,
-            }
+        parts.extend(list_outputs(dir)?);
+        if dir.join(output_lock::INCOMPLETE).exists() {
+            eprintln!("warning: some items of {} have failed or have not run", dir.display());
         }
     }
-    ignore_broken_pipe(out.flush()).context("cannot write to stdout")
+    let is_exported = args.export.output_file.is_some();
+    let is_table =
+        args.header || is_exported && parts.first().is_some_and(|part| Schema::exists_for(part));
+    ensure!(is_table || !args.export.bom, "--bom requires a table, with --header or --output-file");
+    args.export.write(&parts, is_table)
 }
 
 /// Returns the files of a complete output, in order.
@@ -49,26 +51,4 @@ pub(super) fn list_outputs(dir: &Path) -> Result<Vec<Vec<u8>>> {
         bail!("there is no output of a job in {display}");
     }
     Ok(files)
-}
-
-/// A writer that records its errors, to distinguish them from read errors.
-struct ErrorRecorder<'a, W> {
-    out: W,
-    error: &'a mut Option<io::Error>,
-}
-
-impl<W: Write> Write for ErrorRecorder<'_, W> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.out.write(bytes).map_err(|error| {
-            let kind = error.kind();
-            if kind != io::ErrorKind::Interrupted {
-                *self.error = Some(error);
-            }
-            kind.into()
-        })
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.out.flush()
-    }
 }

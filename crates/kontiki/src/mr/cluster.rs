@@ -57,7 +57,7 @@ pub(super) fn schedule_config(args: &ScheduleArgs) -> Result<Config> {
     Ok(config)
 }
 
-fn parse_timeout(seconds: f64) -> Result<Duration> {
+pub(super) fn parse_timeout(seconds: f64) -> Result<Duration> {
     match Duration::try_from_secs_f64(seconds) {
         Ok(time) if !time.is_zero() => Ok(time),
         _ => bail!("invalid timeout: {seconds}"),
@@ -204,6 +204,11 @@ pub(super) fn status(args: &StatusArgs) -> Result<()> {
             to_text(&job["state"]),
             job["seconds"].as_f64().unwrap_or_default()
         );
+        for field in ["command", "input", "output", "started"] {
+            if let Some(text) = job[field].as_str().filter(|text| !text.is_empty()) {
+                println!("  {field:<8} {}", text.replace(char::is_control, " "));
+            }
+        }
         for phase in ["maps", "reduces"] {
             let counts = &job[phase];
             let number = |name: &str| to_text(&counts[name]);

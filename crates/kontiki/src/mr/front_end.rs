@@ -20,6 +20,9 @@ pub(super) enum JobStats<'a> {
 pub(super) trait FrontEndJob: Debug {
     fn commands(&self) -> &Commands;
 
+    /// Returns the number of lines per map task, if the input is not split by size.
+    fn lines_per_task(&self) -> Option<usize>;
+
     /// Checks that the job may read these files.
     fn check(&self, files: &[InputFile]) -> Result<()>;
 

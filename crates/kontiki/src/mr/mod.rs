@@ -4,9 +4,12 @@ mod access;
 mod cat;
 mod cluster;
 mod data;
+mod each;
+mod export;
 mod front_end;
 mod hadoop;
 mod interrupt;
+mod options;
 mod output_lock;
 mod plan;
 mod progress;
@@ -50,6 +53,8 @@ fn worker_memory() -> &'static str {
 enum MrCommand {
     /// Run a job on local threads, on local worker processes, or on a coordinator.
     Run(Box<RunArgs>),
+    /// Run a command for each line or file of a list, with retries, and resume after a failure.
+    Each(Box<each::EachArgs>),
     /// Print a job's output files in order.
     Cat(cat::CatArgs),
     /// Run a job given with the arguments of `hadoop jar hadoop-streaming.jar`.
@@ -89,10 +94,14 @@ enum App {
     Count,
     /// The average of a column.
     Avg,
-    /// The minimum of a column.
+    /// The smallest number, date or text in a column.
     Min,
-    /// The maximum of a column.
+    /// The largest number, date or text in a column.
     Max,
+    /// The number of distinct values in a column.
+    Distinct,
+    /// Several aggregates in one pass, given by --count, --sum, --avg, --min, --max and --distinct.
+    Aggregate,
 }
 
 /// A legacy text encoding.
@@ -113,6 +122,9 @@ enum Encoding {
                   --output out"
 )]
 struct RunArgs {
+    // This field must come first, because parsing the others consumes their matches.
+    #[command(flatten)]
+    given: options::GivenOptions,
     /// The built-in job to run.
     #[arg(required_unless_present = "mapper", conflicts_with = "mapper")]
     app: Option<App>,
@@ -125,9 +137,14 @@ struct RunArgs {
     #[arg(long, value_enum)]
     encoding: Option<Encoding>,
     /// A new or empty directory, or a URL prefix without any objects or keys.
-    #[arg(long, value_name = "DIR")]
+    #[arg(id = "output", long, value_name = "DIR", required_unless_present = "output_file")]
+    output_option: Option<PathBuf>,
+    /// The output, which is a temporary directory without `--output`.
+    #[arg(skip)]
     output: PathBuf,
-    /// Number of reduce tasks and output files [default: 10; 1 for top]. With 0, the job is
+    #[command(flatten)]
+    export: export::ExportArgs,
+    /// Number of reduce tasks and output files [default: 10; 1 for top and tables]. With 0, the job is
     /// map-only and writes one file per map task.
     #[arg(long, value_parser = clap::value_parser!(u32).range(0..=100_000))]
     reduces: Option<u32>,
@@ -143,9 +160,10 @@ struct RunArgs {
     /// The literal text that grep searches for.
     #[arg(long, value_name = "TEXT")]
     pattern: Option<std::ffi::OsString>,
-    /// Number of words that top outputs.
-    #[arg(long, default_value_t = 10, value_name = "N")]
-    top: u64,
+    /// Output only the N most frequent words [default: 10], or the N groups with the largest first
+    /// aggregate.
+    #[arg(long, value_name = "N")]
+    top: Option<u64>,
     /// Mapper command, for a streaming job.
     #[arg(long, value_name = "CMD")]
     mapper: Option<String>,
@@ -178,8 +196,7 @@ struct RunArgs {
     /// The workers must see the input and output under the same paths.
     #[arg(long, value_name = "URL", conflicts_with_all = ["sequential", "workers", "memory"])]
     coordinator: Option<String>,
-    /// Fail the job after this many failed attempts of a task. Applies to --processes and
-    /// --coordinator.
+    /// Fail the job after this many failed attempts of a task.
     #[arg(long, default_value_t = 4, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1000))]
     attempts: u32,
     /// Directory for temporary files, on the same file system as the output [default: inside the
@@ -435,7 +452,7 @@ struct DumpArgs {
     access: AccessArgs,
 }
 
-pub(crate) fn run(args: &MrArgs) -> Result<()> {
+pub(crate) fn run(args: MrArgs) -> Result<()> {
     match &args.command {
         MrCommand::Run(args) => {
             args.store.apply(Some(&args.access).filter(|_| args.coordinator.is_none()));
@@ -444,16 +461,17 @@ pub(crate) fn run(args: &MrArgs) -> Result<()> {
         MrCommand::Worker(args) => args.store.apply(None),
         _ => {}
     }
-    match &args.command {
-        MrCommand::Run(args) => run::run(args),
-        MrCommand::Cat(args) => cat::run(args),
-        MrCommand::Streaming(args) => hadoop::streaming(args),
-        MrCommand::Hadoop(args) => hadoop::run(args),
-        MrCommand::Coordinator(args) => cluster::coordinator(args),
-        MrCommand::Worker(args) => cluster::worker(args),
-        MrCommand::Cancel(args) => cluster::cancel(args),
-        MrCommand::Status(args) => cluster::status(args),
-        MrCommand::Gen(args) => data::generate(args),
-        MrCommand::Dump(args) => data::dump(args),
+    match args.command {
+        MrCommand::Run(args) => run::run_command(*args),
+        MrCommand::Each(args) => each::run(&args),
+        MrCommand::Cat(args) => cat::run(&args),
+        MrCommand::Streaming(args) => hadoop::streaming(&args),
+        MrCommand::Hadoop(args) => hadoop::run(&args),
+        MrCommand::Coordinator(args) => cluster::coordinator(&args),
+        MrCommand::Worker(args) => cluster::worker(&args),
+        MrCommand::Cancel(args) => cluster::cancel(&args),
+        MrCommand::Status(args) => cluster::status(&args),
+        MrCommand::Gen(args) => data::generate(&args),
+        MrCommand::Dump(args) => data::dump(&args),
     }
 }

@@ -6,17 +6,21 @@
 //! removing it, so a crash in between cannot make a finished result look like leftovers.
 
 use std::fs::{self, File, TryLockError};
-use std::io::{ErrorKind, Write};
+use std::io::{ErrorKind, Seek, Write};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 use kontiki_mapreduce::output::names::Names;
+use kontiki_mapreduce::table::{BAD_ROWS_FILE, SCHEMA_FILE};
 
 /// The lock file. Jobs ignore input files whose names start with an underscore.
 const LOCK_FILE: &str = "_running";
 
 /// The completion marker for Hadoop-style outputs.
 pub(super) const SUCCESS: &str = "_SUCCESS";
+
+/// The file that marks an output of `mr each` in which some items have no result.
+pub(super) const INCOMPLETE: &str = "_incomplete";
 
 /// The suffix of the lock file once the result is complete.
 const COMPLETE: &str = "complete\n";
@@ -72,6 +76,8 @@ impl OutputLock {
     /// Records the remote job that writes to the directory, which keeps running if this process is
     /// killed.
     pub(super) fn record_job(&self, url: &str, job: u64) -> std::io::Result<()> {
+        self.file.set_len(0)?;
+        (&self.file).rewind()?;
         (&self.file).write_all(format!("{job} {url}\n").as_bytes())
     }
 
@@ -124,7 +130,8 @@ pub(super) fn clear(dir: &Path) -> std::io::Result<()> {
             fs::remove_dir_all(dir.join(name))?;
             continue;
         }
-        let is_ours = text.starts_with("skipped-") || text == "_sequential" || text == SUCCESS;
+        let is_ours = text.starts_with("skipped-")
+            || ["_sequential", SUCCESS, SCHEMA_FILE, BAD_ROWS_FILE].contains(&&*text);
         if is_ours || Names::number(&text).is_some() {
             fs::remove_file(dir.join(name))?;
         }

@@ -10,6 +10,7 @@ use kontiki_mapreduce::job::spec::Application;
 use kontiki_mapreduce::output::names::Names;
 use kontiki_mapreduce::storage::objects::{ObjectUrl, is_url};
 use kontiki_mapreduce::storage::store::ViewKeepAlive;
+use kontiki_mapreduce::table::collect_bad_rows;
 
 use super::RunArgs;
 use super::output_lock::{self, OutputLock};
@@ -37,6 +38,10 @@ impl Plan {
 
     /// Marks the output as complete. Must be called before success is reported.
     pub(super) fn mark_complete(&self) -> Result<()> {
+        if let Application::Table(query) = &self.application {
+            collect_bad_rows(&self.output).context("cannot write the bad rows")?;
+            query.schema().write(&self.output).context("cannot write the column names")?;
+        }
         if self.names == Names::Hadoop {
             self.write_success_marker()
                 .with_context(|| format!("cannot write {}", output_lock::SUCCESS))?;

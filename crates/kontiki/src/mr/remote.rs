@@ -18,28 +18,26 @@ use kontiki_mapreduce::output::destination::Destination;
 use kontiki_mapreduce::rpc::access::Security;
 use kontiki_mapreduce::rpc::proto::{JobStatus, Phase};
 use kontiki_mapreduce::storage::objects::is_url;
-use kontiki_mapreduce::streaming::UNSPLIT_LINES_COUNTER;
 use kontiki_schedule::Config;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use super::RunArgs;
+use super::access::AccessArgs;
 use super::cluster::runtime;
 use super::front_end::JobStats;
 use super::interrupt::{GRACE_PERIOD, Interrupt};
 use super::output_lock::rename_and_remove;
 use super::plan::{Plan, work_dir};
-use super::report::print_separator_hint;
+use super::report::print_counters;
 
 /// How long to retry an unreachable coordinator, which may be restarting.
-const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for cancelling a job after an interrupt.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(5);
 const CANCEL_UNCONFIRMED: &str = "the coordinator is not responding: the job may still be running";
 /// How long to wait for output written by other machines to become visible on this one.
 const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(60);
-/// Polling interval for the job's status.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Runs the job on a coordinator, and reports the result.
 pub(super) fn run(args: &RunArgs, plan: &Plan, start: Instant) -> Result<()> {
@@ -108,14 +106,11 @@ pub(super) fn run(args: &RunArgs, plan: &Plan, start: Instant) -> Result<()> {
     }
     if !args.quiet {
         eprintln!("{}", format_summary(&status, start));
-        for counter in status.counters.iter().filter(|counter| counter.group != "kontiki") {
-            eprintln!("counter {} {} {}", counter.group, counter.name, counter.sum);
-        }
-        print_separator_hint(
-            builtin_counter(&status, UNSPLIT_LINES_COUNTER),
-            builtin_counter(&status, "map_emitted"),
-        );
     }
+    let counters = status.counters.iter();
+    let counters: Vec<_> =
+        counters.map(|counter| (&*counter.group, &*counter.name, counter.sum)).collect();
+    print_counters(args, &counters, builtin_counter(&status, "map_emitted"));
     if args.json {
         println!("{}", summary_json(&status, start));
     }
@@ -203,8 +198,7 @@ fn spawn_worker(url: &str, dir: &PathBuf, args: &RunArgs) -> Result<Process> {
     Ok(Process(child))
 }
 
-/// Submits the job, passes its id to `on_submitted`, and waits for it. Cancels the job when
-/// `cancel_requested` is notified.
+/// Runs the job of `mr run` with [`supervise`], and prints its progress.
 async fn submit_and_wait(
     args: &RunArgs,
     description: &Description,
@@ -213,7 +207,6 @@ async fn submit_and_wait(
     cancel_requested: &Notify,
     on_submitted: impl FnOnce(u64) -> std::io::Result<()>,
 ) -> Result<JobStatus> {
-    let client = Client::with_security(url, security)?;
     let name = args.app.map_or_else(|| "streaming".to_owned(), |app| format!("{app:?}"));
     let options = SubmitOptions {
         name: name.to_lowercase(),
@@ -221,7 +214,49 @@ async fn submit_and_wait(
         skip_bad_records: args.skip_bad_records,
         patience: RECONNECT_TIMEOUT,
     };
-    let mut submitted = std::pin::pin!(client.submit(description, &options));
+    let total: u64 = description.maps.iter().map(MapTask::bytes).sum();
+    let is_terminal = stderr().is_terminal();
+    let mut last_line = String::new();
+    let on_status = |status: &JobStatus| {
+        let line = format_progress(status, total);
+        if !args.quiet && line != last_line {
+            // Progress output is best effort.
+            let _ = if is_terminal {
+                write!(stderr(), "\r\x1b[K{line}")
+            } else {
+                writeln!(stderr(), "{line}")
+            };
+            last_line = line;
+        }
+    };
+    let client = connect(url, security)?;
+    let status =
+        supervise(&client, description, &options, cancel_requested, on_submitted, on_status).await;
+    if is_terminal && !last_line.is_empty() {
+        let _ = write!(stderr(), "\r\x1b[K");
+    }
+    status
+}
+
+/// Creates a client that warns when the coordinator does not answer.
+pub(super) fn connect(url: &str, security: &Security) -> Result<Client> {
+    Ok(Client::with_security(url, security)?.on_delay(|url| {
+        let seconds = RECONNECT_TIMEOUT.as_secs();
+        eprintln!("warning: the coordinator at {url} is not answering; trying for {seconds} s");
+    }))
+}
+
+/// Submits a job, passes its id to `on_submitted` and its progress to `on_status`, and returns its
+/// final status. Cancels the job when `cancel_requested` is notified.
+pub(super) async fn supervise(
+    client: &Client,
+    description: &Description,
+    options: &SubmitOptions,
+    cancel_requested: &Notify,
+    on_submitted: impl FnOnce(u64) -> std::io::Result<()>,
+    mut on_status: impl FnMut(&JobStatus),
+) -> Result<JobStatus> {
+    let mut submitted = std::pin::pin!(client.submit(description, options));
     let (job, keep_running) = tokio::select! {
         job = &mut submitted => (job?, true),
         // The submission may have arrived, and cancelling the job needs its id.
@@ -229,10 +264,15 @@ async fn submit_and_wait(
     };
     if keep_running {
         on_submitted(job).context("cannot write to the output directory")?;
-        let total: u64 = description.maps.iter().map(MapTask::bytes).sum();
-        tokio::select! {
-            status = wait(&client, job, args.quiet, total) => return status,
-            () = cancel_requested.notified() => {}
+        loop {
+            let status = tokio::select! {
+                status = client.poll(job, options.patience) => status?,
+                () = cancel_requested.notified() => break,
+            };
+            if status.state != 0 {
+                return Ok(status);
+            }
+            on_status(&status);
         }
     }
     match timeout(CANCEL_TIMEOUT, client.cancel(job)).await {
@@ -243,9 +283,14 @@ async fn submit_and_wait(
 
 /// Cancels the job of a killed run, so that a new run can reuse its output directory. Returns
 /// whether that job had already succeeded.
-pub(super) fn cancel_abandoned(args: &RunArgs, url: &str, job: u64) -> Result<bool> {
+pub(super) fn cancel_abandoned(
+    access: &AccessArgs,
+    output: &Path,
+    url: &str,
+    job: u64,
+) -> Result<bool> {
     let cancelled = async {
-        let client = Client::with_security(url, &args.access.client()?)?;
+        let client = connect(url, &access.client()?)?;
         match client.cancel(job).await {
             Ok(status) => Ok(status.state == 1),
             Err(ClientError::NoJob) => Ok(false),
@@ -256,46 +301,9 @@ pub(super) fn cancel_abandoned(args: &RunArgs, url: &str, job: u64) -> Result<bo
         format!(
             "the job of a killed run may still be writing to {}\nhint: choose another output, or \
              empty this one",
-            args.output.display()
+            output.display()
         )
     })
-}
-
-async fn wait(client: &Client, job: u64, quiet: bool, total: u64) -> Result<JobStatus> {
-    let is_terminal = stderr().is_terminal();
-    let mut unreachable_since = None;
-    let mut last_line = String::new();
-    loop {
-        match client.wait(job, POLL_INTERVAL).await {
-            Ok(status) if status.state != 0 => {
-                if is_terminal && !last_line.is_empty() {
-                    let _ = write!(stderr(), "\r\x1b[K");
-                }
-                return Ok(status);
-            }
-            Ok(status) => {
-                unreachable_since = None;
-                let line = format_progress(&status, total);
-                if !quiet && line != last_line {
-                    // Progress output is best effort.
-                    let _ = if is_terminal {
-                        write!(stderr(), "\r\x1b[K{line}")
-                    } else {
-                        writeln!(stderr(), "{line}")
-                    };
-                    last_line = line;
-                }
-            }
-            Err(error @ ClientError::Unreachable { .. }) => {
-                let since = *unreachable_since.get_or_insert_with(Instant::now);
-                if since.elapsed() > RECONNECT_TIMEOUT {
-                    return Err(error.into());
-                }
-                tokio::time::sleep(Duration::from_millis(100)).await;
-            }
-            Err(error) => return Err(anyhow!(error)),
-        }
-    }
 }
 
 fn phases(status: &JobStatus) -> [Phase; 2] {
@@ -310,7 +318,7 @@ fn format_progress(status: &JobStatus, input_bytes: u64) -> String {
     )
 }
 
-fn builtin_counter(status: &JobStatus, name: &str) -> i64 {
+pub(super) fn builtin_counter(status: &JobStatus, name: &str) -> i64 {
     let mut counters = status.counters.iter();
     let matching = counters.find(|counter| counter.group == "kontiki" && counter.name == name);
     matching.map_or(0, |counter| counter.sum)

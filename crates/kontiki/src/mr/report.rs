@@ -1,9 +1,12 @@
-//! The final report of a local job.
+//! The final report of a job.
 
 use std::io::Write;
 
 use kontiki_mapreduce::local::Summary;
-use kontiki_mapreduce::streaming::COUNTER_GROUP;
+use kontiki_mapreduce::streaming::{COUNTER_GROUP, UNSPLIT_LINES_COUNTER};
+use kontiki_mapreduce::table::{self, BAD_ROWS_COUNTER, BAD_ROWS_FILE, KEPT_TOTALS_COUNTER};
+
+use super::RunArgs;
 
 /// A job's task counts and duration.
 #[derive(Clone, Copy)]
@@ -18,13 +21,31 @@ pub(super) fn user_counters(summary: &Summary) -> impl Iterator<Item = (&str, &s
     summary.counters.iter().filter(|(group, ..)| *group != COUNTER_GROUP)
 }
 
-/// Prints a hint if no mapper output line contained the separator, which suggests a forgotten tab.
-pub(super) fn print_separator_hint(unsplit: i64, emitted: i64) {
-    if unsplit > 0 && unsplit == emitted {
-        eprintln!(
-            "hint: no mapper output line contains a tab, so each whole line is a key: write KEY \
-             TAB VALUE, or set the separator with --map-output-separator ' '"
-        );
+/// Prints a job's counters, and the warnings and hints that they call for. `emitted` is the number
+/// of pairs that its mappers emitted.
+pub(super) fn print_counters(args: &RunArgs, counters: &[(&str, &str, i64)], emitted: i64) {
+    for &(group, name, sum) in counters {
+        match (group, name) {
+            (table::COUNTER_GROUP, BAD_ROWS_COUNTER) => {
+                eprintln!(
+                    "warning: {name}: {sum}, in {}",
+                    args.output.join(BAD_ROWS_FILE).display()
+                );
+            }
+            (table::COUNTER_GROUP, KEPT_TOTALS_COUNTER) => {
+                eprintln!("warning: {name}: {sum}\nhint: pass --keep-totals or --skip-totals");
+            }
+            _ if args.quiet => {}
+            (table::COUNTER_GROUP, _) => eprintln!("note: {name}: {sum}"),
+            (table::LAYOUT_COUNTER_GROUP, _) => eprintln!("note: {sum} in archives: {name}"),
+            // No mapper output line contained the separator, which suggests a forgotten tab.
+            (COUNTER_GROUP, UNSPLIT_LINES_COUNTER) if sum > 0 && sum == emitted => eprintln!(
+                "hint: no mapper output line contains a tab, so each whole line is a key: write KEY \
+                 TAB VALUE, or set the separator with --map-output-separator ' '"
+            ),
+            (COUNTER_GROUP, _) => {}
+            _ => eprintln!("counter {group} {name} {sum}"),
+        }
     }
 }
 

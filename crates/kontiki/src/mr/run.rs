@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, anyhow, bail};
 use kontiki_mapreduce::apps::sample;
 use kontiki_mapreduce::input::{
-    InputFile, MapTask, enable_legacy_text, first_without_utf8, list, plan,
+    InputFile, MapTask, enable_legacy_text, first_without_utf8, list, plan, plan_lines,
 };
 use kontiki_mapreduce::job::registry::Jobs;
 use kontiki_mapreduce::job::spec::{Application, REDUCES};
@@ -19,20 +19,64 @@ use kontiki_mapreduce::local::{self, LocalJob, Progress, Summary};
 use kontiki_mapreduce::output::destination::Destination;
 use kontiki_mapreduce::storage::objects::is_url;
 use kontiki_mapreduce::storage::store::{self, is_store};
+use kontiki_mapreduce::streaming::each::ITEMS_FILE;
 use kontiki_mapreduce::streaming::{
-    COUNTER_GROUP, Commands, Fields, LOGS, ORDER, Order, Partitioning, RAW_LINES, ROWS,
-    ShippedFile, TIME_LIMIT, UNSPLIT_LINES_COUNTER, check_command,
+    Commands, Fields, LOGS, ORDER, Order, RAW_LINES, ROWS, ShippedFile, TIME_LIMIT, check_command,
 };
-use kontiki_mapreduce::table::align_to_rows;
-use kontiki_mapreduce::task::{MEMORY_BYTES_MIN, Program, commit, create_dir_synced};
+use kontiki_mapreduce::table::{RowFormat, align_to_rows};
+use kontiki_mapreduce::task::{MEMORY_BYTES_MIN, Program, create_dir_synced};
 
 use super::front_end::JobStats;
 use super::interrupt::{GRACE_PERIOD, Interrupt};
 use super::output_lock::{self, OutputLock};
 use super::plan::{Plan, work_dir};
-use super::progress::Reporter;
-use super::report::{RunTotals, format_summary, print_separator_hint, summary_json, user_counters};
-use super::{App, RunArgs, tables};
+use super::progress::with_progress;
+use super::report::{RunTotals, format_summary, print_counters, summary_json};
+use super::{App, RunArgs, cat, options, tables};
+
+/// The default of `top --top`.
+const TOP_WORDS: u64 = 10;
+
+/// Runs `mr run`, and exports its output if requested.
+pub(super) fn run_command(mut args: RunArgs) -> Result<()> {
+    args.export.check()?;
+    let exports_to_stdout = args.export.output_file.is_some() && args.export.file().is_none();
+    if args.json && exports_to_stdout {
+        bail!("--json and `--output-file -` would both write to stdout");
+    }
+    let mut _temporary = None;
+    args.output = match &args.output_option {
+        Some(output) => output.clone(),
+        None if args.coordinator.is_some()
+            || args.table.sets_rows_aside()
+            || args.skip_bad_records
+            || args.keep_work =>
+        {
+            bail!("--coordinator, --bad-rows, --skip-bad-records and --keep-work need an --output")
+        }
+        None => _temporary.insert(tempfile::tempdir()?).path().join("output"),
+    };
+    let is_listable = !is_store(args.output.as_os_str().as_bytes());
+    if args.export.output_file.is_some() && !is_listable {
+        bail!("--output-file cannot be combined with a kontiki:// output");
+    }
+    run(&args)?;
+    let is_table = tables::parse_aggregation(&args)?.is_some();
+    let output = args.output.display();
+    if args.export.output_file.is_some() {
+        args.export.write(&cat::list_outputs(&args.output)?, is_table)?;
+    }
+    match args.export.file() {
+        _ if args.quiet || exports_to_stdout || !is_listable => {}
+        Some(file) => eprintln!("the result is in {}", file.display()),
+        None if is_table => eprintln!(
+            "`kontiki mr cat {output}` prints the output. With --header or --output-file FILE, it is \
+             CSV with column names"
+        ),
+        None => eprintln!("`kontiki mr cat {output}` prints the output"),
+    }
+    Ok(())
+}
 
 pub(super) fn run(args: &RunArgs) -> Result<()> {
     let start = Instant::now();
@@ -50,9 +94,6 @@ pub(super) fn run(args: &RunArgs) -> Result<()> {
     } else {
         run_local(args, &plan, &program, start)
     };
-    if result.is_ok() && !args.quiet && !is_store(args.output.as_os_str().as_bytes()) {
-        eprintln!("`kontiki mr cat {}` prints the output", args.output.display());
-    }
     // Release the lock first, since its file is in the output directory.
     drop(plan);
     if result.is_err() && created {
@@ -72,28 +113,23 @@ fn prepare(args: &RunArgs) -> Result<Plan> {
         bail!("--split-size is 0");
     }
     let mut reduces = args.reduces.unwrap_or(REDUCES);
-    if args.app == Some(App::Top) {
-        if args.reduces.is_some_and(|reduces| reduces != 1) {
-            bail!("top uses one reduce task; omit --reduces");
-        }
-        reduces = 1;
-    }
-    let query = tables::parse_query(args)?;
-    if query.is_some() {
+    let query = tables::parse_aggregation(args)?;
+    if query.is_some() || args.app == Some(App::Top) {
         // Default to a single file, sorted by group.
         reduces = args.reduces.unwrap_or(1);
+        if reduces != 1 && (args.top.is_some() || query.is_none()) {
+            bail!("top uses one reduce task; omit --reduces");
+        }
     }
-    if args.pattern.is_some() != (args.app == Some(App::Grep)) {
-        bail!("--pattern is required for grep, and only valid there");
-    }
-    if args.mapper.is_none() && args.streaming.partitioner != Partitioning::Key {
-        bail!("--partitioner requires --mapper: built-in jobs have their own partitioner");
+    if args.pattern.is_none() && args.app == Some(App::Grep) {
+        bail!("--pattern is required for grep");
     }
     if args.mapper.is_some() {
         reduces = check_commands(args, reduces)?;
     } else if reduces == 0 && args.front_end.is_none() {
         bail!("--reduces 0 requires --mapper: built-in jobs have a reduce phase");
     }
+    options::check(args, query.as_ref(), reduces)?;
     let inputs_and_output = args.input.iter().map(|input| input.as_bytes());
     if inputs_and_output
         .chain([args.output.as_os_str().as_bytes()])
@@ -125,17 +161,15 @@ fn prepare(args: &RunArgs) -> Result<Plan> {
              `--encoding latin1` if it comes from Windows or a legacy program"
         );
     }
-    let mut tasks = plan(&files, args.split_size);
-    let application = match &query {
-        Some(query) => tables::plan_query(&args.table, query, &files, &mut tasks, reduces)?,
-        None => {
-            match args.table.rows() {
-                Some(rows) => rows.plan(&files, &mut tasks)?,
-                None if args.mapper.is_some() => align_to_rows(&mut tasks)?,
-                None => {}
-            }
-            build_application(args, &files, &tasks, reduces)?
-        }
+    let mut tasks = match args.front_end.as_ref().and_then(|job| job.lines_per_task()) {
+        Some(lines) => plan_lines(&files, lines)?,
+        None => plan(&files, args.split_size),
+    };
+    let application = match query {
+        Some(query) => Application::Table(Box::new(tables::plan_aggregation(
+            args, query, &files, &mut tasks, reduces,
+        )?)),
+        None => build_application(args, &files, &mut tasks, reduces)?,
     };
     let _views = store::keep_views_alive(&tasks, true);
     let (names, output) = (args.output_names.into(), args.output.clone());
@@ -165,7 +199,15 @@ fn check_commands(args: &RunArgs, reduces: u32) -> Result<u32> {
     Ok(if maps_only { 0 } else { reduces })
 }
 
-fn build_commands(args: &RunArgs) -> Result<Commands> {
+/// Parses the value of `--cmdenv`.
+pub(super) fn parse_variable(text: &str) -> Result<(String, String)> {
+    match text.split_once('=') {
+        Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
+        _ => bail!("--cmdenv {text} is not NAME=VALUE"),
+    }
+}
+
+fn build_commands(args: &RunArgs, rows: Option<RowFormat>) -> Result<Commands> {
     let streaming = &args.streaming;
     let mut fields = Fields { key_fields: streaming.key_fields, ..Fields::default() };
     if let Some(separator) = &streaming.map_output_separator {
@@ -177,10 +219,6 @@ fn build_commands(args: &RunArgs) -> Result<Commands> {
     if fields.map_output.is_empty() || fields.reduce_input.is_empty() {
         bail!("a separator is empty");
     }
-    let variable = |text: &String| match text.split_once('=') {
-        Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
-        _ => Err(anyhow!("--cmdenv {text} is not NAME=VALUE")),
-    };
     let raw = streaming.raw_lines.then(|| Ok((RAW_LINES.to_owned(), "true".to_owned())));
     let order = streaming.order.as_ref().map(|order| Ok((ORDER.to_owned(), order.clone())));
     let ordered = streaming.order.as_ref().and_then(|order| order.parse().ok());
@@ -192,7 +230,7 @@ fn build_commands(args: &RunArgs) -> Result<Commands> {
             streaming.key_fields
         );
     }
-    let rows = args.table.rows().map(|rows| Ok((ROWS.to_owned(), serde_json::to_string(&rows)?)));
+    let rows = rows.map(|rows| Ok((ROWS.to_owned(), serde_json::to_string(&rows)?)));
     let limit = streaming.task_timeout.map(|seconds| match Duration::try_from_secs_f64(seconds) {
         Ok(limit) if limit.as_millis() > 0 => {
             Ok((TIME_LIMIT.to_owned(), limit.as_millis().to_string()))
@@ -212,7 +250,7 @@ fn build_commands(args: &RunArgs) -> Result<Commands> {
         environment: streaming
             .cmdenv
             .iter()
-            .map(variable)
+            .map(|text| parse_variable(text))
             .chain(extra_variables)
             .collect::<Result<_>>()?,
         partitioning: streaming.partitioner,
@@ -223,7 +261,7 @@ fn build_commands(args: &RunArgs) -> Result<Commands> {
 fn build_application(
     args: &RunArgs,
     files: &[InputFile],
-    tasks: &[MapTask],
+    tasks: &mut [MapTask],
     reduces: u32,
 ) -> Result<Application> {
     Ok(match args.app {
@@ -236,11 +274,17 @@ fn build_application(
             Application::Grep { pattern, maps: u32::try_from(maps).unwrap_or(u32::MAX) }
         }
         Some(App::Sort) => Application::Sort { borders: sample(files, reduces)? },
-        Some(App::Top) => Application::Top { most: args.top },
+        Some(App::Top) => Application::Top { most: args.top.unwrap_or(TOP_WORDS) },
         // Table jobs do not get here: they are planned in `tables`.
         _ => Application::Streaming(match &args.front_end {
             Some(job) => job.commands().clone(),
-            None => build_commands(args)?,
+            None if args.table.passes_rows() => {
+                build_commands(args, Some(tables::plan_rows(args, files, tasks)?))?
+            }
+            None => {
+                align_to_rows(tasks)?;
+                build_commands(args, None)?
+            }
         }),
     })
 }
@@ -252,10 +296,13 @@ fn check_output(args: &RunArgs) -> Result<Option<OutputLock>> {
     let context = || format!("the output {}", output.display());
     let destination = Destination::parse(output).with_context(context)?;
     let is_dir = matches!(destination, Destination::Folder(_));
+    if output.join(ITEMS_FILE).exists() {
+        bail!("the output {} belongs to `mr each`\nhint: choose another one", output.display());
+    }
     let mut lock = if is_dir { OutputLock::acquire_stale(output)? } else { None };
     let job = lock.as_ref().and_then(OutputLock::job);
     if let Some((url, job)) = job
-        && super::remote::cancel_abandoned(args, &url, job)?
+        && super::remote::cancel_abandoned(&args.access, output, &url, job)?
     {
         output_lock::rename_and_remove(&output.join("_work"))?;
         lock = None;
@@ -307,7 +354,8 @@ fn run_sequential(args: &RunArgs, plan: &Plan, program: &dyn Program, created: b
     };
     let committed = result.map_err(anyhow::Error::from).and_then(|()| {
         fs::File::open(&temporary)?.sync_all()?;
-        commit(&temporary, &args.output, 0).context("cannot commit the output")
+        fs::rename(&temporary, args.output.join(plan.names.file_name(0)))?;
+        fs::File::open(&args.output)?.sync_all().context("cannot commit the output")
     });
     if committed.is_err() {
         // Remove the partial file. If that fails, its name still marks it as temporary.
@@ -346,14 +394,23 @@ fn run_local(
     let cancelled = Arc::clone(&progress);
     let interrupt =
         Interrupt::listen(GRACE_PERIOD, move || cancelled.cancelled.store(true, Relaxed))?;
-    let reporter = Reporter::new(&progress, plan.tasks.len() as u64, plan.reduces, total);
-    let outcome = std::thread::scope(|scope| {
-        if !args.quiet {
-            scope.spawn(|| reporter.report());
-        }
-        let outcome = local::run_named(&job, plan.names, &progress);
-        reporter.end();
-        outcome
+    let status = || {
+        // Retried map tasks count their input again, so cap the percentage.
+        let percent = (progress.input_bytes.load(Relaxed) * 100 / total.max(1)).min(100);
+        let (maps, reduces) =
+            (progress.maps_done.load(Relaxed), progress.reduces_done.load(Relaxed));
+        let (all_maps, all_reduces) = (plan.tasks.len(), plan.reduces);
+        // Map tasks fill the first half of the bar, and reduce tasks the second.
+        let done = (percent + reduces * 100 / u64::from(all_reduces.max(1))) / 2;
+        (
+            done,
+            format!(
+                "map {maps}/{all_maps} ({percent} % of the input), reduce {reduces}/{all_reduces}"
+            ),
+        )
+    };
+    let outcome = with_progress(args.quiet, &status, || {
+        local::run_with_attempts(&job, plan.names, args.attempts, &progress)
     });
     let outcome = outcome.map_err(anyhow::Error::from).and_then(|summary| {
         save_skipped_records(&summary, &Destination::parse(&args.output)?)?;
@@ -377,14 +434,9 @@ fn run_local(
     let totals = RunTotals { maps, reduces, seconds: start.elapsed().as_secs_f64() };
     if !args.quiet {
         eprintln!("{}", format_summary(&summary, totals));
-        for (group, name, sum) in user_counters(&summary) {
-            eprintln!("counter {group} {name} {sum}");
-        }
-        print_separator_hint(
-            summary.counters.get(COUNTER_GROUP, UNSPLIT_LINES_COUNTER),
-            summary.map.emitted as i64,
-        );
     }
+    let counters: Vec<_> = summary.counters.iter().collect();
+    print_counters(args, &counters, summary.map.emitted.cast_signed());
     if args.json {
         println!("{}", summary_json(&summary, totals));
     }

@@ -17,6 +17,7 @@ use tokio::sync::oneshot;
 use super::journal::{AnyJournal, JournalError};
 use super::status;
 use super::timeline::Timeline;
+use crate::job::profile::Profile;
 use crate::runtime::clock::now;
 use crate::runtime::spawn_thread;
 
@@ -38,6 +39,8 @@ pub(super) struct Core {
     waits: BTreeMap<JobId, Vec<oneshot::Sender<()>>>,
     stopped: bool,
     pub(super) timeline: Timeline,
+    /// The profiles of the jobs that the scheduler retains.
+    profiles: BTreeMap<JobId, Profile>,
 }
 
 /// A handle to the scheduler thread.
@@ -86,7 +89,7 @@ pub(super) fn start(
 ) -> std::io::Result<(CoreHandle, oneshot::Receiver<JournalError>)> {
     let (sender, calls) = sync_channel(QUEUE_CAPACITY);
     let (failure_sender, failure) = oneshot::channel();
-    let core = Core {
+    let mut core = Core {
         scheduler,
         journal,
         history,
@@ -96,7 +99,14 @@ pub(super) fn start(
         waits: BTreeMap::new(),
         stopped: false,
         timeline: Timeline::default(),
+        profiles: BTreeMap::new(),
     };
+    let recovered: Vec<JobId> = core.scheduler.jobs(now()).map(|status| status.job).collect();
+    for job in recovered {
+        if let Some(profile) = core.scheduler.payload(job).map(Profile::from_payload) {
+            core.adopt(job, profile);
+        }
+    }
     spawn_thread("coordinator".into(), move || {
         if let Err(error) = core.run(&calls) {
             let _ = failure_sender.send(error);
@@ -179,12 +189,27 @@ impl Core {
                 }
             }
         }
+        self.timeline.record_losses(|attempt| self.scheduler.is_running(attempt), at);
         Ok(())
+    }
+
+    /// Applies a job's profile. Must be called before its tasks are assigned.
+    pub(super) fn adopt(&mut self, job: JobId, profile: Profile) {
+        self.scheduler.set_limits(job, profile.limits());
+        let is_retained =
+            |job| self.scheduler.outcome(job).is_some() || self.scheduler.payload(job).is_some();
+        self.profiles.retain(|job, _| is_retained(*job));
+        self.profiles.insert(job, profile);
+    }
+
+    /// Returns the status of all jobs and workers.
+    pub(super) fn cluster_status(&self, now: Instant) -> Value {
+        status::cluster_json(&self.scheduler, &self.profiles, now)
     }
 
     /// Returns a job's status, including its attempts.
     pub(super) fn job_status(&self, job: JobId, now: Instant) -> Option<Value> {
-        let mut status = status::job_json(&self.scheduler.job(job, now)?);
+        let mut status = status::job_json(&self.scheduler.job(job, now)?, self.profiles.get(&job));
         status["attempts"] = self.timeline.to_json(job, now);
         Some(status)
     }

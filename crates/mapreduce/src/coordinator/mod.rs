@@ -24,7 +24,7 @@ use tokio::time::timeout;
 use tonic::service::Routes;
 
 use self::core::CoreHandle;
-use crate::rpc::access::Security;
+use crate::rpc::access::{Secret, Security};
 use crate::rpc::proto::MESSAGE_BYTES_MAX;
 use crate::rpc::proto::coordinator_server::CoordinatorServer;
 use crate::runtime::clock::now;
@@ -185,6 +185,7 @@ struct Listeners {
     address: SocketAddr,
     http: Option<(SocketAddr, tokio::net::TcpListener)>,
     history: Option<PathBuf>,
+    password: Option<Secret>,
     core: Arc<OnceLock<CoreHandle>>,
     stop: oneshot::Sender<()>,
 }
@@ -213,6 +214,7 @@ impl Listeners {
         let service = CoordinatorServer::new(service)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
+        let password = config.security.password.clone();
         let (stop, stopped) = oneshot::channel::<()>();
         spawn(async move {
             let stopped = async {
@@ -224,7 +226,7 @@ impl Listeners {
                 tracing::error!(%error, "gRPC server failed");
             }
         });
-        Ok(Self { address, http, history, core, stop })
+        Ok(Self { address, http, history, password, core, stop })
     }
 
     /// Becomes the leader: starts the scheduler thread and the HTTP server.
@@ -237,7 +239,8 @@ impl Listeners {
         let (core, failure) = started.map_err(CoordinatorError::Start)?;
         let _ = self.core.set(core.clone());
         let http = self.http.as_ref().map(|(address, _)| *address);
-        let serve_http = |(_, listener)| spawn(http::serve(listener, core.clone(), self.history));
+        let serve_http =
+            |(_, listener)| spawn(http::serve(listener, core.clone(), self.history, self.password));
         let http_server = self.http.map(serve_http);
         Ok(Coordinator {
             address: self.address,

@@ -10,7 +10,7 @@ const STYLE: &str = "body{font:15px/1.45 system-ui,sans-serif;margin:2em auto;ma
      tr:nth-child(even){background:#f6f8fa}small{color:#57606a;font-weight:400}\
      .state{border-radius:1em;padding:.1em .7em;font-size:.85em;color:#fff;background:#57606a}\
      .running{background:#0969da}.done,.passed{background:#1a7f37}.failed{background:#cf222e}\
-     .cancelled{background:#9a6700}.line{width:30em;min-width:12em;position:relative}\
+     .cancelled,.lost{background:#9a6700}.line{width:30em;min-width:12em;position:relative}\
      .line i{position:absolute;top:.45em;height:.8em;border-radius:.2em;min-width:2px}\
      pre{background:#f6f8fa;padding:.8em;overflow:auto;white-space:pre-wrap}\
      .error{border-left:.3em solid #cf222e}";
@@ -30,7 +30,7 @@ const PHASE_COLUMNS: [&str; 10] = [
 
 /// Renders the overview of all jobs and workers.
 pub(super) fn render_overview(status: &Value) -> String {
-    let mut body = "<h1>Kontiki MapReduce</h1>".to_owned();
+    let mut body = "<h1>Kontiki MapReduce</h1>".to_owned() + render_login(status);
     let jobs = as_list(&status["jobs"]);
     if jobs.is_empty() {
         body += "<p>No jobs yet.</p>";
@@ -38,7 +38,9 @@ pub(super) fn render_overview(status: &Value) -> String {
     for job in jobs.iter().rev() {
         let link =
             format!("<a href=\"/jobs/{}\">{}</a>", to_html(&job["job"]), to_html(&job["name"]));
-        body += &format!("<h2>{link} {}</h2>{}", render_title(job), render_phases(job));
+        body += &format!("<h2>{link} {}</h2>", render_title(job));
+        body += &render_profile(job);
+        body += &render_phases(job);
         body += &render_error(job);
         let columns = ["task", "attempt", "worker", "seconds", "permille", "backup", "status"];
         body += &render_section("Running", as_list(&job["running"]), &columns);
@@ -53,6 +55,8 @@ pub(super) fn render_job(job: &Value) -> String {
     let name = to_html(&job["name"]);
     let mut body =
         format!("<p><a href=\"/\">All jobs</a></p><h1>{name} {}</h1>", render_title(job));
+    body += render_login(job);
+    body += &render_profile(job);
     body += &render_error(job);
     body += &render_phases(job);
     body += &render_timeline(as_list(&job["attempts"]));
@@ -75,6 +79,21 @@ fn render_page(title: &str, body: &str, refresh_seconds: Option<u32>) -> String 
     )
 }
 
+fn render_login(status: &Value) -> &'static str {
+    match status["redacted"] == true {
+        true => "<p><a href=\"/login\">Log in</a> to see commands, paths and errors.</p>",
+        false => "",
+    }
+}
+
+fn render_profile(job: &Value) -> String {
+    let row = |name: &str| match to_html(&job[name]) {
+        value if value.is_empty() => value,
+        value => format!("<tr><th>{name}</th><td>{value}</td></tr>"),
+    };
+    format!("<table>{}</table>", ["command", "input", "output", "started"].map(row).concat())
+}
+
 fn render_title(job: &Value) -> String {
     let seconds = job["seconds"].as_f64().unwrap_or_default();
     format!(
@@ -91,7 +110,9 @@ fn render_state(state: &Value) -> String {
 
 fn render_error(job: &Value) -> String {
     match &job["error"] {
-        Value::String(_) => format!("<pre class=\"error\">{}</pre>", to_html(&job["error"])),
+        Value::String(error) if !error.is_empty() => {
+            format!("<pre class=\"error\">{}</pre>", to_html(&job["error"]))
+        }
         _ => String::new(),
     }
 }
@@ -201,7 +222,7 @@ mod tests {
             "from_seconds": 1.0, "to_seconds": 2.0, "stderr": markup,
         });
         let mut status = json!({
-            "job": "1-2", "name": markup, "state": "failed", "error": markup, "seconds": 2.0,
+            "job": "1-2", "name": markup, "command": markup, "state": "failed", "error": markup, "seconds": 2.0,
             "maps": {"total": 1}, "reduces": {"total": 0}, "attempts": [attempt],
             "counters": [{"group": markup, "name": markup, "sum": 1}],
             "errors": [{"task": "map 0", "attempt": "1", "worker": "w", "error": markup}],

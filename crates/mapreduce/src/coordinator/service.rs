@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
 use super::core::{CallError, CoreHandle};
-use super::status;
+use crate::job::profile::Profile;
 use crate::rpc::proto::coordinator_server::Coordinator;
 use crate::rpc::proto::{
     self, Heard, JobDescription, JobStatus, MapOutputsReply, MapOutputsRequest, PullReply,
@@ -74,9 +74,11 @@ impl Coordinator for Service {
             token: request.token,
             payload: request.payload.to_vec(),
         };
+        let profile = Profile::from_payload(&request.payload);
         let (sender, submitted) = oneshot::channel();
         let result = self.core()?.call(move |core, now| {
             let job = core.scheduler.submit(spec, now)?;
+            core.adopt(job, profile);
             core.await_submitted(job, sender);
             Ok::<_, kontiki_schedule::SubmitError>(job)
         });
@@ -122,7 +124,7 @@ impl Coordinator for Service {
     async fn status(&self, request: Request<StatusRequest>) -> RpcResult<StatusReply> {
         let job = request.into_inner().job;
         let status = self.core()?.call(move |core, now| match job {
-            0 => Some(status::cluster_json(&core.scheduler, now)),
+            0 => Some(core.cluster_status(now)),
             job => core.job_status(JobId(job), now),
         });
         let status = status.await.map_err(call_failed)?.ok_or_else(job_not_found)?;

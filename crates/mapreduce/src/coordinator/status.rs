@@ -1,13 +1,24 @@
 //! Coordinator status as JSON and as metrics.
 
+use std::collections::BTreeMap;
 use std::fmt::Write;
 
-use kontiki_schedule::{JobStatus, Outcome, PhaseStatus, Scheduler};
+use kontiki_schedule::{JobId, JobStatus, Outcome, PhaseStatus, Scheduler};
 use kontiki_types::Instant;
 use serde_json::{Value, json};
 
+use crate::job::profile::Profile;
+use crate::table::LAYOUT_COUNTER_GROUP;
+
+/// The fields of a job and its attempts that may contain commands, paths or stderr.
+const PRIVATE_FIELDS: [&str; 6] = ["command", "input", "output", "error", "stderr", "status"];
+
 /// Returns the status of all jobs and workers.
-pub(crate) fn cluster_json(scheduler: &Scheduler, now: Instant) -> Value {
+pub(crate) fn cluster_json(
+    scheduler: &Scheduler,
+    profiles: &BTreeMap<JobId, Profile>,
+    now: Instant,
+) -> Value {
     let workers: Vec<Value> = scheduler
         .workers(now)
         .map(|worker| {
@@ -23,12 +34,13 @@ pub(crate) fn cluster_json(scheduler: &Scheduler, now: Instant) -> Value {
             })
         })
         .collect();
-    let jobs: Vec<Value> = scheduler.jobs(now).map(|status| job_json(&status)).collect();
+    let jobs: Vec<Value> =
+        scheduler.jobs(now).map(|status| job_json(&status, profiles.get(&status.job))).collect();
     json!({"jobs": jobs, "workers": workers})
 }
 
 /// Returns the status of one job.
-pub(crate) fn job_json(job: &JobStatus) -> Value {
+pub(crate) fn job_json(job: &JobStatus, profile: Option<&Profile>) -> Value {
     let (state, error) = match &job.outcome {
         None => ("running", None),
         Some(Outcome::Done) => ("done", None),
@@ -70,6 +82,10 @@ pub(crate) fn job_json(job: &JobStatus) -> Value {
     json!({
         "job": job.job.to_string(),
         "name": job.name,
+        "command": profile.map(|profile| &profile.command),
+        "input": profile.map(|profile| &profile.input),
+        "output": profile.map(|profile| &profile.output),
+        "started": profile.and_then(Profile::start_time),
         "state": state,
         "error": error,
         "seconds": job.age.as_secs_f64(),
@@ -79,6 +95,25 @@ pub(crate) fn job_json(job: &JobStatus) -> Value {
         "running": running,
         "errors": errors,
     })
+}
+
+/// Removes commands, paths and stderr from a status, for a reader without the password.
+pub(crate) fn redact(status: &mut Value) {
+    match status {
+        Value::Array(items) => {
+            items.retain(|item| item["group"] != LAYOUT_COUNTER_GROUP);
+            items.iter_mut().for_each(redact);
+        }
+        Value::Object(fields) => {
+            for (name, value) in fields {
+                match value {
+                    Value::String(text) if PRIVATE_FIELDS.contains(&name.as_str()) => text.clear(),
+                    value => redact(value),
+                }
+            }
+        }
+        _ => {}
+    }
 }
 
 fn phase_json(phase: &PhaseStatus) -> Value {
@@ -135,7 +170,7 @@ mod tests {
         let mut scheduler = Scheduler::new(Config::default(), 1, Instant(0));
         let spec = JobSpec::new("wc", 3, 2);
         scheduler.submit(spec, Instant(0)).expect("valid spec");
-        let status = cluster_json(&scheduler, Instant(5_000_000));
+        let status = cluster_json(&scheduler, &BTreeMap::new(), Instant(5_000_000));
         assert_eq!(status["jobs"][0]["maps"]["waiting"], 3);
         assert_eq!(
             (&status["jobs"][0]["name"], &status["jobs"][0]["seconds"]),

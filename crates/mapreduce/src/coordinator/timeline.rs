@@ -3,7 +3,7 @@
 //! This is for display only. Scheduling does not depend on it, and it is lost when the coordinator
 //! restarts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kontiki_schedule::{Assignment, AttemptId, AttemptRef, JobId, Report, Work, WorkerId};
 use kontiki_types::Instant;
@@ -14,8 +14,14 @@ const ATTEMPTS_MAX: usize = 2000;
 /// The maximum number of jobs recorded.
 const JOBS_MAX: usize = 100;
 
+const LOST: &str = "lost";
+
 #[derive(Debug, Default)]
-pub(super) struct Timeline(BTreeMap<JobId, BTreeMap<AttemptId, Entry>>);
+pub(super) struct Timeline {
+    jobs: BTreeMap<JobId, BTreeMap<AttemptId, Entry>>,
+    /// The recorded attempts that have not ended.
+    running: BTreeSet<AttemptRef>,
+}
 
 #[derive(Debug)]
 struct Entry {
@@ -37,8 +43,9 @@ impl Timeline {
     ) {
         for assignment in assignments {
             let id = assignment.attempt;
-            let job = self.0.entry(id.job).or_default();
+            let job = self.jobs.entry(id.job).or_default();
             if job.len() < ATTEMPTS_MAX {
+                self.running.insert(id);
                 let is_probe = matches!(assignment.work, Work::Probe(_));
                 let (ended, stderr) = (None, String::new());
                 // An assignment is resent if the worker missed the reply, so keep the first entry.
@@ -52,8 +59,8 @@ impl Timeline {
                 });
             }
         }
-        while self.0.len() > JOBS_MAX {
-            self.0.pop_first();
+        while self.jobs.len() > JOBS_MAX {
+            self.jobs.pop_first();
         }
     }
 
@@ -82,28 +89,39 @@ impl Timeline {
         self.end(id, "cancelled", now);
     }
 
+    /// Marks the attempts that the scheduler has given up without a report as lost.
+    pub(super) fn record_losses(&mut self, is_running: impl Fn(AttemptId) -> bool, now: Instant) {
+        let ended: Vec<_> =
+            self.running.iter().copied().filter(|id| !is_running(id.attempt)).collect();
+        for id in ended {
+            self.running.remove(&id);
+            self.end(id, LOST, now);
+        }
+    }
+
     /// Marks the running attempts of an ended job as cancelled.
     pub(super) fn record_job_end(&mut self, job: JobId, now: Instant) {
-        let entries = self.0.get_mut(&job).into_iter().flat_map(BTreeMap::values_mut);
+        let entries = self.jobs.get_mut(&job).into_iter().flat_map(BTreeMap::values_mut);
         for entry in entries {
             entry.ended.get_or_insert((now, "cancelled"));
         }
     }
 
     fn entry(&mut self, id: AttemptRef) -> Option<&mut Entry> {
-        self.0.get_mut(&id.job)?.get_mut(&id.attempt)
+        self.jobs.get_mut(&id.job)?.get_mut(&id.attempt)
     }
 
     fn end(&mut self, id: AttemptRef, state: &'static str, now: Instant) {
         if let Some(entry) = self.entry(id) {
-            // Reports may be duplicated, so keep the first.
+            // Reports may be duplicated, so keep the first. A lost attempt may still report.
+            entry.ended.take_if(|(_, earlier)| *earlier == LOST && state != LOST);
             entry.ended.get_or_insert((now, state));
         }
     }
 
     /// Returns a job's attempts as JSON, in start order. Times are relative to the first attempt.
     pub(super) fn to_json(&self, job: JobId, now: Instant) -> Value {
-        let entries = || self.0.get(&job).into_iter().flat_map(BTreeMap::values);
+        let entries = || self.jobs.get(&job).into_iter().flat_map(BTreeMap::values);
         let first = entries().map(|entry| entry.started_at).min().unwrap_or(now);
         let row = |entry: &Entry| {
             let (end, state) = entry.ended.unwrap_or((now, "running"));

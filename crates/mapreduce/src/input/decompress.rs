@@ -3,41 +3,51 @@
 use std::io::{self, BufRead, BufReader, Cursor, Read};
 
 use bzip2::read::MultiBzDecoder;
-use flate2::bufread::GzDecoder;
+use flate2::bufread::{GzDecoder, ZlibDecoder};
 use lz4_flex::frame::FrameDecoder;
 
 use super::Stream;
-use super::archive::{ConcatenatedMembers, Tar};
 use super::format::{ByteOrder, FileFormat, HEAD_BYTES, detect_format, detect_utf16};
 
 /// The maximum number of nested encodings. A compressed file may be compressed again, for example a
 /// log that was served with `Content-Encoding`.
 const LAYERS_MAX: usize = 3;
 
-/// Returns the decoded text of `stream`, which is the file `name` or a member of it. `window` is
-/// the base-2 logarithm of the largest window that a decoder may use.
+/// The content of a file, after decompression.
+pub(super) enum Content<'a> {
+    Text(Stream<'a>),
+    Tar(Stream<'a>),
+    /// A zip archive, which needs random access to the file itself.
+    Zip,
+}
+
+/// Decodes `stream`, which is the file or archive member `name`. `window` is the base-2 logarithm
+/// of the largest window that a decoder may use.
 ///
 /// # Errors
 /// Fails if the content is not line-oriented or cannot be read.
-pub(super) fn decode(name: &[u8], stream: Stream, window: u32) -> io::Result<Stream> {
+pub(super) fn decode<'a>(name: &[u8], stream: Stream<'a>, window: u32) -> io::Result<Content<'a>> {
     decode_layers(name, stream, window, LAYERS_MAX)
 }
 
-fn decode_layers(
+fn decode_layers<'a>(
     name: &[u8],
-    mut stream: Stream,
+    mut stream: Stream<'a>,
     window: u32,
     layers: usize,
-) -> io::Result<Stream> {
+) -> io::Result<Content<'a>> {
     let head = read_head(&mut stream)?;
     let format = detect_format(name, &head)?;
-    let stream: Stream = Box::new(Cursor::new(head).chain(stream));
+    let stream: Stream<'a> = Box::new(Cursor::new(head).chain(stream));
     if layers == 0 && format != FileFormat::Plain {
         return Err(io::Error::other("too many nested compression layers"));
     }
-    let decoded: Stream = match format {
-        FileFormat::Plain => return Ok(stream),
-        FileFormat::Utf16 => return Utf16Reader::new(stream).map(|text| Box::new(text) as Stream),
+    // The limit is ten times the window, which more than covers an LZMA decoder's other state.
+    let kibibytes = 10 << window.saturating_sub(10);
+    let decoded: Stream<'a> = match format {
+        FileFormat::Plain => return Ok(Content::Text(stream)),
+        FileFormat::Utf16 => return Ok(Content::Text(Box::new(Utf16Reader::new(stream)?))),
+        FileFormat::Zlib => Box::new(ZlibStreams(ZlibDecoder::new(BufReader::new(stream)))),
         FileFormat::Gzip => Box::new(GzipMembers::new(BufReader::new(stream))),
         FileFormat::Zstd => {
             let mut decoder = zstd::stream::read::Decoder::new(stream)?;
@@ -45,30 +55,26 @@ fn decode_layers(
             Box::new(decoder)
         }
         FileFormat::Bzip2 => Box::new(MultiBzDecoder::new(stream)),
-        FileFormat::Xz => {
-            // The limit is ten times the window, which more than covers the decoder's other state.
-            let kibibytes = 10 << window.saturating_sub(10);
-            Box::new(lzma_rust2::XzReader::new_mem_limit(stream, true, kibibytes))
-        }
-        FileFormat::Lz4 => Box::new(Lz4Frames(FrameDecoder::new(BufReader::new(stream)))),
+        FileFormat::Xz => Box::new(lzma_rust2::XzReader::new_mem_limit(stream, true, kibibytes)),
+        FileFormat::Lzma => Box::new(lzma_rust2::LzmaReader::new_mem_limit(
+            BufReader::new(stream),
+            kibibytes,
+            None,
+        )?),
+        FileFormat::Lz4 => Box::new(Lz4Frames::new(stream)),
         FileFormat::Snappy => Box::new(snap::read::FrameDecoder::new(stream)),
         FileFormat::HadoopSnappy => Box::new(HadoopSnappyReader::new(stream)),
-        FileFormat::Tar => {
-            let files = Tar::new(stream);
-            return Ok(Box::new(ConcatenatedMembers::new(files, move |file| {
-                decode_layers(b"", file, window, layers - 1)
-            })));
-        }
+        FileFormat::Tar => return Ok(Content::Tar(stream)),
+        FileFormat::Zip if layers == LAYERS_MAX => return Ok(Content::Zip),
         FileFormat::Zip => {
-            let message =
-                "nested zip archives are not supported\nhint: extract the archive with `unzip`";
+            let message = "a compressed zip archive is not supported\nhint: decompress it first";
             return Err(io::Error::new(io::ErrorKind::Unsupported, message));
         }
     };
     decode_layers(b"", decoded, window, layers - 1)
 }
 
-pub(super) fn read_head(stream: &mut Stream) -> io::Result<Vec<u8>> {
+fn read_head(stream: &mut Stream<'_>) -> io::Result<Vec<u8>> {
     let mut head = Vec::with_capacity(HEAD_BYTES);
     stream.take(HEAD_BYTES as u64).read_to_end(&mut head)?;
     Ok(head)
@@ -117,24 +123,64 @@ impl<R: BufRead> Read for GzipMembers<R> {
     }
 }
 
-/// An LZ4 decoder for concatenated frames.
-struct Lz4Frames(FrameDecoder<BufReader<Stream>>);
+/// A decoder for concatenated zlib streams, as in Hadoop's `.deflate` files.
+struct ZlibStreams<'a>(ZlibDecoder<BufReader<Stream<'a>>>);
 
-impl Read for Lz4Frames {
+impl Read for ZlibStreams<'_> {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         loop {
             let read = self.0.read(buf)?;
             if read > 0 || buf.is_empty() || self.0.get_mut().fill_buf()?.is_empty() {
                 return Ok(read);
             }
+            let rest = self.0.reset(BufReader::with_capacity(0, Box::new(io::empty())));
+            self.0.reset(rest);
+        }
+    }
+}
+
+/// An LZ4 decoder for concatenated frames.
+struct Lz4Frames<'a> {
+    decoder: FrameDecoder<NoEof<'a>>,
+    has_ended: bool,
+}
+
+impl<'a> Lz4Frames<'a> {
+    fn new(stream: Stream<'a>) -> Self {
+        Self { decoder: FrameDecoder::new(NoEof(BufReader::new(stream))), has_ended: false }
+    }
+}
+
+impl Read for Lz4Frames<'_> {
+    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
+        while !self.has_ended && !buf.is_empty() {
+            match self.decoder.read(buf)? {
+                // A frame has ended.
+                0 => self.has_ended = self.decoder.get_mut().0.fill_buf()?.is_empty(),
+                read => return Ok(read),
+            }
+        }
+        Ok(0)
+    }
+}
+
+/// A reader for which the end of input is an error. The LZ4 decoder would accept it between the
+/// blocks of a frame.
+struct NoEof<'a>(BufReader<Stream<'a>>);
+
+impl Read for NoEof<'_> {
+    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
+        match self.0.read(buf)? {
+            0 if !buf.is_empty() => Err(io::Error::other("the lz4 file is truncated")),
+            read => Ok(read),
         }
     }
 }
 
 /// A decoder for Hadoop's snappy format. Each block is its uncompressed length followed by
 /// length-prefixed compressed chunks.
-struct HadoopSnappyReader {
-    inner: Stream,
+struct HadoopSnappyReader<'a> {
+    inner: Stream<'a>,
     /// The uncompressed bytes remaining in the current block.
     block_remaining: usize,
     text: Vec<u8>,
@@ -144,8 +190,8 @@ struct HadoopSnappyReader {
 /// The size limit for a block. Hadoop's default block size is 256 KiB.
 const BLOCK_BYTES_MAX: usize = 64 << 20;
 
-impl HadoopSnappyReader {
-    fn new(inner: Stream) -> Self {
+impl<'a> HadoopSnappyReader<'a> {
+    fn new(inner: Stream<'a>) -> Self {
         Self { inner, block_remaining: 0, text: Vec::new(), consumed: 0 }
     }
 
@@ -191,7 +237,7 @@ impl HadoopSnappyReader {
     }
 }
 
-impl Read for HadoopSnappyReader {
+impl Read for HadoopSnappyReader<'_> {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         while self.consumed == self.text.len() {
             if !self.fill()? {
@@ -205,8 +251,8 @@ impl Read for HadoopSnappyReader {
 }
 
 /// A UTF-16 to UTF-8 transcoder. Unpaired surrogates become U+FFFD.
-struct Utf16Reader {
-    inner: Stream,
+struct Utf16Reader<'a> {
+    inner: Stream<'a>,
     order: ByteOrder,
     /// Input bytes that are not yet decoded.
     pending: Vec<u8>,
@@ -215,8 +261,8 @@ struct Utf16Reader {
     consumed: usize,
 }
 
-impl Utf16Reader {
-    fn new(mut inner: Stream) -> io::Result<Self> {
+impl<'a> Utf16Reader<'a> {
+    fn new(mut inner: Stream<'a>) -> io::Result<Self> {
         let head = read_head(&mut inner)?;
         let order = detect_utf16(&head).unwrap_or(ByteOrder::LittleEndian);
         Ok(Self { inner, order, pending: head, text: String::new(), consumed: 0 })
@@ -249,7 +295,7 @@ impl Utf16Reader {
     }
 }
 
-impl Read for Utf16Reader {
+impl Read for Utf16Reader<'_> {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         while self.consumed == self.text.len() {
             if !self.fill()? {
@@ -279,9 +325,33 @@ mod tests {
     }
 
     fn text(bytes: Vec<u8>) -> io::Result<Vec<u8>> {
+        text_of(b"", &bytes)
+    }
+
+    fn text_of(name: &[u8], bytes: &[u8]) -> io::Result<Vec<u8>> {
+        let Content::Text(mut stream) = decode(name, Box::new(bytes), 23)? else {
+            panic!("an archive");
+        };
         let mut text = Vec::new();
-        decode(b"", Box::new(Cursor::new(bytes)), 23)?.read_to_end(&mut text)?;
+        stream.read_to_end(&mut text)?;
         Ok(text)
+    }
+
+    #[test]
+    fn rejects_every_truncation_of_lz4_and_zlib() {
+        let lines: String = (0..20_000).map(|n| format!("line {}\n", n % 7)).collect();
+        let blocks =
+            lz4_flex::frame::FrameInfo::new().block_size(lz4_flex::frame::BlockSize::Max64KB);
+        let mut lz4 = lz4_flex::frame::FrameEncoder::with_frame_info(blocks, Vec::new());
+        lz4.write_all(lines.as_bytes()).unwrap();
+        let mut zlib = flate2::write::ZlibEncoder::new(Vec::new(), flate2::Compression::default());
+        zlib.write_all(lines.as_bytes()).unwrap();
+        for whole in [lz4.finish().unwrap(), zlib.finish().unwrap()] {
+            assert!(text(whole.repeat(2)).unwrap() == lines.repeat(2).as_bytes());
+            for length in 16..whole.len() {
+                assert!(text_of(b"", &whole[..length]).is_err(), "{length} of {}", whole.len());
+            }
+        }
     }
 
     #[test]
@@ -338,13 +408,8 @@ mod tests {
             &third,
         ]
         .concat();
-        let read = |file: &[u8]| -> io::Result<String> {
-            let mut text = String::new();
-            let file: Stream = Box::new(Cursor::new(file.to_vec()));
-            decode(b"x.snappy", file, 23)?.read_to_string(&mut text)?;
-            Ok(text)
-        };
-        assert_eq!(read(&file).expect("text"), "one\ntwo\nthree\n");
+        let read = |file: &[u8]| text_of(b"x.snappy", file);
+        assert_eq!(read(&file).expect("text"), b"one\ntwo\nthree\n");
         assert!(read(&file[..file.len() - 2]).is_err());
         assert!(read(b"no snappy at all\n").is_err());
     }

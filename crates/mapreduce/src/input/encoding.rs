@@ -11,16 +11,16 @@ const WINDOWS_1252: [char; 32] = [
 ];
 
 /// A Windows-1252 to UTF-8 transcoder. Valid UTF-8 passes through, so a job can mix both encodings.
-pub(super) struct Latin1Reader {
-    inner: Stream,
+pub(super) struct Latin1Reader<'a> {
+    inner: Stream<'a>,
     /// Undecoded bytes that may be the start of a UTF-8 sequence.
     pending: Vec<u8>,
     text: String,
     consumed: usize,
 }
 
-impl Latin1Reader {
-    pub(super) fn new(inner: Stream) -> Self {
+impl<'a> Latin1Reader<'a> {
+    pub(super) fn new(inner: Stream<'a>) -> Self {
         Self { inner, pending: Vec::new(), text: String::new(), consumed: 0 }
     }
 
@@ -52,7 +52,7 @@ impl Latin1Reader {
     }
 }
 
-impl Read for Latin1Reader {
+impl Read for Latin1Reader<'_> {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         while self.consumed == self.text.len() {
             if !self.fill()? {
@@ -74,9 +74,9 @@ pub(super) fn has_cr_line_endings(head: &[u8]) -> bool {
 }
 
 /// A reader that converts CR line endings to LF.
-pub(super) struct CrToLf(pub(super) Stream);
+pub(super) struct CrToLf<'a>(pub(super) Stream<'a>);
 
-impl Read for CrToLf {
+impl Read for CrToLf<'_> {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         let read = self.0.read(buf)?;
         let text = buf.get_mut(..read).unwrap_or_default();

@@ -26,6 +26,10 @@ pub(crate) enum FileFormat {
     Zstd,
     Bzip2,
     Xz,
+    /// The legacy `.lzma` format.
+    Lzma,
+    /// A zlib stream, as in Hadoop's `.deflate` files.
+    Zlib,
     Lz4,
     /// The snappy frame format.
     Snappy,
@@ -49,11 +53,15 @@ impl FileFormat {
 }
 
 /// The supported formats: offset, magic number and format.
-const SUPPORTED: [(usize, &[u8], FileFormat); 9] = [
+const SUPPORTED: [(usize, &[u8], FileFormat); 13] = [
     (0, b"\x1f\x8b", FileFormat::Gzip),
     (0, b"\x28\xb5\x2f\xfd", FileFormat::Zstd),
     (0, b"BZh", FileFormat::Bzip2),
     (0, b"\xfd7zXZ\0", FileFormat::Xz),
+    (0, b"\x5d\0\0", FileFormat::Lzma),
+    (0, b"\x78\x01", FileFormat::Zlib),
+    (0, b"\x78\x9c", FileFormat::Zlib),
+    (0, b"\x78\xda", FileFormat::Zlib),
     (0, b"\x04\x22\x4d\x18", FileFormat::Lz4),
     (0, b"\xff\x06\0\0sNaPpY", FileFormat::Snappy),
     (0, b"PK\x03\x04", FileFormat::Zip),
@@ -62,11 +70,15 @@ const SUPPORTED: [(usize, &[u8], FileFormat); 9] = [
 ];
 
 /// The unsupported formats: magic number, description, and a command that converts them to text.
-const UNSUPPORTED: [(&[u8], &str, &str); 7] = [
+const UNSUPPORTED: [(&[u8], &str, &str); 11] = [
     (b"\x1f\x9d", "a compress (.Z) file", "uncompress"),
     (b"7z\xbc\xaf\x27\x1c", "a 7z archive", "7z x"),
     (b"Rar!\x1a\x07", "a rar archive", "unrar x"),
     (b"PAR1\x15", "a Parquet file", "duckdb"),
+    (b"ORC", "an ORC file", "orc-tools data"),
+    (b"SEQ\x06", "a Hadoop sequence file", "hadoop fs -text"),
+    (b"\x89LZO\0", "an lzop file", "lzop -d"),
+    (b"\x02\x21\x4c\x18", "lz4's legacy format", "lz4 -d"),
     (b"Obj\x01", "an Avro file", "avro-tools tojson"),
     (b"\xff\xfe\0\0", "text in UTF-32", "iconv -f UTF-32 -t UTF-8"),
     (b"\0\0\xfe\xff", "text in UTF-32", "iconv -f UTF-32 -t UTF-8"),
@@ -99,6 +111,15 @@ pub(crate) fn detect_format(name: &[u8], head: &[u8]) -> io::Result<FileFormat> 
     if name.ends_with(b".snappy") && !head.is_empty() {
         return Ok(FileFormat::HadoopSnappy);
     }
+    let is_named = |extension: &[u8]| name.ends_with(extension) && is_binary(head);
+    if is_named(b".deflate") {
+        return Ok(FileFormat::Zlib);
+    }
+    // Hadoop's other block formats, and Brotli, have no magic number.
+    if [&b".lz4"[..], b".lzo_deflate", b".br"].into_iter().any(is_named) {
+        let message = "unsupported compression format\nhint: decompress the file first";
+        return Err(io::Error::new(io::ErrorKind::Unsupported, message));
+    }
     Ok(if detect_utf16(head).is_some() { FileFormat::Utf16 } else { FileFormat::Plain })
 }
 
@@ -129,8 +150,18 @@ fn confirms_magic(magic: &[u8], head: &[u8]) -> bool {
         }),
         // The tar header fields before the magic number are zero-padded.
         b"ustar" => head.get(..257).is_some_and(|fields| fields.contains(&0)),
+        b"ORC" => is_binary(head),
+        // Hive separates cells with \x01, and these bytes also start text in UTF-16 and Latin-1.
+        b"\x78\x01" | b"\x78\x9c" | b"\x78\xda" | b"\x5d\0\0" => {
+            is_binary(head.get(2..).unwrap_or_default()) && detect_utf16(head).is_none()
+        }
         _ => true,
     }
+}
+
+/// Returns whether `head` has control characters that text and delimited data do not use.
+fn is_binary(head: &[u8]) -> bool {
+    head.iter().any(|byte| matches!(byte, 0 | 4..=8 | 14..=25))
 }
 
 /// Detects UTF-16 and its byte order, from a byte-order mark or from the zero bytes of ASCII
@@ -168,6 +199,8 @@ mod tests {
             &b""[..],
             &word,
             b"PAR1,PAR2\n",
+            b"ORCID,name\n",
+            b"x\x01y\n1\x012\n",
             b"a",
             b"text\n",
             b"BZhang, 3\n",

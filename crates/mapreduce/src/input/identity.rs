@@ -13,7 +13,7 @@
 use std::collections::BTreeMap;
 use std::env;
 use std::fs;
-use std::io;
+use std::io::{self, Read};
 use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -22,7 +22,7 @@ use std::sync::{Mutex, PoisonError};
 use serde::{Deserialize, Serialize};
 
 use super::path_of;
-use super::source::{InputSource, Version};
+use super::source::{InputSource, RangeReader, Version};
 use crate::input_plan::{MapTask, Part};
 use crate::storage::objects::is_url;
 
@@ -128,6 +128,20 @@ impl InputFiles {
 
     pub(crate) fn new(identity: InputIdentity) -> Self {
         Self { identity, versions: Mutex::default() }
+    }
+
+    /// Reads the small file `name` in the directory of the input file `sibling`, if it exists.
+    pub(crate) fn read_beside(&self, sibling: &[u8], name: &str) -> io::Result<Option<Vec<u8>>> {
+        let mut path = self.identity.resolve(sibling);
+        path.truncate(memchr::memrchr(b'/', &path).map_or(0, |slash| slash + 1));
+        path.extend_from_slice(name.as_bytes());
+        let (source, bytes) = match InputSource::open(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            opened => opened?,
+        };
+        let mut content = Vec::new();
+        RangeReader::new(source, bytes).read_to_end(&mut content)?;
+        Ok(Some(content))
     }
 
     /// Opens a part's file and returns it with its length. If the file has only grown, returns the

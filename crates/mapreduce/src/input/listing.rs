@@ -28,6 +28,27 @@ fn display_name(name: &[u8]) -> String {
 /// # Errors
 /// Fails if an input is missing, matches nothing, or includes a file that cannot be opened.
 pub fn list<I: AsRef<[u8]>>(inputs: &[I]) -> Result<Vec<InputFile>, InputError> {
+    let mut files = expand_inputs(inputs)?;
+    for file in files.iter_mut().filter(|file| file.keys.is_none() && !is_url(&file.name)) {
+        // Read the header now, so that an unreadable or unsupported file fails the job before it
+        // starts.
+        let head = read_head(&file.name, HEAD_BYTES);
+        let format = head.and_then(|head| detect_format(&file.name, &head));
+        let unreadable = |source| InputError::Unreadable { name: display_name(&file.name), source };
+        file.codec = format.map_err(unreadable)?.codec();
+    }
+    Ok(files)
+}
+
+/// Like [`list`], but returns only the names, and accepts files of any format.
+///
+/// # Errors
+/// Fails if an input is missing or matches nothing.
+pub fn list_names<I: AsRef<[u8]>>(inputs: &[I]) -> Result<Vec<Vec<u8>>, InputError> {
+    Ok(expand_inputs(inputs)?.into_iter().map(|file| file.name).collect())
+}
+
+fn expand_inputs<I: AsRef<[u8]>>(inputs: &[I]) -> Result<Vec<InputFile>, InputError> {
     let mut files = Vec::new();
     for input in inputs {
         add_input(input.as_ref(), &mut files)?;
@@ -149,11 +170,7 @@ fn add_path(name: &[u8], files: &mut Vec<InputFile>) -> Result<(), InputError> {
     if !metadata.is_file() {
         return Err(InputError::Special(display_name(name)));
     }
-    // Read the header now, so that an unreadable or unsupported file fails the job before it
-    // starts.
-    let head = read_head(name, HEAD_BYTES).map_err(unreadable)?;
-    let codec = detect_format(name, &head).map_err(unreadable)?.codec();
-    files.push(InputFile { codec, ..InputFile::plain(name.to_vec(), metadata.len()) });
+    files.push(InputFile::plain(name.to_vec(), metadata.len()));
     Ok(())
 }
 

@@ -8,6 +8,7 @@
 //! boundaries fall. Only plain text files are splittable.
 
 mod archive;
+mod decoded;
 mod decompress;
 mod encoding;
 mod format;
@@ -24,19 +25,20 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 pub use crate::input_plan::{Codec, InputError, InputFile, MapTask, Part};
+pub use decoded::open_text;
 pub use glob::expand;
 pub use identity::InputFiles;
 pub(crate) use identity::{InputIdentity, logical_current_dir};
-pub use listing::{enable_legacy_text, first_without_utf8, list};
+pub use listing::{enable_legacy_text, first_without_utf8, list, list_names};
 pub use reader::BatchReader;
 pub(crate) use source::InputSource;
-pub use split::{SPLIT_BYTES, plan};
+pub use split::{SPLIT_BYTES, plan, plan_lines};
 
 #[doc(hidden)]
 pub use crate::compat::renamed::input::*;
 
 /// A byte stream. It is boxed so that decoders can be stacked and each is compiled once.
-type Stream = Box<dyn Read + Send>;
+type Stream<'a> = Box<dyn Read + 'a>;
 
 /// Converts a byte string to a path.
 pub fn path_of(name: &[u8]) -> &Path {

@@ -5,10 +5,8 @@ use std::mem;
 
 use memchr::{memchr, memrchr};
 
-use super::archive::{ConcatenatedMembers, Zip};
-use super::decompress::decode;
-use super::encoding::{CrToLf, LINE_ENDING_SAMPLE_BYTES, Latin1Reader, has_cr_line_endings};
-use super::format::{FileFormat, HEAD_BYTES, detect_format};
+use super::decoded::{DecodedText, WINDOW_MAX};
+use super::format::{FileFormat, detect_format};
 use super::identity::InputFiles;
 use super::source::{InputSource, RangeReader};
 use crate::api::{Batch, Source};
@@ -26,7 +24,9 @@ enum PartStream {
         position: u64,
         end: u64,
     },
-    Decoded(Box<dyn Read + Send>),
+    Decoded(DecodedText),
+    /// The keys of a store, as lines.
+    Keys(Box<dyn Read + Send>),
 }
 
 impl PartStream {
@@ -38,6 +38,7 @@ impl PartStream {
                     read.inspect(|read| *position += *read as u64)
                 }
                 PartStream::Decoded(reader) => reader.read(buf),
+                PartStream::Keys(reader) => reader.read(buf),
             };
             match read {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -65,6 +66,10 @@ pub struct BatchReader<'a> {
     at_eof: bool,
     finished: bool,
     record_bytes_max: usize,
+    /// Whether archive members are read as separate sources instead of being concatenated.
+    separates_members: bool,
+    /// The name of the current archive member, if they are separated.
+    member: Option<Vec<u8>>,
 }
 
 impl<'a> BatchReader<'a> {
@@ -104,10 +109,12 @@ impl<'a> BatchReader<'a> {
             at_eof: false,
             finished: false,
             record_bytes_max,
+            separates_members: false,
+            member: None,
         };
         if let Some(range) = &part.keys {
             let reader = KeysReader::open(&part.name, range.clone()).map_err(failed)?;
-            return Ok(unsplit_reader(PartStream::Decoded(Box::new(reader))));
+            return Ok(unsplit_reader(PartStream::Keys(Box::new(reader))));
         }
         let (file, bytes) = files.open(part).map_err(failed)?;
         if bytes != part.file_bytes {
@@ -127,6 +134,13 @@ impl<'a> BatchReader<'a> {
         Ok(BatchReader { offset, end, skipping, ..unsplit_reader(stream) })
     }
 
+    /// Chooses whether each archive member is a source of its own, which is named `ARCHIVE/MEMBER`
+    /// and starts at offset 0. By default, members are concatenated.
+    #[must_use]
+    pub(crate) fn separate_members(self, separates_members: bool) -> Self {
+        Self { separates_members, ..self }
+    }
+
     /// Detects the format after the first read, and switches to a decoder if necessary. Objects are
     /// not inspected during planning, so one that was planned as plain text may be compressed.
     fn sniff_format(&mut self) -> Result<(), TaskError> {
@@ -143,7 +157,7 @@ impl<'a> BatchReader<'a> {
             );
             return Err(failed(io::Error::other(message)));
         }
-        let empty = PartStream::Decoded(Box::new(io::empty()));
+        let empty = PartStream::Keys(Box::new(io::empty()));
         if let PartStream::Plain { file, .. } = mem::replace(&mut self.stream, empty) {
             self.stream = open_decoder(self.part, file, self.record_bytes_max).map_err(failed)?;
         }
@@ -161,23 +175,37 @@ impl<'a> BatchReader<'a> {
         if self.skipping {
             self.skip_line()?;
         }
-        while !self.finished && self.offset < self.end {
+        while self.start_next_member() || !self.finished && self.offset < self.end {
             if self.filled > 0
                 && let Some(length) = self.whole_lines()
             {
                 self.last_batch_bytes = length;
                 let bytes = self.buffer.get(..length).unwrap_or_default();
-                let source =
-                    Source { name: &self.part.name, number: self.part.file, task: self.task };
+                let name = self.member.as_ref().unwrap_or(&self.part.name);
+                let source = Source { name, number: self.part.file, task: self.task };
                 return Ok(Some(Batch { bytes, source, offset: self.offset }));
             }
             if self.at_eof {
-                break;
+                self.finished = true;
+            } else {
+                self.read_more()?;
             }
-            self.read_more()?;
         }
         self.finished = true;
         Ok(None)
+    }
+
+    /// Moves on to the next archive member if the current one is finished. Returns whether it did.
+    fn start_next_member(&mut self) -> bool {
+        let (PartStream::Decoded(text), true) = (&mut self.stream, self.finished) else {
+            return false;
+        };
+        let Some(path) = text.next_member() else { return false };
+        (self.finished, self.at_eof) = (false, false);
+        if self.separates_members {
+            (self.member, self.offset) = (Some([&self.part.name[..], b"/", &path].concat()), 0);
+        }
+        true
     }
 
     /// Returns the number of stored bytes read so far, for progress reporting.
@@ -186,7 +214,7 @@ impl<'a> BatchReader<'a> {
             PartStream::Plain { position, .. } => {
                 position.saturating_sub(self.part.start).min(self.part.bytes())
             }
-            PartStream::Decoded(_) => 0,
+            PartStream::Decoded(_) | PartStream::Keys(_) => 0,
         }
     }
 
@@ -283,30 +311,9 @@ impl<'a> BatchReader<'a> {
 fn open_decoder(part: &Part, file: InputSource, record_bytes_max: usize) -> io::Result<PartStream> {
     // Limit the decoder's window to the maximum record size, but allow the 8 MiB that every decoder
     // must support.
-    let window = record_bytes_max.max(8 << 20).ilog2().min(27);
-    let mut head = vec![0; HEAD_BYTES];
-    let read = file.read_at(&mut head, 0)?;
-    // An object's planned codec is only based on its name, so detect the format here.
-    let format = detect_format(&part.name, head.get(..read).unwrap_or_default())?;
-    let mut text: Box<dyn Read + Send> = if format == FileFormat::Zip {
-        let archive = Zip::open(file, part.file_bytes)?;
-        Box::new(ConcatenatedMembers::new(archive, move |file| decode(b"", file, window)))
-    } else {
-        decode(&part.name, Box::new(RangeReader::new(file, part.file_bytes)), window)?
-    };
-    if part.codec == Codec::Latin1 {
-        text = Box::new(Latin1Reader::new(text));
-    }
-    if matches!(part.codec, Codec::Latin1 | Codec::Returns) {
-        let mut head = Vec::new();
-        (&mut text).take(LINE_ENDING_SAMPLE_BYTES).read_to_end(&mut head)?;
-        let has_cr = has_cr_line_endings(&head);
-        text = Box::new(io::Cursor::new(head).chain(text));
-        if has_cr {
-            text = Box::new(CrToLf(text));
-        }
-    }
-    Ok(PartStream::Decoded(text))
+    let window = record_bytes_max.max(8 << 20).ilog2().min(WINDOW_MAX);
+    let file = RangeReader::new(file, part.file_bytes);
+    DecodedText::open(&part.name, file, part.codec, window).map(PartStream::Decoded)
 }
 
 fn input_error(part: &Part, source: io::Error) -> TaskError {

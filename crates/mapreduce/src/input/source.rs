@@ -1,7 +1,7 @@
 //! Uniform access to local input files and objects.
 
 use std::fs::File;
-use std::io::{self, Read};
+use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::sync::Arc;
@@ -88,7 +88,8 @@ impl InputSource {
     }
 }
 
-/// A sequential reader over a byte range of a file.
+/// A reader of a file's first bytes.
+#[derive(Clone)]
 pub(super) struct RangeReader {
     source: Arc<InputSource>,
     position: u64,
@@ -98,11 +99,19 @@ pub(super) struct RangeReader {
 impl RangeReader {
     /// Reads only the first `bytes` bytes, because the file may grow.
     pub(super) fn new(source: InputSource, bytes: u64) -> Self {
-        Self::range(Arc::new(source), 0, bytes)
+        Self { source: Arc::new(source), position: 0, end: bytes }
     }
+}
 
-    pub(super) fn range(source: Arc<InputSource>, start: u64, end: u64) -> Self {
-        Self { source, position: start, end }
+impl Seek for RangeReader {
+    fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
+        let position = match to {
+            SeekFrom::Start(offset) => Some(offset),
+            SeekFrom::End(distance) => self.end.checked_add_signed(distance),
+            SeekFrom::Current(distance) => self.position.checked_add_signed(distance),
+        };
+        self.position = position.ok_or(io::ErrorKind::InvalidInput)?;
+        Ok(self.position)
     }
 }
 

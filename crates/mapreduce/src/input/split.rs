@@ -1,5 +1,7 @@
 //! Splitting of input files into map tasks.
 
+use super::BatchReader;
+use crate::error::TaskError;
 use crate::input_plan::{Codec, InputFile, MapTask, Part};
 
 /// The default split size in bytes.
@@ -23,6 +25,36 @@ pub fn plan(files: &[InputFile], split_bytes: u64) -> Vec<MapTask> {
     };
     let numbered = packed.into_iter().enumerate();
     numbered.map(|(number, parts)| MapTask { number: number as u32, parts }).collect()
+}
+
+/// Splits files into tasks of `lines` lines each, like Hadoop's `NLineInputFormat`. A file that is
+/// not splittable makes one task.
+///
+/// # Errors
+/// Fails if a file cannot be read.
+pub fn plan_lines(files: &[InputFile], lines: usize) -> Result<Vec<MapTask>, TaskError> {
+    let mut parts = Vec::new();
+    for (number, file) in files.iter().enumerate().filter(|(_, file)| file.bytes > 0) {
+        let mut whole = Vec::new();
+        split_file(number as u32, file, u64::MAX / 2, &mut whole);
+        let Some(whole) = whole.pop() else { continue };
+        let mut start = 0;
+        if file.codec == Codec::Plain && file.keys.is_none() {
+            let mut reader = BatchReader::open(&whole, 0, 1 << 30)?;
+            let mut count = 0;
+            while let Some(batch) = reader.next_batch()? {
+                for line in batch.raw_records() {
+                    if count == lines.max(1) {
+                        parts.push(Part { start, end: line.offset, ..whole.clone() });
+                        (start, count) = (line.offset, 0);
+                    }
+                    count += 1;
+                }
+            }
+        }
+        parts.push(Part { start, ..whole });
+    }
+    Ok((0..).zip(parts).map(|(number, part)| MapTask { number, parts: vec![part] }).collect())
 }
 
 fn split_file(number: u32, file: &InputFile, split_bytes: u64, parts: &mut Vec<Part>) {

@@ -7,11 +7,13 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use crate::input::{InputFiles, InputIdentity, MapTask, logical_current_dir};
+use crate::job::profile::Profile;
 use crate::job::spec::Application;
 use crate::output::destination::Destination;
 use crate::output::names::Names;
 use crate::storage::objects::is_url;
 use crate::storage::store::Fence;
+use crate::streaming::each::{EachJob, Item};
 
 /// A planned job.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,6 +38,8 @@ pub struct Description {
     /// The naming scheme for output files.
     #[serde(default)]
     names: Names,
+    #[serde(default)]
+    pub(crate) profile: Profile,
 }
 
 impl Description {
@@ -50,6 +54,7 @@ impl Description {
         let output = output.into_os_string().into_vec();
         let identity = InputIdentity::in_current_dir();
         Self {
+            profile: Profile::new(&application, &maps, &output),
             application,
             maps,
             reduces,
@@ -93,6 +98,24 @@ impl Description {
     pub fn prepare(&self) -> std::io::Result<Self> {
         let identity = self.identity.with_samples(&self.maps)?;
         Ok(Self { fence: self.destination()?.begin()?, identity, ..self.clone() })
+    }
+
+    /// Describes the job that runs the command of `job` for each of `items`.
+    ///
+    /// # Errors
+    /// Fails if the current directory is unknown.
+    pub fn for_items(job: &EachJob, items: Vec<Item>, output: &Path) -> std::io::Result<Self> {
+        let task = |number| MapTask { number, parts: Vec::new() };
+        let maps = (0..items.len() as u32).map(task).collect();
+        let [first, last] = [items.first(), items.last()].map(|item| item.map_or(0, Item::number));
+        let input = format!("{} items, from {first} to {last}", items.len());
+        let application = Application::Streaming(job.commands(items)?);
+        let mut description = Self::new(application, maps, 0, output);
+        let profile = &mut description.profile;
+        (profile.command, profile.input) = (job.template.to_string(), input);
+        // A command may have side effects, so it must not run twice merely for being slow.
+        (profile.has_no_backups, profile.running_max) = (true, job.running_max);
+        Ok(description)
     }
 
     /// Returns the input file resolver for a worker.

@@ -1,5 +1,6 @@
 //! Job definitions: the application, its serialized description, and the custom job registry.
 
 pub mod description;
+pub(crate) mod profile;
 pub mod registry;
 pub mod spec;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::apps::{Grep, Indexer, Sort, Top, WordCount};
+use crate::streaming::each::Wave;
 use crate::streaming::{Commands, Streaming};
 use crate::table::QueryJob;
 use crate::task::{Compiled, Program};
@@ -65,8 +66,37 @@ impl Application {
                 Arc::new(Compiled(Top::new(limit)))
             }
             Application::Table(answer) => Arc::new((**answer).clone()),
-            Application::Streaming(commands) => Arc::new(Streaming::new(commands.clone())),
+            Application::Streaming(commands) => match Wave::from_commands(commands) {
+                Some(wave) => Arc::new(wave),
+                None => Arc::new(Streaming::new(commands.clone())),
+            },
             Application::Own { .. } => return None,
         })
+    }
+
+    /// Describes the program in one line, for the status page.
+    pub(crate) fn describe(&self) -> String {
+        match self {
+            Application::WordCount => "wc".into(),
+            Application::Indexer => "indexer".into(),
+            Application::Grep { pattern, .. } => {
+                format!("grep --pattern {}", String::from_utf8_lossy(pattern))
+            }
+            Application::Sort { .. } => "sort".into(),
+            Application::Top { most } => format!("top --top {most}"),
+            Application::Table(query) => {
+                format!("table of {}", query.schema().columns().join(", "))
+            }
+            Application::Streaming(commands) => {
+                let stages =
+                    [Some(&commands.mapper), commands.combiner.as_ref(), Some(&commands.reducer)];
+                let stages = ["mapper", "combiner", "reducer"].into_iter().zip(stages);
+                let stages = stages.filter_map(|(stage, command)| {
+                    Some(format!("{stage} `{}`", command.filter(|command| !command.is_empty())?))
+                });
+                stages.collect::<Vec<_>>().join(", ")
+            }
+            Application::Own { name, .. } => name.clone(),
+        }
     }
 }

@@ -4,9 +4,10 @@
 //! and it only becomes visible when the attempt *commits* it, by renaming a file or completing an
 //! upload. All calls block.
 
+use std::ffi::OsString;
 use std::fs;
-use std::io;
-use std::os::unix::ffi::OsStrExt;
+use std::io::{self, Write};
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
 use crate::output::names::Names;
@@ -97,9 +98,8 @@ impl Destination {
         }
     }
 
-    /// Prepares the synced `file` as output `number`.
-    pub(crate) fn prepare(&self, file: &Path, number: u32, names: Names) -> io::Result<Prepared> {
-        let name = names.file_name(number);
+    /// Prepares the synced `file` as output `number`, under the file name `name`.
+    pub(crate) fn prepare(&self, file: &Path, number: u32, name: String) -> io::Result<Prepared> {
         match self {
             Self::Folder(dir) => {
                 let (file, dir) = (file.to_path_buf(), dir.clone());
@@ -130,6 +130,51 @@ impl Destination {
         }
     }
 
+    /// Lists the files in the destination. A Kontiki store has none.
+    pub(crate) fn file_names(&self) -> io::Result<Vec<String>> {
+        let paths: Vec<PathBuf> = match self {
+            Self::Folder(dir) => {
+                fs::read_dir(dir)?.map(|entry| Ok(entry?.path())).collect::<io::Result<_>>()?
+            }
+            Self::Objects(prefix) => {
+                prefix.list()?.into_iter().map(|(url, _)| OsString::from_vec(url).into()).collect()
+            }
+            Self::Keys(_) => Vec::new(),
+        };
+        Ok(paths.iter().filter_map(|path| Some(path.file_name()?.to_str()?.to_owned())).collect())
+    }
+
+    /// Reads one of the [`Destination::file_names`].
+    pub(crate) fn read_file(&self, name: &str) -> io::Result<Vec<u8>> {
+        match self {
+            Self::Folder(dir) => fs::read(dir.join(name)),
+            Self::Objects(prefix) => prefix.child(name).read().map(Vec::from),
+            Self::Keys(_) => Err(io::ErrorKind::NotFound.into()),
+        }
+    }
+
+    /// Durably writes a small file that describes the output. A Kontiki store gets none.
+    pub(crate) fn write_file(&self, name: &str, content: Vec<u8>) -> io::Result<()> {
+        match self {
+            Self::Folder(dir) => {
+                let mut file = fs::File::create(dir.join(name))?;
+                file.write_all(&content)?;
+                file.sync_all()?;
+                sync_directory(dir)
+            }
+            Self::Objects(prefix) => prefix.child(name).write(content),
+            Self::Keys(_) => Ok(()),
+        }
+    }
+
+    pub(crate) fn remove_file(&self, name: &str) -> io::Result<()> {
+        match self {
+            Self::Folder(dir) => fs::remove_file(dir.join(name)),
+            Self::Objects(prefix) => prefix.child(name).remove(),
+            Self::Keys(_) => Ok(()),
+        }
+    }
+
     /// Removes the first `outputs` output files, on a best-effort basis. In a Kontiki store,
     /// removes all keys with the prefix.
     pub fn remove_outputs(&self, outputs: u32) {
@@ -143,13 +188,11 @@ impl Destination {
             let _ = keys.remove_all();
             return;
         }
-        for name in (0..outputs).map(|number| names.file_name(number)) {
+        let mut skipped = self.file_names().unwrap_or_default();
+        skipped.retain(|name| name.starts_with("skipped-"));
+        for name in (0..outputs).map(|number| names.file_name(number)).chain(skipped) {
             // Ignore errors: leftovers are complete files, and the job is reported as failed.
-            let _ = match self {
-                Self::Folder(dir) => fs::remove_file(dir.join(name)),
-                Self::Objects(prefix) => prefix.child(&name).remove(),
-                Self::Keys(_) => Ok(()),
-            };
+            let _ = self.remove_file(&name);
         }
     }
 

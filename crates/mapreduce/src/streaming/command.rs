@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::Read;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::{self, Command, Stdio};
+use std::process::{self, Command, ExitStatus, Stdio};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
@@ -177,15 +177,42 @@ impl CommandRunner {
         feed: &mut (dyn FnMut(Stdin<'_>) -> Result<(), TaskError> + Send),
         consume: &mut dyn FnMut(&mut dyn Read) -> Result<(), TaskError>,
     ) -> Result<Counters, TaskError> {
+        let mut shell = env.shell();
+        shell.arg("-c").arg(command);
+        let (log, limit) = (env.open_log(), env.time_limit());
+        let (status, summary) =
+            Self::execute(&mut shell, command, log, limit, monitor, feed, consume)?;
+        let may_fail = env.get("stream_non_zero_exit_is_failure") == Some("false");
+        if status.success() || may_fail || status.code() == Some(1) && ends_with_grep(command) {
+            return Ok(summary.counters);
+        }
+        let mut text = format!("`{command}` ended with {status}: {}", summary.text());
+        if status.code() == Some(1) && summary.text().is_empty() && env.mentions("grep", command) {
+            text += "\nhint: `grep` exits with 1 if no line matches: use `grep ... || true`";
+        }
+        Err(TaskError::user(text))
+    }
+
+    /// Runs `program`, which is called `command` in messages, and returns its exit status and
+    /// stderr. `idle_limit` is the time for which it may neither read nor write.
+    ///
+    /// # Errors
+    /// Fails if `feed` or `consume` fails, or if the program cannot be started or is killed.
+    pub(super) fn execute(
+        program: &mut Command,
+        command: &str,
+        log: Option<File>,
+        idle_limit: Option<Duration>,
+        monitor: &dyn Monitor,
+        feed: &mut (dyn FnMut(Stdin<'_>) -> Result<(), TaskError> + Send),
+        consume: &mut dyn FnMut(&mut dyn Read) -> Result<(), TaskError>,
+    ) -> Result<(ExitStatus, StderrSummary), TaskError> {
         if monitor.is_cancelled() {
             return Err(TaskError::Cancelled);
         }
         let failed = |message: String| TaskError::user(message);
         watchdog::start();
-        let mut child = env
-            .shell()
-            .arg("-c")
-            .arg(command)
+        let mut child = program
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
@@ -200,9 +227,8 @@ impl CommandRunner {
             return Err(failed(format!("cannot open pipes to `{command}`")));
         };
         let (done_sender, done_receiver) = mpsc::channel::<()>();
-        let timer = &ActivityTimer::new(env.time_limit());
+        let timer = &ActivityTimer::new(idle_limit);
         let mut stdout = TimedReader { inner: stdout, timer };
-        let log = env.open_log();
         // Serve stdin, stdout and stderr on separate threads, so that no full pipe blocks the
         // command.
         let (feed_result, consume_result, summary, kill_reason) = thread::scope(|scope| {
@@ -231,7 +257,7 @@ impl CommandRunner {
             None => {}
             Some(KillReason::Cancelled) => return Err(TaskError::Cancelled),
             Some(KillReason::TimedOut) => {
-                let seconds = env.time_limit().unwrap_or_default().as_secs_f64();
+                let seconds = idle_limit.unwrap_or_default().as_secs_f64();
                 let message = format!(
                     "`{command}` neither read nor wrote anything for {seconds} s (--task-timeout): {}",
                     summary.text()
@@ -245,15 +271,7 @@ impl CommandRunner {
         feed_result?;
         let status =
             status.map_err(|error| failed(format!("cannot wait for `{command}`: {error}")))?;
-        let may_fail = env.get("stream_non_zero_exit_is_failure") == Some("false");
-        if status.success() || may_fail || status.code() == Some(1) && ends_with_grep(command) {
-            return Ok(summary.counters);
-        }
-        let mut text = format!("`{command}` ended with {status}: {}", summary.text());
-        if status.code() == Some(1) && summary.text().is_empty() && env.mentions("grep", command) {
-            text += "\nhint: `grep` exits with 1 if no line matches: use `grep ... || true`";
-        }
-        Err(failed(text))
+        Ok((status, summary))
     }
 }
 

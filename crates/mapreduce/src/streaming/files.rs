@@ -19,7 +19,7 @@ pub const FILES_BYTES_MAX: u64 = 16 << 20;
 /// A file that is shipped to the workers with a job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShippedFile {
-    /// The base name.
+    /// The path within the working directory.
     name: String,
     /// Whether the file is executable.
     executable: bool,
@@ -54,18 +54,6 @@ impl ShippedFile {
         let mut bytes = 0;
         for (path, name) in paths {
             let display = path.display();
-            let failed = |error: io::Error| match error.kind() {
-                io::ErrorKind::NotFound => format!("there is no file {display}"),
-                _ => format!("cannot read {display}: {error}"),
-            };
-            let metadata = fs::metadata(path).map_err(failed)?;
-            if !metadata.is_file() {
-                return Err(format!("{display} is not a file"));
-            }
-            bytes += metadata.len();
-            if bytes > FILES_BYTES_MAX {
-                return Err(format!("--files has more than {} MiB", FILES_BYTES_MAX >> 20));
-            }
             let name = name.or_else(|| path.file_name().and_then(|name| name.to_str()));
             let name = name.ok_or_else(|| format!("{display} has no UTF-8 file name"))?.to_owned();
             if name.contains('/') || ["", ".", ".."].contains(&name.as_str()) {
@@ -74,13 +62,55 @@ impl ShippedFile {
             if files.iter().any(|other| other.name == name) {
                 return Err(format!("two of --files are called {name}"));
             }
-            let content = fs::read(path).map_err(failed)?;
-            // Scripts often lose their executable bit when they are copied or extracted.
-            let is_program = content.starts_with(b"#!") || content.starts_with(b"\x7fELF");
-            let executable = is_program || metadata.permissions().mode() & 0o111 != 0;
-            files.push(Self { name, executable, content: Content::from_bytes(content) });
+            files.push(Self::read_one(path, name, &mut bytes)?);
         }
         Ok(files)
+    }
+
+    /// Reads the files under `dir`, to be shipped under their relative paths. Names that start with
+    /// a dot, such as `.git`, are left out.
+    ///
+    /// # Errors
+    /// Same as [`ShippedFile::read`].
+    pub fn read_directory(dir: &Path) -> Result<Vec<Self>, String> {
+        let (mut files, mut bytes, mut pending) = (Vec::new(), 0, vec![String::new()]);
+        while let Some(prefix) = pending.pop() {
+            let failed = |error| format!("cannot read {}: {error}", dir.join(&prefix).display());
+            for entry in fs::read_dir(dir.join(&prefix)).map_err(failed)? {
+                let path = entry.map_err(failed)?.path();
+                match path.file_name().and_then(|name| name.to_str()) {
+                    None => return Err(format!("{} has no UTF-8 file name", path.display())),
+                    Some(name) if name.starts_with('.') => {}
+                    Some(name) if path.is_dir() => pending.push(format!("{prefix}{name}/")),
+                    Some(name) => {
+                        files.push(Self::read_one(&path, format!("{prefix}{name}"), &mut bytes)?)
+                    }
+                }
+            }
+        }
+        Ok(files)
+    }
+
+    /// Reads a file, and adds its size to the total `bytes`.
+    fn read_one(path: &Path, name: String, bytes: &mut u64) -> Result<Self, String> {
+        let display = path.display();
+        let failed = |error: io::Error| match error.kind() {
+            io::ErrorKind::NotFound => format!("there is no file {display}"),
+            _ => format!("cannot read {display}: {error}"),
+        };
+        let metadata = fs::metadata(path).map_err(failed)?;
+        if !metadata.is_file() {
+            return Err(format!("{display} is not a file"));
+        }
+        *bytes += metadata.len();
+        if *bytes > FILES_BYTES_MAX {
+            return Err(format!("the files to ship have more than {} MiB", FILES_BYTES_MAX >> 20));
+        }
+        let content = fs::read(path).map_err(failed)?;
+        // Scripts often lose their executable bit when they are copied or extracted.
+        let is_program = content.starts_with(b"#!") || content.starts_with(b"\x7fELF");
+        let executable = is_program || metadata.permissions().mode() & 0o111 != 0;
+        Ok(Self { name, executable, content: Content::from_bytes(content) })
     }
 
     /// Marks the file as executable.
@@ -168,7 +198,9 @@ impl WorkingDirectory {
             let mode = if file.executable { 0o755 } else { 0o644 };
             let mut options = fs::OpenOptions::new();
             options.write(true).create_new(true).mode(mode);
-            let mut out = options.open(self.path.join(&file.name))?;
+            let path = self.path.join(&file.name);
+            path.parent().map_or(Ok(()), fs::create_dir_all)?;
+            let mut out = options.open(path)?;
             io::Write::write_all(&mut out, &file.content.bytes()?)?;
         }
         self.initial_entries = self.entries()?;

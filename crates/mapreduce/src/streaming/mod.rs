@@ -26,6 +26,7 @@
 mod activity;
 mod aggregate;
 mod command;
+pub mod each;
 mod fields;
 mod files;
 mod lines;
@@ -57,7 +58,7 @@ use command::{CommandRunner, TaskEnv};
 pub use command::{LOGS, TIME_LIMIT, check_command};
 pub use fields::Fields;
 pub use files::{FILES_BYTES_MAX, ShippedFile};
-pub use lines::ROWS;
+pub use lines::{LINE_OFFSETS, ROWS};
 pub use order::Order;
 use partition::KeyPartition;
 pub use partition::Partitioning;
@@ -132,8 +133,12 @@ impl Streaming {
         Streaming { settings: Settings::parse(&commands), commands }
     }
 
+    fn is_set(&self, variable: &str) -> bool {
+        self.commands.environment.iter().any(|(name, value)| name == variable && value == "true")
+    }
+
     fn keeps_bytes(&self) -> bool {
-        self.commands.environment.iter().any(|(name, value)| name == RAW_LINES && value == "true")
+        self.is_set(RAW_LINES)
     }
 
     fn settings(&self) -> Result<&Settings, TaskError> {
@@ -198,6 +203,7 @@ impl Streaming {
                         return Ok(());
                     }
                 }
+                counters.add_all(&reader.counters());
                 is_stdin_open(stdin.flush()).map(|_| ())
             };
             let result =

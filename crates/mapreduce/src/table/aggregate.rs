@@ -1,34 +1,40 @@
-//! The aggregation job for a [`Query`].
+//! The job that runs an [`Aggregation`].
 //!
-//! The mapper builds a group key from each row's cells and a [`Tally`] from its number, and the
-//! combiner and the reducer merge the tallies. A key starts with a tag byte: [`GROUP_TAG`], or
-//! [`EVIDENCE_TAG`], which sorts first because the reducer needs it before any group.
+//! The mapper builds a group key from each row's cells and a tally for each aggregate. The combiner
+//! and the reducer merge the tallies.
 
 use std::io;
 use std::ops::Range;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::evidence::Evidence;
-use super::groups::{CELL_END, EVIDENCE_TAG, GROUP_TAG, GroupMapper};
+use super::bad_rows::BadRowFile;
+use super::groups::GroupMapper;
+use super::keys::GroupPartition;
+use super::layout::names_match;
 use super::mapper::Rows;
+use super::options::{ReadOptions, TableOptions};
+use super::parser::Projection;
+use super::query::{Aggregation, Function, Query};
+use super::rescan::Rescanner;
+use super::results::{ResultReducer, TallyCombiner};
+use super::schema::Schema;
 use super::tables::Tables;
-use super::tally::Tally;
-use super::{DecimalMark, Function, Query, TableOptions};
-use crate::api::{Accumulator, Combiner, HashPartition, Job, Output, Partition, Reducer, Values};
+use super::unreadable;
+use crate::api::Job;
 use crate::error::TaskError;
-use crate::input_plan::{InputError, InputFile, MapTask};
+use crate::input::{InputFiles, plan};
+use crate::input_plan::{InputError, InputFile, MapTask, Part};
 use crate::shuffle::Fetch;
 use crate::task::{Attempt, Compiled, MapOutput, Monitor, Program, ReduceOutput, ReduceTask};
 
 /// A planned aggregation job: the query and the layouts of its input files.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QueryJob {
-    question: Query,
-    /// The number of reduce tasks.
-    reduces: u32,
+    #[serde(rename = "question")]
+    aggregation: Aggregation,
     tables: Tables,
 }
 
@@ -45,171 +51,144 @@ impl QueryJob {
         tasks: &mut [MapTask],
         reduces: u32,
     ) -> Result<QueryJob, InputError> {
-        let tables = Tables::detect(Some(&query.columns()), hints, files, tasks)?;
-        Ok(QueryJob { question: query.clone(), reduces, tables })
-    }
-}
-
-/// The `Job` implementation of an aggregation.
-#[derive(Debug, Clone)]
-struct AggregateJob {
-    query: Query,
-    reduces: u32,
-    tables: Arc<Tables>,
-}
-
-impl Job for AggregateJob {
-    type Mapper = Rows<GroupMapper>;
-    type Combiner = TallyCombiner;
-    type Reducer = ResultReducer;
-    type Partition = GroupPartition;
-
-    fn mapper(&self) -> Rows<GroupMapper> {
-        let AggregateJob { query, reduces, tables } = self;
-        let groups = GroupMapper::new(query.clone(), tables.hints.decimal, *reduces);
-        Rows::new(Arc::clone(tables), groups)
+        Self::plan_aggregation(&query.clone().into(), &hints.clone().into(), files, tasks, reduces)
     }
 
-    fn combiner(&self) -> Option<TallyCombiner> {
-        Some(TallyCombiner(self.query.function))
-    }
-
-    fn reducer(&self) -> ResultReducer {
-        let (function, decimal) = (self.query.function, self.tables.hints.decimal);
-        ResultReducer { function, decimal, evidence: Evidence::default(), row: Vec::new() }
-    }
-
-    fn partition(&self) -> GroupPartition {
-        GroupPartition
-    }
-}
-
-/// A partitioner that hashes group keys, and sends evidence to the reduce task that its key names.
-pub(super) struct GroupPartition;
-
-impl Partition for GroupPartition {
-    fn reduce_of(&self, key: &[u8], reduces: u32) -> u32 {
-        match key.split_first() {
-            Some((&EVIDENCE_TAG, reduce)) => reduce
-                .first_chunk()
-                .map_or(0, |reduce| u32::from_be_bytes(*reduce) % reduces.max(1)),
-            _ => HashPartition.reduce_of(key, reduces),
+    /// Like [`QueryJob::plan`], for several aggregates and all options.
+    ///
+    /// # Errors
+    /// Also fails if there is no aggregate, or a ranking has several reduce tasks.
+    pub fn plan_aggregation(
+        aggregation: &Aggregation,
+        options: &ReadOptions,
+        files: &[InputFile],
+        tasks: &mut [MapTask],
+        reduces: u32,
+    ) -> Result<QueryJob, InputError> {
+        if aggregation.aggregates.is_empty() || aggregation.top.is_some() && reduces > 1 {
+            let message = "a query needs an aggregate, and a ranking needs a single reduce task";
+            return Err(unreadable(b"the input", io::Error::other(message)));
         }
-    }
-}
-
-/// A combiner that merges tallies and evidence.
-pub(super) struct TallyCombiner(Function);
-
-impl Combiner for TallyCombiner {
-    #[inline]
-    fn fold(&mut self, key: &[u8], accumulator: &mut Accumulator<'_>, value: &[u8]) {
-        if key.first() == Some(&EVIDENCE_TAG) {
-            if let (Some(mut total), Some(other)) =
-                (Evidence::decode(accumulator.bytes()), Evidence::decode(value))
-            {
-                total.merge(other);
-                accumulator.replace(&total.encode());
+        let mut projection = Projection::new(Some(&aggregation.columns()), options.clone());
+        projection.is_aggregated = true;
+        for (aggregate, column) in aggregation.with_indexes() {
+            match aggregate.function() {
+                Function::Count => {}
+                Function::Sum | Function::Average => projection.typed.push((column, false)),
+                Function::Minimum | Function::Maximum => projection.typed.push((column, true)),
             }
-        } else if let (Some(mut total), Some(other)) =
-            (Tally::decode(accumulator.bytes()), Tally::decode(value))
-        {
-            total.add(&other, self.0);
-            accumulator.bytes_mut().copy_from_slice(&total.encode());
         }
+        let tables = Tables::plan(projection, files, tasks)?;
+        Ok(QueryJob { aggregation: aggregation.clone(), tables })
     }
-}
 
-/// A reducer that writes one row per group.
-pub(super) struct ResultReducer {
-    function: Function,
-    decimal: Option<DecimalMark>,
-    evidence: Evidence,
-    row: Vec<u8>,
-}
+    /// Returns the layouts of the input.
+    pub fn tables(&self) -> &Tables {
+        &self.tables
+    }
 
-impl Reducer for ResultReducer {
-    fn reduce(
-        &mut self,
-        key: &[u8],
-        values: &mut Values<'_>,
-        out: &mut Output<'_>,
+    /// Returns the schema of the output. The aggregates have names such as `sum_amount`.
+    pub fn schema(&self) -> Schema {
+        let Self { aggregation, tables } = self;
+        let name = |index: usize| {
+            let in_header = tables.column_names().and_then(|names| names.get(index));
+            let name = in_header.filter(|name| !name.is_empty());
+            match (name, tables.projection.columns.get(index)) {
+                (Some(name), _) => name.clone(),
+                (None, Some(position)) if tables.projection.options.basic.has_no_header => {
+                    format!("column_{position}")
+                }
+                (None, requested) => requested.cloned().unwrap_or_default(),
+            }
+        };
+        let results =
+            aggregation.with_indexes().map(|(aggregate, index)| match aggregate.column() {
+                Some(_) => format!("{}_{}", aggregate.label(), name(index)),
+                None => aggregate.label().to_owned(),
+            });
+        let mut columns: Vec<String> = Vec::new();
+        for mut column in (0..aggregation.by.len()).map(name).chain(results) {
+            while columns.iter().any(|other| names_match(other, &column)) {
+                column.push_str("_2");
+            }
+            columns.push(column);
+        }
+        let sort_columns = if aggregation.top.is_some() { 0 } else { aggregation.by.len() };
+        Schema { columns, sort_columns }
+    }
+
+    /// Calls `run` with the program for an attempt that reads `parts`, and writes its bad rows to
+    /// `bad_rows`.
+    fn with_program<T>(
+        &self,
+        files: Option<&InputFiles>,
+        parts: &[Part],
+        bad_rows: &Arc<BadRowFile>,
+        run: impl FnOnce(&Compiled<AggregateJob<'_>>) -> Result<T, TaskError>,
+    ) -> Result<T, TaskError> {
+        let default_files = InputFiles::default();
+        let files = files.unwrap_or(&default_files);
+        let job = AggregateJob { query: self, files, parts, bad_rows };
+        run(&Compiled(job)).map_err(as_input_error)
+    }
+
+    fn run_sequentially(
+        &self,
+        files: &[InputFile],
+        run: impl FnOnce(&Compiled<AggregateJob<'_>>) -> Result<(), TaskError>,
     ) -> Result<(), TaskError> {
-        let corrupt = || TaskError::user("corrupt partial aggregate");
-        let Some((&GROUP_TAG, cells)) = key.split_first() else {
-            while let Some(value) = values.next()? {
-                self.evidence.merge(Evidence::decode(value).ok_or_else(corrupt)?);
-            }
-            return Ok(());
-        };
-        let separator = match self.decimal {
-            Some(separator) => separator,
-            None => self.evidence.infer_separator().map_err(TaskError::user)?,
-        };
-        let mut tally = Tally::empty();
-        while let Some(value) = values.next()? {
-            tally.add(&Tally::decode(value).ok_or_else(corrupt)?, self.function);
-        }
-        self.row.clear();
-        write_cells(cells, &mut self.row);
-        let result = tally.result(self.function, separator).map_err(TaskError::user)?;
-        self.row.extend_from_slice(result.as_bytes());
-        out.line(&self.row)
-    }
-}
-
-/// Writes a group key's cells as CSV, each followed by a comma.
-fn write_cells(mut key: &[u8], out: &mut Vec<u8>) {
-    let mut cell = Vec::new();
-    while let Some(zero) = memchr::memchr(0, key) {
-        let (text, rest) = key.split_at_checked(zero).unwrap_or((key, b""));
-        cell.extend_from_slice(text);
-        let is_end = rest.starts_with(&CELL_END);
-        key = rest.get(2..).unwrap_or_default();
-        if !is_end {
-            cell.push(0);
-            continue;
-        }
-        if cell.iter().any(|byte| matches!(byte, b',' | b'"' | b'\n' | b'\r')) {
-            out.push(b'"');
-            for byte in &cell {
-                out.extend(std::iter::repeat_n(*byte, if *byte == b'"' { 2 } else { 1 }));
-            }
-            out.push(b'"');
-        } else {
-            out.extend_from_slice(&cell);
-        }
-        out.push(b',');
-        cell.clear();
+        let parts: Vec<Part> =
+            plan(files, u64::MAX / 2).into_iter().flat_map(|task| task.parts).collect();
+        self.with_program(None, &parts, &no_bad_rows(), run)
     }
 }
 
 /// Converts a user code error into an input error, since a malformed table is not user code's
-/// fault.
-fn as_input_error(error: TaskError, path: impl FnOnce() -> String) -> TaskError {
-    match error {
-        TaskError::User { message, place, .. } => {
-            let path = place.map_or_else(path, |place| place.file);
-            TaskError::Input { path, source: io::Error::other(message) }
-        }
-        error => error,
-    }
+/// fault. Its message starts with the name of the table or column.
+fn as_input_error(error: TaskError) -> TaskError {
+    let TaskError::User { message, .. } = error else { return error };
+    let (path, message) = message.split_once(": ").unwrap_or(("the input", &message));
+    TaskError::Input { path: path.to_owned(), source: io::Error::other(message.to_owned()) }
 }
 
-impl QueryJob {
-    fn program(&self) -> Compiled<AggregateJob> {
-        let QueryJob { question: query, reduces, tables } = self.clone();
-        Compiled(AggregateJob { query, reduces, tables: Arc::new(tables) })
-    }
-
-    fn column_label(&self) -> String {
-        self.question.of.as_ref().map_or("the input".into(), |column| format!("column `{column}`"))
-    }
+fn no_bad_rows() -> Arc<BadRowFile> {
+    Arc::new(BadRowFile::new(PathBuf::new(), 0))
 }
 
-fn last_file(task: &MapTask) -> String {
-    let name = task.parts.last().map(|part| part.name.as_slice()).unwrap_or_default();
-    String::from_utf8_lossy(name).into_owned()
+/// The `Job` implementation of an aggregation.
+struct AggregateJob<'a> {
+    query: &'a QueryJob,
+    files: &'a InputFiles,
+    parts: &'a [Part],
+    bad_rows: &'a Arc<BadRowFile>,
+}
+
+impl<'a> Job for AggregateJob<'a> {
+    type Mapper = Rows<GroupMapper<'a>>;
+    type Combiner = TallyCombiner;
+    type Reducer = ResultReducer<'a>;
+    type Partition = GroupPartition;
+
+    fn mapper(&self) -> Self::Mapper {
+        let QueryJob { aggregation, tables } = self.query;
+        let rescanner = Rescanner::new(tables, self.files, self.parts);
+        let options = &tables.projection.options;
+        let groups = GroupMapper::new(aggregation, options, rescanner, Arc::clone(self.bad_rows));
+        Rows::new(Arc::new(tables.clone()), groups).with_bad_rows(Arc::clone(self.bad_rows))
+    }
+
+    fn combiner(&self) -> Option<TallyCombiner> {
+        Some(TallyCombiner::new(&self.query.aggregation))
+    }
+
+    fn reducer(&self) -> ResultReducer<'a> {
+        let QueryJob { aggregation, tables } = self.query;
+        ResultReducer::new(aggregation, tables.projection.options.bad_rows_max)
+    }
+
+    fn partition(&self) -> GroupPartition {
+        GroupPartition { cells: self.query.aggregation.by.len() }
+    }
 }
 
 impl Program for QueryJob {
@@ -219,8 +198,13 @@ impl Program for QueryJob {
         attempt: &Attempt,
         monitor: &dyn Monitor,
     ) -> Result<MapOutput, TaskError> {
-        let result = self.program().map(task, attempt, monitor);
-        result.map_err(|error| as_input_error(error, || last_file(task)))
+        let path = attempt.folder.join(format!("skipped-{}-{:016x}", task.number, attempt.attempt));
+        let bad_rows = Arc::new(BadRowFile::new(path, self.tables.projection.options.bad_rows_max));
+        let result = self.with_program(monitor.input_files(), &task.parts, &bad_rows, |program| {
+            program.map(task, attempt, monitor)
+        });
+        let skipped = bad_rows.finish(result.is_ok());
+        result.map(|output| MapOutput { skipped: skipped.or(output.skipped), ..output })
     }
 
     fn probe(
@@ -230,7 +214,9 @@ impl Program for QueryJob {
         attempt: &Attempt,
         monitor: &dyn Monitor,
     ) -> Result<(), TaskError> {
-        self.program().probe(task, records, attempt, monitor)
+        self.with_program(monitor.input_files(), &task.parts, &no_bad_rows(), |program| {
+            program.probe(task, records, attempt, monitor)
+        })
     }
 
     fn reduce(
@@ -240,16 +226,16 @@ impl Program for QueryJob {
         attempt: &Attempt,
         monitor: &dyn Monitor,
     ) -> Result<ReduceOutput, TaskError> {
-        let result = self.program().reduce(task, fetch, attempt, monitor);
-        result.map_err(|error| as_input_error(error, || self.column_label()))
+        self.with_program(None, &[], &no_bad_rows(), |program| {
+            program.reduce(task, fetch, attempt, monitor)
+        })
     }
 
     fn sequential(&self, files: &[InputFile], output: &Path) -> Result<(), TaskError> {
-        let result = self.program().sequential(files, output);
-        result.map_err(|error| as_input_error(error, || self.column_label()))
+        self.run_sequentially(files, |program| program.sequential(files, output))
     }
 
     fn sequential_maps(&self, files: &[InputFile], output: &Path) -> Result<(), TaskError> {
-        self.program().sequential_maps(files, output)
+        self.run_sequentially(files, |program| program.sequential_maps(files, output))
     }
 }

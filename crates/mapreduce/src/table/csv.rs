@@ -1,23 +1,17 @@
-//! Incremental CSV parsing.
+//! Splitting of CSV rows into cells, and writing of cells.
 
 use csv_core::{ReadRecordResult, Reader, ReaderBuilder};
 
-/// A parser that splits rows into cells.
-pub(super) struct RowReader {
-    reader: Reader,
-    /// The current row's concatenated cells, whose end offsets are in `ends`.
-    cells: Vec<u8>,
-    ends: Vec<usize>,
-    filled: usize,
-    count: usize,
-    is_complete: bool,
-}
+use super::options::Escape;
 
 /// The cells of a row.
 #[derive(Clone, Copy)]
 pub(super) struct Row<'a> {
-    cells: &'a [u8],
-    ends: &'a [usize],
+    pub(super) text: &'a [u8],
+    /// The end offset of each cell in `text`.
+    pub(super) ends: &'a [usize],
+    /// The number of bytes between cells in `text`.
+    pub(super) gap: usize,
 }
 
 impl<'a> Row<'a> {
@@ -29,8 +23,8 @@ impl<'a> Row<'a> {
     #[inline]
     pub(super) fn cell(&self, index: usize) -> &'a [u8] {
         let Some(end) = self.ends.get(index) else { return b"" };
-        let start = index.checked_sub(1).and_then(|before| self.ends.get(before)).unwrap_or(&0);
-        self.cells.get(*start..*end).unwrap_or_default()
+        let before = index.checked_sub(1).and_then(|before| self.ends.get(before));
+        self.text.get(before.map_or(0, |end| end + self.gap)..*end).unwrap_or_default()
     }
 
     pub(super) fn iter(self) -> impl Iterator<Item = &'a [u8]> {
@@ -38,9 +32,63 @@ impl<'a> Row<'a> {
     }
 }
 
+/// Finds the cell ends of the first line in `text`, and returns the line's length. Returns `None`
+/// if the line contains `quote`, in which case it needs a [`RowReader`].
+///
+/// Most rows have no quotes. This path copies nothing, and tests eight bytes at a time.
+#[inline]
+pub(super) fn split_unquoted(
+    text: &[u8],
+    separator: u8,
+    quote: u8,
+    ends: &mut Vec<usize>,
+) -> Option<usize> {
+    const EACH: u64 = 0x0101_0101_0101_0101;
+    const LOW: u64 = 0x7f * EACH;
+    ends.clear();
+    let mut offset = 0;
+    loop {
+        let rest = text.get(offset..).unwrap_or_default();
+        let chunk = rest.first_chunk::<8>().copied().unwrap_or_else(|| {
+            std::array::from_fn(|index| rest.get(index).copied().unwrap_or(b'\n'))
+        });
+        let word = u64::from_le_bytes(chunk);
+        // The high bit of each byte is set unless the byte equals `byte`.
+        let differs = |byte: u8| {
+            let difference = word ^ (u64::from(byte) * EACH);
+            ((difference & LOW) + LOW) | difference | LOW
+        };
+        let stops = !(differs(b'\n') & differs(b'\r') & differs(quote));
+        let mut separators = !differs(separator) & stops.wrapping_sub(1) & !stops;
+        while separators != 0 {
+            ends.push(offset + separators.trailing_zeros() as usize / 8);
+            separators &= separators - 1;
+        }
+        if stops != 0 {
+            let end = offset + stops.trailing_zeros() as usize / 8;
+            ends.push(end);
+            return matches!(text.get(end), None | Some(b'\n' | b'\r')).then_some(end);
+        }
+        offset += 8;
+    }
+}
+
+/// An incremental parser for rows with quotes.
+pub(super) struct RowReader {
+    reader: Reader,
+    /// The current row's concatenated cells, whose end offsets are in `ends`.
+    cells: Vec<u8>,
+    ends: Vec<usize>,
+    filled: usize,
+    count: usize,
+    is_complete: bool,
+}
+
 impl RowReader {
-    pub(super) fn new(separator: u8, has_quotes: bool) -> RowReader {
-        let reader = ReaderBuilder::new().delimiter(separator).quoting(has_quotes).build();
+    pub(super) fn new(separator: u8, has_quotes: bool, escape: Escape) -> RowReader {
+        let escape = (escape == Escape::Backslash).then_some(b'\\');
+        let mut builder = ReaderBuilder::new();
+        let reader = builder.delimiter(separator).quoting(has_quotes).escape(escape).build();
         RowReader {
             reader,
             cells: vec![0; 4096],
@@ -51,9 +99,9 @@ impl RowReader {
         }
     }
 
-    /// Parses up to the end of the next row. Returns the number of bytes consumed, and the row if
-    /// it is complete. Empty input signals EOF. Empty lines are skipped.
-    pub(super) fn read(&mut self, bytes: &[u8]) -> (usize, Option<Row<'_>>) {
+    /// Parses up to the end of the next row. Returns the number of bytes consumed, and whether the
+    /// row is complete. Empty input signals EOF. Empty lines are skipped.
+    pub(super) fn read(&mut self, bytes: &[u8]) -> (usize, bool) {
         if self.is_complete {
             (self.filled, self.count, self.is_complete) = (0, 0, false);
         }
@@ -68,14 +116,61 @@ impl RowReader {
             self.filled += filled;
             self.count += count;
             match result {
-                ReadRecordResult::InputEmpty | ReadRecordResult::End => return (read, None),
+                ReadRecordResult::InputEmpty | ReadRecordResult::End => return (read, false),
                 ReadRecordResult::OutputFull => self.cells.resize(2 * self.cells.len(), 0),
                 ReadRecordResult::OutputEndsFull => self.ends.resize(2 * self.ends.len(), 0),
                 ReadRecordResult::Record => break,
             }
         }
         self.is_complete = true;
-        let ends = self.ends.get(..self.count).unwrap_or_default();
-        (read, Some(Row { cells: &self.cells, ends }))
+        (read, true)
+    }
+
+    /// Returns the row that was just completed.
+    pub(super) fn row(&self) -> Row<'_> {
+        Row { text: &self.cells, ends: self.ends.get(..self.count).unwrap_or_default(), gap: 0 }
+    }
+}
+
+/// Writes a cell, quoted if necessary.
+pub(super) fn write_cell(cell: &[u8], out: &mut Vec<u8>) {
+    if !cell.iter().any(|byte| matches!(byte, b',' | b'"' | b'\n' | b'\r')) {
+        return out.extend_from_slice(cell);
+    }
+    out.push(b'"');
+    for byte in cell {
+        out.extend(std::iter::repeat_n(*byte, if *byte == b'"' { 2 } else { 1 }));
+    }
+    out.push(b'"');
+}
+
+/// Writes a cell for people. An apostrophe keeps spreadsheets from evaluating it as a formula.
+pub(super) fn write_inert_cell(cell: &[u8], out: &mut Vec<u8>) {
+    let is_formula = match cell {
+        [b'-', rest @ ..] => !rest.iter().all(|byte| byte.is_ascii_digit() || *byte == b'.'),
+        [b'=' | b'+' | b'@' | b'\t' | b'\r', ..] => true,
+        _ => false,
+    };
+    if is_formula { write_cell(&[b"'", cell].concat(), out) } else { write_cell(cell, out) }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn unquoted_split_matches_reference(
+            text in prop::collection::vec(prop::sample::select(&b"aaa,,\xac\0\n\r\""[..]), 0..40),
+        ) {
+            let line = text.split(|byte| matches!(byte, b'\n' | b'\r')).next().unwrap();
+            let mut ends = Vec::new();
+            let length = split_unquoted(&text, b',', b'"', &mut ends);
+            prop_assert_eq!(length, (!line.contains(&b'"')).then_some(line.len()));
+            let row = Row { text: &text, ends: &ends, gap: 1 };
+            prop_assert!(length.is_none() || row.iter().eq(line.split(|byte| *byte == b',')));
+        }
     }
 }

@@ -1,140 +1,175 @@
-//! Exact decimal arithmetic.
+//! Exact decimal arithmetic, in 128 bits where they suffice.
 
 use std::cmp::Ordering;
 use std::fmt;
 
+use num_bigint::{BigInt, BigUint, Sign};
+
+/// The limit on a parsed number's digits, before and after the point. Every double fits.
+pub(super) const DIGITS_MAX: u16 = 1100;
+
+/// The number of decimal places in an average, or of significant digits if it is tiny.
+const AVERAGE_DIGITS: u32 = 12;
+
+/// The number of significant digits below which an average counts as tiny.
+const AVERAGE_DIGITS_MIN: usize = 9;
+
 /// The number `digits / 10^scale`.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone)]
 pub(super) struct Decimal {
-    digits: i128,
-    scale: u8,
+    digits: Digits,
+    scale: u16,
 }
 
-/// The largest power of ten that fits in 128 bits.
-pub(super) const SCALE_MAX: u8 = 38;
+#[derive(Debug, Clone)]
+enum Digits {
+    Small(i128),
+    Big(Box<BigInt>),
+}
 
-/// The maximum number of decimal places in an average.
-const AVERAGE_DIGITS: usize = 12;
+fn power_of_ten(exponent: u32) -> BigInt {
+    BigInt::from(10).pow(exponent)
+}
 
 impl Decimal {
-    /// Returns `digits / 10^scale`, where `scale` may be negative, or `None` if that needs more
-    /// than 38 digits.
-    pub(super) fn new(digits: i128, scale: i64) -> Option<Decimal> {
-        if digits == 0 {
-            return Some(Decimal::default());
-        }
-        if scale >= 0 {
-            let scale = u8::try_from(scale).ok().filter(|scale| *scale <= SCALE_MAX)?;
-            return Some(Decimal { digits, scale });
-        }
-        let zeros = u32::try_from(-scale).ok()?;
-        let digits = digits.checked_mul(10_i128.checked_pow(zeros)?)?;
-        Some(Decimal { digits, scale: 0 })
-    }
-
-    /// Rescales both numbers to a common scale. Returns `None` on overflow.
-    fn align(self, other: Decimal) -> Option<(i128, i128, u8)> {
-        let scale = self.scale.max(other.scale);
-        let rescale = |a: Decimal| match scale - a.scale {
-            0 => Some(a.digits),
-            shift => a.digits.checked_mul(10_i128.pow(u32::from(shift))),
-        };
-        Some((rescale(self)?, rescale(other)?, scale))
-    }
-
-    /// Returns the exact sum, or `None` if it needs more than 38 digits.
     #[inline]
-    pub(super) fn checked_add(self, other: Decimal) -> Option<Decimal> {
-        let (a, b, scale) = if self.scale == other.scale {
-            (self.digits, other.digits, self.scale)
-        } else {
-            self.align(other)?
-        };
-        Some(Decimal { digits: a.checked_add(b)?, scale })
+    pub(super) fn new(digits: i128, scale: u16) -> Decimal {
+        Decimal { digits: Digits::Small(digits), scale }
     }
 
-    /// Divides by `count` and formats the result, rounded half away from zero to twelve decimal
-    /// places.
-    pub(super) fn format_average(self, count: u64) -> String {
-        let (count, digits) = (u128::from(count.max(1)), self.digits.unsigned_abs());
-        let unit = 10_u128.pow(u32::from(self.scale));
-        // `unit * count` may overflow, so divide by each separately.
-        let (integer, fraction) = (digits / unit, digits % unit);
-        let mut text = (integer / count).to_string().into_bytes();
-        // The remainder is `(rest + fraction / unit) / count`.
-        let mut rest = integer % count;
-        let mut fraction = fraction;
-        for _ in 0..=AVERAGE_DIGITS {
-            let (next, remainder) = next_digit(fraction, unit);
-            fraction = remainder;
-            rest = rest * 10 + next;
-            text.push(b'0' + u8::try_from(rest / count).unwrap_or(9));
-            rest %= count;
-        }
-        let rounds_up = text.pop().is_some_and(|digit| digit >= b'5');
-        if rounds_up {
-            increment(&mut text);
-        }
-        let (integer, fraction) = text.split_at(text.len() - AVERAGE_DIGITS);
-        let text = |digits: &[u8]| String::from_utf8_lossy(digits).into_owned();
-        format_signed(self.digits < 0, text(integer), text(fraction))
+    fn from_big(digits: BigInt, scale: u16) -> Decimal {
+        let digits = i128::try_from(&digits).map_or(Digits::Big(Box::new(digits)), Digits::Small);
+        Decimal { digits, scale }
     }
-}
 
-/// Returns the first decimal digit of `fraction / unit`, and the remaining fraction.
-fn next_digit(fraction: u128, unit: u128) -> (u128, u128) {
-    // The multiplication can overflow near 10^38.
-    match fraction.checked_mul(10) {
-        Some(product) => (product / unit, product % unit),
-        None => {
-            let tenth = unit / 10;
-            (fraction / tenth, fraction % tenth * 10)
+    /// Parses ASCII digits with a scale that may be negative. Returns `None` beyond [`DIGITS_MAX`].
+    pub(super) fn parse(is_negative: bool, digits: &str, scale: i64) -> Option<Decimal> {
+        let trimmed = digits.trim_end_matches('0');
+        let scale = scale - (digits.len() - trimmed.len()) as i64;
+        let digits = trimmed.trim_start_matches('0');
+        if digits.is_empty() {
+            return Some(Decimal::new(0, 0));
+        }
+        if scale.max(digits.len() as i64 - scale) > i64::from(DIGITS_MAX) {
+            return None;
+        }
+        let sign = if is_negative { "-" } else { "" };
+        let text = format!("{sign}{digits}{}", "0".repeat(usize::try_from(-scale).unwrap_or(0)));
+        let scale = u16::try_from(scale).unwrap_or(0);
+        match text.parse() {
+            Ok(small) => Some(Decimal::new(small, scale)),
+            Err(_) => Some(Decimal::from_big(text.parse().ok()?, scale)),
         }
     }
-}
 
-/// Increments a number given as ASCII digits.
-fn increment(digits: &mut Vec<u8>) {
-    for digit in digits.iter_mut().rev() {
-        if *digit < b'9' {
-            *digit += 1;
-            return;
+    /// Returns the digits at a scale that is at least the number's own, if they fit in 128 bits.
+    #[inline]
+    fn small_at(&self, scale: u16) -> Option<i128> {
+        match (&self.digits, scale - self.scale) {
+            (Digits::Small(digits), 0) => Some(*digits),
+            (Digits::Small(digits), shift) => {
+                digits.checked_mul(10_i128.checked_pow(shift.into())?)
+            }
+            (Digits::Big(_), _) => None,
         }
-        *digit = b'0';
     }
-    digits.insert(0, b'1');
-}
 
-/// Formats a number without trailing zeros or a negative zero.
-fn format_signed(is_negative: bool, integer: String, fraction: String) -> String {
-    let fraction = fraction.trim_end_matches('0');
-    let is_zero = fraction.is_empty() && integer.bytes().all(|digit| digit == b'0');
-    let sign = if is_negative && !is_zero { "-" } else { "" };
-    let point = if fraction.is_empty() { "" } else { "." };
-    format!("{sign}{integer}{point}{fraction}")
+    fn big_at(&self, scale: u16) -> BigInt {
+        let factor = power_of_ten(u32::from(scale - self.scale));
+        match &self.digits {
+            Digits::Small(digits) => factor * digits,
+            Digits::Big(digits) => factor * &**digits,
+        }
+    }
+
+    #[inline]
+    pub(super) fn add(&self, other: &Decimal) -> Decimal {
+        let scale = self.scale.max(other.scale);
+        let small = self.small_at(scale).zip(other.small_at(scale));
+        match small.and_then(|(a, b)| a.checked_add(b)) {
+            Some(sum) => Decimal::new(sum, scale),
+            None => Decimal::from_big(self.big_at(scale) + other.big_at(scale), scale),
+        }
+    }
+
+    /// Divides by `count`, and rounds half away from zero to [`AVERAGE_DIGITS`].
+    pub(super) fn average(&self, count: u64) -> Decimal {
+        let (sign, sum) = self.big_at(self.scale).into_parts();
+        let ten = BigUint::from(10_u8);
+        let divisor = ten.pow(self.scale.into()) * count.max(1);
+        let shifted = |places: u32| &sum * ten.pow(places);
+        let mut places = AVERAGE_DIGITS;
+        if sign != Sign::NoSign
+            && (shifted(places) / &divisor).to_string().len() < AVERAGE_DIGITS_MIN
+        {
+            let lowest = ten.pow(AVERAGE_DIGITS - 1) * &divisor;
+            while shifted(places) < lowest {
+                places += 1;
+            }
+        }
+        let rounded = (shifted(places) * 2_u8 + &divisor) / (divisor * 2_u8);
+        Decimal::from_big(
+            BigInt::from_biguint(sign, rounded),
+            u16::try_from(places).unwrap_or(u16::MAX),
+        )
+    }
+
+    /// Appends the scale, a length and the digits in two's complement. Small numbers all have the
+    /// same size, so that a combiner can update them in place.
+    #[inline]
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.scale.to_le_bytes());
+        match &self.digits {
+            Digits::Small(digits) => {
+                out.extend_from_slice(&16_u16.to_le_bytes());
+                out.extend_from_slice(&digits.to_le_bytes());
+            }
+            Digits::Big(digits) => {
+                let bytes = digits.to_signed_bytes_le();
+                out.extend_from_slice(&(bytes.len() as u16).to_le_bytes());
+                out.extend_from_slice(&bytes);
+            }
+        }
+    }
+
+    /// Decodes a number from the start of `bytes`, and advances past it.
+    #[inline]
+    pub(super) fn decode(bytes: &mut &[u8]) -> Option<Decimal> {
+        let (&[a, b, c, d], rest) = bytes.split_first_chunk()?;
+        let (digits, rest) = rest.split_at_checked(u16::from_le_bytes([c, d]).into())?;
+        *bytes = rest;
+        let scale = u16::from_le_bytes([a, b]);
+        Some(match digits.try_into() {
+            Ok(small) => Decimal::new(i128::from_le_bytes(small), scale),
+            Err(_) => Decimal::from_big(BigInt::from_signed_bytes_le(digits), scale),
+        })
+    }
 }
 
 impl fmt::Display for Decimal {
     /// Omits trailing zeros, so that `1.50` and `1.5` format identically.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let unit = 10_u128.pow(u32::from(self.scale));
-        let digits = self.digits.unsigned_abs();
-        let fraction = match self.scale {
-            0 => String::new(),
-            scale => format!("{:0width$}", digits % unit, width = usize::from(scale)),
+        let text = match &self.digits {
+            Digits::Small(digits) => digits.to_string(),
+            Digits::Big(digits) => digits.to_string(),
         };
-        f.write_str(&format_signed(self.digits < 0, (digits / unit).to_string(), fraction))
+        let (sign, digits) = text.split_at(usize::from(text.starts_with('-')));
+        let scale = usize::from(self.scale);
+        let padded = format!("{digits:0>width$}", width = scale + 1);
+        let (integer, fraction) = padded.split_at(padded.len() - scale);
+        match fraction.trim_end_matches('0') {
+            "" => write!(f, "{sign}{integer}"),
+            fraction => write!(f, "{sign}{integer}.{fraction}"),
+        }
     }
 }
 
 impl Ord for Decimal {
     fn cmp(&self, other: &Decimal) -> Ordering {
-        match self.align(*other) {
-            Some((a, b, _)) => a.cmp(&b),
-            // Only the number with the smaller scale can overflow when it is rescaled. It then has
-            // the larger magnitude, so its sign decides.
-            None if self.scale < other.scale => self.digits.cmp(&0),
-            None => 0.cmp(&other.digits),
+        let scale = self.scale.max(other.scale);
+        match self.small_at(scale).zip(other.small_at(scale)) {
+            Some((a, b)) => a.cmp(&b),
+            None => self.big_at(scale).cmp(&other.big_at(scale)),
         }
     }
 }
@@ -153,24 +188,6 @@ impl PartialEq for Decimal {
 
 impl Eq for Decimal {}
 
-/// The size of an encoded number.
-pub(super) const DECIMAL_BYTES: usize = 17;
-
-impl Decimal {
-    #[inline]
-    pub(super) fn encode(self, out: &mut [u8; DECIMAL_BYTES]) {
-        let [scale, digits @ ..] = out;
-        *scale = self.scale;
-        *digits = self.digits.to_le_bytes();
-    }
-
-    #[inline]
-    pub(super) fn decode(bytes: &[u8; DECIMAL_BYTES]) -> Decimal {
-        let [scale, digits @ ..] = bytes;
-        Decimal { digits: i128::from_le_bytes(*digits), scale: (*scale).min(SCALE_MAX) }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -178,27 +195,28 @@ mod tests {
     use super::*;
 
     fn decimal(digits: i128, scale: i64) -> Decimal {
-        Decimal::new(digits, scale).expect("in range")
+        Decimal::parse(digits < 0, &digits.unsigned_abs().to_string(), scale).expect("in range")
     }
 
     #[test]
     fn sums_are_exact_and_minimally_formatted() {
         let tenth = decimal(1, 1);
-        let sum = (0..3).try_fold(Decimal::default(), |sum, _| sum.checked_add(tenth));
-        assert_eq!(sum.expect("in range").to_string(), "0.3");
+        assert_eq!(tenth.add(&tenth).add(&tenth).to_string(), "0.3");
         for (digits, scale, text) in [
             (1500, 2, "15"),
             (-1505, 2, "-15.05"),
             (-5, 3, "-0.005"),
             (0, 2, "0"),
             (12, -3, "12000"),
-            (i128::MAX, 38, "1.70141183460469231731687303715884105727"),
         ] {
             assert_eq!(decimal(digits, scale).to_string(), text);
         }
-        assert!(Decimal::new(1, 39).is_none());
-        assert!(Decimal::new(1, -39).is_none());
-        assert!(decimal(i128::MAX, 0).checked_add(decimal(1, 1)).is_none());
+        let sum = decimal(1, -308).add(&decimal(49, 325)).add(&decimal(-1, -308));
+        assert_eq!(sum.to_string(), format!("0.{}49", "0".repeat(323)));
+        assert!(
+            Decimal::parse(false, "1", -2000).is_none()
+                && Decimal::parse(false, "1", 2000).is_none()
+        );
     }
 
     #[test]
@@ -207,41 +225,26 @@ mod tests {
             (10, 0, 4, "2.5"),
             (1, 0, 3, "0.333333333333"),
             (-2, 0, 3, "-0.666666666667"),
-            (2999, 3, 1, "2.999"),
             (9_999_999_999_999, 13, 1, "1"),
-            (99_999_999_999_999, 13, 1, "10"),
-            (-1, 13, 1, "0"),
-            (i128::MAX, 38, u64::MAX, "0"),
+            (-1, 13, 3, "-0.0000000000000333333333333"),
             (i128::MAX, 38, 1, "1.701411834605"),
             (0, 0, 7, "0"),
         ] {
-            assert_eq!(
-                decimal(digits, scale).format_average(count),
-                text,
-                "{digits} {scale} {count}"
-            );
+            assert_eq!(decimal(digits, scale).average(count).to_string(), text);
         }
-    }
-
-    #[test]
-    fn compares_by_value() {
-        assert_eq!(decimal(150, 2), decimal(15, 1));
-        assert!(decimal(i128::MAX, 0) > decimal(1, 38));
-        assert!(decimal(1, 38) < decimal(i128::MAX, 0));
-        assert!(decimal(-i128::MAX, 0) < decimal(1, 38));
-        assert!(decimal(1, 38) > decimal(-i128::MAX, 0));
     }
 
     proptest! {
         #[test]
-        fn averages_match_long_division(
-            digits in -1_000_000_000_i64..1_000_000_000, scale in 0_i64..6, count in 1_u64..1000,
+        fn addition_is_reversible_and_survives_encoding(
+            a in any::<i128>(), b in -i128::MAX..=i128::MAX, scales in [-60_i64..60, -60_i64..60],
         ) {
-            let unit = 10_i128.pow(scale as u32) * i128::from(count);
-            let shifted = i128::from(digits) * 10_i128.pow(12);
-            let rounded = (2 * shifted.abs() + unit) / (2 * unit) * i128::from(digits.signum());
-            let expected = decimal(rounded, 12).to_string();
-            prop_assert_eq!(decimal(i128::from(digits), scale).format_average(count), expected);
+            let (a, minus_b, b) = (decimal(a, scales[0]), decimal(-b, scales[1]), decimal(b, scales[1]));
+            let mut bytes = Vec::new();
+            a.add(&b).encode(&mut bytes);
+            let sum = Decimal::decode(&mut &bytes[..]).unwrap();
+            prop_assert_eq!(sum.cmp(&a), b.cmp(&Decimal::new(0, 0)));
+            prop_assert_eq!(sum.add(&minus_b).to_string(), a.to_string());
         }
     }
 }

@@ -1,96 +1,48 @@
-//! Inference of the decimal separator across all parts of the input.
-//!
-//! Each map task sends every reducer the first cell of each kind that it saw, so all reducers reach
-//! the same decision.
-
-use std::collections::BTreeMap;
+//! Evidence about a column's values. It holds for one table, and never carries over to another.
 
 use serde::{Deserialize, Serialize};
 
-use super::DecimalMark;
-use super::number::ImpliedMark;
+use super::date::{Date, parse_date};
+use super::number::{Number, parse_number};
+use super::options::{DateOrder, DecimalMark, ReadOptions, ValueType};
+use super::values::{Field, natural_type};
 
-/// An example cell and its location.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) struct ExampleCell {
-    /// The file number, the part's start offset and the line within the part. This makes the choice
-    /// of the first example independent of merge order.
-    pub(super) order: (u32, u64, u64),
-    /// The cell with its file and line, for error messages.
-    pub(super) text: String,
+/// The conventions that a column's cells have revealed. Those that the options set stay `None`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(super) struct ColumnEvidence {
+    /// The decimal separator of the first number that implies one.
+    pub(super) mark: Option<DecimalMark>,
+    /// The order of the first date that implies one.
+    pub(super) date_order: Option<DateOrder>,
+    /// The most specific type of any cell. One stray word does not turn numbers into text.
+    pub(super) value_type: Option<ValueType>,
 }
 
-/// The first example cell of each kind.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Evidence(BTreeMap<Kind, ExampleCell>);
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-enum Kind {
-    Point,
-    Comma,
-    Either,
-}
-
-impl From<ImpliedMark> for Kind {
-    fn from(implied: ImpliedMark) -> Kind {
-        match implied {
-            ImpliedMark::Point => Kind::Point,
-            ImpliedMark::Comma => Kind::Comma,
-            ImpliedMark::Either => Kind::Either,
+impl ColumnEvidence {
+    /// Adds a cell. `is_compared` tells whether the column may hold dates or text.
+    pub(super) fn add(&mut self, field: Field<'_>, is_compared: bool, options: &ReadOptions) {
+        if field.is_missing(options) {
+            return;
         }
-    }
-}
-
-impl Evidence {
-    pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    /// Returns whether there is already an example of this kind.
-    #[inline]
-    pub(super) fn has(&self, implied: ImpliedMark) -> bool {
-        self.0.contains_key(&implied.into())
-    }
-
-    pub(super) fn add(&mut self, implied: ImpliedMark, example: ExampleCell) {
-        self.0.insert(implied.into(), example);
-    }
-
-    /// Merges the evidence from another part of the input.
-    pub(super) fn merge(&mut self, other: Evidence) {
-        for (kind, example) in other.0 {
-            let first = self.0.entry(kind).or_insert_with(|| example.clone());
-            if example < *first {
-                *first = example;
-            }
+        let text = field.text();
+        let is_localized =
+            !matches!(field, Field::JsonLiteral(_)) && options.basic.decimal.is_none();
+        if self.mark.is_none()
+            && is_localized
+            && let Ok(Number::Certain(_, mark)) = parse_number(text)
+        {
+            self.mark = mark;
         }
-    }
-
-    pub(super) fn encode(&self) -> Vec<u8> {
-        serde_json::to_vec(self).unwrap_or_default()
-    }
-
-    pub(super) fn decode(bytes: &[u8]) -> Option<Evidence> {
-        serde_json::from_slice(bytes).ok()
-    }
-
-    /// Returns the column's decimal separator.
-    ///
-    /// # Errors
-    /// Fails if two cells contradict each other, or if there are only ambiguous ones.
-    pub(super) fn infer_separator(&self) -> Result<DecimalMark, String> {
-        let first = |kind| self.0.get(&kind).map(|example: &ExampleCell| example.text.as_str());
-        match (first(Kind::Point), first(Kind::Comma), first(Kind::Either)) {
-            (Some(point), Some(comma), _) => Err(format!(
-                "{point} has a decimal point, but {comma} has a decimal comma\nhint: use one \
-                 decimal separator, or query the files separately"
-            )),
-            (None, Some(_), _) => Ok(DecimalMark::Comma),
-            (None, None, Some(either)) => Err(format!(
-                "{either} has an ambiguous separator, and no other cell resolves it\nhint: pass \
-                 `--decimal point` (1,234.5) or `--decimal comma` (1.234,5)"
-            )),
-            _ => Ok(DecimalMark::Point),
+        if !is_compared {
+            return;
+        }
+        if self.date_order.or(options.date_order).is_none()
+            && let Some(Date::Certain(_, order)) = parse_date(text)
+        {
+            self.date_order = order;
+        }
+        if options.value_type.is_none() {
+            self.value_type = self.value_type.into_iter().chain(natural_type(text)).min();
         }
     }
 }

@@ -1,165 +1,245 @@
-//! The aggregation mapper, which turns each row into a group key and a tally.
+//! The aggregation mapper, which turns each row into a group key and tallies.
 
-use super::evidence::{Evidence, ExampleCell};
-use super::location::RowLocation;
+use std::sync::Arc;
+
+use super::bad_rows::BadRowFile;
+use super::date::{Date, parse_date};
+use super::decimal::Decimal;
+use super::evidence::ColumnEvidence;
+use super::keys::{BAD_ROWS_KEY, GROUP_TAG, add_cell};
 use super::mapper::MapRow;
-use super::number::{Cell, ImpliedMark, Number, parse_cell};
+use super::number::{Number, parse_number};
+use super::options::{DateOrder, DecimalMark, ReadOptions, ValueType};
+use super::query::{Aggregate, Aggregation, Function};
+use super::rescan::Rescanner;
 use super::rows::TableRow;
-use super::tally::Tally;
-use super::{DecimalMark, Function, NOT_UTF8, Query, to_nfc};
+use super::tally::{Tally, Value};
+use super::values::{Field, natural_type};
+use super::{BAD_ROWS_COUNTER, COUNTER_GROUP, NOT_UTF8, to_nfc};
 use crate::api::Emit;
 use crate::error::UserError;
 
-/// The tag of keys that carry evidence. It is followed by the target reduce task's number.
-pub(super) const EVIDENCE_TAG: u8 = 0;
-/// The tag of group keys. It is followed by the group's cells, each with a terminator.
-pub(super) const GROUP_TAG: u8 = 1;
-/// The cell terminator in a key. It sorts before any continuation of the cell.
-pub(super) const CELL_END: [u8; 2] = [0, 1];
-/// The escape sequence for a zero byte in a cell.
-const ESCAPED_ZERO: [u8; 2] = [0, 2];
-
 /// The row mapper of an aggregation job.
-pub(super) struct GroupMapper {
-    query: Query,
-    decimal: Option<DecimalMark>,
-    reduces: u32,
-    evidence: Evidence,
+pub(super) struct GroupMapper<'a> {
+    aggregation: &'a Aggregation,
+    values: ValueParser<'a>,
+    bad_rows: Arc<BadRowFile>,
+    nulls: i64,
     key: Vec<u8>,
+    tallies: Vec<u8>,
+    /// The key suffixes of the row's distinct values.
+    distinct: Vec<Vec<u8>>,
 }
 
-impl GroupMapper {
-    pub(super) fn new(query: Query, decimal: Option<DecimalMark>, reduces: u32) -> GroupMapper {
-        GroupMapper { query, decimal, reduces, evidence: Evidence::default(), key: Vec::new() }
+impl<'a> GroupMapper<'a> {
+    pub(super) fn new(
+        aggregation: &'a Aggregation,
+        options: &'a ReadOptions,
+        rescanner: Rescanner<'a>,
+        bad_rows: Arc<BadRowFile>,
+    ) -> Self {
+        let (key, tallies, distinct) = Default::default();
+        let values = ValueParser { options, rescanner };
+        Self { aggregation, values, bad_rows, nulls: 0, key, tallies, distinct }
     }
+}
 
-    /// Emits the tally of `number` under the group key in `self.key`.
-    fn emit<E: Emit>(
-        &mut self,
-        number: Option<&[u8]>,
-        location: &RowLocation<'_>,
-        out: &mut E,
-    ) -> Result<(), UserError> {
-        let tally = match number {
-            None => Tally::one(),
-            Some(cell) => match parse_cell(cell) {
-                Cell::Null => Tally::empty(),
-                // `count` accepts any non-null value.
-                _ if self.query.function == Function::Count => Tally::one(),
-                Cell::Number(number) => {
-                    Tally::from_number(self.check_separator(number, cell, location)?)
-                }
-                Cell::Other(reason) => return Err(self.not_a_number(cell, reason, location)),
-            },
-        };
-        out.emit(&self.key, &tally.encode());
-        Ok(())
-    }
-
-    fn not_a_number(&self, cell: &[u8], reason: &str, location: &RowLocation<'_>) -> UserError {
-        let column = self.query.of.as_deref().unwrap_or_default();
-        let reason = if reason.is_empty() { "is not a number" } else { reason };
-        location.error(&format!("`{}` in column `{column}` {reason}", preview_cell(cell)))
-    }
-
-    /// Checks a number against the configured decimal separator or, if there is none, records the
-    /// cell as evidence.
+impl MapRow for GroupMapper<'_> {
+    /// Emits nothing unless the whole row is valid, since a bad row may be set aside.
     #[inline]
-    fn check_separator(
-        &mut self,
-        number: Number,
-        cell: &[u8],
-        location: &RowLocation<'_>,
-    ) -> Result<Number, UserError> {
-        let Some(implied) = number.implied else { return Ok(number) };
-        match (self.decimal, implied) {
-            (Some(DecimalMark::Point), ImpliedMark::Comma) => {
-                Err(self.not_a_number(cell, "has a decimal comma", location))
-            }
-            (Some(DecimalMark::Comma), ImpliedMark::Point) => {
-                Err(self.not_a_number(cell, "has a decimal point", location))
-            }
-            (Some(_), _) => Ok(number),
-            (None, _) => {
-                if !self.evidence.has(implied) {
-                    let order = (location.file, location.start, location.line());
-                    let text = format!(
-                        "`{}` in {}, {}",
-                        preview_cell(cell),
-                        location.name,
-                        location.describe()
-                    );
-                    self.evidence.add(implied, ExampleCell { order, text });
-                }
-                Ok(number)
-            }
-        }
-    }
-
-    /// Broadcasts the evidence to all reducers.
-    fn emit_evidence<E: Emit>(&mut self, out: &mut E) {
-        if self.query.by.is_empty() {
-            // An ungrouped query has a result even if there are no rows.
-            out.emit(&[GROUP_TAG], &Tally::empty().encode());
-        }
-        if self.evidence.is_empty() {
-            return;
-        }
-        let evidence = self.evidence.encode();
-        for reduce in 0..self.reduces.max(1) {
-            let mut key = vec![EVIDENCE_TAG];
-            key.extend_from_slice(&reduce.to_be_bytes());
-            out.emit(&key, &evidence);
-        }
-    }
-}
-
-impl MapRow for GroupMapper {
     fn map<E: Emit>(&mut self, row: &TableRow<'_>, out: &mut E) -> Result<(), UserError> {
         self.key.clear();
         self.key.push(GROUP_TAG);
-        let groups = self.query.by.len();
-        for column in 0..groups {
+        for column in 0..self.aggregation.by.len() {
             add_cell(&mut self.key, row.cell(column)?).map_err(|reason| row.error(reason))?;
         }
-        let number = match &self.query.of {
-            Some(_) => Some(row.cell(groups)?),
-            None => None,
-        };
-        self.emit(number, row.location, out)
+        self.tallies.clear();
+        self.distinct.clear();
+        let mut nulls = 0;
+        for (number, (aggregate, column)) in self.aggregation.with_indexes().enumerate() {
+            let tally = match aggregate {
+                Aggregate::Rows => Some(Tally::one(Value::None)),
+                Aggregate::Of(Function::Count, _) | Aggregate::Distinct(_)
+                    if row.field(column)?.is_null(self.values.options) =>
+                {
+                    None
+                }
+                Aggregate::Of(Function::Count, _) => Some(Tally::one(Value::None)),
+                Aggregate::Distinct(_) => {
+                    let mut suffix = (number as u32).to_be_bytes().to_vec();
+                    add_cell(&mut suffix, row.cell(column)?).map_err(|reason| row.error(reason))?;
+                    self.distinct.push(suffix);
+                    Some(Tally::default())
+                }
+                Aggregate::Of(function, name) => {
+                    let field = row.field(column)?;
+                    let value = self.values.parse(row, column, field, *function);
+                    value.map_err(|reason| bad_value(row, field, name, &reason))?.map(Tally::one)
+                }
+            };
+            nulls += i64::from(tally.is_none());
+            tally.unwrap_or_default().encode(&mut self.tallies);
+        }
+        self.nulls += nulls;
+        out.emit(&self.key, &self.tallies);
+        let group_bytes = self.key.len();
+        for suffix in &self.distinct {
+            self.key.extend_from_slice(suffix);
+            out.emit(&self.key, b"");
+            self.key.truncate(group_bytes);
+        }
+        Ok(())
     }
 
     fn finish<E: Emit>(&mut self, out: &mut E) -> Result<(), UserError> {
-        self.emit_evidence(out);
+        if self.aggregation.by.is_empty() {
+            // An ungrouped query has a result even if there are no rows.
+            self.tallies.clear();
+            self.aggregation
+                .aggregates
+                .iter()
+                .for_each(|_| Tally::default().encode(&mut self.tallies));
+            out.emit(&[GROUP_TAG], &self.tallies);
+        }
+        if self.nulls > 0 {
+            out.count(COUNTER_GROUP, "null values ignored", self.nulls);
+        }
+        let count = self.bad_rows.count();
+        if count > 0 {
+            // A reducer checks the limit for the whole job.
+            self.tallies.clear();
+            Tally { count, value: Value::None }.encode(&mut self.tallies);
+            out.emit(BAD_ROWS_KEY, &self.tallies);
+            out.count(COUNTER_GROUP, BAD_ROWS_COUNTER, count.cast_signed());
+        }
         Ok(())
     }
 }
 
-/// Appends a normalized, escaped and terminated cell to a group key.
-#[inline]
-fn add_cell(key: &mut Vec<u8>, cell: &[u8]) -> Result<(), &'static str> {
-    if cell.is_ascii() && !cell.contains(&0) {
-        key.extend_from_slice(cell);
-    } else {
-        let text = std::str::from_utf8(cell).map_err(|_| NOT_UTF8)?;
-        for byte in to_nfc(text).bytes() {
-            match byte {
-                0 => key.extend_from_slice(&ESCAPED_ZERO),
-                byte => key.push(byte),
+#[cold]
+fn bad_value(row: &TableRow<'_>, field: Field<'_>, column: &str, reason: &str) -> UserError {
+    const CHARS_MAX: usize = 40;
+    let text = String::from_utf8_lossy(field.text());
+    let preview: String = text.chars().take(CHARS_MAX).flat_map(char::escape_debug).collect();
+    let more = if text.chars().count() > CHARS_MAX { "..." } else { "" };
+    row.error(&format!("`{preview}{more}` in column `{column}` {reason}"))
+}
+
+/// A parser of cells that applies the options and the evidence of each cell's table.
+struct ValueParser<'a> {
+    options: &'a ReadOptions,
+    rescanner: Rescanner<'a>,
+}
+
+impl ValueParser<'_> {
+    /// Parses a field. Returns `None` if it is null, and a phrase about the cell if it is invalid.
+    #[inline]
+    fn parse(
+        &mut self,
+        row: &TableRow<'_>,
+        column: usize,
+        field: Field<'_>,
+        function: Function,
+    ) -> Result<Option<Value>, String> {
+        let evidence = row.layout.evidence.get(column).copied().unwrap_or_default();
+        let value_type = match function {
+            Function::Minimum | Function::Maximum => {
+                self.options.value_type.or(evidence.value_type)
+            }
+            _ => Some(ValueType::Number),
+        };
+        let is_null = match value_type {
+            Some(ValueType::Text) => field.is_null(self.options),
+            _ => field.is_missing(self.options),
+        };
+        if is_null {
+            return Ok(None);
+        }
+        let text = field.text();
+        Ok(Some(match value_type.or_else(|| natural_type(text)) {
+            Some(ValueType::Number) => Value::Number(self.number(row, column, field, evidence)?),
+            Some(ValueType::Date) => self.date(row, column, text, evidence)?,
+            Some(ValueType::Text) => {
+                // The table's first rows had only words.
+                if self.options.value_type.is_none() && parse_number(text).is_ok() {
+                    return Err(
+                        "is a number among text\nhint: pass --type number or --type text".into()
+                    );
+                }
+                let text =
+                    std::str::from_utf8(text).map_err(|_| format!("is invalid: {NOT_UTF8}"))?;
+                Value::Text(to_nfc(text).as_bytes().to_vec())
+            }
+            None => {
+                let reason = parse_number(text).err().unwrap_or_default();
+                return Err(format!("{reason}\nhint: pass --type text to compare cells as text"));
+            }
+        }))
+    }
+
+    #[inline]
+    fn number(
+        &mut self,
+        row: &TableRow<'_>,
+        column: usize,
+        field: Field<'_>,
+        evidence: ColumnEvidence,
+    ) -> Result<Decimal, String> {
+        let mark = match field {
+            Field::JsonLiteral(_) => Some(DecimalMark::Point),
+            _ if row.layout.is_job_output() => Some(DecimalMark::Point),
+            _ => self.options.basic.decimal.or(evidence.mark),
+        };
+        match (parse_number(field.text())?, mark) {
+            (Number::Certain(_, Some(DecimalMark::Comma)), Some(DecimalMark::Point)) => {
+                Err("has a decimal comma, but the column has decimal points".into())
+            }
+            (Number::Certain(_, Some(DecimalMark::Point)), Some(DecimalMark::Comma)) => {
+                Err("has a decimal point, but the column has decimal commas".into())
+            }
+            (Number::Certain(number, _), _) => Ok(number),
+            (Number::Ambiguous(point, comma), _) => {
+                match mark.or_else(|| self.rescanner.evidence(row, column).mark) {
+                    Some(DecimalMark::Point) => Ok(point),
+                    Some(DecimalMark::Comma) => Ok(comma),
+                    None => Err("has an ambiguous separator, and no other cell in its column \
+                                 resolves it\nhint: pass `--decimal point` (1,234.5) or `--decimal \
+                                 comma` (1.234,5)"
+                        .into()),
+                }
             }
         }
     }
-    key.extend_from_slice(&CELL_END);
-    Ok(())
-}
 
-/// Escapes and truncates a cell for an error message.
-fn preview_cell(cell: &[u8]) -> String {
-    const CHARS_MAX: usize = 40;
-    let text = String::from_utf8_lossy(cell);
-    let mut preview: String = text.chars().take(CHARS_MAX).flat_map(char::escape_debug).collect();
-    if text.chars().count() > CHARS_MAX {
-        preview.push_str("...");
+    fn date(
+        &mut self,
+        row: &TableRow<'_>,
+        column: usize,
+        text: &[u8],
+        evidence: ColumnEvidence,
+    ) -> Result<Value, String> {
+        let order = self.options.date_order.or(evidence.date_order);
+        let time = match parse_date(text)
+            .ok_or("is not a date\nhint: pass --type text to compare cells as text")?
+        {
+            Date::Certain(_, Some(implied)) if order.is_some_and(|order| order != implied) => {
+                return Err("has day and month in another order than the column".into());
+            }
+            Date::Certain(time, _) => time,
+            Date::Ambiguous(day_first, month_first) => {
+                match order.or_else(|| self.rescanner.evidence(row, column).date_order) {
+                    Some(DateOrder::DayFirst) => day_first,
+                    Some(DateOrder::MonthFirst) => month_first,
+                    None => {
+                        return Err(
+                            "is an ambiguous date, and no other cell in its column resolves \
+                                    it\nhint: pass `--dates dmy` or `--dates mdy`"
+                                .into(),
+                        );
+                    }
+                }
+            }
+        };
+        Ok(Value::date(time, text))
     }
-    preview
 }

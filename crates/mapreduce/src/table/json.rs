@@ -1,6 +1,7 @@
 //! Extraction of selected keys from a JSON object, without building a tree of the rest.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, Visitor};
@@ -15,15 +16,28 @@ pub(super) struct JsonField<'a> {
     is_exact: bool,
 }
 
-/// Returns a value as text: the content of a string, or the raw JSON of any other value. Returns
-/// `None` for `null`.
-pub(super) fn field_text<'a>(field: &JsonField<'a>) -> Option<Cow<'a, str>> {
-    let raw = field.value?.get();
-    match raw.as_bytes().first() {
-        Some(b'"') => serde_json::from_str::<Text<'a>>(raw).ok().map(|text| text.0),
-        _ if raw == "null" => None,
-        _ => Some(Cow::Borrowed(raw)),
+impl<'a> JsonField<'a> {
+    /// Returns whether the object has the key.
+    pub(super) fn is_present(&self) -> bool {
+        self.value.is_some()
     }
+
+    /// Returns the value as text, and whether it is a string. The text is the content of a string,
+    /// or the raw JSON of any other value. Returns `None` for `null`.
+    pub(super) fn text(&self) -> Option<(Cow<'a, str>, bool)> {
+        let raw = self.value?.get();
+        match raw.as_bytes().first() {
+            Some(b'"') => serde_json::from_str::<Text<'a>>(raw).ok().map(|text| (text.0, true)),
+            _ if raw == "null" => None,
+            _ => Some((Cow::Borrowed(raw), false)),
+        }
+    }
+}
+
+/// Returns the keys of the object in `line`.
+pub(super) fn keys(line: &[u8]) -> Vec<String> {
+    let object = serde_json::from_slice::<BTreeMap<String, IgnoredAny>>(line);
+    object.unwrap_or_default().into_keys().collect()
 }
 
 #[derive(serde::Deserialize)]

@@ -2,18 +2,21 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::layout::{Layout, Shape, detect};
-use super::parser::PartParser;
+use super::layout::Layout;
+use super::location::TablePart;
+use super::options::{ReadOptions, TableOptions};
+use super::parser::Projection;
+use super::reader::TableReader;
 use super::rows::{TableRow, Values};
-use super::splits::FirstLines;
-use super::tables::Tables;
-use super::{TableOptions, to_nfc};
+use super::tables::{Tables, detect_file, whole_file};
+use super::to_nfc;
+use crate::api::counters::Counters;
 use crate::api::{Batch, Source};
 use crate::error::{TaskError, UserError};
 use crate::input::{BatchReader, InputFiles};
 use crate::input_plan::{InputError, InputFile, MapTask, Part};
 
-/// The format in which a streaming mapper receives rows.
+/// A [`RowFormat`] with only the basic options.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RowLines {
     /// The columns to pass, separated by tabs. With `None`, each row is a JSON object of all
@@ -31,6 +34,32 @@ impl RowLines {
     pub fn plan(&self, files: &[InputFile], tasks: &mut [MapTask]) -> Result<(), InputError> {
         Tables::detect(self.columns.as_deref(), &self.hints, files, tasks).map(|_| ())
     }
+}
+
+/// The format in which a streaming mapper receives rows.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RowFormat {
+    columns: Option<Vec<String>>,
+    hints: ReadOptions,
+}
+
+impl RowFormat {
+    /// Passes `columns`, separated by tabs. With `None`, each row is a JSON object of all columns.
+    pub fn new(columns: Option<Vec<String>>, options: ReadOptions) -> Self {
+        Self { columns, hints: options }
+    }
+
+    fn projection(&self) -> Projection {
+        Projection::new(self.columns.as_deref(), self.hints.clone())
+    }
+
+    /// Checks that all files have the columns, and aligns the splits in `tasks` to row boundaries.
+    ///
+    /// # Errors
+    /// Fails if a file cannot be read or lacks a column.
+    pub fn plan(&self, files: &[InputFile], tasks: &mut [MapTask]) -> Result<Tables, InputError> {
+        Tables::plan(self.projection(), files, tasks)
+    }
 
     /// Opens a part for reading its rows as lines.
     ///
@@ -43,20 +72,16 @@ impl RowLines {
         task: u32,
         record_bytes_max: usize,
     ) -> Result<PartLines<'a>, TaskError> {
-        let whole_file = Part { start: 0, end: part.file_bytes, ..part.clone() };
-        let mut head_reader = BatchReader::open_in(files, &whole_file, task, record_bytes_max)?;
-        let head = head_reader.next_batch()?.map(|batch| batch.bytes).unwrap_or_default();
-        let layout = detect(head, self.columns.as_deref(), &self.hints)
-            .map_err(|message| unreadable(part, UserError(message)))?;
-        let columns = self.columns.as_deref().unwrap_or_default();
-        let parser =
-            PartParser::new(part.file, &part.name, part.start, &layout, columns, &self.hints);
+        let layout = detect_file(files, &whole_file(part), &self.projection(), false);
+        let path = || String::from_utf8_lossy(&part.name).into_owned();
         Ok(PartLines {
-            reader: BatchReader::open_in(files, part, task, record_bytes_max)?,
+            layout: layout.map_err(|source| TaskError::Input { path: path(), source })?,
+            batches: BatchReader::open_in(files, part, task, record_bytes_max)?
+                .separate_members(true),
             part,
             task,
-            layout,
-            parser: Some(parser),
+            rows: TableReader::new(self.projection(), false),
+            has_ended: false,
             is_json: self.columns.is_none(),
             lines: Vec::new(),
             offset: 0,
@@ -64,19 +89,14 @@ impl RowLines {
     }
 }
 
-fn unreadable(part: &Part, error: UserError) -> TaskError {
-    let path = String::from_utf8_lossy(&part.name).into_owned();
-    TaskError::Input { path, source: std::io::Error::other(error.0) }
-}
-
 /// A reader that returns a part's rows as batches of lines.
 pub struct PartLines<'a> {
-    reader: BatchReader<'a>,
+    batches: BatchReader<'a>,
     part: &'a Part,
     task: u32,
     layout: Layout,
-    /// The row parser, or `None` after the last row.
-    parser: Option<PartParser>,
+    rows: TableReader,
+    has_ended: bool,
     is_json: bool,
     lines: Vec<u8>,
     offset: u64,
@@ -90,43 +110,60 @@ impl PartLines<'_> {
     pub fn next_batch(&mut self) -> Result<Option<Batch<'_>>, TaskError> {
         self.offset += self.lines.len() as u64;
         self.lines.clear();
-        let first_lines = FirstLines::default();
         while self.lines.is_empty() {
-            let Some(mut parser) = self.parser.take() else { return Ok(None) };
-            let (lines, layout, is_json) = (&mut self.lines, &self.layout, self.is_json);
-            let on_row = |row: TableRow<'_>| write_row(&row, layout, is_json, lines);
-            let result = match self.reader.next_batch()? {
-                Some(batch) => {
-                    let result = parser.feed(batch.bytes, layout, &first_lines, on_row);
-                    self.parser = Some(parser);
-                    result
+            if self.has_ended {
+                return Ok(None);
+            }
+            let batch = self.batches.next_batch()?;
+            self.has_ended = batch.is_none();
+            let mut on_row = |row: &TableRow<'_>| write_row(row, self.is_json, &mut self.lines);
+            let mut result = Ok(());
+            if !batch.is_some_and(|batch| self.rows.continues_with(&batch)) {
+                result = self.rows.finish(&mut on_row);
+                if let (Some(batch), Ok(())) = (batch, &result) {
+                    self.rows.start(table_part(self.part, &batch), &self.layout);
                 }
-                None => parser.finish(layout, &first_lines, on_row),
-            };
-            result.map_err(|error| unreadable(self.part, error))?;
+            }
+            let bytes = batch.map(|batch| batch.bytes).unwrap_or_default();
+            result.and_then(|()| self.rows.feed(bytes, &mut on_row)).map_err(
+                |UserError(message)| {
+                    let path = self.rows.name().to_owned();
+                    TaskError::Input { path, source: std::io::Error::other(message) }
+                },
+            )?;
         }
         let source = Source { name: &self.part.name, number: self.part.file, task: self.task };
         Ok(Some(Batch { bytes: &self.lines, source, offset: self.offset }))
     }
+
+    /// Returns the counts of the lines that were not rows.
+    pub(crate) fn counters(&self) -> &Counters {
+        self.rows.counters()
+    }
+}
+
+fn table_part(part: &Part, batch: &Batch<'_>) -> TablePart {
+    TablePart {
+        file: part.file,
+        name: String::from_utf8_lossy(batch.source.name).into_owned(),
+        start: batch.offset,
+        first_line: (batch.offset == 0).then_some(1),
+        table_end: if part.end < part.file_bytes { u64::MAX } else { 0 },
+    }
 }
 
 /// Writes a row as a line.
-fn write_row(
-    row: &TableRow<'_>,
-    layout: &Layout,
-    is_json: bool,
-    out: &mut Vec<u8>,
-) -> Result<(), UserError> {
+fn write_row(row: &TableRow<'_>, is_json: bool, out: &mut Vec<u8>) -> Result<(), UserError> {
     if let (Values::Object { line, .. }, true) = (&row.values, is_json) {
         out.extend_from_slice(line);
         out.push(b'\n');
         return Ok(());
     }
-    let (count, names) = match (&layout.shape, &row.values) {
-        (Shape::Cells(cells), _) => (cells.places.len(), cells.names.as_slice()),
-        (Shape::Json, Values::Object { texts, .. }) => (texts.len(), [].as_slice()),
-        (Shape::Json, Values::Cells { .. }) => (0, [].as_slice()),
+    let count = match &row.values {
+        Values::Cells { indexes, .. } => indexes.len(),
+        Values::Object { texts, .. } => texts.len(),
     };
+    let names = row.layout.cells().map_or(&[][..], |cells| &cells.names);
     for column in 0..count {
         let text =
             std::str::from_utf8(row.cell(column)?).map_err(|_| row.error(super::NOT_UTF8))?;

@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
-use super::parser::PartParser;
+use super::bad_rows::BadRowFile;
+use super::reader::TableReader;
 use super::rows::TableRow;
 use super::tables::Tables;
-use crate::api::{Batch, Emit, Mapper, Record, Source};
+use crate::api::{Batch, Emit, Mapper, Record};
 use crate::error::UserError;
 
 /// The counterpart of [`Mapper`] for table rows.
@@ -28,55 +29,40 @@ pub trait MapRow: Send {
 /// An adapter that parses input into rows and passes them to `M`.
 pub struct Rows<M> {
     tables: Arc<Tables>,
-    parser: Option<PartParser>,
+    reader: TableReader,
+    /// A record with its newline.
+    line: Vec<u8>,
+    bad_rows: Option<Arc<BadRowFile>>,
     inner: M,
 }
 
 impl<M: MapRow> Rows<M> {
     /// Wraps the row mapper `inner` for the given tables.
     pub fn new(tables: Arc<Tables>, inner: M) -> Rows<M> {
-        Rows { tables, parser: None, inner }
+        let reader = TableReader::new(tables.projection.clone(), false);
+        Rows { tables, reader, line: Vec::new(), bad_rows: None, inner }
     }
 
-    /// Starts a new part unless `offset` continues the current one.
-    fn start_part<E: Emit>(
-        &mut self,
-        source: Source<'_>,
-        offset: u64,
-        out: &mut E,
-    ) -> Result<(), UserError> {
-        if self.parser.as_ref().is_some_and(|part| part.continues_at(source.number, offset)) {
-            return Ok(());
+    /// Writes the bad rows to `file`, if the tables' options allow any.
+    pub(super) fn with_bad_rows(self, file: Arc<BadRowFile>) -> Self {
+        Self { bad_rows: Some(file), ..self }
+    }
+
+    fn feed<E: Emit>(&mut self, batch: Batch<'_>, out: &mut E) -> Result<(), UserError> {
+        let mut on_row = |row: &TableRow<'_>| self.inner.map(row, out);
+        if !self.reader.continues_with(&batch) {
+            self.reader.finish(&mut on_row)?;
+            let layout = self.tables.layout(batch.source.number);
+            self.reader.start(self.tables.part(&batch), layout.ok_or("the file was not planned")?);
         }
-        self.finish_part(out)?;
-        let Tables { columns, hints, .. } = &*self.tables;
-        let layout = self.tables.layout(source.number);
-        let layout = layout.ok_or_else(|| UserError("the file was not planned".into()))?;
-        self.parser =
-            Some(PartParser::new(source.number, source.name, offset, layout, columns, hints));
-        Ok(())
+        self.reader.feed(batch.bytes, &mut on_row)
     }
 
-    fn finish_part<E: Emit>(&mut self, out: &mut E) -> Result<(), UserError> {
-        let Some(parser) = self.parser.take() else { return Ok(()) };
-        let Some(layout) = self.tables.layout(parser.file()) else { return Ok(()) };
-        parser.finish(layout, &self.tables.lines, |row| self.inner.map(&row, out))
-    }
-
-    fn feed<E: Emit>(
-        &mut self,
-        bytes: &[u8],
-        source: Source<'_>,
-        offset: u64,
-        out: &mut E,
-    ) -> Result<(), UserError> {
-        self.start_part(source, offset, out)?;
-        match (&mut self.parser, self.tables.layout(source.number)) {
-            (Some(parser), Some(layout)) => {
-                parser.feed(bytes, layout, &self.tables.lines, |row| self.inner.map(&row, out))
-            }
-            _ => Ok(()),
-        }
+    /// Prefixes an error with the table's name, or else saves the bad rows collected so far.
+    fn conclude(&mut self, result: Result<(), UserError>) -> Result<(), UserError> {
+        result.map_err(|UserError(message)| format!("{}: {message}", self.reader.name()))?;
+        let rows = self.reader.take_bad_rows();
+        self.bad_rows.as_ref().map_or(Ok(()), |file| file.append(&rows))
     }
 }
 
@@ -86,17 +72,32 @@ impl<M: MapRow> Mapper for Rows<M> {
         true
     }
 
+    fn separates_members(&self) -> bool {
+        true
+    }
+
     fn map<E: Emit>(&mut self, record: Record<'_>, out: &mut E) -> Result<(), UserError> {
-        self.feed(record.bytes, record.source, record.offset, out)?;
-        self.feed(b"\n", record.source, record.offset + record.bytes.len() as u64, out)
+        let mut line = std::mem::take(&mut self.line);
+        line.clear();
+        line.extend_from_slice(record.bytes);
+        line.push(b'\n');
+        let result = self
+            .map_batch(Batch { bytes: &line, source: record.source, offset: record.offset }, out);
+        self.line = line;
+        result
     }
 
     fn map_batch<E: Emit>(&mut self, batch: Batch<'_>, out: &mut E) -> Result<(), UserError> {
-        self.feed(batch.bytes, batch.source, batch.offset, out)
+        let result = self.feed(batch, out);
+        self.conclude(result)
     }
 
     fn finish<E: Emit>(&mut self, out: &mut E) -> Result<(), UserError> {
-        self.finish_part(out)?;
+        let result = self.reader.finish(&mut |row: &TableRow<'_>| self.inner.map(row, out));
+        self.conclude(result)?;
+        for (group, name, sum) in self.reader.counters().iter() {
+            out.count(group, name, sum);
+        }
         self.inner.finish(out)
     }
 }

@@ -5,39 +5,56 @@
 //! - [`Rows`] adapts a row mapper to the mapper API, and [`RowLines`] passes rows to streaming
 //!   commands.
 //!
-//! The result does not depend on how a file was exported. If the input is ambiguous, the job fails
-//! and reports the file, line and cell. Facts that one split cannot determine are sent to the
-//! reducers as *evidence*: for example, `1.234` in one split means 1234 if another split contains
-//! `12,50`.
+//! The layout is decided per file and per archive member, from the text at its start. Every guess
+//! is reported and has an override in [`ReadOptions`]. A line that is not passed on as a row is
+//! counted. If the input is ambiguous, the job fails and reports the file, line and cell.
 
 mod aggregate;
+mod bad_rows;
 mod csv;
+mod date;
 mod decimal;
+mod detection;
 mod evidence;
+mod export;
 mod groups;
+mod header;
 mod json;
+mod keys;
 mod layout;
 mod lines;
 mod location;
 mod mapper;
 mod number;
+mod options;
 mod parser;
+mod query;
 mod quotes;
+mod reader;
+mod rescan;
+mod results;
 mod rows;
+mod schema;
 mod splits;
 mod tables;
 mod tally;
 mod validation;
+mod values;
 
 use std::io;
 
-use serde::{Deserialize, Serialize};
-
 pub use aggregate::QueryJob;
+pub use bad_rows::{BAD_ROWS_FILE, collect_bad_rows};
+pub use export::export_csv;
 pub use layout::Layout;
-pub use lines::{PartLines, RowLines};
+pub use lines::{PartLines, RowFormat, RowLines};
 pub use mapper::{MapRow, Rows};
+pub use options::{
+    Comments, DateOrder, DecimalMark, Escape, Format, ReadOptions, TableOptions, ValueType,
+};
+pub use query::{Aggregate, Aggregation, Function, Query};
 pub use rows::TableRow;
+pub use schema::{SCHEMA_FILE, Schema};
 pub use splits::{FirstLines, align_to_rows};
 pub use tables::Tables;
 
@@ -47,75 +64,17 @@ use crate::text::tokenizer::to_nfc;
 #[doc(hidden)]
 pub use crate::compat::renamed::table::*;
 
-/// The file format of a table.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Format {
-    /// Delimited cells, with an auto-detected separator.
-    Csv,
-    /// Tab-separated cells.
-    Tsv,
-    /// One JSON object per line.
-    Jsonl,
-}
+/// The counter group for the lines that are not rows, and for other facts about the input.
+pub const COUNTER_GROUP: &str = "table";
 
-/// An aggregate function.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Function {
-    /// The number of rows, or of non-null values in a column.
-    Count,
-    /// The sum of a column.
-    Sum,
-    /// The average of a column.
-    Average,
-    /// The minimum of a column.
-    Minimum,
-    /// The maximum of a column.
-    Maximum,
-}
+/// The counter group for the layouts of archive members, which are detected while the job runs.
+pub const LAYOUT_COUNTER_GROUP: &str = "layout";
 
-/// A decimal separator.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum DecimalMark {
-    /// As in 1,234.5.
-    Point,
-    /// As in 1.234,5.
-    Comma,
-}
+/// The counter of rows that were set aside.
+pub const BAD_ROWS_COUNTER: &str = "bad rows set aside";
 
-/// Options that override format detection and row validation.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TableOptions {
-    /// The file format, or `None` to detect it.
-    pub format: Option<Format>,
-    /// Whether the first row is data rather than a header.
-    pub has_no_header: bool,
-    /// The decimal separator, or `None` to infer it.
-    pub decimal: Option<DecimalMark>,
-    /// Whether quotes are literal characters.
-    pub has_no_quotes: bool,
-    /// Whether short rows are padded with empty cells.
-    pub fills_rows: bool,
-    /// Whether rows that start with `Total` or a similar word are ordinary data.
-    pub keeps_totals: bool,
-}
-
-/// An aggregate query.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Query {
-    /// The aggregate function.
-    pub function: Function,
-    /// The grouping columns, by name or 1-based position. If empty, all rows form one group.
-    pub by: Vec<String>,
-    /// The column to aggregate.
-    pub of: Option<String>,
-}
-
-impl Query {
-    /// Returns the columns that the query reads.
-    fn columns(&self) -> Vec<String> {
-        self.by.iter().chain(&self.of).cloned().collect()
-    }
-}
+/// The counter of rows that start with a word like `Total`, and were read as data.
+pub const KEPT_TOTALS_COUNTER: &str = "rows labelled as totals read as data";
 
 fn unreadable(name: &[u8], source: io::Error) -> InputError {
     InputError::Unreadable { name: String::from_utf8_lossy(name).into_owned(), source }

@@ -2,62 +2,41 @@
 //! `1.2345E+03`.
 //!
 //! Most numbers reveal whether the decimal separator is a point or a comma, but some, such as
-//! `1.234`, are ambiguous. [`parse_cell`] returns both interpretations, and the job picks one after
-//! it has seen all cells.
+//! `1.234`, are ambiguous. [`parse_number`] returns both interpretations of those.
 
-use super::decimal::{Decimal, SCALE_MAX};
+use super::decimal::{DIGITS_MAX, Decimal};
+use super::options::DecimalMark;
 
-/// The decimal separator that a cell implies for its column.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum ImpliedMark {
-    /// A decimal point.
-    Point,
-    /// A decimal comma.
-    Comma,
-    /// Ambiguous: both are valid, and yield different numbers.
-    Either,
+/// A parsed number.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Number {
+    /// A number with one interpretation, and the decimal separator that it implies, if any.
+    Certain(Decimal, Option<DecimalMark>),
+    /// The values with a decimal point and with a decimal comma.
+    Ambiguous(Decimal, Decimal),
 }
-
-/// A number under both decimal separators. The two values differ only for [`ImpliedMark::Either`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Number {
-    pub(super) point: Decimal,
-    pub(super) comma: Decimal,
-    /// The implied separator, or `None` if the cell has no bearing on it.
-    pub(super) implied: Option<ImpliedMark>,
-}
-
-/// A parsed cell.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Cell {
-    Number(Number),
-    /// A null value.
-    Null,
-    /// Any other text, with the reason that it is not a number. The reason may be empty.
-    Other(&'static str),
-}
-
-/// Common spellings of a null value, in lowercase.
-const NULL_SPELLINGS: [&[u8]; 9] =
-    [b"", b"null", b"na", b"n/a", b"#n/a", b"none", b"nil", b"-", b"\\n"];
 
 /// The number of digits that always fits in an `i64`.
 const I64_DIGITS: usize = 18;
 
 /// Parses a trimmed cell.
-pub(super) fn parse_cell(cell: &[u8]) -> Cell {
+///
+/// # Errors
+/// Returns a phrase that says why the cell is not a number.
+#[inline]
+pub(super) fn parse_number(cell: &[u8]) -> Result<Number, &'static str> {
     match parse_plain(cell) {
-        Some(number) => Cell::Number(number),
+        Some(number) => Ok(number),
         None => parse_formatted(cell),
     }
 }
 
-/// Parses the common case quickly: digits with at most one unambiguous decimal point.
+/// Parses the common case quickly: digits with at most one decimal point.
 #[inline]
 fn parse_plain(cell: &[u8]) -> Option<Number> {
-    let (is_negative, digits) = match cell {
-        [b'-', digits @ ..] => (true, digits),
-        digits => (false, digits),
+    let (sign, digits) = match cell {
+        [b'-', digits @ ..] => (-1, digits),
+        digits => (1, digits),
     };
     if digits.is_empty() || digits.len() > I64_DIGITS {
         return None;
@@ -70,57 +49,38 @@ fn parse_plain(cell: &[u8]) -> Option<Number> {
             _ => return None,
         }
     }
-    let scale = match point {
-        None => 0,
-        Some(index) => {
-            let decimals = digits.len() - index - 1;
-            let is_ambiguous = decimals == 3 && index <= 3 && !digits.starts_with(b"0");
-            if decimals == 0 || is_ambiguous {
-                return None;
-            }
-            decimals as i64
+    let at_scale = |scale: usize| Decimal::new(i128::from(sign * sum), scale as u16);
+    let Some(index) = point else { return Some(Number::Certain(at_scale(0), None)) };
+    match digits.len() - index - 1 {
+        0 => None,
+        3 if (1..=3).contains(&index) && !digits.starts_with(b"0") => {
+            Some(Number::Ambiguous(at_scale(3), at_scale(0)))
         }
-    };
-    let value = Decimal::new(i128::from(if is_negative { -sum } else { sum }), scale)?;
-    Some(Number { point: value, comma: value, implied: point.map(|_| ImpliedMark::Point) })
+        scale => Some(Number::Certain(at_scale(scale), Some(DecimalMark::Point))),
+    }
 }
 
-/// Parses null values and all other number formats.
-fn parse_formatted(cell: &[u8]) -> Cell {
-    if cell.len() <= 4 && NULL_SPELLINGS.contains(&cell.to_ascii_lowercase().as_slice()) {
-        return Cell::Null;
-    }
-    let Ok(text) = std::str::from_utf8(cell) else { return Cell::Other("") };
+/// Parses all other number formats.
+fn parse_formatted(cell: &[u8]) -> Result<Number, &'static str> {
+    let text = std::str::from_utf8(cell).map_err(|_| NOT_A_NUMBER)?;
     let (is_negative, text) = match text.strip_prefix(['-', '\u{2212}']) {
         Some(text) => (true, text),
         None => (false, text.strip_prefix('+').unwrap_or(text)),
     };
-    let parse_with =
-        |mark| parse_unsigned(text, mark).and_then(|value| value.with_sign(is_negative));
-    let number = |point, comma, implied| Cell::Number(Number { point, comma, implied });
-    match (parse_with('.'), parse_with(',')) {
-        (Some(point), Some(comma)) if point == comma => number(point, comma, None),
-        (Some(point), Some(comma)) => number(point, comma, Some(ImpliedMark::Either)),
-        (Some(point), None) => number(point, point, Some(ImpliedMark::Point)),
-        (None, Some(comma)) => number(comma, comma, Some(ImpliedMark::Comma)),
-        (None, None) => Cell::Other(rejection_reason(text)),
+    match (parse_with('.', is_negative, text), parse_with(',', is_negative, text)) {
+        (Some(point), Some(comma)) if point == comma => Ok(Number::Certain(point, None)),
+        (Some(point), Some(comma)) => Ok(Number::Ambiguous(point, comma)),
+        (Some(point), None) => Ok(Number::Certain(point, Some(DecimalMark::Point))),
+        (None, Some(comma)) => Ok(Number::Certain(comma, Some(DecimalMark::Comma))),
+        (None, None) => Err(rejection_reason(text)),
     }
 }
 
-/// An unsigned number's digits and its count of decimal places.
-struct Digits {
-    digits: i128,
-    scale: i64,
-}
-
-impl Digits {
-    fn with_sign(&self, is_negative: bool) -> Option<Decimal> {
-        Decimal::new(if is_negative { -self.digits } else { self.digits }, self.scale)
+/// Parses the unsigned `text`, assuming that `mark` is the decimal separator.
+fn parse_with(mark: char, is_negative: bool, text: &str) -> Option<Decimal> {
+    if !text.starts_with(|first: char| first.is_ascii_digit() || first == mark) {
+        return None;
     }
-}
-
-/// Parses an unsigned number, assuming that `mark` is the decimal separator.
-fn parse_unsigned(text: &str, mark: char) -> Option<Digits> {
     let (text, exponent) = match text.split_once(['e', 'E']) {
         Some((text, exponent)) => (text, Some(exponent.parse::<i32>().ok()?)),
         None => (text, None),
@@ -148,13 +108,7 @@ fn parse_unsigned(text: &str, mark: char) -> Option<Digits> {
     if digits.is_empty() || !digits.bytes().all(|digit| digit.is_ascii_digit()) {
         return None;
     }
-    // Drop trailing zeros, so that they do not count toward the digit limit.
-    let significant =
-        if fraction.is_empty() { digits.as_str() } else { digits.trim_end_matches('0') };
-    let dropped = digits.len() - significant.len();
-    let scale = fraction.len() as i64 - dropped as i64 - i64::from(exponent.unwrap_or(0));
-    let significant = if significant.is_empty() { "0" } else { significant };
-    Some(Digits { digits: significant.parse().ok()?, scale })
+    Decimal::parse(is_negative, &digits, fraction.len() as i64 - i64::from(exponent.unwrap_or(0)))
 }
 
 /// Returns whether `character` is a thousands separator when `mark` is the decimal separator.
@@ -164,18 +118,21 @@ fn is_separator(character: char, mark: char) -> bool {
         || matches!(character, ' ' | '\u{a0}' | '\u{202f}' | '\u{2009}' | '\'' | '\u{2019}')
 }
 
-/// Explains why `text` is not a number, or returns an empty string if there is no useful hint.
+const NOT_A_NUMBER: &str = "is not a number";
+
+/// Explains why `text` is not a number.
 fn rejection_reason(text: &str) -> &'static str {
+    const _: () = assert!(DIGITS_MAX == 1100);
     let has = |characters: &str| text.chars().any(|c| characters.contains(c));
-    let digits = text.bytes().filter(u8::is_ascii_digit).count();
-    if digits > usize::from(SCALE_MAX) {
-        "has more than 38 digits"
-    } else if has("%‰") {
+    if has("%‰") {
         "has a percent sign"
     } else if has("$€£¥₹₽₩₺¢") {
         "has a currency sign"
+    } else if text.starts_with(|first: char| first.is_ascii_digit()) && text.parse::<f64>().is_ok()
+    {
+        "has more than 1,100 digits"
     } else {
-        ""
+        NOT_A_NUMBER
     }
 }
 
@@ -183,19 +140,9 @@ fn rejection_reason(text: &str) -> &'static str {
 mod tests {
     use super::*;
 
-    fn check(text: &str, point: &str, comma: &str, implied: Option<ImpliedMark>) {
-        match parse_cell(text.as_bytes()) {
-            Cell::Number(number) => {
-                let values = (number.point.to_string(), number.comma.to_string(), number.implied);
-                assert_eq!(values, (point.to_owned(), comma.to_owned(), implied), "{text}");
-            }
-            other => panic!("{text}: {other:?}"),
-        }
-    }
-
     #[test]
     fn parses_localized_numbers() {
-        let (point, comma) = (Some(ImpliedMark::Point), Some(ImpliedMark::Comma));
+        let (point, comma) = (Some(DecimalMark::Point), Some(DecimalMark::Comma));
         for (text, value, implied) in [
             ("0", "0", None),
             ("-12", "-12", None),
@@ -204,6 +151,7 @@ mod tests {
             ("007", "7", None),
             ("12.50", "12.5", point),
             (".5", "0.5", point),
+            (".125", "0.125", point),
             ("5.", "5", point),
             ("0.123", "0.123", point),
             ("1234.567", "1234.567", point),
@@ -212,42 +160,34 @@ mod tests {
             ("1'234.50", "1234.5", point),
             ("1.54857E+03", "1548.57", point),
             ("1.000e2", "100", point),
+            ("4.1234567890123e-28", "0.00000000000000000000000000041234567890123", point),
             ("12,5", "12.5", comma),
             ("1.234,56", "1234.56", comma),
             ("1\u{a0}234,56", "1234.56", comma),
             ("1.234.567", "1234567", comma),
             ("1 234", "1234", None),
             ("123456789012345678901234567890.12", "123456789012345678901234567890.12", point),
-            ("1.50000000000000000000000000000000000000000000", "1.5", point),
         ] {
-            check(text, value, value, implied);
+            let Ok(Number::Certain(number, mark)) = parse_number(text.as_bytes()) else {
+                panic!("{text}");
+            };
+            assert_eq!((number.to_string().as_str(), mark), (value, implied), "{text}");
         }
-        check("1.234", "1.234", "1234", Some(ImpliedMark::Either));
-        check("-1,234", "-1234", "-1.234", Some(ImpliedMark::Either));
+        let (small, large) = (Decimal::new(-1234, 3), Decimal::new(-1234, 0));
+        assert_eq!(parse_number(b"-1.234"), Ok(Number::Ambiguous(small.clone(), large.clone())));
+        assert_eq!(parse_number(b"-1,234"), Ok(Number::Ambiguous(large, small)));
     }
 
     #[test]
-    fn classifies_nulls_and_non_numbers() {
-        for text in ["", "NULL", "n/a", "-", "#N/A"] {
-            assert_eq!(parse_cell(text.as_bytes()), Cell::Null, "{text}");
-        }
-        for (text, reason) in [
-            ("$5", "has a currency sign"),
-            ("5%", "has a percent sign"),
-            ("NaN", ""),
-            ("inf", ""),
-            ("12 kg", ""),
-            ("1,23,456", ""),
-            ("12 34", ""),
-            ("1..2", ""),
-            ("1e", ""),
-            ("--1", ""),
-            ("\u{ff11}", ""),
-            ("#DIV/0!", ""),
-            ("0x10", ""),
-            ("1e99", ""),
+    fn explains_non_numbers() {
+        assert_eq!(parse_number(b"$5"), Err("has a currency sign"));
+        assert_eq!(parse_number(b"5%"), Err("has a percent sign"));
+        assert_eq!(parse_number(b"1e9999"), Err("has more than 1,100 digits"));
+        for text in [
+            "", ".", "NaN", "inf", "12 kg", "1,23,456", "12 34", "1..2", "1e", "--1", "\u{ff11}",
+            "0x10",
         ] {
-            assert_eq!(parse_cell(text.as_bytes()), Cell::Other(reason), "{text}");
+            assert_eq!(parse_number(text.as_bytes()), Err(NOT_A_NUMBER), "{text}");
         }
     }
 }

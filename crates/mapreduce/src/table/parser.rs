@@ -1,211 +1,403 @@
 //! Incremental parsing of a part into validated data rows.
 
-use super::csv::{Row, RowReader};
+use serde::{Deserialize, Serialize};
+
+use super::bad_rows::BadRow;
+use super::csv::{Row, RowReader, split_unquoted};
 use super::json::{self, JsonField};
-use super::layout::{Cells, Layout, Shape};
-use super::location::{RowLocation, count_newlines};
+use super::layout::{Layout, Shape, missing_column_error};
+use super::location::{RowLocation, TablePart, after_line_ending, count_lines, line_end};
+use super::options::{Comments, ReadOptions};
 use super::quotes::QuoteTracker;
 use super::rows::{TableRow, Values};
-use super::splits::FirstLines;
-use super::validation::RowValidator;
-use super::{NOT_UTF8, TableOptions};
+use super::validation::{RowKind, classify, has_number};
+use super::{COUNTER_GROUP, KEPT_TOTALS_COUNTER, NOT_UTF8};
+use crate::api::counters::Counters;
 use crate::error::UserError;
 
-/// The row parser for one part of a file.
+/// The size limit for a row with line breaks in its cells.
+const ROW_BYTES_MAX: usize = 64 << 20;
+
+const UNTERMINATED: &str = "unterminated quoted cell\nhint: pass --no-quotes if quotes are \
+                            literal, or --escape backslash if they are escaped as \\\"";
+
+const TEXT_AFTER_QUOTE: &str = "text after a closing quote\nhint: double a quote inside a quoted \
+                                cell, or pass --escape backslash or --no-quotes";
+
+const SET_ASIDE_HINT: &str = "\nhint: --bad-rows N sets up to N such rows aside";
+
+/// The columns that a job reads, and its options.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Projection {
+    /// The columns, by name or 1-based position.
+    pub(super) columns: Vec<String>,
+    /// Whether all columns are read instead.
+    #[serde(default)]
+    pub(super) is_all: bool,
+    /// The indexes of the columns whose values are parsed, each with whether they are compared
+    /// rather than added.
+    #[serde(default)]
+    pub(super) typed: Vec<(usize, bool)>,
+    /// Whether the job is an aggregation, which can set bad rows aside.
+    #[serde(default)]
+    pub(super) is_aggregated: bool,
+    #[serde(rename = "hints")]
+    pub(super) options: ReadOptions,
+}
+
+impl Projection {
+    pub(super) fn new(columns: Option<&[String]>, options: ReadOptions) -> Self {
+        let is_all = columns.is_none();
+        Self { columns: columns.unwrap_or_default().to_vec(), is_all, options, ..Self::default() }
+    }
+
+    /// Returns the columns, or `None` for all.
+    pub(super) fn selected(&self) -> Option<&[String]> {
+        (!self.is_all).then_some(&self.columns)
+    }
+}
+
+/// A consumer of rows.
+pub(super) trait OnRow: FnMut(&TableRow<'_>) -> Result<(), UserError> {}
+
+impl<F: FnMut(&TableRow<'_>) -> Result<(), UserError>> OnRow for F {}
+
+/// The row parser for one part of a table.
 pub(super) struct PartParser {
-    file: u32,
-    name: String,
-    /// The part's start offset.
-    start: u64,
     /// The offset of the next expected bytes.
     next: u64,
     /// The number of lines before `next`.
     lines: u64,
-    /// The first line of the incomplete row at the end of the input so far, if any.
-    partial_row_line: Option<u64>,
+    /// The cell ends of the current unquoted row.
+    ends: Vec<usize>,
     reader: RowReader,
-    quotes: Option<QuoteTracker>,
-    validator: RowValidator,
-    /// The columns to extract from JSON objects.
-    columns: Vec<String>,
+    /// The text of the current quoted row, and the number of lines before it.
+    quoted: (Vec<u8>, u64),
+    rows: RowFilter,
+}
+
+/// A row with a totals label, held back until the next row shows whether it is the last.
+struct HeldRow {
+    text: Vec<u8>,
+    ends: Vec<usize>,
+    gap: usize,
+    source: Vec<u8>,
+    line: u64,
+}
+
+/// The stage that passes data rows on, and accounts for all others.
+struct RowFilter {
+    part: TablePart,
+    layout: Layout,
+    projection: Projection,
+    has_quotes: bool,
+    has_seen_data: bool,
+    held: Option<HeldRow>,
+    /// Whether bad rows are collected instead of being errors.
+    collects_bad_rows: bool,
+    bad_rows: Vec<BadRow>,
+    counters: Counters,
+    /// The requested JSON keys that no object has had yet, by column.
+    missing_keys: Vec<usize>,
+    first_object: Vec<u8>,
 }
 
 impl PartParser {
-    /// Creates a parser at the file offset `start`, which must be a row boundary.
-    pub(super) fn new(
-        file: u32,
-        name: &[u8],
-        start: u64,
-        layout: &Layout,
-        columns: &[String],
-        hints: &TableOptions,
-    ) -> PartParser {
-        let validator = RowValidator::new(hints);
-        let (separator, has_quotes) = match &layout.shape {
-            Shape::Cells(cells) => (cells.separator, !validator.has_no_quotes),
-            Shape::Json => (b',', false),
+    pub(super) fn new(part: TablePart, layout: Layout, projection: &Projection) -> PartParser {
+        let has_quotes = layout.has_quotes(&projection.options);
+        let (separator, escape) =
+            layout.cells().map(|cells| (cells.separator, cells.escape)).unwrap_or_default();
+        let rows = RowFilter {
+            has_seen_data: part.start > layout.begin,
+            part,
+            layout,
+            projection: projection.clone(),
+            has_quotes,
+            held: None,
+            collects_bad_rows: projection.options.bad_rows_max > 0,
+            bad_rows: Vec::new(),
+            counters: Counters::default(),
+            missing_keys: (0..projection.columns.len()).collect(),
+            first_object: Vec::new(),
         };
+        let reader = RowReader::new(separator, has_quotes, escape);
         PartParser {
-            file,
-            name: String::from_utf8_lossy(name).into_owned(),
-            start,
-            next: start,
+            next: rows.part.start,
             lines: 0,
-            partial_row_line: None,
-            reader: RowReader::new(separator, has_quotes),
-            quotes: has_quotes.then(|| QuoteTracker::new(Some(separator))),
-            validator,
-            columns: columns.to_vec(),
+            ends: Vec::new(),
+            reader,
+            quoted: (Vec::new(), 0),
+            rows,
         }
     }
 
-    /// Returns the file's number.
-    pub(super) fn file(&self) -> u32 {
-        self.file
+    /// Creates a parser that goes on after bad rows.
+    pub(super) fn lenient(part: TablePart, layout: Layout, projection: &Projection) -> PartParser {
+        let mut parser = Self::new(part, layout, projection);
+        parser.rows.collects_bad_rows = true;
+        parser
     }
 
-    /// Returns whether the bytes at `offset` in `file` continue this part.
-    pub(super) fn continues_at(&self, file: u32, offset: u64) -> bool {
-        (self.file, self.next) == (file, offset)
+    /// Takes the bad rows that were collected since the last call.
+    pub(super) fn take_bad_rows(&mut self) -> Vec<BadRow> {
+        std::mem::take(&mut self.rows.bad_rows)
     }
 
-    /// Parses more bytes, and passes each completed row to `on_row`.
+    /// Returns the counts of the lines that were not passed on.
+    pub(super) fn counters(&self) -> &Counters {
+        &self.rows.counters
+    }
+
+    /// Checks that each requested JSON key has occurred, so that a misspelt one is not read as null.
+    pub(super) fn check_keys(&self) -> Result<(), String> {
+        let RowFilter { projection, missing_keys, first_object, .. } = &self.rows;
+        let missing = missing_keys.first().and_then(|column| projection.columns.get(*column));
+        match missing.filter(|_| !first_object.is_empty() && !projection.options.basic.fills_rows) {
+            Some(column) => Err(format!(
+                "{}\nhint: pass --fill-rows if a file may lack the key",
+                missing_column_error(column, &json::keys(first_object))
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns whether a JSON object has been read.
+    pub(super) fn has_seen_object(&self) -> bool {
+        !self.rows.first_object.is_empty()
+    }
+
+    /// Parses whole lines, and passes each completed row to `on_row`.
     pub(super) fn feed(
         &mut self,
         bytes: &[u8],
-        layout: &Layout,
-        lines: &FirstLines,
-        mut on_row: impl FnMut(TableRow<'_>) -> Result<(), UserError>,
+        mut on_row: impl FnMut(&TableRow<'_>) -> Result<(), UserError>,
     ) -> Result<(), UserError> {
-        let preamble = layout.begin.saturating_sub(self.next);
+        let preamble = self.rows.layout.begin.saturating_sub(self.next);
         let preamble = usize::try_from(preamble).unwrap_or(usize::MAX).min(bytes.len());
         self.next += bytes.len() as u64;
-        let (preamble, bytes) = bytes.split_at_checked(preamble).unwrap_or_default();
-        self.lines += count_newlines(preamble);
-        let first = self.lines;
-        self.lines += count_newlines(bytes);
-        let Shape::Cells(cells) = &layout.shape else {
-            for (line, text) in (first..).zip(bytes.split(|byte| *byte == b'\n')) {
-                let location = self.location(lines, line, b"", 0);
-                parse_json_row(text, &self.columns, &location, &mut on_row)?;
-            }
-            return Ok(());
+        let (preamble, mut rest) = bytes.split_at(preamble);
+        self.lines += count_lines(preamble);
+        let separator = match &self.rows.layout.shape {
+            Shape::Cells(cells) => cells.separator,
+            Shape::Json => return self.feed_json(rest, &mut on_row),
+            Shape::Empty | Shape::Archive => return Ok(()),
         };
-        self.check_quotes(lines, first, bytes)?;
-        let mut offset = 0;
-        while let Some(rest) = bytes.get(offset..).filter(|rest| !rest.is_empty()) {
-            let (read, row) = self.reader.read(rest);
-            let location = RowLocation {
-                lines,
-                file: self.file,
-                name: &self.name,
-                start: self.start,
-                line: self.partial_row_line.unwrap_or(first),
-                text: if self.partial_row_line.is_some() { b"" } else { bytes },
-                offset,
+        let quote = if self.rows.has_quotes { b'"' } else { b'\n' };
+        let comments = self.rows.projection.options.comments;
+        let has_prefix = |first: u8| comments == Comments::Prefix(first);
+        while let Some(&first) = rest.first() {
+            let read = if !self.quoted.0.is_empty() {
+                self.feed_quoted(rest, &mut on_row)?
+            } else if has_prefix(first) && !self.rows.layout.is_job_output() {
+                self.rows.count("comment lines skipped");
+                self.lines += 1;
+                line_end(rest).1
+            } else if let Some(end) = split_unquoted(rest, separator, quote, &mut self.ends) {
+                let text = rest.get(..end).unwrap_or_default();
+                self.rows.add(
+                    Row { text, ends: &self.ends, gap: 1 },
+                    text,
+                    self.lines,
+                    &mut on_row,
+                )?;
+                self.lines += 1;
+                after_line_ending(rest, end)
+            } else {
+                self.quoted.1 = self.lines;
+                self.feed_quoted(rest, &mut on_row)?
             };
-            match row {
-                Some(row) => {
-                    if self.validator.has_data(row, cells, &location)? {
-                        on_row(table_row(row, cells, self.validator, &location))?;
-                    }
-                    self.partial_row_line = None;
-                }
-                None => self.partial_row_line = Some(location.line()),
-            }
-            offset += read;
+            rest = rest.get(read..).unwrap_or_default();
         }
         Ok(())
     }
 
-    /// Passes the last row to `on_row` if it has no trailing newline.
-    pub(super) fn finish(
-        mut self,
-        layout: &Layout,
-        lines: &FirstLines,
-        on_row: impl FnOnce(TableRow<'_>) -> Result<(), UserError>,
-    ) -> Result<(), UserError> {
-        let Shape::Cells(cells) = &layout.shape else { return Ok(()) };
-        let (_, row) = self.reader.read(b"");
-        let location = RowLocation {
-            lines,
-            file: self.file,
-            name: &self.name,
-            start: self.start,
-            line: self.partial_row_line.unwrap_or(self.lines),
-            text: b"",
-            offset: 0,
-        };
-        if self.quotes.as_ref().is_some_and(QuoteTracker::is_inside) {
-            return Err(location
-                .error("unterminated quoted cell\nhint: pass --no-quotes if quotes are literal"));
+    /// Parses up to the end of a row with quotes, and returns the number of bytes consumed.
+    fn feed_quoted(&mut self, bytes: &[u8], on_row: &mut impl OnRow) -> Result<usize, UserError> {
+        let (mut read, is_complete) = self.reader.read(bytes);
+        if is_complete && read > 0 {
+            read = after_line_ending(bytes, read - 1);
         }
-        match row {
-            Some(row) if self.validator.has_data(row, cells, &location)? => {
-                on_row(table_row(row, cells, self.validator, &location))
+        let consumed = bytes.get(..read).unwrap_or_default();
+        let (text, line) = &mut self.quoted;
+        text.extend_from_slice(consumed);
+        self.lines += count_lines(consumed);
+        let location = RowLocation { part: &self.rows.part, line: *line };
+        if !is_complete && !bytes.is_empty() {
+            return if text.len() > ROW_BYTES_MAX {
+                Err(location.error(UNTERMINATED))
+            } else {
+                Ok(read)
+            };
+        }
+        let cells = self.rows.layout.cells();
+        let escape = cells.map(|cells| cells.escape).unwrap_or_default();
+        let mut quotes = QuoteTracker::new(cells.map(|cells| cells.separator), escape);
+        quotes.scan(text);
+        let source = text.trim_ascii_end();
+        match quotes.error_offset() {
+            _ if quotes.is_inside() => return Err(location.error(UNTERMINATED)),
+            // A stray quote may have joined several rows, which must not count as one bad row.
+            Some(_) if count_lines(source) > 0 => return Err(location.error(TEXT_AFTER_QUOTE)),
+            Some(_) => self.rows.reject(location.error(TEXT_AFTER_QUOTE), source, *line)?,
+            None => self.rows.add(self.reader.row(), source, *line, on_row)?,
+        }
+        text.clear();
+        Ok(read)
+    }
+
+    fn feed_json(&mut self, bytes: &[u8], on_row: &mut impl OnRow) -> Result<(), UserError> {
+        for line in bytes.split_inclusive(|byte| *byte == b'\n').map(<[u8]>::trim_ascii) {
+            if line.is_empty() {
+                self.rows.count("blank lines skipped");
+            } else if let Err(error) = self.rows.add_object(line, self.lines, on_row) {
+                self.rows.reject(error, line, self.lines)?;
             }
-            _ => Ok(()),
+            self.lines += 1;
         }
+        Ok(())
     }
 
-    /// Returns the location of the row at `offset` in `text`, which starts after `line` lines of
-    /// the part.
-    fn location<'a>(
-        &'a self,
-        lines: &'a FirstLines,
-        line: u64,
-        text: &'a [u8],
-        offset: usize,
-    ) -> RowLocation<'a> {
-        let (file, name, start) = (self.file, self.name.as_str(), self.start);
-        RowLocation { lines, file, name, start, line, text, offset }
-    }
-
-    fn check_quotes(
+    /// Passes the remaining rows to `on_row`.
+    pub(super) fn finish(
         &mut self,
-        lines: &FirstLines,
-        first: u64,
-        bytes: &[u8],
+        mut on_row: impl FnMut(&TableRow<'_>) -> Result<(), UserError>,
     ) -> Result<(), UserError> {
-        let Some(quotes) = &mut self.quotes else { return Ok(()) };
-        let before = quotes.position();
-        quotes.scan(bytes);
-        let Some(error_offset) = quotes.error_offset() else { return Ok(()) };
-        let offset = usize::try_from(error_offset - before).unwrap_or(0);
-        Err(self.location(lines, first, bytes, offset).error(
-            "text after a closing quote\nhint: double a quote inside a quoted cell, or pass \
-             --no-quotes if quotes are literal",
-        ))
-    }
-}
-
-fn table_row<'a>(
-    row: Row<'a>,
-    cells: &'a Cells,
-    validator: RowValidator,
-    location: &'a RowLocation<'a>,
-) -> TableRow<'a> {
-    TableRow { values: Values::Cells { row, indexes: &cells.places, validator }, location }
-}
-
-/// Parses a line as a JSON object and passes it to `on_row`. Skips a blank line.
-fn parse_json_row(
-    line: &[u8],
-    columns: &[String],
-    location: &RowLocation<'_>,
-    on_row: &mut impl FnMut(TableRow<'_>) -> Result<(), UserError>,
-) -> Result<(), UserError> {
-    let line = line.trim_ascii();
-    if line.is_empty() {
-        return Ok(());
-    }
-    let mut fields = vec![JsonField::default(); columns.len()];
-    if let Err(error) = json::extract_fields(line, columns, &mut fields) {
-        if std::str::from_utf8(line).is_err() {
-            return Err(location.error(NOT_UTF8));
+        if !self.quoted.0.is_empty() {
+            self.feed_quoted(b"", &mut on_row)?;
         }
-        return Err(location.error(&format!("invalid JSON object: {error}")));
+        self.rows.release_held(self.next >= self.rows.part.table_end, &mut on_row)
     }
-    let texts: Vec<_> = fields.iter().map(json::field_text).collect();
-    on_row(TableRow { values: Values::Object { line, texts: &texts }, location })
+}
+
+impl RowFilter {
+    /// Handles a delimited row, whose text is `source`.
+    #[inline]
+    fn add(
+        &mut self,
+        row: Row<'_>,
+        source: &[u8],
+        line: u64,
+        on_row: &mut impl OnRow,
+    ) -> Result<(), UserError> {
+        let Some(cells) = self.layout.cells() else { return Ok(()) };
+        let kind = match classify(row, source.starts_with(b"#"), cells, &self.projection.options) {
+            Ok(RowKind::Data) if self.held.is_none() => {
+                return self.pass(row, source, line, on_row);
+            }
+            kind => kind,
+        };
+        self.add_irregular(kind, row, source, line, on_row)
+    }
+
+    #[cold]
+    fn add_irregular(
+        &mut self,
+        kind: Result<RowKind, String>,
+        row: Row<'_>,
+        source: &[u8],
+        line: u64,
+        on_row: &mut impl OnRow,
+    ) -> Result<(), UserError> {
+        if !matches!(kind, Ok(RowKind::Blank | RowKind::Comment)) {
+            // Footnotes and the next table's header have no numbers.
+            self.release_held(!has_number(row), on_row)?;
+        }
+        let is_capitalized = source.first().is_some_and(|first| !first.is_ascii_lowercase());
+        match kind {
+            Err(message) => return self.reject(self.location(line).error(&message), source, line),
+            Ok(RowKind::Data) => return self.pass(row, source, line, on_row),
+            Ok(RowKind::Blank) => self.count("blank lines skipped"),
+            Ok(RowKind::Comment) => self.count("comment lines skipped"),
+            Ok(RowKind::RepeatedHeader) => self.count("repeated headers skipped"),
+            Ok(RowKind::Labelled) if self.has_seen_data || !is_capitalized => {
+                let end = row.ends.last().copied().unwrap_or_default();
+                let text = row.text.get(..end).unwrap_or_default().to_vec();
+                let (ends, source) = (row.ends.to_vec(), source.to_vec());
+                self.held = Some(HeldRow { text, ends, gap: row.gap, source, line });
+            }
+            Ok(RowKind::Totals | RowKind::Labelled) => return self.add_totals(source, line),
+        }
+        Ok(())
+    }
+
+    fn release_held(&mut self, is_last: bool, on_row: &mut impl OnRow) -> Result<(), UserError> {
+        let Some(HeldRow { text, ends, gap, source, line }) = self.held.take() else {
+            return Ok(());
+        };
+        if is_last || self.projection.options.skips_totals {
+            return self.add_totals(&source, line);
+        }
+        self.count(KEPT_TOTALS_COUNTER);
+        self.pass(Row { text: &text, ends: &ends, gap }, &source, line, on_row)
+    }
+
+    fn add_totals(&mut self, source: &[u8], line: u64) -> Result<(), UserError> {
+        if self.projection.options.skips_totals {
+            self.count("totals rows skipped");
+            return Ok(());
+        }
+        let message = "this looks like a totals row, which would be counted twice\nhint: pass \
+                       --skip-totals to leave it out, or --keep-totals if it is ordinary data";
+        self.reject(self.location(line).error(message), source, line)
+    }
+
+    #[inline]
+    fn pass(
+        &mut self,
+        row: Row<'_>,
+        source: &[u8],
+        line: u64,
+        on_row: &mut impl OnRow,
+    ) -> Result<(), UserError> {
+        self.has_seen_data = true;
+        let indexes = self.layout.cells().map_or(&[][..], |cells| &cells.places);
+        let values = Values::Cells { row, indexes, has_quotes: self.has_quotes };
+        match on_row(&TableRow { values, location: self.location(line), layout: &self.layout }) {
+            Ok(()) => Ok(()),
+            Err(error) => self.reject(error, source, line),
+        }
+    }
+
+    fn add_object(
+        &mut self,
+        text: &[u8],
+        line: u64,
+        on_row: &mut impl OnRow,
+    ) -> Result<(), UserError> {
+        let columns = &self.projection.columns;
+        let mut fields = vec![JsonField::default(); columns.len()];
+        if let Err(error) = json::extract_fields(text, columns, &mut fields) {
+            if std::str::from_utf8(text).is_err() {
+                return Err(self.location(line).error(NOT_UTF8));
+            }
+            return Err(self.location(line).error(&format!("invalid JSON object: {error}")));
+        }
+        if self.first_object.is_empty() {
+            self.first_object = text.to_vec();
+        }
+        self.missing_keys.retain(|column| !fields.get(*column).is_some_and(JsonField::is_present));
+        let texts: Vec<_> = fields.iter().map(JsonField::text).collect();
+        let values = Values::Object { line: text, texts: &texts };
+        on_row(&TableRow { values, location: self.location(line), layout: &self.layout })
+    }
+
+    /// Collects a bad row, or returns its error.
+    #[cold]
+    fn reject(&mut self, error: UserError, source: &[u8], line: u64) -> Result<(), UserError> {
+        if !self.collects_bad_rows {
+            let UserError(message) = error;
+            let hint = if self.projection.is_aggregated { SET_ASIDE_HINT } else { "" };
+            return Err(UserError(message + hint));
+        }
+        self.bad_rows.push(BadRow::new(self.location(line), error, source));
+        Ok(())
+    }
+
+    fn location(&self, line: u64) -> RowLocation<'_> {
+        RowLocation { part: &self.part, line }
+    }
+
+    fn count(&mut self, name: &str) {
+        self.counters.add(COUNTER_GROUP, name, 1);
+    }
 }

@@ -1,9 +1,12 @@
 //! Quote tracking, which distinguishes a line break inside a cell from the end of a row.
 //!
 //! A quote only opens a quoted cell at the cell's start, so `5" pipe` is unquoted. Inside a quoted
-//! cell, two quotes stand for one. This matches the `csv-core` crate.
+//! cell, two quotes stand for one, and in some dialects a backslash escapes the next byte. This
+//! matches the `csv-core` crate.
 
-use memchr::{memchr, memchr_iter};
+use memchr::{memchr_iter, memchr2};
+
+use super::options::Escape;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum QuoteState {
@@ -11,6 +14,8 @@ enum QuoteState {
     Inside,
     /// After a quote that either closes the cell or starts an escaped quote.
     Closing,
+    /// After a backslash inside a quoted cell.
+    Escaping,
 }
 
 /// An incremental quote state machine.
@@ -18,6 +23,8 @@ enum QuoteState {
 pub(super) struct QuoteTracker {
     /// The cell separator. With `None`, any common separator counts.
     separator: Option<u8>,
+    /// The byte that escapes the next one. Without backslash escapes, it is the quote itself.
+    escape: u8,
     state: QuoteState,
     last_byte: u8,
     /// The number of bytes processed.
@@ -27,9 +34,10 @@ pub(super) struct QuoteTracker {
 
 impl QuoteTracker {
     /// Creates a tracker at the start of a row.
-    pub(super) fn new(separator: Option<u8>) -> QuoteTracker {
+    pub(super) fn new(separator: Option<u8>, escape: Escape) -> QuoteTracker {
         QuoteTracker {
             separator,
+            escape: if escape == Escape::Backslash { b'\\' } else { b'"' },
             state: QuoteState::Outside,
             last_byte: b'\n',
             position: 0,
@@ -39,18 +47,13 @@ impl QuoteTracker {
 
     /// Returns whether the tracker is inside a quoted cell.
     pub(super) fn is_inside(&self) -> bool {
-        self.state == QuoteState::Inside
+        matches!(self.state, QuoteState::Inside | QuoteState::Escaping)
     }
 
     /// Returns the offset of the first text that follows a closing quote within a cell, which
     /// indicates a missing or extra quote.
     pub(super) fn error_offset(&self) -> Option<u64> {
         self.error_offset
-    }
-
-    /// Returns the number of bytes processed.
-    pub(super) fn position(&self) -> u64 {
-        self.position
     }
 
     fn is_separator(&self, byte: u8) -> bool {
@@ -81,9 +84,21 @@ impl QuoteTracker {
             self.close(*next, 0);
             from = usize::from(self.state == QuoteState::Inside);
         }
-        while let Some(distance) = bytes.get(from..).and_then(|rest| memchr(b'"', rest)) {
+        if self.state == QuoteState::Escaping && !bytes.is_empty() {
+            (self.state, from) = (QuoteState::Inside, 1);
+        }
+        while let Some(distance) =
+            bytes.get(from..).and_then(|rest| memchr2(b'"', self.escape, rest))
+        {
             let offset = from + distance;
             from = offset + 1;
+            if bytes.get(offset) != Some(&b'"') {
+                if self.state == QuoteState::Inside && from == bytes.len() {
+                    self.state = QuoteState::Escaping;
+                }
+                from += usize::from(self.state == QuoteState::Inside);
+                continue;
+            }
             if self.state == QuoteState::Outside {
                 let before =
                     if offset == 0 { Some(&self.last_byte) } else { bytes.get(offset - 1) };
@@ -136,7 +151,7 @@ mod tests {
     }
 
     fn rows_split_at(text: &str, split: usize) -> Vec<String> {
-        let mut quotes = QuoteTracker::new(Some(b','));
+        let mut quotes = QuoteTracker::new(Some(b','), Escape::Backslash);
         let mut rows = vec![String::new()];
         for piece in [&text[..split], &text[split..]] {
             let mut rest = piece;
@@ -153,6 +168,7 @@ mod tests {
     #[test]
     fn quoted_newline_does_not_end_row() {
         assert_eq!(rows("a,\"b\nc\"\"\n\",d\ne"), ["a,\"b\nc\"\"\n\",d\n", "e"]);
+        assert_eq!(rows("\"a\\\"\n\\\\\"\nb\\\n"), ["\"a\\\"\n\\\\\"\n", "b\\\n", ""]);
         assert_eq!(
             rows("5\" pipe,x\n\"\"\n\"\"\"\n\"\n"),
             ["5\" pipe,x\n", "\"\"\n", "\"\"\"\n\"\n", ""]
@@ -162,7 +178,7 @@ mod tests {
     #[test]
     fn text_after_closing_quote_is_error() {
         let fault = |text: &[u8]| {
-            let mut quotes = QuoteTracker::new(Some(b','));
+            let mut quotes = QuoteTracker::new(Some(b','), Escape::Backslash);
             quotes.scan(text);
             quotes.error_offset()
         };

@@ -9,6 +9,7 @@ use std::io;
 use memchr::memchr_iter;
 use serde::{Deserialize, Serialize};
 
+use super::options::Escape;
 use super::quotes::QuoteTracker;
 use crate::input::InputSource;
 use crate::input_plan::{Codec, MapTask, Part};
@@ -37,6 +38,7 @@ impl FirstLines {
 pub(super) struct Quoting {
     /// The cell separator, if known.
     pub(super) separator: Option<u8>,
+    pub(super) escape: Escape,
     /// The offset of the first row.
     pub(super) data_start: u64,
 }
@@ -88,7 +90,7 @@ pub fn align_to_rows(tasks: &mut [MapTask]) -> io::Result<()> {
         let name = part.name.to_ascii_lowercase();
         ENDINGS.iter().any(|extension| name.ends_with(extension))
     };
-    let quoting = Quoting { separator: None, data_start: 0 };
+    let quoting = Quoting { separator: None, escape: Escape::Doubled, data_start: 0 };
     align(tasks, &|part| is_table(part).then_some(quoting)).map(|_| ())
 }
 
@@ -100,7 +102,7 @@ fn row_starts(
     planned: &[u64],
 ) -> io::Result<Vec<(u64, u64)>> {
     let (file, _) = InputSource::open(name)?;
-    let mut quotes = QuoteTracker::new(quoting.separator);
+    let mut quotes = QuoteTracker::new(quoting.separator, quoting.escape);
     let mut buf = vec![0; CHUNK_BYTES];
     let (mut offset, mut line) = (0_u64, 1_u64);
     let mut starts = Vec::with_capacity(planned.len());
@@ -161,7 +163,8 @@ mod tests {
         for split_bytes in [1, 7, 30, 100, 1000, 10_000] {
             let files = list(&[path.to_str().unwrap()]).unwrap();
             let mut tasks = plan(&files, split_bytes);
-            let quoting = Quoting { separator: Some(b','), data_start: begin };
+            let quoting =
+                Quoting { separator: Some(b','), escape: Escape::Doubled, data_start: begin };
             let lines = align(&mut tasks, &|_| Some(quoting)).unwrap();
             let mut parts: Vec<&Part> = tasks.iter().flat_map(|task| &task.parts).collect();
             parts.sort_by_key(|part| (part.start, part.end));

@@ -1,103 +1,119 @@
-//! The partial aggregate of a group.
+//! The partial result of one aggregate for one group.
 
-use super::decimal::{DECIMAL_BYTES, Decimal};
-use super::number::Number;
-use super::{DecimalMark, Function};
+use super::decimal::Decimal;
+use super::query::Function;
 
-/// A group's count and aggregate value, under both decimal separators.
-#[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Tally {
-    count: u64,
-    point: Decimal,
-    comma: Decimal,
-    /// Whether a sum has overflowed.
-    has_overflowed: bool,
+/// The aggregate of some values.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Value {
+    /// There are no values, or they are only counted.
+    #[default]
+    None,
+    Number(Decimal),
+    /// A date: twelve bytes that sort like its time, followed by its text.
+    Date(Vec<u8>),
+    Text(Vec<u8>),
+    /// The values have different types, and cannot be compared.
+    Mixed,
 }
 
-const FLAG_OFFSET: usize = 8;
-const POINT_OFFSET: usize = FLAG_OFFSET + 1;
-const COMMA_OFFSET: usize = POINT_OFFSET + DECIMAL_BYTES;
-/// The size of an encoded tally.
-pub(super) const TALLY_BYTES: usize = COMMA_OFFSET + DECIMAL_BYTES;
+/// The size of the sort key in a [`Value::Date`].
+const DATE_KEY_BYTES: usize = 12;
+
+impl Value {
+    pub(super) fn date((seconds, nanos): (i64, u32), text: &[u8]) -> Value {
+        let seconds = seconds.cast_unsigned() ^ (1 << 63);
+        Value::Date([&seconds.to_be_bytes()[..], &nanos.to_be_bytes(), text].concat())
+    }
+
+    /// Returns the value as a cell, or `None` if it is [`Value::Mixed`].
+    pub(super) fn to_text(&self) -> Option<Vec<u8>> {
+        match self {
+            Value::None => Some(Vec::new()),
+            Value::Number(number) => Some(number.to_string().into_bytes()),
+            Value::Date(bytes) => bytes.get(DATE_KEY_BYTES..).map(<[u8]>::to_vec),
+            Value::Text(text) => Some(text.clone()),
+            Value::Mixed => None,
+        }
+    }
+}
+
+/// A count of values, and their aggregate.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Tally {
+    pub(super) count: u64,
+    pub(super) value: Value,
+}
 
 impl Tally {
-    /// Returns the tally of a row with a null value.
-    pub(super) fn empty() -> Tally {
-        Tally::default()
-    }
-
-    /// Returns the tally of a row that is only counted.
-    pub(super) fn one() -> Tally {
-        Tally { count: 1, ..Tally::default() }
-    }
-
-    pub(super) fn from_number(number: Number) -> Tally {
-        Tally { count: 1, point: number.point, comma: number.comma, has_overflowed: false }
+    #[inline]
+    pub(super) fn one(value: Value) -> Tally {
+        Tally { count: 1, value }
     }
 
     /// Merges another tally of the same group.
     #[inline]
-    pub(super) fn add(&mut self, other: &Tally, function: Function) {
-        let combine = |a: Decimal, b: Decimal| match function {
-            Function::Count => Some(a),
-            Function::Sum | Function::Average => a.checked_add(b),
-            Function::Minimum => Some(a.min(b)),
-            Function::Maximum => Some(a.max(b)),
-        };
-        if self.count == 0 || other.count == 0 {
-            let has_overflowed = self.has_overflowed || other.has_overflowed;
-            let non_empty = if self.count == 0 { *other } else { *self };
-            *self = Tally { has_overflowed, ..non_empty };
-            return;
-        }
+    pub(super) fn add(&mut self, other: Tally, function: Function) {
         self.count = self.count.saturating_add(other.count);
-        self.has_overflowed |= other.has_overflowed;
-        match (combine(self.point, other.point), combine(self.comma, other.comma)) {
-            (Some(point), Some(comma)) => (self.point, self.comma) = (point, comma),
-            _ => self.has_overflowed = true,
+        match (&mut self.value, other.value) {
+            (Value::Number(a), Value::Number(b))
+                if matches!(function, Function::Sum | Function::Average) =>
+            {
+                *a = a.add(&b);
+            }
+            (_, Value::None) => {}
+            (a @ Value::None, b) => *a = b,
+            (a, b) if std::mem::discriminant(a) != std::mem::discriminant(&b) => *a = Value::Mixed,
+            (a, b) if (b < *a) == (function == Function::Minimum) => *a = b,
+            _ => {}
         }
     }
 
+    /// Returns the final result.
+    pub(super) fn result(self, function: Function) -> Value {
+        match (function, self.value) {
+            (Function::Count, _) => Value::Number(Decimal::new(self.count.into(), 0)),
+            (Function::Average, Value::Number(sum)) => Value::Number(sum.average(self.count)),
+            (_, value) => value,
+        }
+    }
+
+    /// Appends the count, a tag and the value.
     #[inline]
-    pub(super) fn encode(&self) -> [u8; TALLY_BYTES] {
-        let mut bytes = [0; TALLY_BYTES];
-        if let Some(count) = bytes.first_chunk_mut() {
-            *count = self.count.to_le_bytes();
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.count.to_le_bytes());
+        match &self.value {
+            Value::None => out.push(0),
+            Value::Number(number) => {
+                out.push(1);
+                number.encode(out);
+            }
+            Value::Date(bytes) | Value::Text(bytes) => {
+                out.push(if matches!(self.value, Value::Date(_)) { 2 } else { 3 });
+                out.extend_from_slice(&(bytes.len() as u32).to_le_bytes());
+                out.extend_from_slice(bytes);
+            }
+            Value::Mixed => out.push(4),
         }
-        bytes[FLAG_OFFSET] = u8::from(self.has_overflowed);
-        let (front, comma) = bytes.split_at_mut(COMMA_OFFSET);
-        if let (Some(point), Some(comma)) = (front.last_chunk_mut(), comma.first_chunk_mut()) {
-            self.point.encode(point);
-            self.comma.encode(comma);
-        }
-        bytes
     }
 
-    /// Decodes a tally, or returns `None` if the bytes are invalid.
+    /// Decodes a tally from the start of `bytes`, and advances past it.
     #[inline]
-    pub(super) fn decode(bytes: &[u8]) -> Option<Tally> {
-        let bytes: &[u8; TALLY_BYTES] = bytes.try_into().ok()?;
-        let (front, comma) = bytes.split_at(COMMA_OFFSET);
-        Some(Tally {
-            count: u64::from_le_bytes(*bytes.first_chunk()?),
-            has_overflowed: bytes[FLAG_OFFSET] != 0,
-            point: Decimal::decode(front.last_chunk()?),
-            comma: Decimal::decode(comma.first_chunk()?),
-        })
-    }
-
-    /// Formats the result, which is empty if no row had a number.
-    ///
-    /// # Errors
-    /// Fails if the sum has overflowed.
-    pub(super) fn result(&self, function: Function, mark: DecimalMark) -> Result<String, String> {
-        let value = if mark == DecimalMark::Point { self.point } else { self.comma };
-        match function {
-            Function::Count => Ok(self.count.to_string()),
-            _ if self.has_overflowed => Err("a sum has more than 38 digits".into()),
-            _ if self.count == 0 => Ok(String::new()),
-            Function::Average => Ok(value.format_average(self.count)),
-            _ => Ok(value.to_string()),
-        }
+    pub(super) fn decode(bytes: &mut &[u8]) -> Option<Tally> {
+        let (&[count @ .., tag], rest) = bytes.split_first_chunk::<9>()?;
+        *bytes = rest;
+        let value = match tag {
+            0 => Value::None,
+            1 => Value::Number(Decimal::decode(bytes)?),
+            2 | 3 => {
+                let (length, rest) = bytes.split_first_chunk()?;
+                let (text, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
+                *bytes = rest;
+                if tag == 2 { Value::Date(text.to_vec()) } else { Value::Text(text.to_vec()) }
+            }
+            4 => Value::Mixed,
+            _ => return None,
+        };
+        Some(Tally { count: u64::from_le_bytes(count), value })
     }
 }

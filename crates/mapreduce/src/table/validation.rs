@@ -1,22 +1,25 @@
-//! Row validation. Blank rows and repeated headers are skipped, and totals rows and rows of the
-//! wrong width are rejected.
+//! Classification of delimited rows as data, blank rows, comments, repeated headers or totals.
 
 use super::csv::Row;
 use super::layout::Cells;
-use super::location::RowLocation;
-use super::number::{Cell, parse_cell};
-use super::{TableOptions, trim_cell};
-use crate::error::UserError;
+use super::number::parse_number;
+use super::options::{Comments, ReadOptions};
+use super::trim_cell;
 
-/// The row validation options.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct RowValidator {
-    pub(super) has_no_quotes: bool,
-    fills_rows: bool,
-    keeps_totals: bool,
+/// The kind of a row.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum RowKind {
+    Data,
+    Blank,
+    Comment,
+    RepeatedHeader,
+    Totals,
+    /// A complete row with a totals label. It is a totals row if it comes first or last, and
+    /// otherwise data, since `Total` is also a word and a name.
+    Labelled,
 }
 
-/// Labels that mark a totals row in its first cell, in lowercase and without a colon.
+/// Labels that mark a totals row in its first filled cell, in lowercase and without a colon.
 const TOTALS_LABELS: [&str; 14] = [
     "total",
     "totals",
@@ -34,107 +37,128 @@ const TOTALS_LABELS: [&str; 14] = [
     "合計",
 ];
 
-impl RowValidator {
-    pub(super) fn new(hints: &TableOptions) -> RowValidator {
-        let TableOptions { has_no_quotes, fills_rows, keeps_totals, .. } = *hints;
-        RowValidator { has_no_quotes, fills_rows, keeps_totals }
+/// Classifies a row. `starts_with_hash` tells whether its line starts with `#`.
+///
+/// # Errors
+/// Returns a human-readable message if the row is malformed or ambiguous.
+#[inline]
+pub(super) fn classify(
+    row: Row<'_>,
+    starts_with_hash: bool,
+    cells: &Cells,
+    options: &ReadOptions,
+) -> Result<RowKind, String> {
+    if cells.is_job_output {
+        return check_width(row, cells.width, false).map(|()| RowKind::Data);
     }
+    let first = trim_cell(row.cell(0));
+    if first.is_empty() && row.iter().all(|cell| trim_cell(cell).is_empty()) {
+        return Ok(RowKind::Blank);
+    }
+    if may_be_header(first, &cells.header) && is_repeated_header(row, cells, options)? {
+        return Ok(RowKind::RepeatedHeader);
+    }
+    if starts_with_hash && options.comments == Comments::Detect && is_comment(row, cells)? {
+        return Ok(RowKind::Comment);
+    }
+    if row.len() != cells.width {
+        check_width(row, cells.width, options.basic.fills_rows)?;
+    }
+    let may_be_totals =
+        matches!(first, [] | [b't' | b'T' | b's' | b'S' | b'g' | b'G' | 0x80.., ..]);
+    Ok(if may_be_totals && !options.basic.keeps_totals {
+        totals_kind(row, cells.width)
+    } else {
+        RowKind::Data
+    })
+}
 
-    /// Returns whether the row contains data.
-    ///
-    /// # Errors
-    /// Fails if the row is malformed or looks like a totals row.
-    #[inline]
-    pub(super) fn has_data(
-        self,
-        row: Row<'_>,
-        cells: &Cells,
-        location: &RowLocation<'_>,
-    ) -> Result<bool, UserError> {
-        let first = trim_cell(row.cell(0));
-        if first.is_empty() && row.iter().all(|cell| trim_cell(cell).is_empty()) {
-            return Ok(false);
-        }
-        if row.len() != cells.width {
-            self.check_width(row, cells, location)?;
-        }
-        if is_header(row, cells) {
-            return Ok(false);
-        }
-        if !self.keeps_totals && is_totals(row, first, cells.width) {
-            return Err(location.error(
-                "this looks like a totals row, which would be counted twice\nhint: remove it, or \
-                 pass --keep-totals if it is ordinary data",
-            ));
-        }
-        Ok(true)
-    }
+fn check_width(row: Row<'_>, width: usize, fills_rows: bool) -> Result<(), String> {
+    let hint = if row.iter().skip(width).any(|cell| !trim_cell(cell).is_empty()) {
+        "quote cells that contain a separator"
+    } else if row.len() < width && !fills_rows {
+        "pass --fill-rows to treat missing cells as empty"
+    } else {
+        return Ok(());
+    };
+    Err(format!("the row has {} cells, but the table has {width} columns\nhint: {hint}", row.len()))
+}
 
-    fn check_width(
-        self,
-        row: Row<'_>,
-        cells: &Cells,
-        location: &RowLocation<'_>,
-    ) -> Result<(), UserError> {
-        let (count, width) = (row.len(), cells.width);
-        if count > width && row.iter().skip(width).any(|cell| !trim_cell(cell).is_empty()) {
-            return Err(location.error(&format!(
-                "the row has {count} cells, but the table has {width} columns\nhint: quote cells \
-                 that contain a separator"
-            )));
-        }
-        if count < width && !self.fills_rows {
-            return Err(location.error(&format!(
-                "the row has {count} cells, but the table has {width} columns\nhint: pass \
-                 --fill-rows to treat missing cells as empty"
-            )));
-        }
-        Ok(())
+/// Returns whether a row that starts with `#` is a comment.
+#[cold]
+fn is_comment(row: Row<'_>, cells: &Cells) -> Result<bool, String> {
+    let is_prose = matches!(row.cell(0), [b'#', b' ' | b'#', ..]);
+    let fits = check_width(row, cells.width, false).is_ok();
+    match (fits, is_prose, cells.has_comments) {
+        (false, true, _) | (true, true, true) => Ok(true),
+        (false, false, _) => Ok(row.len() == 1 || cells.has_comments),
+        (true, false, false) => Ok(false),
+        (true, ..) => Err("this line could be a row or a comment\nhint: pass --comment '#' or \
+                           --no-comments"
+            .into()),
     }
+}
 
-    /// Trims whitespace from a cell, and unquotes it if whitespace preceded its opening quote.
-    pub(super) fn clean<'r>(
-        self,
-        cell: &'r [u8],
-        location: &RowLocation<'_>,
-    ) -> Result<&'r [u8], UserError> {
-        let text = trim_cell(cell);
-        if text.len() == cell.len() || self.has_no_quotes || !text.starts_with(b"\"") {
-            return Ok(text);
-        }
-        // The CSV parser treats a quote after whitespace as a literal character.
-        let inner = text.get(1..text.len().max(2) - 1).unwrap_or_default();
-        if text.len() > 1 && text.ends_with(b"\"") && !inner.contains(&b'"') {
-            return Ok(trim_cell(inner));
-        }
-        Err(location.error(
-            "whitespace before a quote\nhint: remove whitespace between separators and quotes, or \
-             pass --no-quotes if quotes are literal",
-        ))
-    }
+fn is_name(cell: &[u8], name: &str) -> bool {
+    cell.strip_prefix(b"\xef\xbb\xbf").unwrap_or(cell).eq_ignore_ascii_case(name.as_bytes())
+}
+
+#[inline]
+fn may_be_header(first: &[u8], header: &[String]) -> bool {
+    first.starts_with(b"\xef")
+        || header.iter().any(|name| first.eq_ignore_ascii_case(name.as_bytes()))
 }
 
 /// Returns whether the row repeats the header, as in concatenated files.
-#[inline]
-fn is_header(row: Row<'_>, cells: &Cells) -> bool {
-    let is_name = |(index, name): (&usize, &String)| trim_cell(row.cell(*index)) == name.as_bytes();
-    let mut columns = cells.places.iter().zip(&cells.names);
-    columns.next().is_some_and(is_name) && columns.all(is_name)
+#[cold]
+fn is_repeated_header(row: Row<'_>, cells: &Cells, options: &ReadOptions) -> Result<bool, String> {
+    let header = &cells.header;
+    let cell = |index: usize| trim_cell(row.cell(index));
+    let has_name = |name: &String| (0..row.len()).any(|index| is_name(cell(index), name));
+    if options.keeps_repeated_headers == Some(true)
+        || header.is_empty()
+        || !header.iter().all(has_name)
+    {
+        return Ok(false);
+    }
+    if !header.iter().enumerate().all(|(index, name)| is_name(cell(index), name)) {
+        return Err("this row looks like a header with the columns in another order\nhint: split \
+                    the file there, or pass --repeated-headers keep if it is data"
+            .into());
+    }
+    if header.len() == 1 && options.keeps_repeated_headers.is_none() {
+        return Err(
+            "this row equals the header\nhint: pass --repeated-headers keep if it is data, \
+                    or --repeated-headers skip"
+                .into(),
+        );
+    }
+    Ok(true)
 }
 
-/// Returns whether a row looks like a totals row: its first cell is a totals label, or it is empty
-/// except for one number.
-fn is_totals(row: Row<'_>, first: &[u8], width: usize) -> bool {
-    if first.is_empty() {
-        let mut filled = row.iter().map(trim_cell).filter(|cell| !cell.is_empty());
-        let number = filled.next().is_some_and(|cell| matches!(parse_cell(cell), Cell::Number(_)));
-        return width > 2 && number && filled.next().is_none();
+/// Returns whether any cell is a number.
+pub(super) fn has_number(row: Row<'_>) -> bool {
+    row.iter().any(|cell| parse_number(trim_cell(cell)).is_ok())
+}
+
+fn totals_kind(row: Row<'_>, width: usize) -> RowKind {
+    let filled = || row.iter().map(trim_cell).filter(|cell| !cell.is_empty());
+    let first = filled().next().unwrap_or_default();
+    if trim_cell(row.cell(0)).is_empty()
+        && width > 2
+        && filled().nth(1).is_none()
+        && has_number(row)
+    {
+        return RowKind::Totals;
     }
-    let may_be_label =
-        matches!(first.first(), Some(b't' | b'T' | b's' | b'S' | b'g' | b'G' | 0x80..));
-    if !may_be_label || first.len() > 24 {
-        return false;
+    let label = first.strip_suffix(b":").unwrap_or(first).trim_ascii_end();
+    let is_label = |text: &&str| label.eq_ignore_ascii_case(text.as_bytes());
+    // Cyrillic labels are not covered by ASCII case folding.
+    let is_cyrillic = ["Итого", "ИТОГО"].iter().any(is_label);
+    if !(is_cyrillic || TOTALS_LABELS.iter().any(is_label)) || !has_number(row) {
+        return RowKind::Data;
     }
-    let label = String::from_utf8_lossy(first).to_lowercase();
-    TOTALS_LABELS.contains(&label.trim_end_matches(':').trim_end())
+    let is_unmistakable =
+        label.len() < first.len() || ["subtotal", "sub total", "grand total"].iter().any(is_label);
+    if is_unmistakable || filled().count() < width { RowKind::Totals } else { RowKind::Labelled }
 }

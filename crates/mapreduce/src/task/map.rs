@@ -209,7 +209,7 @@ impl<'a> MapLoop<'a> {
         mut take_error: impl FnMut(&mut E) -> Option<TaskError>,
     ) -> Result<(), TaskError> {
         let mut mapper = job.mapper();
-        self.for_each_batch(&mut |this, batch| {
+        self.for_each_batch(mapper.separates_members(), &mut |this, batch| {
             this.map_batch(job, &mut mapper, batch, buffer)?;
             take_error(buffer).map_or(Ok(()), Err)
         })?;
@@ -221,11 +221,13 @@ impl<'a> MapLoop<'a> {
     /// cancellation in between.
     fn for_each_batch(
         &mut self,
+        separates_members: bool,
         map: &mut dyn FnMut(&mut Self, Batch<'_>) -> Result<(), TaskError>,
     ) -> Result<(), TaskError> {
         let task = self.task;
         for part in &task.parts {
-            let mut reader = open_part(part, task.number, self.attempt, self.monitor)?;
+            let reader = open_part(part, task.number, self.attempt, self.monitor)?;
+            let mut reader = reader.separate_members(separates_members);
             let mut reported = 0;
             while let Some(batch) = reader.next_batch()? {
                 if self.monitor.is_cancelled() {

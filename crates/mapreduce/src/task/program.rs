@@ -22,6 +22,12 @@ pub trait Program: Send + Sync {
         monitor: &dyn Monitor,
     ) -> Result<MapOutput, TaskError>;
 
+    /// Returns the file name under which a map-only task's output is committed, if it is not the
+    /// job's name for output `task`.
+    fn output_name(&self, _task: u32, _output: &MapOutput) -> Option<String> {
+        None
+    }
+
     /// Runs the mapper on only the given range of a task's records, minus those that the attempt
     /// skips, and discards the output. Used to find a bad record. Blocking.
     ///

@@ -68,7 +68,8 @@ fn map_all<J: Job, E: Emit>(job: &J, files: &[InputFile], sink: &mut E) -> Resul
     for task in whole_files(files) {
         let mut mapper = job.mapper();
         for part in &task.parts {
-            let mut reader = BatchReader::open(part, task.number, 1 << 30)?;
+            let reader = BatchReader::open(part, task.number, 1 << 30)?;
+            let mut reader = reader.separate_members(mapper.separates_members());
             while let Some(batch) = reader.next_batch()? {
                 for record in records(&mapper, &batch) {
                     mapper.map(record, sink)?;

@@ -153,12 +153,7 @@ async fn map_to_shuffle(
     result.map_err(|source| TaskError::files("write", &output.file, source))?;
     shared.tracker.add_output(id, counters.clone());
     match report_until_verdict(shared, id, &Report::MapDone(counters), monitor).await {
-        Some(Verdict::Accepted) => {
-            if let Some(skipped) = output.skipped {
-                publish_skipped(job, skipped, id.task.number).await;
-            }
-            Ok(())
-        }
+        Some(Verdict::Accepted) => Ok(()),
         _ => Err(TaskError::Cancelled),
     }
 }
@@ -173,11 +168,8 @@ async fn map_to_output(
     let id = assignment.attempt;
     let dir = staging_directory(shared, job, &id);
     let (output, counters) = run_map(shared, job, assignment, monitor, dir).await?;
-    commit_output(shared, job, id, &output.file, counters, monitor).await?;
-    if let Some(skipped) = output.skipped {
-        publish_skipped(job, skipped, id.task.number).await;
-    }
-    Ok(())
+    let name = job.program.output_name(id.task.number, &output);
+    commit_output(shared, job, id, (&output.file, name), counters, monitor).await
 }
 
 /// Runs the map function with its files in `dir`. Returns its output, and its user and built-in
@@ -199,21 +191,18 @@ async fn run_map(
         let task = task.ok_or(TaskError::Cancelled)?;
         thread_monitor.expect(task.bytes());
         let input_monitor = InputMonitor { inner: &thread_monitor, files: &thread_job.files };
-        thread_job.program.map(task, &attempt, &input_monitor)
+        let output = thread_job.program.map(task, &attempt, &input_monitor)?;
+        // Publish skipped records before the report, so that the job cannot end without them.
+        if let Some(file) = output.skipped.as_ref().filter(|_| !thread_monitor.is_cancelled()) {
+            let name = format!("skipped-{}", id.task.number);
+            let added = thread_job.description.destination().and_then(|to| to.add(file, &name));
+            added.map_err(|source| TaskError::files("publish", file, source))?;
+        }
+        Ok(output)
     });
     let output = output.await?;
     let counters = merge_counters(&output.counters, &map_counters(&output.figures));
     Ok((output, counters))
-}
-
-/// Copies the file of skipped records to the job's output destination.
-async fn publish_skipped(job: &Arc<WorkerJob>, file: PathBuf, map: u32) {
-    let job = Arc::clone(job);
-    let result =
-        run_blocking(move || job.description.destination()?.add(&file, &format!("skipped-{map}")));
-    if let Ok(Err(error)) = result.await {
-        tracing::warn!(%error, map, "cannot write skipped records to the output");
-    }
 }
 
 /// Returns the staging directory for uncommitted output.
@@ -245,19 +234,21 @@ async fn run_reduce(
     });
     let output = output.await?;
     let counters = merge_counters(&output.counters, &reduce_counters(&output.figures));
-    commit_output(shared, job, id, &output.file, counters, monitor).await
+    commit_output(shared, job, id, (&output.file, None), counters, monitor).await
 }
 
-/// Commits an output file, or removes it if the commit fails.
+/// Commits an output file under the given name or its default one, or removes it if the commit
+/// fails.
 async fn commit_output(
     shared: &Arc<Shared>,
     job: &Arc<WorkerJob>,
     id: AttemptRef,
-    file: &Path,
+    (file, name): (&Path, Option<String>),
     counters: Counters,
     monitor: &AttemptMonitor,
 ) -> Result<(), TaskError> {
-    let result = commit_with_grant(shared, job, id, file, counters, monitor).await;
+    let name = name.unwrap_or_else(|| job.description.names().file_name(id.task.number));
+    let result = commit_with_grant(shared, job, id, (file, name), counters, monitor).await;
     if result.is_err() {
         let file = file.to_path_buf();
         // Best effort: a file with a temporary name is never mistaken for output.
@@ -272,15 +263,14 @@ async fn commit_with_grant(
     shared: &Arc<Shared>,
     job: &Arc<WorkerJob>,
     id: AttemptRef,
-    output: &Path,
+    (output, name): (&Path, String),
     counters: Counters,
     monitor: &AttemptMonitor,
 ) -> Result<(), TaskError> {
     let failed = |source| TaskError::Files { action: "commit", path: output.to_path_buf(), source };
     let (thread_job, file) = (Arc::clone(job), output.to_path_buf());
     let prepared = blocking_io(move || {
-        let description = &thread_job.description;
-        description.destination()?.prepare(&file, id.task.number, description.names())
+        thread_job.description.destination()?.prepare(&file, id.task.number, name)
     });
     let mut prepared = prepared.await.map_err(failed)?;
     loop {

@@ -18,7 +18,8 @@ use crate::cluster::{
 #[tokio::test(flavor = "multi_thread")]
 async fn running_job_exposes_status_and_buckets() {
     let mapper = "sed 's/^/key\t/'";
-    let reducer = "echo reporter:status:counting sheep >&2; cat; sleep 2";
+    // The status also shows the command, so the expected text must not occur in it.
+    let reducer = "echo reporter:status:counting 'sheep' >&2; cat; sleep 2";
     let cluster = TestCluster::new(Application::Streaming(Commands::new(mapper, reducer)), 1 << 20);
     let coordinator = start_coordinator(&cluster.path("coordinator"), any_port());
     let url = format!("http://{}", coordinator.address());

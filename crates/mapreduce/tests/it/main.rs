@@ -2,6 +2,7 @@
 
 mod access;
 mod cluster;
+mod dialects;
 mod failures;
 mod fuzz;
 mod live;

@@ -5,7 +5,7 @@ use std::fs;
 
 use kontiki_mapreduce::input::{list, plan};
 use kontiki_mapreduce::local::{LocalJob, Progress, run};
-use kontiki_mapreduce::table::{DecimalMark, Function, Query, QueryJob, TableOptions};
+use kontiki_mapreduce::table::{DecimalMark, Function, Query, QueryJob, ReadOptions, TableOptions};
 use kontiki_mapreduce::task::output_name;
 
 const CLEAN: &str = "\
@@ -21,17 +21,17 @@ lines\"
 
 const RESULT: &str = "Bergen,13\nKöln,1448.5\n\"Lyon, FR\",2029.5\n";
 
-fn sum() -> Query {
+pub(super) fn sum() -> Query {
     Query { function: Function::Sum, by: vec!["city".into()], of: Some("amount".into()) }
 }
 
 fn run_query(query: &Query, files: &[&[u8]], split_bytes: u64) -> Result<String, String> {
-    run_query_with(&TableOptions::default(), query, files, split_bytes)
+    run_query_with(&ReadOptions::default(), query, files, split_bytes)
 }
 
 /// Runs a query over `files`, split into parts of `split_bytes`.
-fn run_query_with(
-    hints: &TableOptions,
+pub(super) fn run_query_with(
+    hints: &ReadOptions,
     query: &Query,
     files: &[&[u8]],
     split_bytes: u64,
@@ -48,8 +48,8 @@ fn run_query_with(
     };
     let files = list(&names).map_err(|error| error_chain(&error))?;
     let mut maps = plan(&files, split_bytes);
-    let answer =
-        QueryJob::plan(query, hints, &files, &mut maps, 2).map_err(|error| error_chain(&error))?;
+    let answer = QueryJob::plan_aggregation(&query.clone().into(), hints, &files, &mut maps, 2)
+        .map_err(|error| error_chain(&error))?;
     let work = dir.path().join("_work");
     fs::create_dir(&work).unwrap();
     let job = LocalJob {
@@ -106,6 +106,12 @@ fn result_is_independent_of_export_format() {
             "a column without a name",
             CLEAN.replace("note\n", "note,\n").replace("ok\n", "ok,\n").into(),
         ),
+        ("Hive", cells("\x01").into()),
+        ("backslash escapes", CLEAN.replace("\"\"no\"\"", "\\\"no\\\"").into()),
+        (
+            "comments",
+            format!("# a, b, c, d\n{}", CLEAN.replace("2,B", "# e\n# f,g,h,i\n2,B")).into(),
+        ),
         ("repeated header", format!("{CLEAN}{}", "id,city,amount,note\n").into()),
         ("missing numbers", format!("{CLEAN}7,Köln,NULL,\n8,Köln,,\n9,Köln,n/a,\n").into()),
     ];
@@ -125,15 +131,17 @@ fn ambiguous_input_is_rejected_with_location() {
         (with("12.70", "12.7 kg"), &["line 4", "`12.7 kg`", "is not a number"]),
         (with("12.70", "NaN"), &["line 4", "`NaN`"]),
         (with("12.70", "12,70"), &["line 4", "5 cells", "4 columns"]),
-        (
-            with("12.70", "\"12,70\""),
-            &["`12,70`", "line 4", "`1548.57`", "line 2", "decimal comma"],
-        ),
+        (with("12.70", "\"12,70\""), &["`12,70`", "line 4", "decimal comma"]),
         (with("2,Bergen,12.70,ok", "2,Bergen"), &["line 4", "--fill-rows"]),
         (with("said \"\"no\"\"", "said \"no\""), &["line 5", "closing quote"]),
         (with("\"a;b\"", "\"a;b"), &["line 8", "unterminated"]),
         (with("6,Bergen,0.2,\"a;b\"", "Total:,,3491,"), &["line 8", "--keep-totals"]),
         (with("6,Bergen,0.2,\"a;b\"", ",,3491,"), &["line 8", "--keep-totals"]),
+        (with("6,Bergen,0.2,\"a;b\"", ",Total,3491,"), &["line 8", "--skip-totals"]),
+        (format!("{CLEAN}Total,all,3491,EUR\n\n").into(), &["line 9", "--skip-totals"]),
+        (with("2,B", "# 2,B"), &["line 4", "--comment", "--no-comments"]),
+        (format!("{CLEAN}id,amount,city,note\n").into(), &["line 9", "another order"]),
+        (b"id,area\n2,farm\namount,city\n4,5\n".into(), &["no column", "--header-line 3"]),
         (with("city", "town"), &["no column `city`", "`town`"]),
         (with("note", "City").to_vec(), &[]),
         (with("id,", "city,"), &["columns 1 and 2"]),
@@ -160,10 +168,84 @@ fn combines_files_with_different_layouts() {
     let actual = run_query(&sum(), &[CLEAN.as_bytes(), jsonl.as_bytes()], 50);
     let expected = ",\nBergen,23\nKöln,1448.75\n\"Lyon, FR\",2029.5\n";
     assert_eq!(actual.as_deref(), Ok(expected));
-    let message = run_query(&sum(), &[CLEAN.as_bytes(), reordered.as_bytes()], 50).unwrap_err();
-    assert!(message.contains("in-0.csv") && message.contains("in-1.csv, line 2"), "{message}");
-    let actual = run_query(&sum(), &[reordered.as_bytes(), b"city;amount\nBergen;1.000\n"], 50);
-    assert_eq!(actual.as_deref(), Ok("Bergen,1001.5\n"));
+    let actual = run_query(&sum(), &[CLEAN.as_bytes(), reordered.as_bytes()], 50);
+    assert_eq!(actual, Ok(RESULT.replace("13", "14.5")));
+}
+
+#[test]
+fn decimal_mark_comes_from_the_same_table() {
+    let (comma, unclear) = (b"amount;city\n1,5;Bergen\n", b"city;amount\nBergen;1.000\n");
+    let message = run_query(&sum(), &[comma, unclear], 50).unwrap_err();
+    assert!(message.contains("in-1.csv: line 2") && message.contains("--decimal"), "{message}");
+    let json = b"{\"city\":\"Bergen\",\"amount\":1.125}\n";
+    assert_eq!(run_query(&sum(), &[comma, json], 50).as_deref(), Ok("Bergen,2.625\n"));
+    // The only evidence is in another split, far beyond the sampled rows.
+    let late = format!("city;amount\na;1.000\n{}a;0,5\n", "a;0\n".repeat(100_000));
+    assert_eq!(run_query(&sum(), &[late.as_bytes()], 150_000).as_deref(), Ok("a,1000.5\n"));
+}
+
+#[test]
+fn accepts_ordinary_input() {
+    let late_key = format!("{}{{\"v\":4}}\n", "{\"other\":1}\n".repeat(30_000));
+    let tiny = format!("0.{}205", "0".repeat(27));
+    let cases: [(Function, &str, &[&str], &str); 14] = [
+        (Function::Count, "label", &["id,label\n1,label\n2,bug\n"], "2"),
+        (
+            Function::Count,
+            "v",
+            &["k,v\n1,None\n2,-\n3,NA\n4,\n", "{\"v\":\"NA\"}\n{\"v\":null}\n"],
+            "3",
+        ),
+        (Function::Sum, "2025", &["country,2024,2025\na,1,2\nb,3,4\n"], "6"),
+        (Function::Sum, "v", &["", "k,v\na,1\n", "k,v\n"], "1"),
+        (Function::Sum, "v", &[&late_key], "4"),
+        (Function::Sum, "v", &["k,v\ntotal,1\nShell,2\nTotal,4\nBP,8\n"], "15"),
+        (Function::Sum, "v", &["k,v\n#f00,1\n#0f0,2\n"], "3"),
+        (Function::Sum, "v", &["v\n1e300\n4.1e-28\n-1e300\n-4.1e-28\n2\n"], "2"),
+        (Function::Average, "v", &["v\n4.1e-28\n0\n"], &tiny),
+        (Function::Maximum, "v", &["v\n2025-02-01\n2025-02-01T00:30+01:00\n"], "2025-02-01"),
+        (Function::Maximum, "v", &["v\n02/03/2025\n01/13/2025\n"], "02/03/2025"),
+        (Function::Minimum, "v", &["v\n31.12.2024\n01.01.2025\n"], "31.12.2024"),
+        (Function::Minimum, "v", &["v\npear\n\"apple, red\"\nNA\n"], "\"apple, red\""),
+        (Function::Maximum, "v", &["v\n9\n10\n-\n"], "10"),
+    ];
+    for (function, column, files, expected) in cases {
+        let query = Query { function, by: Vec::new(), of: Some(column.into()) };
+        let files: Vec<&[u8]> = files.iter().map(|file| file.as_bytes()).collect();
+        assert_eq!(run_query(&query, &files, 1 << 20), Ok(format!("{expected}\n")));
+    }
+}
+
+#[test]
+fn never_compares_values_in_a_misleading_order() {
+    let query = Query { function: Function::Maximum, by: Vec::new(), of: Some("v".into()) };
+    for (files, flag) in [
+        (&["v\n$5\n$12\n"][..], "--type"),
+        (&["v\n5 Jan 2025\n1 Feb 2025\n"], "--type"),
+        (&["v\noops\n12\n"], "--bad-rows"),
+        (&["v\nNaN\n"], "--bad-rows"),
+        (&["v\n01/02/2025\n"], "--dates"),
+        (&["v\n1\n", "v\nword\n"], "--type"),
+        (&["v\nv\n"], "--repeated-headers"),
+        (&["{\"w\":1}\n"], "no column `v`"),
+    ] {
+        let bytes: Vec<&[u8]> = files.iter().map(|file| file.as_bytes()).collect();
+        let message = run_query(&query, &bytes, 1 << 20).expect_err(flag);
+        assert!(message.contains(flag), "{files:?}: {message}");
+    }
+}
+
+/// A coordinator's journal may hold a job that a released version planned.
+#[test]
+fn runs_a_job_planned_by_a_released_version() {
+    let planned = r#"{"question":{"function":"Sum","by":["k"],"of":"v"},"reduces":1,"tables":{
+        "columns":["k","v"],"hints":{"format":null,"has_no_header":false,"decimal":null,
+        "has_no_quotes":false,"fills_rows":false,"keeps_totals":false},"layouts":[{"shape":{"Cells":
+        {"separator":59,"width":2,"places":[0,1],"names":["k","v"]}},"begin":4}],"files":[0],
+        "lines":{}}}"#;
+    let job: QueryJob = serde_json::from_str(planned).unwrap();
+    let (_dir, files) = super::input_file(b"k;v\na;1.000\na;0,5\n");
+    assert_eq!(super::sequential(&job, &files), b"a,1000.5\n");
 }
 
 #[test]
@@ -188,7 +270,7 @@ fn computes_each_aggregate() {
         has_no_header: true,
         ..TableOptions::default()
     };
-    let actual = run_query_with(&hints, &numbered, &[b"a;1.234\na;0,5\n"], 5);
+    let actual = run_query_with(&hints.into(), &numbered, &[b"a;1.234\na;0,5\n"], 5);
     assert_eq!(actual.as_deref(), Ok("a,1234.5\n"));
 }
 

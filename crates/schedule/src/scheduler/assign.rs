@@ -8,13 +8,21 @@ use crate::job::Job;
 use crate::task::{backups_allowed, straggler_age};
 use crate::worker::Pull;
 use crate::{
-    Assignment, AttemptId, AttemptRef, JobId, Output, Phase, Scheduler, TaskId, Work, WorkerId,
+    Assignment, AttemptId, AttemptRef, JobId, JobLimits, Output, Phase, Scheduler, TaskId, Work,
+    WorkerId,
 };
 
 /// The number of waiting tasks that are scanned for one that did not last fail on this worker.
 const LOOK_AHEAD: usize = 8;
 
 impl Scheduler {
+    /// Sets a job's limits, which apply to later assignments.
+    pub fn set_limits(&mut self, job: JobId, limits: JobLimits) {
+        if let Some(job) = self.jobs.get_mut(&job) {
+            job.limits = limits;
+        }
+    }
+
     /// Answers the pending pulls for which there is work.
     pub(crate) fn assign(&mut self, now: Instant) {
         for _ in 0..self.pull_queue.len() {
@@ -110,6 +118,10 @@ impl Scheduler {
     fn pick_waiting(&self, job: &Job, worker: WorkerId) -> Option<TaskId> {
         let phase = self.phase(job)?;
         let tasks = job.tasks(phase);
+        let running = (tasks.count() - tasks.done()).saturating_sub(tasks.waiting().len() as u32);
+        if job.limits.running_max.is_some_and(|limit| running >= limit) {
+            return None;
+        }
         let failed_here =
             |number: &&u32| tasks.get(**number).is_some_and(|task| task.failed_on == Some(worker));
         let mut first = tasks.waiting().iter().take(LOOK_AHEAD);
@@ -132,7 +144,10 @@ impl Scheduler {
         let phase = self.phase(job)?;
         let tasks = job.tasks(phase);
         let allowed = backups_allowed(tasks.count(), self.config.backups_permille);
-        if !tasks.waiting().is_empty() || tasks.counts.backups >= allowed {
+        if job.limits.has_no_backups
+            || !tasks.waiting().is_empty()
+            || tasks.counts.backups >= allowed
+        {
             return None;
         }
         let (percent, min_age) = (self.config.backup_percent, self.config.backup_age_min);

@@ -110,6 +110,11 @@ impl Scheduler {
         self.jobs.get(&job)?.ended.as_ref().map(|(outcome, _)| outcome)
     }
 
+    /// Returns whether an attempt is running, as far as the scheduler knows.
+    pub fn is_running(&self, attempt: AttemptId) -> bool {
+        self.attempts.contains_key(&attempt)
+    }
+
     /// Returns the status of all registered workers.
     pub fn workers(&self, now: Instant) -> impl Iterator<Item = WorkerStatus> {
         self.workers.iter().map(move |(id, worker)| WorkerStatus {

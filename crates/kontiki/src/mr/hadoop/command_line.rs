@@ -25,6 +25,8 @@ pub(super) struct CommandLine {
     /// The coordinator's URL, or `None` to run the job locally.
     pub(super) coordinator: Option<String>,
     pub(super) lazy_output: bool,
+    /// Whether the input format is `NLineInputFormat`.
+    pub(super) splits_by_lines: bool,
 }
 
 /// Unsupported options, each with a reason or an alternative.
@@ -61,7 +63,7 @@ Usage: kontiki mr streaming OPTION...
   -file PATH...           like -files
   -numReduceTasks N       number of output files [default: 1]; 0 is the same as -reducer NONE
   -partitioner CLASS      KeyFieldBasedPartitioner or HashPartitioner
-  -inputformat CLASS      TextInputFormat or KeyValueTextInputFormat
+  -inputformat CLASS      TextInputFormat, KeyValueTextInputFormat or NLineInputFormat
   -outputformat CLASS     TextOutputFormat
   -cmdenv NAME=VALUE      environment variable for all commands
   -D NAME=VALUE           Hadoop job property
@@ -125,7 +127,12 @@ impl CommandLine {
                 self.environment.push((name.to_owned(), value.to_owned()));
             }
             "inputformat" => {
-                check_class(option, value, &["TextInputFormat", "KeyValueTextInputFormat"])?
+                check_class(
+                    option,
+                    value,
+                    &["TextInputFormat", "KeyValueTextInputFormat", "NLineInputFormat"],
+                )?;
+                self.splits_by_lines = value.ends_with("NLineInputFormat");
             }
             "outputformat" => check_class(option, value, &["TextOutputFormat"])?,
             "fs" | "dfs" => self.is_local = value == "local" || value.starts_with("file:"),
@@ -160,7 +167,7 @@ fn check_class(option: &str, class: &str, supported: &[&str]) -> Result<()> {
     if supported.contains(&class.rsplit('.').next().unwrap_or(class)) {
         return Ok(());
     }
-    bail!("-{option} {class} is not supported, only {}", supported.join(" and "))
+    bail!("-{option} {class} is not supported, only {}", supported.join(", "))
 }
 
 /// Returns the unqualified name if the command is a Java class, such as

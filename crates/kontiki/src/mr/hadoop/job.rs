@@ -9,8 +9,8 @@ use anyhow::{Context, Result, anyhow, bail};
 use clap::{Args, FromArgMatches};
 use kontiki_mapreduce::input::{InputFile, path_of};
 use kontiki_mapreduce::streaming::{
-    AGGREGATE, Commands, Fields, HADOOP, ORDER, Partitioning, ShippedFile, TIME_LIMIT,
-    check_command,
+    AGGREGATE, Commands, Fields, HADOOP, LINE_OFFSETS, ORDER, Partitioning, ShippedFile,
+    TIME_LIMIT, check_command,
 };
 
 use super::command_line::{CommandLine, USAGE, java_class, split_words};
@@ -26,6 +26,7 @@ use crate::mr::{OutputNames, RunArgs};
 struct Job {
     commands: Commands,
     paths: Paths,
+    lines_per_task: Option<usize>,
 }
 
 impl Debug for Job {
@@ -37,6 +38,10 @@ impl Debug for Job {
 impl FrontEndJob for Job {
     fn commands(&self) -> &Commands {
         &self.commands
+    }
+
+    fn lines_per_task(&self) -> Option<usize> {
+        self.lines_per_task
     }
 
     /// Rejects input files that are symlinks out of the HDFS root.
@@ -137,7 +142,9 @@ fn plan_job(options: &[String], id: &str) -> Result<(RunArgs, String)> {
     }
     args.coordinator.clone_from(&line.coordinator);
     let commands = build_commands(&line, &paths, reduces, id, &args.output)?;
-    args.front_end = Some(Box::new(Job { commands, paths }));
+    let lines = line.settings.number("mapreduce.input.lineinputformat.linespermap")?.unwrap_or(1);
+    let lines_per_task = line.splits_by_lines.then_some(lines);
+    args.front_end = Some(Box::new(Job { commands, paths, lines_per_task }));
     Ok((args, line.output))
 }
 
@@ -227,6 +234,9 @@ fn build_commands(
     let mut environment = settings.to_env();
     let mut set = |name: &str, value: &str| environment.push((name.to_owned(), value.to_owned()));
     set(HADOOP, "true");
+    if line.splits_by_lines && settings.get("stream.map.input.ignoreKey") != Some("true") {
+        set(LINE_OFFSETS, "true");
+    }
     if settings.get("mapreduce.task.timeout").is_none() {
         // Hadoop's default.
         set(TIME_LIMIT, "600000");

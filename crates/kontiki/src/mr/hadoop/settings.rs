@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::{Context, Result, bail};
 
 /// Current property names, and their Hadoop 1 equivalents.
-const RENAMED: [(&str, &str); 26] = [
+const RENAMED: [(&str, &str); 27] = [
     ("mapreduce.job.reduces", "mapred.reduce.tasks"),
     ("mapreduce.job.maps", "mapred.map.tasks"),
     ("mapreduce.job.name", "mapred.job.name"),
@@ -23,6 +23,7 @@ const RENAMED: [(&str, &str); 26] = [
     ("mapreduce.input.fileinputformat.inputdir", "mapred.input.dir"),
     ("mapreduce.input.fileinputformat.split.maxsize", "mapred.max.split.size"),
     ("mapreduce.input.fileinputformat.split.minsize", "mapred.min.split.size"),
+    ("mapreduce.input.lineinputformat.linespermap", "mapred.line.input.format.linespermap"),
     ("mapreduce.task.timeout", "mapred.task.timeout"),
     ("mapreduce.map.maxattempts", "mapred.map.max.attempts"),
     ("mapreduce.reduce.maxattempts", "mapred.reduce.max.attempts"),

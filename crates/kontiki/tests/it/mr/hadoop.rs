@@ -202,3 +202,16 @@ fn mrjob_runs_unchanged() {
     assert_eq!(String::from_utf8_lossy(&found), String::from_utf8_lossy(&expected));
     assert!(log.contains("\t\tlines; read=300\n") && log.contains("\t\twords=5\n"), "{log}");
 }
+
+#[test]
+fn line_input_format_gives_each_mapper_its_lines() {
+    let dir = super::support::directory::Directory::with_files(&[("in", "a\nbb\nc\n")]);
+    dir.succeed(
+        "mr streaming -D mapreduce.input.lineinputformat.linespermap=2 -input in -output out \
+         -inputformat org.apache.hadoop.mapred.lib.NLineInputFormat -mapper cat -numReduceTasks 0",
+    );
+    assert_eq!(
+        [dir.read("out/part-00000"), dir.read("out/part-00001")],
+        ["0\ta\n2\tbb\n", "5\tc\n"]
+    );
+}

@@ -2,6 +2,7 @@
 
 mod cancellation;
 mod corruption;
+mod each;
 mod failover;
 mod hadoop;
 mod input_formats;
@@ -15,6 +16,7 @@ mod slowdown;
 mod store;
 mod streaming;
 mod support;
+mod tables;
 mod words;
 
 use std::collections::BTreeSet;

@@ -1,6 +1,8 @@
 //! Job observability: commands' stderr, attempt timelines and hints.
 
 use std::fs;
+use std::io::Write;
+use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::process::{Command, Output};
 
@@ -8,6 +10,7 @@ use kontiki_testkit::http::{self, Response};
 use kontiki_testkit::process::Process;
 
 use super::support::cluster::TIMEOUT;
+use super::support::directory::Directory;
 use super::{kontiki, until};
 
 fn mr(dir: &Path, arguments: &[&str]) -> Output {
@@ -125,4 +128,65 @@ fn hints_at_common_mistakes() {
     let grep = "grep ... || true";
     assert!(job("set -e; grep x; cat", "4").contains(grep));
     assert!(!job("echo no >&2; exit 1", "5").contains(grep));
+}
+
+#[test]
+fn pages_need_the_password_for_commands_paths_and_stderr() {
+    let dir =
+        Directory::with_files(&[("private-input", "a\n"), ("password", "pw\n"), ("secret", "s\n")]);
+    let coordinator = "exec \"$K\" mr coordinator --listen 127.0.0.1:0 --http 127.0.0.1:0 --dir c \
+                       --lease 2 --password-file password --secret-file secret";
+    let coordinator = Process::start(dir.shell(coordinator), &dir.path("coordinator-log"));
+    let (grpc, http) = until("the coordinator's addresses", TIMEOUT, || {
+        let line = coordinator.stdout().strip_suffix('\n')?.to_owned();
+        let after = |name: &str| line.split_whitespace().skip_while(|it| *it != name).nth(1);
+        Some((after("grpc")?.to_owned(), after("http")?.to_owned()))
+    });
+    let worker = format!("exec \"$K\" mr worker --coordinator {grpc} --dir w --secret-file secret");
+    let mut worker = Process::start(dir.shell(&worker), &dir.path("worker-log"));
+    let run = format!(
+        "exec \"$K\" mr run --coordinator {grpc} --password-file password --reduces 0 --input \
+         private-input --output private-output --mapper \
+         'if mkdir first; then echo private-stderr >&2; exit 1; fi; touch second; sleep 600'"
+    );
+    let _run = Process::start(dir.shell(&run), &dir.path("run-log"));
+    until("the second attempt", TIMEOUT, || dir.path("second").exists().then_some(()));
+    worker.kill();
+    let status: serde_json::Value =
+        serde_json::from_str(&page(&http, "/status.json").body).expect("JSON");
+    let job = format!("/jobs/{}", status["jobs"][0]["job"].as_str().expect("an id"));
+    until("a lost attempt", TIMEOUT, || {
+        page(&http, &job).body.contains("state lost").then_some(())
+    });
+    for path in ["/", "/status.json", &job] {
+        let body = page(&http, path).body;
+        assert!(!body.contains("private") && !body.contains("mkdir"), "{body}");
+    }
+    assert_eq!(page(&http, "/login").status, 401);
+    let fetch = |credentials: &str| {
+        let mut stream = TcpStream::connect(&http).expect("connected");
+        stream.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
+        write!(stream, "GET {job} HTTP/1.0\r\nAuthorization: {credentials}\r\n\r\n").expect("sent");
+        std::io::read_to_string(stream).expect("a response")
+    };
+    assert!(!fetch("Bearer wrong").contains("private"));
+    for body in [fetch("Bearer pw"), fetch("Basic dTpwdw==")] {
+        for expected in
+            ["private-input", "private-output", "<pre>private-stderr", "mapper `if", "<th>started"]
+        {
+            assert!(body.contains(expected), "no {expected} in {body}");
+        }
+    }
+}
+
+#[test]
+fn driver_warns_that_the_coordinator_is_silent() {
+    // The listener never accepts, so connections hang.
+    let silent = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let dir = Directory::with_files(&[("in", "a\n")]);
+    let address = silent.local_addr().expect("an address");
+    let run =
+        format!("exec \"$K\" mr run wc --quiet --input in --output out --coordinator {address}");
+    let run = Process::start(dir.shell(&run), &dir.path("log"));
+    until("a warning", TIMEOUT, || run.stderr().contains("is not answering").then_some(()));
 }

@@ -1,6 +1,7 @@
 //! Fixtures of the MapReduce tests.
 
 pub(super) mod cluster;
+pub(super) mod directory;
 pub(super) mod job;
 #[cfg(feature = "s3")]
 pub(super) mod s3_server;

@@ -1,0 +1,217 @@
+//! `kontiki mr each`: a command for each item of a list ([`kontiki_mapreduce::streaming::each`]).
+
+mod items;
+mod waves;
+
+use std::ffi::OsString;
+use std::fs;
+use std::io::{Write, stdout};
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use clap::{Args, value_parser};
+use kontiki_mapreduce::input::path_of;
+use kontiki_mapreduce::storage::objects::is_url;
+use kontiki_mapreduce::streaming::each::{EachJob, FAILED_DIR, ITEMS_FILE, Manifest, Template};
+use kontiki_mapreduce::streaming::{ShippedFile, check_command};
+use kontiki_mapreduce::task::create_dir_synced;
+
+use super::access::AccessArgs;
+use super::cluster::parse_timeout;
+use super::data::ignore_broken_pipe;
+use super::output_lock::{INCOMPLETE, OutputLock, rename_and_remove};
+use super::remote::cancel_abandoned;
+use super::run::parse_variable;
+
+/// The number of failures that are printed.
+const FAILURES_SHOWN: usize = 3;
+
+#[derive(Args, Debug)]
+#[command(
+    after_help = "The command runs without a shell. In its words, {} is the item, {.} the item \
+                  without its extension, {/} its base name, {//} its directory, {/.} its base name \
+                  without the extension, and {#} its number. Without a placeholder, the item is \
+                  appended.\n\nThe stdout of item N becomes DIR/mr-out-N. A failed item is reported \
+                  in DIR/_failed/N. Running the same command again does only what is \
+                  missing.\n\nExample:\n  kontiki mr each --input 'videos/*.mov' --output done -- \
+                  ffmpeg -y -i {} {.}.mp4\n  kontiki mr each --items urls.txt --output pages \
+                  --jobs 20 --retries 2 -- curl -fsS --url {}"
+)]
+pub(super) struct EachArgs {
+    #[command(flatten)]
+    items: items::ItemArgs,
+    /// Split each item at this text into the columns {1}, {2} and so on.
+    #[arg(long, value_name = "TEXT")]
+    colsep: Option<String>,
+    /// A new or empty directory, or the output of an earlier run to resume.
+    #[arg(long, value_name = "DIR", required_unless_present = "dry_run")]
+    output: Option<PathBuf>,
+    /// Maximum number of items at a time [default: one per core, or per slot of the workers].
+    #[arg(long, short, value_name = "N", value_parser = value_parser!(u32).range(1..=1024))]
+    jobs: Option<u32>,
+    /// Run a failed item up to N more times.
+    #[arg(long, default_value_t = 0, value_name = "N", value_parser = value_parser!(u32).range(..=1000))]
+    retries: u32,
+    /// Kill a command after this long, which counts as a failure [default: never].
+    #[arg(long, value_name = "SECONDS")]
+    timeout: Option<f64>,
+    /// Send this directory to the workers, up to 16 MiB. Commands run in a copy of it, which is
+    /// also searched first for the program.
+    #[arg(long, value_name = "DIR")]
+    code: Option<PathBuf>,
+    /// Set an environment variable for the command. May be repeated.
+    #[arg(long, value_name = "NAME=VALUE")]
+    cmdenv: Vec<String>,
+    /// Save the full stderr of item N in DIR/N.txt.
+    #[arg(long, value_name = "DIR")]
+    logs: Option<PathBuf>,
+    /// Run the items on this coordinator's workers, which must see the output under the same path.
+    #[arg(long, value_name = "URL")]
+    coordinator: Option<String>,
+    #[command(flatten)]
+    access: AccessArgs,
+    /// Print the arguments for each item as a JSON array, and run nothing.
+    #[arg(long)]
+    dry_run: bool,
+    /// Print only warnings and errors on stderr.
+    #[arg(long)]
+    quiet: bool,
+    /// The program and its arguments.
+    #[arg(last = true, required = true, value_name = "COMMAND")]
+    command: Vec<OsString>,
+}
+
+pub(super) fn run(args: &EachArgs) -> Result<()> {
+    let start = Instant::now();
+    let words: Vec<Vec<u8>> = args.command.iter().map(|word| word.as_bytes().to_vec()).collect();
+    let separator = args.colsep.as_ref().map(|text| text.replace("\\t", "\t"));
+    let template = Template::new(&words, separator).map_err(|error| anyhow!(error))?;
+    let mut items = args.items.open(args.code.is_some())?;
+    let Some(output) = args.output.as_deref().filter(|_| !args.dry_run) else {
+        return print_commands(&template, items);
+    };
+    ensure!(!is_url(output.as_os_str().as_bytes()), "the output of `mr each` must be a directory");
+    let work = std::path::absolute(output)?.join("_work");
+    let job = build_job(args, template, &work)?;
+
+    let lock = take_over(args, output)?;
+    let context = || format!("cannot use the output {}", output.display());
+    fs::write(output.join(INCOMPLETE), "").with_context(context)?;
+    let mut manifest = Manifest::open(output, &job.template, &mut items).with_context(context)?;
+    let done_before = manifest.listed() - manifest.missing_count();
+    // The workers of a killed run may have created the directory again.
+    fs::create_dir_all(&work)
+        .and_then(|()| fs::write(&job.lease_file, ""))
+        .with_context(context)?;
+
+    let result = waves::run(args, &job, &manifest, output, lock.as_ref());
+    rename_and_remove(&work).and_then(|()| manifest.refresh()).with_context(context)?;
+    let (listed, missing) = (manifest.listed(), manifest.missing_count());
+    if !args.quiet {
+        let (done, seconds) = (listed - missing, start.elapsed().as_secs_f64());
+        eprintln!(
+            "{done} of {listed} items are done, {} of them in this run of {seconds:.2} s",
+            done - done_before
+        );
+    }
+    result?;
+    if missing > 0 {
+        return report_failures(&manifest, output);
+    }
+    fs::remove_dir(output.join(FAILED_DIR))
+        .and_then(|()| fs::remove_file(output.join(INCOMPLETE)))
+        .with_context(context)?;
+    if !args.quiet && listed > 0 {
+        eprintln!("`kontiki mr cat {}` prints the output", output.display());
+    }
+    Ok(())
+}
+
+fn print_commands(template: &Template, items: items::Items) -> Result<()> {
+    let mut out = stdout().lock();
+    let printed = (1..).zip(items).try_for_each(|(number, item)| {
+        let words = template.expand(&item?, number).map_err(std::io::Error::other)?;
+        let words: Vec<_> = words.iter().map(|word| String::from_utf8_lossy(word)).collect();
+        writeln!(out, "{}", serde_json::json!(words))
+    });
+    Ok(ignore_broken_pipe(printed)?)
+}
+
+fn build_job(args: &EachArgs, template: Template, work: &Path) -> Result<EachJob> {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let mut job =
+        EachJob::new(template, work.join(format!("run-{}-{}", now.as_nanos(), std::process::id())));
+    (job.retries, job.running_max) = (args.retries, args.jobs);
+    job.timeout = args.timeout.map(parse_timeout).transpose()?;
+    job.environment = args.cmdenv.iter().map(|text| parse_variable(text)).collect::<Result<_>>()?;
+    if let Some(dir) = &args.code {
+        job.code = ShippedFile::read_directory(dir).map_err(|error| anyhow!(error))?;
+        ensure!(!job.code.is_empty(), "there is no file in {}", dir.display());
+    }
+    // Workers on other machines may have programs that this one lacks.
+    if let Some(program) = job.template.program().filter(|_| args.coordinator.is_none()) {
+        let name = String::from_utf8_lossy(&program);
+        let has_own_path = job.environment.iter().any(|(name, _)| name == "PATH");
+        if name.contains(' ') && !path_of(&program).exists() {
+            bail!("there is no command `{name}`\nhint: pass each word as its own argument");
+        }
+        if !has_own_path && !job.code.iter().any(|file| file.is_run_by(&name)) {
+            check_command(&name).map_err(|error| anyhow!(error))?;
+        }
+    }
+    if let Some(dir) = &args.logs {
+        fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
+        job.logs = Some(std::path::absolute(dir)?);
+    }
+    Ok(job)
+}
+
+/// Locks the output, and stops whatever a killed run has left running.
+fn take_over(args: &EachArgs, output: &Path) -> Result<Option<OutputLock>> {
+    let context = || format!("cannot use the output {}", output.display());
+    create_dir_synced(output).with_context(context)?;
+    let is_empty = fs::read_dir(output).with_context(context)?.next().is_none();
+    if !is_empty && ![ITEMS_FILE, INCOMPLETE].iter().any(|name| output.join(name).exists()) {
+        bail!(
+            "the output {} is not empty\nhint: choose another one, or empty it",
+            output.display()
+        );
+    }
+    if is_empty {
+        // Claim the directory before the lock file makes it non-empty.
+        fs::write(output.join(INCOMPLETE), "").with_context(context)?;
+    }
+    let lock = OutputLock::acquire(output)?;
+    // Without its lease file and its temporary files, the old job can neither start nor commit an item.
+    rename_and_remove(&output.join("_work")).with_context(context)?;
+    if let Some((url, job)) = lock.as_ref().and_then(OutputLock::job)
+        && cancel_abandoned(&args.access, output, &url, job).is_err()
+    {
+        eprintln!(
+            "warning: cannot cancel the job of a killed run at {url}: its last items may still run"
+        );
+    }
+    Ok(lock)
+}
+
+/// Prints the first failures, and returns the error that sums them up.
+fn report_failures(manifest: &Manifest, output: &Path) -> Result<()> {
+    let dir = output.join(FAILED_DIR);
+    for item in manifest.missing()?.take(FAILURES_SHOWN) {
+        let number = item?.number();
+        let report = fs::read(dir.join(number.to_string())).unwrap_or_default();
+        let report = String::from_utf8_lossy(&report);
+        let report = report.trim_end().replace('\n', "\n    ");
+        let is_hidden = |character: char| character.is_control() && !"\n\t".contains(character);
+        eprintln!("item {number}: {}", report.replace(is_hidden, "?"));
+    }
+    bail!(
+        "{} of {} items failed, and are reported in {}\nhint: run the same command again to retry \
+         them",
+        manifest.missing_count(),
+        manifest.listed(),
+        dir.display()
+    )
+}

@@ -1,0 +1,90 @@
+//! The part of a job description that the coordinator reads: facts for the status page, and
+//! scheduling limits.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use kontiki_schedule::JobLimits;
+use serde::{Deserialize, Serialize};
+
+use crate::input::MapTask;
+use crate::job::spec::Application;
+
+/// The number of input files that a profile names.
+const NAMES_MAX: usize = 3;
+
+/// A job's profile.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Profile {
+    pub(crate) command: String,
+    pub(crate) input: String,
+    pub(crate) output: String,
+    /// The time at which the driver described the job, in seconds since the Unix epoch.
+    pub(crate) started: u64,
+    pub(crate) has_no_backups: bool,
+    pub(crate) running_max: Option<u32>,
+}
+
+impl Profile {
+    pub(crate) fn new(application: &Application, maps: &[MapTask], output: &[u8]) -> Self {
+        let mut files: Vec<_> = maps.iter().flat_map(|map| &map.parts).collect();
+        files.dedup_by_key(|part| part.file);
+        let names = files.iter().take(NAMES_MAX).map(|part| String::from_utf8_lossy(&part.name));
+        let mut input = names.collect::<Vec<_>>().join(", ");
+        if files.len() > NAMES_MAX {
+            input += &format!(" and {} more", files.len() - NAMES_MAX);
+        }
+        Self {
+            command: application.describe(),
+            input,
+            output: String::from_utf8_lossy(output).into_owned(),
+            started: SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs(),
+            ..Self::default()
+        }
+    }
+
+    /// Extracts the profile from an encoded description. Released versions did not write one.
+    pub(crate) fn from_payload(payload: &[u8]) -> Self {
+        #[derive(Deserialize)]
+        struct Description {
+            profile: Profile,
+        }
+        serde_json::from_slice(payload).map(|Description { profile }| profile).unwrap_or_default()
+    }
+
+    pub(crate) fn limits(&self) -> JobLimits {
+        let mut limits = JobLimits::default();
+        (limits.has_no_backups, limits.running_max) = (self.has_no_backups, self.running_max);
+        limits
+    }
+
+    /// Formats the start time in RFC 3339, if it is known.
+    pub(crate) fn start_time(&self) -> Option<String> {
+        let (mut day, second) = (self.started / 86_400, self.started % 86_400);
+        for year in (1970..10_000_u64).filter(|_| self.started > 0) {
+            let is_leap = year % 4 == 0 && (year % 100 != 0 || year % 400 == 0);
+            let lengths = [31, 28 + u64::from(is_leap), 31, 30, 31, 30, 31, 31, 30, 31, 30, 31];
+            for (month, length) in (1..).zip(lengths) {
+                if day < length {
+                    let (hour, minute) = (second / 3600, second / 60 % 60);
+                    let time = format!("{hour:02}:{minute:02}:{:02}", second % 60);
+                    return Some(format!("{year}-{month:02}-{:02}T{time}Z", day + 1));
+                }
+                day -= length;
+            }
+        }
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn formats_start_time() {
+        let time = |started| Profile { started, ..Profile::default() }.start_time();
+        assert_eq!(time(1_709_251_199).as_deref(), Some("2024-02-29T23:59:59Z"));
+        assert_eq!((time(0), time(u64::MAX)), (None, None));
+    }
+}

@@ -1,0 +1,221 @@
+//! Command templates with the placeholders of GNU parallel.
+
+use memchr::{memchr, memmem, memrchr};
+use serde::{Deserialize, Serialize};
+
+use super::{escape, unescape};
+
+/// The shells whose `-c` script must not contain a placeholder.
+const SHELLS: [&str; 7] = ["sh", "bash", "dash", "ash", "zsh", "ksh", "fish"];
+
+/// A program and its arguments, with placeholders for an item.
+///
+/// | Placeholder | For the item `dir/a.txt` |
+/// |---|---|
+/// | `{}` | `dir/a.txt` |
+/// | `{.}` | `dir/a` |
+/// | `{/}` | `a.txt` |
+/// | `{//}` | `dir` |
+/// | `{/.}` | `a` |
+/// | `{#}` | The item's number |
+/// | `{1}`, `{2/}` and so on | The same for one column, if there is a column separator |
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Template {
+    /// The escaped words.
+    words: Vec<String>,
+    column_separator: Option<String>,
+}
+
+/// A parsed placeholder.
+struct Placeholder<'a> {
+    /// The column, counting from 1.
+    column: Option<usize>,
+    modifier: &'a [u8],
+}
+
+impl Template {
+    /// Creates a template. If it has no placeholder, the item or its columns are appended.
+    ///
+    /// # Errors
+    /// Returns a human-readable message if there is no program, or a shell would interpret items.
+    pub fn new(words: &[Vec<u8>], column_separator: Option<String>) -> Result<Self, String> {
+        if words.first().is_none_or(Vec::is_empty) || column_separator.as_deref() == Some("") {
+            return Err("the command or the column separator is empty".into());
+        }
+        let template =
+            Self { words: words.iter().map(|word| escape(word)).collect(), column_separator };
+        if let Some(script) = shell_script(&template.words)
+            && template.has_placeholder(script, |placeholder| placeholder.modifier != b"#")
+        {
+            return Err(
+                "a placeholder inside a shell script would run items as code\nhint: pass it \
+                        as an argument: sh -c 'wc -l \"$1\"' sh {}"
+                    .into(),
+            );
+        }
+        Ok(template)
+    }
+
+    /// Returns the program, unless it depends on the item.
+    pub fn program(&self) -> Option<Vec<u8>> {
+        self.words
+            .first()
+            .filter(|word| !self.has_placeholder(word, |_| true))
+            .map(|word| unescape(word))
+    }
+
+    fn has_placeholder(&self, word: &str, is_wanted: fn(&Placeholder<'_>) -> bool) -> bool {
+        let mut rest = word.as_bytes();
+        while let Some((_, placeholder, after)) = self.next_placeholder(rest) {
+            if is_wanted(&placeholder) {
+                return true;
+            }
+            rest = after;
+        }
+        false
+    }
+
+    /// Returns the text before the first placeholder, the placeholder, and the text after it. Other
+    /// braces, as in an awk program, are literal.
+    fn next_placeholder<'a>(
+        &self,
+        word: &'a [u8],
+    ) -> Option<(&'a [u8], Placeholder<'a>, &'a [u8])> {
+        memchr::memchr_iter(b'{', word).find_map(|open| {
+            let (before, rest) = word.split_at(open);
+            let (inner, after) = rest.split_at(memchr(b'}', rest)?);
+            let inner = inner.get(1..)?;
+            let (digits, modifier) =
+                inner.split_at(inner.iter().take_while(|byte| byte.is_ascii_digit()).count());
+            let column = match digits {
+                [] => None,
+                _ => Some(
+                    std::str::from_utf8(digits)
+                        .ok()?
+                        .parse()
+                        .ok()
+                        .filter(|_| self.column_separator.is_some())?,
+                ),
+            };
+            let is_known = matches!(modifier, b"" | b"." | b"/" | b"//" | b"/.") || inner == b"#";
+            is_known.then_some((before, Placeholder { column, modifier }, after.get(1..)?))
+        })
+    }
+
+    /// Returns the program and arguments for an item.
+    ///
+    /// # Errors
+    /// Returns a human-readable message if the item lacks a column.
+    pub fn expand(&self, item: &[u8], number: u64) -> Result<Vec<Vec<u8>>, String> {
+        let columns = self.columns(item);
+        let mut words = Vec::new();
+        for word in &self.words {
+            let (word, mut expanded) = (unescape(word), Vec::new());
+            let mut rest = &word[..];
+            while let Some((before, Placeholder { column, modifier }, after)) =
+                self.next_placeholder(rest)
+            {
+                let text = match column {
+                    None => item,
+                    Some(column) => columns
+                        .get(column.wrapping_sub(1))
+                        .ok_or_else(|| format!("the item has no column {column}"))?,
+                };
+                expanded.extend_from_slice(before);
+                expanded.extend(modify(text, modifier, number));
+                rest = after;
+            }
+            expanded.extend_from_slice(rest);
+            words.push(expanded);
+        }
+        if !self.words.iter().any(|word| self.has_placeholder(word, |_| true)) {
+            words.extend(columns.into_iter().map(<[u8]>::to_vec));
+        }
+        Ok(words)
+    }
+
+    fn columns<'a>(&self, item: &'a [u8]) -> Vec<&'a [u8]> {
+        let Some(separator) = &self.column_separator else { return vec![item] };
+        let mut start = 0;
+        let ends = memmem::find_iter(item, separator).chain([item.len()]);
+        let column = |end| item.get(std::mem::replace(&mut start, end + separator.len())..end);
+        ends.filter_map(column).collect()
+    }
+}
+
+impl std::fmt::Display for Template {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let quote = |word: &String| match word.contains([' ', '\'', '"']) || word.is_empty() {
+            true => format!("'{}'", word.replace('\'', "'\\''")),
+            false => word.clone(),
+        };
+        f.write_str(&self.words.iter().map(quote).collect::<Vec<_>>().join(" "))
+    }
+}
+
+/// Returns the script of a shell's `-c` option, also behind a wrapper such as `env`.
+fn shell_script(words: &[String]) -> Option<&String> {
+    let is_shell =
+        |word: &String| word.rsplit('/').next().is_some_and(|name| SHELLS.contains(&name));
+    let is_script_option =
+        |word: &String| word.starts_with('-') && !word.starts_with("--") && word.contains('c');
+    let mut after_shell = words.iter().skip_while(|word| !is_shell(word));
+    after_shell.find(|word| is_script_option(word))?;
+    after_shell.find(|word| !word.starts_with('-'))
+}
+
+fn modify(path: &[u8], modifier: &[u8], number: u64) -> Vec<u8> {
+    let name_start = memrchr(b'/', path).map_or(0, |slash| slash + 1);
+    let stem_end = memrchr(b'.', path).filter(|dot| *dot > name_start).unwrap_or(path.len());
+    let range = match (modifier, name_start) {
+        (b"#", _) => return number.to_string().into_bytes(),
+        (b"//", 0) => return b".".to_vec(),
+        (b"//", _) => 0..(name_start - 1).max(1),
+        (b".", _) => 0..stem_end,
+        (b"/", _) => name_start..path.len(),
+        (b"/.", _) => name_start..stem_end,
+        _ => 0..path.len(),
+    };
+    path.get(range).unwrap_or_default().to_vec()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn expand(command: &[&str], separator: Option<&str>, item: &str) -> Result<String, String> {
+        let words: Vec<Vec<u8>> = command.iter().map(|word| word.as_bytes().to_vec()).collect();
+        let words =
+            Template::new(&words, separator.map(str::to_owned))?.expand(item.as_bytes(), 7)?;
+        Ok(String::from_utf8(words.join(&b'|')).unwrap())
+    }
+
+    #[test]
+    fn expands_placeholders_once() {
+        let all = ["x", "{}", "{.}", "{/}", "{//}", "{/.}.gz", "{#}", "{print}", "{1}"];
+        for (item, expected) in [
+            ("d.x/a.b.txt", "x|d.x/a.b.txt|d.x/a.b|a.b.txt|d.x|a.b.gz|7|{print}|{1}"),
+            ("/.rc", "x|/.rc|/.rc|.rc|/|.rc.gz|7|{print}|{1}"),
+            ("$(a) {#}", "x|$(a) {#}|$(a) {#}|$(a) {#}|.|$(a) {#}.gz|7|{print}|{1}"),
+        ] {
+            assert_eq!(expand(&all, None, item).as_deref(), Ok(expected));
+        }
+        assert_eq!(expand(&["x", "-v"], None, "a b").as_deref(), Ok("x|-v|a b"));
+        assert_eq!(expand(&["x"], Some(", "), "a, , c").as_deref(), Ok("x|a||c"));
+        assert_eq!(expand(&["x", "{2/}"], Some(","), "a,b/c").as_deref(), Ok("x|c"));
+        assert!(expand(&["x", "{3}"], Some(","), "a,b").unwrap_err().contains("no column 3"));
+    }
+
+    #[test]
+    fn keeps_items_out_of_shell_scripts() {
+        for command in
+            [&["sh", "-c", "cat {}"][..], &["env", "A=1", "/bin/bash", "-ec", "cat '{/}'"]]
+        {
+            assert!(expand(command, None, "a").unwrap_err().contains("as an argument"));
+        }
+        assert_eq!(
+            expand(&["sh", "-c", "cat $1", "sh", "{}"], None, "a").as_deref(),
+            Ok("sh|-c|cat $1|sh|a")
+        );
+    }
+}

@@ -1,0 +1,153 @@
+//! The combiner and the reducer of an aggregation.
+
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+
+use super::bad_rows::limit_error;
+use super::csv::write_cell;
+use super::keys::{BAD_ROWS_KEY, split_group, write_cells};
+use super::query::{Aggregate, Aggregation, Function};
+use super::tally::{Tally, Value};
+use crate::api::{Accumulator, Combiner, Output, Reducer, Values};
+use crate::error::TaskError;
+
+/// A combiner that merges tallies.
+pub(super) struct TallyCombiner {
+    functions: Vec<Function>,
+    merged: Vec<u8>,
+}
+
+impl TallyCombiner {
+    pub(super) fn new(aggregation: &Aggregation) -> Self {
+        let functions = aggregation.aggregates.iter().map(Aggregate::function).collect();
+        Self { functions, merged: Vec::new() }
+    }
+}
+
+impl Combiner for TallyCombiner {
+    #[inline]
+    fn fold(&mut self, _key: &[u8], accumulator: &mut Accumulator<'_>, mut value: &[u8]) {
+        self.merged.clear();
+        let mut totals = accumulator.bytes();
+        for function in &self.functions {
+            let (Some(mut total), Some(other)) =
+                (Tally::decode(&mut totals), Tally::decode(&mut value))
+            else {
+                break;
+            };
+            total.add(other, *function);
+            total.encode(&mut self.merged);
+        }
+        accumulator.replace(&self.merged);
+    }
+}
+
+/// A reducer that writes one row per group.
+pub(super) struct ResultReducer<'a> {
+    aggregation: &'a Aggregation,
+    bad_rows_max: u64,
+    /// The current group's tallies. They are complete once its distinct values have been counted.
+    tallies: Vec<Tally>,
+    /// The current group's cells, as the start of its row.
+    row: Vec<u8>,
+    /// The best rows so far, with the worst on top. Of equal results, the earlier group wins.
+    top: BinaryHeap<(Reverse<Value>, u64, Vec<u8>)>,
+    groups: u64,
+}
+
+impl<'a> ResultReducer<'a> {
+    pub(super) fn new(aggregation: &'a Aggregation, bad_rows_max: u64) -> Self {
+        let (tallies, row, top) = Default::default();
+        Self { aggregation, bad_rows_max, tallies, row, top, groups: 0 }
+    }
+
+    /// Writes the current group's row, if there is one.
+    fn finish_group(&mut self, out: &mut Output<'_>) -> Result<(), TaskError> {
+        let mut first = None;
+        for (tally, aggregate) in self.tallies.drain(..).zip(&self.aggregation.aggregates) {
+            let result = tally.result(aggregate.function());
+            let text = result.to_text().ok_or_else(|| {
+                let column = aggregate.column().map_or("", String::as_str);
+                TaskError::user(format!(
+                    "column `{column}`: its values have different types\nhint: pass --type number, \
+                     date or text"
+                ))
+            })?;
+            self.row.extend(first.is_some().then_some(b','));
+            write_cell(&text, &mut self.row);
+            first.get_or_insert(result);
+        }
+        let Some(first) = first else { return Ok(()) };
+        let Some(limit) = self.aggregation.top else { return out.line(&self.row) };
+        self.groups += 1;
+        self.top.push((Reverse(first), self.groups, self.row.clone()));
+        if self.top.len() as u64 > limit {
+            self.top.pop();
+        }
+        Ok(())
+    }
+}
+
+/// Merges a key's values into one tally per function.
+fn merge(
+    values: &mut Values<'_>,
+    functions: impl Iterator<Item = Function> + Clone,
+    tallies: &mut Vec<Tally>,
+) -> Result<(), TaskError> {
+    let invalid = || {
+        TaskError::user("the map output: it comes from another version\nhint: run the job again")
+    };
+    tallies.extend(functions.clone().map(|_| Tally::default()));
+    while let Some(mut value) = values.next()? {
+        for (tally, function) in tallies.iter_mut().zip(functions.clone()) {
+            tally.add(Tally::decode(&mut value).ok_or_else(invalid)?, function);
+        }
+        if !value.is_empty() {
+            return Err(invalid());
+        }
+    }
+    Ok(())
+}
+
+impl Reducer for ResultReducer<'_> {
+    fn reduce(
+        &mut self,
+        key: &[u8],
+        values: &mut Values<'_>,
+        out: &mut Output<'_>,
+    ) -> Result<(), TaskError> {
+        if key == BAD_ROWS_KEY {
+            let mut total = Vec::new();
+            merge(values, [Function::Count].into_iter(), &mut total)?;
+            let is_over_limit = total.iter().any(|tally| tally.count > self.bad_rows_max);
+            return if is_over_limit {
+                Err(limit_error(self.bad_rows_max, "").into())
+            } else {
+                Ok(())
+            };
+        }
+        let (group, distinct) = split_group(key, self.aggregation.by.len());
+        if let Some(number) = distinct.first_chunk() {
+            if let Some(tally) = self.tallies.get_mut(u32::from_be_bytes(*number) as usize) {
+                tally.count += 1;
+            }
+            return Ok(());
+        }
+        self.finish_group(out)?;
+        self.row.clear();
+        write_cells(group, &mut self.row);
+        merge(
+            values,
+            self.aggregation.aggregates.iter().map(Aggregate::function),
+            &mut self.tallies,
+        )
+    }
+
+    fn finish(&mut self, out: &mut Output<'_>) -> Result<(), TaskError> {
+        self.finish_group(out)?;
+        std::mem::take(&mut self.top)
+            .into_sorted_vec()
+            .iter()
+            .try_for_each(|(_, _, row)| out.line(row))
+    }
+}
