@@ -3,26 +3,6 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-#[expect(dead_code, reason = "the example's main is for the command line")]
-#[path = "../../examples/own_job.rs"]
-mod example;
-
-use kontiki_mapreduce::task::Compiled;
-
-use super::{input_file, run_tasks, sequential, tasks};
-
-#[test]
-fn example_finds_longest_lines() {
-    let (_dir, files) = input_file(b"b one\na x\nb three\n\na xyz\nb seven\na");
-    let program = Compiled(example::LongestLine);
-    let expected = "a 5 a xyz\nb 7 b seven\n";
-    assert_eq!(String::from_utf8(sequential(&program, &files)).unwrap(), expected);
-    for split_bytes in [1, 9, 1000] {
-        let (outputs, _) = run_tasks(&program, &tasks(&files, split_bytes), 1);
-        assert_eq!(String::from_utf8(outputs.concat()).unwrap(), expected);
-    }
-}
-
 /// Builds the example and returns its path. `cargo test --test it` alone does not build it.
 ///
 /// To reuse the dependencies that are already built, this uses the whole workspace's features, and

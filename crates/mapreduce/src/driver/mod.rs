@@ -1,0 +1,196 @@
+//! A complete `main` for a program with a custom job.
+//!
+//! The program runs its job on threads, on worker processes or on a coordinator, and is its own
+//! worker:
+//!
+//! ```console
+//! $ my_job OUTPUT INPUT...
+//! $ my_job --processes 4 OUTPUT INPUT...
+//! $ my_job worker http://HOST:7300 DIR
+//! $ my_job --coordinator http://HOST:7300 OUTPUT INPUT...
+//! ```
+
+mod arguments;
+mod functions;
+
+use std::error::Error;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitCode};
+use std::time::Duration;
+use std::{env, fs, thread};
+
+use clap::Parser;
+use kontiki_schedule::Config;
+use tokio::runtime::Runtime;
+
+use crate::api::Job;
+use crate::client::{Client, JOB_DONE, SubmitOptions};
+use crate::coordinator::{Coordinator, CoordinatorConfig};
+use crate::input::{SPLIT_BYTES, list, plan};
+use crate::job::description::Description;
+use crate::job::registry::Jobs;
+use crate::job::spec::Application;
+use crate::local::{self, LocalJob, Progress};
+use crate::output::destination::Destination;
+use crate::rpc::access::Security;
+use crate::task::{MEMORY_BYTES, create_dir_synced};
+use crate::worker::{Worker, WorkerConfig};
+use arguments::{Arguments, WorkerArguments, WorkerCommand};
+use functions::Functions;
+pub use functions::{MapFunction, ReduceFunction};
+
+type Fallible<T = ()> = Result<T, Box<dyn Error>>;
+
+/// How long a spawned worker outlives its driver.
+const ORPHAN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Runs the command line of a program whose job is `map` and `reduce`.
+pub fn main(map: MapFunction, reduce: ReduceFunction) -> ExitCode {
+    main_with_job(Functions(map, reduce))
+}
+
+/// Runs the command line of a program whose job has its own combiner, partitioner or state.
+pub fn main_with_job<J: Job + Clone + 'static>(job: J) -> ExitCode {
+    // The program's name identifies the job, so that workers of other programs decline it.
+    let program = env::current_exe().unwrap_or_default();
+    let name = program.file_name().unwrap_or_default().to_string_lossy();
+    let jobs = Jobs::new().with(&name, move |_| Ok(job.clone()));
+    let arguments = Arguments::parse();
+    let result = match &arguments.worker {
+        Some(WorkerCommand::Worker(worker)) => run_worker(worker, jobs),
+        None => run_job(&arguments, &name, &jobs),
+    };
+    let Err(error) = result else { return ExitCode::SUCCESS };
+    let causes = std::iter::successors(Some(&*error), |error| (*error).source());
+    eprintln!("error: {}", causes.map(ToString::to_string).collect::<Vec<_>>().join(": "));
+    ExitCode::FAILURE
+}
+
+fn run_job(arguments: &Arguments, name: &str, jobs: &Jobs) -> Fallible {
+    let output = arguments.output.as_deref().ok_or("the output is missing")?;
+    let inputs: Vec<&[u8]> = arguments.input.iter().map(|input| input.as_bytes()).collect();
+    let maps = plan(&list(&inputs)?, SPLIT_BYTES);
+    let destination = Destination::parse(output)?;
+    if !destination.is_empty()? {
+        return Err(format!("the output {} is not empty", output.display()).into());
+    }
+    if let Destination::Folder(dir) = &destination {
+        create_dir_synced(dir)?;
+    }
+    let application = Application::Own { name: name.to_owned(), parameters: Vec::new() };
+    let description = Description::new(application, maps, arguments.reduces, output);
+    if let Some(url) = &arguments.coordinator {
+        return Runtime::new()?.block_on(submit(
+            url,
+            &arguments.access.security()?,
+            &description,
+            name,
+        ));
+    }
+    let temporary = || env::temp_dir().join(format!("kontiki-mr-{}", std::process::id()));
+    let work = description.work().unwrap_or_else(temporary);
+    fs::DirBuilder::new().mode(0o700).create(&work)?;
+    let result = match arguments.processes {
+        Some(count) => Runtime::new()?.block_on(run_in_processes(count, &description, name, &work)),
+        None => run_in_threads(&description, jobs, &work),
+    };
+    local::clear(&work)?;
+    if result.is_err() {
+        destination.remove_outputs(description.outputs());
+    }
+    result
+}
+
+fn run_in_threads(description: &Description, jobs: &Jobs, work: &Path) -> Fallible {
+    let job = LocalJob {
+        program: &*jobs.program(&description.application)?,
+        maps: &description.maps,
+        reduces: description.reduces,
+        workers: thread::available_parallelism().map_or(1, |cores| cores.get() as u32),
+        memory_bytes: MEMORY_BYTES,
+        skip_bad_records: false,
+        output: description.output(),
+        work,
+    };
+    let _views = crate::storage::store::keep_views_alive(&description.maps, true);
+    let summary = local::run(&job, &Progress::default())?;
+    summary.counters.iter().for_each(|(group, name, sum)| print_counter(group, name, sum));
+    Ok(())
+}
+
+fn print_counter(group: &str, name: &str, sum: i64) {
+    if group != crate::streaming::COUNTER_GROUP {
+        eprintln!("counter {group} {name} {sum}");
+    }
+}
+
+async fn submit(url: &str, security: &Security, description: &Description, name: &str) -> Fallible {
+    let client = Client::with_security(url, security)?.on_delay(|url| {
+        eprintln!("warning: the coordinator at {url} is not answering; still trying");
+    });
+    let options = SubmitOptions { name: name.to_owned(), ..SubmitOptions::default() };
+    let status = client.run(description, &options).await?;
+    if status.state != JOB_DONE {
+        return Err(format!("the job did not finish: {}", status.error).into());
+    }
+    status
+        .counters
+        .iter()
+        .for_each(|counter| print_counter(&counter.group, &counter.name, counter.sum));
+    Ok(())
+}
+
+/// A worker process, which is killed on drop.
+struct WorkerProcess(Child);
+
+impl Drop for WorkerProcess {
+    fn drop(&mut self) {
+        // It may already have exited.
+        let _ = self.0.kill().and_then(|()| self.0.wait());
+    }
+}
+
+async fn run_in_processes(
+    count: u32,
+    description: &Description,
+    name: &str,
+    work: &Path,
+) -> Fallible {
+    let coordinator = Coordinator::start(CoordinatorConfig {
+        directory: None,
+        listen: ([127, 0, 0, 1], 0).into(),
+        http: None,
+        schedule: Config::default(),
+        security: Security::default(),
+    })?;
+    let url = format!("http://{}", coordinator.address());
+    let spawn = |number| {
+        let dir: PathBuf = work.join(format!("worker-{number}"));
+        let mut command = Command::new(env::current_exe()?);
+        command.args(["worker", "--give-up", &ORPHAN_TIMEOUT.as_secs().to_string(), &url]).arg(dir);
+        command.spawn().map(WorkerProcess)
+    };
+    let _workers = (1..=count).map(spawn).collect::<Result<Vec<_>, _>>()?;
+    submit(&url, &Security::default(), description, name).await
+}
+
+fn run_worker(arguments: &WorkerArguments, jobs: Jobs) -> Fallible {
+    let security = arguments.access.security()?;
+    if !arguments.listen.ip().is_loopback() && security.secret.is_none() {
+        return Err("a worker that listens on a non-loopback address needs --secret-file".into());
+    }
+    let config = WorkerConfig {
+        coordinator: arguments.url.clone(),
+        directory: arguments.dir.clone(),
+        listen: arguments.listen,
+        advertise: arguments.advertise.clone(),
+        slots: arguments.slots,
+        memory_bytes: MEMORY_BYTES * u64::from(arguments.slots),
+        patience: arguments.give_up.map(Duration::from_secs),
+        security,
+    };
+    let run = async { Worker::open(config, jobs)?.run(std::future::pending()).await };
+    Ok(Runtime::new()?.block_on(run)?)
+}
