@@ -2,13 +2,13 @@
 """`kontiki mr run`, with processes and with threads, and programs written for one task each, in one
 run, interleaved.
 
-Generates the input (lines sampled from books, and 100-byte records), then runs each task on each
-system in interleaved rounds and reports the median. Times cover whole processes, including startup.
-The input is in the page cache, and all outputs are compared byte for byte. Writes
-bench/results/mr.json and prints the table.
+Generates the input (lines sampled from books, 100-byte records, a CSV table and a list of keys),
+then runs each task on each system in interleaved rounds and reports the median. Times cover whole
+processes, including startup. The input is in the page cache, and all outputs are compared byte for
+byte. Writes bench/results/mr.json and prints the table.
 
 Needs: cargo build --release; cargo build --release in bench/mr/yardstick; a folder with books.
-DuckDB and Spark are measured where their Python packages are installed (`--python`), on word count.
+DuckDB and Spark are measured where their Python packages are installed (`--python`).
 """
 
 import argparse
@@ -16,12 +16,14 @@ import datetime
 import hashlib
 import json
 import os
+import random
 import shutil
 import statistics
 import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Callable
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
@@ -39,6 +41,17 @@ rows = query.execute(
     "auto_detect=false)) group by word", [files]).fetchall()
 with open(output, "w") as out:
     out.writelines(sorted(f"{word} {count}\n" for word, count in rows))
+"""
+
+DUCKDB_SUM = r"""
+import duckdb, sys
+output, *files = sys.argv[1:]
+query = duckdb.connect()
+query.execute("set threads = 2")
+rows = query.execute("select city, sum(amount) from read_csv(?, types={'amount': 'decimal(18,2)'}) "
+                     "group by city", [files]).fetchall()
+with open(output, "w") as out:
+    out.writelines(f"{city},{total}\n" for city, total in rows)
 """
 
 SPARK = r"""
@@ -85,6 +98,26 @@ def usage_of(command):
     return {"seconds": float(seconds), "cpu_seconds": float(cpu), "peak_mib": float(peak) / 1024}
 
 
+def write_table(path: Path, size: int) -> None:
+    """Writes about `size` bytes of sales in 1,000 cities, by repeating a block of rows."""
+    rng = random.Random(1)
+    block = "".join(
+        f"{row},2026-{rng.randint(1, 12):02}-{rng.randint(1, 28):02},city {rng.randrange(1000)},"
+        f"product {rng.randrange(50_000)},{rng.randint(1, 20)},{rng.randrange(100_000) / 100:.2f}\n"
+        for row in range(200_000)).encode()
+    with open(path, "wb") as file:
+        file.write(b"id,date,city,product,quantity,amount\n")
+        file.writelines([block] * max(size // len(block), 1))
+
+
+def write_keys(path: Path, count: int) -> None:
+    """Writes `count` distinct words with a common prefix, in a scattered order."""
+    letters = bytes.maketrans(b"0123456789", b"abcdefghij")
+    with open(path, "wb") as file:
+        file.writelines((b"user%08d\n" % (number * 61_803_399 % 10**8)).translate(letters)
+                        for number in range(count))
+
+
 def digest(parts, in_order):
     """Returns the SHA-256 of the outputs, either as is or with lines in byte order."""
     data = b"".join(Path(part).read_bytes() for part in parts)
@@ -98,6 +131,8 @@ def threads(arguments, task, files, output):
                "--input", *files]
     if task == "grep":
         command += ["--pattern", arguments.pattern]
+    if task == "sum":
+        command += ["--by", "city", "--of", "amount"]
     if task == "sort":
         command += ["--memory", "64MiB"]
     return command
@@ -116,15 +151,24 @@ def yardstick(arguments, task, files, output):
     return [program, {"wc": "wc", "indexer": "index"}[task], output, *files]
 
 
-def systems(arguments, task):
-    found = {"kontiki": kontiki, "threads": threads, "yardstick": yardstick}
-    if arguments.python and task == "wc":
-        for name, code in [("duckdb", DUCKDB), ("spark", SPARK)]:
-            module = {"spark": "pyspark"}.get(name, name)
-            if subprocess.run([arguments.python, "-c", f"import {module}"],
-                              capture_output=True).returncode == 0:
-                found[name] = lambda _, __, files, output, code=code: [
-                    arguments.python, "-c", code, output, *files]
+def systems(arguments: argparse.Namespace, cell: str) -> dict[str, Callable[..., list[object]]]:
+    """Returns the programs that a row of the table compares."""
+    if cell == "keys":
+        return {"threads": threads,
+                "small-memory": lambda *given: [*threads(*given), "--memory", "32MiB"]}
+    found: dict[str, Callable[..., list[object]]] = {"kontiki": kontiki, "threads": threads}
+    if cell != "sum":
+        found["yardstick"] = yardstick
+    if cell == "wc" and "avx512bw" in Path("/proc/cpuinfo").read_text():
+        found["avx512"] = lambda _, __, files, output: [
+            arguments.yardstick, "wc-avx512", output, *files]
+    scripts = {"wc": [("duckdb", DUCKDB), ("spark", SPARK)], "sum": [("duckdb", DUCKDB_SUM)]}
+    for name, code in scripts.get(cell, []) if arguments.python else []:
+        module = {"spark": "pyspark"}.get(name, name)
+        if subprocess.run([arguments.python, "-c", f"import {module}"],
+                          capture_output=True).returncode == 0:
+            found[name] = lambda _, __, files, output, code=code: [
+                arguments.python, "-c", code, output, *files]
     return found
 
 
@@ -137,8 +181,7 @@ def run_once(arguments, make, task, files, folder):
     figures = usage_of(make(arguments, task, files, output))
     parts = [output]
     if output.is_dir():
-        names = sorted(output.iterdir(), key=lambda path: int(path.name.rsplit("-", 1)[1]))
-        parts = names
+        parts = sorted(output.glob("mr-out-*"), key=lambda path: int(path.name.rsplit("-", 1)[1]))
     return figures, digest(parts, task in ("grep", "sort"))
 
 
@@ -189,7 +232,7 @@ def main():
     parser.add_argument("--records", type=int, default=10_000_000, help="records to sort")
     parser.add_argument("--pattern", default="Abolitionist")
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--tasks", default="wc,indexer,grep,sort,small")
+    parser.add_argument("--tasks", default="wc,indexer,grep,sort,sum,keys,small")
     parser.add_argument("--python", help="a Python that has DuckDB or Spark")
     parser.add_argument("--directory", help="where the data go [default: a temporary folder]")
     parser.add_argument("--results", default=str(ROOT / "bench/results/mr.json"))
@@ -206,22 +249,28 @@ def main():
     if not records.is_dir():
         size = str(arguments.records * 100)
         measure([*generate, "sort", "--size", size, "--output", str(records)])
-    inputs = {"sort": [str(records / "part-0")], "small": books}
+    table, keys = folder / "sales.csv", folder / "keys.txt"
+    if not table.exists():
+        write_table(table, sum(part.stat().st_size for part in text.iterdir()))
+    if not keys.exists():
+        write_keys(keys, arguments.records)
+    inputs = {"sort": [str(records / "part-0")], "sum": [str(table)], "keys": [str(keys)],
+              "small": books}
     large = [str(text / f"part-{number}") for number in range(8)]
     # Warm the page cache.
-    for path in [*large, *inputs["sort"]]:
+    for path in [*large, *inputs["sort"], table, keys]:
         with open(path, "rb") as file:
             while file.read(1 << 24):
                 pass
     results, digests = {}, {}
     for turn in range(arguments.rounds):
         for cell in arguments.tasks.split(","):
-            task = "wc" if cell == "small" else cell
-            found = list(systems(arguments, task).items())
+            task = "wc" if cell in ("small", "keys") else cell
+            found = list(systems(arguments, cell).items())
             found = found[turn % len(found):] + found[:turn % len(found)]
             for name, make in found:
                 # Run the slow systems only once.
-                if name in ("duckdb", "spark") and (turn > 0 or cell == "small"):
+                if name in ("duckdb", "spark") and cell == "wc" and turn > 0:
                     continue
                 files = inputs.get(cell, large)
                 figures, found_digest = run_once(arguments, make, task, files, folder)

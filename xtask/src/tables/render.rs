@@ -240,18 +240,22 @@ fn collections(results: &Value) -> String {
 }
 
 /// Labels for the tasks of the MapReduce benchmark.
-const TASKS: [(&str, &str); 5] = [
+const TASKS: [(&str, &str); 7] = [
     ("wc", "word count"),
     ("indexer", "inverted index"),
     ("grep", "lines with a word"),
     ("sort", "sort of 100-byte records, 64 MiB a worker"),
+    ("sum", "`sum --by` of a CSV file"),
+    ("keys", "word count of distinct words"),
     ("small", "word count of the books alone, 3.3 MB"),
 ];
 
-const PROGRAMS: [(&str, &str); 5] = [
+const PROGRAMS: [(&str, &str); 7] = [
     ("kontiki", "`kontiki mr run --processes`, 2 workers"),
     ("threads", "`kontiki mr run`, 2 threads"),
+    ("small-memory", "the same with `--memory 32MiB`"),
     ("yardstick", "a program for this task alone"),
+    ("avx512", "the same with AVX-512 and inline keys"),
     ("duckdb", "DuckDB, 2 threads"),
     ("spark", "Spark, `local[2]`"),
 ];
@@ -281,7 +285,7 @@ fn map_reduce(results: &Value) -> String {
     let _ = writeln!(
         out,
         "\n`python3 bench/mr/side-by-side.py`: medians of interleaved rounds, whole processes, input in \
-         the page cache; {} of text, {} records; {}, {} cores, Linux {}; {}; commit {}.",
+         the page cache; {} of text or CSV, {} records or distinct words; {}, {} cores, Linux {}; {}; commit {}.",
         text(&setting["text"]),
         format_number(&setting["records"], 1.0, 0),
         text(&machine["cpu"]),

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! yardstick wc OUTPUT FILES...             word count, two threads, mmap; ASCII only
+//! yardstick wc-avx512 OUTPUT FILES...      the same with AVX-512 and inline keys
 //! yardstick index OUTPUT FILES...          inverted index, the same way
 //! yardstick grep PATTERN OUTPUT FILES...   lines with a text, two threads, mmap
 //! yardstick sort MIB INPUT OUTPUT          external sort of 100-byte records, one thread
@@ -11,6 +12,8 @@
 
 mod lines;
 mod sort;
+#[cfg(target_arch = "x86_64")]
+mod vector_words;
 mod words;
 
 use std::fs::File;
@@ -23,6 +26,8 @@ fn main() -> Result<()> {
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
     match arguments.as_slice() {
         ["wc", output, files @ ..] => words::count(output, files),
+        #[cfg(target_arch = "x86_64")]
+        ["wc-avx512", output, files @ ..] => vector_words::count(output, files),
         ["index", output, files @ ..] => words::index(output, files),
         ["grep", pattern, output, files @ ..] => lines::grep(pattern, output, files),
         ["sort", mib, input, output] => {

@@ -37,7 +37,7 @@ fn words<'a>(text: &'a [u8], mut found: impl FnMut(&'a [u8])) {
 }
 
 /// Runs `work` on both halves at the same time.
-fn both<'a, T: Send>(
+pub fn both<'a, T: Send>(
     halves: [Vec<Piece<'a>>; 2],
     work: impl Fn(Vec<Piece<'a>>) -> T + Sync,
 ) -> [T; 2] {
