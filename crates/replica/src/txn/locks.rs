@@ -181,19 +181,31 @@ impl LockTable {
 
     /// Lets waiters proceed in order. Returns the writes to propose now, after the entry `last`.
     pub(crate) fn wake(&mut self, last: Index) -> Vec<QueuedWrite> {
-        if !std::mem::take(&mut self.has_changed) {
-            return Vec::new();
-        }
         let (mut writes, mut granted) = (Vec::new(), Vec::new());
+        while std::mem::take(&mut self.has_changed) {
+            self.scan_queue(&mut writes, &mut granted);
+        }
+        let last = Index(last.0 + writes.len() as u64);
+        for (id, requester) in granted {
+            let holder = self.holders.entry(id);
+            holder.and_modify(|holder| holder.state = HolderState::Draining(requester, last));
+        }
+        writes
+    }
+
+    /// Moves the waiters that can proceed to `writes` and `granted`.
+    fn scan_queue(&mut self, writes: &mut Vec<QueuedWrite>, granted: &mut Vec<(TxnId, Requester)>) {
         // The locks that earlier waiters want. Without this, a waiter with many keys could starve.
         let mut wanted = LockSet::default();
+        // The predecessors of earlier waiters. The network may have reordered a client's writes.
+        let mut awaited = BTreeSet::new();
         for (locks, waiter) in std::mem::take(&mut self.queue) {
             let is_free = !self.is_held(&locks);
+            let predecessor = waiter.predecessor().filter(|id| self.is_queued(*id));
             match waiter {
                 // A write holds nothing afterwards, so it may overtake.
-                Waiter::Write(write, after)
-                    if is_free && !after.is_some_and(|seq| self.is_queued((write.id.0, seq))) =>
-                {
+                Waiter::Write(write, _) if is_free && predecessor.is_none() => {
+                    self.has_changed |= awaited.contains(&write.id);
                     self.queued_writes.remove(&write.id);
                     writes.push(write);
                 }
@@ -205,16 +217,11 @@ impl LockTable {
                 }
                 waiter => {
                     wanted.extend(&locks);
+                    awaited.extend(predecessor);
                     self.queue.push_back((locks, waiter));
                 }
             }
         }
-        let last = Index(last.0 + writes.len() as u64);
-        for (id, requester) in granted {
-            let holder = self.holders.entry(id);
-            holder.and_modify(|holder| holder.state = HolderState::Draining(requester, last));
-        }
-        writes
     }
 
     /// Returns the grants to send now that the log is applied up to `applied`, and ends at `last`.
@@ -237,6 +244,13 @@ impl LockTable {
 impl Waiter {
     fn is(&self, txn: TxnId) -> bool {
         matches!(self, Self::Txn { id, .. } if *id == txn)
+    }
+
+    fn predecessor(&self) -> Option<(ClientId, Seq)> {
+        match self {
+            Self::Write(write, after) => after.map(|seq| (write.id.0, seq)),
+            Self::Txn { .. } => None,
+        }
     }
 }
 
@@ -276,6 +290,17 @@ mod tests {
         queue_write(&mut table, 2, Some(1), keys(&["b"]));
         table.acquire(txn(2), REQUESTER, keys(&["a"]), NOW);
         assert_eq!(wake(&mut table), (vec![], vec![]));
+        table.release(txn(1));
+        assert_eq!(wake(&mut table), (vec![1, 2], vec![2]));
+    }
+
+    #[test]
+    fn write_queued_before_its_predecessor_follows_it() {
+        let mut table = LockTable::default();
+        table.logged(txn(1), LockSet::Group, NOW);
+        queue_write(&mut table, 2, Some(1), keys(&["b"]));
+        table.acquire(txn(2), REQUESTER, keys(&["a", "b"]), NOW);
+        queue_write(&mut table, 1, None, keys(&["a"]));
         table.release(txn(1));
         assert_eq!(wake(&mut table), (vec![1, 2], vec![2]));
     }
