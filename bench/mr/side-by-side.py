@@ -51,7 +51,7 @@ query.execute("set threads = 2")
 rows = query.execute("select city, sum(amount) from read_csv(?, types={'amount': 'decimal(18,2)'}) "
                      "group by city", [files]).fetchall()
 with open(output, "w") as out:
-    out.writelines(f"{city},{total}\n" for city, total in rows)
+    out.writelines(f"{city},{total.normalize():f}\n" for city, total in rows)
 """
 
 SPARK = r"""

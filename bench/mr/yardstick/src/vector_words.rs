@@ -9,53 +9,69 @@ use std::io::{BufWriter, Error, Result, Write};
 use crate::words::both;
 use crate::{halves, map};
 
-const SLOT_BITS: u32 = 18;
+const SLOT_BITS: u32 = 16;
+const SLOTS: usize = 1 << SLOT_BITS;
 
 /// The counts of one thread.
 struct Counts {
-    slots: Vec<(u128, u64)>,
+    /// The halves of a word that is padded with zeros, and its count.
+    slots: Box<[[u64; 3]; SLOTS]>,
     used: usize,
     /// The words that are too long for the table, or found it full.
     others: BTreeMap<Vec<u8>, u64>,
 }
 
 impl Counts {
-    #[inline]
-    #[target_feature(enable = "avx512bw,avx512vl,bmi1,bmi2")]
-    fn add(&mut self, word: &[u8]) {
-        if word.len() <= 16 {
-            let mask = _bzhi_u32(!0, word.len() as u32) as u16;
-            // SAFETY: the mask limits the load to the word, and any 128 bits are a `u128`.
-            let key: u128 =
-                unsafe { std::mem::transmute(_mm_maskz_loadu_epi8(mask, word.as_ptr().cast())) };
-            let folded = key as u64 ^ ((key >> 64) as u64).rotate_left(29);
-            let mut index = (folded.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (64 - SLOT_BITS)) as usize;
-            loop {
-                let slot = &mut self.slots[index % (1 << SLOT_BITS)];
-                if slot.0 == key {
-                    slot.1 += 1;
-                    return;
-                }
-                if slot.1 == 0 {
-                    if self.used == 1 << (SLOT_BITS - 1) {
-                        break;
-                    }
-                    (*slot, self.used) = ((key, 1), self.used + 1);
-                    return;
-                }
-                index += 1;
-            }
+    /// Counts a word.
+    ///
+    /// # Safety
+    /// The CPU must have the features of [`Counts::scan`], into which this is inlined.
+    #[inline(always)]
+    unsafe fn add(&mut self, word: &[u8]) {
+        if word.len() > 16 {
+            return self.add_other(word);
         }
+        // SAFETY: the mask limits the load to the word.
+        let [low, high]: [u64; 2] = unsafe {
+            let mask = _bzhi_u32(!0, word.len() as u32) as u16;
+            std::mem::transmute(_mm_maskz_loadu_epi8(mask, word.as_ptr().cast()))
+        };
+        let hash = (low ^ high.rotate_left(29)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        let mut index = (hash >> (64 - SLOT_BITS)) as usize;
+        loop {
+            let slot = &mut self.slots[index % SLOTS];
+            if (slot[0] ^ low) | (slot[1] ^ high) == 0 {
+                slot[2] += 1;
+                return;
+            }
+            if slot[2] == 0 {
+                if self.used == SLOTS / 2 {
+                    return self.add_other(word);
+                }
+                (*slot, self.used) = ([low, high, 1], self.used + 1);
+                return;
+            }
+            index += 1;
+        }
+    }
+
+    #[cold]
+    fn add_other(&mut self, word: &[u8]) {
         *self.others.entry(word.to_vec()).or_default() += 1;
     }
 
+    /// Counts the words of a text.
+    ///
+    /// # Safety
+    /// The CPU must have these features.
     #[target_feature(enable = "avx512bw,avx512vl,bmi1,bmi2")]
-    fn scan(&mut self, text: &[u8]) {
+    #[allow(unsafe_op_in_unsafe_fn)]
+    unsafe fn scan(&mut self, text: &[u8]) {
         let mut open: Option<usize> = None;
         for (block, offset) in text.chunks(64).zip((0..).step_by(64)) {
             let valid = _bzhi_u64(!0, block.len() as u32);
-            // SAFETY: the mask limits the load to the block.
-            let bytes = unsafe { _mm512_maskz_loadu_epi8(valid, block.as_ptr().cast()) };
+            // The mask limits the load to the block.
+            let bytes = _mm512_maskz_loadu_epi8(valid, block.as_ptr().cast());
             let lower = _mm512_or_si512(bytes, _mm512_set1_epi8(0x20));
             let from_a = _mm512_sub_epi8(lower, _mm512_set1_epi8(b'a' as i8));
             let letters = _mm512_cmplt_epu8_mask(from_a, _mm512_set1_epi8(26));
@@ -86,7 +102,7 @@ pub fn count(output: &str, files: &[&str]) -> Result<()> {
     }
     let mapped = map(files)?;
     let halves = both(halves(&mapped), |pieces| {
-        let slots = vec![(0, 0); 1 << SLOT_BITS];
+        let slots = vec![[0; 3]; SLOTS].try_into().expect("the length is right");
         let mut counts = Counts { slots, used: 0, others: BTreeMap::new() };
         // SAFETY: the CPU has the features.
         pieces.iter().for_each(|(_, text)| unsafe { counts.scan(text) });
@@ -94,9 +110,12 @@ pub fn count(output: &str, files: &[&str]) -> Result<()> {
     });
     let mut totals: BTreeMap<Vec<u8>, u64> = BTreeMap::new();
     for Counts { slots, others, .. } in halves {
-        let unpack = |key: u128| key.to_le_bytes().into_iter().take_while(|byte| *byte != 0).collect();
-        let short = slots.into_iter().filter(|(_, count)| *count > 0);
-        for (word, count) in short.map(|(key, count)| (unpack(key), count)).chain(others) {
+        let unpack = |[low, high, count]: [u64; 3]| {
+            let bytes = (u128::from(high) << 64 | u128::from(low)).to_le_bytes();
+            (bytes.into_iter().take_while(|byte| *byte != 0).collect(), count)
+        };
+        let short = slots.iter().copied().filter(|[_, _, count]| *count > 0);
+        for (word, count) in short.map(unpack).chain(others) {
             *totals.entry(word).or_default() += count;
         }
     }
