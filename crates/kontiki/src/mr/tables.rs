@@ -106,7 +106,7 @@ pub(super) struct TableArgs {
     /// Treat quotes as literal characters.
     #[arg(long, conflicts_with = "escape")]
     no_quotes: bool,
-    /// Skip all lines that start with this character [default: `#`, unless they could be rows].
+    /// Skip all lines that start with this character [default: those with # that cannot be rows].
     #[arg(long, value_name = "CHAR", value_parser = parse_byte)]
     comment: Option<u8>,
     /// Treat lines that start with `#` as rows.
