@@ -348,7 +348,7 @@ mod tests {
         let row = "| word count | a program for this task alone | 1.23 | 2.00 | 10 | 3 |";
         assert!(table.contains(row), "{table}");
         assert!(!table.contains("Spark"));
-        assert!(table.contains("1GiB of text, 10,000,000 records"), "{table}");
+        assert!(table.contains("1GiB of text or CSV, 10,000,000 records"), "{table}");
     }
 
     #[test]
