@@ -15,7 +15,10 @@ use crate::store_cluster::CompletedCall;
 #[derive(Clone, Debug)]
 pub(super) enum Action {
     /// Starts watching the operation's key. `WATCH` need not be atomic across keys.
-    Watch,
+    Watch {
+        /// Whether the transaction was aborted.
+        is_aborted: bool,
+    },
     Run(Unit),
 }
 
@@ -132,7 +135,7 @@ impl History {
                     for key in (0..KEYS).map(|key| 1 << key).filter(|key| watched & key != 0) {
                         operation.predecessors.push(self.operations.len());
                         self.operations.push(Operation {
-                            action: Action::Watch,
+                            action: Action::Watch { is_aborted: outcome == Outcome::Aborted },
                             outcome: Outcome::Replies(Vec::new()),
                             keys: key,
                             returned: call.times[start],

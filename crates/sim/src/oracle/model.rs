@@ -62,6 +62,11 @@ pub(super) struct State {
 }
 
 impl State {
+    /// Returns whether the states differ in their watches at most.
+    pub(super) fn has_same_data(&self, other: &Self) -> bool {
+        self.values == other.values && self.past_deadline == other.past_deadline
+    }
+
     fn notify_watchers(&mut self, row: usize, effect: Watch) {
         for (_, watch) in self.watches.values_mut().filter(|(key, _)| *key == row) {
             *watch = effect.max(*watch);
@@ -98,7 +103,7 @@ impl<'a> Model<'a> {
             return None;
         }
         let outcome = match &operation.action {
-            Action::Watch => {
+            Action::Watch { .. } => {
                 state.watches.insert(id, (operation.keys.trailing_zeros() as usize, Watch::Clean));
                 Outcome::Replies(Vec::new())
             }

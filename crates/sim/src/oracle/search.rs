@@ -79,7 +79,8 @@ impl Search<'_> {
             operation.invoked <= horizon
                 && operation.predecessors.iter().all(|&earlier| self.is_placed[earlier])
         };
-        let candidates: Vec<_> = pending.filter(is_enabled).collect();
+        let mut candidates: Vec<_> = pending.filter(is_enabled).collect();
+        candidates.sort_by_key(|&id| !is_observer(&operations[id]));
         let times: &[bool] =
             if self.history.deadline.is_some() { &[false, true] } else { &[false] };
 
@@ -99,8 +100,8 @@ impl Search<'_> {
                 if self.place(id, &next) {
                     return true;
                 }
-                // A read that fits now constrains nothing, so deferring it cannot help.
-                if is_noop && is_pure_read(operation) {
+                // An observer that fits now constrains nothing, so deferring it cannot help.
+                if is_observer(operation) && next.has_same_data(state) {
                     return false;
                 }
             }
@@ -121,10 +122,17 @@ impl Search<'_> {
     }
 }
 
-fn is_pure_read(operation: &Operation) -> bool {
-    let Action::Run(unit) = &operation.action else { return false };
-    !matches!(unit.container, Container::Multi { watched: 1.. })
-        && !unit.commands.iter().any(Command::may_write)
+/// Returns whether an operation writes nothing, and is best placed as early as possible. This holds
+/// for the `WATCH` of an aborted transaction, which only gains conflicts by starting earlier.
+fn is_observer(operation: &Operation) -> bool {
+    match &operation.action {
+        Action::Watch { is_aborted } => *is_aborted,
+        Action::Run(_) if operation.outcome == Outcome::Aborted => true,
+        Action::Run(unit) => {
+            !matches!(unit.container, Container::Multi { watched: 1.. })
+                && !unit.commands.iter().any(Command::may_write)
+        }
+    }
 }
 
 impl DeadEnd {
