@@ -3,7 +3,7 @@
 use memchr::{memmem, memrchr2};
 
 use super::NOT_UTF8;
-use super::evidence::ColumnEvidence;
+use super::cells::evidence::ColumnEvidence;
 use super::header::{Header, Sample, locate_columns};
 use super::layout::{Cells, Layout, Shape};
 use super::location::{TablePart, count_lines, line_end};

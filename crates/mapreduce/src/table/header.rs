@@ -1,9 +1,9 @@
 //! Detection of a delimited table's separator and header, and lookup of columns.
 
+use super::cells::number::parse_number;
 use super::csv::RowReader;
 use super::layout::{Cells, missing_column_error, names_match};
 use super::location::count_lines;
-use super::number::parse_number;
 use super::options::{Comments, Escape, ReadOptions};
 use super::{to_nfc, trim_cell};
 

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::evidence::ColumnEvidence;
+use super::cells::evidence::ColumnEvidence;
 use super::options::{DateOrder, DecimalMark, Escape, ReadOptions, ValueType};
 use super::splits::Quoting;
 use super::to_nfc;

@@ -9,50 +9,37 @@
 //! is reported and has an override in [`ReadOptions`]. A line that is not passed on as a row is
 //! counted. If the input is ambiguous, the job fails and reports the file, line and cell.
 
-mod aggregate;
+mod aggregation;
 mod bad_rows;
+mod cells;
 mod csv;
-mod date;
-mod decimal;
 mod detection;
-mod evidence;
-mod export;
-mod groups;
 mod header;
 mod json;
-mod keys;
 mod layout;
 mod lines;
 mod location;
 mod mapper;
-mod number;
 mod options;
 mod parser;
-mod query;
 mod quotes;
 mod reader;
-mod rescan;
-mod results;
 mod rows;
 mod schema;
 mod splits;
 mod tables;
-mod tally;
 mod validation;
-mod values;
 
 use std::io;
 
-pub use aggregate::QueryJob;
+pub use aggregation::{Aggregate, Aggregation, Function, Query, QueryJob, export_csv};
 pub use bad_rows::{BAD_ROWS_FILE, collect_bad_rows};
-pub use export::export_csv;
 pub use layout::Layout;
 pub use lines::{PartLines, RowFormat, RowLines};
 pub use mapper::{MapRow, Rows};
 pub use options::{
     Comments, DateOrder, DecimalMark, Escape, Format, ReadOptions, TableOptions, ValueType,
 };
-pub use query::{Aggregate, Aggregation, Function, Query};
 pub use rows::TableRow;
 pub use schema::{SCHEMA_FILE, Schema};
 pub use splits::{FirstLines, align_to_rows};

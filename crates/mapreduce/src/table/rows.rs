@@ -2,11 +2,11 @@
 
 use std::borrow::Cow;
 
+use super::cells::values::Field;
 use super::csv::Row;
 use super::layout::Layout;
 use super::location::RowLocation;
 use super::trim_cell;
-use super::values::Field;
 use crate::error::UserError;
 
 /// A table row, as passed to a row mapper.

@@ -1,8 +1,8 @@
 //! Classification of delimited rows as data, blank rows, comments, repeated headers or totals.
 
+use super::cells::number::parse_number;
 use super::csv::Row;
 use super::layout::Cells;
-use super::number::parse_number;
 use super::options::{Comments, ReadOptions};
 use super::trim_cell;
 

@@ -10,9 +10,9 @@
 
 use memchr::memmem;
 
-use super::csv::write_cell;
-use super::{NOT_UTF8, to_nfc};
 use crate::api::{HashPartition, Partition};
+use crate::table::csv::write_cell;
+use crate::table::{NOT_UTF8, to_nfc};
 
 /// The key under which bad rows are counted. It sorts before all groups.
 pub(super) const BAD_ROWS_KEY: &[u8] = &[0];

@@ -5,11 +5,11 @@
 //! `1.234`, are ambiguous. [`parse_number`] returns both interpretations of those.
 
 use super::decimal::{DIGITS_MAX, Decimal};
-use super::options::DecimalMark;
+use crate::table::options::DecimalMark;
 
 /// A parsed number.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Number {
+pub(in crate::table) enum Number {
     /// A number with one interpretation, and the decimal separator that it implies, if any.
     Certain(Decimal, Option<DecimalMark>),
     /// The values with a decimal point and with a decimal comma.
@@ -24,7 +24,7 @@ const I64_DIGITS: usize = 18;
 /// # Errors
 /// Returns a phrase that says why the cell is not a number.
 #[inline]
-pub(super) fn parse_number(cell: &[u8]) -> Result<Number, &'static str> {
+pub(in crate::table) fn parse_number(cell: &[u8]) -> Result<Number, &'static str> {
     match parse_plain(cell) {
         Some(number) => Ok(number),
         None => parse_formatted(cell),

@@ -4,11 +4,11 @@
 //! meets such a cell reads the table from its start, up to the first cell that decides. All tasks
 //! therefore reach the same decision.
 
-use super::evidence::ColumnEvidence;
-use super::reader::TableReader;
-use super::rows::TableRow;
-use super::tables::{Tables, open_file, whole_file};
 use crate::input::{InputFiles, Part};
+use crate::table::cells::evidence::ColumnEvidence;
+use crate::table::reader::TableReader;
+use crate::table::rows::TableRow;
+use crate::table::tables::{Tables, open_file, whole_file};
 
 /// A cache of the evidence for the table that is being read.
 pub(super) struct Rescanner<'a> {

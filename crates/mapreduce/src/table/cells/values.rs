@@ -2,11 +2,11 @@
 
 use super::date::parse_date;
 use super::number::parse_number;
-use super::options::{ReadOptions, ValueType};
+use crate::table::options::{ReadOptions, ValueType};
 
 /// A row's trimmed value for one column.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Field<'a> {
+pub(in crate::table) enum Field<'a> {
     /// A cell of a delimited row.
     Cell(&'a [u8]),
     JsonString(&'a [u8]),
@@ -24,7 +24,7 @@ const PLACEHOLDERS: [&[u8]; 7] = [b"null", b"na", b"n/a", b"#n/a", b"none", b"ni
 
 impl<'a> Field<'a> {
     #[inline]
-    pub(super) fn text(self) -> &'a [u8] {
+    pub(in crate::table) fn text(self) -> &'a [u8] {
         match self {
             Self::Cell(text) | Self::JsonString(text) | Self::JsonLiteral(text) => text,
             Self::JsonNull => b"",
@@ -33,7 +33,7 @@ impl<'a> Field<'a> {
 
     /// Returns whether the field is null in a column of text.
     #[inline]
-    pub(super) fn is_null(self, options: &ReadOptions) -> bool {
+    pub(in crate::table) fn is_null(self, options: &ReadOptions) -> bool {
         match (self, &options.nulls) {
             (Self::JsonNull | Self::Cell(b""), _) => true,
             (_, Some(nulls)) => nulls.iter().any(|null| null.as_bytes() == self.text()),
@@ -44,7 +44,7 @@ impl<'a> Field<'a> {
 
     /// Returns whether the field is null in a column of numbers or dates.
     #[inline]
-    pub(super) fn is_missing(self, options: &ReadOptions) -> bool {
+    pub(in crate::table) fn is_missing(self, options: &ReadOptions) -> bool {
         let is_placeholder = |placeholder: &&[u8]| self.text().eq_ignore_ascii_case(placeholder);
         match (self.text(), &options.nulls) {
             ([], _) => true,
@@ -57,7 +57,7 @@ impl<'a> Field<'a> {
 
 /// Returns the type by which a cell would be compared, or `None` if text order would mislead, as
 /// for `$5`, `12 kg`, `Jan 5, 2025` or `NaN`.
-pub(super) fn natural_type(cell: &[u8]) -> Option<ValueType> {
+pub(in crate::table) fn natural_type(cell: &[u8]) -> Option<ValueType> {
     if parse_number(cell).is_ok() {
         return Some(ValueType::Number);
     }

@@ -4,14 +4,14 @@
 //! time may follow after `T` or a space, with optional seconds, fraction, `AM` or `PM`, and UTC
 //! offset. A time without an offset counts as UTC.
 
-use super::options::DateOrder;
+use crate::table::options::DateOrder;
 
 /// A point in time: seconds since the year 0, and nanoseconds.
-pub(super) type Timestamp = (i64, u32);
+pub(in crate::table) type Timestamp = (i64, u32);
 
 /// A parsed date.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Date {
+pub(in crate::table) enum Date {
     /// A date with one interpretation, and the order of day and month that it implies, if any.
     Certain(Timestamp, Option<DateOrder>),
     /// The times with the day first and with the month first.
@@ -19,7 +19,7 @@ pub(super) enum Date {
 }
 
 /// Parses a trimmed cell.
-pub(super) fn parse_date(cell: &[u8]) -> Option<Date> {
+pub(in crate::table) fn parse_date(cell: &[u8]) -> Option<Date> {
     let text = std::str::from_utf8(cell).ok()?;
     let (date, time) = text.split_once(['T', ' ']).unwrap_or((text, "0:00"));
     let (seconds, nanos) = parse_time(time.trim_start())?;

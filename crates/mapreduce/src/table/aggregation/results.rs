@@ -3,13 +3,13 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-use super::bad_rows::limit_error;
-use super::csv::write_cell;
 use super::keys::{BAD_ROWS_KEY, split_group, write_cells};
 use super::query::{Aggregate, Aggregation, Function};
 use super::tally::{Tally, Value};
 use crate::api::{Accumulator, Combiner, Output, Reducer, Values};
 use crate::error::TaskError;
+use crate::table::bad_rows::limit_error;
+use crate::table::csv::write_cell;
 
 /// A combiner that merges tallies.
 pub(super) struct TallyCombiner {

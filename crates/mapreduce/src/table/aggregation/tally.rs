@@ -1,7 +1,7 @@
 //! The partial result of one aggregate for one group.
 
-use super::decimal::Decimal;
 use super::query::Function;
+use crate::table::cells::decimal::Decimal;
 
 /// The aggregate of some values.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]

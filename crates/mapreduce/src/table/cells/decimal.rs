@@ -6,7 +6,7 @@ use std::fmt;
 use num_bigint::{BigInt, BigUint, Sign};
 
 /// The limit on a parsed number's digits, before and after the point. Every double fits.
-pub(super) const DIGITS_MAX: u16 = 1100;
+pub(in crate::table) const DIGITS_MAX: u16 = 1100;
 
 /// The number of decimal places in an average, or of significant digits if it is tiny.
 const AVERAGE_DIGITS: u32 = 12;
@@ -16,7 +16,7 @@ const AVERAGE_DIGITS_MIN: usize = 9;
 
 /// The number `digits / 10^scale`.
 #[derive(Debug, Clone)]
-pub(super) struct Decimal {
+pub(in crate::table) struct Decimal {
     digits: Digits,
     scale: u16,
 }
@@ -33,7 +33,7 @@ fn power_of_ten(exponent: u32) -> BigInt {
 
 impl Decimal {
     #[inline]
-    pub(super) fn new(digits: i128, scale: u16) -> Decimal {
+    pub(in crate::table) fn new(digits: i128, scale: u16) -> Decimal {
         Decimal { digits: Digits::Small(digits), scale }
     }
 
@@ -43,7 +43,7 @@ impl Decimal {
     }
 
     /// Parses ASCII digits with a scale that may be negative. Returns `None` beyond [`DIGITS_MAX`].
-    pub(super) fn parse(is_negative: bool, digits: &str, scale: i64) -> Option<Decimal> {
+    pub(in crate::table) fn parse(is_negative: bool, digits: &str, scale: i64) -> Option<Decimal> {
         let trimmed = digits.trim_end_matches('0');
         let scale = scale - (digits.len() - trimmed.len()) as i64;
         let digits = trimmed.trim_start_matches('0');
@@ -83,7 +83,7 @@ impl Decimal {
     }
 
     #[inline]
-    pub(super) fn add(&self, other: &Decimal) -> Decimal {
+    pub(in crate::table) fn add(&self, other: &Decimal) -> Decimal {
         let scale = self.scale.max(other.scale);
         let small = self.small_at(scale).zip(other.small_at(scale));
         match small.and_then(|(a, b)| a.checked_add(b)) {
@@ -93,7 +93,7 @@ impl Decimal {
     }
 
     /// Divides by `count`, and rounds half away from zero to [`AVERAGE_DIGITS`].
-    pub(super) fn average(&self, count: u64) -> Decimal {
+    pub(in crate::table) fn average(&self, count: u64) -> Decimal {
         let (sign, sum) = self.big_at(self.scale).into_parts();
         let ten = BigUint::from(10_u8);
         let divisor = ten.pow(self.scale.into()) * count.max(1);
@@ -117,7 +117,7 @@ impl Decimal {
     /// Appends the scale, a length and the digits in two's complement. Small numbers all have the
     /// same size, so that a combiner can update them in place.
     #[inline]
-    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+    pub(in crate::table) fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.scale.to_le_bytes());
         match &self.digits {
             Digits::Small(digits) => {
@@ -134,7 +134,7 @@ impl Decimal {
 
     /// Decodes a number from the start of `bytes`, and advances past it.
     #[inline]
-    pub(super) fn decode(bytes: &mut &[u8]) -> Option<Decimal> {
+    pub(in crate::table) fn decode(bytes: &mut &[u8]) -> Option<Decimal> {
         let (&[a, b, c, d], rest) = bytes.split_first_chunk()?;
         let (digits, rest) = rest.split_at_checked(u16::from_le_bytes([c, d]).into())?;
         *bytes = rest;

@@ -10,24 +10,24 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::bad_rows::BadRowFile;
 use super::groups::GroupMapper;
 use super::keys::GroupPartition;
-use super::layout::names_match;
-use super::mapper::Rows;
-use super::options::{ReadOptions, TableOptions};
-use super::parser::Projection;
 use super::query::{Aggregation, Function, Query};
 use super::rescan::Rescanner;
 use super::results::{ResultReducer, TallyCombiner};
-use super::schema::Schema;
-use super::tables::Tables;
-use super::unreadable;
 use crate::api::Job;
 use crate::error::TaskError;
 use crate::input::{InputFiles, plan};
 use crate::input_plan::{InputError, InputFile, MapTask, Part};
 use crate::shuffle::Fetch;
+use crate::table::bad_rows::BadRowFile;
+use crate::table::layout::names_match;
+use crate::table::mapper::Rows;
+use crate::table::options::{ReadOptions, TableOptions};
+use crate::table::parser::Projection;
+use crate::table::schema::Schema;
+use crate::table::tables::Tables;
+use crate::table::unreadable;
 use crate::task::{Attempt, Compiled, MapOutput, Monitor, Program, ReduceOutput, ReduceTask};
 
 /// A planned aggregation job: the query and the layouts of its input files.

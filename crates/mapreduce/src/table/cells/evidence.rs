@@ -4,23 +4,28 @@ use serde::{Deserialize, Serialize};
 
 use super::date::{Date, parse_date};
 use super::number::{Number, parse_number};
-use super::options::{DateOrder, DecimalMark, ReadOptions, ValueType};
 use super::values::{Field, natural_type};
+use crate::table::options::{DateOrder, DecimalMark, ReadOptions, ValueType};
 
 /// The conventions that a column's cells have revealed. Those that the options set stay `None`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(super) struct ColumnEvidence {
+pub(in crate::table) struct ColumnEvidence {
     /// The decimal separator of the first number that implies one.
-    pub(super) mark: Option<DecimalMark>,
+    pub(in crate::table) mark: Option<DecimalMark>,
     /// The order of the first date that implies one.
-    pub(super) date_order: Option<DateOrder>,
+    pub(in crate::table) date_order: Option<DateOrder>,
     /// The most specific type of any cell. One stray word does not turn numbers into text.
-    pub(super) value_type: Option<ValueType>,
+    pub(in crate::table) value_type: Option<ValueType>,
 }
 
 impl ColumnEvidence {
     /// Adds a cell. `is_compared` tells whether the column may hold dates or text.
-    pub(super) fn add(&mut self, field: Field<'_>, is_compared: bool, options: &ReadOptions) {
+    pub(in crate::table) fn add(
+        &mut self,
+        field: Field<'_>,
+        is_compared: bool,
+        options: &ReadOptions,
+    ) {
         if field.is_missing(options) {
             return;
         }

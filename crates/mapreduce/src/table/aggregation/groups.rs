@@ -2,22 +2,22 @@
 
 use std::sync::Arc;
 
-use super::bad_rows::BadRowFile;
-use super::date::{Date, parse_date};
-use super::decimal::Decimal;
-use super::evidence::ColumnEvidence;
 use super::keys::{BAD_ROWS_KEY, GROUP_TAG, add_cell};
-use super::mapper::MapRow;
-use super::number::{Number, parse_number};
-use super::options::{DateOrder, DecimalMark, ReadOptions, ValueType};
 use super::query::{Aggregate, Aggregation, Function};
 use super::rescan::Rescanner;
-use super::rows::TableRow;
 use super::tally::{Tally, Value};
-use super::values::{Field, natural_type};
-use super::{BAD_ROWS_COUNTER, COUNTER_GROUP, NOT_UTF8, to_nfc};
 use crate::api::Emit;
 use crate::error::UserError;
+use crate::table::bad_rows::BadRowFile;
+use crate::table::cells::date::{Date, parse_date};
+use crate::table::cells::decimal::Decimal;
+use crate::table::cells::evidence::ColumnEvidence;
+use crate::table::cells::number::{Number, parse_number};
+use crate::table::cells::values::{Field, natural_type};
+use crate::table::mapper::MapRow;
+use crate::table::options::{DateOrder, DecimalMark, ReadOptions, ValueType};
+use crate::table::rows::TableRow;
+use crate::table::{BAD_ROWS_COUNTER, COUNTER_GROUP, NOT_UTF8, to_nfc};
 
 /// The row mapper of an aggregation job.
 pub(super) struct GroupMapper<'a> {

@@ -7,16 +7,16 @@ use std::io::{self, Write};
 use std::path::Path;
 use std::sync::Arc;
 
-use super::csv::write_inert_cell;
-use super::mapper::{MapRow, Rows};
-use super::options::TableOptions;
-use super::rows::TableRow;
-use super::schema::{SCHEMA_FILE, Schema};
-use super::tables::Tables;
 use crate::api::{Emit, HashPartition, Job, NoCombiner, Output, Reducer, Values};
 use crate::error::{TaskError, UserError};
 use crate::input::{InputFiles, list, plan};
 use crate::local::{self, LocalJob, Progress};
+use crate::table::csv::write_inert_cell;
+use crate::table::mapper::{MapRow, Rows};
+use crate::table::options::TableOptions;
+use crate::table::rows::TableRow;
+use crate::table::schema::{SCHEMA_FILE, Schema};
+use crate::table::tables::Tables;
 use crate::task::{Compiled, output_name};
 
 /// The memory budget of the sort.

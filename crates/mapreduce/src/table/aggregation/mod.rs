@@ -1,0 +1,14 @@
+//! Aggregate queries over tables: the job, its mapper and reducer, and the export of its result.
+
+mod export;
+mod groups;
+mod job;
+mod keys;
+mod query;
+mod rescan;
+mod results;
+mod tally;
+
+pub use export::export_csv;
+pub use job::QueryJob;
+pub use query::{Aggregate, Aggregation, Function, Query};
