@@ -31,6 +31,7 @@ use kontiki_types::{ClusterVersion, Index, LogId, LogTime, Slot};
 use kontiki_values::layout::{self, read_cluster_version};
 use kontiki_values::position::ScanPosition;
 use kontiki_values::{BadBytes, Reply, Row, Store, WriteSet};
+use smallvec::SmallVec;
 
 use crate::batch::{Batch, LastRead, PageGcCursor};
 use crate::expiry::{self, first_expiry};
@@ -403,7 +404,7 @@ impl<S: Store> Machine<S> {
     /// Returns the rejection for a read that touches an unserved slot or a lock of cluster version 2.
     fn reject_if_closed(&self, read: &Read) -> Option<QueryAnswer> {
         let ownership = self.ownership.as_ref()?;
-        let mut slots = Vec::new();
+        let mut slots = SmallVec::<[Slot; 8]>::new();
         read.each_key(&mut |key| slots.push(Slot::of(key)));
         slots.extend(read.start_slot());
         let closed = first_closed(&**ownership, slots).or_else(|| self.read_lock_conflict(read));

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{Instant, LogTime, NodeId};
+use smallvec::SmallVec;
 
 /// Maximum age of a wall clock sample. Leaders sample a majority far more often than this. It also
 /// bounds how long a corrected clock still counts as wrong, which is the window in which a second
@@ -60,7 +61,8 @@ impl WallClocks {
     pub(crate) fn lower_median_of_all(&self, now: Instant, local: LogTime) -> Option<LogTime> {
         let samples = self.samples.values().map(|&(wall, at)| (wall, now.since(at)));
         let fresh = samples.filter(|(_, age)| *age < SAMPLE_LIFETIME);
-        let mut clocks: Vec<LogTime> = fresh.map(|(wall, age)| advance_by(wall, age)).collect();
+        let mut clocks: SmallVec<[LogTime; 8]> =
+            fresh.map(|(wall, age)| advance_by(wall, age)).collect();
         let has_others = self.has_remote_voters || !self.samples.is_empty();
         if has_others && clocks.is_empty() {
             return None;
@@ -80,7 +82,7 @@ impl WallClocks {
         voters: impl Iterator<Item = NodeId>,
     ) -> Option<LogTime> {
         let mut count = 0;
-        let mut clocks: Vec<LogTime> = Vec::with_capacity(8);
+        let mut clocks = SmallVec::<[LogTime; 8]>::new();
         for voter in voters {
             count += 1;
             if voter == me {

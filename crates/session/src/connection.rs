@@ -87,7 +87,7 @@ pub(crate) enum CommandState {
     /// A write in flight.
     Writing(OrderScope, Seq),
     /// A read in flight through the log, with the read and its target in case the log rejects it.
-    Logged(OrderScope, Seq, Read, Target),
+    Logged(OrderScope, Seq, Box<Read>, Target),
     /// A script in flight in a sharded store.
     Script(Box<Script>),
     /// A `WATCH` of these keys in flight.
@@ -164,7 +164,7 @@ pub(crate) struct MonitorLine {
 /// A command held back until the ordering rules allow it to be submitted.
 #[derive(Debug)]
 pub(crate) enum HeldCommand {
-    Data(Parsed, Target),
+    Data(Parsed, OrderScope, Target),
     Watch(Vec<Bytes>, Target),
     /// A command that reads or modifies the ACL users.
     Users(UsersCommand),

@@ -16,6 +16,7 @@ mod group_map;
 mod ids;
 pub mod injection;
 mod page_key;
+mod sliding_map;
 mod slot;
 mod split_mix;
 mod time;
@@ -28,6 +29,7 @@ pub use ids::{
     ClientId, Epoch, GroupId, Incarnation, Index, LogId, Member, NodeId, ReplicaId, Seq, Term,
 };
 pub use page_key::PAGE_MARK;
+pub use sliding_map::SlidingMap;
 pub use slot::{SLOTS, Slot, crc16, hash_tag};
 pub use split_mix::SplitMix64;
 pub use time::{Instant, LogTime};

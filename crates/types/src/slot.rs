@@ -53,32 +53,55 @@ impl fmt::Display for Slot {
 /// there are any, and otherwise the whole key without its database prefix.
 pub fn hash_tag(key: &[u8]) -> &[u8] {
     let whole = || split_key(key).1;
-    let Some(open) = key.iter().position(|&byte| byte == b'{') else { return whole() };
+    let Some(open) = find_brace(key) else { return whole() };
     match key[open + 1..].iter().position(|&byte| byte == b'}') {
         Some(length) if length > 0 => &key[open + 1..open + 1 + length],
         _ => whole(),
     }
 }
 
-/// Computes CRC16/XMODEM: polynomial 0x1021, initial value 0, not reflected.
-pub fn crc16(bytes: &[u8]) -> u16 {
-    bytes.iter().fold(0, |crc, &byte| (crc << 8) ^ TABLE[usize::from((crc >> 8) as u8 ^ byte)])
+/// Returns the position of the first `{`. Most keys have none, so it tests eight bytes at a time.
+fn find_brace(key: &[u8]) -> Option<usize> {
+    const ONES: u64 = u64::from_ne_bytes([1; 8]);
+    let has_brace = |word: &[u8; 8]| {
+        let difference = u64::from_ne_bytes(*word) ^ (ONES * u64::from(b'{'));
+        difference.wrapping_sub(ONES) & !difference & ONES << 7 != 0
+    };
+    if key
+        .last_chunk()
+        .is_some_and(|last| !has_brace(last) && !key.as_chunks().0.iter().any(has_brace))
+    {
+        return None;
+    }
+    key.iter().position(|&byte| byte == b'{')
 }
 
-const TABLE: [u16; 256] = {
-    let mut table = [0; 256];
+/// Computes CRC16/XMODEM: polynomial 0x1021, initial value 0, not reflected.
+pub fn crc16(bytes: &[u8]) -> u16 {
+    let entry = |table: usize, byte: u8| TABLES[table][usize::from(byte)];
+    let (words, rest) = bytes.as_chunks();
+    let crc = words.iter().fold(0, |crc: u16, &[a, b, c, d]| {
+        let [high, low] = crc.to_be_bytes();
+        entry(3, a ^ high) ^ entry(2, b ^ low) ^ entry(1, c) ^ entry(0, d)
+    });
+    rest.iter().fold(crc, |crc, &byte| (crc << 8) ^ entry(0, (crc >> 8) as u8 ^ byte))
+}
+
+/// The tables for slicing-by-4: entry `b` of table `n` is the CRC of byte `b` and `n` zero bytes.
+static TABLES: [[u16; 256]; 4] = {
+    let mut tables = [[0; 256]; 4];
     let mut byte = 0;
     while byte < 256 {
         let mut crc = (byte as u16) << 8;
         let mut bit = 0;
-        while bit < 8 {
+        while bit < 32 {
             crc = if crc & 0x8000 != 0 { (crc << 1) ^ 0x1021 } else { crc << 1 };
+            tables[bit / 8][byte] = crc;
             bit += 1;
         }
-        table[byte] = crc;
         byte += 1;
     }
-    table
+    tables
 };
 
 #[cfg(test)]
@@ -88,6 +111,21 @@ mod tests {
     #[test]
     fn crc16_matches_specification() {
         assert_eq!(crc16(b"123456789"), 0x31c3);
+    }
+
+    #[test]
+    fn finds_brace_at_every_position() {
+        for length in 0..30 {
+            for filler in [0, b'z', b'|', b'{' | 0x80] {
+                let mut key = alloc::vec![filler; length];
+                assert_eq!(find_brace(&key), None);
+                for position in (0..length).rev() {
+                    key[position] = b'{';
+                    assert_eq!(find_brace(&key), Some(position));
+                    key[position] = filler;
+                }
+            }
+        }
     }
 
     #[test]

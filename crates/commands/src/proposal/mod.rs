@@ -147,6 +147,15 @@ impl Proposal {
         out.into()
     }
 
+    /// Returns the encoding of a write without a timestamp, whose command is appended to that of
+    /// `request`. This spares the command a buffer of its own.
+    pub fn encode_write(request: WriteRequest, command: &[u8]) -> Bytes {
+        let mut out = Vec::with_capacity(COMMAND + request.command.len() + command.len());
+        Self::write(LogTime(0), request).encode(&mut out);
+        out.extend_from_slice(command);
+        out.into()
+    }
+
     /// Decodes a proposal. A write's command is not decoded, and shares the buffer of `bytes`.
     ///
     /// # Errors

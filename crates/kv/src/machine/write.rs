@@ -11,6 +11,7 @@ use kontiki_types::{ClientId, ClusterVersion, Index, LogTime, Seq, Slot, split_k
 use kontiki_values::checksum::hash64;
 use kontiki_values::page_key::PageKey;
 use kontiki_values::{BadBytes, Reply, Store, layout};
+use smallvec::{SmallVec, smallvec};
 
 use super::Machine;
 use crate::ownership::{Closed, first_closed};
@@ -36,7 +37,7 @@ impl<S: Store> Machine<S> {
         if matches!(write, Write::Steward { .. }) {
             return None;
         }
-        let mut slots = vec![slot];
+        let mut slots: SmallVec<[Slot; 8]> = smallvec![slot];
         write.each_key(&mut |key| slots.push(Slot::of(key)));
         let closed = first_closed(&**ownership, slots);
         if closed.is_none() && write.is_flush() {

@@ -14,3 +14,4 @@ pub(crate) mod row_totals;
 pub(crate) mod scan;
 pub(crate) mod script_rows;
 pub(crate) mod slots;
+mod undo_log;

@@ -1,5 +1,6 @@
 //! The overlay: a write buffer for the uncommitted row changes of an apply batch.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
@@ -8,6 +9,7 @@ use kontiki_values::layout::{self, successor};
 use kontiki_values::page_key::PageKey;
 use kontiki_values::{BadBytes, Row, Store, StoreError, StoreView, WriteSet};
 
+use super::undo_log::{Change, Saved, UndoLog};
 use crate::MachineError;
 
 /// A source of ordered rows: a store, a store view, or a store with an overlay.
@@ -39,24 +41,15 @@ impl<V: StoreView> Rows for Viewed<'_, V> {
 /// pages are written only when needed: before the commit, or before the collection is deleted.
 #[derive(Debug, Default)]
 pub(crate) struct Overlay {
-    rows: BTreeMap<Bytes, Option<Row>>,
+    rows: BTreeMap<Bytes, Change>,
     /// The row keys of collections with deferred page writes.
     deferred: BTreeSet<Bytes>,
-    /// The undo log while a savepoint is set: the original state of each row modified since.
-    undo: Option<BTreeMap<Bytes, Saved>>,
+    undo: UndoLog,
     /// Whether [`Overlay::take_for_update`] saves the row to the undo log, which costs a copy
     /// instead of an in-place update.
     saves_borrowed: bool,
     /// The total bytes of the rows written since the last commit.
     bytes_put: u64,
-}
-
-/// A row as of the savepoint.
-#[derive(Debug)]
-struct Saved {
-    /// The overlay's entry for the row, or `None` if it had none.
-    change: Option<Option<Row>>,
-    was_deferred: bool,
 }
 
 impl Overlay {
@@ -69,9 +62,18 @@ impl Overlay {
     }
 
     fn set(&mut self, key: Bytes, row: Option<Row>) {
-        self.save(&key);
         self.bytes_put += (key.len() + row.as_ref().map_or(0, Row::weight)) as u64;
-        self.rows.insert(key, row);
+        let is_deferred = self.deferred.contains(&key);
+        match self.rows.entry(key) {
+            Entry::Vacant(entry) => {
+                let savepoint = self.undo.save(entry.key(), None, is_deferred);
+                entry.insert(Change { row, savepoint });
+            }
+            Entry::Occupied(mut entry) => {
+                let savepoint = self.undo.save(entry.key(), Some(entry.get()), is_deferred);
+                entry.insert(Change { row, savepoint });
+            }
+        }
     }
 
     /// Writes the row of a collection whose page writes are deferred.
@@ -83,34 +85,34 @@ impl Overlay {
     /// Takes out the row of a large collection, so that the caller has the only reference and can
     /// update it in place. The caller must put it back.
     pub(crate) fn take_for_update(&mut self, key: &[u8]) -> Option<Row> {
-        if self.saves_borrowed
-            && let Some((key, _)) = self.rows.get_key_value(key)
-        {
-            self.save(&key.clone());
+        if self.saves_borrowed {
+            self.save(key);
         }
-        self.rows.get_mut(key)?.take_if(|row| matches!(row, Row::Held(_)))
+        self.rows.get_mut(key)?.row.take_if(|row| matches!(row, Row::Held(_)))
     }
 
     /// Sets a savepoint. Unless `saves_borrowed` is set, a rollback is impossible after
     /// [`Overlay::take_for_update`].
     pub(crate) fn begin(&mut self, saves_borrowed: bool) {
-        (self.undo, self.saves_borrowed) = (Some(BTreeMap::new()), saves_borrowed);
+        self.undo.begin();
+        self.saves_borrowed = saves_borrowed;
     }
 
     /// Drops the savepoint, and keeps the changes.
     pub(crate) fn release(&mut self) {
-        (self.undo, self.saves_borrowed) = (None, false);
+        self.undo.end();
+        self.saves_borrowed = false;
     }
 
     /// Undoes the changes since the savepoint, and drops it.
     pub(crate) fn roll_back(&mut self) {
-        for (key, Saved { change, was_deferred }) in self.undo.take().into_iter().flatten() {
+        for (key, Saved { change, was_deferred }) in self.undo.drain() {
             match was_deferred {
                 true => self.deferred.insert(key.clone()),
                 false => self.deferred.remove(&key),
             };
             match change {
-                Some(change) => self.rows.insert(key, change),
+                Some(row) => self.rows.insert(key, Change::from(row)),
                 None => self.rows.remove(&key),
             };
         }
@@ -119,7 +121,7 @@ impl Overlay {
 
     /// Returns the length of the longest row key that has changed since the savepoint.
     pub(crate) fn longest_key_changed(&self) -> usize {
-        self.undo.iter().flat_map(BTreeMap::keys).map(Bytes::len).max().unwrap_or(0)
+        self.undo.longest_key()
     }
 
     /// Returns the bytes of all rows that were put since the last commit, replaced ones included.
@@ -129,17 +131,16 @@ impl Overlay {
 
     /// Returns the bytes of the rows that the overlay holds.
     pub(crate) fn bytes(&self) -> u64 {
-        let bytes =
-            |(key, row): (&Bytes, &Option<Row>)| key.len() + row.as_ref().map_or(0, Row::weight);
+        let bytes = |(key, change): (&Bytes, &Change)| {
+            key.len() + change.row.as_ref().map_or(0, Row::weight)
+        };
         self.rows.iter().map(bytes).sum::<usize>() as u64
     }
 
-    fn save(&mut self, key: &Bytes) {
-        if let Some(undo) = &mut self.undo {
-            undo.entry(key.clone()).or_insert_with(|| Saved {
-                change: self.rows.get(key).cloned(),
-                was_deferred: self.deferred.contains(key),
-            });
+    /// Saves a row of the overlay before it is modified in place.
+    fn save(&mut self, key: &[u8]) {
+        if let Some(change) = self.rows.get_mut(key) {
+            change.savepoint = self.undo.save(key, Some(change), self.deferred.contains(key));
         }
     }
 
@@ -149,7 +150,7 @@ impl Overlay {
         self.save(&key);
         self.deferred.remove(&key);
         let (slot, incarnation, _) = layout::read_data_key(&key)?;
-        let Some(Some(row)) = self.rows.get_mut(&key) else { return Ok(()) };
+        let Some(Change { row: Some(row), .. }) = self.rows.get_mut(&key) else { return Ok(()) };
         let generation = row.header()?.location.map_or(0, |home| home.generation);
         let mut pages = Vec::new();
         row.write_pages(&mut |page, change| pages.push((page, change.node)));
@@ -181,14 +182,16 @@ impl Overlay {
 
     /// Returns the change to a row, or `None` if it is unmodified.
     pub(crate) fn get(&self, key: &[u8]) -> Option<&Option<Row>> {
-        self.rows.get(key)
+        self.rows.get(key).map(|change| &change.row)
     }
 
     /// Moves all changes into `batch`, in key order. Deferred pages must have been written.
     pub(crate) fn drain_into(&mut self, batch: &mut WriteSet) {
-        debug_assert!(self.deferred.is_empty() && self.undo.is_none());
+        debug_assert!(self.deferred.is_empty() && !self.undo.is_active());
         self.bytes_put = 0;
-        batch.extend(core::mem::take(&mut self.rows));
+        batch.extend(
+            core::mem::take(&mut self.rows).into_iter().map(|(key, change)| (key, change.row)),
+        );
     }
 }
 
@@ -215,7 +218,8 @@ impl<S: Store> Rows for Merged<'_, S> {
             return Ok(Vec::new());
         }
         let bounds = (Bound::Included(from), Bound::Excluded(to));
-        let mut changed = self.overlay.rows.range::<[u8], _>(bounds).peekable();
+        let changed = self.overlay.rows.range::<[u8], _>(bounds);
+        let mut changed = changed.map(|(key, change)| (key, &change.row)).peekable();
         let mut merged = Vec::new();
         let mut push = |key: &Bytes, row: &Option<Row>| {
             merged.extend(row.as_ref().map(|row| (key.clone(), row.clone())));

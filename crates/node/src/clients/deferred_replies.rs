@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kontiki_kv::command::Read;
 use kontiki_replica::{Ask, Request};
+use kontiki_types::SlidingMap;
 
 /// Smaller replies are never deferred: a full pipeline of them takes 16 MiB.
 const DEFERRED_BYTES_MIN: usize = 16 << 10;
@@ -25,7 +26,7 @@ const FETCH_BYTES: usize = 8 << 20;
 #[derive(Default)]
 pub(crate) struct DeferredReplies {
     /// All unanswered requests, by ticket.
-    requests: BTreeMap<u64, Request>,
+    requests: SlidingMap<Request>,
     /// The size of each discarded reply, by ticket.
     waiting: BTreeMap<u64, usize>,
     /// The retries in flight.
@@ -61,7 +62,7 @@ impl DeferredReplies {
     /// Schedules a retry for a discarded reply of `bytes`. Returns `false` if the request is
     /// unknown.
     pub(crate) fn defer(&mut self, ticket: u64, bytes: usize) -> bool {
-        let is_known = self.requests.contains_key(&ticket);
+        let is_known = self.requests.get(ticket).is_some();
         if is_known {
             self.fetching.remove(&ticket);
             self.waiting.insert(ticket, bytes);
@@ -71,7 +72,7 @@ impl DeferredReplies {
 
     /// Forgets a request whose answer goes to the connection.
     pub(crate) fn complete(&mut self, ticket: u64) {
-        self.requests.remove(&ticket);
+        self.requests.remove(ticket);
         self.fetching.remove(&ticket);
     }
 
@@ -87,7 +88,7 @@ impl DeferredReplies {
                 break;
             }
             let (ticket, _) = first.remove_entry();
-            if let Some(request) = self.requests.get(&ticket) {
+            if let Some(request) = self.requests.get(ticket) {
                 self.fetching.insert(ticket);
                 retries.push(request.clone());
             }

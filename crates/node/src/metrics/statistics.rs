@@ -102,7 +102,9 @@ impl Statistics {
             } else {
                 add(&calls.calls, 1);
                 add(&calls.micros, call.micros);
-                add(&calls.failed, u64::from(call.error.is_some()));
+                if call.error.is_some() {
+                    add(&calls.failed, 1);
+                }
                 calls.latencies.record(call.micros);
             }
         }

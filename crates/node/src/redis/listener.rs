@@ -44,6 +44,9 @@ const READ_BYTES: usize = 8 << 10;
 /// The maximum buffer space reserved for a read, whatever length the client announces.
 const READ_BYTES_MAX: usize = 256 << 10;
 
+/// The maximum number of requests for which an idle connection keeps space.
+const BATCH_CAPACITY_MAX: usize = 32;
+
 /// The output to accumulate before writing to the socket.
 const OUTPUT_BYTES: usize = 1 << 20;
 
@@ -261,9 +264,7 @@ impl Session {
             let wake_at = deadlines.into_iter().flatten().min();
             let closes_on_input = close_at.is_some() && self.closes_on_next_command();
             let reads = self.can_accept() || reads_ahead;
-            let read_bytes =
-                self.parser.bytes_missing(&self.input).clamp(READ_BYTES, READ_BYTES_MAX);
-            self.input.reserve(read_bytes);
+            self.reserve_input();
             self.outbox.gauges.update(&mut self.connection, &self.input, unread, reads);
             let input = reads.then_some(&mut self.input);
             // Each arm only records its event. The top of the loop does the follow-up work for all
@@ -302,6 +303,15 @@ impl Session {
                     self.reset_drain_timer();
                 }
             }
+        }
+    }
+
+    /// Makes room for the next read. Requests in flight share the input buffer, so reserving
+    /// allocates a new one. Small requests therefore use up half of it first.
+    fn reserve_input(&mut self) {
+        let missing = self.parser.bytes_missing(&self.input).min(READ_BYTES_MAX);
+        if self.input.capacity() - self.input.len() < missing.max(READ_BYTES / 2) {
+            self.input.reserve(missing.max(READ_BYTES));
         }
     }
 
@@ -543,7 +553,9 @@ impl Session {
         }
         let connection = self.connection.id();
         self.deferred.track(&self.requests);
-        let requests = std::mem::take(&mut self.requests);
+        // The next batch is likely to be as large as this one.
+        let next = Vec::with_capacity(self.requests.len().min(BATCH_CAPACITY_MAX));
+        let requests = std::mem::replace(&mut self.requests, next);
         self.node.events.send(Input::Requests { connection, requests, at });
     }
 }

@@ -7,9 +7,7 @@
 //!
 //! Invariant: `arguments` holds the arguments of every held-back or queued command, in order.
 
-use std::collections::VecDeque;
-
-use bytes::Bytes;
+use bytes::{Buf, Bytes, BytesMut};
 use kontiki_kv::Reply;
 use kontiki_kv::table::{CommandId, Entry, Flag};
 use kontiki_types::Instant;
@@ -205,7 +203,7 @@ fn is_refusal(error: &[u8]) -> bool {
 /// argument.
 #[derive(Debug, Default)]
 struct ArgumentLog {
-    bytes: VecDeque<u8>,
+    bytes: BytesMut,
     /// Logical offset of the first byte in `bytes`.
     start: u64,
 }
@@ -222,30 +220,28 @@ impl ArgumentLog {
         self.push_number(kept);
         for arg in redact_secrets(args).take(kept) {
             self.push_number(arg.len());
-            self.bytes.extend(&arg[..arg.len().min(ARGUMENT_BYTES_MAX)]);
+            self.bytes.extend_from_slice(&arg[..arg.len().min(ARGUMENT_BYTES_MAX)]);
         }
     }
 
     fn push_number(&mut self, number: usize) {
-        self.bytes.extend(&u32::try_from(number).unwrap_or(u32::MAX).to_be_bytes());
+        self.bytes.extend_from_slice(&u32::try_from(number).unwrap_or(u32::MAX).to_be_bytes());
     }
 
     /// Decodes the arguments at offset `offset`, in slow log format.
     fn read(&self, offset: u64) -> Vec<Bytes> {
         let from = usize::try_from(offset.saturating_sub(self.start)).unwrap_or(usize::MAX);
-        let mut bytes = self.bytes.iter().copied().skip(from);
-        let mut number =
-            || bytes.by_ref().take(4).fold(0, |sum, byte| sum << 8 | usize::from(byte));
-        let (total, kept) = (number(), number());
+        let mut bytes = self.bytes.get(from..).unwrap_or_default();
+        let number = |bytes: &mut &[u8]| bytes.try_get_u32().unwrap_or(0) as usize;
+        let (total, kept) = (number(&mut bytes), number(&mut bytes));
         let mut args = Vec::with_capacity(kept + 1);
         for _ in 0..kept {
-            let length = bytes.by_ref().take(4).fold(0, |sum, byte| sum << 8 | usize::from(byte));
-            let mut arg: Vec<u8> = bytes.by_ref().take(length.min(ARGUMENT_BYTES_MAX)).collect();
-            if length > ARGUMENT_BYTES_MAX {
-                let omitted = length - ARGUMENT_BYTES_MAX;
-                arg.extend_from_slice(format!("... ({omitted} more bytes)").as_bytes());
-            }
-            args.push(arg.into());
+            let length = number(&mut bytes);
+            let arg = bytes.split_off(..length.min(ARGUMENT_BYTES_MAX)).unwrap_or_default();
+            args.push(match length - arg.len() {
+                0 => Bytes::copy_from_slice(arg),
+                omitted => [arg, format!("... ({omitted} more bytes)").as_bytes()].concat().into(),
+            });
         }
         if total > kept {
             args.push(format!("... ({} more arguments)", total - kept).into());
@@ -258,7 +254,7 @@ impl ArgumentLog {
         let end_offset = offset.unwrap_or_else(|| self.end()).max(self.start);
         let count =
             usize::try_from(end_offset - self.start).unwrap_or(usize::MAX).min(self.bytes.len());
-        self.bytes.drain(..count);
+        self.bytes.advance(count);
         self.start += count as u64;
     }
 }

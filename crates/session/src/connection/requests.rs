@@ -25,47 +25,10 @@ impl Connection {
         let Some((held, silent)) = self.queue.take_held() else { return };
         self.tracking.track_keys(self.client.id(), self.queue.next_ticket(), host);
         let (state, to, ask) = match held {
-            HeldCommand::Data(command, to) => {
-                let scope = match &command {
-                    Parsed::Read(_) if self.in_flight.may_read(OrderScope::of(&command)) => {
-                        OrderScope::of(&command)
-                    }
-                    _ => self.in_flight.log_scope(&command, to),
-                };
-                match command {
-                    Parsed::Read(read) if !self.in_flight.may_read(scope) => {
-                        let write = wrap_in_exec(read.clone());
-                        match self.sequence_write(&write, scope, to, host) {
-                            Ok(write) => {
-                                self.logged_reads.begin();
-                                (
-                                    CommandState::Logged(scope, write.seq, read, to),
-                                    to,
-                                    Ask::Write(write),
-                                )
-                            }
-                            Err(refusal) => {
-                                return self.enqueue(CommandState::Ready(refusal), silent);
-                            }
-                        }
-                    }
-                    Parsed::Read(read) => {
-                        self.in_flight.begin_read(scope);
-                        let keys = KeyHashes::of([&Parsed::Read(read.clone())]);
-                        let request = (!is_served_by_leader(&read)).then(|| (read.clone(), to));
-                        self.read_order.begin(self.queue.next_ticket(), keys, request);
-                        (CommandState::Reading(scope, None), to, Ask::Read(read))
-                    }
-                    Parsed::Write(write) => match self.sequence_write(&write, scope, to, host) {
-                        Ok(request) if Script::may_need_retry(&write, to) => {
-                            let script = Script { write, scope, seq: request.seq };
-                            (CommandState::Script(Box::new(script)), to, Ask::Write(request))
-                        }
-                        Ok(write) => {
-                            (CommandState::Writing(scope, write.seq), to, Ask::Write(write))
-                        }
-                        Err(refusal) => return self.enqueue(CommandState::Ready(refusal), silent),
-                    },
+            HeldCommand::Data(command, scope, to) => {
+                match self.submit_data(command, scope, to, host) {
+                    Ok((state, ask)) => (state, to, ask),
+                    Err(refusal) => return self.enqueue(CommandState::Ready(refusal), silent),
                 }
             }
             HeldCommand::Watch(keys, to) => {
@@ -133,17 +96,52 @@ impl Connection {
         self.enqueue(state, silent);
     }
 
+    /// Records a command for one group as in flight, and returns its state and request.
+    fn submit_data(
+        &mut self,
+        command: Parsed,
+        scope: OrderScope,
+        to: Target,
+        host: &dyn Host,
+    ) -> Result<(CommandState, Ask), Reply> {
+        let log_scope = self.in_flight.log_scope(&command, scope, to);
+        let keys = matches!(command, Parsed::Read(_)).then(|| KeyHashes::of([&command]));
+        match (command, keys.filter(|_| self.in_flight.may_read(scope))) {
+            (Parsed::Read(read), Some(keys)) => {
+                self.in_flight.begin_read(scope);
+                let request = (!is_served_by_leader(&read)).then(|| (read.clone(), to));
+                self.read_order.begin(self.queue.next_ticket(), keys, request);
+                Ok((CommandState::Reading(scope, None), Ask::Read(read)))
+            }
+            (Parsed::Read(read), None) => {
+                let write =
+                    self.sequence_write(&wrap_in_exec(read.clone()), log_scope, to, host)?;
+                self.logged_reads.begin();
+                Ok((CommandState::Logged(log_scope, write.seq, read.into(), to), Ask::Write(write)))
+            }
+            (Parsed::Write(write), _) => {
+                let request = self.sequence_write(&write, log_scope, to, host)?;
+                let (scope, seq) = (log_scope, request.seq);
+                let state = match Script::may_need_retry(&write, to) {
+                    true => CommandState::Script(Box::new(Script { write, scope, seq })),
+                    false => CommandState::Writing(scope, seq),
+                };
+                Ok((state, Ask::Write(request)))
+            }
+        }
+    }
+
     /// Returns whether the ordering rules allow a command to be submitted now.
     fn can_submit(&self, held: &HeldCommand) -> bool {
         match held {
-            HeldCommand::Data(command @ Parsed::Read(read), _) => {
+            HeldCommand::Data(command @ Parsed::Read(read), scope, _) => {
                 let keys = || KeyHashes::of([command]);
-                (self.in_flight.may_read(OrderScope::of(command))
-                    || self.logged_reads.should_log(command, &self.in_flight))
+                (self.in_flight.may_read(*scope)
+                    || self.logged_reads.should_log(read, *scope, &self.in_flight))
                     && self.read_order.may_begin(keys, is_served_by_leader(read))
             }
-            HeldCommand::Data(command @ Parsed::Write(_), to) => {
-                self.in_flight.may_write(self.in_flight.log_scope(command, *to))
+            HeldCommand::Data(command @ Parsed::Write(_), scope, to) => {
+                self.in_flight.may_write(self.in_flight.log_scope(command, *scope, *to))
             }
             HeldCommand::Watch(keys, _) => self.may_read_exclusively(&|| KeyHashes::of_keys(keys)),
             HeldCommand::Users(_) => self.in_flight.is_idle(),
@@ -254,7 +252,7 @@ impl Connection {
                     }
                     None => {
                         self.in_flight.begin_read(scope);
-                        requests.push(Request { ticket, to, ask: Ask::Read(read) });
+                        requests.push(Request { ticket, to, ask: Ask::Read(*read) });
                         // The sequence number stays unanswered until the read completes, so that no
                         // later write overtakes it.
                         CommandState::Reading(scope, Some(seq))

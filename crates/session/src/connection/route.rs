@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use kontiki_kv::Reply;
-use kontiki_kv::command::functions::{accesses_system_key, libraries_of, mark_broadcast};
+use kontiki_kv::command::functions::{libraries_of, mark_broadcast};
 use kontiki_kv::command::keyspace::SwapDb;
 use kontiki_kv::command::scripts::{self, ExecScripts};
 use kontiki_kv::command::sort::finds_other_slots;
@@ -11,6 +11,7 @@ use kontiki_types::{Slot, key_in};
 
 use super::args::is_whole_keyspace;
 use super::cluster::CROSS_SLOT;
+use super::pipeline::order::OrderScope;
 use super::txn::scatter_gather::ScatterGather;
 use super::txn::snapshot_read::SnapshotRead;
 use super::txn::two_phase_commit::CrossGroupTxn;
@@ -33,14 +34,15 @@ impl Connection {
         };
         let is_asking = self.cluster.take_asking();
         let slot = command.slot();
-        if let Some(slot) = slot.filter(|_| !is_asking && !accesses_system_key(&command)) {
+        let scope = OrderScope::in_slot(&command, slot);
+        if let Some(slot) = scope.slot().filter(|_| !is_asking) {
             let is_read = matches!(command, Parsed::Read(_));
             if let Some(moved) = self.cluster.redirect(slot, is_read, &routing, host) {
                 return Step::Reply(moved);
             }
         }
         if !routing.is_sharded() {
-            return Step::Hold(HeldCommand::Data(command, Target::Group(FIRST_GROUP)));
+            return Step::Hold(HeldCommand::Data(command, scope, Target::Group(FIRST_GROUP)));
         }
         if let Parsed::Write(write) = &command
             && libraries_of(write).is_some()
@@ -76,7 +78,7 @@ impl Connection {
             if is_write {
                 self.cluster.record_write(&routing, slot);
             }
-            return Step::Hold(HeldCommand::Data(command, Target::Slot(slot)));
+            return Step::Hold(HeldCommand::Data(command, scope, Target::Slot(slot)));
         }
         if let Parsed::Write(write) = &command
             && has_coordinators
@@ -86,7 +88,7 @@ impl Connection {
             return self.route_to_coordinator(write.clone(), &routing);
         }
         if let Some(script_slot) = command.data().and_then(scripts::home) {
-            return Step::Hold(HeldCommand::Data(command, Target::Slot(script_slot)));
+            return Step::Hold(HeldCommand::Data(command, scope, Target::Slot(script_slot)));
         }
         // The command spans slots. Prefer a snapshot read or a transaction, which are atomic, to
         // scatter-gather.
@@ -134,7 +136,9 @@ impl Connection {
         let chain = self.in_flight.chain_slot();
         let slot =
             chain.filter(|chain| routing.owner(*chain) == routing.owner(slot)).unwrap_or(slot);
-        Step::Hold(HeldCommand::Data(Parsed::Write(write), Target::Slot(slot)))
+        let command = Parsed::Write(write);
+        let scope = OrderScope::of(&command);
+        Step::Hold(HeldCommand::Data(command, scope, Target::Slot(slot)))
     }
 
     /// Returns whether a command must be atomic, or its keys leave room in an entry.

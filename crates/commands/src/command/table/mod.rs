@@ -75,7 +75,10 @@ pub fn resolve(args: &[Bytes]) -> Result<&'static Entry, Reply> {
 /// # Errors
 /// Redis 7.0's error reply. Connection and server commands are reported as unknown.
 pub fn parse(args: &[Bytes], choice: u64) -> Result<Parsed, Reply> {
-    let entry = resolve(args)?;
+    parse_as(resolve(args)?, args, choice)
+}
+
+fn parse_as(entry: &Entry, args: &[Bytes], choice: u64) -> Result<Parsed, Reply> {
     match entry.parser {
         Some(parser) => parser(&Args::new(args, choice)),
         None if entry.name.ends_with("|help") => {
@@ -104,8 +107,8 @@ pub fn blocking(args: &[Bytes], choice: u64) -> Result<Option<Blocking>, Reply> 
 pub fn parse_in(database: u8, args: &[Bytes], choice: u64) -> Result<Parsed, Reply> {
     let entry = resolve(args)?;
     let parsed = match database {
-        0 => parse(args, choice)?,
-        _ => parse(&with_stored_keys(database, entry, args), choice)?,
+        0 => parse_as(entry, args, choice)?,
+        _ => parse_as(entry, &with_stored_keys(database, entry, args), choice)?,
     };
     validate::check_keys(entry, args, &parsed)?;
     if let Some(script) = parsed.data::<Eval>().filter(|_| database > 0) {

@@ -43,12 +43,9 @@ impl Default for LoggedReads {
 }
 
 impl LoggedReads {
-    /// Returns whether `command` is a read that should go through the log now.
-    pub(crate) fn should_log(&self, command: &Parsed, commands: &InFlight) -> bool {
-        let Parsed::Read(read) = command else { return false };
-        self.in_flight < self.limit
-            && read.cost() == Cost::Lookup
-            && commands.may_follow(OrderScope::of(command))
+    /// Returns whether a read should go through the log now.
+    pub(crate) fn should_log(&self, read: &Read, scope: OrderScope, commands: &InFlight) -> bool {
+        self.in_flight < self.limit && read.cost() == Cost::Lookup && commands.may_follow(scope)
     }
 
     pub(crate) fn begin(&mut self) {

@@ -18,11 +18,12 @@
 //! retried. The reply of a read that has overtaken is discarded, and the read is sent again
 //! ([`super::read_order`]). Reads that may be served by different replicas wait for each other instead.
 
-use std::collections::BTreeMap;
+use std::collections::hash_map::{Entry, HashMap}; // lookup only
+use std::hash::{BuildHasherDefault, Hasher};
 
 use kontiki_kv::command::Parsed;
 use kontiki_kv::command::functions::accesses_system_key;
-use kontiki_types::{Seq, Slot};
+use kontiki_types::{Seq, Slot, SplitMix64};
 
 use crate::types::Target;
 
@@ -41,15 +42,13 @@ pub(crate) enum OrderScope {
 
 impl OrderScope {
     pub(crate) fn of(command: &Parsed) -> Self {
-        // Later function calls on any key must be ordered after this command.
-        if accesses_system_key(command) {
-            return Self::Wide;
-        }
-        let mut slots = command.keys().into_iter().map(|key| Slot::of(key));
-        match slots.next() {
-            Some(first) if slots.all(|slot| slot == first) => Self::One(first),
-            _ => Self::Wide,
-        }
+        Self::in_slot(command, command.slot())
+    }
+
+    /// Returns the scope of a command whose keys all hash to `slot`, if they share one.
+    pub(crate) fn in_slot(command: &Parsed, slot: Option<Slot>) -> Self {
+        // Later function calls on any key must be ordered after a command on a system key.
+        slot.filter(|_| !accesses_system_key(command)).map_or(Self::Wide, Self::One)
     }
 
     pub(crate) fn slot(self) -> Option<Slot> {
@@ -67,10 +66,24 @@ struct SlotCommands {
     last_write: Seq,
 }
 
+/// A multiplicative hash of a slot. The pipeline limit bounds the cost of deliberate collisions.
+#[derive(Default)]
+struct SlotHasher(u64);
+
+impl Hasher for SlotHasher {
+    fn write(&mut self, bytes: &[u8]) {
+        self.0 = bytes.iter().fold(self.0, |number, &byte| number << 8 | u64::from(byte));
+    }
+
+    fn finish(&self) -> u64 {
+        self.0.wrapping_mul(SplitMix64::GAMMA).rotate_left(26)
+    }
+}
+
 /// A connection's commands in flight.
 #[derive(Debug, Default)]
 pub(crate) struct InFlight {
-    slots: BTreeMap<Slot, SlotCommands>,
+    slots: HashMap<Slot, SlotCommands, BuildHasherDefault<SlotHasher>>, // lookup only
     writes: u32,
     reads: u32,
     /// Includes chained writes.
@@ -85,17 +98,17 @@ pub(crate) struct InFlight {
 impl InFlight {
     pub(crate) fn may_read(&self, scope: OrderScope) -> bool {
         match scope {
-            OrderScope::One(slot) => {
+            OrderScope::One(slot) if self.writes > 0 => {
                 self.wide_writes == 0 && self.slots.get(&slot).is_none_or(|slot| slot.writes == 0)
             }
             _ => self.writes == 0,
         }
     }
 
-    /// Returns the ordering scope of a command that goes through the log. Only commands of a
-    /// single-group store are addressed to a group, and can be chained.
-    pub(crate) fn log_scope(&self, command: &Parsed, to: Target) -> OrderScope {
-        match (OrderScope::of(command), to) {
+    /// Returns the ordering scope of a command in `scope` that goes through the log. Only commands
+    /// of a single-group store are addressed to a group, and can be chained.
+    pub(crate) fn log_scope(&self, command: &Parsed, scope: OrderScope, to: Target) -> OrderScope {
+        match (scope, to) {
             (OrderScope::Wide, Target::Group(_)) => OrderScope::Chain,
             (OrderScope::Wide, Target::Slot(slot)) if !accesses_system_key(command) => {
                 OrderScope::Coordinated(slot)
@@ -204,10 +217,10 @@ impl InFlight {
     }
 
     fn update_slot(&mut self, slot: Slot, change: impl FnOnce(&mut SlotCommands)) {
-        if let Some(commands) = self.slots.get_mut(&slot) {
-            change(commands);
-            if commands.writes == 0 && commands.reads == 0 {
-                self.slots.remove(&slot);
+        if let Entry::Occupied(mut commands) = self.slots.entry(slot) {
+            change(commands.get_mut());
+            if commands.get().writes == 0 && commands.get().reads == 0 {
+                commands.remove();
             }
         }
     }

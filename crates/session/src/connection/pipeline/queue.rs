@@ -63,7 +63,8 @@ impl ReplyQueue {
             && !self.back().is_some_and(|item| item.state.stalls_connection())
             && !self.reply_mode.has_pending_switches()
             && self.weight < pipeline_max as u64
-            && self.items.len() < (REPLY_BUDGET_BYTES / self.reply_bytes_estimate).max(1)
+            && (self.items.len() + 1).saturating_mul(self.reply_bytes_estimate)
+                <= REPLY_BUDGET_BYTES
     }
 
     /// Returns whether every command is blocked with no attempt in flight.
@@ -101,7 +102,10 @@ impl ReplyQueue {
 
     /// Returns the item whose ticket range contains `ticket`, with its index.
     pub(crate) fn find_mut(&mut self, ticket: u64) -> Option<(usize, &mut QueueItem)> {
-        let index = self.items.partition_point(|item| item.ticket <= ticket).checked_sub(1)?;
+        let index = match self.front()?.ticket == ticket {
+            true => 0,
+            false => self.items.partition_point(|item| item.ticket <= ticket).checked_sub(1)?,
+        };
         Some((index, self.items.get_mut(index)?))
     }
 

@@ -9,11 +9,10 @@
 //! Such an *exclusive* read waits for earlier reads of its keys, and later ones wait for it. So does
 //! `WATCH`, or `EXEC` could abort because of a write that the client had already seen.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use kontiki_kv::command::{Parsed, Read};
 use kontiki_kv::hash64;
+use kontiki_types::SlidingMap;
 
 use crate::types::{Ask, Request, Target};
 
@@ -71,7 +70,7 @@ struct UnansweredRead {
 /// A connection's unanswered reads.
 #[derive(Debug, Default)]
 pub(crate) struct ReadOrder {
-    by_ticket: BTreeMap<u64, UnansweredRead>,
+    by_ticket: SlidingMap<UnansweredRead>,
     exclusive: usize,
     discarded: usize,
 }
@@ -84,8 +83,8 @@ impl ReadOrder {
         }
         let keys = keys();
         let mut rivals =
-            self.by_ticket.values().filter(|read| is_exclusive || read.request.is_none());
-        !rivals.any(|read| read.keys.overlaps(&keys))
+            self.by_ticket.iter().filter(|(_, read)| is_exclusive || read.request.is_none());
+        !rivals.any(|(_, read)| read.keys.overlaps(&keys))
     }
 
     /// Records a read. Without its `request`, it is exclusive.
@@ -96,11 +95,11 @@ impl ReadOrder {
 
     /// Returns whether the reply to a read must be discarded, because it has overtaken another.
     pub(crate) fn discards(&mut self, ticket: u64) -> bool {
-        let Some(read) = self.by_ticket.get(&ticket) else { return false };
-        let mut earlier = self.by_ticket.range(..ticket);
+        let Some(read) = self.by_ticket.get(ticket) else { return false };
+        let earlier = || self.by_ticket.iter().take_while(|(other, _)| *other < ticket);
         let has_overtaken =
-            read.is_discarded || earlier.any(|(_, other)| other.keys.overlaps(&read.keys));
-        if let Some(read) = self.by_ticket.get_mut(&ticket).filter(|_| has_overtaken) {
+            read.is_discarded || earlier().any(|(_, other)| other.keys.overlaps(&read.keys));
+        if let Some(read) = self.by_ticket.get_mut(ticket).filter(|_| has_overtaken) {
             self.discarded += usize::from(!std::mem::replace(&mut read.is_discarded, true));
         }
         has_overtaken
@@ -108,14 +107,15 @@ impl ReadOrder {
 
     /// Ends a read, and sends again those that were waiting for it.
     pub(crate) fn end(&mut self, ticket: u64, requests: &mut Vec<Request>) {
-        let Some(read) = self.by_ticket.remove(&ticket) else { return };
+        let Some(read) = self.by_ticket.get(ticket) else { return };
         self.exclusive -= usize::from(read.request.is_none());
+        self.by_ticket.remove(ticket);
         if self.discarded == 0 {
             return;
         }
         // Only a read that is still in flight can be overtaken again.
         let mut in_flight: Vec<KeyHashes> = Vec::new();
-        for (&ticket, read) in &mut self.by_ticket {
+        for (ticket, read) in self.by_ticket.iter_mut() {
             if !read.is_discarded || in_flight.iter().any(|keys| keys.overlaps(&read.keys)) {
                 in_flight.push(read.keys.clone());
             } else if let Some((request, to)) = read.request.clone() {

@@ -12,6 +12,9 @@ use crate::connection::error;
 use crate::host::Clock;
 use crate::types::{RETENTION_MILLIS, SessionWrite, Target};
 
+/// The capacity up to which a connection keeps its encoding buffer.
+const BUFFER_BYTES_KEPT: usize = 4 << 10;
+
 /// The allocator of a connection's request ids.
 #[derive(Debug)]
 pub(crate) struct RequestIds {
@@ -19,11 +22,13 @@ pub(crate) struct RequestIds {
     sequence: Sequence,
     /// Maximum encoded size of a write.
     entry_bytes_max: usize,
+    /// The encoding of the write that is being assigned an id. The buffer is reused.
+    command: Vec<u8>,
 }
 
 impl RequestIds {
     pub(crate) fn new(client: ClientId, entry_bytes_max: usize) -> Self {
-        Self { client, sequence: Sequence::default(), entry_bytes_max }
+        Self { client, sequence: Sequence::default(), entry_bytes_max, command: Vec::new() }
     }
 
     pub(crate) fn client(&self) -> ClientId {
@@ -46,10 +51,10 @@ impl RequestIds {
             _ if scope == OrderScope::Chain => Slot::default(),
             _ => scope.slot().or_else(|| write.slot()).unwrap_or_default(),
         };
-        let command = self.encode(write)?;
+        self.encode(write)?;
         let seq = self.sequence.next();
         let after = in_flight.begin_write(scope, seq);
-        Ok(self.session_write(command, (seq, after), retry_deadline(clock), slot))
+        Ok(self.session_write((seq, after), retry_deadline(clock), slot))
     }
 
     /// Assigns a request id to a write that has no predecessor.
@@ -59,9 +64,9 @@ impl RequestIds {
         slot: Slot,
         clock: &dyn Clock,
     ) -> Result<SessionWrite, Reply> {
-        let command = self.encode(write)?;
+        self.encode(write)?;
         let seq = self.sequence.next();
-        Ok(self.session_write(command, (seq, None), retry_deadline(clock), slot))
+        Ok(self.session_write((seq, None), retry_deadline(clock), slot))
     }
 
     /// Reserves a sequence number for [`Self::assign_reserved`].
@@ -71,13 +76,14 @@ impl RequestIds {
 
     /// Builds a write with a reserved sequence number.
     pub(crate) fn assign_reserved(
-        &self,
+        &mut self,
         write: &Write,
         seq: Seq,
         deadline: LogTime,
         slot: Slot,
     ) -> Result<SessionWrite, Reply> {
-        Ok(self.session_write(self.encode(write)?, (seq, None), deadline, slot))
+        self.encode(write)?;
+        Ok(self.session_write((seq, None), deadline, slot))
     }
 
     /// Marks a write as answered, so that the low-water mark can pass it.
@@ -86,29 +92,30 @@ impl RequestIds {
     }
 
     /// Encodes a write for the log. Fails if it exceeds `entry-bytes-max`.
-    fn encode(&self, write: &Write) -> Result<Bytes, Reply> {
-        let mut command = Vec::with_capacity(64);
-        write.encode(&mut command);
-        if command.len() > self.entry_bytes_max {
+    fn encode(&mut self, write: &Write) -> Result<(), Reply> {
+        write.encode(&mut self.command);
+        if self.command.len() > self.entry_bytes_max {
             return Err(error(&format!(
                 "ERR the command needs {} bytes in the log, more than entry-bytes-max {}",
-                command.len(),
+                std::mem::take(&mut self.command).len(),
                 self.entry_bytes_max
             )));
         }
-        Ok(command.into())
+        Ok(())
     }
 
+    /// Wraps the encoded write in a proposal, and empties the buffer.
     fn session_write(
-        &self,
-        command: Bytes,
+        &mut self,
         (seq, after): (Seq, Option<Seq>),
         deadline: LogTime,
         slot: Slot,
     ) -> SessionWrite {
-        let (client, low) = (self.client, self.sequence.low());
-        let request = WriteRequest { client, seq, low, deadline, after, slot, command };
-        let proposal = Proposal::write(LogTime(0), request).to_bytes();
+        let (client, low, command) = (self.client, self.sequence.low(), Bytes::new());
+        let header = WriteRequest { client, seq, low, deadline, after, slot, command };
+        let proposal = Proposal::encode_write(header, &self.command);
+        self.command.clear();
+        self.command.shrink_to(BUFFER_BYTES_KEPT);
         SessionWrite { client, seq, proposal }
     }
 }

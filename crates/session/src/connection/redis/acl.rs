@@ -49,7 +49,7 @@ impl Connection {
             true => Target::Slot(ask.slot().unwrap_or_default()),
             false => Target::Group(FIRST_GROUP),
         };
-        let scope = self.in_flight.log_scope(&ask, to);
+        let scope = self.in_flight.log_scope(&ask, OrderScope::of(&ask), to);
         let awaiting = AwaitingUsers { args, cache_version: host.users_version() };
         Ok(match ask {
             Parsed::Read(read) => {

@@ -534,7 +534,9 @@ pub fn mark_broadcast(command: Parsed) -> Parsed {
 /// Returns whether a command accesses the function libraries or ACL users, in which case any node
 /// accepts it.
 pub fn accesses_system_key(command: &Parsed) -> bool {
-    command.keys().first().is_some_and(|key| SYSTEM_KEYS.contains(key))
+    let mut first = None;
+    command.each_key(&mut |key| _ = first.get_or_insert(key));
+    first.is_some_and(|key| SYSTEM_KEYS.contains(&key))
 }
 
 impl ReadCommand for RefusedCall {
