@@ -18,7 +18,7 @@ use crate::tls_stream;
 pub(crate) const TOKEN: &str = "kontiki-token-bin";
 
 /// The maximum number of tokens checked per call: the current secret and the previous one.
-const TOKENS_MAX: usize = 2;
+pub(crate) const TOKENS_MAX: usize = 2;
 
 /// The role that a call requires, determined by its path.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -83,6 +83,11 @@ fn is_authorized(security: &Security, role: Role, credentials: &Credentials) -> 
             password.is_none() || credentials.matches(password) || credentials.matches(secret)
         }
     }
+}
+
+/// Returns whether these credentials are those of a node.
+pub(crate) fn is_node(security: &Security, tokens: Vec<Vec<u8>>, certificate: bool) -> bool {
+    is_authorized(security, Role::Node, &Credentials { tokens, certificate })
 }
 
 fn check<B>(security: &Security, request: &Request<B>) -> Result<(), Status> {

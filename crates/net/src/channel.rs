@@ -1,7 +1,12 @@
-//! Outgoing gRPC channels, for native clients and joining nodes.
+//! Outgoing connections: gRPC channels, and the streams of the framed peer protocol.
 
+use std::io;
 use std::time::Duration;
 
+use rustls::pki_types::ServerName;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
 use tonic::metadata::{BinaryMetadataValue, MetadataValue};
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
@@ -28,11 +33,7 @@ pub struct Token(Vec<BinaryMetadataValue>);
 impl Token {
     /// Creates an interceptor that presents `secret`.
     pub fn new(secret: Option<&Secret>) -> Self {
-        // Send the previous secret first: a node that has not reloaded yet knows only that one, and
-        // may check only the first token.
-        let tokens = secret
-            .into_iter()
-            .flat_map(|secret| secret.previous().into_iter().chain([secret.as_bytes()]));
+        let tokens = secret.into_iter().flat_map(Secret::tokens);
         Self(
             tokens
                 .map(|token| {
@@ -74,6 +75,26 @@ pub(crate) fn endpoint(
         Some(tls) => endpoint.tls_config(tls.client()?).map_err(SecurityError::Unusable),
         None => Ok(endpoint),
     }
+}
+
+/// A plaintext or TLS connection.
+pub(crate) trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> Duplex for S {}
+
+/// Connects to `address` (`HOST:PORT`) without gRPC.
+pub(crate) async fn connect_stream(
+    address: &str,
+    tls: Option<&Tls>,
+) -> io::Result<Box<dyn Duplex>> {
+    let stream = TcpStream::connect(address).await?;
+    stream.set_nodelay(true)?;
+    let Some(tls) = tls else { return Ok(Box::new(stream)) };
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host.trim_matches(['[', ']']));
+    let name = tls.server_name.as_deref().unwrap_or(host).to_owned();
+    let name = ServerName::try_from(name).map_err(io::Error::other)?;
+    let connector = TlsConnector::from(tls.client_config().map_err(io::Error::other)?);
+    Ok(Box::new(connector.connect(name, stream).await?))
 }
 
 /// Returns a channel to `address` (`HOST:PORT`) that connects on its first call and reconnects

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::net::TcpListener;
 use tokio::time::{Sleep, sleep};
 use tokio_stream::Stream;
@@ -98,7 +98,7 @@ impl Incoming {
             let (bytes, timeout) = self.first_bytes;
             let first_bytes = Some((bytes, Box::pin(sleep(timeout))));
             let stream = MaybeTlsStream::new(stream, tls);
-            return Poll::Ready((Connection { stream, first_bytes, permit }, remote));
+            return Poll::Ready((Connection { stream, peeked: None, first_bytes, permit }, remote));
         }
     }
 }
@@ -141,6 +141,8 @@ impl HttpListener {
 /// An accepted connection.
 pub struct Connection {
     stream: MaybeTlsStream,
+    /// The first byte, if it was peeked at and has not been read yet.
+    peeked: Option<u8>,
     /// The number of initial bytes still missing, and their deadline. `None` once they have
     /// arrived.
     first_bytes: Option<(usize, Pin<Box<Sleep>>)>,
@@ -148,6 +150,12 @@ pub struct Connection {
 }
 
 impl Connection {
+    /// Returns the first byte, which the next read returns again.
+    pub(crate) async fn peek(&mut self) -> io::Result<u8> {
+        let byte = self.read_u8().await?;
+        Ok(*self.peeked.insert(byte))
+    }
+
     /// Returns the result of `poll`, or an error if it is pending and the connection was evicted.
     fn poll_unless_evicted<T>(
         &mut self,
@@ -176,6 +184,10 @@ impl AsyncRead for Connection {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        if let Some(byte) = self.peeked.take_if(|_| buffer.remaining() > 0) {
+            buffer.put_slice(&[byte]);
+            return Poll::Ready(Ok(()));
+        }
         let before = buffer.filled().len();
         let read =
             self.poll_unless_evicted(context, |stream, context| stream.poll_read(context, buffer));

@@ -1,4 +1,4 @@
-//! gRPC transport between Kontiki nodes, and from native clients to nodes.
+//! The transport between Kontiki nodes, and from native clients to nodes.
 //!
 //! - [`proto`]: messages, service traits and clients, generated from the files in `proto/`.
 //! - [`serve`] hosts the [`Kv`](proto::kv_server::Kv), [`Admin`](proto::admin_server::Admin) and
@@ -15,6 +15,7 @@ mod auth;
 mod certificate;
 mod channel;
 mod connection_limit;
+mod demux;
 mod error_chain;
 mod failure;
 mod incoming;

@@ -6,10 +6,7 @@ use std::sync::{Arc, OnceLock};
 use rustls::ServerConfig;
 use tokio::sync::watch;
 
-use crate::security::{ClientCertificates, Security, SecurityError};
-
-/// The ALPN protocol id used by gRPC.
-const HTTP2: &[u8] = b"h2";
+use crate::security::{ClientCertificates, HTTP2, Security, SecurityError};
 
 /// The security settings shared by all listeners and connections of a process. Clones share the
 /// same settings.

@@ -22,6 +22,12 @@ pub struct Secret {
 }
 
 impl Secret {
+    /// Returns the tokens to present. The previous secret comes first: a node that has not reloaded
+    /// yet knows only that one, and may check only the first token.
+    pub(crate) fn tokens(&self) -> impl Iterator<Item = &[u8]> {
+        self.previous().into_iter().chain([self.as_bytes()])
+    }
+
     /// Creates a secret from arbitrary bytes.
     pub fn new(bytes: impl Into<Vec<u8>>) -> Self {
         Self { bytes: bytes.into(), previous: None }
@@ -122,8 +128,7 @@ impl Tls {
     ) -> Result<Arc<ServerConfig>, SecurityError> {
         let (certificate, key) = self.identity.as_ref().ok_or(SecurityError::NoIdentity)?;
         let chain = certificates(certificate)?;
-        let key = PrivateKeyDer::from_pem_slice(key)
-            .map_err(|error| SecurityError::Pem("private key", error))?;
+        let key = private_key(key)?;
         let builder = ServerConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
             .map_err(SecurityError::Material)?;
@@ -145,6 +150,23 @@ impl Tls {
         Ok(Arc::new(config))
     }
 
+    /// Builds a client configuration for a connection without gRPC.
+    pub(crate) fn client_config(&self) -> Result<Arc<rustls::ClientConfig>, SecurityError> {
+        let builder = rustls::ClientConfig::builder_with_provider(provider())
+            .with_safe_default_protocol_versions()
+            .map_err(SecurityError::Material)?
+            .with_root_certificates(roots(self)?);
+        let mut config = match &self.identity {
+            Some((certificate, key)) => builder
+                .with_client_auth_cert(certificates(certificate)?, private_key(key)?)
+                .map_err(SecurityError::Material)?,
+            None => builder.with_no_client_auth(),
+        };
+        // An HTTP/2 proxy in front of the port may insist on it.
+        config.alpn_protocols = vec![HTTP2.to_vec()];
+        Ok(Arc::new(config))
+    }
+
     pub(crate) fn client(&self) -> Result<ClientTlsConfig, SecurityError> {
         let authority = self.authority.as_ref().ok_or(SecurityError::NoAuthority)?;
         let mut config = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(authority));
@@ -157,6 +179,9 @@ impl Tls {
         Ok(config)
     }
 }
+
+/// The ALPN protocol id used by gRPC.
+pub(crate) const HTTP2: &[u8] = b"h2";
 
 /// The client certificate policy of a TLS port.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -183,6 +208,10 @@ pub(crate) fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, S
         return Err(SecurityError::Pem("certificate", pem::Error::NoItemsFound));
     }
     Ok(parsed)
+}
+
+fn private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, SecurityError> {
+    PrivateKeyDer::from_pem_slice(pem).map_err(|error| SecurityError::Pem("private key", error))
 }
 
 /// Returns the trusted root certificates.

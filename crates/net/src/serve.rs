@@ -10,6 +10,7 @@ use tonic::transport::Server;
 use crate::auth::AuthLayer;
 use crate::channel::{FRAME_BYTES, WINDOW_BYTES};
 use crate::connection_limit::{ConnectionLimit, EvictionPolicy};
+use crate::demux::Demux;
 use crate::incoming::Incoming;
 use crate::live_security::LiveSecurity;
 use crate::peer::PeerTransport;
@@ -100,7 +101,7 @@ pub async fn serve<K: Kv, A: Admin>(
         .max_decoding_message_size(bytes_max)
         .max_encoding_message_size(bytes_max);
     let routes = peer_routes(peers).add_service(kv).add_service(admin);
-    serve_routes(listener, routes, security, limits, shutdown).await
+    run(listener, (routes, Some(peers.clone())), security.into(), limits, shutdown).await
 }
 
 /// Like [`serve`], but serves only the inbound side of `peers`.
@@ -117,7 +118,8 @@ pub async fn serve_peers(
     limits: &Limits,
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), ServeError> {
-    serve_routes(listener, peer_routes(peers), security, limits, shutdown).await
+    run(listener, (peer_routes(peers), Some(peers.clone())), security.into(), limits, shutdown)
+        .await
 }
 
 fn peer_routes(peers: &PeerTransport) -> Routes {
@@ -139,6 +141,16 @@ pub async fn serve_routes(
     limits: &Limits,
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), ServeError> {
+    run(listener, (routes, None), security.into(), limits, shutdown).await
+}
+
+async fn run(
+    listener: TcpListener,
+    (routes, peers): (Routes, Option<PeerTransport>),
+    security: LiveSecurity,
+    limits: &Limits,
+    shutdown: impl Future<Output = ()>,
+) -> Result<(), ServeError> {
     listener.set_nonblocking(true)?;
     let listener = tokio::net::TcpListener::from_std(listener)?;
     let server = Server::builder()
@@ -149,12 +161,12 @@ pub async fn serve_routes(
         .http2_max_header_list_size(limits.header_bytes_max)
         .http2_keepalive_interval(Some(limits.keepalive_interval))
         .http2_keepalive_timeout(Some(limits.keepalive_timeout));
-    let security = security.into();
     // Validate the TLS configuration before the first client connects.
     security.grpc()?;
     let limit = ConnectionLimit::new(limits.connections_max, EvictionPolicy::SilentOnly);
     let first_bytes = limits.first_bytes_timeout;
     let incoming = Incoming::new(listener, limit.clone(), first_bytes, security.clone());
+    let incoming = Demux::new(incoming, peers, security.clone());
     let (shutdown_sender, shutdown_started) = tokio::sync::oneshot::channel();
     let serving = server
         .layer(AuthLayer(security))

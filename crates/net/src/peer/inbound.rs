@@ -10,11 +10,16 @@ use bytes::Bytes;
 use kontiki_types::{Incarnation, NodeId};
 use tokio::time::timeout;
 use tokio_stream::Stream;
+use tonic::transport::server::Connected;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::framing::{FrameReader, send_heartbeats};
 use super::{PROTOCOL_VERSION, PeerEvent, Shared, lock};
+use crate::auth;
+use crate::incoming::Connection;
 use crate::proto::peer_server::Peer;
 use crate::proto::{Frame, PeerHello, PeerWelcome};
+use crate::security::Security;
 
 /// The timeout for a peer's handshake message.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
@@ -28,6 +33,51 @@ pub struct PeerService(Arc<Shared>);
 impl PeerService {
     pub(super) fn new(shared: Arc<Shared>) -> Self {
         Self(shared)
+    }
+
+    /// Serves a connection of the framed protocol until it closes. A rejected caller learns the
+    /// reason when it falls back to gRPC.
+    pub(crate) async fn serve_framed(self, connection: Connection, security: &Security) {
+        let caller = connection.connect_info();
+        let (reader, mut writer) = tokio::io::split(connection);
+        let mut reader = FrameReader::new(reader);
+        let Ok(Ok((hello, tokens))) = timeout(HELLO_TIMEOUT, reader.handshake()).await else {
+            return;
+        };
+        if !auth::is_node(security, tokens, caller.has_certificate()) {
+            return;
+        }
+        let Ok(sender) = self.admit(&hello) else { return };
+        let receiving = async {
+            while let Ok(frame) = reader.frame(self.0.config.frame_bytes_max).await
+                && sender.deliver(frame)
+            {}
+        };
+        tokio::select! {
+            biased;
+            () = receiving => {}
+            () = send_heartbeats(&mut writer) => {}
+        }
+    }
+
+    /// Validates an authenticated caller's handshake, and registers its connection.
+    fn admit(&self, hello: &PeerHello) -> Result<Sender, Status> {
+        let from = NodeId(hello.node);
+        if self.is_removed(hello) {
+            let reason = format!("node {from} was removed from the cluster");
+            self.report_refusal(from, &reason);
+            return Err(Status::permission_denied(reason));
+        }
+        if let Err(reason) = self.check(hello) {
+            self.report_refusal(from, &reason);
+            return Err(Status::failed_precondition(reason));
+        }
+        // Supersede any older connection from the same node.
+        let newest = Arc::clone(lock(&self.0.inbound).entry(from).or_default());
+        let number = newest.fetch_add(1, Ordering::AcqRel) + 1;
+        lock(&self.0.refusals).accepted(from);
+        (self.0.on_event)(PeerEvent::Accepted(from));
+        Ok(Sender { shared: Arc::clone(&self.0), from, number, newest })
     }
 
     /// Returns whether the peer was removed from this cluster.
@@ -88,6 +138,26 @@ impl PeerService {
     }
 }
 
+/// The node at the other end of an accepted connection.
+struct Sender {
+    shared: Arc<Shared>,
+    from: NodeId,
+    /// The sequence number of this connection, and that of the node's newest one.
+    number: u64,
+    newest: Arc<AtomicU64>,
+}
+
+impl Sender {
+    /// Delivers a frame. Returns `false` instead if a newer connection has superseded this one.
+    fn deliver(&self, frame: Bytes) -> bool {
+        let is_newest = self.newest.load(Ordering::Acquire) == self.number;
+        if is_newest {
+            (self.shared.on_frame)(self.from, frame);
+        }
+        is_newest
+    }
+}
+
 #[tonic::async_trait]
 impl Peer for PeerService {
     type ExchangeStream = Inbound;
@@ -103,23 +173,8 @@ impl Peer for PeerService {
         let Some(hello) = first.and_then(|frame| frame.hello) else {
             return Err(Status::invalid_argument("the first frame must be a handshake"));
         };
-        let from = NodeId(hello.node);
-        if self.is_removed(&hello) {
-            let reason = format!("node {from} was removed from the cluster");
-            self.report_refusal(from, &reason);
-            return Err(Status::permission_denied(reason));
-        }
-        if let Err(reason) = self.check(&hello) {
-            self.report_refusal(from, &reason);
-            return Err(Status::failed_precondition(reason));
-        }
-        // Supersede any older connection from the same node.
-        let newest = Arc::clone(lock(&self.0.inbound).entry(from).or_default());
-        let number = newest.fetch_add(1, Ordering::AcqRel) + 1;
-        lock(&self.0.refusals).accepted(from);
-        (self.0.on_event)(PeerEvent::Accepted(from));
-        let shared = Arc::clone(&self.0);
-        Ok(Response::new(Inbound { shared, from, frames, number, newest, welcomed: false }))
+        let sender = self.admit(&hello)?;
+        Ok(Response::new(Inbound { sender, frames, welcomed: false }))
     }
 }
 
@@ -127,11 +182,8 @@ impl Peer for PeerService {
 /// the whole call, and polling also receives frames, so there is no task or channel between the
 /// connection and the callback.
 pub struct Inbound {
-    shared: Arc<Shared>,
-    from: NodeId,
+    sender: Sender,
     frames: Streaming<Frame>,
-    number: u64,
-    newest: Arc<AtomicU64>,
     welcomed: bool,
 }
 
@@ -141,7 +193,7 @@ impl Stream for Inbound {
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         if !self.welcomed {
             self.welcomed = true;
-            let local = &self.shared.local;
+            let local = &self.sender.shared.local;
             return Poll::Ready(Some(Ok(PeerWelcome {
                 protocol_version: PROTOCOL_VERSION,
                 node: local.node.0,
@@ -154,14 +206,12 @@ impl Stream for Inbound {
                 Some(Err(status)) => return Poll::Ready(Some(Err(status))),
                 None => return Poll::Ready(None),
             };
-            if self.newest.load(Ordering::Acquire) != self.number {
+            // Copy the payload, because log entries are long-lived. A slice would pin the
+            // connection's whole receive buffer, and force a new allocation for each frame.
+            if !self.sender.deliver(Bytes::copy_from_slice(&frame.payload)) {
                 let reason = "superseded by a newer connection from the same node";
                 return Poll::Ready(Some(Err(Status::aborted(reason))));
             }
-            // Copy the payload, because log entries are long-lived. A slice would pin the
-            // connection's whole receive buffer, and force a new allocation for each frame.
-            let payload = Bytes::copy_from_slice(&frame.payload);
-            (self.shared.on_frame)(self.from, payload);
         }
         context.waker().wake_by_ref();
         Poll::Pending

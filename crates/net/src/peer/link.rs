@@ -1,5 +1,6 @@
 //! The outbound link to one peer: connects, handshakes, and reconnects with backoff.
 
+use std::io::ErrorKind;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -7,17 +8,19 @@ use bytes::Bytes;
 use kontiki_types::{Incarnation, NodeId};
 use tokio::task::AbortHandle;
 use tokio::time::{sleep, timeout};
+use tokio_stream::StreamExt;
 use tonic::service::interceptor::InterceptedService;
 use tonic::{Code, Streaming};
 
+use super::framing;
 use super::queue::Queue;
 use super::{
     Dropped, Local, OnEvent, PROTOCOL_VERSION, PeerConfig, PeerEvent, PeerStats, Shared, lock,
 };
-use crate::channel::{Token, endpoint};
+use crate::channel::{Duplex, Token, connect_stream, endpoint};
 use crate::error_chain::chain;
 use crate::proto::peer_client::PeerClient;
-use crate::proto::{PeerHello, PeerWelcome};
+use crate::proto::{Frame, PeerHello, PeerWelcome};
 use crate::security::Security;
 
 /// The initial reconnect backoff, which doubles up to [`PeerConfig::backoff_max`].
@@ -92,6 +95,13 @@ enum LinkDown {
     Removed(String),
 }
 
+/// An established connection.
+enum Connection {
+    Framed(Box<dyn Duplex>),
+    /// A gRPC call, which sends the queued frames by itself.
+    Grpc(Box<Streaming<PeerWelcome>>),
+}
+
 struct Outgoing {
     shared: Arc<Shared>,
     peer: NodeId,
@@ -108,13 +118,13 @@ impl Outgoing {
         let mut reported = false;
         loop {
             let down = match self.open().await {
-                Ok(welcomes) => {
+                Ok(connection) => {
                     backoff = BACKOFF_MIN;
                     refusal = None;
                     reported = false;
                     self.queue.connected();
                     self.report(PeerEvent::Connected(self.peer));
-                    wait_for_close(welcomes).await
+                    self.run_connection(connection).await
                 }
                 Err(down) => down,
             };
@@ -143,7 +153,7 @@ impl Outgoing {
     }
 
     /// Connects and completes the handshake, within the connect timeout.
-    async fn open(&self) -> Result<Streaming<PeerWelcome>, LinkDown> {
+    async fn open(&self) -> Result<Connection, LinkDown> {
         let config = &self.shared.config;
         match timeout(config.connect_timeout, self.handshake(&self.shared.security.now(), config))
             .await
@@ -153,7 +163,39 @@ impl Outgoing {
         }
     }
 
+    /// Offers the framed protocol, and falls back to gRPC.
     async fn handshake(
+        &self,
+        security: &Security,
+        config: &PeerConfig,
+    ) -> Result<Connection, LinkDown> {
+        let connected = connect_stream(&self.address, security.tls.as_ref()).await;
+        let mut stream = connected.map_err(|error| LinkDown::Broken(chain(&error)))?;
+        if framing::offer(&mut stream, &self.hello(&self.shared.local), security.secret.as_ref())
+            .await
+        {
+            return Ok(Connection::Framed(stream));
+        }
+        drop(stream);
+        Ok(Connection::Grpc(Box::new(self.grpc_handshake(security, config).await?)))
+    }
+
+    /// Sends frames until the connection closes.
+    async fn run_connection(&self, connection: Connection) -> LinkDown {
+        match connection {
+            Connection::Grpc(welcomes) => wait_for_close(*welcomes).await,
+            Connection::Framed(stream) => {
+                match framing::send(stream, self.queue.connection()).await {
+                    Err(error) if error.kind() != ErrorKind::UnexpectedEof => {
+                        LinkDown::Broken(chain(&error))
+                    }
+                    _ => LinkDown::Broken("closed by the peer".to_owned()),
+                }
+            }
+        }
+    }
+
+    async fn grpc_handshake(
         &self,
         security: &Security,
         config: &PeerConfig,
@@ -163,7 +205,9 @@ impl Outgoing {
         let channel = endpoint.connect().await.map_err(|error| LinkDown::Broken(chain(&error)))?;
         let channel = InterceptedService::new(channel, Token::new(security.secret.as_ref()));
         let mut client = PeerClient::new(channel).max_encoding_message_size(config.frame_bytes_max);
-        let frames = self.queue.connection(self.hello(&self.shared.local));
+        let hello = Frame { payload: Bytes::new(), hello: Some(self.hello(&self.shared.local)) };
+        let frames = self.queue.connection().map(|payload| Frame { payload, hello: None });
+        let frames = tokio_stream::once(hello).chain(frames);
         let response = client.exchange(frames).await.map_err(|status| classify_status(&status))?;
         let mut welcomes = response.into_inner();
         match welcomes.message().await {

@@ -4,6 +4,8 @@
 //! that the others open. Frames on one connection arrive in order. A broken connection silently
 //! loses the frames in flight; higher layers, such as Raft, retransmit as needed.
 //!
+//! A connection uses the [framed protocol](framing) if the peer accepts it, and gRPC otherwise.
+//!
 //! Invariants
 //! - `send` never blocks and never waits for memory. Each peer's queue is bounded in frames and
 //!   bytes, and a frame that does not fit is dropped and counted.
@@ -11,6 +13,7 @@
 //!   receiver is the node and incarnation that the sender addressed.
 //! - Of two connections from the same node, only the newer one delivers frames.
 
+mod framing;
 mod inbound;
 mod link;
 mod queue;
@@ -28,6 +31,7 @@ use tokio::runtime::Handle;
 use crate::live_security::LiveSecurity;
 use crate::security::SecurityError;
 
+pub(crate) use self::framing::MAGIC;
 pub use self::inbound::PeerService;
 use self::link::Link;
 pub use self::queue::Dropped;

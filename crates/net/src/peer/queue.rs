@@ -9,7 +9,6 @@ use bytes::Bytes;
 use tokio_stream::Stream;
 
 use super::{PeerConfig, PeerStats, lock};
-use crate::proto::{Frame, PeerHello};
 
 /// The reason why a frame was not queued.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
@@ -47,6 +46,14 @@ struct QueueState {
 }
 
 impl QueueState {
+    fn pop(&mut self) -> Option<Bytes> {
+        let frame = self.frames.pop_front()?;
+        self.bytes -= frame.len();
+        self.stats.sent_frames += 1;
+        self.stats.sent_bytes += frame.len() as u64;
+        Some(frame)
+    }
+
     fn clear(&mut self) {
         self.stats.dropped_frames += self.frames.len() as u64;
         self.frames.clear();
@@ -91,7 +98,7 @@ impl Queue {
     }
 
     /// Returns the frame stream for a new connection, and ends the previous stream.
-    pub(super) fn connection(self: &Arc<Self>, hello: PeerHello) -> Frames {
+    pub(super) fn connection(self: &Arc<Self>) -> Frames {
         let mut state = lock(&self.state);
         state.connection += 1;
         let number = state.connection;
@@ -100,7 +107,7 @@ impl Queue {
         if let Some(old) = old {
             old.wake();
         }
-        Frames { queue: Arc::clone(self), number, hello: Some(hello) }
+        Frames { queue: Arc::clone(self), number }
     }
 
     /// Records a lost or failed connection, and drops the queued frames as stale.
@@ -124,30 +131,30 @@ impl Queue {
     }
 }
 
-/// The outbound stream of a connection: the handshake, then the queued frames. The encoder polls it
-/// until it is empty or the buffer is full, which coalesces queued frames into one write.
+/// The frames that one connection sends. The stream ends when another connection replaces it.
 pub(super) struct Frames {
     queue: Arc<Queue>,
     number: u64,
-    hello: Option<PeerHello>,
+}
+
+impl Frames {
+    /// Returns the next frame, if one is queued.
+    pub(super) fn try_next_frame(&mut self) -> Option<Bytes> {
+        let mut state = lock(&self.queue.state);
+        if state.connection == self.number { state.pop() } else { None }
+    }
 }
 
 impl Stream for Frames {
-    type Item = Frame;
+    type Item = Bytes;
 
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Frame>> {
-        if let Some(hello) = self.hello.take() {
-            return Poll::Ready(Some(Frame { payload: Bytes::new(), hello: Some(hello) }));
-        }
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
         let mut state = lock(&self.queue.state);
         if state.connection != self.number {
             return Poll::Ready(None);
         }
-        if let Some(payload) = state.frames.pop_front() {
-            state.bytes -= payload.len();
-            state.stats.sent_frames += 1;
-            state.stats.sent_bytes += payload.len() as u64;
-            return Poll::Ready(Some(Frame { payload, hello: None }));
+        if let Some(frame) = state.pop() {
+            return Poll::Ready(Some(frame));
         }
         match &mut state.reader {
             Some(reader) => reader.clone_from(context.waker()),

@@ -81,7 +81,6 @@ async fn silent_connections_do_not_block_clients() {
     let channel = connect(&node.address, None, None, TIMEOUT).await.expect("below the limit");
     let get = KvClient::new(channel).get(GetRequest { key: "k".into() }).await;
     assert!(get.is_ok(), "{get:?}");
-    // The server may have sent its preface before closing.
     let read = timeout(TIMEOUT, silent[0].read_to_end(&mut Vec::new())).await;
     assert!(read.is_ok(), "the oldest silent one is closed");
 }

@@ -1,6 +1,7 @@
 //! Integration tests over loopback sockets: peer transport, authentication and TLS.
 
 mod cluster;
+mod framing;
 mod garbage;
 mod peers;
 mod security;
