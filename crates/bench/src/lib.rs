@@ -1,6 +1,6 @@
 //! Comparative benchmarks and a protocol robustness test.
 //!
-//! - [`kv`]: a closed-loop load generator for Kontiki, Redis, Redis Cluster and etcd.
+//! - [`kv`]: a load generator for Kontiki, Redis, Redis Cluster and etcd.
 //! - [`mod@raft`]: an in-memory microbenchmark of three Raft cores on one thread.
 //! - [`allocations`]: an allocator that counts heap allocations.
 //! - [`garbage`]: checks that a node keeps serving despite malformed input, half-open connections

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use anyhow::{Context, Result, anyhow};
 use clap::{Args, Subcommand};
 use kontiki_bench::garbage::{GarbageOptions, run_garbage};
-use kontiki_bench::kv::{KvOptions, Target, run_kv};
+use kontiki_bench::kv::{KvOptions, Target, run_kv, run_kv_at_rate};
 use kontiki_bench::raft::Size;
 
 #[derive(Args, Debug)]
@@ -16,7 +16,7 @@ pub(crate) struct BenchArgs {
 
 #[derive(Subcommand, Debug)]
 enum BenchCommand {
-    /// Run a closed-loop read/write workload against a running store.
+    /// Run a read/write workload against a running store.
     Kv(Box<KvArgs>),
     /// Benchmark the Raft core alone: three in-memory replicas on one thread. To compare it with
     /// the `raft` crate: cargo run --release -p kontiki-raft-comparison.
@@ -59,7 +59,7 @@ struct KvArgs {
     /// File whose first line is the password.
     #[arg(long, env = "KONTIKI_PASSWORD_FILE", value_name = "FILE")]
     password_file: Option<PathBuf>,
-    /// Number of concurrent closed-loop clients.
+    /// Number of concurrent clients.
     #[arg(long, default_value_t = 64)]
     clients: usize,
     /// Number of connections shared by the clients of an etcd target [default: one per client].
@@ -90,6 +90,10 @@ struct KvArgs {
     /// Number of operations to measure.
     #[arg(long)]
     ops: Option<u64>,
+    /// Offered load in operations per second. Waiting for a free client counts as latency
+    /// [default: as fast as the server replies].
+    #[arg(long)]
+    rate: Option<f64>,
     /// Warm-up duration in seconds.
     #[arg(long, default_value_t = 1.0)]
     warm_up: f64,
@@ -137,7 +141,7 @@ fn kv(args: KvArgs) -> Result<()> {
         }
         (password, _) => password,
     };
-    let report = run_kv(&KvOptions {
+    let options = KvOptions {
         password,
         clients: args.clients,
         connections: args.connections,
@@ -154,7 +158,11 @@ fn kv(args: KvArgs) -> Result<()> {
         server_pids: args.server_pids,
         metrics_urls: args.metrics,
         ..KvOptions::new(args.target, args.addr)
-    })?;
+    };
+    let report = match args.rate {
+        Some(rate) => run_kv_at_rate(&options, rate)?,
+        None => run_kv(&options)?,
+    };
     if args.json {
         println!("{}", serde_json::to_string_pretty(&report)?);
     } else {

@@ -28,7 +28,7 @@ pub(crate) async fn connect(address: &str) -> Result<Channel, Error> {
     Endpoint::from_shared(format!("http://{address}"))?.tcp_nodelay(true).connect().await
 }
 
-/// A closed-loop client: repeatedly issues `pipeline` concurrent calls and awaits them all.
+/// A client that repeatedly issues `pipeline` concurrent calls and awaits them all.
 pub(crate) struct Client {
     pub kv: KvClient<Channel>,
     pub pipeline: usize,
@@ -42,18 +42,20 @@ impl Client {
         if self.pipeline == 1 {
             while let Some(operation) = self.recorder.next(&mut self.workload) {
                 let value = self.value(operation);
-                call(&mut self.kv, operation, value, &self.recorder).await;
+                let sent = self.recorder.begin_batch().await;
+                call(&mut self.kv, (operation, sent), value, &self.recorder).await;
             }
             return;
         }
         loop {
             let mut calls = JoinSet::new();
+            let sent = self.recorder.begin_batch().await;
             for _ in 0..self.pipeline {
                 let Some(operation) = self.recorder.next(&mut self.workload) else { break };
                 let (mut kv, recorder) = (self.kv.clone(), self.recorder.clone());
                 let value = self.value(operation);
                 calls.spawn_local(async move {
-                    call(&mut kv, operation, value, &recorder).await;
+                    call(&mut kv, (operation, sent), value, &recorder).await;
                 });
             }
             if calls.is_empty() {
@@ -71,8 +73,12 @@ impl Client {
     }
 }
 
-async fn call(kv: &mut KvClient<Channel>, operation: Operation, value: Bytes, recorder: &Recorder) {
-    let sent = Instant::now();
+async fn call(
+    kv: &mut KvClient<Channel>,
+    (operation, sent): (Operation, Instant),
+    value: Bytes,
+    recorder: &Recorder,
+) {
     let key = Bytes::copy_from_slice(&key(operation.key));
     let result: Result<(), Status> = match operation.kind {
         Kind::Read => {

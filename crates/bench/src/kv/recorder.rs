@@ -50,10 +50,14 @@ pub(crate) struct Recorder {
     first_error: RefCell<Option<String>>,
     last_success: Cell<Instant>,
     longest_gap: Cell<Duration>,
+    /// The interval between batches, if the offered load is fixed.
+    interval: Option<Duration>,
+    /// The scheduled time of the next batch.
+    next_batch: Cell<Instant>,
 }
 
 impl Recorder {
-    pub(crate) fn new(keys: u64, ops_max: Option<u64>) -> Rc<Self> {
+    pub(crate) fn new(keys: u64, ops_max: Option<u64>, interval: Option<Duration>) -> Rc<Self> {
         Rc::new(Self {
             phase: Cell::new(Phase::WarmUp),
             filled: Cell::new(0),
@@ -66,6 +70,8 @@ impl Recorder {
             first_error: RefCell::new(None),
             last_success: Cell::new(Instant::now()),
             longest_gap: Cell::new(Duration::ZERO),
+            interval,
+            next_batch: Cell::new(Instant::now()),
         })
     }
 
@@ -76,6 +82,23 @@ impl Recorder {
     pub(crate) fn enter(&self, phase: Phase) {
         self.phase.set(phase);
         self.last_success.set(Instant::now());
+        if phase == Phase::WarmUp {
+            self.next_batch.set(Instant::now());
+        }
+    }
+
+    /// Waits until a client's next batch is due, and returns the time from which its latency counts.
+    /// A batch that is late because all clients were busy counts from its scheduled time, which
+    /// avoids coordinated omission.
+    pub(crate) async fn begin_batch(&self) -> Instant {
+        if let Some(interval) = self.interval.filter(|_| self.phase() != Phase::Fill) {
+            let due = self.next_batch.replace(self.next_batch.get() + interval);
+            if due <= Instant::now() {
+                return due;
+            }
+            tokio::time::sleep_until(due.into()).await;
+        }
+        Instant::now()
     }
 
     /// Returns a client's next operation, or `None` if the client should stop.

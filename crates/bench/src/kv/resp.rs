@@ -94,7 +94,7 @@ struct Node {
     sent: VecDeque<InFlight>,
 }
 
-/// A closed-loop client: repeatedly sends a batch and awaits all replies.
+/// A client that repeatedly sends a batch and awaits all replies.
 pub(crate) struct Client {
     pub map: Rc<RefCell<SlotMap>>,
     pub password: Option<String>,
@@ -123,11 +123,11 @@ impl Client {
     /// Runs until the recorder has no more operations.
     pub(crate) async fn run(mut self) {
         loop {
+            let at = self.recorder.begin_batch().await;
             for _ in 0..self.pipeline {
                 let Some(operation) = self.recorder.next(&mut self.workload) else { break };
                 let node = self.map.borrow().node_of(&key(operation.key));
                 let has_wait = self.wait > 0 && operation.kind == Kind::Write;
-                let at = Instant::now();
                 self.queue(node, InFlight { operation, at, redirects: 0, is_ask: false, has_wait });
             }
             if self.nodes.iter().all(|node| node.sent.is_empty()) {

@@ -72,14 +72,31 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 /// # Panics
 /// Panics if called from an async runtime.
 pub fn run_kv(options: &KvOptions) -> Result<KvReport, KvError> {
+    run_blocking(options, None)
+}
+
+/// Like [`run_kv`], but offers a fixed load of `rate` operations per second, over all clients.
+///
+/// # Errors
+/// As for [`run_kv`], and if the rate is below 1.
+///
+/// # Panics
+/// As for [`run_kv`].
+pub fn run_kv_at_rate(options: &KvOptions, rate: f64) -> Result<KvReport, KvError> {
+    let interval = Duration::try_from_secs_f64(options.pipeline as f64 / rate).ok();
+    let interval = interval.filter(|_| rate >= 1.0);
+    run_blocking(options, Some(interval.ok_or(KvError::Options("the rate must be at least 1"))?))
+}
+
+fn run_blocking(options: &KvOptions, interval: Option<Duration>) -> Result<KvReport, KvError> {
     options.check().map_err(KvError::Options)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(KvError::Start)?;
-    LocalSet::new().block_on(&runtime, run(options))
+    LocalSet::new().block_on(&runtime, run(options, interval))
 }
 
-async fn run(options: &KvOptions) -> Result<KvReport, KvError> {
-    let load = Load::connect(options).await?;
+async fn run(options: &KvOptions, interval: Option<Duration>) -> Result<KvReport, KvError> {
+    let load = Load::connect(options, interval).await?;
     if options.should_fill() {
         load.fill().await?;
     }
@@ -109,7 +126,7 @@ struct Sample {
 }
 
 impl<'a> Load<'a> {
-    async fn connect(options: &'a KvOptions) -> Result<Self, KvError> {
+    async fn connect(options: &'a KvOptions, interval: Option<Duration>) -> Result<Self, KvError> {
         let servers = match options.target {
             Target::Etcd => Servers::Etcd(connect_etcd(options).await?),
             _ => Servers::Resp(connect_resp(options).await?),
@@ -118,7 +135,7 @@ impl<'a> Load<'a> {
             [] => processes::listening_on(&local_ports(&servers, options)),
             pids => pids.to_vec(),
         };
-        let recorder = Recorder::new(options.keys, options.ops);
+        let recorder = Recorder::new(options.keys, options.ops, interval);
         Ok(Self { options, servers, recorder, pids })
     }
 

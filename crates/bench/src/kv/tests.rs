@@ -35,6 +35,20 @@ fn counts_operations() {
 }
 
 #[test]
+fn fixed_rate_limits_operations() {
+    let server = RespServer::start();
+    let mut options = options(Target::Redis, server.address());
+    (options.pipeline, options.ops) = (2, Some(100));
+    let start = std::time::Instant::now();
+    assert_eq!(run_kv_at_rate(&options, 200.0).expect("a running server").ops, 100);
+    // The 50th batch is due after 49 intervals.
+    assert!(start.elapsed() >= Duration::from_millis(490));
+    for rate in [0.0, -1.0, f64::NAN] {
+        assert!(matches!(run_kv_at_rate(&options, rate), Err(KvError::Options(_))));
+    }
+}
+
+#[test]
 fn fills_store_before_reading() {
     let server = RespServer::start();
     let mut options = options(Target::Kontiki, server.address());
