@@ -5,6 +5,10 @@
 //! entry in its term, because its commit index may be stale until then. At most two rounds are in
 //! flight, and later reads share the next one. A leader with a lease needs no round. Followers and
 //! learners request a read index from the leader, in one message for all their pending reads.
+//!
+//! Such a request is itself an acknowledgement: it was sent after the reads arrived, by a member
+//! that had not voted in a later term. If the leader and that member form a quorum, as in a group
+//! of three, no later leader existed when the reads arrived, and they need no round.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -137,7 +141,9 @@ impl<P: Payload> Raft<P> {
             }
             return;
         }
-        if lead.reads.rounds.len() >= ROUNDS_MAX {
+        self.answer_self_confirming_reads();
+        let Some(lead) = &self.lead else { return };
+        if lead.reads.waiting.is_empty() || lead.reads.rounds.len() >= ROUNDS_MAX {
             return;
         }
         let round = self.broadcast_heartbeat(now);
@@ -150,6 +156,19 @@ impl<P: Payload> Raft<P> {
             reads.rounds.push_back(Round { round, index, reads: batch });
         }
         self.confirm_reads();
+    }
+
+    /// Releases the reads of the members that form a quorum with the leader.
+    fn answer_self_confirming_reads(&mut self) {
+        let Some(lead) = &mut self.lead else { return };
+        let mut waiting = core::mem::take(&mut lead.reads.waiting);
+        let is_confirmed = |read: &mut Read| match *read {
+            Read::Remote { from, .. } => lead.quorum_value(true, false, |peer| peer.member == from),
+            Read::Local(_) => false,
+        };
+        let mut confirmed = waiting.extract_if(.., is_confirmed).collect();
+        lead.reads.waiting = waiting;
+        self.answer_reads(&mut confirmed, Some(self.commit));
     }
 
     /// Releases the reads whose round a quorum has acknowledged.

@@ -90,6 +90,31 @@ fn earlier_round_confirms_nothing() {
     assert!(cluster.node(1).reads.is_empty());
 }
 
+/// A follower's request confirms the leader only if the two form a quorum.
+#[test]
+fn follower_read_needs_round_only_in_larger_groups() {
+    for (voters, is_served) in [(&[1, 2, 3][..], true), (&[1, 2, 3, 4], false)] {
+        let mut cluster = Cluster::new(voters);
+        cluster.elect(1);
+        cluster.read(3, 7);
+        cluster.deliver_at(0);
+        let has = |wanted: fn(&Body<_>) -> bool| cluster.net.iter().any(|sent| wanted(&sent.body));
+        assert_eq!(has(|body| matches!(body, Body::ReadIndexReply { .. })), is_served);
+        assert_eq!(has(|body| matches!(body, Body::Heartbeat { .. })), !is_served);
+    }
+}
+
+/// A follower that has moved on to a later term does not confirm the old leader.
+#[test]
+fn request_of_later_term_confirms_nothing() {
+    let mut cluster = Cluster::new(&[1, 2, 3]);
+    cluster.elect(1);
+    cluster.inject(3, 1, 2, Body::ReadIndex { id: 7 });
+    let is_served = |body: &Body<_>| matches!(body, Body::ReadIndexReply { index: Some(_), .. });
+    assert!(!cluster.net.iter().any(|message| is_served(&message.body)));
+    assert_ne!(cluster.leader(), Some(n(1)));
+}
+
 /// A follower requests one read index from the leader for all its pending reads.
 #[test]
 fn follower_reads_share_one_request() {
