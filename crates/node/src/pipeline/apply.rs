@@ -4,9 +4,11 @@
 //! between batches of entries, so each sees a single state (rule "one state per read"). Large work
 //! never delays replication: it runs off the event loop, which is notified on completion.
 
+mod work;
+
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Condvar, Mutex, PoisonError, mpsc};
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -18,11 +20,10 @@ use kontiki_apply::{
 use kontiki_kv::command::{Cost, Read};
 use kontiki_kv::{Access, KeyCounts, LookupCounts, Proposal, StoreView, TxnCounts};
 use kontiki_raft::{Entries, Entry, EntryData};
-use kontiki_replica::{Inspection, InspectionResult, NodeInfo, PendingRead};
+use kontiki_replica::PendingRead;
 use kontiki_storage::disk::RealDisk;
-use kontiki_storage::engine::{Engine, GroupStore, Persist as _, TableFile};
-use kontiki_types::{GroupId, GroupMap, Index, LogId, LogTime, NodeId};
-use tokio::sync::oneshot;
+use kontiki_storage::engine::{Engine, GroupStore, Persist as _};
+use kontiki_types::{GroupId, GroupMap, Index, LogId, LogTime};
 use tracing::{error, warn};
 
 use crate::clients::outbox;
@@ -36,116 +37,9 @@ use crate::runtime::fair_queue::FairQueue;
 use crate::runtime::mailbox::{Receiver, Sender};
 use crate::runtime::priority::lower_priority;
 use crate::shared::Shared;
-use crate::views::{self, PendingView};
-
-/// A request to the apply stage. Requests are ordered within a group.
-pub(crate) enum Work {
-    Apply {
-        group: GroupId,
-        entries: Entries<Bytes>,
-    },
-    /// Prefetches the rows of upcoming reads from disk.
-    Prefetch {
-        group: GroupId,
-        reads: Vec<Read>,
-    },
-    Query {
-        group: GroupId,
-        log_time: LogTime,
-        reads: Vec<PendingRead>,
-    },
-    /// An operation on a replica or its snapshots.
-    Task(Task),
-    /// Signals that a background job has finished, which unblocks the group's other work.
-    Finished {
-        group: GroupId,
-    },
-    /// Flushes the group's state, so that the log can be compacted.
-    PersistEngine {
-        group: GroupId,
-    },
-    RememberPeer(NodeInfo),
-    /// Forgets a node that was removed from the cluster.
-    ForgetPeer(NodeId),
-    /// Lists the SSTables of all states.
-    TableFiles(mpsc::Sender<Vec<(GroupId, TableFile)>>),
-    TakeView {
-        group: GroupId,
-        reply: oneshot::Sender<PendingView>,
-    },
-    ReadState {
-        group: GroupId,
-        look: Box<Inspection>,
-        reply: oneshot::Sender<Option<InspectionResult>>,
-    },
-}
-
-impl Work {
-    /// Returns the group whose other work this request is ordered with.
-    fn group(&self) -> GroupId {
-        match self {
-            Self::Apply { group, .. }
-            | Self::Prefetch { group, .. }
-            | Self::Query { group, .. }
-            | Self::PersistEngine { group }
-            | Self::Finished { group }
-            | Self::TakeView { group, .. }
-            | Self::ReadState { group, .. } => *group,
-            Self::Task(task) => task.group(),
-            Self::RememberPeer(_) | Self::ForgetPeer(_) | Self::TableFiles(_) => GroupId(u32::MAX),
-        }
-    }
-
-    /// Returns whether the request completes asynchronously, with [`Work::Finished`]. The group's
-    /// other work waits until then.
-    fn is_async(&self) -> bool {
-        matches!(self, Self::Task(task) if task.is_async())
-    }
-
-    /// Returns the scheduling cost, in bytes of commands.
-    fn weight(&self) -> usize {
-        match self {
-            // Must be the last request in its slice.
-            _ if self.is_async() => usize::MAX,
-            Self::Apply { entries, .. } => entries.iter().map(weight).sum(),
-            Self::Prefetch { reads, .. } => reads.len().saturating_mul(ENTRY_WEIGHT),
-            Self::Query { reads, .. } => reads.len().saturating_mul(ENTRY_WEIGHT),
-            _ => SLICE,
-        }
-    }
-}
-
-fn weight(entry: &Entry<Bytes>) -> usize {
-    command_bytes(entry).saturating_add(ENTRY_WEIGHT)
-}
-
-fn payload_bytes(batch: &[(LogId, Option<Bytes>)]) -> usize {
-    batch.iter().filter_map(|(_, command)| Some(command.as_ref()?.len())).sum()
-}
-
-/// A piece of a request, with the number of submitted requests that it completes.
-type Piece = (Work, usize);
-
-/// Splits an apply request into pieces that each fit in a scheduling slice.
-fn split_work(work: Work) -> impl Iterator<Item = Piece> {
-    let mut rest = Some(work);
-    std::iter::from_fn(move || {
-        let work = rest.take()?;
-        let Work::Apply { group, entries } = &work else { return Some((work, 1)) };
-        let mut sum = 0usize;
-        let fitting = entries.iter().take_while(|entry| {
-            sum = sum.saturating_add(weight(entry));
-            sum <= SLICE
-        });
-        let count = fitting.count().max(1);
-        if count >= entries.len() {
-            return Some((work, 1));
-        }
-        let piece = Work::Apply { group: *group, entries: entries.take(count) };
-        rest = Some(Work::Apply { group: *group, entries: entries.skip(count) });
-        Some((piece, 0))
-    })
-}
+use crate::views;
+pub(crate) use work::Work;
+use work::{SLICE, SLICE_UNCONTENDED, command_bytes, split_work};
 
 /// The idle time before the stage runs a garbage collection step.
 const GC_AFTER: Duration = Duration::from_millis(5);
@@ -157,14 +51,13 @@ const IDLE_POLL: Duration = Duration::from_secs(1);
 /// The limits for inline execution. Larger work goes to the thread.
 const INLINE_ENTRIES_MAX: usize = 256;
 const INLINE_BYTES_MAX: usize = 256 << 10;
-const INLINE_READS_MAX: usize = 512;
+const INLINE_READS_MAX: usize = 4096;
+const INLINE_PREFETCHES_MAX: usize = 512;
 
-/// A group's scheduling slice: bytes of commands, plus [`ENTRY_WEIGHT`] for each.
-const SLICE: usize = 512 << 10;
-/// The slice if no other group is waiting.
-const SLICE_UNCONTENDED: usize = 8 << 20;
-/// The fixed cost of an entry or a read.
-const ENTRY_WEIGHT: usize = 1 << 10;
+/// The time after which inline reads go to the thread, since they may have to wait for the disk.
+const INLINE_READ_TIME_MAX: Duration = Duration::from_millis(4);
+/// The number of inline reads per check of that time.
+const READS_PER_CHECK: usize = 64;
 
 /// The reply bytes buffered before delivery.
 const ANSWER_BYTES: usize = 1 << 20;
@@ -398,7 +291,7 @@ where
 impl<E: Engine> ApplyStage<E> {
     /// Returns whether the work is cheap enough to run on the event loop.
     fn may_inline(&self, work: &[Work]) -> bool {
-        let (mut entries, mut bytes, mut reads) = (0, 0, 0);
+        let (mut entries, mut bytes, mut reads, mut prefetches) = (0, 0, 0, 0);
         for item in work {
             match item {
                 Work::Apply { group, entries: items } => {
@@ -427,7 +320,7 @@ impl<E: Engine> ApplyStage<E> {
                     }
                 }
                 Work::Prefetch { reads: items, .. } => {
-                    reads += items.len();
+                    prefetches += items.len();
                     if !items.iter().all(is_quick) {
                         return false;
                     }
@@ -442,7 +335,10 @@ impl<E: Engine> ApplyStage<E> {
                 _ => return false,
             }
         }
-        entries <= INLINE_ENTRIES_MAX && bytes <= INLINE_BYTES_MAX && reads <= INLINE_READS_MAX
+        entries <= INLINE_ENTRIES_MAX
+            && bytes <= INLINE_BYTES_MAX
+            && reads <= INLINE_READS_MAX
+            && prefetches <= INLINE_PREFETCHES_MAX
     }
 
     fn is_slow_entry(&self, group: GroupId, entry: &Entry<Bytes>) -> bool {
@@ -450,10 +346,11 @@ impl<E: Engine> ApplyStage<E> {
         self.stage.is_slow_entry(group, entry.id, command)
     }
 
-    /// Executes `work` in order, and queues the results. Stops at a slow entry, or after a
-    /// batch with large effects, and returns the remaining work. On the apply thread, the group's
-    /// state machine is then offloaded so that other groups can proceed.
+    /// Executes `work` in order, and queues the results. Stops at a slow entry, after a batch with
+    /// large effects, or when inline reads take too long, and returns the remaining work. On the
+    /// apply thread, the group's state machine is then offloaded so that other groups can proceed.
     fn execute(&mut self, work: Vec<Work>) -> Option<(GroupId, Vec<Work>)> {
+        let deadline = self.is_inline.then(|| Instant::now() + INLINE_READ_TIME_MAX);
         let mut queue = work.into_iter().peekable();
         while let Some(work) = queue.next() {
             let group = work.group();
@@ -467,6 +364,16 @@ impl<E: Engine> ApplyStage<E> {
                         batches.push(entries);
                     }
                     self.apply(group, batches)
+                }
+                Work::Query { log_time, reads, .. } => {
+                    match self.query(group, log_time, reads, deadline) {
+                        Ok(reads) if !reads.is_empty() => {
+                            self.dispatch();
+                            let rest = std::iter::once(Work::Query { group, log_time, reads });
+                            return Some((group, rest.chain(queue).collect()));
+                        }
+                        result => result.map(|_| Vec::new()),
+                    }
                 }
                 other => self.execute_other(other).map(|()| Vec::new()),
             };
@@ -558,14 +465,13 @@ impl<E: Engine> ApplyStage<E> {
 
     fn execute_other(&mut self, work: Work) -> Result<(), StageError> {
         match work {
-            Work::Apply { .. } => Ok(()),
+            Work::Apply { .. } | Work::Query { .. } => Ok(()),
             Work::Prefetch { group, reads } => {
                 if let Some(machine) = self.stage.machines().get(group) {
                     reads.iter().for_each(|read| machine.prefetch(read));
                 }
                 Ok(())
             }
-            Work::Query { group, log_time, reads } => self.query(group, log_time, reads),
             Work::PersistEngine { group } => {
                 self.request_flush(group, FlushReason::Log);
                 Ok(())
@@ -725,20 +631,27 @@ impl<E: Engine> ApplyStage<E> {
         Ok(())
     }
 
+    /// Executes reads in order until `deadline`, and returns the rest.
     fn query(
         &mut self,
         group: GroupId,
         log_time: LogTime,
         reads: Vec<PendingRead>,
-    ) -> Result<(), StageError> {
-        self.node.metrics.queries.inc_by(reads.len() as u64);
+        deadline: Option<Instant>,
+    ) -> Result<Vec<PendingRead>, StageError> {
         if let Some(machine) = self.stage.machines_mut().get_mut(group) {
             machine.allow_read_replies(self.node.settings.output_bytes_max);
         }
         let registry = &self.node.registry;
         let mut answers = Vec::with_capacity(reads.len());
         let mut bytes = 0;
-        let reads = reads.into_iter().filter_map(|question| registry.defer_if_full(question));
+        let (count, mut rest) = (reads.len(), reads.into_iter());
+        let reads = std::iter::from_fn(|| {
+            let is_late = rest.len().is_multiple_of(READS_PER_CHECK)
+                && deadline.is_some_and(|deadline| Instant::now() >= deadline);
+            if is_late { None } else { rest.next() }
+        });
+        let reads = reads.filter_map(|question| registry.defer_if_full(question));
         let answer = |caller, answer| {
             bytes += outbox::answer_bytes(&answer);
             answers.push((caller, answer));
@@ -755,8 +668,9 @@ impl<E: Engine> ApplyStage<E> {
                 std::mem::replace(&mut self.published.get_or_default(group).lookups.0, lookups);
             self.node.metrics.statistics.count_lookups(before, lookups);
         }
+        self.node.metrics.queries.inc_by((count - rest.len()) as u64);
         registry.deliver(answers);
-        Ok(())
+        Ok(rest.collect())
     }
 
     /// Runs one step of idle work: garbage collection after `FLUSHALL` and migrations, and counting
@@ -829,11 +743,8 @@ fn spawn_snapshot_build<V: StoreView + 'static>(
     }
 }
 
-fn command_bytes(entry: &Entry<Bytes>) -> usize {
-    match &entry.data {
-        EntryData::Command(command) => command.len(),
-        EntryData::Noop | EntryData::Membership(_) => 0,
-    }
+fn payload_bytes(batch: &[(LogId, Option<Bytes>)]) -> usize {
+    batch.iter().filter_map(|(_, command)| Some(command.as_ref()?.len())).sum()
 }
 
 fn is_check(entry: &Entry<Bytes>) -> bool {
@@ -843,41 +754,4 @@ fn is_check(entry: &Entry<Bytes>) -> bool {
 /// Returns whether a read touches few keys, regardless of the store's size.
 fn is_quick(read: &Read) -> bool {
     read.cost() < Cost::Long
-}
-
-#[cfg(test)]
-mod tests {
-    use kontiki_types::{Index, Term};
-
-    use super::*;
-
-    fn apply_work(lengths: &[usize]) -> Work {
-        let entries = lengths.iter().enumerate().map(|(index, &length)| Entry {
-            id: LogId::new(Term(1), Index(index as u64 + 1)),
-            data: EntryData::Command(vec![0; length].into()),
-        });
-        Work::Apply { group: GroupId(1), entries: entries.collect() }
-    }
-
-    fn indexes(work: &Work) -> Vec<u64> {
-        let Work::Apply { entries, .. } = work else { return Vec::new() };
-        entries.iter().map(|entry| entry.id.index.0).collect()
-    }
-
-    #[test]
-    fn split_preserves_entries_and_marks_last_piece() {
-        let small = vec![10; 2_000];
-        let large = [SLICE * 2, 1, SLICE, 1];
-        for (lengths, pieces) in [(&small[..], 4), (&large[..], 4), (&[7][..], 1)] {
-            let cut: Vec<_> = split_work(apply_work(lengths)).collect();
-            assert_eq!(cut.len(), pieces);
-            let completions: Vec<_> = cut.iter().map(|(_, completions)| *completions).collect();
-            assert!(
-                completions.iter().rev().skip(1).all(|completions| *completions == 0)
-                    && completions.ends_with(&[1])
-            );
-            let all_indexes: Vec<_> = cut.iter().flat_map(|(work, _)| indexes(work)).collect();
-            assert_eq!(all_indexes, (1..=lengths.len() as u64).collect::<Vec<_>>());
-        }
-    }
 }
