@@ -285,8 +285,8 @@ impl Registry {
     }
 
     /// Returns a connection's remote address, or an empty string if it is closed.
-    pub(crate) fn address(&self, id: u64) -> String {
-        self.lock().get(&id).map_or(String::new(), |entry| entry.peer.to_string())
+    pub(crate) fn address(&self, id: u64) -> Option<SocketAddr> {
+        self.lock().get(&id).map(|entry| entry.peer)
     }
 
     /// Returns the approximate memory usage of all connections.

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Write;
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -46,7 +47,8 @@ struct Entry {
     id: i64,
     /// Seconds since the Unix epoch.
     at: u64,
-    address: String,
+    /// The client's address, unless it has disconnected.
+    address: Option<SocketAddr>,
     call: SlowCall,
 }
 
@@ -125,7 +127,7 @@ impl SlowEvents {
     }
 
     /// Adds a command from the client at `address` to the slow log.
-    pub(crate) fn push(&self, call: SlowCall, address: String) {
+    pub(crate) fn push(&self, call: SlowCall, address: Option<SocketAddr>) {
         let len_max = usize::try_from(self.log_len_max()).unwrap_or(0);
         let mut log = lock(&self.log);
         let number = log.next_id;
@@ -198,7 +200,7 @@ impl SlowEvents {
                 number(*at),
                 number(call.micros),
                 Reply::Array(call.args.iter().cloned().map(Reply::Bulk).collect()),
-                Reply::Bulk(address.clone().into()),
+                Reply::Bulk(address.map(|it| it.to_string()).unwrap_or_default().into()),
                 Reply::Bulk(call.name.clone().into()),
             ])
         });

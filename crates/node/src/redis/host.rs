@@ -245,7 +245,8 @@ impl Monitoring for Shared {
 
     fn feed_monitors(&self, id: u64, database: u8, quoted_args: &[u8]) {
         self.renew_monitor_subscription();
-        self.send_to_monitors(&self.registry.address(id), database, quoted_args);
+        let address = self.registry.address(id).map(|it| it.to_string()).unwrap_or_default();
+        self.send_to_monitors(&address, database, quoted_args);
     }
 }
 
