@@ -3,7 +3,7 @@
 //! A leader has clients to answer, so it applies entries immediately. A follower without local
 //! requests may buffer committed entries and apply them as one batch, which costs about as much as
 //! a single entry. This matters with many groups, where each append carries only one or two
-//! entries.
+//! entries, and with large collections, whose tree nodes are copied once per batch.
 //!
 //! The delay is not observable: reads wait for their index, a new leader applies its buffer, and
 //! entries that may change slot ownership are never deferred.
@@ -21,8 +21,8 @@ use crate::effect::Effect;
 const DELAY_MAX: Duration = Duration::from_millis(100);
 
 /// Maximum entries and command bytes in the buffer. A new leader has to apply them first.
-const ENTRIES_MAX: usize = 64;
-const BYTES_MAX: usize = 64 << 10;
+const ENTRIES_MAX: usize = 192;
+const BYTES_MAX: usize = 128 << 10;
 
 /// Committed entries not yet sent to the apply stage.
 #[derive(Debug, Default)]
