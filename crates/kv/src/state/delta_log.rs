@@ -34,9 +34,9 @@ use crate::state::slots::{SLOT_PAGES, SLOTS_PER_PAGE, SlotState, Slots};
 /// millisecond, and a thousand groups can each afford it.
 const DELTA_BYTES_KEPT: usize = 16 << 10;
 
-/// Bytes of pages rewritten per byte of delta. With 1, the retained deltas take about as much space
-/// as the pages.
-const PAGE_BYTES_PER_DELTA_BYTE: usize = 1;
+/// Bytes of deltas per byte of rewritten pages. The retained deltas take about this many times the
+/// space of the pages, so it trades the cost of a write against that of recovery.
+const DELTA_BYTES_PER_PAGE_BYTE: usize = 2;
 
 /// The cost of sweeping one client, expressed in bytes of pages.
 const SWEEP_COST: usize = 8;
@@ -220,7 +220,7 @@ impl DeltaLog {
         self.stored_bytes += bytes;
         overlay.put(Bytes::copy_from_slice(&layout::delta(position)), row);
         if self.stored_bytes > self.delta_bytes_kept {
-            self.credit += bytes * PAGE_BYTES_PER_DELTA_BYTE;
+            self.credit += bytes / DELTA_BYTES_PER_PAGE_BYTE;
             self.rewrite_pages(number, tables, overlay);
         }
     }
