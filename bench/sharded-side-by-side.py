@@ -168,4 +168,5 @@ def main():
     base.publish(arguments, run)
 
 
-main()
+if __name__ == "__main__":
+    main()

@@ -188,17 +188,18 @@ class Kontiki(System):
     target = "kontiki"
     places = ["leader", "spread"]
 
-    def __init__(self, name, directory, binary, extra):
+    def __init__(self, name, directory, binary, extra, nodes=3):
         super().__init__(name, directory)
         self.binary = binary
+        self.nodes = nodes
         # Default to one Raft group, like an etcd cluster.
         self.extra = extra if "--groups" in extra else ["--groups", "1", *extra]
 
     def start(self):
         base = free_ports([add + node for add in (0, 100, 200) for node in (1, 2, 3)])
         self.admin = f"127.0.0.1:{base + 101}"
-        self.spawn([self.binary, "up", "--nodes", "3", "--dir", str(self.directory / "data"),
-                    "--base-port", str(base), *self.extra])
+        self.spawn([self.binary, "up", "--nodes", str(self.nodes),
+                    "--dir", str(self.directory / "data"), "--base-port", str(base), *self.extra])
         wait_until("Kontiki", lambda: self.leader() is not None)
 
     def status(self):

@@ -18,8 +18,44 @@ pub fn table(root: &Path, name: &str) -> Result<String> {
         "collections-side-by-side" => Ok(collections(&results)),
         "mr" => Ok(map_reduce(&results)),
         "raft" => Ok(raft(&results)),
+        "ratio-to-redis" => Ok(ratio_to_redis(&results)),
         _ => bail!("no renderer for the table {name}\nhint: xtask/src/tables/render.rs"),
     }
+}
+
+/// Renders throughput as ratios to the baseline, and then latency, with a column per system.
+fn ratio_to_redis(results: &Value) -> String {
+    const SYSTEMS: [&str; 6] = ["redis", "1-node", "1-group", "3-groups", "redis-cluster", "etcd"];
+    const TITLES: &str = "1 node | 3 nodes, 1 group | **3 nodes, 3 groups (default)** | Redis Cluster | etcd |\n\
+         |---|---:|---:|---:|---:|---:|---:|\n";
+    let mut out = format!("| throughput | baseline, ops/s | {TITLES}");
+    for workload in results["workloads"].as_array().into_iter().flatten() {
+        let ratios = SYSTEMS.map(|system| format_number(&workload["ratios"][system], 1.0, 2));
+        let (name, baseline) =
+            (text(&workload["name"]), format_number(&workload["baseline"], 1.0, 0));
+        let _ = writeln!(out, "| {name} | {baseline} | {} |", ratios[1..].join(" | "));
+    }
+    let setting = &results["setting"];
+    let _ = write!(
+        out,
+        "\n| ms at {} ops/s | Redis | {TITLES}",
+        format_number(&setting["rate"], 1.0, 0)
+    );
+    for kind in ["writes", "reads"] {
+        for (figure, title) in [("p50_us", "p50"), ("p99_us", "p99"), ("p999_us", "p99.9")] {
+            let millis = |system| format_number(&results["latency"][kind][system][figure], 1e-3, 2);
+            let _ = writeln!(out, "| {kind}, {title} | {} |", SYSTEMS.map(millis).join(" | "));
+        }
+    }
+    out + &format!(
+        "\n`python3 bench/ratio-to-redis.py`: medians of {} interleaved rounds, latency runs of {} s; \
+         etcd {}, Redis {}; {}\n",
+        setting["rounds"],
+        setting["seconds"],
+        text(&results["versions"]["etcd"]),
+        text(&results["versions"]["redis-cluster"]),
+        format_servers(results),
+    )
 }
 
 /// Renders a row per Raft implementation and a column per depth.
