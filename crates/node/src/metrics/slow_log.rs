@@ -355,7 +355,7 @@ mod tests {
         events.set_log_len_max(3);
         for micros in 0..5 {
             let (args, name) = (args("get k"), "n".to_owned());
-            events.push(SlowCall { micros, args, connection: 1, name }, "host:1".to_owned());
+            events.push(SlowCall { micros, args, connection: 1, name }, "10.0.0.1:1".parse().ok());
         }
         assert_eq!(answer("slowlog len"), Reply::Integer(3));
         let Reply::Array(replies) = answer("slowlog get 1") else { panic!("no array") };
