@@ -90,10 +90,11 @@ pub(super) async fn send(
             timeout(HEARTBEAT_TIMEOUT, reader.read_u8()).await??;
         }
     };
+    // Heartbeats come first, so that a busy connection cannot starve them.
     tokio::select! {
         biased;
-        result = sending => result,
         result = listening => result,
+        result = sending => result,
     }
 }
 

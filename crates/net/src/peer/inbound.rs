@@ -55,8 +55,8 @@ impl PeerService {
         };
         tokio::select! {
             biased;
-            () = receiving => {}
             () = send_heartbeats(&mut writer) => {}
+            () = receiving => {}
         }
     }
 
