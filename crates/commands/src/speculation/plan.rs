@@ -42,6 +42,8 @@ pub struct PlannedPart {
     pub slot: Slot,
     /// Whether its writes can only delete.
     pub frees: bool,
+    /// See [`Part::valid_until`]. `None` for a group in which the batch has no keys.
+    pub valid_until: Option<LogTime>,
     /// The encoded read set and writes.
     pub payload: Bytes,
 }
@@ -107,10 +109,12 @@ impl Batch {
 
     pub(super) fn into_plan(mut self, source: &Source<'_>, now: LogTime) -> Option<Plan> {
         let slot = self.runs.first()?.slot;
+        let valid_until = source.valid_until.get();
         let mut reads = reads_by_group(std::mem::take(&mut self.reads));
         let own_reads = reads.remove(&source.own).unwrap_or_default();
         let own_writes = self.runs.iter().flat_map(|run| &run.commands);
-        let mut own = PlannedPart { slot, ..planned_part(&own_reads, own_writes, now) };
+        let mut own =
+            PlannedPart { slot, ..planned_part(&own_reads, own_writes, (now, valid_until)) };
         let (keyspace, is_legacy) = (own_reads.keyspace, source.level < ClusterVersion::THIRD);
         let directly_after = source.validated_at().filter(|_| is_legacy && keyspace.is_some());
         let effects = script_effects(own_reads, self.runs, now, directly_after);
@@ -126,12 +130,14 @@ impl Batch {
         }
         let participants = reads.into_iter().map(|(group, reads)| {
             let writes = self.remote.remove(&group).unwrap_or_default();
-            let mut planned = planned_part(&reads, writes.iter().map(|(_, write)| write), now);
+            let mut planned =
+                planned_part(&reads, writes.iter().map(|(_, write)| write), (now, valid_until));
             planned.slot = match &planned.locks {
                 LockSet::Keys(keys) if let Some(key) = keys.first() => Slot::of(key),
                 _ => source.any_slot_of(group),
             };
-            planned.payload = encode_field(&Part { now, reads, writes });
+            planned.payload =
+                encode_field(&Part { now, valid_until: planned.valid_until, reads, writes });
             (group, planned)
         });
         Some(Plan {
@@ -175,7 +181,7 @@ fn reads_by_group(reads: ReadSet) -> BTreeMap<GroupId, Reads> {
 fn planned_part<'a>(
     reads: &Reads,
     writes: impl Iterator<Item = &'a Write>,
-    now: LogTime,
+    (now, valid_until): (LogTime, Option<LogTime>),
 ) -> PlannedPart {
     let mut locks = if reads.keyspace.is_some() { LockSet::Group } else { LockSet::default() };
     if !injected(InjectedBug::ReadsUnlocked) {
@@ -187,7 +193,8 @@ fn planned_part<'a>(
         write.each_key(&mut |key| locks.insert(key));
         frees &= write.only_frees(now);
     }
-    PlannedPart { locks, frees, ..PlannedPart::default() }
+    let valid_until = valid_until.filter(|_| !locks.is_empty());
+    PlannedPart { locks, frees, valid_until, ..PlannedPart::default() }
 }
 
 /// Returns the footprint of one write.

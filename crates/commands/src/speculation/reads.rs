@@ -63,6 +63,8 @@ pub(super) struct Source<'a> {
     /// The latest log time at which a key was found absent, and so may have expired. Keys that were
     /// found alive must still be alive then.
     pub(super) horizon: Cell<LogTime>,
+    /// The earliest expiry of a key that was found alive.
+    pub(super) valid_until: Cell<Option<LogTime>>,
     /// Bytes of the values in the read set.
     cached_bytes: Cell<usize>,
     /// A cache of the slots that the own group is known to serve.
@@ -91,6 +93,7 @@ impl<'a> Source<'a> {
             unvalidated_reads: Cell::new(0),
             has_spanned: Cell::new(false),
             horizon: Cell::new(now),
+            valid_until: Cell::new(None),
             cached_bytes: Cell::new(0),
             served: RefCell::default(),
             prefetched: RefCell::default(),
@@ -344,9 +347,15 @@ impl Speculation<'_> {
         Some(Record { value, expires, version })
     }
 
-    /// Returns whether a record has not expired at the execution's timestamp.
+    /// Returns whether a record has not expired at the execution's timestamp. If so, the batch must
+    /// commit before it does.
     pub(super) fn is_live(&self, record: &Record) -> bool {
-        record.expires.is_none_or(|expires| expires > self.now)
+        let Some(expires) = record.expires else { return true };
+        if expires > self.now {
+            let valid_until = &self.source.valid_until;
+            valid_until.set(Some(valid_until.get().map_or(expires, |until| until.min(expires))));
+        }
+        expires > self.now
     }
 
     /// Returns the live record of a key, including uncommitted changes. Reads no pages.

@@ -19,7 +19,7 @@ impl<S: Store> Machine<S> {
     pub(super) fn apply_commit(
         &mut self,
         index: Index,
-        Commit { record, keyspace, effects, .. }: Commit,
+        Commit { record, keyspace, valid_until, effects, .. }: Commit,
         outcomes: &mut Vec<Outcome>,
     ) -> Result<(), MachineError> {
         let txn = record.txn;
@@ -36,6 +36,7 @@ impl<S: Store> Machine<S> {
             let is_distributed = !record.participants.is_empty();
             let is_valid = rejections.iter().all(Option::is_none)
                 && !(is_distributed && self.is_fenced(txn))
+                && self.is_before(valid_until)
                 && self.may_commit(&mut effects, keyspace)?;
             if is_valid && is_distributed && !injected(InjectedBug::DecisionUnkept) {
                 self.txns.changes += 1;

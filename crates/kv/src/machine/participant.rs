@@ -45,10 +45,11 @@ impl<S: Store> Machine<S> {
         if is_locked || self.txns.barrier_slot(txn.id).is_some() {
             return Ok(false);
         }
-        let Some(Part { now, reads, writes }) = self.load_part(txn.id, &part)? else {
+        let Some(Part { now, valid_until, reads, writes }) = self.load_part(txn.id, &part)? else {
             return Ok(false);
         };
         let is_valid = self.serves_all(&reads, writes.iter().map(|(_, write)| write))
+            && self.is_before(valid_until)
             && (self.validate(&reads, now)? || injected(InjectedBug::PrepareUnvalidated));
         if is_valid {
             self.txns.changes += 1;
@@ -132,6 +133,11 @@ impl<S: Store> Machine<S> {
         let mut slots: Vec<Slot> = reads.keys.iter().map(|(key, _)| Slot::of(key)).collect();
         writes.for_each(|write| write.each_key(&mut |key| slots.push(Slot::of(key))));
         first_closed(ownership, slots).is_none()
+    }
+
+    /// Returns whether log time has not reached a transaction's [`Part::valid_until`].
+    pub(super) fn is_before(&self, valid_until: Option<LogTime>) -> bool {
+        valid_until.is_none_or(|until| self.tables.log_time < until)
     }
 
     /// Returns whether a read set from the time `now` is still valid. It must hold at that time,

@@ -21,9 +21,16 @@ fn submit(group: &mut Group, seq: u64, step: Step) -> Verdict {
 
 /// Returns the prepare of a transaction that appends to `k`.
 fn prepare(number: u64, reads: Reads) -> Step {
+    prepare_until(number, reads, None)
+}
+
+fn prepare_until(number: u64, reads: Reads, valid_until: Option<LogTime>) -> Step {
     let txn = Txn { id: id(number), home: Slot::of(b"home"), deadline: LogTime(WINDOW) };
     let writes = vec![(ClientId::default(), write(&format!("APPEND k {number}")))];
-    let part = Payload { staged: 0, tail: encode_field(&Part { now: LogTime(0), reads, writes }) };
+    let part = Payload {
+        staged: 0,
+        tail: encode_field(&Part { now: LogTime(0), valid_until, reads, writes }),
+    };
     let locks = LockSet::Keys(["k".into()].into());
     Step::Prepare { txn, stamp: LogTime(0), locks, frees: false, part }
 }
@@ -68,6 +75,17 @@ fn stale_read_set_is_a_vote_to_abort() {
     let reads = Reads { keys: vec![("k".into(), None)], ..Reads::default() };
     assert_eq!(submit(&mut group, 1, prepare(1, reads)), done(Reply::Nil));
     assert_eq!(group.query("GET k"), bulk("x"));
+}
+
+/// The transaction has read nothing here, but has seen a key of another group alive.
+#[test]
+fn transaction_cannot_outlive_a_key_that_it_saw() {
+    let mut group = Group::new();
+    group.tick(1000);
+    for (number, until, vote) in [(1, 1000, Reply::Nil), (2, 1001, Reply::Ok)] {
+        let step = prepare_until(number, Reads::default(), Some(LogTime(until)));
+        assert_eq!(submit(&mut group, number, step), done(vote));
+    }
 }
 
 /// Expiry passes over a locked key. A flush that miscounted it took another path than on a restarted

@@ -45,13 +45,16 @@ fields!(Reads { keys, versions, scripts, keyspace });
 pub struct Part {
     /// The transaction's timestamp, at which the writes are executed.
     pub now: LogTime,
+    /// The earliest expiry among the keys that the transaction saw alive, in any group. From that
+    /// log time on, the transaction would go back in time, and so it cannot commit.
+    pub valid_until: Option<LogTime>,
     /// The read set.
     pub reads: Reads,
     /// The writes in execution order, each with the client that caused it.
     pub writes: Vec<(ClientId, Write)>,
 }
 
-fields!(Part { now, reads, writes });
+fields!(Part { now, valid_until, reads, writes });
 
 /// An encoded share of a transaction, which may be larger than a log entry.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -120,13 +123,15 @@ pub struct Commit {
     pub record: CommitRecord,
     /// The [keyspace version](crate::Access::keyspace_version) that the coordinator must still have.
     pub keyspace: Option<u64>,
+    /// See [`Part::valid_until`].
+    pub valid_until: Option<LogTime>,
     /// Whether the writes can only delete, so that a full disk accepts them.
     pub frees: bool,
     /// The encoded [`ScriptEffects`](crate::ScriptEffects).
     pub effects: Payload,
 }
 
-fields!(Commit { record, keyspace, frees, effects });
+fields!(Commit { record, keyspace, valid_until, frees, effects });
 
 /// A commit decision, kept until all participants have resolved the transaction.
 #[derive(Clone, Debug, PartialEq)]

@@ -145,7 +145,8 @@ impl Group {
         } else {
             let effects = planned.payload(self.id, node.chunk_bytes);
             let record = self.commit_record(planned, node);
-            let commit = Commit { record, keyspace: *keyspace, frees: own.frees, effects };
+            let PlannedPart { valid_until, frees, .. } = *own;
+            let commit = Commit { record, keyspace: *keyspace, valid_until, frees, effects };
             // A batch without keys must not advance a clock that a group-wide lock has stopped.
             let frozen =
                 self.locks.frozen_time().filter(|_| own.locks.is_empty() && !is_distributed);
