@@ -64,6 +64,11 @@ impl ConnectionLimit {
         self.0.open.load(Ordering::Acquire) > self.0.max
     }
 
+    /// Returns whether any connection is open.
+    pub(crate) fn has_open(&self) -> bool {
+        self.0.open.load(Ordering::Acquire) > 0
+    }
+
     /// Acquires a permit, evicting another connection if necessary. Returns `None` if the new
     /// connection must be rejected.
     pub(crate) fn acquire(&self) -> Option<Arc<ConnectionPermit>> {

@@ -11,12 +11,13 @@ use crate::incoming::{Connection, Incoming};
 use crate::live_security::LiveSecurity;
 use crate::peer::{MAGIC, PeerTransport};
 
-/// A stream of gRPC connections. It serves the framed peer connections itself, until it is dropped.
+/// A stream of gRPC connections. It hands framed peer connections to tasks of their own, which end
+/// when the connection limit closes them.
 pub(crate) struct Demux {
     incoming: Incoming,
     peers: Option<PeerTransport>,
     security: LiveSecurity,
-    /// A task for each connection that has sent nothing yet, or is a framed one.
+    /// A task for each connection that has sent nothing yet.
     tasks: JoinSet<Option<Connection>>,
 }
 
@@ -45,7 +46,7 @@ impl Stream for Demux {
                 if connection.peek().await.ok()? != MAGIC[0] {
                     return Some(connection);
                 }
-                peers.serve_framed(connection, &security.now()).await;
+                tokio::spawn(async move { peers.serve_framed(connection, &security.now()).await });
                 None
             });
         }

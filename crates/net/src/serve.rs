@@ -3,7 +3,7 @@
 use std::net::TcpListener;
 use std::time::Duration;
 
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tonic::service::Routes;
 use tonic::transport::Server;
 
@@ -18,6 +18,9 @@ use crate::proto::admin_server::{Admin, AdminServer};
 use crate::proto::kv_server::{Kv, KvServer};
 use crate::proto::peer_server::PeerServer;
 use crate::security::SecurityError;
+
+/// The interval at which a draining server checks whether connections remain.
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Resource limits and timeouts of the gRPC server.
 #[derive(Clone, Debug)]
@@ -176,15 +179,25 @@ async fn run(
             let _ = shutdown_sender.send(());
         });
     let mut serving = std::pin::pin!(serving);
-    tokio::select! {
-        result = &mut serving => return result.map_err(ServeError::Server),
+    let mut result = tokio::select! {
+        result = &mut serving => Some(result),
         // An error means that `serving` dropped the sender and is about to finish.
-        _ = shutdown_started => {}
-    }
-    if let Ok(result) = timeout(limits.drain_timeout, &mut serving).await {
+        _ = shutdown_started => None,
+    };
+    let drain = async {
+        if result.is_none() {
+            result = Some((&mut serving).await);
+        }
+        // The node's remaining requests need its peers, whose framed connections outlive `serving`.
+        while limit.has_open() {
+            sleep(DRAIN_POLL_INTERVAL).await;
+        }
+    };
+    let _ = timeout(limits.drain_timeout, drain).await;
+    limit.close_all();
+    if let Some(result) = result {
         return result.map_err(ServeError::Server);
     }
-    limit.close_all();
     // Aborted connections close on their next poll.
     let _ = timeout(limits.drain_timeout, serving).await;
     Ok(())

@@ -113,9 +113,14 @@ impl Node {
         self.event(|event| (*event == PeerEvent::Connected(NodeId(node))).then_some(())).await;
     }
 
+    /// Makes the server stop accepting connections, and drain the others.
+    pub fn begin_shutdown(&mut self) {
+        drop(self.stop.take());
+    }
+
     pub async fn stop(mut self) {
         self.transport.shutdown();
-        drop(self.stop.take());
+        self.begin_shutdown();
         timeout(TIMEOUT, self.serving).await.expect("stops in time").expect("no panic");
     }
 }

@@ -123,3 +123,17 @@ async fn falls_back_to_grpc() {
     first.transport.send(NodeId(2), Bytes::from_static(b"hi")).expect("queue has space");
     assert_eq!(second.frame().await, (NodeId(1), Bytes::from_static(b"hi")));
 }
+
+/// A stopping node needs its peers to answer the requests that it has accepted.
+#[tokio::test]
+async fn draining_node_still_receives_frames() {
+    let limits = Limits { drain_timeout: 2 * TIMEOUT, ..Limits::default() };
+    let (mut first, mut second) =
+        (Node::start(1), Node::with(2, Setup { limits, ..Setup::default() }));
+    first.transport.set_peer(NodeId(2), Incarnation(2), &second.address);
+    first.connected_to(2).await;
+    second.begin_shutdown();
+    tokio::time::sleep(Duration::from_millis(100)).await;
+    first.transport.send(NodeId(2), Bytes::from_static(b"late")).expect("queue has space");
+    assert_eq!(second.frame().await, (NodeId(1), Bytes::from_static(b"late")));
+}
