@@ -201,7 +201,7 @@ pub fn run_for(bug: InjectedBug) -> fn(u64) -> Checked {
             |seed| run_with(seed, &[KeyspaceInTransactions, KeyspaceWrites, Migration])
         }
         WaitingReadPassesLock => |seed| run_with(seed, &[Pipelines]),
-        ReadGroupByGroup => |seed| run_with(seed, &[Pipelines, Contention]),
+        ReadGroupByGroup | ReadsUnlocked => |seed| run_with(seed, &[Pipelines, Contention]),
         DecisionUnkept => |seed| run_with(seed, &[Faults]),
         _ => |seed| run_with(seed, &[]),
     }
