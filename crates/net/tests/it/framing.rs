@@ -27,7 +27,7 @@ fn framed(frames: &[&[u8]]) -> Vec<u8> {
 }
 
 /// Returns the handshake of node 2 to node 1.
-fn handshake(token: &str) -> Vec<u8> {
+pub fn handshake(token: &str) -> Vec<u8> {
     let hello = PeerHello {
         protocol_version: PROTOCOL_VERSION,
         cluster_id: CLUSTER.0,

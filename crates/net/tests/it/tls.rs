@@ -1,3 +1,5 @@
+use std::sync::Arc;
+
 use bytes::Bytes;
 use kontiki_net::proto::GetRequest;
 use kontiki_net::proto::HelloRequest;
@@ -6,9 +8,17 @@ use kontiki_net::proto::kv_client::KvClient;
 use kontiki_net::{Authenticated, ConnectError, PeerEvent, Security, Tls, connect};
 use kontiki_types::{Incarnation, NodeId};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::{ClientConfig, RootCertStore};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
 use tonic::Code;
 
 use crate::cluster::{Node, Setup, TIMEOUT};
+use crate::framing::handshake;
 
 /// A test CA that signs certificates for loopback.
 struct Authority(CertifiedIssuer<'static, KeyPair>);
@@ -103,5 +113,35 @@ async fn client_rejects_untrusted_server() {
     if let Ok(channel) = channel {
         let get = KvClient::new(channel).get(GetRequest { key: "k".into() }).await;
         get.expect_err("no plain text");
+    }
+}
+
+/// Speaks the framed protocol directly, since a transport would hide a rejection by using gRPC.
+#[tokio::test]
+async fn framed_connection_needs_a_certificate() {
+    let authority = Authority::new();
+    let node = Node::with(1, authority.node(true));
+    let der = |pem: &[u8]| CertificateDer::from_pem_slice(pem).expect("valid");
+    for (identity, expected) in [(None, None), (Some(authority.sign()), Some(b'+'))] {
+        let mut roots = RootCertStore::empty();
+        roots.add(der(&authority.pem())).expect("valid");
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let builder = ClientConfig::builder_with_provider(provider);
+        let builder = builder.with_safe_default_protocol_versions().expect("supported");
+        let builder = builder.with_root_certificates(roots);
+        let config = match identity {
+            None => builder.with_no_client_auth(),
+            Some((certificate, key)) => {
+                let key = PrivateKeyDer::from_pem_slice(&key).expect("valid");
+                builder.with_client_auth_cert(vec![der(&certificate)], key).expect("valid")
+            }
+        };
+        let stream = TcpStream::connect(&node.address).await.expect("reachable");
+        let name = "localhost".try_into().expect("a valid name");
+        let connect = TlsConnector::from(Arc::new(config)).connect(name, stream);
+        let mut stream = connect.await.expect("trusted");
+        stream.write_all(&handshake("")).await.expect("open");
+        stream.flush().await.expect("open");
+        assert_eq!(timeout(TIMEOUT, stream.read_u8()).await.expect("in time").ok(), expected);
     }
 }
