@@ -81,12 +81,26 @@ async function basic(ports) {
   console.log(`ioredis ${version}: a cluster as expected by ${ports.length} nodes`);
 }
 
+// Returns a list that holds the client's latest topology events, to explain a failure.
+function recordTopology(client) {
+  const events = [];
+  const record = (text) => {
+    if (events.push(`${new Date().toISOString()} ${text}`) > 100) events.shift();
+  };
+  const masters = () => [...new Set(client.slots.map((nodes) => nodes[0]))].join(" ");
+  client.on("refresh", () => record(`slot map: ${masters()}`));
+  client.on("+node", (node) => record(`added ${node.options.port}`));
+  client.on("-node", (node) => record(`dropped ${node.options.port}`));
+  client.on("node error", (error, address) => record(`${address}: ${error.message}`));
+  client.on("close", () => record("no connections left"));
+  return events;
+}
+
 async function load(ports) {
   let stop = false;
   const done = Array(8).fill(0);
   let longest = 0;
-  const write = async (worker) => {
-    const client = connect(ports[worker % ports.length]);
+  const write = async (worker, client) => {
     while (!stop) {
       const turn = done[worker];
       const begun = performance.now();
@@ -101,7 +115,14 @@ async function load(ports) {
     }
     await client.quit();
   };
-  const writers = done.map((_, worker) => write(worker));
+  const writers = done.map((_, worker) => {
+    const client = connect(ports[worker % ports.length]);
+    const events = recordTopology(client);
+    return write(worker, client).catch((error) => {
+      console.error(events.join("\n"));
+      throw error;
+    });
+  });
   console.log("begun");
   process.stdin.resume();
   process.stdin.on("end", () => (stop = true));

@@ -9,7 +9,7 @@
 //! Data connections on a cluster port instead close on their next command, without executing it.
 //! The client library then retries on another node and refreshes its slot map. It would not refresh
 //! after losing an idle connection, and would have no connections left once all the nodes it knows
-//! had restarted.
+//! had restarted. These connections therefore wait [`DRAIN_BUSY_MAX`] for that command.
 
 use std::io;
 use std::net::SocketAddr;
@@ -429,7 +429,8 @@ impl Session {
         let now = Instant::now();
         let (since, quiet_since) = *self.closing.get_or_insert((now, now));
         let is_idle = unread == 0 && self.input.is_empty() && self.connection.is_idle();
-        let quiet = if self.connection.is_in_transaction() { DRAIN_BUSY_MAX } else { DRAIN_IDLE };
+        let expects_input = self.connection.is_in_transaction() || self.closes_on_next_command();
+        let quiet = if expects_input { DRAIN_BUSY_MAX } else { DRAIN_IDLE };
         is_idle.then(|| (since + DRAIN_BUSY_MAX).min(quiet_since + quiet))
     }
 

@@ -1,5 +1,7 @@
 //! `redis-mode` and the cluster port: which clients see the whole store.
 
+use std::time::{Duration, Instant};
+
 use crate::support::{Client, Cluster, temp_dir, until};
 
 const KEYS: usize = 90;
@@ -57,4 +59,19 @@ fn cluster_mode_advertises_main_port() {
     let info = client.text(&["INFO"]);
     assert!(info.contains("redis_mode:cluster") && info.contains("cluster_enabled:1"), "{info}");
     assert!(client.text(&["CLUSTER", "NODES"]).contains(&cluster.nodes[0].resp));
+}
+
+/// A cluster library refreshes its slot map when a command fails, but not when an idle connection
+/// closes.
+#[test]
+fn shutdown_waits_for_library_connections() {
+    let (_root, dir) = temp_dir();
+    let cluster = Cluster::with_settings(1, &dir, 3, &[]);
+    let nodes = library_client(&cluster, 0).text(&["CLUSTER", "NODES"]);
+    let mut idle = Client::new(nodes.split([' ', '@']).nth(1).expect("the cluster port"));
+    assert_eq!(idle.text(&["PING"]), "PONG");
+    let signalled = Instant::now();
+    cluster.nodes[0].signal("TERM");
+    assert!(idle.try_receive().is_err());
+    assert!(signalled.elapsed() >= Duration::from_secs(1));
 }
