@@ -10,15 +10,16 @@ use kontiki_kv::table::{Entry, Flag, help, lookup};
 use kontiki_kv::{Access as _, Emitted, Reply, Speculation};
 use kontiki_types::DATABASES;
 use kontiki_types::SplitMix64;
-use mlua::{Lua, MultiValue, Result, Value};
+use mlua::{Function, Lua, MultiValue, Result, Value};
 
 use crate::convert::{Protocol, error, to_lua};
+use crate::current::CurrentSpeculation;
 use crate::failure::{Failure, truncate_message};
 use crate::memory::Charge;
 use crate::numbers;
 use crate::watchdog::{Stop, Watchdog};
 
-/// The context in which a script's commands execute, apart from the state.
+/// The context in which a script's commands execute.
 pub(crate) struct CallContext {
     pub(crate) watchdog: Rc<Watchdog>,
     pub(crate) seed: Cell<u64>,
@@ -28,14 +29,32 @@ pub(crate) struct CallContext {
     pub(crate) database: Cell<u8>,
     /// The user whose ACL rules apply, or `None` for no restrictions.
     pub(crate) user: Rc<RefCell<Option<User>>>,
+    pub(crate) speculation: CurrentSpeculation,
 }
 
 impl CallContext {
+    /// Creates `redis.call`, or `redis.pcall` unless `raises` is set.
+    pub(crate) fn lua_function(self: &Rc<Self>, lua: &Lua, raises: bool) -> Result<Function> {
+        let calls = Rc::clone(self);
+        lua.create_function(move |lua, args: MultiValue| {
+            let called = calls.speculation.with(|speculation| {
+                let value = calls.call(lua, &args, speculation, raises);
+                // After a conflict, the script would continue with inconsistent data.
+                if speculation.must_retry() {
+                    Err(calls.watchdog.stop(Stop::With(Bytes::new())))
+                } else {
+                    value
+                }
+            });
+            called.unwrap_or_else(|| Err(mlua::Error::runtime("no script is running")))
+        })
+    }
+
     /// Executes a command and returns its reply.
     ///
     /// # Errors
     /// The command's error reply, if `raises` is set (`redis.call`, as opposed to `redis.pcall`).
-    pub(crate) fn call(
+    fn call(
         &self,
         lua: &Lua,
         args: &MultiValue,

@@ -4,7 +4,7 @@
 -- get the same globals as scripts, except KEYS and ARGV: keys and arguments are passed as parameters.
 local host, globals, prepare_script, seal = ...
 
-local freeze, assign = host.freeze, host.assign
+local freeze = host.freeze
 local error, type, tostring, next = error, type, tostring, next
 local select, insert = select, table.insert
 
@@ -124,11 +124,9 @@ local function prepare_load(chunk, registered)
   return function() return chunk() end
 end
 
-local function prepare_call(callback, keys, args, call, pcall)
+local function prepare_call(callback, keys, args)
   -- A chunk from `loadstring` gets the scripts' environment, so prepare that too.
-  prepare_script(nil, nil, nil, call, pcall)
-  assign(redis, 'call', call)
-  assign(redis, 'pcall', pcall)
+  prepare_script()
   found, forward.__index = nil, seen
   return function() return callback(keys, args) end
 end

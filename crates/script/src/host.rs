@@ -26,7 +26,7 @@ const LEVELS_MAX: usize = 256;
 /// Builds the `host` table that the sandbox receives.
 pub(crate) fn build_host_table(
     lua: &Lua,
-    calls: &CallContext,
+    calls: &Rc<CallContext>,
     settings: &Settings,
 ) -> Result<Table> {
     let host = lua.create_table()?;
@@ -45,8 +45,10 @@ pub(crate) fn build_host_table(
 }
 
 /// Builds the functions of the `redis` table that can fail.
-fn build_redis_table(lua: &Lua, calls: &CallContext) -> Result<Table> {
+fn build_redis_table(lua: &Lua, calls: &Rc<CallContext>) -> Result<Table> {
     let redis = lua.create_table()?;
+    redis.raw_set("call", calls.lua_function(lua, true)?)?;
+    redis.raw_set("pcall", calls.lua_function(lua, false)?)?;
     redis.raw_set("REDIS_VERSION", VERSION.0)?;
     redis.raw_set("REDIS_VERSION_NUM", VERSION.1)?;
     let sha1hex = |lua: &Lua, args: MultiValue| match args.as_slices().0 {

@@ -14,6 +14,7 @@
 
 mod call;
 mod convert;
+mod current;
 mod failure;
 mod functions;
 mod host;
@@ -24,7 +25,7 @@ mod shebang;
 mod vm;
 mod watchdog;
 
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::collections::HashMap;
 use std::rc::Rc;
 
@@ -34,10 +35,11 @@ use kontiki_kv::command::scripts::{Eval, NO_SCRIPT, Source};
 use kontiki_kv::command::users;
 use kontiki_kv::{Access as _, Interpreter, Reply, Speculation, sha1_hex};
 use mlua::chunk::Chunk;
-use mlua::{Error, Function, Lua, LuaOptions, MultiValue, StdLib, Table, Value};
+use mlua::{Error, Function, Lua, LuaOptions, StdLib, Table, Value};
 
 use call::CallContext;
 use convert::Protocol;
+use current::CurrentSpeculation;
 use failure::{Failure, SANDBOX, truncate_message};
 use functions::Functions;
 use memory::Charge;
@@ -64,8 +66,7 @@ const NOT_READ_ONLY: &[u8] = b"ERR Can not execute a script with write flag usin
 /// A script or function invocation.
 struct Invocation<'a> {
     function: &'a Function,
-    /// The Lua helper that installs the keys, arguments and `redis.call`, and returns the function
-    /// to call.
+    /// The Lua helper that installs the keys and arguments, and returns the function to call.
     prepare: &'a Function,
     /// The name used in error messages.
     name: &'a [u8],
@@ -92,7 +93,7 @@ pub struct Engine {
     functions: Functions,
     settings: libraries::Settings,
     watchdog: Rc<Watchdog>,
-    calls: CallContext,
+    calls: Rc<CallContext>,
     /// Whether [`Engine::batch`] is running.
     is_in_batch: bool,
 }
@@ -109,14 +110,15 @@ impl Engine {
     fn with_watchdog(seed: u64, watchdog: Rc<Watchdog>) -> Result<Self, Error> {
         let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH;
         let lua = Lua::new_with(libraries, LuaOptions::default())?;
-        let calls = CallContext {
+        let calls = Rc::new(CallContext {
             watchdog: Rc::clone(&watchdog),
             seed: Cell::new(seed),
             protocol: Rc::new(Cell::new(Protocol::Resp2)),
             is_read_only: Cell::new(false),
             database: Cell::new(0),
             user: Rc::default(),
-        };
+            speculation: CurrentSpeculation::default(),
+        });
         let settings = libraries::Settings::default();
         let host = host::build_host_table(&lua, &calls, &settings)?;
         let xpcall = lua.globals().raw_get("xpcall")?;
@@ -308,24 +310,9 @@ impl Engine {
             Ok::<_, Error>(list)
         };
         let (keys, args) = (list(invocation.keys)?, list(invocation.args)?);
-        let speculation = RefCell::new(speculation);
-        let (is_ok, value) = lua.scope(|scope| {
-            let call = |raises| {
-                let speculation = &speculation;
-                scope.create_function(move |lua, args: MultiValue| {
-                    let speculation = &mut **speculation.borrow_mut();
-                    let value = calls.call(lua, &args, speculation, raises);
-                    // After a conflict, the script would continue with inconsistent data.
-                    if speculation.must_retry() {
-                        Err(watchdog.stop(Stop::With(Bytes::new())))
-                    } else {
-                        value
-                    }
-                })
-            };
-            let prepared = (invocation.function, keys, args, call(true)?, call(false)?);
-            self.call_protected(invocation.prepare.call(prepared)?)
-        })?;
+        let prepared = invocation.prepare.call((invocation.function, keys, args))?;
+        let (is_ok, value) =
+            calls.speculation.scope(speculation, || self.call_protected(prepared))?;
         if !is_ok {
             return Ok(Err(value));
         }

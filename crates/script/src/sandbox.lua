@@ -98,11 +98,9 @@ globals._G = globals
 seal(globals)
 
 -- Installs the per-invocation state, and returns the function to call.
-local function prepare(script, keys, args, call, pcall)
+local function prepare(script, keys, args)
   assign(globals, 'KEYS', keys)
   assign(globals, 'ARGV', args)
-  assign(redis, 'call', call)
-  assign(redis, 'pcall', pcall)
   return script
 end
 

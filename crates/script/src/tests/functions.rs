@@ -72,6 +72,19 @@ fn function_lifecycle() {
 }
 
 #[test]
+fn saved_redis_call_works_in_later_invocations() {
+    let library = "#!lua name=saver
+        local call
+        redis.register_function('bump', function(keys)
+            call = call or redis.call
+            return call('INCR', keys[1])
+        end)";
+    let bump: &[&str] = &["FCALL", "bump", "1", "k"];
+    let replies = execute_all(&[&["FUNCTION", "LOAD", library], bump, bump]);
+    assert_eq!(replies[1..], [Reply::Integer(1), Reply::Integer(2)]);
+}
+
+#[test]
 fn loading_exposes_only_registration() {
     for (line, expected) in [
         ("redis.call('PING')", "nonexistent global variable 'call'"),
