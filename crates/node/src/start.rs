@@ -48,7 +48,7 @@ use crate::pipeline::log_writer::LogWriter;
 use crate::pipeline::long_reads::LongReads;
 use crate::pipeline::offload::JobThread;
 use crate::pipeline::scrub::Scrubber;
-use crate::pipeline::{disk_full, persist, script_threads};
+use crate::pipeline::{disk_full, persist, preallocator, script_threads};
 use crate::redis::listener::{self, ListenerKind};
 use crate::redis::{acl_refresh, notify_setting};
 use crate::runtime::clock;
@@ -142,7 +142,7 @@ impl Node {
         let budgets = Budgets::new(settings.memory_bytes);
         let mut directory = directory;
         // Recover storage in order: the state engine, the log, then each replica.
-        let reserve = disk_full::open_reserve(&settings.dir, budgets.overlay);
+        let reserve = disk_full::open_reserve(&settings.dir);
         let mut engine = open_engine(&settings, budgets.engine(), descriptors.tables)?;
         clock.end_stage("engine");
         let log_config = LogConfig {
@@ -249,6 +249,7 @@ impl Node {
             space: StorageSpace::Enough,
             reserve: reserve.clone(),
         };
+        preallocator::start(writer.log.spares(), reserve.clone(), meter.clone(), budgets.overlay);
         spawn("log", move || writer.run())?;
         // The previous run may have left compactions pending.
         let machines = stage.machines().iter();

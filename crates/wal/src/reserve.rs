@@ -22,7 +22,7 @@ const DISK_SHARE_DIVISOR: u64 = 16;
 pub struct Reserve<D: Disk> {
     disk: D,
     directory: PathBuf,
-    bytes: u64,
+    bytes_max: u64,
     state: Arc<Mutex<ReserveState>>,
     /// Held while the file is allocated. That may be slow, so it is separate from the lock that
     /// writers need.
@@ -32,7 +32,10 @@ pub struct Reserve<D: Disk> {
 /// The status of the ballast file.
 #[derive(Debug, Default)]
 struct ReserveState {
-    is_allocated: bool,
+    /// The size that the file should have.
+    bytes: u64,
+    /// The size that it has, or 0 if it is missing or incomplete.
+    allocated: u64,
     /// Whether the reserve was released and has not been recreated.
     is_depleted: bool,
     /// The number of releases. A release invalidates any allocation in progress.
@@ -43,17 +46,24 @@ impl<D: Disk> Reserve<D> {
     /// Opens the reserve of `directory`, adopting an existing file. Its size is `bytes`, capped at
     /// a sixteenth of the file system.
     pub fn open(disk: D, directory: &Path, bytes: u64) -> Self {
-        let total = disk.total_space(directory).unwrap_or(u64::MAX);
-        let bytes = bytes.min(total / DISK_SHARE_DIVISOR);
+        let bytes_max = disk.total_space(directory).unwrap_or(u64::MAX) / DISK_SHARE_DIVISOR;
+        let bytes = bytes.min(bytes_max);
         let length = disk.open(&directory.join(NAME)).and_then(|file| file.len());
-        let is_allocated = bytes > 0 && length.is_ok_and(|length| length >= bytes);
-        let state = Arc::new(Mutex::new(ReserveState { is_allocated, ..ReserveState::default() }));
-        Self { disk, directory: directory.to_path_buf(), bytes, state, filling: Arc::default() }
+        let allocated = length.ok().filter(|length| *length >= bytes).unwrap_or(0);
+        let state = ReserveState { bytes, allocated, ..ReserveState::default() };
+        let (directory, state) = (directory.to_path_buf(), Arc::new(Mutex::new(state)));
+        Self { disk, directory, bytes_max, state, filling: Arc::default() }
     }
 
     /// Returns the size of the reserve.
     pub fn bytes(&self) -> u64 {
-        self.bytes
+        self.state().bytes
+    }
+
+    /// Changes the size of the reserve, within the same cap. The next [`Reserve::fill`] extends the
+    /// file, but never shrinks it.
+    pub fn resize(&self, bytes: u64) {
+        self.state().bytes = bytes.min(self.bytes_max);
     }
 
     /// Returns the directory that holds the reserve.
@@ -74,13 +84,17 @@ impl<D: Disk> Reserve<D> {
     /// Returns I/O errors.
     pub fn release(&self) -> io::Result<bool> {
         let mut state = self.state();
-        *state =
-            ReserveState { is_allocated: false, is_depleted: true, releases: state.releases + 1 };
+        *state = ReserveState {
+            allocated: 0,
+            is_depleted: true,
+            releases: state.releases + 1,
+            ..*state
+        };
         release(&self.disk, &self.directory)
     }
 
-    /// Creates the reserve if it is missing and `free_min` bytes would remain free. Returns whether
-    /// the reserve exists.
+    /// Creates or extends the reserve, if `free_min` bytes would remain free. Returns whether it has
+    /// its full size.
     ///
     /// # Errors
     /// Returns I/O errors other than a full disk.
@@ -88,31 +102,31 @@ impl<D: Disk> Reserve<D> {
         let _guard = self.filling.lock().unwrap_or_else(PoisonError::into_inner);
         let path = self.directory.join(NAME);
         let exists = self.disk.exists(&path)?;
-        let releases = {
-            let state = self.state();
-            if self.bytes == 0 || state.is_allocated && exists {
-                return Ok(true);
-            }
-            state.releases
-        };
-        if exists {
-            // The file is incomplete or has the wrong size.
+        let ReserveState { bytes, allocated, releases, .. } = *self.state();
+        let allocated = if exists { allocated } else { 0 };
+        if allocated >= bytes {
+            return Ok(true);
+        }
+        if exists && allocated == 0 {
+            // The file is incomplete.
             self.disk.remove(&path)?;
         }
-        if self.disk.free_space(&self.directory)? < self.bytes.saturating_add(free_min) {
+        if self.disk.free_space(&self.directory)? < (bytes - allocated).saturating_add(free_min) {
             return Ok(false);
         }
-        let filled = self.disk.create(&path).and_then(|file| file.hold(self.bytes));
+        let file = if allocated == 0 { self.disk.create(&path) } else { self.disk.open(&path) };
+        let filled = file.and_then(|file| file.hold(bytes));
         let mut state = self.state();
-        let is_allocated = filled.is_ok() && state.releases == releases;
-        state.is_allocated = is_allocated;
-        state.is_depleted &= !is_allocated;
-        if !is_allocated && self.disk.exists(&path)? {
+        let is_released = state.releases != releases;
+        let is_filled = filled.is_ok() && !is_released;
+        if is_filled {
+            (state.allocated, state.is_depleted) = (bytes, false);
+        } else if (allocated == 0 || is_released) && self.disk.exists(&path)? {
             self.disk.remove(&path)?;
         }
         match filled {
-            Err(error) if !is_full(&error) => Err(error),
-            _ => Ok(is_allocated),
+            Err(error) if !is_full(&error) && !is_released => Err(error),
+            _ => Ok(is_filled),
         }
     }
 
@@ -159,5 +173,24 @@ mod tests {
         disk.set_capacity(2 * BYTES);
         assert!(reserve.fill(1).unwrap());
         assert!(!reserve.is_depleted());
+    }
+
+    #[test]
+    fn reserve_grows_and_survives_failed_growth() {
+        let (disk, directory) = (SimDisk::new(), Path::new("/node"));
+        disk.create_dir(directory).unwrap();
+        let length = || disk.open(&directory.join(NAME)).unwrap().len().unwrap();
+        let reserve = Reserve::open(disk.clone(), directory, BYTES);
+        assert!(reserve.fill(0).unwrap());
+        disk.set_capacity(3 * BYTES);
+        reserve.resize(2 * BYTES);
+        assert!(reserve.fill(BYTES).unwrap());
+        assert_eq!(length(), 2 * BYTES);
+        reserve.resize(3 * BYTES);
+        assert!(!reserve.fill(BYTES).unwrap() && !reserve.is_depleted());
+        assert_eq!(length(), 2 * BYTES);
+        // A restart adopts the larger file.
+        assert!(Reserve::open(disk.clone(), directory, BYTES).fill(0).unwrap());
+        assert_eq!(length(), 2 * BYTES);
     }
 }

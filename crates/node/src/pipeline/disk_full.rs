@@ -16,10 +16,19 @@ pub(crate) const FREE_BYTES_MIN: u64 = 64 << 20;
 /// The reserve for the compaction that reclaims deleted rows, on top of the unflushed changes.
 const COMPACTION_BYTES: u64 = 64 << 20;
 
+/// Returns the size of the reserve for a state of `state_bytes`, in memory and on disk. Unflushed
+/// changes may fill their budget, `overlay`, but a small state has few of them. Doubling keeps the
+/// reserve ahead of the state.
+pub(crate) fn reserve_bytes(state_bytes: u64, overlay: u64) -> u64 {
+    const STEP_BYTES_MIN: u64 = 1 << 20;
+    let unflushed = (2 * state_bytes).max(STEP_BYTES_MIN).next_power_of_two();
+    COMPACTION_BYTES + unflushed.min(overlay)
+}
+
 /// Opens the data directory's reserve, and releases it if the disk is full, since startup needs
-/// some space. `overlay` is the budget for unflushed changes, all of which may need flushing.
-pub(crate) fn open_reserve(dir: &Path, overlay: u64) -> Reserve<RealDisk> {
-    let reserve = Reserve::open(RealDisk, dir, overlay.saturating_add(COMPACTION_BYTES));
+/// some space.
+pub(crate) fn open_reserve(dir: &Path) -> Reserve<RealDisk> {
+    let reserve = Reserve::open(RealDisk, dir, COMPACTION_BYTES);
     if RealDisk.free_space(dir).is_ok_and(|free| free < FREE_BYTES_MIN) {
         release(&reserve);
     }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use kontiki_apply::{Batches, Event, LogDriver, LogRequest, Receipts, execute_log_requests};
 use kontiki_raft::{StableStorage, StorageSpace, WriteBatch, persist};
-use kontiki_storage::disk::{Disk, RealDisk, is_full};
+use kontiki_storage::disk::{Disk, RealDisk};
 use kontiki_storage::log::{Log, LogError, SegmentFile};
 use kontiki_storage::reserve::Reserve;
 use kontiki_storage::snapshot::Snapshots;
@@ -110,7 +110,6 @@ impl LogWriter {
     /// Runs until the process exits or the log fails.
     pub(crate) fn run(mut self) {
         let _guard = FailOnPanic(self.events.clone(), "log");
-        self.spawn_preallocator();
         let mut work = Vec::new();
         let mut receipts = Vec::new();
         let mut space_checked_at = Instant::now();
@@ -227,31 +226,5 @@ impl LogWriter {
     fn fail(&self, reason: &str) {
         error!(reason, "the log has failed");
         self.events.send(Input::PersistFailed(format!("the log has failed: {reason}")));
-    }
-
-    /// Preallocates spare segments on a background thread, since allocating one takes as long as
-    /// writing it.
-    fn spawn_preallocator(&self) {
-        let (spares, reserve) = (self.log.spares(), self.reserve.clone());
-        let fill = move || {
-            loop {
-                match spares.fill() {
-                    // The log thread reports a full disk.
-                    Err(error) if is_full(&error) => thread::sleep(SPACE_INTERVAL),
-                    Err(error) => {
-                        warn!(%error, "cannot preallocate a log segment");
-                        thread::sleep(SPACE_INTERVAL);
-                    }
-                    Ok(()) => {}
-                }
-                if let Err(error) = reserve.fill(FREE_BYTES_MIN) {
-                    warn!(%error, "cannot allocate the disk space reserve");
-                }
-                spares.wait_until_empty(SPACE_INTERVAL);
-            }
-        };
-        if let Err(error) = thread::Builder::new().name("spare-segments".into()).spawn(fill) {
-            warn!(%error, "cannot start the segment preallocation thread");
-        }
     }
 }

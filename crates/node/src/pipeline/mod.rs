@@ -9,6 +9,7 @@ pub(crate) mod log_writer;
 pub(crate) mod long_reads;
 pub(crate) mod offload;
 pub(crate) mod persist;
+pub(crate) mod preallocator;
 pub(crate) mod script_memory;
 pub(crate) mod script_threads;
 pub(crate) mod script_trace;

@@ -32,6 +32,7 @@
 
 mod counters;
 mod error;
+mod factory;
 mod frame;
 mod groups;
 mod index;
@@ -43,6 +44,7 @@ mod recycle;
 mod scan;
 mod segment;
 mod segments;
+mod sizes;
 #[cfg(test)]
 mod tests;
 mod verify;
@@ -50,7 +52,7 @@ mod verify;
 use std::collections::VecDeque;
 use std::fmt;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -62,18 +64,18 @@ use kontiki_types::{GroupId, Incarnation, Index};
 use crate::disk::{Disk, File, is_full};
 pub use counters::{Counters, Counts};
 pub use error::{Corruption, LogError, LostEntries, OpenError};
+use factory::{CurrentSegment, SegmentFactory};
 use frame::Frame;
 use groups::{Groups, RecordLocation};
-use index::Builder;
 pub use index::is_index;
 pub use open::Opened;
 pub use pool::SparePool;
 use record::Encoder;
 use recycle::CopyForward;
-use scan::{TailFrame, io as open_error};
 use segment::SyncMark;
 pub use segment::{LOG_VERSION, is_segment};
 pub use segments::SegmentFile;
+use sizes::SegmentSizes;
 pub use verify::{LogReport, inspect_log, verify_log};
 
 /// Writes are zero-padded to a page boundary, which avoids a read-modify-write of a recycled
@@ -81,9 +83,6 @@ pub use verify::{LogReport, inspect_log, verify_log};
 const PAGE: u64 = 4096;
 /// The frame buffer is freed if a large frame has grown it beyond this size.
 const BUFFER_MAX: usize = 4 << 20;
-/// The room for further frames in a short segment, which is used when the disk cannot fit a full
-/// one.
-const SHORT_SEGMENT: u64 = 1 << 20;
 /// The last `1 / CRITICAL_RESERVE_DIVISOR` of the reserve is only for votes, no-ops and
 /// configurations.
 const CRITICAL_RESERVE_DIVISOR: u64 = 4;
@@ -93,13 +92,14 @@ const GROUPS_PER_FRAME_MAX: usize = 256;
 /// Write-ahead log configuration.
 #[derive(Clone)]
 pub struct LogConfig {
-    /// The size of a segment file. A frame that does not fit gets a larger file. Default 64 MiB.
+    /// The size to which segment files grow, from a sixteenth of it in an empty log. A frame that
+    /// does not fit gets a larger file. Default 64 MiB.
     pub segment_bytes: u64,
     /// The number of spare segments to keep. Default 2.
     pub spares: usize,
     /// The log counts as full when its allocated segments have less room than this and no new one
     /// can be allocated. The remainder is for votes, no-ops, configurations and already accepted
-    /// proposals. Default 32 MiB.
+    /// proposals. At most half a segment. Default 32 MiB.
     pub reserve_bytes: u64,
     /// The log also counts as full when the file system has less free space than this. Default 64
     /// MiB.
@@ -123,15 +123,8 @@ impl LogConfig {
         }
     }
 
-    fn capacity(&self, frame: u64) -> u64 {
-        let segment = self.segment_bytes.max(3 * PAGE).next_multiple_of(PAGE);
-        segment.max((segment::START as u64 + frame).next_multiple_of(PAGE))
-    }
-
-    /// Returns the minimum size of a segment that starts with `frames` bytes of frames.
-    fn capacity_min(&self, frames: u64) -> u64 {
-        let min_size = (segment::START as u64 + frames + SHORT_SEGMENT).next_multiple_of(PAGE);
-        min_size.min(self.capacity(frames))
+    fn sizes(&self) -> SegmentSizes {
+        SegmentSizes::new(self.segment_bytes)
     }
 }
 
@@ -213,18 +206,6 @@ struct ClosedSegment {
     generation: u64,
     capacity: u64,
     end: u64,
-}
-
-struct CurrentSegment<F> {
-    file: F,
-    path: PathBuf,
-    number: u64,
-    generation: u64,
-    capacity: u64,
-    /// The offset of the next frame.
-    end: u64,
-    /// The segment's index so far.
-    index: Builder,
 }
 
 /// One group's part of a frame.
@@ -381,12 +362,11 @@ impl<D: Disk> Log<D> {
     /// about once a second, and after [`LogError::NoSpace`]. It allocates a spare segment only if
     /// the reserve needs one, because that blocks writes.
     pub fn refresh_space(&mut self) -> bool {
-        let reserve = self.reserve();
-        if self.available() < reserve && self.pool.needs_fill() {
+        if self.is_short_of_room() {
             let _ = self.pool.fill();
         }
         self.free = self.disk.free_space(&self.directory).unwrap_or(u64::MAX);
-        self.full = self.available() < reserve || self.free < self.config.free_bytes_min;
+        self.full = self.is_short_of_room() || self.free < self.config.free_bytes_min;
         self.full
     }
 
@@ -404,12 +384,15 @@ impl<D: Disk> Log<D> {
     }
 
     fn reserve(&self) -> u64 {
-        self.config.reserve_bytes.min(self.config.capacity(0) / 2)
+        self.config.reserve_bytes.min(self.config.sizes().round_down(self.current.capacity) / 2)
+    }
+
+    fn is_short_of_room(&self) -> bool {
+        self.available() < self.reserve() && self.pool.needs_fill()
     }
 
     fn available(&self) -> u64 {
-        let spare = self.pool.ready() as u64 * self.config.capacity(0);
-        self.current.capacity - self.current.end + spare
+        self.current.capacity - self.current.end + self.pool.ready_bytes()
     }
 
     fn oldest(&self) -> u64 {
@@ -578,12 +561,14 @@ impl<D: Disk> Log<D> {
             oldest: self.oldest(),
             capacity: 0,
         };
-        let (disk, directory, config) = (&self.disk, &self.directory, &self.config);
-        let factory = SegmentFactory { disk, directory, config, pool: &self.pool };
+        let closed_bytes: u64 = self.closed.iter().map(|segment| segment.end).sum();
+        self.pool.size_for(closed_bytes + self.current.capacity + frame);
+        let factory =
+            SegmentFactory { disk: &self.disk, directory: &self.directory, pool: &self.pool };
         let next = match factory.create(header, frame, &[], &self.counters) {
             Ok(next) => next,
             Err(OpenError::Io { source, .. }) if is_full(&source) => {
-                return Err(self.no_space(self.config.capacity_min(frame)));
+                return Err(self.no_space(factory.capacity_min(frame)));
             }
             Err(OpenError::Io { action, path, source }) => {
                 self.failed = true;
@@ -631,125 +616,5 @@ impl<D: Disk> StableStorage<Bytes> for Log<D> {
         }
         self.write(batches)?;
         self.sync()
-    }
-}
-
-/// A factory for new segments.
-struct SegmentFactory<'a, D: Disk> {
-    disk: &'a D,
-    directory: &'a Path,
-    config: &'a LogConfig,
-    pool: &'a SparePool<D>,
-}
-
-/// The segment created by recovery, with the sequence number and CRC of its last frame.
-struct RecoverySegment<F> {
-    current: CurrentSegment<F>,
-    sequence: u64,
-    crc: u32,
-}
-
-impl<D: Disk> SegmentFactory<'_, D> {
-    /// Atomically and durably creates a segment that starts with `frames`. It has room for at least
-    /// `needed` bytes of frames, and has the full size if the disk allows.
-    ///
-    /// # Errors
-    /// If the disk is full, nothing has changed.
-    fn create(
-        &self,
-        header: segment::Header,
-        needed: u64,
-        frames: &[u8],
-        counters: &Counters,
-    ) -> Result<CurrentSegment<D::File>, OpenError> {
-        let (full_size, min_size) =
-            (self.config.capacity(needed), self.config.capacity_min(needed));
-        let taken = match self.pool.take(full_size) {
-            Err(error) if is_full(&error) && min_size < full_size => {
-                self.pool.take(min_size).map(|taken| (min_size, taken))
-            }
-            taken => taken.map(|taken| (full_size, taken)),
-        };
-        let (capacity, (spare, file, recycled)) =
-            taken.map_err(open_error("allocate", self.directory))?;
-        let current =
-            self.initialize(segment::Header { capacity, ..header }, frames, (&spare, file));
-        if matches!(&current, Err(OpenError::Io { source, .. }) if is_full(source)) {
-            // The file has left the pool, so remove it rather than leak it.
-            self.disk.remove(&spare).map_err(open_error("remove", &spare))?;
-        }
-        let current = current?;
-        // After the rename, the segment may survive a crash even if this sync fails. So never
-        // report the error as a retryable full disk.
-        self.disk.sync_dir(self.directory).map_err(|error| {
-            let is_full = is_full(&error);
-            let error = if is_full { io::Error::other(error.to_string()) } else { error };
-            open_error("sync", self.directory)(error)
-        })?;
-        counters.record_new_segment(recycled);
-        Ok(current)
-    }
-
-    /// Writes and syncs the start of the segment, then renames the spare file into place.
-    fn initialize(
-        &self,
-        header: segment::Header,
-        frames: &[u8],
-        (spare, file): (&Path, D::File),
-    ) -> Result<CurrentSegment<D::File>, OpenError> {
-        let mark = SyncMark { generation: header.generation, durable: header.durable };
-        let mut start = vec![0; segment::PAGE];
-        let mark = mark.encode();
-        start[..mark.len()].copy_from_slice(&mark);
-        start.extend_from_slice(&header.encode());
-        start.extend_from_slice(frames);
-        let end = start.len() as u64;
-        start.resize((end.next_multiple_of(PAGE)) as usize, 0);
-        file.write_at(&start, 0).map_err(open_error("write", spare))?;
-        file.sync_data().map_err(open_error("sync", spare))?;
-        let path = self.directory.join(segment::name(header.number));
-        self.disk.rename(spare, &path).map_err(open_error("rename", spare))?;
-        let (number, generation, capacity) = (header.number, header.generation, header.capacity);
-        let index = Builder::default();
-        Ok(CurrentSegment { file, path, number, generation, capacity, end, index })
-    }
-
-    /// Creates the first segment after recovery. It holds a copy of the frames that were not known
-    /// to be durable, followed by a seal.
-    fn create_with_tail(
-        &self,
-        header: segment::Header,
-        tail: &VecDeque<TailFrame>,
-        counters: &Counters,
-    ) -> Result<RecoverySegment<D::File>, OpenError> {
-        let mut frames = Vec::new();
-        let mut index = Builder::default();
-        let (mut sequence, mut crc) = (header.follows, header.follows_crc);
-        let seal = (0, Bytes::new());
-        let bodies = tail.iter().map(|old| (old.frame.records, old.body.clone()));
-        for (records, body) in bodies.chain([seal]) {
-            let mut buffer = vec![0; frame::HEADER];
-            buffer.extend_from_slice(&body);
-            sequence += 1;
-            let frame = Frame {
-                generation: header.generation,
-                sequence,
-                // The segment appears only once all of it is durable, so the seal can already
-                // attest to the frames before it.
-                durable: if body.is_empty() { sequence - 1 } else { header.follows },
-                oldest: header.oldest,
-                previous: crc,
-                records,
-                crc: 0,
-                length: 0,
-            };
-            crc = frame.seal(&mut buffer);
-            let frame = Frame { crc, length: body.len() as u32, ..frame };
-            index.add_frame((segment::START + frames.len()) as u64, &frame, &body);
-            buffer.resize(frame::padded(buffer.len()), 0);
-            frames.extend_from_slice(&buffer);
-        }
-        let current = self.create(header, frames.len() as u64, &frames, counters)?;
-        Ok(RecoverySegment { current: CurrentSegment { index, ..current }, sequence, crc })
     }
 }

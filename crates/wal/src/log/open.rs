@@ -93,9 +93,9 @@ impl<D: Disk> Log<D> {
         let reading = start.elapsed();
 
         let spares = config.spares.max(1);
-        let pool =
-            SparePool::open(&disk, directory, config.capacity(0), spares, config.free_bytes_min)
-                .map_err(open_error("list", directory))?;
+        let pool = SparePool::open(&disk, directory, config.sizes(), spares, config.free_bytes_min)
+            .map_err(open_error("list", directory))?;
+        pool.size_for(segments.iter().map(|segment| segment.end).sum());
         let oldest = segments.first().map_or(number, |segment| segment.header.number);
         let header = segment::Header {
             incarnation,
@@ -108,7 +108,7 @@ impl<D: Disk> Log<D> {
             capacity: 0,
         };
         let counters = Arc::<Counters>::default();
-        let factory = SegmentFactory { disk: &disk, directory, config: &config, pool: &pool };
+        let factory = SegmentFactory { disk: &disk, directory, pool: &pool };
         // Rewrite and sync the tail, which may exist only in the page cache.
         let recovery_segment = factory.create_with_tail(header, &tail, &counters)?;
         let mut missing = Vec::new();

@@ -9,13 +9,14 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use super::segment;
+use super::sizes::SegmentSizes;
 use crate::disk::{Disk, File, is_full};
 
 /// A log's spare segments. Clones share the pool, and [`SparePool::fill`] may run on any thread.
 pub struct SparePool<D: Disk> {
     disk: D,
     directory: PathBuf,
-    segment_bytes: u64,
+    sizes: SegmentSizes,
     target_count: usize,
     /// The free space that must remain after allocating a spare.
     free_min: u64,
@@ -26,8 +27,19 @@ pub struct SparePool<D: Disk> {
 
 #[derive(Default)]
 struct PoolState {
-    ready: Vec<String>,
+    ready: Vec<Spare>,
     next: u64,
+    /// The size of new spares.
+    spare_bytes: u64,
+}
+
+/// A function that gives an empty file its length and its blocks.
+type Allocator<D> = fn(&<D as Disk>::File, u64) -> io::Result<()>;
+
+/// A spare segment file.
+pub(super) struct Spare {
+    pub(super) path: PathBuf,
+    pub(super) bytes: u64,
 }
 
 impl<D: Disk> Clone for SparePool<D> {
@@ -35,7 +47,7 @@ impl<D: Disk> Clone for SparePool<D> {
         Self {
             disk: self.disk.clone(),
             directory: self.directory.clone(),
-            segment_bytes: self.segment_bytes,
+            sizes: self.sizes,
             target_count: self.target_count,
             free_min: self.free_min,
             state: Arc::clone(&self.state),
@@ -50,20 +62,20 @@ impl<D: Disk> SparePool<D> {
     pub(super) fn open(
         disk: &D,
         directory: &Path,
-        segment_bytes: u64,
+        sizes: SegmentSizes,
         wanted: usize,
         free_min: u64,
     ) -> io::Result<Self> {
-        let mut state = PoolState::default();
+        let mut state = PoolState { spare_bytes: sizes.round_down(0), ..PoolState::default() };
         for name in disk.list(directory)?.into_iter().filter(|name| segment::is_spare(name)) {
             let path = directory.join(&name);
-            let is_complete = disk.open(&path)?.len()? == segment_bytes;
+            let bytes = disk.open(&path)?.len()?;
             let number = name.strip_prefix("spare-").and_then(|rest| rest.strip_suffix(".log"));
             let number = number.and_then(|digits| u64::from_str_radix(digits, 16).ok());
             match number {
-                Some(number) if is_complete && state.ready.len() < wanted => {
+                Some(number) if sizes.contains(bytes) && state.ready.len() < wanted => {
                     state.next = state.next.max(number + 1);
-                    state.ready.push(name);
+                    state.ready.push(Spare { path, bytes });
                 }
                 _ => disk.remove(&path)?,
             }
@@ -71,7 +83,7 @@ impl<D: Disk> SparePool<D> {
         Ok(Self {
             disk: disk.clone(),
             directory: directory.to_path_buf(),
-            segment_bytes,
+            sizes,
             target_count: wanted,
             free_min,
             state: Arc::new(Mutex::new(state)),
@@ -83,6 +95,21 @@ impl<D: Disk> SparePool<D> {
     /// Returns the number of ready spares.
     pub fn ready(&self) -> usize {
         self.state().ready.len()
+    }
+
+    /// Returns the total size of the ready spares.
+    pub(super) fn ready_bytes(&self) -> u64 {
+        self.state().ready.iter().map(|spare| spare.bytes).sum()
+    }
+
+    /// Sizes the next spares for a log of `log_bytes`, so that each at most doubles it.
+    pub(super) fn size_for(&self, log_bytes: u64) {
+        self.state().spare_bytes = self.sizes.round_down(log_bytes);
+    }
+
+    /// Returns the size of new spares.
+    pub fn spare_bytes(&self) -> u64 {
+        self.state().spare_bytes
     }
 
     /// Returns whether the pool is empty, so that [`SparePool::fill`] is due.
@@ -104,28 +131,42 @@ impl<D: Disk> SparePool<D> {
     /// # Errors
     /// Returns [`io::ErrorKind::StorageFull`] or another I/O error, leaving no file behind.
     pub fn fill(&self) -> io::Result<()> {
+        self.fill_with(D::File::preallocate)
+    }
+
+    /// Like [`SparePool::fill`], but only reserves the blocks. That takes no disk bandwidth, but
+    /// until the file is recycled, each sync also has to commit file system metadata.
+    ///
+    /// # Errors
+    /// See [`SparePool::fill`].
+    pub fn fill_without_zeroing(&self) -> io::Result<()> {
+        self.fill_with(D::File::hold)
+    }
+
+    fn fill_with(&self, allocator: Allocator<D>) -> io::Result<()> {
         let _guard = self.filling.lock().unwrap_or_else(PoisonError::into_inner);
         if !self.needs_fill() {
             return Ok(());
         }
-        let name = self.allocate(self.segment_bytes, self.free_min)?;
-        self.state().ready.push(name);
+        let spare = self.allocate_with(allocator, self.spare_bytes(), self.free_min)?;
+        self.state().ready.push(spare);
         Ok(())
     }
 
-    /// Takes or allocates a file of at least `bytes`. Returns its path, its handle, and whether it
-    /// came from the pool.
-    pub(super) fn take(&self, bytes: u64) -> io::Result<(PathBuf, D::File, bool)> {
-        let ready = if bytes == self.segment_bytes { self.state().ready.pop() } else { None };
-        self.taken.notify_all();
-        let recycled = ready.is_some();
-        let name = match ready {
-            Some(name) => name,
-            None => self.allocate(bytes, 0)?,
-        };
-        let path = self.directory.join(name);
-        let file = self.disk.open(&path)?;
-        Ok((path, file, recycled))
+    /// Takes a ready spare of at least `bytes`. Deletes those that the log has outgrown, so that
+    /// larger ones replace them.
+    pub(super) fn take(&self, bytes: u64) -> io::Result<Option<Spare>> {
+        if bytes > self.sizes.largest() {
+            return Ok(None);
+        }
+        loop {
+            let spare = self.state().ready.pop();
+            self.taken.notify_all();
+            match spare {
+                Some(spare) if spare.bytes < bytes => self.disk.remove(&spare.path)?,
+                spare => return Ok(spare),
+            }
+        }
     }
 
     /// Durably recycles or deletes a released segment. On a full disk, at most one spare is kept.
@@ -136,12 +177,13 @@ impl<D: Disk> SparePool<D> {
         disk_is_full: bool,
     ) -> io::Result<()> {
         let wanted = if disk_is_full { 1 } else { self.target_count };
-        if bytes != self.segment_bytes || self.ready() >= wanted {
+        let is_reusable = self.sizes.contains(bytes) && bytes >= self.spare_bytes();
+        if !is_reusable || self.ready() >= wanted {
             self.disk.remove(path)?;
             return self.disk.sync_dir(&self.directory);
         }
-        let name = self.next_name();
-        match self.disk.rename(path, &self.directory.join(&name)) {
+        let spare = Spare { path: self.next_path(), bytes };
+        match self.disk.rename(path, &spare.path) {
             // Unlike a rename, an unlink needs no space.
             Err(error) if is_full(&error) => {
                 self.disk.remove(path)?;
@@ -150,20 +192,30 @@ impl<D: Disk> SparePool<D> {
             renamed => renamed?,
         }
         self.disk.sync_dir(&self.directory)?;
-        self.state().ready.push(name);
+        self.state().ready.push(spare);
         Ok(())
     }
 
-    fn allocate(&self, bytes: u64, free_min: u64) -> io::Result<String> {
+    /// Creates a zero-filled file, for use at once.
+    pub(super) fn allocate(&self, bytes: u64) -> io::Result<Spare> {
+        self.allocate_with(D::File::preallocate, bytes, 0)
+    }
+
+    /// Creates a file, if `free_min` bytes would remain free.
+    fn allocate_with(
+        &self,
+        allocator: Allocator<D>,
+        bytes: u64,
+        free_min: u64,
+    ) -> io::Result<Spare> {
         // Check first, since filling the disk before failing would also break its other users.
         if self.disk.free_space(&self.directory)? < bytes.saturating_add(free_min) {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        let name = self.next_name();
-        let path = self.directory.join(&name);
+        let path = self.next_path();
         let file = self.disk.create(&path)?;
-        match file.preallocate(bytes) {
-            Ok(()) => Ok(name),
+        match allocator(&file, bytes) {
+            Ok(()) => Ok(Spare { path, bytes }),
             Err(error) => {
                 self.disk.remove(&path)?;
                 Err(error)
@@ -171,10 +223,10 @@ impl<D: Disk> SparePool<D> {
         }
     }
 
-    fn next_name(&self) -> String {
+    fn next_path(&self) -> PathBuf {
         let mut state = self.state();
         state.next += 1;
-        segment::spare_name(state.next - 1)
+        self.directory.join(segment::spare_name(state.next - 1))
     }
 
     fn state(&self) -> MutexGuard<'_, PoolState> {

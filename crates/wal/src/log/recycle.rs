@@ -44,7 +44,7 @@ impl<D: Disk> Log<D> {
         let Some(oldest) = self.closed.front() else { return Ok(false) };
         if self.groups.live(oldest.number) == 0 {
             self.free_oldest()?;
-        } else if self.excess() > SLACK_SEGMENTS * self.config.capacity(0) {
+        } else if self.excess() > SLACK_SEGMENTS * self.config.sizes().largest() {
             self.copy_forward()?;
         } else {
             return Ok(false);
@@ -54,7 +54,7 @@ impl<D: Disk> Log<D> {
 
     /// Returns whether [`Log::maintain`] must run before the next write.
     pub(super) fn is_bloated(&self) -> bool {
-        self.excess() > SLACK_SEGMENTS_HARD * self.config.capacity(0)
+        self.excess() > SLACK_SEGMENTS_HARD * self.config.sizes().largest()
     }
 
     fn excess(&self) -> u64 {

@@ -186,7 +186,8 @@ fn out_of_space_write_can_be_retried() {
 #[test]
 fn uses_short_segments_when_space_is_low() {
     let disk = SimDisk::new();
-    let config = || config(16 << 20);
+    // The first segment takes 16 MiB.
+    let config = || config(256 << 20);
     let (mut log, _) = open(&disk, config()).unwrap();
     let used: u64 = disk.files().iter().map(|file| file.1).sum();
     disk.set_capacity(used + (3 << 20));
