@@ -143,17 +143,19 @@ class Etcd(System):
     target = "etcd"
     places = ["leader", "spread"]
 
-    def start(self):
+    def start(self, advertise=list):
+        """Starts the nodes. `advertise` maps their peer ports to those that the peers dial."""
         base = free_ports(range(6))
         self.clients = [base, base + 1, base + 2]
-        peers = [f"http://127.0.0.1:{base + 3 + node}" for node in range(3)]
+        ports = [base + 3 + node for node in range(3)]
+        peers = [f"http://127.0.0.1:{port}" for port in advertise(ports)]
         cluster = ",".join(f"n{node}={peer}" for node, peer in enumerate(peers))
         for node in range(3):
             client = f"http://127.0.0.1:{self.clients[node]}"
             self.spawn(["etcd", "--name", f"n{node}",
                         "--data-dir", str(self.directory / f"n{node}"),
                         "--listen-client-urls", client, "--advertise-client-urls", client,
-                        "--listen-peer-urls", peers[node],
+                        "--listen-peer-urls", f"http://127.0.0.1:{ports[node]}",
                         "--initial-advertise-peer-urls", peers[node],
                         "--initial-cluster", cluster, "--initial-cluster-state", "new"])
         wait_until("etcd", lambda: self.leader() is not None)
