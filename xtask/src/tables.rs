@@ -1,36 +1,44 @@
-//! Generation of the benchmark tables in the docs from `bench/results/`.
+//! Generation of the benchmark tables and the chart in the docs from `bench/results/`.
 //!
 //! Each table is delimited by `<!-- table: NAME -->` and `<!-- /table -->`, and is never edited by
 //! hand.
 
+mod chart;
 mod render;
 
 use anyhow::{Context, Result, bail};
 use std::path::Path;
 
-/// The documents that may hold tables.
-const DOCUMENTS: [&str; 1] = ["docs/benchmarks.md"];
+/// The document that holds the tables.
+const DOCUMENT: &str = "docs/benchmarks.md";
+
+/// The chart, and the results that it shows.
+const CHART: (&str, &str) = ("docs/ratio-to-redis.svg", "bench/results/ratio-to-redis.json");
 
 const BEGIN: &str = "<!-- table: ";
 const BEGIN_CLOSE: &str = " -->";
 const END: &str = "<!-- /table -->";
 
-/// Regenerates the tables. With `check_only`, reports whether they are current instead.
+/// Regenerates the tables and the chart. With `check_only`, reports whether they are current
+/// instead.
 pub fn run(root: &Path, check_only: bool) -> Result<bool> {
+    let read = |file: &str| {
+        std::fs::read_to_string(root.join(file)).with_context(|| format!("cannot read {file}"))
+    };
+    let tables = replace_tables(&read(DOCUMENT)?, |name| render::table(root, name))
+        .with_context(|| format!("the tables of {DOCUMENT}"))?;
+    let chart = chart::render(&serde_json::from_str(&read(CHART.1)?).context(CHART.1)?);
     let mut current = true;
-    for document in DOCUMENTS {
-        let path = root.join(document);
-        let Ok(text) = std::fs::read_to_string(&path) else { continue };
-        let rendered = replace_tables(&text, |name| render::table(root, name))
-            .with_context(|| format!("the tables of {document}"))?;
-        if rendered == text {
+    for (file, rendered) in [(DOCUMENT, tables), (CHART.0, chart)] {
+        if read(file).is_ok_and(|text| text == rendered) {
             continue;
         }
         if check_only {
-            println!("{document}: a table differs from bench/results/");
+            println!("{file} differs from bench/results/");
             current = false;
         } else {
-            std::fs::write(&path, rendered).with_context(|| format!("cannot write {document}"))?;
+            std::fs::write(root.join(file), rendered)
+                .with_context(|| format!("cannot write {file}"))?;
         }
     }
     Ok(current)

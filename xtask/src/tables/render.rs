@@ -19,6 +19,7 @@ pub fn table(root: &Path, name: &str) -> Result<String> {
         "mr" => Ok(map_reduce(&results)),
         "raft" => Ok(raft(&results)),
         "ratio-to-redis" => Ok(ratio_to_redis(&results)),
+        "network-delay" => Ok(network_delay(&results)),
         _ => bail!("no renderer for the table {name}\nhint: xtask/src/tables/render.rs"),
     }
 }
@@ -54,6 +55,34 @@ fn ratio_to_redis(results: &Value) -> String {
         setting["seconds"],
         text(&results["versions"]["etcd"]),
         text(&results["versions"]["redis-cluster"]),
+        format_servers(results),
+    )
+}
+
+/// Renders throughput as ratios to the baseline, with a column per system and round-trip time.
+fn network_delay(results: &Value) -> String {
+    let delays = results["setting"]["round_trips_ms"].as_array().into_iter().flatten().map(text);
+    let columns: Vec<(&str, &str)> = ["Kontiki", "etcd"]
+        .into_iter()
+        .flat_map(|system| delays.clone().map(move |ms| (system, ms)))
+        .collect();
+    let mut out = String::from("| throughput | baseline, ops/s |");
+    for (system, ms) in &columns {
+        let _ = write!(out, " {system}, {ms} ms |");
+    }
+    let _ = writeln!(out, "\n|---|{}", "---:|".repeat(1 + columns.len()));
+    for workload in results["workloads"].as_array().into_iter().flatten() {
+        let baseline = format_number(&workload["baseline"], 1.0, 0);
+        let _ = write!(out, "| {} | {baseline} |", text(&workload["name"]));
+        for (system, ms) in &columns {
+            let ratio = &workload["ratios"][format!("{}-{ms}", system.to_lowercase())];
+            let _ = write!(out, " {} |", format_number(ratio, 1.0, 2));
+        }
+        out.push('\n');
+    }
+    out + &format!(
+        "\n`python3 bench/network-delay.py`: medians of {} interleaved rounds; {}\n",
+        results["setting"]["rounds"],
         format_servers(results),
     )
 }
