@@ -37,15 +37,20 @@ fn is_table(path: &Path) -> bool {
 
 /// Corrupts a state file, and checks that the restarted node repairs it from a peer.
 fn check_repaired(context: &Context, wanted: fn(&Path) -> bool, at: u64) -> Result<Value> {
-    let (mut cluster, damaged, directory) = prepare(context)?;
+    // Newer tables may shadow the corrupt rows, in which case only the scrubber reads them.
+    let (mut cluster, damaged, directory) = prepare_scrubbed(context)?;
+    cluster.kill(damaged)?;
     let found = find_files(&directory.join("state"), wanted)?;
     // Take the oldest file; the newest may be incomplete.
     let file = found.into_iter().next().context("the state has such a file")?;
     flip_byte(&file, at)?;
     let finding = expect_verify_finding(context, &directory, &file)?;
     cluster.restart(context, damaged)?;
+    await_keys(&cluster, damaged, ROUNDS)?;
+    let log = wait::until("a warning about the state", super::TIMEOUT, || {
+        Ok(state_warnings(context, &cluster, damaged).ok())
+    })?;
     check_fault_tolerance(context, &mut cluster, damaged, ROUNDS)?;
-    let log = state_warnings(context, &cluster, damaged)?;
     cluster.stop()?;
     Ok(json!({ "verify": finding, "the node says": log, "then": "mended: all there" }))
 }
