@@ -85,12 +85,8 @@ pub(crate) enum Command {
     RecoverWithLoss(SalvageArgs),
     /// Check a stopped node's data directory for corruption, without modifying it.
     Verify(VerifyArgs),
-    /// Show the node settings.
-    Config {
-        /// Print a commented configuration file with every setting and its default.
-        #[arg(long, required = true)]
-        defaults: bool,
-    },
+    /// Show or validate the node settings.
+    Config(ShowConfigArgs),
     /// Benchmark Kontiki, its components, or other stores.
     Bench(BenchArgs),
     /// Inject faults into a cluster of real processes, and check the client history for
@@ -152,6 +148,22 @@ pub(crate) struct NodeArgs {
     /// Exit when the parent process with this PID exits.
     #[arg(long, hide = true)]
     pub(crate) parent: Option<u32>,
+}
+
+#[derive(Args, Debug)]
+#[command(group = clap::ArgGroup::new("action").required(true))]
+#[command(after_help = "Example:\n  kontiki config --check --config /etc/kontiki/kontiki.toml")]
+pub(crate) struct ShowConfigArgs {
+    /// Print a commented configuration file with every setting and its default.
+    #[arg(long, group = "action")]
+    pub(crate) defaults: bool,
+    /// Validate the file and the environment as a starting node would, and print the effective
+    /// settings without the secrets.
+    #[arg(long, group = "action")]
+    pub(crate) check: bool,
+    /// TOML configuration file to check.
+    #[arg(long, value_name = "FILE", conflicts_with = "defaults")]
+    pub(crate) config: Option<PathBuf>,
 }
 
 #[derive(Args, Debug)]

@@ -102,10 +102,7 @@ fn main() -> ExitCode {
         Command::Import(args) => commands::import::run(&args),
         Command::RecoverWithLoss(args) => commands::backup::recover_with_loss(&args),
         Command::Verify(args) => commands::verify::run(&args),
-        Command::Config { .. } => {
-            print!("{}", config::defaults_toml());
-            Ok(())
-        }
+        Command::Config(args) => commands::config::run(&args),
         Command::Bench(args) => bench::run(args),
         Command::Chaos(args) => chaos::run(&args),
         Command::Sim(args) => sim::run(&args),

@@ -3,6 +3,7 @@
 pub(crate) mod backup;
 pub(crate) mod bulk;
 pub(crate) mod cluster;
+pub(crate) mod config;
 pub(crate) mod import;
 pub(crate) mod keys;
 pub(crate) mod node;

@@ -15,7 +15,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cli::{LogArgs, NodeArgs, print_stderr};
 use crate::commands::reload::{Reloader, security};
-use crate::config::{Config, OFF, Size};
+use crate::config::{Config, OFF, Size, unknown_variables};
 use crate::parent::die_with;
 
 pub(crate) fn run(args: NodeArgs, log: &LogArgs) -> Result<()> {
@@ -24,6 +24,7 @@ pub(crate) fn run(args: NodeArgs, log: &LogArgs) -> Result<()> {
     }
     let config = Config::load(args.config.as_deref(), std::env::vars(), &args.settings)?;
     log.start(&config.log_level, config.log_format);
+    unknown_variables(std::env::vars()).iter().for_each(|warning| tracing::warn!("{warning}"));
     let mut settings = settings(&config)?;
     let live = LiveSecurity::new(settings.security.clone());
     settings.live = Some(live.clone());
@@ -97,7 +98,8 @@ fn restart_process(error: StartError) -> Result<()> {
     bail!("{error}\nand the automatic restart failed: {exec_error}")
 }
 
-fn settings(config: &Config) -> Result<Settings> {
+/// Resolves the addresses and reads the credentials.
+pub(super) fn settings(config: &Config) -> Result<Settings> {
     let id = config
         .id
         .context("the node id is not set\nhint: pass --id N, the node's number in its cluster")?;

@@ -53,7 +53,7 @@ fn unknown_key(location: String, key_name: &str, value: &DeValue<'_>) -> ConfigE
 }
 
 /// Returns the known key closest to a misspelled one.
-fn suggestion(key_name: &str) -> Option<&'static str> {
+pub(super) fn suggestion(key_name: &str) -> Option<&'static str> {
     let key_name = key_name.replace('_', "-").to_ascii_lowercase();
     let allowed = (key_name.chars().count() / 3).max(1);
     keys()

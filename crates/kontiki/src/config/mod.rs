@@ -8,6 +8,7 @@
 //! Constraints between settings are checked last, by [`Config::check`].
 
 mod args;
+mod environment;
 mod file;
 mod keys;
 mod print;
@@ -17,10 +18,11 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 pub(crate) use args::ConfigArgs;
+pub(crate) use environment::unknown_variables;
 pub(crate) use keys::Config;
-pub(crate) use print::defaults_toml;
 #[cfg(test)]
 pub(crate) use print::reference_markdown;
+pub(crate) use print::{defaults_toml, effective_toml};
 pub(crate) use value::{LogFormat, Size, parse_size};
 
 use kontiki_net::Secret;
@@ -87,15 +89,10 @@ impl Config {
 
     fn apply_environment(
         &mut self,
-        environment: impl IntoIterator<Item = (String, String)>,
+        variables: impl IntoIterator<Item = (String, String)>,
     ) -> Result<(), ConfigError> {
-        let variable =
-            |setting: &str| format!("KONTIKI_{}", setting.to_uppercase().replace('-', "_"));
-        for (name, text) in environment {
-            let renamed =
-                crate::compat::RENAMED_SETTINGS.iter().find(|(old, _)| variable(old) == name);
-            let current = renamed.map_or_else(|| name.clone(), |(_, new)| variable(new));
-            if let Some(key) = keys().find(|key| key.variable() == current) {
+        for (name, text) in variables {
+            if let Some(key) = environment::key_of(&name) {
                 self.set(key, &Value::Untyped(text), &name)?;
             }
         }

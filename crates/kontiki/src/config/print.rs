@@ -1,6 +1,6 @@
 //! Generated documentation of the settings: a commented TOML file and the reference page.
 
-use super::keys::{Config, Key, SECTIONS};
+use super::keys::{Config, Key, SECTIONS, keys};
 
 /// Returns a TOML file with every key, its description and its default, all commented out.
 pub(crate) fn defaults_toml() -> String {
@@ -25,6 +25,19 @@ pub(crate) fn defaults_toml() -> String {
     text
 }
 
+/// Returns a TOML file with every key that has a value. Secrets are redacted and commented out.
+pub(crate) fn effective_toml(config: &Config) -> String {
+    const SECRETS: [&str; 2] = ["requirepass", "cluster-secret"];
+    let line = |key: &Key| {
+        let value = (key.show)(config)?;
+        Some(match SECRETS.contains(&key.name) {
+            true => format!("# {} is set\n", key.name),
+            false => format!("{} = {value}\n", key.name),
+        })
+    };
+    keys().filter_map(line).collect()
+}
+
 /// Returns the default as TOML and `true`, or an example and `false` if the key has no default.
 fn default_or_example(key: &Key, defaults: &Config) -> (String, bool) {
     match (key.show)(defaults) {
@@ -46,7 +59,9 @@ the environment, and `--memory 512MiB` as a flag. Flags override the environment
 file. `kontiki up --config FILE` passes the file to all its nodes.
 
 `kontiki config --defaults` prints a commented file with every setting. An unknown key is an error,
-which reports the line and suggests the closest valid key.
+which reports the line and suggests the closest valid key. An unknown `KONTIKI_*` variable draws a warning.
+`kontiki config --check --config FILE` validates the file and the environment without starting a node,
+and prints the effective settings.
 
 A size is a number of bytes, or a string with a unit (`\"64KiB\"`, `\"256MiB\"`, `\"2GiB\"`). A duration is a
 string with a unit (`\"150ms\"`, `\"5s\"`, `\"2m\"`). [Limits](limits.md) describes what happens when each

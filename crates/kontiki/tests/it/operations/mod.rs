@@ -2,6 +2,7 @@
 
 mod backup;
 mod closed_stdout;
+mod config_check;
 mod descriptors;
 mod disk_full;
 mod docs;

@@ -1,0 +1,67 @@
+//! The names of environment variables: those of settings, and misspelled ones.
+
+use super::file::suggestion;
+use super::keys::{Key, keys};
+use crate::compat::RENAMED_SETTINGS;
+
+const PREFIX: &str = "KONTIKI_";
+
+/// Variables of other commands, which often share an environment with a node.
+const OTHER_VARIABLES: [&str; 5] = ["ADDR", "PASSWORD", "PASSWORD_FILE", "HDFS", "MOVE_STOPS"];
+
+/// Returns the setting that a variable sets.
+pub(super) fn key_of(name: &str) -> Option<&'static Key> {
+    let renamed = RENAMED_SETTINGS.iter().find(|(old, _)| variable(old) == name);
+    let current = renamed.map_or_else(|| name.to_owned(), |(_, new)| variable(new));
+    keys().find(|key| key.variable() == current)
+}
+
+/// Returns a warning for each `KONTIKI_*` variable that has no effect.
+pub(crate) fn unknown_variables(
+    environment: impl IntoIterator<Item = (String, String)>,
+) -> Vec<String> {
+    let warning = |(name, _): (String, String)| {
+        let suffix = name.strip_prefix(PREFIX)?;
+        if key_of(&name).is_some() || OTHER_VARIABLES.contains(&suffix) || is_service_link(suffix) {
+            return None;
+        }
+        let hint = suggestion(suffix).map(|key| format!("; did you mean {}?", variable(key)));
+        Some(format!("unknown environment variable {name} is ignored{}", hint.unwrap_or_default()))
+    };
+    environment.into_iter().filter_map(warning).collect()
+}
+
+/// Returns whether Kubernetes sets this variable for a service named `kontiki` or `kontiki-…`.
+fn is_service_link(suffix: &str) -> bool {
+    suffix.split('_').any(|word| word == "PORT" || word == "SERVICE")
+}
+
+fn variable(setting: &str) -> String {
+    format!("{PREFIX}{}", setting.to_uppercase().replace('-', "_"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn warns_only_about_variables_without_effect() {
+        let names = [
+            "KONTIKI_MEMROY",
+            "KONTIKI_COLOUR",
+            "KONTIKI_MEMORY",
+            "KONTIKI_LEVEL_MAX",
+            "KONTIKI_ADDR",
+            "KONTIKI_SERVICE_HOST",
+            "KONTIKI_PEERS_PORT_7101_TCP",
+            "HOME",
+        ];
+        assert_eq!(
+            unknown_variables(names.map(|name| (name.to_owned(), String::new()))),
+            [
+                "unknown environment variable KONTIKI_MEMROY is ignored; did you mean KONTIKI_MEMORY?",
+                "unknown environment variable KONTIKI_COLOUR is ignored",
+            ]
+        );
+    }
+}
