@@ -3,7 +3,15 @@
 use std::error::Error;
 
 const SOURCES: [(&str, &[&str]); 3] = [
-    ("../net/proto", &["kontiki/v1/kv.proto", "kontiki/v1/admin.proto", "kontiki/v1/peer.proto"]),
+    (
+        "../net/proto",
+        &[
+            "kontiki/v1/kv.proto",
+            "kontiki/v1/admin.proto",
+            "kontiki/v1/peer.proto",
+            "kontiki/v1/monitor.proto",
+        ],
+    ),
     ("../mapreduce/proto", &["kontiki/mapreduce/v1/mapreduce.proto"]),
     ("../bench/proto", &["etcd.proto"]),
 ];

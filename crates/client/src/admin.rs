@@ -1,8 +1,8 @@
 //! Cluster administration: status, leadership transfer, membership changes and resharding.
 
 use kontiki_net::proto::{
-    AddReplicaRequest, ClusterStatusRequest, RemoveReplicaRequest, ReshapeRequest, SlotsRequest,
-    TransferRequest,
+    AddReplicaRequest, ClusterStatusRequest, HealthRequest, RemoveReplicaRequest, ReshapeRequest,
+    SlotsRequest, TransferRequest,
 };
 
 use crate::client::Client;
@@ -19,8 +19,31 @@ pub use kontiki_net::proto::{
     ChangeResponse as Members, ClusterStatusResponse as ClusterStatus, GroupStatus, NodeStatus,
     ReplicaStatus,
 };
+pub use kontiki_net::proto::{
+    Condition, GroupHealth, HealthResponse as Health, NodeHealth, ReplicaHealth,
+};
 
 impl Client {
+    /// Returns the cluster's health, as the responding node finds it by polling all nodes. Works
+    /// without a quorum. Returns `None` if the node's release is too old to report it.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn health(&self) -> Result<Option<Health>, Error> {
+        let attempt = |node: Node, request| async move {
+            match node.monitor().health(request).await {
+                Err(status) if status.code() == tonic::Code::Unimplemented => {
+                    Ok(tonic::Response::new(None))
+                }
+                response => response.map(|response| response.map(Some)),
+            }
+        };
+        self.call(Kind::Idempotent, HealthRequest {}, attempt).await
+    }
+
     /// Returns the responding node's view of the nodes and groups. Not linearizable.
     ///
     /// # Errors

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tokio::runtime::Runtime;
 
-use crate::admin::{Change, ClusterStatus, Members, Reshaped, Slots};
+use crate::admin::{Change, ClusterStatus, Health, Members, Reshaped, Slots};
 use crate::error::{Error, Reason};
 use crate::options::Options;
 use crate::reply::Reply;
@@ -143,6 +143,14 @@ impl Client {
     /// See [`crate::Client::cluster_status`].
     pub fn cluster_status(&self) -> Result<ClusterStatus, Error> {
         self.runtime.block_on(self.client.cluster_status())
+    }
+
+    /// See [`crate::Client::health`].
+    ///
+    /// # Errors
+    /// See [`crate::Client::health`].
+    pub fn health(&self) -> Result<Option<Health>, Error> {
+        self.runtime.block_on(self.client.health())
     }
 
     /// See [`crate::Client::transfer`].

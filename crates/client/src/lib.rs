@@ -50,9 +50,10 @@ mod types;
 mod view;
 
 pub use admin::{
-    AddNode, CancelMoves, Change, ClusterStatus, DrainNode, EnableSharding, ForgetNode,
-    GroupStatus, JoinGroup, LeaveGroup, Members, MovePhase, MoveSlots, NodeStatus, Rebalance,
-    ReplicaStatus, Reshaped, SlotGroup, SlotMove, SlotRange, Slots,
+    AddNode, CancelMoves, Change, ClusterStatus, Condition, DrainNode, EnableSharding, ForgetNode,
+    GroupHealth, GroupStatus, Health, JoinGroup, LeaveGroup, Members, MovePhase, MoveSlots,
+    NodeHealth, NodeStatus, Rebalance, ReplicaHealth, ReplicaStatus, Reshaped, SlotGroup, SlotMove,
+    SlotRange, Slots,
 };
 pub use client::Client;
 pub use error::{Error, Outcome, Reason};

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use kontiki_net::proto::StatusResponse;
 use kontiki_net::proto::admin_client::AdminClient;
 use kontiki_net::proto::kv_client::KvClient;
+use kontiki_net::proto::monitor_client::MonitorClient;
 use kontiki_net::{Authenticated, connect_lazy};
 use kontiki_types::Slot;
 
@@ -40,6 +41,10 @@ impl Node {
         KvClient::new(self.channel.clone())
             .max_decoding_message_size(RESPONSE_BYTES_MAX)
             .max_encoding_message_size(usize::MAX)
+    }
+
+    pub(crate) fn monitor(&self) -> MonitorClient<Authenticated> {
+        MonitorClient::new(self.channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX)
     }
 
     pub(crate) fn admin(&self) -> AdminClient<Authenticated> {

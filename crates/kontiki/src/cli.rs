@@ -334,7 +334,7 @@ pub(crate) struct ClusterArgs {
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum ClusterCommand {
-    /// Show the status of nodes and groups.
+    /// Show the status and health of nodes and groups.
     Status {
         /// Refresh continuously until Ctrl-C.
         #[arg(long)]
@@ -342,6 +342,20 @@ pub(crate) enum ClusterCommand {
         /// Print JSON.
         #[arg(long)]
         json: bool,
+        #[command(flatten)]
+        address: AddressArgs,
+    },
+    /// Wait until a node can stop without making any group unavailable.
+    #[command(after_help = "Exits with 1 if the node is still not safe to stop after --wait. The \
+                            answer holds for one node at a time.\n\nExample:\n  kontiki cluster \
+                            safe-to-stop --config /etc/kontiki/kontiki.toml")]
+    SafeToStop {
+        /// Node id [default: the node at the address].
+        #[arg(long)]
+        node: Option<u64>,
+        /// Maximum time to wait, in seconds. With 0, check once.
+        #[arg(long, default_value_t = 600, value_name = "SECONDS")]
+        wait: u64,
         #[command(flatten)]
         address: AddressArgs,
     },

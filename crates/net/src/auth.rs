@@ -33,6 +33,7 @@ fn required_role(path: &str) -> Option<Role> {
         "/kontiki.v1.Admin/Hello" => Some(Role::Node),
         path if path.starts_with("/kontiki.v1.Peer/") => Some(Role::Node),
         path if path.starts_with("/kontiki.v1.Admin/") => Some(Role::Operator),
+        path if path.starts_with("/kontiki.v1.Monitor/") => Some(Role::Operator),
         path if path.starts_with("/kontiki.v1.Kv/") => Some(Role::Client),
         path => required_mapreduce_role(path.strip_prefix("/kontiki.mapreduce.v1.")?),
     }
@@ -247,6 +248,7 @@ mod tests {
         assert_eq!(required_role("/kontiki.v1.Admin/Hello"), Some(Role::Node));
         assert_eq!(required_role("/kontiki.v1.Peer/Exchange"), Some(Role::Node));
         assert_eq!(required_role("/kontiki.v1.Admin/Transfer"), Some(Role::Operator));
+        assert_eq!(required_role("/kontiki.v1.Monitor/Health"), Some(Role::Operator));
         assert_eq!(required_role("/kontiki.v1.Kv/Get"), Some(Role::Client));
         let mapreduce = |call| required_role(&format!("/kontiki.mapreduce.v1.{call}"));
         assert_eq!(mapreduce("Coordinator/Submit"), Some(Role::Client));

@@ -16,6 +16,7 @@ use crate::live_security::LiveSecurity;
 use crate::peer::PeerTransport;
 use crate::proto::admin_server::{Admin, AdminServer};
 use crate::proto::kv_server::{Kv, KvServer};
+use crate::proto::monitor_server::{Monitor, MonitorServer};
 use crate::proto::peer_server::PeerServer;
 use crate::security::SecurityError;
 
@@ -97,14 +98,37 @@ pub async fn serve<K: Kv, A: Admin>(
     limits: &Limits,
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), ServeError> {
+    let routes = store_routes(kv, admin, peers, limits);
+    run(listener, (routes, Some(peers.clone())), security.into(), limits, shutdown).await
+}
+
+/// Like [`serve`], but also serves `monitor`.
+///
+/// # Errors
+/// See [`serve`].
+///
+/// # Cancel safety
+/// See [`serve`].
+pub async fn serve_node(
+    listener: TcpListener,
+    (kv, admin, monitor): (impl Kv, impl Admin, impl Monitor),
+    peers: &PeerTransport,
+    security: impl Into<LiveSecurity>,
+    limits: &Limits,
+    shutdown: impl Future<Output = ()>,
+) -> Result<(), ServeError> {
+    let routes = store_routes(kv, admin, peers, limits).add_service(MonitorServer::new(monitor));
+    run(listener, (routes, Some(peers.clone())), security.into(), limits, shutdown).await
+}
+
+fn store_routes(kv: impl Kv, admin: impl Admin, peers: &PeerTransport, limits: &Limits) -> Routes {
     let bytes_max = limits.message_bytes_max;
     let kv =
         KvServer::new(kv).max_decoding_message_size(bytes_max).max_encoding_message_size(bytes_max);
     let admin = AdminServer::new(admin)
         .max_decoding_message_size(bytes_max)
         .max_encoding_message_size(bytes_max);
-    let routes = peer_routes(peers).add_service(kv).add_service(admin);
-    run(listener, (routes, Some(peers.clone())), security.into(), limits, shutdown).await
+    peer_routes(peers).add_service(kv).add_service(admin)
 }
 
 /// Like [`serve`], but serves only the inbound side of `peers`.

@@ -24,7 +24,7 @@ use crate::clients::users::UserCache;
 use crate::config::listeners::Addresses;
 use crate::config::memory::Budgets;
 use crate::config::settings::LiveSettings;
-use crate::input::Input;
+use crate::input::{Input, StatusReport};
 use crate::metrics::Metrics;
 use crate::runtime::clock;
 use crate::runtime::mailbox::InboxSender;
@@ -317,6 +317,13 @@ impl Shared {
         let (sender, receiver) = oneshot::channel();
         let caller = Caller { connection: 0, ticket: self.registry.register_call(sender) };
         self.events.send(Input::Ask { to, caller, ask: Ask::Read(read) });
+        receiver.await.ok()
+    }
+
+    /// Returns the event loop's view of the nodes and replicas, or `None` if the loop has exited.
+    pub(crate) async fn status_report(&self) -> Option<StatusReport> {
+        let (sender, receiver) = oneshot::channel();
+        self.events.send(Input::Status(sender));
         receiver.await.ok()
     }
 

@@ -11,7 +11,7 @@ use kontiki_apply::notes::{self, INITIAL_REPLICA};
 use kontiki_apply::{
     LostReplica, OpenOutcome, Opener, Outputs, Stage, Transfers, bootstrap_groups, open_log,
 };
-use kontiki_net::{ClusterId, Local, PeerTransport, serve};
+use kontiki_net::{ClusterId, Local, PeerTransport, serve_node};
 use kontiki_raft::{Config, StorageSpace};
 use kontiki_replica::ownership::CONTROLLER;
 use kontiki_replica::{Core, GroupConfig, NodeInfo, Port, Readiness};
@@ -36,9 +36,11 @@ use crate::config::memory::{Budgets, Governor};
 use crate::config::settings::{LiveSettings, Membership, Settings};
 use crate::error::StartError;
 use crate::grpc::service::KvService;
+use crate::health::monitor::HealthMonitor;
 use crate::input::Input;
 use crate::metrics::Metrics;
 use crate::observe::event_log::report_peer_events;
+use crate::observe::http::Phase;
 use crate::observe::startup_timing::{PendingReplay, StartClock};
 use crate::observe::{certificates, http};
 use crate::pipeline::apply::{self, ApplyStage, Work};
@@ -76,18 +78,26 @@ pub async fn run(
     budgets.clamp_settings(&mut settings);
     let descriptors = Descriptors::apply(&mut settings);
     settings.live = Some(settings.live());
-    let listeners = Listeners::bind(&settings).await?;
-    let addresses = listeners.addresses()?;
+    let (listeners, http_listener) = Listeners::bind(&settings).await?;
+    let addresses = listeners.addresses(&http_listener)?;
+    let (stop_sender, stop_receiver) = watch::channel(false);
+    let (phase, phases) = watch::channel(Phase::Starting("the node is starting".to_owned()));
+    let http = tokio::spawn(http::serve(http_listener, descriptors.http, phases, stop_receiver));
+    let on_wait = |reason| drop(phase.send_replace(Phase::Starting(reason)));
     let stop = std::pin::pin!(stop);
     let mut stop = stop;
     let directory = tokio::select! {
-        directory = bootstrap::open_directory(&settings, &listeners.grpc, &addresses) => directory?,
+        directory = bootstrap::open_directory(&settings, &listeners.grpc, &addresses, on_wait) => directory?,
         () = &mut stop => return Ok(()),
     };
     clock.end_stage("directory");
     let node = Node::start(settings, descriptors, directory, listeners, addresses, clock)?;
+    let health = HealthMonitor::new(Arc::clone(&node.node));
+    phase.send_replace(Phase::Running(Arc::clone(&node.node), health.clone()));
     listening(&addresses);
-    node.run_until(stop).await
+    let result = node.run_until(stop, stop_sender, health).await;
+    let _ = http.await;
+    result
 }
 
 /// A node whose threads are running.
@@ -96,8 +106,6 @@ struct Node {
     directory: Arc<Mutex<Directory<RealDisk>>>,
     peers: PeerTransport,
     listeners: Listeners,
-    /// The HTTP connection limit.
-    http_max: usize,
     settings: Settings,
     /// The replicas whose state must be fetched from a peer.
     lost: Vec<LostReplica>,
@@ -330,15 +338,19 @@ impl Node {
         tokio::spawn(notify_setting::persist(changes, configured, Arc::clone(&directory)));
         let (sender, ended) = oneshot::channel();
         start_loop(event_loop, sender)?;
-        let http_max = descriptors.http;
-        Ok(Self { node, directory, peers, listeners, http_max, settings, lost, loop_exit: ended })
+        Ok(Self { node, directory, peers, listeners, settings, lost, loop_exit: ended })
     }
 
-    /// Serves until `stop` completes or a thread fails, then shuts down.
-    async fn run_until(self, stop: impl Future<Output = ()>) -> Result<(), StartError> {
-        let Self { node, directory, peers, listeners, http_max, settings, lost, loop_exit: ended } =
-            self;
-        let (stop_sender, stop_receiver) = watch::channel(false);
+    /// Serves until `stop` completes or a thread fails, then shuts down. `stop_sender` stops the
+    /// servers and background tasks.
+    async fn run_until(
+        self,
+        stop: impl Future<Output = ()>,
+        stop_sender: watch::Sender<bool>,
+        health: HealthMonitor,
+    ) -> Result<(), StartError> {
+        let Self { node, directory, peers, listeners, settings, lost, loop_exit: ended } = self;
+        let stop_receiver = stop_sender.subscribe();
         let stopped = |mut receiver: watch::Receiver<bool>| async move {
             let _ = receiver.changed().await;
         };
@@ -367,8 +379,6 @@ impl Node {
             Arc::clone(&node.metrics),
             stop_receiver.clone(),
         ));
-        let http = http::serve(listeners.http, http_max, Arc::clone(&node), stop_receiver.clone());
-        let http = tokio::spawn(http);
         let migrator = tokio::spawn(migration::run(Arc::clone(&node), stop_receiver.clone()));
         let reconciler = tokio::spawn(placement::run(
             Arc::clone(&node),
@@ -393,7 +403,8 @@ impl Node {
                 let (dir, snapshot_server) = (settings.dir.clone(), SnapshotServer::default());
                 let admin = AdminService { node, security: security.clone(), dir, snapshot_server };
                 let limits = settings.grpc_limits;
-                serve(listeners.grpc, kv, admin, &peers, &security, &limits, stop).await
+                serve_node(listeners.grpc, (kv, admin, health), &peers, &security, &limits, stop)
+                    .await
             })
         };
         let mut ended = ended;
@@ -415,7 +426,7 @@ impl Node {
         node.registry.kill_all();
         node.events.send(Input::Stop);
         peers.shutdown();
-        let (_, _, _, _) = tokio::join!(http, migrator, reconciler, fetching);
+        let (_, _, _) = tokio::join!(migrator, reconciler, fetching);
         for serving in redis_ports.into_iter().flatten() {
             let _ = serving.await;
         }

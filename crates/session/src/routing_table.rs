@@ -207,29 +207,26 @@ impl RoutingTable {
     /// Returns the first reason why some slots may be unavailable. Returns `None` if every slot's
     /// group has a known, live leader and a live majority.
     pub fn unserved(&self) -> Option<Unserved> {
-        let is_alive = |node: &NodeId| self.nodes.get(node).is_some_and(|(_, is_alive)| *is_alive);
-        let fault = |group: GroupId| {
-            let placement = self.groups.get(&group);
-            let Some((placement, leader)) =
-                placement.and_then(|placement| Some((placement, placement.leader?)))
-            else {
-                return Some(Unserved::NoLeader(group));
-            };
-            let (heard, of) = (
-                placement.nodes.iter().filter(|node| is_alive(node)).count(),
-                placement.nodes.len(),
-            );
-            if heard <= of / 2 {
-                return Some(Unserved::NoMajority { group, heard, of });
-            }
-            (!is_alive(&leader)).then_some(Unserved::SilentLeader { group, leader })
-        };
+        let fault = |group| self.group_fault(group);
         match &self.configuration {
             None => fault(FIRST_GROUP),
             Some(configuration) => configuration
                 .runs()
                 .find_map(|(.., owner)| owner.map_or(Some(Unserved::NoOwner), fault)),
         }
+    }
+
+    /// Returns the reason why a group may be unavailable, if there is one.
+    pub fn group_fault(&self, group: GroupId) -> Option<Unserved> {
+        let is_alive = |node: &NodeId| self.nodes.get(node).is_some_and(|(_, is_alive)| *is_alive);
+        let Some(GroupPlacement { leader: Some(leader), nodes }) = self.groups.get(&group) else {
+            return Some(Unserved::NoLeader(group));
+        };
+        let (heard, of) = (nodes.iter().filter(|node| is_alive(node)).count(), nodes.len());
+        if heard <= of / 2 {
+            return Some(Unserved::NoMajority { group, heard, of });
+        }
+        (!is_alive(leader)).then_some(Unserved::SilentLeader { group, leader: *leader })
     }
 
     /// Returns all groups except the controller.

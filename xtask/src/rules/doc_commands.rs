@@ -34,7 +34,8 @@ const KONTIKI: [&str; 15] = [
 ];
 
 /// Subcommands of `kontiki cluster`.
-const CLUSTER: [&str; 14] = [
+const CLUSTER: [&str; 15] = [
+    "safe-to-stop",
     "status",
     "transfer",
     "add-replica",

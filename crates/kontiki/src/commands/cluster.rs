@@ -8,13 +8,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail};
 use kontiki_client::blocking::Client;
 use kontiki_client::{
-    AddNode, Change, ClusterStatus, DrainNode, EnableSharding, JoinGroup, LeaveGroup, Members,
-    MoveSlots, NodeStatus, Rebalance,
+    AddNode, Change, ClusterStatus, Condition, DrainNode, EnableSharding, Health, JoinGroup,
+    LeaveGroup, Members, MoveSlots, NodeStatus, Rebalance,
 };
 use serde_json::{Value, json};
 
 use crate::cli::{ClusterArgs, ClusterCommand, ReplicaArgs};
-use crate::commands::reshard;
+use crate::commands::{health, reshard};
 use crate::connect::{AddressArgs, Connector, client_error, connect};
 
 /// Minimum timeout of a membership change, which may have to send a full snapshot to a new replica.
@@ -35,6 +35,9 @@ pub(crate) fn run(args: &ClusterArgs) -> Result<()> {
             } else {
                 print_status(&address.connector()?, *json)
             }
+        }
+        ClusterCommand::SafeToStop { node, wait, address } => {
+            health::await_safe_to_stop(&address.connector()?, *node, Duration::from_secs(*wait))
         }
         ClusterCommand::Transfer { group, to, json, address } => {
             let leader = connect(address)?.transfer(*group, *to).map_err(client_error)?;
@@ -268,12 +271,19 @@ fn has_leader(connector: &Connector, group: u32) -> bool {
     leader(&status).or_else(|| others.filter_map(|status| leader(&status)).next()).unwrap_or(true)
 }
 
+/// Fetches the status and the health. The health comes first, since it takes longer.
+fn fetch_status(client: &Client) -> Result<(ClusterStatus, Option<Health>), kontiki_client::Error> {
+    let health = client.health()?;
+    Ok((client.cluster_status()?, health))
+}
+
 fn print_status(connector: &Connector, json: bool) -> Result<()> {
-    let status = connector.cluster_status()?;
+    let fetched = fetch_status(&connector.admin_client()?);
+    let (status, health) = fetched.map_err(|error| connector.connect_error(error))?;
     let text = if json {
-        format!("{}\n", serde_json::to_string_pretty(&status_json(&status))?)
+        format!("{:#}\n", status_json(&status, health.as_ref()))
     } else {
-        status_table(&status)
+        status_table(&status, health.as_ref())
     };
     match std::io::stdout().write_all(text.as_bytes()) {
         // The reader has closed the pipe.
@@ -287,8 +297,8 @@ fn watch_status(connector: &Connector) -> Result<()> {
     let client = connector.admin_client()?;
     let clear = if std::io::stdout().is_terminal() { "\x1b[H\x1b[2J" } else { "" };
     loop {
-        let text = match client.cluster_status() {
-            Ok(status) => status_table(&status),
+        let text = match fetch_status(&client) {
+            Ok((status, health)) => status_table(&status, health.as_ref()),
             Err(error) => format!("{error}\n"),
         };
         let mut out = std::io::stdout().lock();
@@ -301,7 +311,7 @@ fn watch_status(connector: &Connector) -> Result<()> {
     }
 }
 
-fn status_json(status: &ClusterStatus) -> Value {
+fn status_json(status: &ClusterStatus, health: Option<&Health>) -> Value {
     let nodes = status.nodes.iter().map(|node| {
         json!({
             "id": node.id,
@@ -339,11 +349,16 @@ fn status_json(status: &ClusterStatus) -> Value {
         "nodes": nodes.collect::<Vec<_>>(),
         "groups": groups.collect::<Vec<_>>(),
         "without_state": status.without_state,
+        "health": health.map(kontiki_node::health_json),
     })
 }
 
-fn status_table(status: &ClusterStatus) -> String {
+fn status_table(status: &ClusterStatus, health: Option<&Health>) -> String {
     use std::fmt::Write;
+    let is_empty = |id: u64| {
+        let mut nodes = health.into_iter().flat_map(|health| &health.nodes);
+        nodes.any(|node| node.id == id && node.condition() == Condition::Empty)
+    };
     let mut text = String::new();
     for node in &status.nodes {
         let alive = if node.alive { "alive" } else { "silent" };
@@ -386,14 +401,13 @@ fn status_table(status: &ClusterStatus) -> String {
             group.learners
         );
         for replica in &group.replicas {
-            let behind = group.last_index.saturating_sub(replica.matched);
+            // The leader's match index describes the lost directory of an empty node.
+            let matched = if is_empty(replica.node) { 0 } else { replica.matched };
+            let behind = group.last_index.saturating_sub(matched);
             let note = if replica.snapshot { "  gets a snapshot" } else { "" };
-            let _ = writeln!(
-                text,
-                "  node {}  matched {}  behind {behind}{note}",
-                replica.node, replica.matched
-            );
+            let _ =
+                writeln!(text, "  node {}  matched {matched}  behind {behind}{note}", replica.node);
         }
     }
-    text
+    text + &health.map(health::table).unwrap_or_default()
 }

@@ -35,9 +35,7 @@ type RpcResult<T> = Result<Response<T>, Status>;
 
 impl AdminService {
     async fn status_report(&self) -> Result<StatusReport, Status> {
-        let (sender, receiver) = oneshot::channel();
-        self.node.events.send(Input::Status(sender));
-        receiver.await.map_err(|_| Status::unavailable("the node is stopping"))
+        self.node.status_report().await.ok_or_else(|| Status::unavailable("the node is stopping"))
     }
 
     /// Submits a membership change or leadership transfer to the core. Returns `Ok(Some(leader))`
@@ -104,25 +102,7 @@ impl Admin for AdminService {
         &self,
         _request: Request<proto::ClusterStatusRequest>,
     ) -> RpcResult<proto::ClusterStatusResponse> {
-        let report = self.status_report().await?;
-        let nodes = report.nodes.into_iter().map(|(info, alive)| proto::NodeStatus {
-            id: info.id.0,
-            incarnation: info.incarnation.0,
-            pid: info.pid,
-            resp: info.resp,
-            resp_tls: info.resp_tls,
-            grpc: info.grpc,
-            http: info.http,
-            alive,
-            version: env!("CARGO_PKG_VERSION").to_owned(),
-        });
-        Ok(Response::new(proto::ClusterStatusResponse {
-            cluster_id: self.node.cluster,
-            node: self.node.id.0,
-            nodes: nodes.collect(),
-            groups: report.groups.iter().map(group_status).collect(),
-            without_state: report.without_state.iter().map(|group| group.0).collect(),
-        }))
+        Ok(Response::new(cluster_status(&self.node, self.status_report().await?)))
     }
 
     async fn transfer(
@@ -229,6 +209,28 @@ impl Admin for AdminService {
             node: me.map(|(info, _)| to_proto(info)),
             members: report.nodes.iter().map(|(info, _)| to_proto(info)).collect(),
         }))
+    }
+}
+
+/// Converts the node's status report to its `ClusterStatus` response.
+pub(crate) fn cluster_status(node: &Shared, report: StatusReport) -> proto::ClusterStatusResponse {
+    let nodes = report.nodes.into_iter().map(|(info, alive)| proto::NodeStatus {
+        id: info.id.0,
+        incarnation: info.incarnation.0,
+        pid: info.pid,
+        resp: info.resp,
+        resp_tls: info.resp_tls,
+        grpc: info.grpc,
+        http: info.http,
+        alive,
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+    });
+    proto::ClusterStatusResponse {
+        cluster_id: node.cluster,
+        node: node.id.0,
+        nodes: nodes.collect(),
+        groups: report.groups.iter().map(group_status).collect(),
+        without_state: report.without_state.iter().map(|group| group.0).collect(),
     }
 }
 

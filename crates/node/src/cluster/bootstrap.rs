@@ -10,9 +10,10 @@
 //! contains their own incarnation.
 
 use std::collections::BTreeMap;
+use std::error::Error as _;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use kontiki_apply::notes::{self, INITIAL_REPLICA};
 use kontiki_net::proto::admin_server::Admin;
@@ -28,7 +29,7 @@ use kontiki_storage::disk::{RealDisk, replace_file};
 use kontiki_types::{ClusterVersion, Incarnation, Member, NodeId};
 use tokio::sync::oneshot;
 use tonic::{Request, Response, Status};
-use tracing::info;
+use tracing::{info, warn};
 
 use crate::cluster::handshake::{check_hello, from_proto, hello, to_proto};
 use crate::cluster::peers_file;
@@ -41,6 +42,10 @@ use crate::runtime::backoff::retry_while_in_use;
 /// The interval at which an initial member polls the others.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
+/// The time until a waiting member first logs the missing ones, and the interval after that.
+const FIRST_WARNING_DELAY: Duration = Duration::from_secs(3);
+const WARNING_INTERVAL: Duration = Duration::from_secs(30);
+
 /// The replication factor of a store that is created sharded.
 const SHARDED_REPLICAS: usize = 3;
 
@@ -48,18 +53,19 @@ const SHARDED_REPLICAS: usize = 3;
 const BOOTSTRAP_FILE: &str = "founding";
 
 /// Opens the data directory. An unformatted directory is first bootstrapped or joined, if the
-/// settings allow it.
+/// settings allow it. `on_wait` receives the reason whenever bootstrapping has to wait.
 pub(crate) async fn open_directory(
     settings: &Settings,
     listener: &std::net::TcpListener,
     addresses: &Addresses,
+    on_wait: impl Fn(String),
 ) -> Result<Directory<RealDisk>, StartError> {
     let dir = &settings.dir;
     if !Directory::is_formatted(&RealDisk, dir)? {
         match &settings.membership {
             Membership::Formatted => return Err(StartError::NotFormatted(dir.clone())),
             Membership::Join(address) => join(settings, address, addresses).await?,
-            Membership::Found => bootstrap(settings, listener, addresses).await?,
+            Membership::Found => bootstrap(settings, listener, addresses, on_wait).await?,
         }
     }
     let expected = Expected { node: Some(settings.id), cluster: None };
@@ -126,6 +132,7 @@ async fn bootstrap(
     settings: &Settings,
     listener: &std::net::TcpListener,
     addresses: &Addresses,
+    on_wait: impl Fn(String),
 ) -> Result<(), StartError> {
     let (incarnation, version) = load_or_create_incarnation(settings)?;
     let me = local_node_info(settings, addresses, (incarnation, version));
@@ -149,7 +156,7 @@ async fn bootstrap(
             serve(listener, service.clone(), service, &peers, &security, &limits, stop).await
         })
     };
-    let outcome = gather_members(settings, &me, &known).await;
+    let outcome = gather_members(settings, &me, &known, on_wait).await;
     let _ = done.send(());
     let _ = server.await;
     let (cluster, members) = outcome?;
@@ -179,10 +186,19 @@ async fn gather_members(
     settings: &Settings,
     me: &NodeInfo,
     known: &Arc<Mutex<InitialMembers>>,
+    on_wait: impl Fn(String),
 ) -> Result<(u64, InitialMembers), StartError> {
+    let mut log_at = Instant::now() + FIRST_WARNING_DELAY;
     loop {
+        let mut missing = Vec::new();
         for (id, address) in &settings.peers {
-            let Ok(response) = hello(settings, address, me).await else { continue };
+            let response = match hello(settings, address, me).await {
+                Ok(response) => response,
+                Err(status) => {
+                    missing.push(format!("node {id} at {address} ({})", root_cause(&status)));
+                    continue;
+                }
+            };
             let Some(node) = response.node.as_ref().filter(|node| node.id == id.0) else {
                 return Err(StartError::Refused(format!(
                     "--peer {id}={address}: the node at that address has a different id"
@@ -198,8 +214,20 @@ async fn gather_members(
         if settings.peers.iter().all(|(id, _)| members.contains_key(id)) {
             return Ok((cluster_id(&members, settings.groups), members));
         }
+        let reason = format!("waiting to bootstrap: cannot reach {}", missing.join(", "));
+        if Instant::now() >= log_at {
+            warn!("{reason}");
+            log_at = Instant::now() + WARNING_INTERVAL;
+        }
+        on_wait(reason);
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Returns the innermost cause of a failed call, such as "Connection refused".
+fn root_cause(status: &Status) -> String {
+    let causes = std::iter::successors(status.source(), |&cause| cause.source());
+    causes.last().map_or_else(|| status.message().to_owned(), ToString::to_string)
 }
 
 /// Validates and adopts the member list of a peer that has finished bootstrapping.

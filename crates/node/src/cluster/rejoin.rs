@@ -12,11 +12,10 @@ use std::time::Duration;
 use kontiki_net::proto;
 use kontiki_replica::NodeInfo;
 use kontiki_types::NodeId;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 
 use crate::cluster::handshake::hello;
 use crate::config::settings::Settings;
-use crate::input::Input;
 use crate::shared::Shared;
 
 /// The interval between rounds of calls.
@@ -42,9 +41,7 @@ pub(crate) async fn run(node: Arc<Shared>, settings: Settings, mut stop: watch::
 
 /// Calls each peer that is not in `informed`. Returns whether all peers now know this incarnation.
 async fn announce(node: &Shared, settings: &Settings, informed: &mut BTreeSet<NodeId>) -> bool {
-    let (sender, report) = oneshot::channel();
-    node.events.send(Input::Status(sender));
-    let Ok(report) = report.await else { return true };
+    let Some(report) = node.status_report().await else { return true };
     let Some((me, _)) = report.nodes.iter().find(|(info, _)| info.id == node.id) else {
         return true;
     };

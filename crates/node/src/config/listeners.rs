@@ -25,18 +25,18 @@ pub struct Addresses {
     pub http: SocketAddr,
 }
 
-/// The bound listeners.
+/// The listeners for clients and peers.
 pub(crate) struct Listeners {
     pub(crate) resp: Option<TcpListener>,
     pub(crate) resp_tls: Option<TcpListener>,
     /// The cluster ports, plain and TLS.
     pub(crate) cluster: [Option<TcpListener>; 2],
     pub(crate) grpc: std::net::TcpListener,
-    pub(crate) http: TcpListener,
 }
 
 impl Listeners {
-    pub(crate) async fn bind(settings: &Settings) -> Result<Self, StartError> {
+    /// Binds all ports. The HTTP listener is separate, because it is served first.
+    pub(crate) async fn bind(settings: &Settings) -> Result<(Self, TcpListener), StartError> {
         let bind = async |address: SocketAddr| {
             let resource = format!("the address {address}");
             let is_in_use = |error: &std::io::Error| error.kind() == ErrorKind::AddrInUse;
@@ -54,7 +54,7 @@ impl Listeners {
         let cluster = [bind_optional(plain).await?, bind_optional(tls).await?];
         let http = bind(settings.http).await?;
         let grpc = bind(settings.grpc).await?.into_std().map_err(StartError::Listener)?;
-        Ok(Self { resp, resp_tls, cluster, grpc, http })
+        Ok((Self { resp, resp_tls, cluster, grpc }, http))
     }
 
     /// Returns the addresses of the cluster ports, plain and TLS.
@@ -62,7 +62,7 @@ impl Listeners {
         self.cluster.each_ref().map(|listener| listener.as_ref()?.local_addr().ok())
     }
 
-    pub(crate) fn addresses(&self) -> Result<Addresses, StartError> {
+    pub(crate) fn addresses(&self, http: &TcpListener) -> Result<Addresses, StartError> {
         let local_address =
             |listener: &TcpListener| listener.local_addr().map_err(StartError::Listener);
         let disabled = SocketAddr::from(([0, 0, 0, 0], 0));
@@ -70,7 +70,7 @@ impl Listeners {
             resp: self.resp.as_ref().map_or(Ok(disabled), local_address)?,
             resp_tls: self.resp_tls.as_ref().map(local_address).transpose()?,
             grpc: self.grpc.local_addr().map_err(StartError::Listener)?,
-            http: local_address(&self.http)?,
+            http: local_address(http)?,
         })
     }
 }

@@ -1,12 +1,14 @@
 //! The HTTP server for metrics and health checks.
 
+use std::fmt::Display;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use axum::Router;
-use axum::extract::State;
+use axum::extract::FromRequestParts;
+use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
 use axum::routing::get;
@@ -17,6 +19,8 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tracing::warn;
 
+use crate::health::monitor::HealthMonitor;
+use crate::health::render;
 use crate::observe::storage_metrics;
 use crate::shared::Shared;
 
@@ -36,11 +40,48 @@ impl Listener for AxumListener {
     }
 }
 
-/// Serves at most `connections_max` connections at once, until `stop` fires.
+/// The node as the HTTP server sees it. The server starts first, so that it can answer probes while
+/// the node waits to bootstrap.
+#[derive(Clone)]
+pub(crate) enum Phase {
+    /// The node is not running yet, for this reason.
+    Starting(String),
+    Running(Arc<Shared>, HealthMonitor),
+}
+
+/// An extractor for the running node, which responds with 503 until there is one.
+struct Running(Arc<Shared>, HealthMonitor);
+
+impl FromRequestParts<watch::Receiver<Phase>> for Running {
+    type Rejection = Probe;
+
+    async fn from_request_parts(
+        _: &mut Parts,
+        phase: &watch::Receiver<Phase>,
+    ) -> Result<Self, Probe> {
+        match phase.borrow().clone() {
+            Phase::Starting(reason) => Err(failure(reason)),
+            Phase::Running(node, health) => Ok(Self(node, health)),
+        }
+    }
+}
+
+/// A probe's status and its one-line explanation.
+type Probe = (StatusCode, String);
+
+fn success(text: &str) -> Probe {
+    (StatusCode::OK, format!("{text}\n"))
+}
+
+fn failure(reason: impl Display) -> Probe {
+    (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n"))
+}
+
+/// Serves at most `connections_max` connections at once, until `stop` fires or is dropped.
 pub(crate) async fn serve(
     listener: TcpListener,
     connections_max: usize,
-    node: Arc<Shared>,
+    phase: watch::Receiver<Phase>,
     mut stop: watch::Receiver<bool>,
 ) {
     let routes = Router::new()
@@ -48,7 +89,10 @@ pub(crate) async fn serve(
         // Liveness: succeeds whenever the process responds.
         .route("/healthz", get(|| async { "ok\n" }))
         .route("/readyz", get(ready))
-        .with_state(node);
+        .route("/serving", get(serving))
+        .route("/safe-to-stop", get(safe_to_stop))
+        .route("/health", get(health))
+        .with_state(phase);
     let stopped = async move {
         let _ = stop.changed().await;
     };
@@ -58,25 +102,61 @@ pub(crate) async fn serve(
     }
 }
 
-async fn metrics(State(node): State<Arc<Shared>>) -> impl IntoResponse {
+async fn metrics(Running(node, health): Running) -> impl IntoResponse {
+    let health = render::metrics(&*health.recent().await, node.id.0);
     let (open, ..) = node.registry.counts();
     node.metrics.connections.set(open as i64);
     node.metrics.keys.set(node.keys().keys.cast_signed());
     let content_type = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-    ([(header::CONTENT_TYPE, content_type)], node.metrics.render(&storage_metrics::render(&node)))
+    let page = node.metrics.render(&(storage_metrics::render(&node) + &health));
+    ([(header::CONTENT_TYPE, content_type)], page)
 }
 
-/// Handles `/readyz`. The node is ready if it is not shutting down, and has recently been in
-/// contact with the leader and a majority of the voters of every group that owns slots.
-async fn ready(State(node): State<Arc<Shared>>) -> impl IntoResponse {
-    if node.stopping.load(Ordering::Relaxed) {
-        return (StatusCode::SERVICE_UNAVAILABLE, "the node is shutting down\n".to_owned());
+/// Handles `/readyz`. The node is ready if it has recently been in contact with the leader and a
+/// majority of every group that owns slots, and its own voters are healthy.
+async fn ready(Running(node, health): Running) -> Result<Probe, Probe> {
+    check_running(&node)?;
+    if let Some(reason) = node.routing_table().unserved() {
+        return Err(failure(reason));
     }
-    match node.routing_table().unserved() {
-        None if !node.knows_topology() => {
-            (StatusCode::SERVICE_UNAVAILABLE, "the slot map is not known yet\n".to_owned())
-        }
-        None => (StatusCode::OK, "ready\n".to_owned()),
-        Some(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
+    check_topology(&node)?;
+    let fault = render::fault(&*health.recent().await, node.id.0);
+    Ok(fault.map_or_else(|| success("ready"), failure))
+}
+
+/// Handles `/serving`, which succeeds while the node can serve the keys of at least one group.
+async fn serving(Running(node, _): Running) -> Result<Probe, Probe> {
+    check_running(&node)?;
+    check_topology(&node)?;
+    let routing = node.routing_table();
+    let owners = routing.owners();
+    let served = owners.iter().filter(|group| routing.group_fault(**group).is_none()).count();
+    let text = format!("serving {served} of {} groups", owners.len());
+    Ok(if served > 0 { success(&text) } else { failure(text) })
+}
+
+async fn safe_to_stop(Running(node, health): Running) -> Probe {
+    let health = health.current().await;
+    match health.nodes.iter().find(|health| health.id == node.id.0) {
+        Some(own) if own.safe_to_stop => success("safe to stop"),
+        Some(own) => failure(&own.stop_blocker),
+        None => failure(&health.summary),
     }
+}
+
+async fn health(Running(_, health): Running) -> impl IntoResponse {
+    let health = health.current().await;
+    let is_available = health.failures_tolerated >= 0;
+    let status = if is_available { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    let body = format!("{:#}\n", render::health_json(&health));
+    (status, [(header::CONTENT_TYPE, "application/json")], body)
+}
+
+fn check_running(node: &Shared) -> Result<(), Probe> {
+    let is_stopping = node.stopping.load(Ordering::Relaxed);
+    if is_stopping { Err(failure("the node is shutting down")) } else { Ok(()) }
+}
+
+fn check_topology(node: &Shared) -> Result<(), Probe> {
+    if node.knows_topology() { Ok(()) } else { Err(failure("the slot map is not known yet")) }
 }

@@ -8,6 +8,7 @@ mod disk_full;
 mod docs;
 mod file_errors;
 mod golden;
+mod health;
 mod hosts;
 mod idle;
 mod import;

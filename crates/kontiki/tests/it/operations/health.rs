@@ -1,0 +1,153 @@
+//! The health verdict and the probes, with nodes that are down, emptied or not yet bootstrapped.
+
+use std::ffi::OsString;
+use std::net::TcpListener;
+use std::path::Path;
+use std::process::{Command, Output};
+
+use kontiki_testkit::http;
+use kontiki_testkit::process::Process;
+use kontiki_testkit::procfs::{self, Launch};
+use serde_json::Value;
+
+use crate::support::{Cluster, Release, TIMEOUT, kontiki, temp_dir, until};
+
+const HEALTHY: &str = "Healthy: any one node can fail";
+
+fn probe(address: &str, path: &str) -> Option<(u16, String)> {
+    let response = http::get(address, path, TIMEOUT).ok()?;
+    Some((response.status, response.body))
+}
+
+/// Waits until the probe has this status, and its body contains `text`.
+fn await_probe(address: &str, path: &str, status: u16, text: &str) -> String {
+    until(&format!("{path} to say {status} {text}"), || {
+        probe(address, path).filter(|(found, body)| *found == status && body.contains(text))
+    })
+    .1
+}
+
+fn safe_to_stop(cluster: &Cluster, via: usize, arguments: &[&str]) -> Output {
+    let mut command = Command::new(kontiki());
+    command.args(["cluster", "safe-to-stop", "--addr", &cluster.nodes[via].grpc]).args(arguments);
+    command.output().expect("run the command")
+}
+
+/// Kills a node, deletes its directory, and starts it again with `--join`.
+fn replace_disk(cluster: &Cluster, node: usize, dir: &Path) -> Process {
+    let pid = cluster.nodes[node].pid;
+    let mut arguments = Launch::from_pid(pid).expect("a process").arguments.split_off(1);
+    cluster.kill(node);
+    until("the node to exit", || procfs::has_exited(pid).then_some(()));
+    std::fs::remove_dir_all(dir.join(format!("data/node-{}", node + 1))).expect("a directory");
+    arguments.extend(["--join", &cluster.nodes[0].grpc].map(OsString::from));
+    let parent = arguments.iter().position(|argument| argument == "--parent");
+    parent.into_iter().for_each(|at| drop(arguments.drain(at..at + 2)));
+    let mut command = Command::new(kontiki());
+    command.args(arguments);
+    Process::start(command, &dir.join("replacement"))
+}
+
+#[test]
+fn emptied_node_blocks_a_rolling_restart_until_it_votes() {
+    let (_root, dir) = temp_dir();
+    let cluster = Cluster::up(&dir, 3);
+    let http = |node: usize| cluster.nodes[node].http.as_str();
+    cluster.client(0).fill(100, "v");
+    await_probe(http(0), "/health", 200, HEALTHY);
+    await_probe(http(1), "/safe-to-stop", 200, "safe to stop");
+
+    let _replacement = replace_disk(&cluster, 2, &dir);
+    await_probe(http(2), "/readyz", 503, "has an empty data directory");
+    for node in 0..3 {
+        await_probe(http(node), "/health", 200, "kontiki cluster readmit --node 3");
+    }
+    await_probe(http(0), "/safe-to-stop", 503, "node 3 has an empty data directory");
+    await_probe(http(0), "/readyz", 200, "ready");
+    await_probe(http(0), "/metrics", 200, "kontiki_failures_tolerated 0\n");
+    let refused = safe_to_stop(&cluster, 0, &["--node", "2", "--wait", "0"]);
+    let error = String::from_utf8_lossy(&refused.stderr);
+    assert!(!refused.status.success() && error.contains("node 2 is not safe to stop"), "{error}");
+    for via in 0..2 {
+        let status = cluster.cluster(via, &["status"]);
+        let mut replaced = status.lines().filter(|line| line.starts_with("  node 3  matched"));
+        assert!(replaced.all(|line| line.contains("matched 0 ")), "{status}");
+    }
+
+    std::thread::scope(|scope| {
+        let waiter = scope.spawn(|| safe_to_stop(&cluster, 1, &["--wait", "120"]));
+        cluster.cluster(0, &["readmit", "--node", "3"]);
+        assert!(waiter.join().expect("no panic").status.success());
+    });
+    await_probe(http(2), "/readyz", 200, "ready");
+    cluster.kill(1);
+    assert_eq!(cluster.client(0).text(&["DBSIZE"]), "100");
+}
+
+#[test]
+fn verdict_needs_no_majority() {
+    let (_root, dir) = temp_dir();
+    let cluster = Cluster::up(&dir, 1);
+    let http = cluster.nodes[0].http.as_str();
+    cluster.kill(2);
+    await_probe(http, "/health", 200, "One more failure stops group 1: node 3 is down");
+    // A frozen node accepts connections, but never responds.
+    cluster.nodes[1].signal("STOP");
+    let summary = "Group 1 is unavailable: node 2 is down, node 3 is down";
+    await_probe(http, "/health", 503, summary);
+    await_probe(http, "/metrics", 200, "kontiki_peers_unreachable 2\n");
+    await_probe(http, "/serving", 503, "serving 0 of 1 groups");
+    let status: Value =
+        serde_json::from_str(&cluster.cluster(0, &["status", "--json"])).expect("JSON");
+    assert_eq!(status["health"]["summary"], summary);
+    assert_eq!(status["health"]["nodes"][0]["safe_to_stop"], false);
+    cluster.nodes[1].signal("CONT");
+    await_probe(http, "/serving", 200, "serving 1 of 1 groups");
+}
+
+#[test]
+fn node_keeps_serving_while_another_group_is_down() {
+    let (_root, dir) = temp_dir();
+    let cluster = Cluster::with_nodes(5, &dir.join("data"), &dir, 5);
+    let health = await_probe(&cluster.nodes[0].http, "/health", 200, HEALTHY);
+    let health: Value = serde_json::from_str(&health).expect("JSON");
+    let voters = health["groups"][1]["replicas"].as_array().expect("replicas");
+    let down = [0, 1].map(|at| voters[at]["node"].as_u64().expect("an id") as usize - 1);
+    down.iter().for_each(|&node| cluster.kill(node));
+    for node in (0..5).filter(|node| !down.contains(node)) {
+        let http = &cluster.nodes[node].http;
+        await_probe(http, "/readyz", 503, "group");
+        await_probe(http, "/health", 503, "is unavailable");
+        let serving = await_probe(http, "/serving", 200, "of 5 groups");
+        assert!(!serving.contains("5 of 5"), "{serving}");
+    }
+}
+
+#[test]
+fn waiting_initial_member_answers_probes_and_names_the_missing_peer() {
+    let (_root, dir) = temp_dir();
+    let reserved = [0; 2].map(|_| TcpListener::bind("127.0.0.1:0").expect("a port"));
+    let [http, peer] = reserved.map(|it| it.local_addr().expect("an address").to_string());
+    let mut command = Command::new(kontiki());
+    command.args(["node", "--id", "1", "--bootstrap", "--peer", &format!("2={peer}")]);
+    command.args(["--listen", "127.0.0.1:0", "--listen-grpc", "127.0.0.1:0"]);
+    command.args(["--listen-http", &http, "--dir"]).arg(dir.join("data"));
+    let mut node = Process::start(command, &dir.join("node"));
+    let reason = format!("waiting to bootstrap: cannot reach node 2 at {peer} (Connection refused");
+    await_probe(&http, "/healthz", 200, "ok");
+    await_probe(&http, "/readyz", 503, &reason);
+    until("a warning", || node.stderr().contains(&reason).then_some(()));
+    node.signal("TERM");
+    assert!(node.wait(TIMEOUT).success());
+}
+
+#[test]
+fn status_of_an_older_release_has_no_verdict() {
+    let Some(program) = Release::Second.program() else { return };
+    let (_root, dir) = temp_dir();
+    let cluster = Cluster::with_program(Command::new(program), 1, &dir.join("data"), &dir, 1);
+    let status = cluster.cluster(0, &["status"]);
+    assert!(status.starts_with("node 1  alive") && !status.contains("SAFE TO STOP"), "{status}");
+    let error = safe_to_stop(&cluster, 0, &[]).stderr;
+    assert!(String::from_utf8_lossy(&error).contains("does not report the cluster's health"));
+}

@@ -1,0 +1,12 @@
+//! Cluster health: which nodes can stop, how many failures each group tolerates, and what to do.
+//!
+//! The node that is asked polls every node's status ([`monitor`]), and computes the verdict from the
+//! responses ([`verdict`]). It needs no majority, and works with peers of older releases.
+
+pub(crate) mod monitor;
+pub(crate) mod render;
+mod text;
+mod verdict;
+
+#[cfg(test)]
+mod tests;

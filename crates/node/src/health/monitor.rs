@@ -1,0 +1,153 @@
+//! The health monitor, which polls the cluster on demand and shares the verdict among callers.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use kontiki_net::proto::admin_client::AdminClient;
+use kontiki_net::proto::monitor_server::Monitor;
+use kontiki_net::proto::{
+    ClusterStatusRequest, ClusterStatusResponse, Condition, HealthRequest, HealthResponse,
+};
+use kontiki_replica::host::Topology;
+use kontiki_replica::ownership::CONTROLLER;
+use kontiki_replica::{NodeInfo, Readiness, RoutingTable};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+use tonic::{Request, Response, Status};
+
+use super::verdict::{NodeReport, Survey};
+use crate::cluster::admin::cluster_status;
+use crate::cluster::handshake::channel;
+use crate::shared::Shared;
+
+/// The time after which a node that has not responded counts as down.
+const POLL_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The pauses before polling again while a replica is behind. Under load a follower always trails
+/// the leader, so it counts as caught up if it reaches the first poll's commit index within their
+/// sum.
+const CATCH_UP_PAUSES_MS: [u64; 4] = [50, 150, 300, 500];
+
+/// The age up to which probes and scrapes reuse a verdict, which bounds the polls that they cause.
+const REUSE_MAX: Duration = Duration::from_millis(200);
+
+/// The time that probes and scrapes wait for a new verdict before they use the previous one.
+const WAIT_MAX: Duration = Duration::from_millis(500);
+
+/// A verdict, with the time at which its poll began.
+type TimedVerdict = (Instant, Arc<HealthResponse>);
+
+/// A node's health monitor. Clones share it.
+#[derive(Clone)]
+pub(crate) struct HealthMonitor {
+    node: Arc<Shared>,
+    latest: Arc<Mutex<Option<TimedVerdict>>>,
+    /// Held during a poll, so that concurrent callers share the next one.
+    polling: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl HealthMonitor {
+    pub(crate) fn new(node: Arc<Shared>) -> Self {
+        Self { node, latest: Arc::default(), polling: Arc::default() }
+    }
+
+    /// Returns the verdict of a poll that began after this call.
+    pub(crate) async fn current(&self) -> Arc<HealthResponse> {
+        self.no_older_than(Duration::ZERO).await
+    }
+
+    /// Returns a recent verdict quickly, even if some nodes are slow to respond.
+    pub(crate) async fn recent(&self) -> Arc<HealthResponse> {
+        let monitor = self.clone();
+        // The poll is a task of its own, so that it finishes for the next caller.
+        let mut poll = tokio::spawn(async move { monitor.no_older_than(REUSE_MAX).await });
+        let polled = match (timeout(WAIT_MAX, &mut poll).await, self.latest()) {
+            (Ok(polled), _) => polled,
+            (Err(_), Some((_, previous))) => return previous,
+            (Err(_), None) => poll.await,
+        };
+        polled.unwrap_or_default()
+    }
+
+    fn latest(&self) -> Option<TimedVerdict> {
+        self.latest.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    async fn no_older_than(&self, age: Duration) -> Arc<HealthResponse> {
+        let called_at = Instant::now();
+        let _guard = self.polling.lock().await;
+        if let Some((_, verdict)) = self.latest().filter(|(at, _)| *at + age >= called_at) {
+            return verdict;
+        }
+        let latest = (Instant::now(), Arc::new(self.assess().await));
+        *self.latest.lock().unwrap_or_else(PoisonError::into_inner) = Some(latest.clone());
+        latest.1
+    }
+
+    async fn assess(&self) -> HealthResponse {
+        let mut survey = self.poll(|_| true).await;
+        let targets = survey.commit_indexes();
+        let mut verdict = survey.verdict(&targets);
+        for pause in CATCH_UP_PAUSES_MS {
+            let mut replicas = verdict.groups.iter().flat_map(|group| &group.replicas);
+            if !replicas.any(|it| it.voter && it.condition() == Condition::CatchingUp) {
+                break;
+            }
+            sleep(Duration::from_millis(pause)).await;
+            survey = self.poll(|id| survey.reports.contains_key(&id)).await;
+            verdict = survey.verdict(&targets);
+        }
+        verdict
+    }
+
+    /// Polls this node, and the peers that `includes` selects.
+    async fn poll(&self, includes: impl Fn(u64) -> bool) -> Survey {
+        let (node, routing) = (&self.node, self.node.routing_table());
+        let mut calls = JoinSet::new();
+        for (peer, _) in routing.nodes.values() {
+            if peer.id != node.id && includes(peer.id.0) {
+                calls.spawn(timeout(POLL_TIMEOUT, fetch_status(Arc::clone(node), peer.clone())));
+            }
+        }
+        let own = node.status_report().await.map(|report| cluster_status(node, report));
+        let peers = calls.join_all().await.into_iter().filter_map(|status| status.ok().flatten());
+        // Only gossip carries a node's readiness.
+        let routing = node.routing_table();
+        let readiness: BTreeMap<u64, Readiness> =
+            routing.nodes.values().map(|(info, _)| (info.id.0, info.readiness)).collect();
+        let report = |status: ClusterStatusResponse| {
+            let id = status.node;
+            (id, NodeReport::new(status, readiness.get(&id).copied().unwrap_or_default()))
+        };
+        Survey {
+            nodes: readiness.keys().copied().collect(),
+            groups: groups(&routing),
+            reports: peers.chain(own).map(report).collect(),
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl Monitor for HealthMonitor {
+    async fn health(&self, _: Request<HealthRequest>) -> Result<Response<HealthResponse>, Status> {
+        Ok(Response::new(Arc::unwrap_or_clone(self.current().await)))
+    }
+}
+
+/// Fetches a peer's status. Returns `None` if it is unreachable, or another node has its address.
+async fn fetch_status(node: Arc<Shared>, peer: NodeInfo) -> Option<ClusterStatusResponse> {
+    let mut client = AdminClient::new(channel(&node.security, &peer.grpc, POLL_TIMEOUT).ok()?);
+    let status = client.cluster_status(ClusterStatusRequest {}).await.ok()?.into_inner();
+    ((status.cluster_id, status.node) == (node.cluster, peer.id.0)).then_some(status)
+}
+
+/// Returns the groups that the store depends on, with their last known voters.
+fn groups(routing: &RoutingTable) -> BTreeMap<u32, Vec<u64>> {
+    let mut ids = routing.owners();
+    if let Some(configuration) = &routing.configuration {
+        ids.extend(configuration.groups().map(|(id, _)| id).chain([CONTROLLER]));
+    }
+    let voters = |id| routing.groups.get(&id).into_iter().flat_map(|group| &group.nodes);
+    ids.into_iter().map(|id| (id.0, voters(id).map(|node| node.0).collect())).collect()
+}

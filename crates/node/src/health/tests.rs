@@ -1,0 +1,151 @@
+//! Tests of the verdict on made-up status reports.
+
+use kontiki_net::proto::{Condition, GroupStatus, HealthResponse, ReplicaStatus};
+use kontiki_replica::Readiness;
+
+use super::verdict::{NodeReport, Survey};
+
+const COMMIT: u64 = 100;
+
+/// Returns a survey of a healthy group 1 with this many voters, led by node 1.
+fn healthy(voters: u64) -> Survey {
+    let ids: Vec<u64> = (1..=voters).collect();
+    let report = |id: u64| {
+        let peer = |node| ReplicaStatus { node, matched: COMMIT, snapshot: false };
+        let status = GroupStatus {
+            id: 1,
+            leader: 1,
+            term: 2,
+            commit: COMMIT,
+            last_index: COMMIT,
+            voters: ids.clone(),
+            voter_incarnations: ids.clone(),
+            replicas: (2..=voters).filter(|_| id == 1).map(peer).collect(),
+            ..GroupStatus::default()
+        };
+        NodeReport {
+            version: format!("0.{id}"),
+            incarnation: id,
+            readiness: Readiness::Ready,
+            replicas: [(1, status)].into(),
+            without_state: Vec::new(),
+        }
+    };
+    Survey {
+        nodes: ids.iter().copied().collect(),
+        reports: ids.iter().map(|&id| (id, report(id))).collect(),
+        groups: [(1, ids)].into(),
+    }
+}
+
+fn report(survey: &mut Survey, node: u64) -> &mut NodeReport {
+    survey.reports.get_mut(&node).unwrap()
+}
+
+fn replica(survey: &mut Survey, node: u64) -> &mut GroupStatus {
+    report(survey, node).replicas.get_mut(&1).unwrap()
+}
+
+fn verdict(survey: &Survey) -> HealthResponse {
+    survey.verdict(&survey.commit_indexes())
+}
+
+fn safe_nodes(health: &HealthResponse) -> Vec<u64> {
+    health.nodes.iter().filter(|node| node.safe_to_stop).map(|node| node.id).collect()
+}
+
+#[test]
+fn tolerance_follows_the_number_of_voters() {
+    for (voters, summary, safe) in [
+        (1, "One more failure stops group 1: it has only one voter", 0),
+        (2, "One more failure stops group 1: it has only 2 voters", 0),
+        (3, "Healthy: any one node can fail", 3),
+        (5, "Healthy: any 2 nodes can fail", 5),
+    ] {
+        let health = verdict(&healthy(voters));
+        assert_eq!((&*health.summary, safe_nodes(&health).len()), (summary, safe));
+        assert!(health.advice.is_empty());
+    }
+}
+
+#[test]
+fn each_fault_leaves_only_the_faulty_node_safe_to_stop() {
+    type Fault = fn(&mut Survey);
+    let faults: [(Fault, Condition); 8] = [
+        (|it| drop(it.reports.remove(&3)), Condition::Down),
+        (|it| report(it, 3).readiness = Readiness::Stopping, Condition::Stopping),
+        (|it| report(it, 3).incarnation = 33, Condition::Empty),
+        (|it| report(it, 3).without_state = vec![1], Condition::WithoutState),
+        (|it| replica(it, 1).replicas[1].snapshot = true, Condition::ReceivingSnapshot),
+        (|it| replica(it, 1).replicas[1].matched -= 1, Condition::CatchingUp),
+        (|it| report(it, 3).readiness = Readiness::Starting, Condition::CatchingUp),
+        (|it| report(it, 3).replicas.clear(), Condition::CatchingUp),
+    ];
+    for (inject, condition) in faults {
+        let mut survey = healthy(3);
+        inject(&mut survey);
+        let health = verdict(&survey);
+        assert_eq!(health.nodes[2].condition(), condition);
+        assert_eq!((health.failures_tolerated, safe_nodes(&health)), (0, vec![3]), "{condition:?}");
+        assert!(health.summary.starts_with("One more failure stops group 1: node 3 "));
+        assert!(health.nodes[0].stop_blocker.starts_with("group 1 would stop: node 3 "));
+        assert_eq!(health.advice.len(), 1);
+    }
+}
+
+#[test]
+fn replaced_disk_lags_by_the_whole_log() {
+    let mut survey = healthy(3);
+    report(&mut survey, 3).incarnation = 33;
+    let lags: Vec<_> = verdict(&survey).groups[0].replicas.iter().map(|it| it.lag).collect();
+    assert_eq!(lags, [Some(0), Some(0), Some(COMMIT)]);
+}
+
+#[test]
+fn follower_that_reaches_the_earlier_commit_index_is_caught_up() {
+    let mut survey = healthy(3);
+    let targets = survey.commit_indexes();
+    replica(&mut survey, 1).commit += 50;
+    replica(&mut survey, 1).replicas[0].matched += 50;
+    let health = survey.verdict(&targets);
+    assert_eq!((health.failures_tolerated, health.groups[0].replicas[2].lag), (1, Some(50)));
+}
+
+#[test]
+fn deposed_leader_is_ignored() {
+    let mut survey = healthy(3);
+    replica(&mut survey, 2).term += 1;
+    replica(&mut survey, 2).leader = 0;
+    let health = verdict(&survey);
+    assert_eq!(health.summary, "Group 1 is unavailable: it has no leader");
+    assert!(safe_nodes(&health).is_empty());
+}
+
+#[test]
+fn group_without_any_report_is_unavailable() {
+    let mut survey = healthy(5);
+    survey.groups.insert(2, vec![5, 6, 7]);
+    survey.reports.remove(&5);
+    let health = verdict(&survey);
+    let summary = "Group 2 is unavailable: node 5 is down, node 6 is down, node 7 is down";
+    assert_eq!((&*health.summary, safe_nodes(&health)), (summary, vec![1, 2, 3, 4]));
+    survey.groups.remove(&2);
+    assert_eq!(
+        verdict(&survey).summary,
+        "Degraded, but any one more node can fail: node 5 is down"
+    );
+}
+
+#[test]
+fn safe_to_stop_means_that_a_majority_remains() {
+    for voters in 1..=7 {
+        for down in (0..1u32 << voters).filter(|down| down & 1 == 0) {
+            let mut survey = healthy(voters);
+            survey.reports.retain(|id, _| down >> (id - 1) & 1 == 0);
+            for node in verdict(&survey).nodes {
+                let remaining = survey.reports.keys().filter(|id| **id != node.id).count() as u64;
+                assert_eq!(node.safe_to_stop, remaining > voters / 2, "{voters} voters, {down:b}");
+            }
+        }
+    }
+}

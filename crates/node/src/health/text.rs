@@ -1,0 +1,75 @@
+//! The sentences of the health verdict.
+
+use kontiki_net::proto::{Condition, GroupHealth, NodeHealth};
+
+/// Returns the verdict, given the group that tolerates the fewest failures.
+pub(super) fn summary(weakest: Option<&GroupHealth>, nodes: &[NodeHealth]) -> String {
+    let Some(group) = weakest else { return "Unavailable: no group is known".to_owned() };
+    let faults = list_faults(nodes.iter().map(|node| (node.id, node.condition())));
+    match (group.failures_tolerated, faults) {
+        (..0, _) => format!("Group {} is unavailable: {}", group.id, cause(group)),
+        (0, _) => format!("One more failure stops group {}: {}", group.id, cause(group)),
+        (1, None) => "Healthy: any one node can fail".to_owned(),
+        (count, None) => format!("Healthy: any {count} nodes can fail"),
+        (1, Some(faults)) => format!("Degraded, but any one more node can fail: {faults}"),
+        (count, Some(faults)) => format!("Degraded, but any {count} more nodes can fail: {faults}"),
+    }
+}
+
+/// Returns the reason why a voter of `group` must not stop.
+pub(super) fn stop_blocker(group: &GroupHealth) -> String {
+    let effect = if group.failures_tolerated < 0 { "is unavailable" } else { "would stop" };
+    format!("group {} {effect}: {}", group.id, cause(group))
+}
+
+/// Returns the recommended action for a node, if it is not healthy.
+pub(super) fn advice(node: &NodeHealth) -> Option<String> {
+    let id = node.id;
+    Some(match node.condition() {
+        Condition::Unspecified | Condition::Healthy => return None,
+        Condition::CatchingUp | Condition::ReceivingSnapshot => {
+            format!("Wait for node {id} to catch up. If it does not, check its disk and network.")
+        }
+        Condition::WithoutState => {
+            format!("Wait for node {id} to fetch its state. If it does not, check its log.")
+        }
+        Condition::Empty => {
+            format!("Run `kontiki cluster readmit --node {id}`, unless that is in progress.")
+        }
+        Condition::Stopping => format!("Start node {id} again once it has stopped."),
+        Condition::Down => format!("Start node {id}, or restore its network connection."),
+    })
+}
+
+/// Returns a condition as a predicate, as in "node 3 is down".
+pub(super) fn predicate(condition: Condition) -> &'static str {
+    match condition {
+        Condition::Unspecified | Condition::Healthy => "is healthy",
+        Condition::CatchingUp => "is catching up",
+        Condition::ReceivingSnapshot => "is receiving a snapshot",
+        Condition::WithoutState => "has lost its state",
+        Condition::Empty => "has an empty data directory",
+        Condition::Stopping => "is shutting down",
+        Condition::Down => "is down",
+    }
+}
+
+/// Returns why a group tolerates no failure.
+fn cause(group: &GroupHealth) -> String {
+    let voters = group.replicas.iter().filter(|replica| replica.voter);
+    let faults = list_faults(voters.clone().map(|voter| (voter.node, voter.condition())));
+    faults.unwrap_or_else(|| match (group.leader, voters.count()) {
+        (0, _) => "it has no leader".to_owned(),
+        (_, 1) => "it has only one voter".to_owned(),
+        (_, count) => format!("it has only {count} voters"),
+    })
+}
+
+/// Lists the nodes that are not healthy, if there are any.
+fn list_faults(nodes: impl Iterator<Item = (u64, Condition)>) -> Option<String> {
+    let faults: Vec<String> = nodes
+        .filter(|(_, condition)| *condition != Condition::Healthy)
+        .map(|(id, condition)| format!("node {id} {}", predicate(condition)))
+        .collect();
+    (!faults.is_empty()).then(|| faults.join(", "))
+}

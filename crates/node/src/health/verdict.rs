@@ -1,0 +1,201 @@
+//! The health verdict, as a pure function of the nodes' status reports.
+//!
+//! A voter counts only if its node responds, runs on the data directory that the group knows, and
+//! has the committed entries on disk. The leader's view alone is not enough: it keeps the match
+//! index of a follower whose disk has since been replaced.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kontiki_net::proto::{
+    ClusterStatusResponse, Condition, GroupHealth, GroupStatus, HealthResponse, NodeHealth,
+    ReplicaHealth,
+};
+use kontiki_replica::Readiness;
+
+use super::text;
+
+/// One node's response to a poll.
+#[derive(Clone, Debug)]
+pub(super) struct NodeReport {
+    pub(super) version: String,
+    pub(super) incarnation: u64,
+    pub(super) readiness: Readiness,
+    pub(super) replicas: BTreeMap<u32, GroupStatus>,
+    pub(super) without_state: Vec<u32>,
+}
+
+impl NodeReport {
+    pub(super) fn new(status: ClusterStatusResponse, readiness: Readiness) -> Self {
+        let own = status.nodes.into_iter().find(|node| node.id == status.node).unwrap_or_default();
+        Self {
+            version: own.version,
+            incarnation: own.incarnation,
+            readiness,
+            replicas: status.groups.into_iter().map(|group| (group.id, group)).collect(),
+            without_state: status.without_state,
+        }
+    }
+}
+
+/// The result of polling a cluster.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Survey {
+    /// All known nodes.
+    pub(super) nodes: BTreeSet<u64>,
+    /// All groups, with their voters according to the routing table.
+    pub(super) groups: BTreeMap<u32, Vec<u64>>,
+    /// The reports of the nodes that responded.
+    pub(super) reports: BTreeMap<u64, NodeReport>,
+}
+
+/// The index that each group's replicas must have on disk to count as caught up.
+pub(super) type Targets = BTreeMap<u32, u64>;
+
+impl Survey {
+    /// Returns each group's highest reported commit index.
+    pub(super) fn commit_indexes(&self) -> Targets {
+        let commit = |group| self.replicas_of(group).map(|(_, replica)| replica.commit).max();
+        self.groups.keys().filter_map(|&group| Some((group, commit(group)?))).collect()
+    }
+
+    pub(super) fn verdict(&self, targets: &Targets) -> HealthResponse {
+        let groups: Vec<GroupHealth> =
+            self.groups.keys().map(|&group| self.group_health(group, targets)).collect();
+        let mut ids = self.nodes.clone();
+        ids.extend(groups.iter().flat_map(|group| &group.replicas).map(|replica| replica.node));
+        let nodes: Vec<NodeHealth> = ids.iter().map(|&id| self.node_health(id, &groups)).collect();
+        let weakest = groups.iter().min_by_key(|group| group.failures_tolerated);
+        HealthResponse {
+            summary: text::summary(weakest, &nodes),
+            failures_tolerated: weakest.map_or(-1, |group| group.failures_tolerated),
+            advice: nodes.iter().filter_map(text::advice).collect(),
+            nodes,
+            groups,
+        }
+    }
+
+    fn replicas_of(&self, group: u32) -> impl Iterator<Item = (u64, &GroupStatus)> {
+        let reports = self.reports.iter();
+        reports.filter_map(move |(&node, report)| Some((node, report.replicas.get(&group)?)))
+    }
+
+    fn group_health(&self, group: u32, targets: &Targets) -> GroupHealth {
+        // The leader of the latest term knows the membership. Failing that, the longest log does.
+        let latest = self.replicas_of(group).max_by_key(|(node, replica)| {
+            (replica.term, replica.leader == *node, replica.last_index)
+        });
+        let view = GroupView {
+            group,
+            leader: latest.filter(|(node, status)| status.leader == *node).map(|(_, it)| it),
+            target: targets.get(&group).copied().unwrap_or_default(),
+        };
+        let replicas: Vec<ReplicaHealth> = match latest {
+            Some((_, status)) => {
+                let voters = status.voters.iter().zip(&status.voter_incarnations);
+                let voters = voters.map(|(&node, &incarnation)| (node, true, Some(incarnation)));
+                let learners = status.learners.iter().map(|&node| (node, false, None));
+                voters.chain(learners).map(|member| self.replica_health(&view, member)).collect()
+            }
+            None => {
+                let voters = self.groups.get(&group).into_iter().flatten();
+                voters.map(|&node| self.replica_health(&view, (node, true, None))).collect()
+            }
+        };
+        let voters = replicas.iter().filter(|replica| replica.voter);
+        let majority = voters.clone().count() / 2 + 1;
+        let spare = voters.filter(|voter| is_healthy(voter)).count() as i32 - majority as i32;
+        GroupHealth {
+            id: group,
+            leader: view.leader.map_or(0, |status| status.leader),
+            failures_tolerated: if view.leader.is_some() { spare } else { spare.min(-1) },
+            replicas,
+        }
+    }
+
+    fn replica_health(
+        &self,
+        view: &GroupView<'_>,
+        (node, voter, incarnation): (u64, bool, Option<u64>),
+    ) -> ReplicaHealth {
+        let condition = match self.reports.get(&node) {
+            None => Condition::Down,
+            Some(report) if report.readiness == Readiness::Stopping => Condition::Stopping,
+            Some(report) if incarnation.is_some_and(|known| known != report.incarnation) => {
+                Condition::Empty
+            }
+            Some(report) => view.condition(node, report),
+        };
+        let lag = view.leader.map(|leader| match condition {
+            Condition::Empty => leader.commit,
+            _ => leader.commit.saturating_sub(matched(leader, node)),
+        });
+        ReplicaHealth { node, voter, condition: condition.into(), lag }
+    }
+
+    fn node_health(&self, id: u64, groups: &[GroupHealth]) -> NodeHealth {
+        let report = self.reports.get(&id);
+        let mut condition = match report.map(|report| report.readiness) {
+            None => Condition::Down,
+            Some(Readiness::Stopping) => Condition::Stopping,
+            Some(Readiness::Starting | Readiness::Ready) => Condition::Healthy,
+        };
+        let mut blocker = None;
+        for group in groups {
+            let mut voters = group.replicas.iter().filter(|replica| replica.voter);
+            let Some(voter) = voters.find(|voter| voter.node == id) else { continue };
+            condition = condition.max(voter.condition());
+            if group.failures_tolerated < i32::from(is_healthy(voter)) {
+                blocker.get_or_insert(group);
+            }
+        }
+        NodeHealth {
+            id,
+            version: report.map(|report| report.version.clone()).unwrap_or_default(),
+            condition: condition.into(),
+            safe_to_stop: blocker.is_none(),
+            stop_blocker: blocker.map(text::stop_blocker).unwrap_or_default(),
+        }
+    }
+}
+
+/// The facts that a group's replicas are judged by.
+struct GroupView<'a> {
+    group: u32,
+    /// The leader's own status, if it responded.
+    leader: Option<&'a GroupStatus>,
+    target: u64,
+}
+
+impl GroupView<'_> {
+    /// Returns the condition of a replica whose node runs on the right data directory.
+    fn condition(&self, node: u64, report: &NodeReport) -> Condition {
+        if report.without_state.contains(&self.group) {
+            return Condition::WithoutState;
+        }
+        let mut peers = self.leader.into_iter().flat_map(|leader| &leader.replicas);
+        if peers.any(|peer| peer.node == node && peer.snapshot) {
+            return Condition::ReceivingSnapshot;
+        }
+        let is_caught_up = report.replicas.get(&self.group).is_some_and(|own| match self.leader {
+            Some(leader) => {
+                report.readiness == Readiness::Ready && matched(leader, node) >= self.target
+            }
+            // A node reports that it is starting for as long as it has no leader.
+            None => own.last_index >= self.target,
+        });
+        if is_caught_up { Condition::Healthy } else { Condition::CatchingUp }
+    }
+}
+
+/// Returns the last index that the leader knows to be durable on `node`.
+fn matched(leader: &GroupStatus, node: u64) -> u64 {
+    if node == leader.leader {
+        return leader.commit;
+    }
+    let peers = leader.replicas.iter().filter(|peer| peer.node == node);
+    peers.map(|peer| peer.matched).min().unwrap_or_default()
+}
+
+fn is_healthy(replica: &ReplicaHealth) -> bool {
+    replica.condition() == Condition::Healthy
+}
