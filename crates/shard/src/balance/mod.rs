@@ -13,6 +13,7 @@ mod by_load;
 mod concurrency;
 mod leaders;
 mod placement;
+mod policy;
 
 use std::collections::BTreeMap;
 
@@ -23,6 +24,7 @@ pub use by_load::balance_leaders_by_load;
 pub use concurrency::runnable_moves;
 pub use leaders::leaders;
 pub use placement::{Placements, choose, drain, spread};
+pub use policy::PlacementPolicy;
 
 use crate::SlotSet;
 use crate::controller::{Configuration, Move, Phase};
