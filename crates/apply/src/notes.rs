@@ -162,6 +162,16 @@ pub fn set_initials<D: Disk>(
     replicas: usize,
     groups: usize,
 ) -> Result<(), DirectoryError> {
+    // Must be atomic, because each group's initial slots depend on the number of groups.
+    directory.set_initials(initial_groups(nodes, replicas, groups))
+}
+
+/// Returns the configurations that [`set_initials`] records.
+pub fn initial_groups(
+    nodes: &[Member],
+    replicas: usize,
+    groups: usize,
+) -> Vec<(GroupId, Vec<Member>)> {
     let replicas = replicas.min(nodes.len());
     let max_replicas = nodes.len().min(CONTROLLER_REPLICAS_MAX);
     // The controller gets an odd number of replicas.
@@ -172,8 +182,7 @@ pub fn set_initials<D: Disk>(
         let from = nodes.iter().cycle().skip(index % nodes.len().max(1));
         (group, from.take(replicas).copied().collect())
     });
-    // Must be atomic, because each group's initial slots depend on the number of groups.
-    directory.set_initials(controller.into_iter().chain(groups))
+    controller.into_iter().chain(groups).collect()
 }
 
 /// Returns the store's first slot configuration, if it was created sharded. A node uses it until it

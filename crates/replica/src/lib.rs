@@ -6,6 +6,7 @@
 //! - [`Core`]: a node's Raft groups, with proposals, forwarding, retries, reads and membership
 //!   changes.
 //! - [`Migrator`]: the driver of slot migrations for the groups that a node leads.
+//! - [`discovery`]: the decision of a node with an empty directory to bootstrap or join a cluster.
 //! - [`placement`]: the next membership change that brings a group to its desired placement.
 //! - [`ownership`]: the slot ownership state of a sharded store's groups, with its commands and
 //!   queries.
@@ -19,6 +20,7 @@ mod cluster;
 #[doc(hidden)]
 mod compat;
 mod core;
+pub mod discovery;
 mod effect;
 mod group;
 mod maxmemory;
@@ -37,8 +39,8 @@ pub use self::core::{Core, Opened};
 pub use effect::{Effect, Pace, ScriptTrace};
 pub use group::{GroupConfig, GroupStatus, Speculation, required_version};
 pub use kontiki_session::connection::{
-    COMPATIBLE_WITH, Connection, ConnectionLimits, NativeTxn, Port, QueueBudget, native_command,
-    quoted, reply_bytes, reply_too_large,
+    COMPATIBLE_WITH, Connection, ConnectionLimits, NativeTxn, Port, QueueBudget, audited_args,
+    encode_reply, native_command, quoted, reply_bytes, reply_too_large,
 };
 pub use kontiki_session::host::{
     self, ARGUMENT_BYTES_MAX, ARGUMENTS_MAX, AclDenial, Call, CrossSlot, Description, KillFilter,

@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kontiki_raft::{PeerState, Status};
 use kontiki_session::types::{ChangeKind, NodeInfo, Readiness};
+use kontiki_shard::balance::PlacementPolicy;
 use kontiki_shard::{Configuration, balance};
 use kontiki_types::{GroupId, NodeId, ReplicaId};
 
@@ -101,6 +102,45 @@ pub fn place(
         Some(_) => Placing::Wait,
         None => Placing::Settled,
     }
+}
+
+/// Returns the change that readmits a member whose node is alive on a new data directory. The
+/// leader removes the old member, and adds the new one as a learner (rule "who may vote").
+pub fn readmission(status: &Status, nodes: &[(NodeInfo, bool)]) -> Option<ChangeKind> {
+    status.membership.members().find_map(|member| {
+        let (info, _) = nodes.iter().find(|(info, alive)| *alive && info.id == member.node)?;
+        (info.incarnation != member.incarnation)
+            .then_some(ChangeKind::Add(info.id, info.incarnation))
+    })
+}
+
+/// Returns the desired placement of an unsharded store's group, which has no controller to record
+/// one. `voters` should start with the leader, which then keeps its replica.
+pub fn unsharded_nodes(voters: Vec<NodeId>, policy: &PlacementPolicy) -> Vec<NodeId> {
+    // Without a fixed size, a leader could not tell that a move is half done.
+    let changed =
+        policy.replicas.and_then(|_| policy.plan(&vec![(GroupId(0), voters.clone())]).pop());
+    changed.map_or(voters, |(_, nodes)| nodes)
+}
+
+/// Returns [`controller_nodes`], spread over the zones of `policy`.
+pub fn controller_nodes_in_zones(
+    configuration: &Configuration,
+    members: &[NodeId],
+    policy: &PlacementPolicy,
+) -> Vec<NodeId> {
+    let hosts: BTreeSet<&NodeId> = configuration.groups().flat_map(|(_, it)| &it.nodes).collect();
+    let mut nodes = policy.nodes.clone();
+    nodes.retain(|node, _| hosts.contains(node));
+    let count = controller_nodes(configuration, members).len();
+    let policy = PlacementPolicy { nodes, replicas: Some(count), ..PlacementPolicy::default() };
+    // Start from all members, so that the policy picks the one to remove after a move's first half.
+    let mut current: Vec<NodeId> =
+        members.iter().copied().filter(|it| hosts.contains(it)).collect();
+    if current.len() < count || current.iter().any(|node| !policy.nodes.contains_key(node)) {
+        current = controller_nodes(configuration, members);
+    }
+    unsharded_nodes(current, &policy)
 }
 
 /// Returns the preferred leader of each group, balanced over the nodes that are alive and ready.

@@ -1,13 +1,17 @@
 //! Targeted fault scenarios, with their workloads and final checks.
 
+mod automatic_membership;
 mod blocking;
+mod bootstrap;
 mod load;
 mod power_loss;
 mod random_faults;
 mod registers;
 mod upgrade;
 
+pub use automatic_membership::AutomaticMembership;
 pub use blocking::BlockedClients;
+pub use bootstrap::Bootstrap;
 pub use load::{LOST, Load};
 pub use power_loss::{DataLoss, PowerLoss, PowerLossStats};
 pub use random_faults::RandomFaults;

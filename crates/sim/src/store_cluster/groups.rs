@@ -6,8 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kontiki_kv::{Machine, QueryAnswer};
 use kontiki_raft::{Membership, Role};
-use kontiki_replica::GroupStatus;
 use kontiki_replica::ownership::{self, CONTROLLER, owned_slots_of};
+use kontiki_replica::{GroupStatus, NodeInfo};
 use kontiki_shard::{Answer, Configuration, Move, OwnedSlots, Query};
 use kontiki_storage::engine::MemoryStore;
 use kontiki_types::{ClusterVersion, GroupId, Index, LogTime, NodeId, Term};
@@ -28,6 +28,11 @@ impl StoreCluster {
     /// Returns the state machine of a running node's replica.
     pub(super) fn machine(&self, group: GroupId, node: NodeId) -> Option<&Machine<MemoryStore>> {
         self.node(node)?.stage.stage.machines().get(group)
+    }
+
+    /// Returns the nodes that a running node knows, each with whether it is believed to be alive.
+    pub(crate) fn known_nodes(&self, node: NodeId) -> Option<Vec<(NodeInfo, bool)>> {
+        Some(self.node(node)?.core.nodes())
     }
 
     /// Returns whether all replicas on running nodes are at the newest cluster version.

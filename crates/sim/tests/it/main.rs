@@ -6,6 +6,7 @@ mod consistency_check;
 mod labs;
 mod linearizability;
 mod mapreduce;
+mod membership;
 mod oracle;
 mod power_loss;
 mod store;
