@@ -67,7 +67,7 @@ pub use kontiki_commands::command::txn::steps::{
 pub use kontiki_commands::command::txn::steps::{decode_field, encode_field};
 pub use kontiki_commands::command::txn::swap_db::{group_lock_key, is_missing_slots_error};
 pub use kontiki_commands::effects::{Run, ScriptEffects};
-pub use kontiki_commands::key_row::KeyRow;
+pub use kontiki_commands::key_row::{KeyRow, RdbExport};
 pub use kontiki_commands::key_rules::{
     KEY_BYTES_MAX, STORED_KEY_BYTES_MAX, check_client_key, check_existing_key,
 };

@@ -1,6 +1,7 @@
 //! The export format of keys, used by views, backups and bulk loading.
 
 pub(crate) mod elements;
+mod rdb_export;
 
 use bytes::Bytes;
 use kontiki_types::LogTime;
@@ -9,6 +10,8 @@ use kontiki_values::{Kind, Value};
 
 use crate::KEY_BYTES_MAX;
 use crate::command::{MAX_VALUE_BYTES, Write};
+
+pub use rdb_export::RdbExport;
 
 /// The size of the parts that a large collection is split into. Each part must fit into a log
 /// entry.

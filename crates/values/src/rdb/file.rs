@@ -18,19 +18,19 @@ pub const VERSION_BYTES: usize = 9;
 pub(super) const BUDGET: usize = 2 << 30;
 
 /// RDB opcodes. An item starts with either an opcode or a value type.
-mod codes {
+pub(super) mod codes {
     pub(super) const VALKEY_SLOT_IMPORT: u8 = 0xf3;
     pub(super) const SLOT_INFO: u8 = 0xf4;
-    pub(super) const LIBRARY: u8 = 0xf5;
+    pub(in crate::rdb) const LIBRARY: u8 = 0xf5;
     pub(super) const MODULE: u8 = 0xf7;
     pub(super) const IDLE: u8 = 0xf8;
     pub(super) const FREQUENCY: u8 = 0xf9;
     pub(super) const AUX: u8 = 0xfa;
     pub(super) const RESIZE_DB: u8 = 0xfb;
-    pub(super) const EXPIRE_TIME_MS: u8 = 0xfc;
+    pub(in crate::rdb) const EXPIRE_TIME_MS: u8 = 0xfc;
     pub(super) const EXPIRE_TIME: u8 = 0xfd;
-    pub(super) const DATABASE: u8 = 0xfe;
-    pub(super) const END: u8 = 0xff;
+    pub(in crate::rdb) const DATABASE: u8 = 0xfe;
+    pub(in crate::rdb) const END: u8 = 0xff;
 }
 
 /// An item of an RDB file.
