@@ -12,6 +12,7 @@ mod middleware;
 mod profile;
 #[cfg(feature = "s3")]
 mod s3;
+mod stream;
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};
@@ -25,6 +26,8 @@ use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt};
 use tokio_stream::StreamExt;
 
 use crate::runtime::{self, spawn_on, storage_runtime};
+
+pub use stream::ObjectWriter;
 
 /// The fetch size for sequential reads.
 pub(crate) const CHUNK_BYTES: u64 = 4 << 20;
@@ -130,7 +133,7 @@ impl ObjectUrl {
     }
 
     /// Returns the local path of a `file://` location.
-    pub(crate) fn file(&self) -> Option<&FilePath> {
+    pub fn file(&self) -> Option<&FilePath> {
         match &self.0 {
             Backend::Directory(path) => Some(path),
             Backend::Store { .. } => None,
@@ -138,7 +141,8 @@ impl ObjectUrl {
     }
 
     /// Returns the location `name` under this one.
-    pub(crate) fn child(&self, name: &str) -> Self {
+    #[must_use]
+    pub fn child(&self, name: &str) -> Self {
         Self(match &self.0 {
             Backend::Directory(path) => Backend::Directory(path.join(name)),
             Backend::Store { root, store, path } => Backend::Store {
@@ -162,7 +166,10 @@ impl ObjectUrl {
     }
 
     /// Returns the object's length, or `None` if it does not exist.
-    pub(crate) fn length(&self) -> io::Result<Option<u64>> {
+    ///
+    /// # Errors
+    /// Fails if the store cannot be accessed.
+    pub fn length(&self) -> io::Result<Option<u64>> {
         match &self.0 {
             Backend::Directory(path) => local::length(path),
             Backend::Store { .. } => Ok(self.stat()?.map(|(length, _)| length)),
@@ -171,7 +178,10 @@ impl ObjectUrl {
 
     /// Lists the URLs and lengths of all objects under this prefix, in byte order. Skips empty
     /// directory markers.
-    pub(crate) fn list(&self) -> io::Result<Vec<(Vec<u8>, u64)>> {
+    ///
+    /// # Errors
+    /// Fails if the store cannot be accessed.
+    pub fn list(&self) -> io::Result<Vec<(Vec<u8>, u64)>> {
         let mut objects = Vec::new();
         match &self.0 {
             Backend::Directory(path) => local::list(path, &mut objects)?,
@@ -218,7 +228,10 @@ impl ObjectUrl {
     }
 
     /// Deletes the object. Succeeds if it does not exist.
-    pub(crate) fn remove(&self) -> io::Result<()> {
+    ///
+    /// # Errors
+    /// Fails if the store cannot be accessed.
+    pub fn remove(&self) -> io::Result<()> {
         let removed = match &self.0 {
             Backend::Directory(path) => std::fs::remove_file(path),
             Backend::Store { store, path, .. } => block_on(store.delete(path)),
@@ -286,13 +299,13 @@ impl Upload {
     pub(crate) fn finish(self) -> io::Result<()> {
         match self {
             Self::File(upload) => upload.finish(),
-            Self::Parts(upload) => upload.finish(),
+            Self::Parts(mut upload) => upload.finish(),
         }
     }
 }
 
 impl PendingMultipart {
-    fn finish(mut self) -> io::Result<()> {
+    fn finish(&mut self) -> io::Result<()> {
         let Some(upload) = &mut self.upload else { return Ok(()) };
         if let Err(error) = block_on(upload.complete()) {
             // If the completion succeeded but its response was lost, the retry fails with an
