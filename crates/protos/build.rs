@@ -10,6 +10,7 @@ const SOURCES: [(&str, &[&str]); 3] = [
             "kontiki/v1/admin.proto",
             "kontiki/v1/peer.proto",
             "kontiki/v1/monitor.proto",
+            "kontiki/v1/metadata.proto",
         ],
     ),
     ("../mapreduce/proto", &["kontiki/mapreduce/v1/mapreduce.proto"]),

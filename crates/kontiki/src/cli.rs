@@ -79,6 +79,8 @@ pub(crate) enum Command {
     Backup(BackupArgs),
     /// Restore a backup into a running store or a new data directory.
     Restore(RestoreArgs),
+    /// Write all keys of a running store to an RDB file, which Redis and Valkey can load.
+    Export(ExportArgs),
     /// Import keys from a Redis server or an RDB file into a running store.
     Import(ImportArgs),
     /// Build a backup from the surviving nodes after quorum loss. May lose acknowledged writes.
@@ -87,6 +89,16 @@ pub(crate) enum Command {
     Verify(VerifyArgs),
     /// Show or validate the node settings.
     Config(ShowConfigArgs),
+    /// Print a shell completion script.
+    #[command(after_help = "Example:\n  kontiki completions bash")]
+    Completions {
+        /// The shell: bash, zsh, fish, elvish or powershell.
+        #[arg(hide_possible_values = true)]
+        shell: clap_complete::Shell,
+    },
+    /// Write the manual pages to a directory.
+    #[command(hide = true)]
+    Manuals { dir: PathBuf },
     /// Benchmark Kontiki, its components, or other stores.
     Bench(BenchArgs),
     /// Inject faults into a cluster of real processes, and check the client history for
@@ -219,7 +231,22 @@ pub(crate) struct ChaosArgs {
                   is no cluster-wide point in time.\n\nExample:\n  kontiki backup \
                   store.backup\n  kontiki restore store.backup --dir ./restored")]
 pub(crate) struct BackupArgs {
-    /// Output file. It appears under this name only once it is complete and synced.
+    /// Output file, `s3://BUCKET/KEY`, or `-` for stdout. A file or object appears only once it is
+    /// complete and durable.
+    pub(crate) file: PathBuf,
+    /// Overwrite the file if it exists.
+    #[arg(long)]
+    pub(crate) force: bool,
+    #[command(flatten)]
+    pub(crate) address: AddressArgs,
+}
+
+#[derive(Args, Debug)]
+#[command(after_help = "The file is as consistent as a backup. It has the keys of all databases \
+                        and the function libraries, but no ACL users.\n\nExample:\n  kontiki \
+                        export dump.rdb")]
+pub(crate) struct ExportArgs {
+    /// Output file, `s3://BUCKET/KEY`, or `-` for stdout.
     pub(crate) file: PathBuf,
     /// Overwrite the file if it exists.
     #[arg(long)]
@@ -255,7 +282,7 @@ pub(crate) struct SalvageArgs {
                   complete.\n\nExample:\n  kontiki restore store.backup --dir ./restored\n  \
                   kontiki up --dir ./restored")]
 pub(crate) struct RestoreArgs {
-    /// The backup file.
+    /// The backup: a file, `s3://BUCKET/KEY`, or `-` for stdin.
     pub(crate) file: PathBuf,
     /// Create this data directory, for `kontiki up --dir`. Without it, restore into the running
     /// store at --addr.
@@ -421,7 +448,7 @@ pub(crate) enum ClusterCommand {
         #[arg(long)]
         group: u32,
         /// Comma-separated nodes for its replicas. The first is the preferred leader [default: the
-        /// three nodes with the fewest replicas].
+        /// nodes with the fewest replicas: three, or as many as the setting `replicas`].
         #[arg(long, value_delimiter = ',')]
         nodes: Vec<u64>,
         #[command(flatten)]

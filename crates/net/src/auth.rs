@@ -32,6 +32,7 @@ fn required_role(path: &str) -> Option<Role> {
     match path {
         "/kontiki.v1.Admin/Hello" => Some(Role::Node),
         path if path.starts_with("/kontiki.v1.Peer/") => Some(Role::Node),
+        path if path.starts_with("/kontiki.v1.Metadata/") => Some(Role::Node),
         path if path.starts_with("/kontiki.v1.Admin/") => Some(Role::Operator),
         path if path.starts_with("/kontiki.v1.Monitor/") => Some(Role::Operator),
         path if path.starts_with("/kontiki.v1.Kv/") => Some(Role::Client),

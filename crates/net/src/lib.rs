@@ -38,6 +38,7 @@ pub use peer::{
 };
 pub use security::{ClientCertificates, Secret, Security, SecurityError, Tls};
 pub use serve::{Limits, ServeError, serve, serve_node, serve_peers, serve_routes};
+pub use tls_stream::caller_address;
 
 /// Generated from `proto/kontiki/v1/*.proto`; the documentation is in those files.
 #[expect(missing_docs, clippy::all, reason = "generated code")]

@@ -16,6 +16,7 @@ use crate::live_security::LiveSecurity;
 use crate::peer::PeerTransport;
 use crate::proto::admin_server::{Admin, AdminServer};
 use crate::proto::kv_server::{Kv, KvServer};
+use crate::proto::metadata_server::{Metadata, MetadataServer};
 use crate::proto::monitor_server::{Monitor, MonitorServer};
 use crate::proto::peer_server::PeerServer;
 use crate::security::SecurityError;
@@ -102,7 +103,7 @@ pub async fn serve<K: Kv, A: Admin>(
     run(listener, (routes, Some(peers.clone())), security.into(), limits, shutdown).await
 }
 
-/// Like [`serve`], but also serves `monitor`.
+/// Like [`serve`], but also serves `monitor` and `metadata`.
 ///
 /// # Errors
 /// See [`serve`].
@@ -111,13 +112,15 @@ pub async fn serve<K: Kv, A: Admin>(
 /// See [`serve`].
 pub async fn serve_node(
     listener: TcpListener,
-    (kv, admin, monitor): (impl Kv, impl Admin, impl Monitor),
+    (kv, admin, monitor, metadata): (impl Kv, impl Admin, impl Monitor, impl Metadata),
     peers: &PeerTransport,
     security: impl Into<LiveSecurity>,
     limits: &Limits,
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), ServeError> {
-    let routes = store_routes(kv, admin, peers, limits).add_service(MonitorServer::new(monitor));
+    let routes = store_routes(kv, admin, peers, limits)
+        .add_service(MonitorServer::new(monitor))
+        .add_service(MetadataServer::new(metadata));
     run(listener, (routes, Some(peers.clone())), security.into(), limits, shutdown).await
 }
 

@@ -2,6 +2,7 @@
 //! the accept loop never waits for a client.
 
 use std::io;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,15 +14,23 @@ use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 use tokio_rustls::{Accept, TlsAcceptor};
 
-/// Connection info that records whether the client presented a certificate signed by the trusted
-/// CA.
+/// Connection info about a client.
 #[derive(Clone, Debug, Default)]
-pub struct Caller(Arc<AtomicBool>);
+pub struct Caller {
+    address: Option<SocketAddr>,
+    /// Whether the client presented a certificate signed by the trusted CA.
+    has_certificate: Arc<AtomicBool>,
+}
 
 impl Caller {
     pub(crate) fn has_certificate(&self) -> bool {
-        self.0.load(Ordering::Acquire)
+        self.has_certificate.load(Ordering::Acquire)
     }
+}
+
+/// Returns the remote address of a call that a server of this crate has received.
+pub fn caller_address<T>(request: &tonic::Request<T>) -> Option<SocketAddr> {
+    request.extensions().get::<Caller>()?.address
 }
 
 pub(crate) struct MaybeTlsStream {
@@ -38,11 +47,12 @@ enum Stream {
 
 impl MaybeTlsStream {
     pub(crate) fn new(stream: TcpStream, tls: Option<Arc<ServerConfig>>) -> Self {
+        let caller = Caller { address: stream.peer_addr().ok(), ..Caller::default() };
         let stream = match tls {
             Some(tls) => Stream::Handshaking(Box::new(TlsAcceptor::from(tls).accept(stream))),
             None => Stream::Plain(stream),
         };
-        Self { stream, caller: Caller::default() }
+        Self { stream, caller }
     }
 
     pub(crate) fn caller(&self) -> Caller {
@@ -54,7 +64,7 @@ impl MaybeTlsStream {
         if let Stream::Handshaking(accept) = &mut self.stream {
             let stream = ready!(Pin::new(&mut **accept).poll(context))?;
             let has_certificate = stream.get_ref().1.peer_certificates().is_some();
-            self.caller.0.store(has_certificate, Ordering::Release);
+            self.caller.has_certificate.store(has_certificate, Ordering::Release);
             self.stream = Stream::Tls(Box::new(stream));
         }
         Poll::Ready(Ok(match &mut self.stream {

@@ -11,6 +11,8 @@
 //! | persist | nothing | the state engine's durable positions to the event loop |
 //! | sockets | connections | requests to the event loop |
 
+mod audit;
+mod backup;
 mod clients;
 mod cluster;
 #[doc(hidden)]
@@ -20,23 +22,27 @@ mod error;
 mod grpc;
 mod health;
 mod input;
+mod metadata;
 mod metrics;
 mod observe;
 mod offline;
 mod pipeline;
 mod redis;
 mod runtime;
+mod sentinel;
 mod shared;
 mod start;
 mod views;
 
+pub use backup::export::{RdbSummary, export_rdb};
 pub use config::listeners::Addresses;
+pub use config::management::{BackupDestination, BackupSchedule, Management};
 pub use config::settings::{Membership, RaftLimits, Settings};
 pub use error::StartError;
 pub use health::render::{condition_name, health_json};
 pub use kontiki_replica::{CrossSlot, GroupConfig, Redirect, RedisMode};
 pub use offline::{salvage, verify};
-pub use start::{Bootstrapped, format_cluster, initial_layout, is_formatted, run};
+pub use start::{Bootstrapped, format_cluster, initial_layout, is_formatted, run, run_managed};
 
 #[doc(hidden)]
 pub use compat::*;

@@ -1,5 +1,6 @@
 //! Node metrics, exported at `/metrics` in the OpenMetrics text format.
 
+pub(crate) mod exposition;
 mod migrations;
 pub(crate) mod slow_log;
 pub(crate) mod stages;
@@ -52,6 +53,7 @@ pub(crate) struct Metrics {
     leader: Gauge,
     quiescent: Gauge,
     pub(crate) checks: Counter,
+    pub(crate) backup_failures: Counter,
     pub(crate) scrubs: Counter,
     pub(crate) damaged_files: Counter,
     pub(crate) replicas_without_state: Gauge,
@@ -175,6 +177,11 @@ impl Metrics {
             checks: metric!(
                 "replica_checks",
                 "Checksums computed for replica consistency checks",
+                Counter::default()
+            ),
+            backup_failures: metric!(
+                "backup_failures",
+                "Scheduled backups that failed on this node",
                 Counter::default()
             ),
             scrubs: metric!("scrubs", "Scrub passes", Counter::default()),

@@ -3,16 +3,19 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use kontiki_kv::command::Read;
 use kontiki_kv::{Expiring, KeyCounts, Limit, LookupCounts};
 use kontiki_net::LiveSecurity;
+use kontiki_net::proto::NodeProfile;
 use kontiki_replica::host::{ServerConfig, Topology};
 use kontiki_replica::{Answer, Ask, Caller, Failure, QueueBudget, RedisMode, RoutingTable, Target};
 use kontiki_storage::engine::EngineMeter;
 use kontiki_types::{ClientId, GroupId, Incarnation, Instant, NodeId};
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, Semaphore, oneshot};
 
+use crate::audit::AuditLog;
 use crate::clients::backpressure::FlowControl;
 use crate::clients::monitors::Monitors;
 use crate::clients::pause::Pauses;
@@ -22,9 +25,11 @@ use crate::clients::read_ahead::ReadAheadBudget;
 use crate::clients::registry::Registry;
 use crate::clients::users::UserCache;
 use crate::config::listeners::Addresses;
+use crate::config::management::Management;
 use crate::config::memory::Budgets;
 use crate::config::settings::LiveSettings;
 use crate::input::{Input, StatusReport};
+use crate::metadata::ClusterMetadata;
 use crate::metrics::Metrics;
 use crate::runtime::clock;
 use crate::runtime::mailbox::InboxSender;
@@ -51,6 +56,14 @@ pub(crate) struct Shared {
     /// The store-wide `maxmemory` limit.
     limit: Mutex<Limit>,
     pub(crate) security: LiveSecurity,
+    pub(crate) metadata: ClusterMetadata,
+    pub(crate) audit: AuditLog,
+    /// The name by which Sentinel clients ask for the master.
+    pub(crate) sentinel_name: String,
+    /// The interval of scheduled backups, if there are any.
+    pub(crate) backup_interval: Option<Duration>,
+    /// The permit for `SYNC`. Each download holds a whole value in memory.
+    pub(crate) rdb_downloads: Semaphore,
     pub(crate) registry: Registry,
     /// Pub/sub subscriptions and client tracking.
     pub(crate) pubsub: PubSub,
@@ -126,6 +139,7 @@ impl Shared {
         boot: u32,
         addresses: Addresses,
         settings: LiveSettings,
+        (management, profile): (&Management, NodeProfile),
         security: LiveSecurity,
         events: InboxSender<Input>,
         metrics: Arc<Metrics>,
@@ -141,6 +155,11 @@ impl Shared {
             boot,
             started: clock::now(),
             addresses,
+            metadata: ClusterMetadata::new(profile),
+            audit: AuditLog::new(id, management.audit_log.clone()),
+            sentinel_name: management.sentinel_name.clone(),
+            backup_interval: management.backups.as_ref().map(|schedule| schedule.interval),
+            rdb_downloads: Semaphore::new(1),
             registry: Registry::new(settings.output_bytes_max),
             pubsub: PubSub::new(clock::wall_time(), connections / TRACKING_SHARE),
             pauses: Pauses::default(),

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::pin::Pin;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
@@ -11,6 +12,7 @@ use kontiki_apply::notes::{self, INITIAL_REPLICA};
 use kontiki_apply::{
     LostReplica, OpenOutcome, Opener, Outputs, Stage, Transfers, bootstrap_groups, open_log,
 };
+use kontiki_net::proto::NodeProfile;
 use kontiki_net::{ClusterId, Local, PeerTransport, serve_node};
 use kontiki_raft::{Config, StorageSpace};
 use kontiki_replica::ownership::CONTROLLER;
@@ -26,12 +28,14 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 use crate::cluster::admin::AdminService;
+use crate::cluster::metadata_exchange::{self, MetadataService};
 use crate::cluster::peers_file::{self, Peers};
 use crate::cluster::state_recovery::{self, SnapshotServer};
-use crate::cluster::{bootstrap, migration, placement, rejoin, topology};
+use crate::cluster::{bootstrap, metadata_notes, migration, placement, rejoin, topology};
 use crate::config::advertise::{Advertised, advertised_address};
 use crate::config::descriptors::Descriptors;
 use crate::config::listeners::{Addresses, Listeners};
+use crate::config::management::Management;
 use crate::config::memory::{Budgets, Governor};
 use crate::config::settings::{LiveSettings, Membership, Settings};
 use crate::error::StartError;
@@ -57,6 +61,7 @@ use crate::runtime::clock;
 use crate::runtime::mailbox::{inbox, mailbox};
 use crate::runtime::wakeups::Wakeup;
 use crate::shared::Shared;
+use crate::{backup, sentinel};
 
 /// Runs a node until `stop` completes or a fatal error occurs.
 ///
@@ -69,6 +74,19 @@ pub async fn run(
     listening: impl FnOnce(&Addresses),
     stop: impl Future<Output = ()>,
 ) -> Result<(), StartError> {
+    run_managed(settings, Management::default(), listening, stop).await
+}
+
+/// Like [`run`], with settings for automatic membership, placement, Sentinel, backups and auditing.
+///
+/// # Errors
+/// See [`run`].
+pub async fn run_managed(
+    settings: Settings,
+    management: Management,
+    listening: impl FnOnce(&Addresses),
+    stop: impl Future<Output = ()>,
+) -> Result<(), StartError> {
     if let Some(error) = settings.refusal() {
         return Err(StartError::Settings(error));
     }
@@ -78,7 +96,7 @@ pub async fn run(
     budgets.clamp_settings(&mut settings);
     let descriptors = Descriptors::apply(&mut settings);
     settings.live = Some(settings.live());
-    let (listeners, http_listener) = Listeners::bind(&settings).await?;
+    let (listeners, http_listener) = Listeners::bind(&settings, management.sentinel_listen).await?;
     let addresses = listeners.addresses(&http_listener)?;
     let (stop_sender, stop_receiver) = watch::channel(false);
     let (phase, phases) = watch::channel(Phase::Starting("the node is starting".to_owned()));
@@ -87,11 +105,12 @@ pub async fn run(
     let stop = std::pin::pin!(stop);
     let mut stop = stop;
     let directory = tokio::select! {
-        directory = bootstrap::open_directory(&settings, &listeners.grpc, &addresses, on_wait) => directory?,
+        directory = bootstrap::open_directory((&settings, &management), &listeners.grpc, &addresses, on_wait) => directory?,
         () = &mut stop => return Ok(()),
     };
     clock.end_stage("directory");
-    let node = Node::start(settings, descriptors, directory, listeners, addresses, clock)?;
+    let node =
+        Node::start((settings, management), descriptors, directory, listeners, addresses, clock)?;
     let health = HealthMonitor::new(Arc::clone(&node.node));
     phase.send_replace(Phase::Running(Arc::clone(&node.node), health.clone()));
     listening(&addresses);
@@ -107,6 +126,7 @@ struct Node {
     peers: PeerTransport,
     listeners: Listeners,
     settings: Settings,
+    management: Management,
     /// The replicas whose state must be fetched from a peer.
     lost: Vec<LostReplica>,
     loop_exit: oneshot::Receiver<LoopExit>,
@@ -114,7 +134,7 @@ struct Node {
 
 impl Node {
     fn start(
-        settings: Settings,
+        (settings, management): (Settings, Management),
         descriptors: Descriptors,
         directory: Directory<RealDisk>,
         listeners: Listeners,
@@ -144,6 +164,9 @@ impl Node {
             level: directory.cluster_version(),
             level_max: settings.level_max.max(directory.cluster_version()),
         };
+        let sentinel = listeners.sentinel.as_ref().and_then(|listener| listener.local_addr().ok());
+        let sentinel = sentinel.map(|it| advertised_address(&settings, &addresses, None, it));
+        let profile = own_profile(&directory, &management, sentinel);
         let seed = kontiki_storage::random_u64().map_err(StartError::Listener)?;
         let raft = settings.raft.config(Member::new(me.id, me.incarnation, INITIAL_REPLICA));
 
@@ -217,6 +240,7 @@ impl Node {
             boot,
             addresses,
             LiveSettings::new(&settings, descriptors.resp_max),
+            (&management, profile),
             settings.live(),
             events.clone(),
             Arc::clone(&metrics),
@@ -338,7 +362,7 @@ impl Node {
         tokio::spawn(notify_setting::persist(changes, configured, Arc::clone(&directory)));
         let (sender, ended) = oneshot::channel();
         start_loop(event_loop, sender)?;
-        Ok(Self { node, directory, peers, listeners, settings, lost, loop_exit: ended })
+        Ok(Self { node, directory, peers, listeners, settings, management, lost, loop_exit: ended })
     }
 
     /// Serves until `stop` completes or a thread fails, then shuts down. `stop_sender` stops the
@@ -349,7 +373,16 @@ impl Node {
         stop_sender: watch::Sender<bool>,
         health: HealthMonitor,
     ) -> Result<(), StartError> {
-        let Self { node, directory, peers, listeners, settings, lost, loop_exit: ended } = self;
+        let Self {
+            node,
+            directory,
+            peers,
+            listeners,
+            settings,
+            management,
+            lost,
+            loop_exit: ended,
+        } = self;
         let stop_receiver = stop_sender.subscribe();
         let stopped = |mut receiver: watch::Receiver<bool>| async move {
             let _ = receiver.changed().await;
@@ -385,7 +418,8 @@ impl Node {
             Arc::clone(&directory),
             stop_receiver.clone(),
         ));
-        if matches!(settings.membership, Membership::Join(_)) {
+        spawn_management((&node, &directory), &management, listeners.sentinel, &stop_receiver);
+        if matches!(settings.membership, Membership::Join(_)) || management.cluster_size.is_some() {
             tokio::spawn(rejoin::run(Arc::clone(&node), settings.clone(), stop_receiver.clone()));
         }
         let fetching = tokio::spawn(state_recovery::run(
@@ -397,14 +431,16 @@ impl Node {
         ));
         let grpc = {
             let (node, peers) = (Arc::clone(&node), peers.clone());
+            let metadata =
+                MetadataService { node: Arc::clone(&node), directory: Arc::clone(&directory) };
             let (security, stop) = (settings.live(), stopped(stop_receiver));
             tokio::spawn(async move {
                 let kv = KvService(Arc::clone(&node));
                 let (dir, snapshot_server) = (settings.dir.clone(), SnapshotServer::default());
                 let admin = AdminService { node, security: security.clone(), dir, snapshot_server };
                 let limits = settings.grpc_limits;
-                serve_node(listeners.grpc, (kv, admin, health), &peers, &security, &limits, stop)
-                    .await
+                let services = (kv, admin, health, metadata);
+                serve_node(listeners.grpc, services, &peers, &security, &limits, stop).await
             })
         };
         let mut ended = ended;
@@ -453,6 +489,56 @@ impl Node {
             ShutdownReason::Removed => Err(StartError::Dismissed(node.id)),
             ShutdownReason::Ended(result) => result,
         }
+    }
+}
+
+/// Returns the profile with which a node starts.
+fn own_profile(
+    directory: &Directory<RealDisk>,
+    management: &Management,
+    sentinel: Option<String>,
+) -> NodeProfile {
+    let [replicas, backup] = metadata_notes::initial(directory, *management.replicas.borrow());
+    let identity = directory.identity();
+    NodeProfile {
+        cluster_id: identity.cluster,
+        node: identity.node.0,
+        incarnation: identity.incarnation.0,
+        zone: management.zone.clone(),
+        cluster_size: management.cluster_size.unwrap_or(0),
+        sentinel: sentinel.unwrap_or_default(),
+        has_backup_schedule: management.backups.is_some(),
+        replicas,
+        backup,
+        ..NodeProfile::default()
+    }
+}
+
+/// Starts the tasks for metadata, Sentinel and backups, which are cancelled when `stop` fires.
+fn spawn_management(
+    (node, directory): (&Arc<Shared>, &Arc<Mutex<Directory<RealDisk>>>),
+    management: &Management,
+    sentinel_listener: Option<tokio::net::TcpListener>,
+    stop: &watch::Receiver<bool>,
+) {
+    let spawn = |task: Pin<Box<dyn Future<Output = ()> + Send>>| {
+        let mut stop = stop.clone();
+        tokio::spawn(async move {
+            tokio::select! {
+                () = task => {}
+                _ = stop.changed() => {}
+            }
+        });
+    };
+    let replicas = management.replicas.subscribe();
+    spawn(Box::pin(metadata_exchange::run(Arc::clone(node))));
+    spawn(Box::pin(metadata_notes::run(Arc::clone(node), Arc::clone(directory), replicas)));
+    spawn(Box::pin(sentinel::failover::run(Arc::clone(node))));
+    if let Some(listener) = sentinel_listener {
+        spawn(Box::pin(sentinel::port::serve(listener, Arc::clone(node))));
+    }
+    if let Some(schedule) = management.backups.clone() {
+        spawn(Box::pin(backup::schedule::run(Arc::clone(node), schedule)));
     }
 }
 

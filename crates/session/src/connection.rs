@@ -50,6 +50,7 @@ use pubsub::deferred::DeferredAction;
 use pubsub::subscriber::Subscriber;
 use pubsub::tracking::ClientTracking;
 use redis::acl::{AwaitingUsers, UsersCommand};
+use redis::sync::SyncState;
 use txn::scatter_gather::ScatterGather;
 use txn::script_retry::Script;
 use txn::snapshot_read::SnapshotRead;
@@ -58,7 +59,9 @@ use txn::two_phase_commit::CrossGroupTxn;
 pub use client::COMPATIBLE_WITH;
 pub use cluster::slot_map::Port;
 pub use multi::queue_budget::QueueBudget;
+pub use pipeline::encode::reply as encode_reply;
 pub use pipeline::reply_size::{reply_bytes, reply_too_large};
+pub use redis::audit::audited_args;
 pub use redis::monitor::quoted;
 pub use txn::native::{NativeTxn, native_command};
 
@@ -197,6 +200,9 @@ pub struct Connection {
     logged_reads: LoggedReads,
     request_ids: RequestIds,
     accounting: Accounting,
+    /// The audit records of the open transaction.
+    queued_audits: Vec<Vec<Bytes>>,
+    sync: SyncState,
 }
 
 impl Connection {
@@ -217,6 +223,8 @@ impl Connection {
             logged_reads: LoggedReads::default(),
             request_ids: RequestIds::new(client, limits.entry_bytes),
             accounting: Accounting::default(),
+            queued_audits: Vec::new(),
+            sync: SyncState::default(),
         }
     }
 
@@ -302,6 +310,12 @@ impl Connection {
     /// Returns whether the socket should be closed once [`Connection::output`] has been written.
     pub fn is_finished(&self) -> bool {
         self.client.is_closing() && self.queue.is_empty()
+    }
+
+    /// Returns whether the client has sent `SYNC`. Once the connection [is
+    /// finished](Connection::is_finished), the driver owes it an RDB file or an error.
+    pub fn awaits_rdb_file(&self) -> bool {
+        self.sync.is_requested()
     }
 
     /// Returns whether every accepted command is either answered or blocked with no attempt in

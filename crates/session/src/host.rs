@@ -11,6 +11,8 @@ mod telemetry;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use kontiki_kv::Reply;
 use kontiki_types::{Instant, LogTime, NodeId};
 
 pub use acl::{AccessControl, AclDenial};
@@ -21,6 +23,7 @@ pub use telemetry::{ARGUMENT_BYTES_MAX, ARGUMENTS_MAX, Call, Monitoring, SlowCal
 use crate::routing_table::RoutingTable;
 use crate::subscriptions::{Message, Subscriptions};
 use crate::tracking::{Invalidations, Tracking};
+use crate::types::Port;
 
 /// All node-wide services that a connection needs. Implemented for every type that has all roles.
 pub trait Host:
@@ -118,6 +121,13 @@ pub trait Topology {
     /// Returns whether the store is known to reject writes that need memory.
     fn is_out_of_memory(&self) -> bool {
         false
+    }
+
+    /// Executes `SENTINEL` for a client of this kind of port. `args` includes the command name, and
+    /// has been checked against the command table.
+    fn sentinel_command(&self, args: &[Bytes], port: Port) -> Reply {
+        let _ = (args, port);
+        Reply::Error(Bytes::from_static(b"ERR this node is not a Sentinel"))
     }
 }
 

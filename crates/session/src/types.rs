@@ -8,7 +8,7 @@ mod request;
 
 pub use change::{ChangeFailure, ChangeKind};
 pub use failure::Failure;
-pub use node_info::{ClientKind, NodeInfo, Readiness};
+pub use node_info::{ClientKind, NodeInfo, Port, Readiness};
 pub use request::{
     Answer, Ask, CONTROLLER, Caller, FIRST_GROUP, PendingRead, RETENTION_MILLIS, Request,
     SessionWrite, Target,

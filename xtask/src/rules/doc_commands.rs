@@ -28,9 +28,9 @@ const PROGRAMS: [&str; 12] = [
 ];
 
 /// Subcommands of `kontiki`.
-const KONTIKI: [&str; 15] = [
+const KONTIKI: [&str; 16] = [
     "up", "node", "get", "set", "append", "del", "cluster", "config", "bench", "sim", "chaos",
-    "backup", "restore", "verify", "mr",
+    "backup", "restore", "export", "verify", "mr",
 ];
 
 /// Subcommands of `kontiki cluster`.
@@ -55,7 +55,8 @@ const CLUSTER: [&str; 15] = [
 /// Cargo subcommands used in the docs.
 const CARGO: [&str; 6] = ["build", "run", "test", "install", "xtask", "add"];
 
-const XTASK: [&str; 7] = ["check", "fix", "acceptance", "released", "tables", "deps", "help"];
+const XTASK: [&str; 8] =
+    ["check", "fix", "acceptance", "released", "dist", "tables", "deps", "help"];
 
 const HINT: &str = "correct the command, or add it to xtask/src/rules/doc_commands.rs";
 

@@ -19,7 +19,9 @@ pub(crate) fn run(args: &ShowConfigArgs) -> Result<()> {
     if let Some(refusal) = settings.refusal() {
         bail!(refusal);
     }
+    let management = node::management(&config, &settings)?;
     let mut effective = config;
+    effective.audit_log = management.audit_log.or(effective.audit_log);
     effective.dir = Some(settings.dir);
     if settings.resp_plain {
         effective.listen = Some(settings.resp.to_string());

@@ -54,12 +54,15 @@ pub(super) fn table(health: &Health) -> String {
     for advice in &health.advice {
         let _ = writeln!(text, "- {advice}");
     }
-    let _ = writeln!(text, "\nNODE   {:<20}{:<10}SAFE TO STOP", "CONDITION", "VERSION");
+    let has_zones = health.nodes.iter().any(|node| !node.zone.is_empty());
+    let safe_heading = if has_zones { "SAFE TO STOP  ZONE" } else { "SAFE TO STOP" };
+    let _ = writeln!(text, "\nNODE   {:<20}{:<10}{safe_heading}", "CONDITION", "VERSION");
     for node in &health.nodes {
         let condition = condition_name(node.condition());
         let version = if node.version.is_empty() { "?" } else { &node.version };
         let is_safe = if node.safe_to_stop { "yes" } else { "no" };
-        let _ = writeln!(text, "{:<7}{condition:<20}{version:<10}{is_safe}", node.id);
+        let line = format!("{:<7}{condition:<20}{version:<10}{is_safe:<14}{}", node.id, node.zone);
+        let _ = writeln!(text, "{}", line.trim_end());
     }
     let _ = writeln!(text, "\nGROUP  {:<20}LAG IN ENTRIES, BY NODE", "FAILURES TOLERATED");
     for group in &health.groups {

@@ -7,6 +7,7 @@ pub(crate) mod config;
 mod health;
 pub(crate) mod import;
 pub(crate) mod keys;
+pub(crate) mod manuals;
 pub(crate) mod node;
 pub(crate) mod reload;
 pub(crate) mod reshard;

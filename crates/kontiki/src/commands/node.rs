@@ -3,17 +3,22 @@
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use kontiki_kv::Limit;
 use kontiki_net::{Limits, LiveSecurity, PeerConfig};
-use kontiki_node::{Addresses, GroupConfig, Membership, RaftLimits, Settings, StartError};
+use kontiki_node::{
+    Addresses, BackupSchedule, GroupConfig, Management, Membership, RaftLimits, Settings,
+    StartError,
+};
 use kontiki_shard::GROUPS_MAX;
 use kontiki_types::NodeId;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cli::{LogArgs, NodeArgs, print_stderr};
+use crate::commands::backup::Archive;
 use crate::commands::reload::{Reloader, security};
 use crate::config::{Config, OFF, Size, unknown_variables};
 use crate::parent::die_with;
@@ -26,6 +31,7 @@ pub(crate) fn run(args: NodeArgs, log: &LogArgs) -> Result<()> {
     log.start(&config.log_level, config.log_format);
     unknown_variables(std::env::vars()).iter().for_each(|warning| tracing::warn!("{warning}"));
     let mut settings = settings(&config)?;
+    let management = management(&config, &settings)?;
     let live = LiveSecurity::new(settings.security.clone());
     settings.live = Some(live.clone());
     let reloader = Reloader {
@@ -33,6 +39,7 @@ pub(crate) fn run(args: NodeArgs, log: &LogArgs) -> Result<()> {
         flags: args.settings,
         startup_config: config,
         security: live,
+        replicas: management.replicas.clone(),
     };
     let mut runtime = match settings.io_threads {
         // Sockets and the event loop share one thread, which avoids cross-thread wake-ups.
@@ -62,7 +69,7 @@ pub(crate) fn run(args: NodeArgs, log: &LogArgs) -> Result<()> {
             let tls = resp_tls.map(|tls| format!("  resp-tls {tls}")).unwrap_or_default();
             println!("listening  resp {resp}  grpc {grpc}  http {http}{tls}");
         };
-        kontiki_node::run(settings, listening, stop).await
+        kontiki_node::run_managed(settings, management, listening, stop).await
     });
     match result {
         Err(error @ (StartError::Damaged { .. } | StartError::Differs { .. })) => {
@@ -100,9 +107,17 @@ fn restart_process(error: StartError) -> Result<()> {
 
 /// Resolves the addresses and reads the credentials.
 pub(super) fn settings(config: &Config) -> Result<Settings> {
-    let id = config
-        .id
-        .context("the node id is not set\nhint: pass --id N, the node's number in its cluster")?;
+    let members = config.members()?;
+    let id = config.id.with_context(|| match config.cluster_size {
+        None => {
+            "the node id is not set\nhint: pass --id N, the node's number in its cluster".into()
+        }
+        Some(_) => format!(
+            "cannot derive the node id from the host name '{}'\nhint: it must end in the node's \
+             number, or be a host in `peer`; otherwise set `id` or `hostname`",
+            config.host_name()
+        ),
+    })?;
     if id == 0 {
         bail!("node ids start at 1");
     }
@@ -111,8 +126,7 @@ pub(super) fn settings(config: &Config) -> Result<Settings> {
     let mut settings = Settings::new(NodeId(id), dir, 7000);
     settings.allocator = Some("mimalloc");
     apply_addresses(config, &mut settings)?;
-    settings.peers =
-        config.peer.iter().map(|peer| (NodeId(peer.id), peer.address.clone())).collect();
+    settings.peers = members.into_iter().map(|peer| (NodeId(peer.id), peer.address)).collect();
     settings.membership = match &config.join {
         Some(address) => Membership::Join(address.clone()),
         None if config.bootstrap => Membership::Found,
@@ -182,6 +196,24 @@ pub(super) fn settings(config: &Config) -> Result<Settings> {
     // Migration failpoints for tests, deliberately not a setting. See docs/design/slots.md.
     settings.move_stops = std::env::var_os("KONTIKI_MOVE_STOPS").map(PathBuf::from);
     Ok(settings)
+}
+
+/// Resolves the Sentinel port, the audit log and the destination of backups.
+pub(super) fn management(config: &Config, settings: &Settings) -> Result<Management> {
+    let mut management = Management::default();
+    management.cluster_size = config.cluster_size;
+    management.replicas.send_replace(config.replicas);
+    management.zone = config.zone.clone().map(|zone| zone.0).unwrap_or_default();
+    management.sentinel_name.clone_from(&config.sentinel_name);
+    management.sentinel_listen = config.listen_sentinel.as_deref().map(resolve).transpose()?;
+    let audit_log = config.audit_log.clone().unwrap_or_else(|| settings.dir.join("audit.log"));
+    management.audit_log = Some(audit_log).filter(|path| path.as_os_str() != OFF);
+    if let Some(location) = &config.backup_to {
+        let archive = Archive::open(location, config.backup_keep).context("backup-to")?;
+        let (interval, destination) = (config.backup_interval, Arc::new(archive));
+        management.backups = Some(BackupSchedule { interval, destination });
+    }
+    Ok(management)
 }
 
 fn apply_addresses(config: &Config, settings: &mut Settings) -> Result<()> {

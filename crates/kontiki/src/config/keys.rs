@@ -11,7 +11,7 @@ use kontiki_net::ClientCertificates;
 use kontiki_node::{CrossSlot, Redirect, RedisMode};
 use kontiki_types::ClusterVersion;
 
-use super::value::{LogFormat, OrZero, Peer, Seconds, Setting, Size, Value};
+use super::value::{Label, LogFormat, OrZero, Peer, Seconds, Setting, Size, Value};
 
 /// Metadata and accessors of a configuration key.
 pub(super) struct Key {
@@ -114,8 +114,16 @@ const fn mib(count: u64) -> Size {
 
 sections! {
     "Node" {
-        /// The node's id, unique in its cluster. Ids start at 1.
+        /// The node's id, unique in its cluster. Ids start at 1. With `cluster-size`, the default
+        /// comes from `hostname`.
         id: Option<u64> = None, "1";
+        /// With `cluster-size`: the host name from which the id is derived. With `peer-template`,
+        /// its trailing number is the placeholder's value. Otherwise it is looked up in `peer`.
+        /// Default: this machine's host name.
+        hostname: Option<String> = None, "\"kontiki-0\"";
+        /// The node's failure domain, such as a rack or an availability zone. Once all nodes have
+        /// one, each group's replicas are spread over as many zones as possible.
+        zone: Option<Label> = None, "\"eu-west-1a\"";
         /// Data directory, which holds the node's log and state.
         dir: Option<PathBuf> = None, "\"/var/lib/kontiki\"";
     }
@@ -135,6 +143,10 @@ sections! {
         listen_cluster: Option<String> = None, "\"127.0.0.1:7161\"";
         /// The cluster port for clients of `tls-listen`. Default: disabled.
         tls_listen_cluster: Option<String> = None, "\"127.0.0.1:7461\"";
+        /// Listen address of a dedicated [Sentinel](sentinel.md) port, without TLS and without a
+        /// password. Most clients do not need it, since the Redis ports answer `SENTINEL` too.
+        /// Default: disabled.
+        listen_sentinel: Option<String> = None, "\"127.0.0.1:26379\"";
         /// Listen address for peers and native clients. Default: the port of `listen` + 100, or of
         /// `tls-listen` + 100 if `listen` is off.
         listen_grpc: Option<String> = None, "\"127.0.0.1:7101\"";
@@ -152,15 +164,27 @@ sections! {
         advertise_http: Option<String> = None, "\"node1.example.org:17201\"";
     }
     "Cluster" {
-        /// Ids and gRPC addresses of other nodes. With `bootstrap`, these are the other initial
-        /// members. Otherwise they are hints for finding the nodes.
+        /// Number of nodes, with ids from 1. Enables [automatic
+        /// membership](membership.md#automatic-membership): with the same settings everywhere, an
+        /// empty node bootstraps, joins or replaces its lost disk by itself. Needs `peer-template`,
+        /// or a `peer` for each node.
+        cluster_size: Option<u64> = None, "3";
+        /// With `cluster-size`: the gRPC address of each node. `{id}` stands for its id, and
+        /// `{ordinal}` for its id minus one. Also provides the default of `advertise`.
+        peer_template: Option<String> = None, "\"node{id}.example.org:7101\"";
+        /// Ids and gRPC addresses of other nodes. With `bootstrap` or `cluster-size`, these are the
+        /// initial members. Otherwise they are hints for finding the nodes.
         peer: Vec<Peer> = Vec::new(), "[\"2=10.0.0.2:7101\", \"3=10.0.0.3:7101\"]";
         /// Bootstrap a new cluster with the nodes in `peer`. Has no effect once the data directory
         /// belongs to a cluster.
         bootstrap: bool = false, "true";
-        /// With `bootstrap`: the number of data groups to shard the slots over. Must be the same on
+        /// In a new cluster: the number of data groups to shard the slots over. Must be the same on
         /// all initial members. With 1, the store is unsharded, and sharding can be enabled later.
         groups: usize = 1, "3";
+        /// [Replicas per group](membership.md#replication-factor), at most one per node. The setting
+        /// is cluster-wide. The latest change wins, whether it comes from `CONFIG SET`, SIGHUP or a
+        /// restart. Default: a new store gets 3 if it is sharded, and otherwise one on each node.
+        replicas: Option<usize> = None, "5";
         /// Join an existing cluster through the node at this gRPC address. Has no effect once the
         /// node has joined.
         join: Option<String> = None, "\"10.0.0.2:7101\"";
@@ -187,7 +211,7 @@ sections! {
         /// rolling rotation. The file need not exist.
         cluster_secret_old_file: Option<PathBuf> = None, "\"/etc/kontiki/secret.old\"";
         /// This node's certificate chain (PEM). Enables TLS on the gRPC port, and is also used by
-        /// `tls-listen`.
+        /// `tls-listen`. The node reloads this file, the key and the CA when they change.
         tls_certificate: Option<PathBuf> = None, "\"/etc/kontiki/node.pem\"";
         /// Private key for `tls-certificate` (PEM).
         tls_key: Option<PathBuf> = None, "\"/etc/kontiki/node.key\"";
@@ -203,6 +227,9 @@ sections! {
         tls_client_certificates: ClientCertificates = ClientCertificates::Off, "\"off\"";
         /// Allow non-loopback listen addresses without a password and a cluster secret.
         insecure: bool = false, "true";
+        /// File of the [audit log](security.md#audit-log), or `off`. Default: `audit.log` in the
+        /// data directory.
+        audit_log: Option<PathBuf> = None, "\"/var/log/kontiki/audit.log\"";
     }
     "Clients" {
         /// Maximum number of Redis client connections. If the open file limit (`ulimit -Hn`) is too
@@ -226,6 +253,8 @@ sections! {
         /// rejects `CLUSTER`. `cluster` is a Redis Cluster node. `auto` is standalone for plain
         /// clients, and a cluster node for cluster clients.
         redis_mode: RedisMode = RedisMode::Auto, "\"auto\"";
+        /// Name by which [Sentinel clients](sentinel.md) ask for the master.
+        sentinel_name: String = "mymaster".to_owned(), "\"mymaster\"";
         /// Which clients get `MOVED` when another node leads a slot. `auto` redirects connections
         /// that have fetched the slot map, or all connections if `redis-mode` is `cluster`.
         /// `always` redirects every client, like Redis Cluster. `never` makes the node forward
@@ -313,6 +342,15 @@ sections! {
         /// Pause between scrubs, which read all data on disk to detect corruption. `0s` disables
         /// scrubbing.
         scrub_interval: OrZero<Duration> = OrZero(Duration::from_secs(6 * 3600)), "\"6h\"";
+    }
+    "Backups" {
+        /// Directory or `s3://BUCKET/PREFIX` for [scheduled backups](backup.md#scheduled-backups).
+        /// One of the nodes with this setting takes each backup. Default: no scheduled backups.
+        backup_to: Option<PathBuf> = None, "\"s3://my-bucket/kontiki\"";
+        /// Time between the starts of two scheduled backups.
+        backup_interval: Duration = Duration::from_secs(24 * 3600), "\"24h\"";
+        /// Number of scheduled backups to keep. Older ones are deleted after each successful backup.
+        backup_keep: usize = 7, "7";
     }
     "Process" {
         /// Number of network I/O threads.

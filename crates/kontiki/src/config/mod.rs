@@ -11,6 +11,7 @@ mod args;
 mod environment;
 mod file;
 mod keys;
+mod members;
 mod print;
 mod value;
 
@@ -27,6 +28,7 @@ pub(crate) use value::{LogFormat, Size, parse_size};
 
 use kontiki_net::Secret;
 use kontiki_node::{Redirect, RedisMode};
+use kontiki_shard::NODES_PER_GROUP_MAX;
 
 use keys::{Key, keys};
 use value::Value;
@@ -84,6 +86,7 @@ impl Config {
         config.apply_environment(environment)?;
         flags.apply(&mut config)?;
         config.check()?;
+        config.derive_identity();
         Ok(config)
     }
 
@@ -180,6 +183,15 @@ impl Config {
         if self.bootstrap && self.join.is_some() {
             return reject("bootstrap", "cannot be combined with join");
         }
+        if self.cluster_size.is_some() && self.join.is_some() {
+            return reject("cluster-size", "cannot be combined with join");
+        }
+        if self.replicas.is_some_and(|replicas| replicas > NODES_PER_GROUP_MAX) {
+            return reject("replicas", &format!("must be at most {NODES_PER_GROUP_MAX}"));
+        }
+        if self.sentinel_name.contains(|c: char| c.is_whitespace() || c.is_control()) {
+            return reject("sentinel-name", "must not contain spaces");
+        }
         if self.segment_bytes < self.entry_bytes_max {
             return reject("segment-bytes", "must be at least entry-bytes-max");
         }
@@ -193,7 +205,8 @@ impl Config {
 }
 
 /// The settings that SIGHUP reloads.
-const RELOADABLE: [&str; 10] = [
+const RELOADABLE: [&str; 11] = [
+    "replicas",
     "requirepass",
     "requirepass_file",
     "requirepass_old_file",

@@ -165,6 +165,23 @@ impl Setting for String {
     }
 }
 
+/// A text that may be empty, as a Kubernetes label that is not set is.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Label(pub(crate) String);
+
+impl Setting for Label {
+    const PLACEHOLDER: Option<&'static str> = Some("NAME");
+
+    fn read(value: &Value) -> Result<Self, String> {
+        let text = value.text().filter(|text| !text.contains(char::is_control));
+        text.map(|text| Self(text.trim().to_owned())).ok_or_else(|| type_error("a name", value))
+    }
+
+    fn to_toml(&self) -> Option<String> {
+        Some(quoted(&self.0))
+    }
+}
+
 impl Setting for PathBuf {
     const PLACEHOLDER: Option<&'static str> = Some("PATH");
 

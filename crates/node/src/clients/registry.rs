@@ -289,6 +289,11 @@ impl Registry {
         self.lock().get(&id).map(|entry| entry.peer)
     }
 
+    /// Returns the port on which a connection was accepted.
+    pub(crate) fn local_port(&self, id: u64) -> Option<u16> {
+        self.lock().get(&id).map(|entry| entry.local.port())
+    }
+
     /// Returns the approximate memory usage of all connections.
     pub(crate) fn client_bytes(&self) -> usize {
         self.lock().values().map(|entry| entry.outbox.gauges.bytes() + entry.outbox.bytes()).sum()

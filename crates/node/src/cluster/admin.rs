@@ -6,13 +6,17 @@ use std::time::Duration;
 
 use kontiki_net::proto::admin_client::AdminClient;
 use kontiki_net::proto::admin_server::Admin;
-use kontiki_net::{Authenticated, Failure, FailureCode, LiveSecurity, PROTOCOL_VERSION, proto};
+use kontiki_net::proto::reshape_request::Change;
+use kontiki_net::{
+    Authenticated, Failure, FailureCode, LiveSecurity, PROTOCOL_VERSION, caller_address, proto,
+};
 use kontiki_raft::PeerState;
 use kontiki_replica::{ChangeFailure, ChangeKind, GroupStatus, NodeInfo};
 use kontiki_types::{GroupId, NodeId};
 use tokio::sync::oneshot;
 use tonic::{Request, Response, Status};
 
+use crate::audit::Actor;
 use crate::cluster::handshake::{channel, check_hello, from_proto, to_proto};
 use crate::cluster::reshard;
 use crate::cluster::state_recovery::SnapshotServer;
@@ -67,6 +71,27 @@ impl AdminService {
             Err(ChangeFailure::NotLeader(Some(leader))) if leader != me => Ok(leader_info(leader)),
             Err(failure) => Err(change_failure_status(failure)),
         }
+    }
+
+    /// Audits the addition or removal of a replica, and applies it through the desired placement if
+    /// the group has one. Returns `None` if the group's leader must make the change.
+    async fn set_replica<T: Sync>(
+        &self,
+        request: &Request<T>,
+        (group, node): (u32, u64),
+        is_wanted: bool,
+    ) -> Result<Option<Response<proto::ChangeResponse>>, Status> {
+        if request.metadata().contains_key(FORWARDED_KEY) {
+            return Ok(None);
+        }
+        let action = if is_wanted { "add-replica" } else { "remove-replica" };
+        let details = format!("group {group}, node {node}");
+        self.node.audit.record(Actor::Grpc(caller_address(request)), &[action, &details]);
+        let voters = reshard::set_replica(&self.node, GroupId(group), (NodeId(node), is_wanted));
+        Ok(voters.await?.map(|voters| {
+            let voters = voters.iter().map(|voter| voter.0).collect();
+            Response::new(proto::ChangeResponse { voters, learners: Vec::new() })
+        }))
     }
 
     fn leader_client(&self, leader: &NodeInfo) -> Result<AdminClient<Authenticated>, Status> {
@@ -127,6 +152,9 @@ impl Admin for AdminService {
         request: Request<proto::AddReplicaRequest>,
     ) -> RpcResult<proto::ChangeResponse> {
         let proto::AddReplicaRequest { group, node } = *request.get_ref();
+        if let Some(response) = self.set_replica(&request, (group, node), true).await? {
+            return Ok(response);
+        }
         let kind = |report: &StatusReport| {
             let known = report.nodes.iter().find(|(info, _)| info.id.0 == node);
             match known {
@@ -156,6 +184,9 @@ impl Admin for AdminService {
         request: Request<proto::RemoveReplicaRequest>,
     ) -> RpcResult<proto::ChangeResponse> {
         let proto::RemoveReplicaRequest { group, node } = *request.get_ref();
+        if let Some(response) = self.set_replica(&request, (group, node), false).await? {
+            return Ok(response);
+        }
         let kind = |_: &StatusReport| Ok(ChangeKind::Remove(NodeId(node)));
         match self.submit_change(group, kind).await? {
             Some(leader) => {
@@ -176,10 +207,12 @@ impl Admin for AdminService {
         &self,
         request: Request<proto::ReshapeRequest>,
     ) -> RpcResult<proto::ReshapeResponse> {
+        let actor = Actor::Grpc(caller_address(&request));
         let Some(change) = request.into_inner().change else {
             let message = "the request specifies no change";
             return Err(Failure::not_applied(FailureCode::Invalid, message).into());
         };
+        self.node.audit.record(actor, &describe_change(&change));
         reshard::reshape(&self.node, change).await.map(Response::new)
     }
 
@@ -210,6 +243,22 @@ impl Admin for AdminService {
             members: report.nodes.iter().map(|(info, _)| to_proto(info)).collect(),
         }))
     }
+}
+
+/// Returns the `kontiki cluster` subcommand that makes a change, and its details.
+fn describe_change(change: &Change) -> Vec<String> {
+    let (action, details) = match change {
+        Change::Join(it) => ("join", format!("group {}, nodes {:?}", it.group, it.nodes)),
+        Change::Leave(it) => ("leave", format!("group {}", it.group)),
+        Change::Move(it) => ("move", format!("{} slot ranges to group {}", it.ranges.len(), it.to)),
+        Change::Cancel(it) => ("cancel", format!("{} migrations", it.ids.len())),
+        Change::AddNode(it) => ("add-node", format!("node {}", it.node)),
+        Change::Drain(it) => ("drain", format!("node {}", it.node)),
+        Change::Forget(it) => ("remove-node", format!("node {}", it.node)),
+        Change::Rebalance(_) => return vec!["rebalance".to_owned()],
+        Change::EnableSharding(_) => return vec!["enable-sharding".to_owned()],
+    };
+    vec![action.to_owned(), details]
 }
 
 /// Converts the node's status report to its `ClusterStatus` response.

@@ -1,72 +1,66 @@
 //! Data directory initialization: reopening, bootstrapping a cluster, or joining one.
 //!
-//! Bootstrap requires all initial members. Each generates an incarnation, persists it in a file,
-//! and polls the others until it knows all of theirs. The initial configuration lists the
-//! incarnations, so no other directory can claim it (rule "who may vote").
-//!
-//! The cluster id is a hash of the incarnations. If a directory is lost during bootstrap and
-//! members see different incarnations, they compute different cluster ids and reject each other. A
-//! member that has finished returns the list of initial members to the others, which adopt it if it
-//! contains their own incarnation.
+//! An empty node generates an incarnation, persists it in a file, and polls the other configured
+//! nodes until [`Discovery`] decides. Bootstrap requires all initial members. The initial
+//! configuration lists their incarnations, so no other directory can claim it
+//! (rule "who may vote"). A member that has finished returns that configuration to the others,
+//! which adopt it if it contains their own incarnation.
 
-use std::collections::BTreeMap;
-use std::error::Error as _;
+mod plan;
+mod poll;
+mod service;
+
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use kontiki_apply::notes::{self, INITIAL_REPLICA};
-use kontiki_net::proto::admin_server::Admin;
-use kontiki_net::proto::kv_server::Kv;
-use kontiki_net::{
-    ClusterId, Failure, FailureCode, Limits, Local, PROTOCOL_VERSION, PeerConfig, PeerTransport,
-    proto, serve,
-};
+use kontiki_apply::notes;
+use kontiki_net::{ClusterId, Limits, Local, PeerConfig, PeerTransport, proto, serve_node};
+use kontiki_replica::discovery::{Discovery, DiscoveryStep, InitialLayout};
 use kontiki_replica::{NodeInfo, Readiness};
-use kontiki_shard::GROUPS_MAX;
 use kontiki_storage::directory::{Directory, DirectoryError, Expected, Format};
 use kontiki_storage::disk::{RealDisk, replace_file};
-use kontiki_types::{ClusterVersion, Incarnation, Member, NodeId};
+use kontiki_types::{ClusterVersion, Incarnation, NodeId};
 use tokio::sync::oneshot;
-use tonic::{Request, Response, Status};
 use tracing::{info, warn};
 
-use crate::cluster::handshake::{check_hello, from_proto, hello, to_proto};
+use crate::cluster::handshake::{from_proto, hello, to_proto};
 use crate::cluster::peers_file;
 use crate::config::advertise::Advertised;
 use crate::config::listeners::Addresses;
+use crate::config::management::Management;
 use crate::config::settings::{Membership, Settings};
 use crate::error::StartError;
 use crate::runtime::backoff::retry_while_in_use;
+use plan::FormatPlan;
+use poll::Poller;
+use service::BootstrapService;
 
-/// The interval at which an initial member polls the others.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The interval between rounds of polls.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The time until a waiting member first logs the missing ones, and the interval after that.
+/// The time until a waiting node first logs the reason, and the interval after that.
 const FIRST_WARNING_DELAY: Duration = Duration::from_secs(3);
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
-
-/// The replication factor of a store that is created sharded.
-const SHARDED_REPLICAS: usize = 3;
 
 /// The file that holds the incarnation until the directory is formatted.
 const BOOTSTRAP_FILE: &str = "founding";
 
 /// Opens the data directory. An unformatted directory is first bootstrapped or joined, if the
-/// settings allow it. `on_wait` receives the reason whenever bootstrapping has to wait.
+/// settings allow it. `on_wait` receives the reason whenever that has to wait.
 pub(crate) async fn open_directory(
-    settings: &Settings,
+    (settings, management): (&Settings, &Management),
     listener: &std::net::TcpListener,
     addresses: &Addresses,
     on_wait: impl Fn(String),
 ) -> Result<Directory<RealDisk>, StartError> {
     let dir = &settings.dir;
     if !Directory::is_formatted(&RealDisk, dir)? {
-        match &settings.membership {
-            Membership::Formatted => return Err(StartError::NotFormatted(dir.clone())),
-            Membership::Join(address) => join(settings, address, addresses).await?,
-            Membership::Found => bootstrap(settings, listener, addresses, on_wait).await?,
-        }
+        let plan = match (&settings.membership, management.cluster_size) {
+            (Membership::Formatted, None) => return Err(StartError::NotFormatted(dir.clone())),
+            (Membership::Join(address), None) => join(settings, address, addresses).await?,
+            _ => discover((settings, management), listener, addresses, on_wait).await?,
+        };
+        format(settings, plan)?;
     }
     let expected = Expected { node: Some(settings.id), cluster: None };
     let resource = format!("the directory {}", dir.display());
@@ -74,6 +68,10 @@ pub(crate) async fn open_directory(
     let opened =
         retry_while_in_use(&resource, is_locked, || Directory::open(RealDisk, dir, expected)).await;
     let mut directory = opened?;
+    // If the file outlived the rest of the directory, an incarnation that has voted would return.
+    if dir.join(BOOTSTRAP_FILE).exists() {
+        std::fs::remove_file(dir.join(BOOTSTRAP_FILE)).map_err(StartError::Listener)?;
+    }
     if directory.initials().next().is_none() && !notes::has_created_log(&directory) {
         // The node has just joined, so the directory holds nothing that an older release would need
         // to read.
@@ -104,10 +102,13 @@ fn local_node_info(
     }
 }
 
-/// Formats the directory as a member of the cluster at `address`. The node starts without replicas.
-async fn join(settings: &Settings, address: &str, addresses: &Addresses) -> Result<(), StartError> {
-    let incarnation = Incarnation(random()?);
-    let me = local_node_info(settings, addresses, (incarnation, settings.level_max));
+/// Introduces the node to the cluster at `address`, which an operator has named.
+async fn join(
+    settings: &Settings,
+    address: &str,
+    addresses: &Addresses,
+) -> Result<FormatPlan, StartError> {
+    let me = local_node_info(settings, addresses, (Incarnation(random()?), settings.level_max));
     let response = hello(settings, address, &me).await.map_err(|status| {
         StartError::Refused(format!(
             "cannot join the cluster at {address}: {}\nhint: --join takes the gRPC address of a \
@@ -120,101 +121,98 @@ async fn join(settings: &Settings, address: &str, addresses: &Addresses) -> Resu
             "the node at {address} does not belong to a cluster yet"
         )));
     }
-    let format = Format { cluster: response.cluster_id, node: settings.id, incarnation };
-    Directory::format(&RealDisk, &settings.dir, format)?;
-    save_peers(&settings.dir, &response.members, settings.id)?;
-    info!(cluster = format!("{:016x}", response.cluster_id), "joined the cluster");
-    Ok(())
+    Ok(FormatPlan::join(me, response.cluster_id, response.members))
 }
 
-/// Bootstraps a cluster with the peers, and formats the directory for it.
-async fn bootstrap(
-    settings: &Settings,
+/// Polls the configured nodes until the node can bootstrap or join. A temporary server answers
+/// their polls meanwhile.
+async fn discover(
+    (settings, management): (&Settings, &Management),
     listener: &std::net::TcpListener,
     addresses: &Addresses,
     on_wait: impl Fn(String),
-) -> Result<(), StartError> {
-    let (incarnation, version) = load_or_create_incarnation(settings)?;
-    let me = local_node_info(settings, addresses, (incarnation, version));
-    let known = Arc::new(Mutex::new(BTreeMap::from([(me.id, me.clone())])));
-    // Serve `Hello` on a temporary server while polling the other members.
+) -> Result<FormatPlan, StartError> {
+    let me = local_node_info(settings, addresses, load_or_create_incarnation(settings)?);
+    let layout = InitialLayout {
+        nodes: match management.cluster_size {
+            Some(size) => (1..=size).map(NodeId).collect(),
+            None => settings.peers.iter().map(|(id, _)| *id).chain([me.id]).collect(),
+        },
+        groups: settings.groups.max(1),
+        replicas: *management.replicas.borrow(),
+    };
+    let description = proto::DescribeResponse {
+        node: Some(to_proto(&me)),
+        zone: management.zone.clone(),
+        initial_nodes: layout.nodes.iter().map(|id| id.0).collect(),
+        groups: layout.groups as u32,
+        replicas: layout.replicas.unwrap_or(0) as u32,
+        ..proto::DescribeResponse::default()
+    };
     let (done, stop) = oneshot::channel::<()>();
     let server = {
-        let service = BootstrapService { me: me.clone(), known: Arc::clone(&known) };
-        let local = Local { cluster: ClusterId(0), node: me.id, incarnation };
-        let runtime = tokio::runtime::Handle::current();
-        let config = PeerConfig::default();
-        let ignore = |_, _| {};
-        let peers = PeerTransport::new(local, settings.live(), config, runtime, ignore, |_| {})?;
+        let local = Local { cluster: ClusterId(0), node: me.id, incarnation: me.incarnation };
+        let (runtime, config) = (tokio::runtime::Handle::current(), PeerConfig::default());
+        let peers = PeerTransport::new(local, settings.live(), config, runtime, |_, _| {}, |_| {})?;
         let listener = listener.try_clone().map_err(StartError::Listener)?;
-        let security = settings.live();
+        let (security, service) = (settings.live(), BootstrapService(description.clone()));
+        let services = (service.clone(), service.clone(), service.clone(), service);
         tokio::spawn(async move {
-            let stop = async {
-                let _ = stop.await;
-            };
-            let limits = Limits::default();
-            serve(listener, service.clone(), service, &peers, &security, &limits, stop).await
+            let stop = async { drop(stop.await) };
+            serve_node(listener, services, &peers, &security, &Limits::default(), stop).await
         })
     };
-    let outcome = gather_members(settings, &me, &known, on_wait).await;
+    let poller = Poller { settings: settings.clone(), me, layout };
+    let outcome = decide(&poller, description, management, on_wait).await;
     let _ = done.send(());
     let _ = server.await;
-    let (cluster, members) = outcome?;
-    let format = Format { cluster, node: me.id, incarnation };
-    Directory::format(&RealDisk, &settings.dir, format)?;
-    let mut directory = Directory::open(RealDisk, &settings.dir, Expected::default())?;
-    let initial_members: Vec<Member> = members
-        .values()
-        .map(|info| Member::new(info.id, info.incarnation, INITIAL_REPLICA))
-        .collect();
-    directory.raise_cluster_version(version)?;
-    let bootstrap_version = members.values().map(|info| info.level).min().unwrap_or_default();
-    notes::set_bootstrap_version(&mut directory, bootstrap_version)?;
-    let replicas = if settings.groups > 1 { SHARDED_REPLICAS } else { initial_members.len() };
-    notes::set_initials(&mut directory, &initial_members, replicas, settings.groups)?;
-    let infos: Vec<_> = members.values().map(to_proto).collect();
-    save_peers(&settings.dir, &infos, me.id)?;
-    info!(cluster = format!("{cluster:016x}"), "cluster bootstrapped");
-    Ok(())
+    outcome
 }
 
-type InitialMembers = BTreeMap<NodeId, NodeInfo>;
-
-/// Polls the other initial members until all are known, or until one has already finished. Returns
-/// the cluster id and the members.
-async fn gather_members(
-    settings: &Settings,
-    me: &NodeInfo,
-    known: &Arc<Mutex<InitialMembers>>,
+async fn decide(
+    poller: &Poller,
+    description: proto::DescribeResponse,
+    management: &Management,
     on_wait: impl Fn(String),
-) -> Result<(u64, InitialMembers), StartError> {
+) -> Result<FormatPlan, StartError> {
+    let Poller { me, layout, .. } = poller;
+    let mut discovery = Discovery::new(me.id, me.incarnation, layout.clone());
     let mut log_at = Instant::now() + FIRST_WARNING_DELAY;
     loop {
-        let mut missing = Vec::new();
-        for (id, address) in &settings.peers {
-            let response = match hello(settings, address, me).await {
-                Ok(response) => response,
-                Err(status) => {
-                    missing.push(format!("node {id} at {address} ({})", root_cause(&status)));
-                    continue;
-                }
-            };
-            let Some(node) = response.node.as_ref().filter(|node| node.id == id.0) else {
-                return Err(StartError::Refused(format!(
-                    "--peer {id}={address}: the node at that address has a different id"
-                )));
-            };
-            if response.phase() == proto::Phase::Member {
-                return adopt_members(me, &response, settings);
+        let (round, mut answers) = poller.poll().await?;
+        // Without automatic membership, only an operator replaces a member.
+        let has_cluster = answers.values().any(|answer| answer.cluster_id != 0);
+        let reason = match discovery.step(round) {
+            DiscoveryStep::Bootstrap => {
+                answers.insert(me.id, description);
+                return Ok(FormatPlan::bootstrap(
+                    me.clone(),
+                    answers.into_values().collect(),
+                    layout,
+                ));
             }
-            let mut known = known.lock().unwrap_or_else(PoisonError::into_inner);
-            known.insert(*id, from_proto(node));
-        }
-        let members = known.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        if settings.peers.iter().all(|(id, _)| members.contains_key(id)) {
-            return Ok((cluster_id(&members, settings.groups), members));
-        }
-        let reason = format!("waiting to bootstrap: cannot reach {}", missing.join(", "));
+            DiscoveryStep::Adopt(from) => {
+                return Ok(FormatPlan::adopt(
+                    me.clone(),
+                    answers.remove(&from).unwrap_or_default(),
+                ));
+            }
+            _ if has_cluster && management.cluster_size.is_none() => {
+                return Err(StartError::Refused(format!(
+                    "the cluster already exists, and node {} is registered with a different data \
+                     directory\n\
+                     hint: if that directory is lost, start the node with --join, and then run \
+                     `kontiki cluster readmit --node {}`",
+                    me.id, me.id
+                )));
+            }
+            DiscoveryStep::Join(via) => {
+                // The running node introduces itself to all members.
+                let answer = answers.remove(&via).unwrap_or_default();
+                return Ok(FormatPlan::join(me.clone(), answer.cluster_id, answer.members));
+            }
+            DiscoveryStep::Wait(reason) => reason,
+        };
         if Instant::now() >= log_at {
             warn!("{reason}");
             log_at = Instant::now() + WARNING_INTERVAL;
@@ -224,51 +222,23 @@ async fn gather_members(
     }
 }
 
-/// Returns the innermost cause of a failed call, such as "Connection refused".
-fn root_cause(status: &Status) -> String {
-    let causes = std::iter::successors(status.source(), |&cause| cause.source());
-    causes.last().map_or_else(|| status.message().to_owned(), ToString::to_string)
-}
-
-/// Validates and adopts the member list of a peer that has finished bootstrapping.
-fn adopt_members(
-    me: &NodeInfo,
-    response: &proto::HelloResponse,
-    settings: &Settings,
-) -> Result<(u64, InitialMembers), StartError> {
-    let mut members: InitialMembers =
-        response.members.iter().map(|node| (NodeId(node.id), from_proto(node))).collect();
-    members.retain(|id, _| *id == me.id || settings.peers.iter().any(|(peer, _)| peer == id));
-    let is_listed = members.get(&me.id).is_some_and(|info| info.incarnation == me.incarnation);
-    let matches_cluster_id = |groups| cluster_id(&members, groups) == response.cluster_id;
-    if is_listed && !matches_cluster_id(settings.groups) && (1..=GROUPS_MAX).any(matches_cluster_id)
-    {
-        return Err(StartError::Refused(
-            "the cluster was bootstrapped with a different number of groups\n\
-             hint: `groups` must be the same on all initial members"
-                .to_owned(),
-        ));
+fn format(settings: &Settings, plan: FormatPlan) -> Result<(), StartError> {
+    let FormatPlan { me, cluster, nodes, initial_groups, bootstrap_version } = plan;
+    let format = Format { cluster, node: me.id, incarnation: me.incarnation };
+    // Save the peers first: a formatted node does not look for them again.
+    std::fs::create_dir_all(&settings.dir).map_err(StartError::Listener)?;
+    save_peers(&settings.dir, &nodes, me.id)?;
+    Directory::format(&RealDisk, &settings.dir, format)?;
+    if initial_groups.is_empty() {
+        info!(cluster = format!("{cluster:016x}"), "joined the cluster");
+        return Ok(());
     }
-    if !is_listed || !matches_cluster_id(settings.groups) {
-        return Err(StartError::Refused(format!(
-            "the cluster already exists, and node {} is registered with a different data \
-             directory\n\
-             hint: if that directory is lost, start the node with --join, and then run `kontiki \
-             cluster readmit --node {}`",
-            me.id, me.id
-        )));
-    }
-    Ok((response.cluster_id, members))
-}
-
-/// Computes the cluster id: FNV-1a over the node ids and incarnations in id order, and the group
-/// count if it exceeds one. Members configured with different group counts thus get different ids.
-fn cluster_id(initial_members: &InitialMembers, groups: usize) -> u64 {
-    let numbers = initial_members.values().flat_map(|info| [info.id.0, info.incarnation.0]);
-    let groups = (groups > 1).then_some(groups as u64);
-    numbers.chain(groups).flat_map(u64::to_be_bytes).fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
-        (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)
-    })
+    let mut directory = Directory::open(RealDisk, &settings.dir, Expected::default())?;
+    directory.raise_cluster_version(me.level)?;
+    notes::set_bootstrap_version(&mut directory, bootstrap_version)?;
+    directory.set_initials(initial_groups)?;
+    info!(cluster = format!("{cluster:016x}"), "cluster bootstrapped");
+    Ok(())
 }
 
 /// Returns the incarnation and version of a directory being bootstrapped. They are generated once
@@ -315,119 +285,3 @@ fn save_peers(dir: &Path, nodes: &[proto::NodeInfo], me: NodeId) -> Result<(), S
     let infos: Vec<_> = nodes.iter().map(from_proto).filter(|info| info.id != me).collect();
     peers_file::write(dir, infos.iter()).map_err(StartError::Listener)
 }
-
-/// The gRPC services of a node during bootstrap. Only `Hello` succeeds.
-#[derive(Clone)]
-struct BootstrapService {
-    me: NodeInfo,
-    known: Arc<Mutex<InitialMembers>>,
-}
-
-fn bootstrapping_error() -> Status {
-    let message = "the cluster is bootstrapping: not all initial members have responded";
-    Failure::may_retry(FailureCode::NoLeader, message).into()
-}
-
-/// Implements `Kv` with the same error for every call. The macro wraps the whole `impl`, because
-/// `async_trait` must see the expanded methods.
-macro_rules! impl_bootstrapping_kv {
-    ($($name:ident($request:ident) -> $response:ident),* $(,)?) => {
-        #[tonic::async_trait]
-        impl Kv for BootstrapService {
-            $(async fn $name(
-                &self,
-                _request: Request<proto::$request>,
-            ) -> Result<Response<proto::$response>, Status> {
-                Err(bootstrapping_error())
-            })*
-        }
-    };
-}
-
-#[tonic::async_trait]
-impl Admin for BootstrapService {
-    async fn hello(
-        &self,
-        request: Request<proto::HelloRequest>,
-    ) -> Result<Response<proto::HelloResponse>, Status> {
-        let caller = request.into_inner();
-        check_hello(&caller, 0)?;
-        let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        Ok(Response::new(proto::HelloResponse {
-            protocol_version: PROTOCOL_VERSION,
-            cluster_id: 0,
-            phase: proto::Phase::Founding.into(),
-            node: Some(to_proto(&self.me)),
-            members: known.values().map(to_proto).collect(),
-        }))
-    }
-
-    async fn cluster_status(
-        &self,
-        _request: Request<proto::ClusterStatusRequest>,
-    ) -> Result<Response<proto::ClusterStatusResponse>, Status> {
-        Err(bootstrapping_error())
-    }
-
-    async fn transfer(
-        &self,
-        _request: Request<proto::TransferRequest>,
-    ) -> Result<Response<proto::TransferResponse>, Status> {
-        Err(bootstrapping_error())
-    }
-
-    async fn add_replica(
-        &self,
-        _request: Request<proto::AddReplicaRequest>,
-    ) -> Result<Response<proto::ChangeResponse>, Status> {
-        Err(bootstrapping_error())
-    }
-
-    async fn remove_replica(
-        &self,
-        _request: Request<proto::RemoveReplicaRequest>,
-    ) -> Result<Response<proto::ChangeResponse>, Status> {
-        Err(bootstrapping_error())
-    }
-
-    async fn slots(
-        &self,
-        _request: Request<proto::SlotsRequest>,
-    ) -> Result<Response<proto::SlotsResponse>, Status> {
-        Err(bootstrapping_error())
-    }
-
-    async fn read_state(
-        &self,
-        _request: Request<proto::ReadStateRequest>,
-    ) -> Result<Response<proto::ReadStateResponse>, Status> {
-        Err(bootstrapping_error())
-    }
-
-    async fn reshape(
-        &self,
-        _request: Request<proto::ReshapeRequest>,
-    ) -> Result<Response<proto::ReshapeResponse>, Status> {
-        Err(bootstrapping_error())
-    }
-}
-
-impl_bootstrapping_kv!(
-    open_session(OpenSessionRequest) -> OpenSessionResponse,
-    get(GetRequest) -> GetResponse,
-    set(SetRequest) -> SetResponse,
-    put_if_version(PutIfVersionRequest) -> SetResponse,
-    append(AppendRequest) -> AppendResponse,
-    delete(DeleteRequest) -> DeleteResponse,
-    batch(BatchRequest) -> BatchResponse,
-    transaction(TransactionRequest) -> TransactionResponse,
-    command(CommandRequest) -> CommandResponse,
-    status(StatusRequest) -> StatusResponse,
-    open_view(OpenViewRequest) -> OpenViewResponse,
-    rest(RestRequest) -> Resting,
-    end_rest(Resting) -> EndRestResponse,
-    read_view(ReadViewRequest) -> ReadViewResponse,
-    cut_view(CutViewRequest) -> CutViewResponse,
-    keep_view(KeepViewRequest) -> KeepViewResponse,
-    close_view(CloseViewRequest) -> CloseViewResponse,
-);

@@ -3,9 +3,12 @@
 pub(crate) mod admin;
 pub(crate) mod bootstrap;
 pub(crate) mod handshake;
+pub(crate) mod metadata_exchange;
+pub(crate) mod metadata_notes;
 pub(crate) mod migration;
 pub(crate) mod peers_file;
 pub(crate) mod placement;
+pub(crate) mod policy;
 pub(crate) mod rejoin;
 pub(crate) mod reshard;
 pub(crate) mod state_recovery;

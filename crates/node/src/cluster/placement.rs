@@ -5,6 +5,10 @@
 //! [`kontiki_replica::placement`] decides each group's next step. This task executes the steps
 //! until all groups have converged, and then sleeps until something changes.
 //!
+//! **Policy.** The controller's leader adapts the desired placement to the replication factor and
+//! the zones. In an unsharded store, the group's leader does. With automatic membership, each leader
+//! also readmits the nodes that have lost their disks.
+//!
 //! **Bootstrap.** A newly joined group starts as a single replica on the first node of its desired
 //! placement. That node records a claim in its directory, and then registers it with the
 //! controller. The controller accepts only the first claim ([`Op::Observe`] at the log id after
@@ -25,9 +29,9 @@ use kontiki_raft::Role;
 use kontiki_replica::host::Topology;
 use kontiki_replica::ownership::{BEGINS_AFTER, CONTROLLER, InitialOwnership};
 use kontiki_replica::placement::{
-    Pace, Placing, controller_nodes, first_replica, generation_of, leaders, place,
+    Pace, Placing, first_replica, generation_of, leaders, place, readmission,
 };
-use kontiki_replica::{ChangeKind, FIRST_GROUP, GroupStatus};
+use kontiki_replica::{ChangeKind, FIRST_GROUP, GroupStatus, NodeInfo, RoutingTable};
 use kontiki_shard::{Call, Configuration, GroupEntry, GroupRef, Observed, Op, Told};
 use kontiki_storage::directory::Directory;
 use kontiki_storage::disk::RealDisk;
@@ -36,7 +40,8 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 use tracing::{info, warn};
 
-use crate::cluster::reshard;
+use crate::audit::Actor;
+use crate::cluster::{policy, reshard};
 use crate::input::{Input, StatusReport};
 use crate::runtime::clock;
 use crate::shared::Shared;
@@ -57,9 +62,9 @@ struct Reconciler {
     directory: Arc<Mutex<Directory<RealDisk>>>,
     /// The memberships recorded at the controller, as last read or reported.
     observed: BTreeMap<GroupId, Observed>,
-    /// The groups with a change in progress.
-    changing: BTreeSet<GroupId>,
-    changes: JoinSet<GroupId>,
+    /// The changes in progress.
+    changing: BTreeMap<GroupId, ChangeKind>,
+    changes: JoinSet<(GroupId, ChangeKind)>,
     /// For each locally led group, the term and the time at which leadership began or a change was
     /// last attempted.
     led: BTreeMap<GroupId, (Term, Instant)>,
@@ -76,7 +81,7 @@ pub(crate) async fn run(
         node: Arc::clone(&node),
         directory,
         observed: BTreeMap::new(),
-        changing: BTreeSet::new(),
+        changing: BTreeMap::new(),
         changes: JoinSet::new(),
         led: BTreeMap::new(),
         pace: Pace::default(),
@@ -89,8 +94,8 @@ pub(crate) async fn run(
                 tokio::time::sleep(DEBOUNCE).await;
                 backoff = RETRY_MIN;
             }
-            Some(Ok(group)) = reconciler.changes.join_next(), if !reconciler.changes.is_empty() => {
-                reconciler.changing.remove(&group);
+            Some(Ok(ended)) = reconciler.changes.join_next(), if !reconciler.changes.is_empty() => {
+                reconciler.changing.retain(|group, kind| (*group, *kind) != ended);
                 backoff = RETRY_MIN;
             }
             () = tokio::time::sleep(wait) => {}
@@ -112,13 +117,15 @@ impl Reconciler {
             // A stopping node only transfers its leaderships.
             return true;
         }
-        let Some(configuration) = self.node.routing_table().configuration.clone() else {
-            return self.bootstrap_controller().await;
+        let routing = self.node.routing_table();
+        let Some(report) = self.node.status_report().await else { return true };
+        let mut has_converged = self.reconcile_led_groups(&routing, &report).await;
+        let Some(configuration) = routing.configuration.clone() else {
+            return has_converged & self.bootstrap_controller().await;
         };
-        let (sender, report) = oneshot::channel();
-        self.node.events.send(Input::Status(sender));
-        let Ok(report) = report.await else { return true };
-        let mut has_converged = self.reconcile_led_groups(&configuration, &report).await;
+        if self.led.contains_key(&CONTROLLER) {
+            has_converged &= self.apply_policy(&routing, &configuration).await;
+        }
         let local: BTreeMap<GroupId, Member> =
             report.groups.iter().map(|status| (status.group, status.raft.me)).collect();
         for (id, entry) in configuration.groups() {
@@ -131,9 +138,24 @@ impl Reconciler {
         has_converged & self.remove_departed(&configuration, &local).await
     }
 
+    /// Adapts the desired placement to the policy. Returns whether it already matched.
+    async fn apply_policy(&self, routing: &RoutingTable, configuration: &Configuration) -> bool {
+        let policy = policy::current(&self.node, routing);
+        if !policy.is_active() || policy.plan(&policy::placements(configuration)).is_empty() {
+            return true;
+        }
+        let plan = |state: &reshard::Overview, _: &[NodeId]| {
+            Ok(policy.plan(&policy::placements(&state.configuration)))
+        };
+        if let Err(status) = reshard::set_placement(&self.node, plan).await {
+            info!(reason = status.message(), "cannot adapt the desired placement to the policy");
+        }
+        false
+    }
+
     async fn reconcile_led_groups(
         &mut self,
-        configuration: &Configuration,
+        routing: &RoutingTable,
         report: &StatusReport,
     ) -> bool {
         let mut has_converged = true;
@@ -141,17 +163,28 @@ impl Reconciler {
         let led: BTreeSet<GroupId> =
             report.groups.iter().filter(leads).map(|status| status.group).collect();
         self.led.retain(|group, _| led.contains(group));
+        let policy = policy::current(&self.node, routing);
+        let configuration = routing.configuration.as_deref();
+        // Operators alone change the members of an unsharded store without a replication factor.
+        // The same goes for a node that does not know yet whether the store is sharded.
+        if configuration.is_none() && (policy.replicas.is_none() || !self.node.knows_topology()) {
+            return policy.replicas.is_none();
+        }
         let controller = report.groups.iter().find(|status| status.group == CONTROLLER);
         let controller = controller.map(voter_nodes).unwrap_or_default();
-        let preferred_leaders = leaders(configuration, &controller, &report.nodes);
+        let preferred_leaders =
+            configuration.map(|it| leaders(it, &controller, &report.nodes)).unwrap_or_default();
+        let readmissible = self.readmissible_nodes(report);
         let now = clock::now();
         for status in report.groups.iter().filter(leads) {
             let group = status.group;
             let members = voter_nodes(status);
-            let desired = match configuration.group(group) {
-                _ if group == CONTROLLER => controller_nodes(configuration, &members),
-                Some(entry) => entry.nodes.clone(),
-                None => continue,
+            let mut voters = members.clone();
+            if configuration.is_none() {
+                voters.sort_by_key(|voter| *voter != self.node.id);
+            }
+            let Some(desired) = policy::desired_nodes(routing, &policy, (group, &voters)) else {
+                continue;
             };
             let term = status.raft.term;
             let since = self.led.entry(group).or_insert((term, now));
@@ -159,19 +192,19 @@ impl Reconciler {
                 *since = (term, now);
             }
             let may_transfer = self.pace.allows(group, since.1, now);
-            match place(
-                &status.raft,
-                &desired,
-                preferred_leaders.get(&group).copied(),
-                &report.nodes,
-            ) {
+            let leader = preferred_leaders.get(&group).copied();
+            let next = readmission(&status.raft, &readmissible).map_or_else(
+                || place(&status.raft, &desired, leader, &report.nodes),
+                Placing::Change,
+            );
+            match next {
                 Placing::Settled => {}
                 Placing::Wait => has_converged = false,
                 Placing::Change(kind) => {
                     has_converged = false;
                     let is_transfer = matches!(kind, ChangeKind::Transfer(_));
-                    if !self.changing.contains(&group) && (may_transfer || !is_transfer) {
-                        *since = (term, now);
+                    if self.may_start(group, kind) && (may_transfer || !is_transfer) {
+                        self.led.insert(group, (term, now));
                         if is_transfer {
                             self.pace.note(group, now);
                         }
@@ -179,21 +212,54 @@ impl Reconciler {
                     }
                 }
             }
-            has_converged &= self.report_membership(configuration, status, members).await;
+            if let Some(configuration) = configuration {
+                has_converged &= self.report_membership(configuration, status, members).await;
+            }
         }
         has_converged
     }
 
+    /// Returns the nodes that may replace their earlier incarnations without an operator. Both
+    /// sides must have opted in.
+    fn readmissible_nodes(&self, report: &StatusReport) -> Vec<(NodeInfo, bool)> {
+        let metadata = self.node.metadata.view();
+        let has_opted_in = |(info, _): &&(NodeInfo, bool)| {
+            let profile = metadata.profile(info.id);
+            metadata.own.cluster_size > 0
+                && profile
+                    .is_some_and(|it| it.cluster_size > 0 && it.incarnation == info.incarnation.0)
+        };
+        report.nodes.iter().filter(has_opted_in).cloned().collect()
+    }
+
+    /// Returns whether the group is free for a change. A change supersedes another one for the same
+    /// node, which may have lost its disk again while it was catching up.
+    fn may_start(&self, group: GroupId, kind: ChangeKind) -> bool {
+        self.changing.get(&group).is_none_or(|running| {
+            let is_addition = matches!(running, ChangeKind::Add(..));
+            is_addition && *running != kind && running.node() == kind.node()
+        })
+    }
+
     fn start_change(&mut self, group: GroupId, kind: ChangeKind) {
         info!(%group, ?kind, "changing the group to match its desired placement");
-        self.changing.insert(group);
+        self.changing.insert(group, kind);
         let (done, result) = oneshot::channel();
         self.node.events.send(Input::Change { group, kind, done });
+        let node = Arc::clone(&self.node);
         self.changes.spawn(async move {
-            if let Ok(Err(failure)) = result.await {
-                info!(%group, ?kind, ?failure, "placement change failed");
-            }
-            group
+            let action = match (result.await, kind) {
+                (Ok(Ok(())), ChangeKind::Add(..)) => "add-replica",
+                (Ok(Ok(())), ChangeKind::Remove(_)) => "remove-replica",
+                (Ok(Err(failure)), _) => {
+                    info!(%group, ?kind, ?failure, "placement change failed");
+                    return (group, kind);
+                }
+                _ => return (group, kind),
+            };
+            let details = format!("group {group}, node {}", kind.node());
+            node.audit.record(Actor::Node, &[action, &details]);
+            (group, kind)
         });
     }
 

@@ -13,9 +13,10 @@ use kontiki_net::{Failure, FailureCode, Outcome, proto};
 use kontiki_replica::host::{Clock, Topology};
 use kontiki_replica::ownership::{self, CONTROLLER, OwnershipError};
 use kontiki_replica::{
-    Answer as CoreAnswer, Ask, Caller, RETENTION_MILLIS, RoutingTable, SessionWrite, Target,
+    Answer as CoreAnswer, Ask, Caller, FIRST_GROUP, RETENTION_MILLIS, RoutingTable, SessionWrite,
+    Target,
 };
-use kontiki_shard::balance::{self, BatchLimits, Loads, Placements};
+use kontiki_shard::balance::{self, BatchLimits, Loads, PlacementPolicy, Placements};
 use kontiki_shard::{
     Answer, Call, Configuration, GroupRef, Move, Observed, Op, Phase, Query, Refusal, Reply,
     SlotSet, Then, Told, Why,
@@ -24,12 +25,14 @@ use kontiki_types::{Epoch, GroupId, LogTime, NodeId, Seq, Slot};
 use tokio::sync::oneshot;
 use tonic::Status;
 
+use crate::cluster::policy::{self, SHARDED_REPLICAS};
 use crate::grpc::service::to_net_failure;
 use crate::input::Input;
 use crate::shared::Shared;
 
-/// The replication factor of a new group whose nodes are not specified.
-const REPLICAS: usize = 3;
+/// The timeout for a group to reach a placement that an operator has set, and the polling interval.
+const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(600);
+const PLACEMENT_POLL: Duration = Duration::from_millis(100);
 
 /// The timeout for bootstrapping the controller, and the polling interval.
 const SHARDING_TIMEOUT: Duration = Duration::from_secs(20);
@@ -241,7 +244,7 @@ pub(crate) async fn reshape(
                 true => balance::choose(
                     &state.configuration,
                     &live_nodes(&node.routing_table()),
-                    REPLICAS,
+                    node.metadata.view().replicas().unwrap_or(SHARDED_REPLICAS),
                 ),
                 false => wait_until_live(node, &join.nodes).await?,
             };
@@ -261,24 +264,105 @@ pub(crate) async fn reshape(
         Change::Forget(forgotten) => remove_node(node, NodeId(forgotten.node)).await,
         Change::AddNode(add) => {
             wait_until_live(node, &[add.node]).await?;
+            let policy = policy::current(node, &node.routing_table());
             let plan = |state: &Overview, nodes: &[NodeId]| {
-                Ok(balance::spread(&state.configuration, nodes))
+                Ok(match policy.is_active() {
+                    true => PlacementPolicy { balances: true, ..policy.clone() }
+                        .plan(&policy::placements(&state.configuration)),
+                    false => balance::spread(&state.configuration, nodes),
+                })
             };
             set_placement(node, plan).await
         }
         Change::Drain(drain) => {
-            let drained = NodeId(drain.node);
-            set_placement(node, |state, nodes| {
-                balance::drain(&state.configuration, drained, nodes).map_err(|group| {
-                    conflict(format!(
-                        "no other node can take the replica of group {group}: each has one\n\
-                         hint: start another node with --join first"
-                    ))
-                })
-            })
-            .await
+            let policy = policy::current(node, &node.routing_table());
+            let plan = |state: &Overview, nodes: &[NodeId]| {
+                plan_drain(&state.configuration, NodeId(drain.node), nodes, &policy)
+            };
+            set_placement(node, plan).await
         }
     }
+}
+
+/// Returns placements that move all replicas off a node.
+fn plan_drain(
+    configuration: &Configuration,
+    drained: NodeId,
+    nodes: &[NodeId],
+    policy: &PlacementPolicy,
+) -> Result<Placements, Status> {
+    let planned = balance::drain(configuration, drained, nodes).map_err(|group| {
+        conflict(format!(
+            "no other node can take the replica of group {group}: each has one\n\
+             hint: start another node with --join first"
+        ))
+    })?;
+    if !policy.is_active() {
+        return Ok(planned);
+    }
+    let mut without = policy.clone();
+    without.retired.insert(drained);
+    let planned = without.plan(&policy::placements(configuration));
+    let mut after: BTreeMap<_, _> = policy::placements(configuration).into_iter().collect();
+    after.extend(planned.clone());
+    let next = policy.plan(&after.into_iter().collect());
+    match next.iter().find(|(_, nodes)| nodes.contains(&drained)) {
+        None => Ok(planned),
+        Some((group, _)) => Err(conflict(format!(
+            "`zone` or `cluster-size` would move a replica of group {group} back to node \
+             {drained}\nhint: stop the node first; a node that is down gets no replicas"
+        ))),
+    }
+}
+
+/// Adds a node to a group's desired placement, or removes it, so that the reconciler does not undo
+/// an operator's change. Returns the group's voters once they match, or `None` if the desired
+/// placement need not change.
+pub(crate) async fn set_replica(
+    node: &Shared,
+    group: GroupId,
+    (target, is_wanted): (NodeId, bool),
+) -> Result<Option<Vec<NodeId>>, Status> {
+    let routing = node.routing_table();
+    let policy = policy::current(node, &routing);
+    let voters = routing.groups.get(&group).map(|it| it.nodes.clone()).unwrap_or_default();
+    let Some(mut nodes) = policy::desired_nodes(&routing, &policy, (group, &voters)) else {
+        return Ok(None);
+    };
+    let is_unmanaged = !routing.is_sharded() && group == FIRST_GROUP && policy.replicas.is_none();
+    if is_unmanaged || nodes.contains(&target) == is_wanted {
+        return Ok(None);
+    }
+    if group == CONTROLLER {
+        return Err(conflict(
+            "the controller's replicas follow those of the data groups\n\
+             hint: use `kontiki cluster add-node` or `drain`",
+        ));
+    }
+    if policy.replicas.is_some() {
+        return Err(conflict(format!(
+            "`replicas` or `cluster-size` fixes the number of replicas of group {group}\n\
+             hint: change it with `CONFIG SET replicas N`"
+        )));
+    }
+    if is_wanted {
+        nodes.extend(wait_until_live(node, &[target.0]).await?);
+    } else if nodes.len() == 1 {
+        return Err(invalid("the node is the group's last voter"));
+    } else {
+        nodes.retain(|node| *node != target);
+    }
+    set_placement(node, |_, _| Ok(vec![(group, nodes.clone())])).await?;
+    let deadline = tokio::time::Instant::now() + PLACEMENT_TIMEOUT;
+    while tokio::time::Instant::now() < deadline {
+        let observed = read_overview(node).await.ok().and_then(|mut it| it.observed.remove(&group));
+        if let Some(observed) = observed.filter(|it| it.nodes.contains(&target) == is_wanted) {
+            return Ok(Some(observed.nodes));
+        }
+        tokio::time::sleep(PLACEMENT_POLL).await;
+    }
+    let message = "the desired placement is set, but the group has not reached it yet";
+    Err(Failure::unknown(FailureCode::Timeout, message).into())
 }
 
 /// Removes a drained node from the cluster.
@@ -484,7 +568,7 @@ async fn cancel_migrations(node: &Shared, ids: &[u64]) -> Result<proto::ReshapeR
 }
 
 /// Sets the groups' desired placements to those returned by `plan`.
-async fn set_placement(
+pub(crate) async fn set_placement(
     node: &Shared,
     plan: impl Fn(&Overview, &[NodeId]) -> Result<Placements, Status>,
 ) -> Result<proto::ReshapeResponse, Status> {

@@ -31,12 +31,16 @@ pub(crate) struct Listeners {
     pub(crate) resp_tls: Option<TcpListener>,
     /// The cluster ports, plain and TLS.
     pub(crate) cluster: [Option<TcpListener>; 2],
+    pub(crate) sentinel: Option<TcpListener>,
     pub(crate) grpc: std::net::TcpListener,
 }
 
 impl Listeners {
     /// Binds all ports. The HTTP listener is separate, because it is served first.
-    pub(crate) async fn bind(settings: &Settings) -> Result<(Self, TcpListener), StartError> {
+    pub(crate) async fn bind(
+        settings: &Settings,
+        sentinel: Option<SocketAddr>,
+    ) -> Result<(Self, TcpListener), StartError> {
         let bind = async |address: SocketAddr| {
             let resource = format!("the address {address}");
             let is_in_use = |error: &std::io::Error| error.kind() == ErrorKind::AddrInUse;
@@ -52,9 +56,10 @@ impl Listeners {
         let resp_tls = bind_optional(settings.resp_tls).await?;
         let [plain, tls] = settings.cluster_ports();
         let cluster = [bind_optional(plain).await?, bind_optional(tls).await?];
+        let sentinel = bind_optional(sentinel).await?;
         let http = bind(settings.http).await?;
         let grpc = bind(settings.grpc).await?.into_std().map_err(StartError::Listener)?;
-        Ok((Self { resp, resp_tls, cluster, grpc }, http))
+        Ok((Self { resp, resp_tls, cluster, sentinel, grpc }, http))
     }
 
     /// Returns the addresses of the cluster ports, plain and TLS.

@@ -4,6 +4,7 @@ pub(crate) mod advertise;
 pub(crate) mod byte_size;
 pub(crate) mod descriptors;
 pub(crate) mod listeners;
+pub(crate) mod management;
 pub(crate) mod memory;
 pub(crate) mod settings;
 pub(crate) mod validation;

@@ -281,6 +281,7 @@ pub(crate) struct LiveSettings {
     pub(crate) cross_slot: CrossSlot,
     pub(crate) client_certificates: ClientCertificates,
     pub(crate) allocator: Option<&'static str>,
+    pub(crate) dir: PathBuf,
     pub(crate) failpoint_dir: Option<PathBuf>,
 }
 
@@ -303,6 +304,7 @@ impl LiveSettings {
             cross_slot: settings.cross_slot,
             client_certificates: settings.client_certificates,
             allocator: settings.allocator,
+            dir: settings.dir.clone(),
             failpoint_dir: settings.move_stops.clone(),
         }
     }

@@ -1,15 +1,18 @@
 //! Redis commands over the native API.
 
+use std::net::SocketAddr;
+
 use kontiki_kv::command::{Parsed, scripts};
-use kontiki_kv::{Reply, hash64};
+use kontiki_kv::{Reply, hash64, table};
 use kontiki_net::proto::{
     CommandReplies, CommandReply, CommandRequest, CommandResponse, command_reply,
 };
 use kontiki_net::{Failure, FailureCode};
 use kontiki_replica::host::Clock;
-use kontiki_replica::{native_command, reply_bytes};
+use kontiki_replica::{audited_args, native_command, reply_bytes};
 use tonic::Status;
 
+use crate::audit::Actor;
 use crate::grpc::service::{KvService, error_reply_status, invalid, unexpected};
 
 /// The maximum reply size, which must fit in one gRPC message.
@@ -20,6 +23,7 @@ impl KvService {
     pub(crate) async fn execute_command(
         &self,
         CommandRequest { session, args }: CommandRequest,
+        caller: Option<SocketAddr>,
     ) -> Result<CommandResponse, Status> {
         if args.is_empty() {
             return Err(invalid("the command has no name"));
@@ -27,6 +31,10 @@ impl KvService {
         let seed =
             session.as_ref().map_or(0, |request_id| hash64(request_id.seq, &request_id.client_id));
         let command = native_command(seed, &args, &*self.0).map_err(error_reply_status)?;
+        if let Some(args) = table::resolve(&args).ok().and_then(|entry| audited_args(entry, &args))
+        {
+            self.0.audit.record(Actor::Grpc(caller), &args);
+        }
         let is_read = matches!(command, Parsed::Read(_));
         let reply = match command {
             Parsed::Write(write) => self.write(session, write).await?,

@@ -306,7 +306,8 @@ impl Kv for KvService {
         request: tonic::Request<proto::CommandRequest>,
     ) -> RpcResult<proto::CommandResponse> {
         self.0.await_topology().await.map_err(to_net_failure)?;
-        self.execute_command(request.into_inner()).await.map(Response::new)
+        let caller = kontiki_net::caller_address(&request);
+        self.execute_command(request.into_inner(), caller).await.map(Response::new)
     }
 
     async fn status(

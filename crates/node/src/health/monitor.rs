@@ -1,24 +1,30 @@
 //! The health monitor, which polls the cluster on demand and shares the verdict among callers.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use kontiki_net::proto::admin_client::AdminClient;
+use kontiki_net::proto::monitor_client::MonitorClient;
 use kontiki_net::proto::monitor_server::Monitor;
 use kontiki_net::proto::{
-    ClusterStatusRequest, ClusterStatusResponse, Condition, HealthRequest, HealthResponse,
+    ClusterStatusRequest, Condition, GroupHealth, HealthRequest, HealthResponse, InspectRequest,
+    InspectResponse, MembershipEntry,
 };
 use kontiki_replica::host::Topology;
 use kontiki_replica::ownership::CONTROLLER;
 use kontiki_replica::{NodeInfo, Readiness, RoutingTable};
+use kontiki_types::{GroupId, NodeId};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
 
+use super::render;
 use super::verdict::{NodeReport, Survey};
 use crate::cluster::admin::cluster_status;
 use crate::cluster::handshake::channel;
+use crate::cluster::policy;
 use crate::shared::Shared;
 
 /// The time after which a node that has not responded counts as down.
@@ -45,11 +51,13 @@ pub(crate) struct HealthMonitor {
     latest: Arc<Mutex<Option<TimedVerdict>>>,
     /// Held during a poll, so that concurrent callers share the next one.
     polling: Arc<tokio::sync::Mutex<()>>,
+    /// Whether the node has ever had all the replicas that it should have.
+    was_complete: Arc<AtomicBool>,
 }
 
 impl HealthMonitor {
     pub(crate) fn new(node: Arc<Shared>) -> Self {
-        Self { node, latest: Arc::default(), polling: Arc::default() }
+        Self { node, latest: Arc::default(), polling: Arc::default(), was_complete: Arc::default() }
     }
 
     /// Returns the verdict of a poll that began after this call.
@@ -68,6 +76,29 @@ impl HealthMonitor {
             (Err(_), None) => poll.await,
         };
         polled.unwrap_or_default()
+    }
+
+    /// Returns why this node is not ready, if it is not.
+    pub(crate) async fn own_fault(&self) -> Option<String> {
+        let (node, health) = (&self.node, self.recent().await);
+        let fault = render::fault(&health, node.id.0);
+        if fault.is_some() || self.was_complete.load(Ordering::Relaxed) {
+            return fault;
+        }
+        // An emptied node is no voter at all while it is readmitted, and must hold up a rolling
+        // restart. A node that gains a replica later keeps serving.
+        let routing = node.routing_table();
+        let policy = policy::current(node, &routing);
+        let missing = health.groups.iter().find(|group| {
+            let voters = group.replicas.iter().filter(|it| it.voter).map(|it| NodeId(it.node));
+            let voters: Vec<NodeId> = voters.collect();
+            let desired = policy::desired_nodes(&routing, &policy, (GroupId(group.id), &voters));
+            let is_expected = desired.is_some_and(|nodes| nodes.contains(&node.id))
+                || group.replicas.iter().any(|replica| replica.node == node.id.0);
+            is_expected && !voters.contains(&node.id)
+        });
+        self.was_complete.fetch_or(missing.is_none(), Ordering::Relaxed);
+        missing.map(|group| format!("the node is not yet a voter of group {}", group.id))
     }
 
     fn latest(&self) -> Option<TimedVerdict> {
@@ -90,8 +121,7 @@ impl HealthMonitor {
         let targets = survey.commit_indexes();
         let mut verdict = survey.verdict(&targets);
         for pause in CATCH_UP_PAUSES_MS {
-            let mut replicas = verdict.groups.iter().flat_map(|group| &group.replicas);
-            if !replicas.any(|it| it.voter && it.condition() == Condition::CatchingUp) {
+            if !verdict.groups.iter().any(is_in_transition) {
                 break;
             }
             sleep(Duration::from_millis(pause)).await;
@@ -110,17 +140,20 @@ impl HealthMonitor {
                 calls.spawn(timeout(POLL_TIMEOUT, fetch_status(Arc::clone(node), peer.clone())));
             }
         }
-        let own = node.status_report().await.map(|report| cluster_status(node, report));
+        let own = inspect(node).await;
         let peers = calls.join_all().await.into_iter().filter_map(|status| status.ok().flatten());
         // Only gossip carries a node's readiness.
         let routing = node.routing_table();
         let readiness: BTreeMap<u64, Readiness> =
             routing.nodes.values().map(|(info, _)| (info.id.0, info.readiness)).collect();
-        let report = |status: ClusterStatusResponse| {
-            let id = status.node;
-            (id, NodeReport::new(status, readiness.get(&id).copied().unwrap_or_default()))
+        let report = |response: InspectResponse| {
+            let id = response.status.as_ref().map_or(0, |status| status.node);
+            (id, NodeReport::new(response, readiness.get(&id).copied().unwrap_or_default()))
         };
+        let metadata = node.metadata.view();
+        let zone = |id: &NodeId| Some((id.0, metadata.profile(*id)?.zone.clone()));
         Survey {
+            zones: routing.nodes.keys().filter_map(zone).collect(),
             nodes: readiness.keys().copied().collect(),
             groups: groups(&routing),
             reports: peers.chain(own).map(report).collect(),
@@ -133,13 +166,47 @@ impl Monitor for HealthMonitor {
     async fn health(&self, _: Request<HealthRequest>) -> Result<Response<HealthResponse>, Status> {
         Ok(Response::new(Arc::unwrap_or_clone(self.current().await)))
     }
+
+    async fn inspect(
+        &self,
+        _: Request<InspectRequest>,
+    ) -> Result<Response<InspectResponse>, Status> {
+        let response = inspect(&self.node).await;
+        response.map(Response::new).ok_or_else(|| Status::unavailable("the node is shutting down"))
+    }
+}
+
+/// Returns whether another poll in a moment is likely to give a better verdict.
+fn is_in_transition(group: &GroupHealth) -> bool {
+    let mut voters = group.replicas.iter().filter(|replica| replica.voter);
+    group.reconfiguring || voters.any(|voter| voter.condition() == Condition::CatchingUp)
+}
+
+/// Returns this node's own state, or `None` if it is shutting down.
+async fn inspect(node: &Shared) -> Option<InspectResponse> {
+    let report = node.status_report().await?;
+    let memberships = report.groups.iter().map(|replica| MembershipEntry {
+        group: replica.group.0,
+        index: replica.raft.membership_id.index.0,
+        joint: replica.raft.membership.is_joint(),
+    });
+    let memberships = memberships.collect();
+    Some(InspectResponse { status: Some(cluster_status(node, report)), memberships })
 }
 
 /// Fetches a peer's status. Returns `None` if it is unreachable, or another node has its address.
-async fn fetch_status(node: Arc<Shared>, peer: NodeInfo) -> Option<ClusterStatusResponse> {
-    let mut client = AdminClient::new(channel(&node.security, &peer.grpc, POLL_TIMEOUT).ok()?);
-    let status = client.cluster_status(ClusterStatusRequest {}).await.ok()?.into_inner();
-    ((status.cluster_id, status.node) == (node.cluster, peer.id.0)).then_some(status)
+async fn fetch_status(node: Arc<Shared>, peer: NodeInfo) -> Option<InspectResponse> {
+    let channel = channel(&node.security, &peer.grpc, POLL_TIMEOUT).ok()?;
+    let response = match MonitorClient::new(channel.clone()).inspect(InspectRequest {}).await {
+        // The peer runs an earlier release.
+        Err(error) if error.code() == Code::Unimplemented => {
+            let status = AdminClient::new(channel).cluster_status(ClusterStatusRequest {}).await;
+            InspectResponse { status: Some(status.ok()?.into_inner()), memberships: Vec::new() }
+        }
+        response => response.ok()?.into_inner(),
+    };
+    let status = response.status.as_ref()?;
+    ((status.cluster_id, status.node) == (node.cluster, peer.id.0)).then_some(response)
 }
 
 /// Returns the groups that the store depends on, with their last known voters.

@@ -19,6 +19,7 @@ pub fn health_json(health: &HealthResponse) -> Value {
         json!({
             "id": node.id,
             "version": Some(&node.version).filter(|version| !version.is_empty()),
+            "zone": Some(&node.zone).filter(|zone| !zone.is_empty()),
             "condition": condition_name(node.condition()),
             "safe_to_stop": node.safe_to_stop,
             "stop_blocker": Some(&node.stop_blocker).filter(|reason| !reason.is_empty()),
@@ -37,6 +38,7 @@ pub fn health_json(health: &HealthResponse) -> Value {
             "id": group.id,
             "leader": Some(group.leader).filter(|leader| *leader != 0),
             "failures_tolerated": group.failures_tolerated,
+            "reconfiguring": group.reconfiguring,
             "replicas": replicas.collect::<Vec<_>>(),
         })
     });

@@ -1,6 +1,6 @@
 //! Tests of the verdict on made-up status reports.
 
-use kontiki_net::proto::{Condition, GroupStatus, HealthResponse, ReplicaStatus};
+use kontiki_net::proto::{Condition, GroupStatus, HealthResponse, MembershipEntry, ReplicaStatus};
 use kontiki_replica::Readiness;
 
 use super::verdict::{NodeReport, Survey};
@@ -28,6 +28,7 @@ fn healthy(voters: u64) -> Survey {
             incarnation: id,
             readiness: Readiness::Ready,
             replicas: [(1, status)].into(),
+            memberships: [].into(),
             without_state: Vec::new(),
         }
     };
@@ -35,6 +36,7 @@ fn healthy(voters: u64) -> Survey {
         nodes: ids.iter().copied().collect(),
         reports: ids.iter().map(|&id| (id, report(id))).collect(),
         groups: [(1, ids)].into(),
+        ..Survey::default()
     }
 }
 
@@ -65,6 +67,19 @@ fn tolerance_follows_the_number_of_voters() {
         let health = verdict(&healthy(voters));
         assert_eq!((&*health.summary, safe_nodes(&health).len()), (summary, safe));
         assert!(health.advice.is_empty());
+    }
+}
+
+#[test]
+fn advises_on_zones() {
+    for (zones, advice) in [
+        (["a", "b", "c"], None),
+        (["a", "b", "b"], Some("The failure of zone b would stop group 1")),
+        (["a", "", "c"], Some("Set `zone` on node 2")),
+    ] {
+        let survey = Survey { zones: (1..).zip(zones.map(String::from)).collect(), ..healthy(3) };
+        let found = verdict(&survey).advice.pop();
+        assert_eq!(found.as_deref().and_then(|text| text.split('.').next()), advice);
     }
 }
 
@@ -109,6 +124,26 @@ fn follower_that_reaches_the_earlier_commit_index_is_caught_up() {
     replica(&mut survey, 1).replicas[0].matched += 50;
     let health = survey.verdict(&targets);
     assert_eq!((health.failures_tolerated, health.groups[0].replicas[2].lag), (1, Some(50)));
+}
+
+#[test]
+fn no_node_is_safe_to_stop_during_a_membership_change() {
+    for (index, joint, safe) in [(COMMIT, true, 0), (COMMIT + 1, false, 0), (COMMIT, false, 5)] {
+        let mut survey = healthy(5);
+        report(&mut survey, 1).memberships.insert(1, MembershipEntry { group: 1, index, joint });
+        assert_eq!(safe_nodes(&verdict(&survey)).len(), safe, "{index}, {joint}");
+    }
+}
+
+#[test]
+fn voter_without_the_membership_entry_is_behind() {
+    let mut survey = healthy(3);
+    let targets = survey.commit_indexes();
+    let index = COMMIT + 1;
+    report(&mut survey, 1).memberships.insert(1, MembershipEntry { group: 1, index, joint: false });
+    replica(&mut survey, 1).commit = index;
+    replica(&mut survey, 1).replicas[0].matched = index;
+    assert_eq!(safe_nodes(&survey.verdict(&targets)), [3]);
 }
 
 #[test]

@@ -34,11 +34,21 @@ pub(super) fn advice(node: &NodeHealth) -> Option<String> {
             format!("Wait for node {id} to fetch its state. If it does not, check its log.")
         }
         Condition::Empty => {
-            format!("Run `kontiki cluster readmit --node {id}`, unless that is in progress.")
+            format!("Run `kontiki cluster readmit --node {id}`, unless `cluster-size` is set.")
         }
         Condition::Stopping => format!("Start node {id} again once it has stopped."),
         Condition::Down => format!("Start node {id}, or restore its network connection."),
     })
+}
+
+pub(super) fn missing_zone(node: u64) -> String {
+    format!("Set `zone` on node {node}. Placement ignores zones until every node has one.")
+}
+
+pub(super) fn critical_zone(zone: &str, group: u32) -> String {
+    format!(
+        "The failure of zone {zone} would stop group {group}. Spread its replicas over three zones."
+    )
 }
 
 /// Returns a condition as a predicate, as in "node 3 is down".
@@ -60,6 +70,7 @@ fn cause(group: &GroupHealth) -> String {
     let faults = list_faults(voters.clone().map(|voter| (voter.node, voter.condition())));
     faults.unwrap_or_else(|| match (group.leader, voters.count()) {
         (0, _) => "it has no leader".to_owned(),
+        _ if group.reconfiguring => "its membership is changing".to_owned(),
         (_, 1) => "it has only one voter".to_owned(),
         (_, count) => format!("it has only {count} voters"),
     })

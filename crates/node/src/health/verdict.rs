@@ -7,8 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kontiki_net::proto::{
-    ClusterStatusResponse, Condition, GroupHealth, GroupStatus, HealthResponse, NodeHealth,
-    ReplicaHealth,
+    Condition, GroupHealth, GroupStatus, HealthResponse, InspectResponse, MembershipEntry,
+    NodeHealth, ReplicaHealth,
 };
 use kontiki_replica::Readiness;
 
@@ -21,17 +21,21 @@ pub(super) struct NodeReport {
     pub(super) incarnation: u64,
     pub(super) readiness: Readiness,
     pub(super) replicas: BTreeMap<u32, GroupStatus>,
+    /// Empty for a node of a release that does not report them.
+    pub(super) memberships: BTreeMap<u32, MembershipEntry>,
     pub(super) without_state: Vec<u32>,
 }
 
 impl NodeReport {
-    pub(super) fn new(status: ClusterStatusResponse, readiness: Readiness) -> Self {
+    pub(super) fn new(response: InspectResponse, readiness: Readiness) -> Self {
+        let status = response.status.unwrap_or_default();
         let own = status.nodes.into_iter().find(|node| node.id == status.node).unwrap_or_default();
         Self {
             version: own.version,
             incarnation: own.incarnation,
             readiness,
             replicas: status.groups.into_iter().map(|group| (group.id, group)).collect(),
+            memberships: response.memberships.into_iter().map(|it| (it.group, it)).collect(),
             without_state: status.without_state,
         }
     }
@@ -42,6 +46,8 @@ impl NodeReport {
 pub(super) struct Survey {
     /// All known nodes.
     pub(super) nodes: BTreeSet<u64>,
+    /// The zones of the nodes, as far as they are known.
+    pub(super) zones: BTreeMap<u64, String>,
     /// All groups, with their voters according to the routing table.
     pub(super) groups: BTreeMap<u32, Vec<u64>>,
     /// The reports of the nodes that responded.
@@ -68,7 +74,11 @@ impl Survey {
         HealthResponse {
             summary: text::summary(weakest, &nodes),
             failures_tolerated: weakest.map_or(-1, |group| group.failures_tolerated),
-            advice: nodes.iter().filter_map(text::advice).collect(),
+            advice: nodes
+                .iter()
+                .filter_map(text::advice)
+                .chain(zone_advice(&nodes, &groups))
+                .collect(),
             nodes,
             groups,
         }
@@ -84,10 +94,14 @@ impl Survey {
         let latest = self.replicas_of(group).max_by_key(|(node, replica)| {
             (replica.term, replica.leader == *node, replica.last_index)
         });
+        let entry = latest.and_then(|(node, _)| self.reports.get(&node)?.memberships.get(&group));
+        let entry = entry.copied().unwrap_or_default();
+        let reconfiguring = entry.joint || latest.is_some_and(|(_, it)| it.commit < entry.index);
         let view = GroupView {
             group,
             leader: latest.filter(|(node, status)| status.leader == *node).map(|(_, it)| it),
-            target: targets.get(&group).copied().unwrap_or_default(),
+            // A voter that lacks the membership entry would campaign among the previous voters.
+            target: targets.get(&group).copied().unwrap_or_default().max(entry.index),
         };
         let replicas: Vec<ReplicaHealth> = match latest {
             Some((_, status)) => {
@@ -104,11 +118,18 @@ impl Survey {
         let voters = replicas.iter().filter(|replica| replica.voter);
         let majority = voters.clone().count() / 2 + 1;
         let spare = voters.filter(|voter| is_healthy(voter)).count() as i32 - majority as i32;
+        let limit = match view.leader {
+            None => -1,
+            // The quorum may still depend on the previous voters.
+            Some(_) if reconfiguring => 0,
+            Some(_) => spare,
+        };
         GroupHealth {
             id: group,
             leader: view.leader.map_or(0, |status| status.leader),
-            failures_tolerated: if view.leader.is_some() { spare } else { spare.min(-1) },
+            failures_tolerated: spare.min(limit),
             replicas,
+            reconfiguring,
         }
     }
 
@@ -141,6 +162,9 @@ impl Survey {
         };
         let mut blocker = None;
         for group in groups {
+            if group.reconfiguring && report.is_some_and(|it| it.replicas.contains_key(&group.id)) {
+                blocker.get_or_insert(group);
+            }
             let mut voters = group.replicas.iter().filter(|replica| replica.voter);
             let Some(voter) = voters.find(|voter| voter.node == id) else { continue };
             condition = condition.max(voter.condition());
@@ -152,6 +176,7 @@ impl Survey {
             id,
             version: report.map(|report| report.version.clone()).unwrap_or_default(),
             condition: condition.into(),
+            zone: self.zones.get(&id).cloned().unwrap_or_default(),
             safe_to_stop: blocker.is_none(),
             stop_blocker: blocker.map(text::stop_blocker).unwrap_or_default(),
         }
@@ -185,6 +210,24 @@ impl GroupView<'_> {
         });
         if is_caught_up { Condition::Healthy } else { Condition::CatchingUp }
     }
+}
+
+/// Returns the recommended action if the zone labels are incomplete, or one zone holds half of a
+/// group's voters.
+fn zone_advice(nodes: &[NodeHealth], groups: &[GroupHealth]) -> Option<String> {
+    let labelled = nodes.iter().filter(|node| !node.zone.is_empty());
+    let zones: BTreeMap<u64, &str> = labelled.map(|node| (node.id, &*node.zone)).collect();
+    let unlabelled =
+        |node: &&NodeHealth| node.zone.is_empty() && node.condition() != Condition::Down;
+    if let Some(node) = nodes.iter().find(unlabelled) {
+        return (!zones.is_empty()).then(|| text::missing_zone(node.id));
+    }
+    groups.iter().find_map(|group| {
+        let voters = || group.replicas.iter().filter(|replica| replica.voter);
+        let in_zone = |zone| voters().filter(|voter| zones.get(&voter.node) == Some(zone)).count();
+        let zone = zones.values().find(|zone| 2 * in_zone(*zone) >= voters().count())?;
+        Some(text::critical_zone(zone, group.id))
+    })
 }
 
 /// Returns the last index that the leader knows to be durable on `node`.

@@ -271,6 +271,11 @@ impl CommandStats {
         read(&self.calls)
     }
 
+    /// Returns the total latency of all calls, in microseconds.
+    pub(crate) fn micros(&self) -> u64 {
+        read(&self.micros)
+    }
+
     pub(crate) fn latencies(&self) -> &LatencyHistogram {
         &self.latencies
     }
@@ -313,6 +318,11 @@ impl LatencyHistogram {
         if let Some(count) = self.0.get(bucket_index(micros)).or(self.0.last()) {
             add(count, 1);
         }
+    }
+
+    /// Returns the number of latencies below `micros`, which must be a power of two or `u64::MAX`.
+    pub(crate) fn count_below(&self, micros: u64) -> u64 {
+        self.0.iter().take(bucket_index(micros)).map(read).sum()
     }
 
     /// Returns the given latency percentile, in microseconds.

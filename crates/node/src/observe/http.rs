@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use axum::Router;
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
-use axum::http::{StatusCode, header};
+use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::IntoResponse;
 use axum::routing::get;
 use axum::serve::Listener;
@@ -21,7 +21,8 @@ use tracing::warn;
 
 use crate::health::monitor::HealthMonitor;
 use crate::health::render;
-use crate::observe::storage_metrics;
+use crate::metrics::exposition;
+use crate::observe::{service_metrics, storage_metrics};
 use crate::shared::Shared;
 
 /// An adapter from `HttpListener` to axum's listener trait.
@@ -102,13 +103,21 @@ pub(crate) async fn serve(
     }
 }
 
-async fn metrics(Running(node, health): Running) -> impl IntoResponse {
+/// Handles `/metrics`, in OpenMetrics if the client accepts it and in Prometheus' format otherwise.
+async fn metrics(Running(node, health): Running, headers: HeaderMap) -> impl IntoResponse {
     let health = render::metrics(&*health.recent().await, node.id.0);
     let (open, ..) = node.registry.counts();
     node.metrics.connections.set(open as i64);
     node.metrics.keys.set(node.keys().keys.cast_signed());
-    let content_type = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-    let page = node.metrics.render(&(storage_metrics::render(&node) + &health));
+    let computed = [storage_metrics::render(&node), service_metrics::render(&node), health];
+    let page = exposition::with_corrected_names(&node.metrics.render(&computed.concat()));
+    let accept = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok());
+    let (content_type, page) = match accept.is_some_and(|it| it.contains("openmetrics-text")) {
+        true => ("application/openmetrics-text; version=1.0.0; charset=utf-8", page),
+        false => {
+            ("text/plain; version=0.0.4; charset=utf-8", exposition::to_prometheus_text(&page))
+        }
+    };
     ([(header::CONTENT_TYPE, content_type)], page)
 }
 
@@ -120,8 +129,7 @@ async fn ready(Running(node, health): Running) -> Result<Probe, Probe> {
         return Err(failure(reason));
     }
     check_topology(&node)?;
-    let fault = render::fault(&*health.recent().await, node.id.0);
-    Ok(fault.map_or_else(|| success("ready"), failure))
+    Ok(health.own_fault().await.map_or_else(|| success("ready"), failure))
 }
 
 /// Handles `/serving`, which succeeds while the node can serve the keys of at least one group.

@@ -1,8 +1,8 @@
-//! Memory and state engine metrics, computed at scrape time.
+//! Memory, disk and state engine metrics, computed at scrape time.
 
-use std::fmt::Write;
 use std::sync::atomic::Ordering;
 
+use crate::observe::metrics_page::Page;
 use crate::shared::Shared;
 
 /// Renders the metrics in the OpenMetrics text format.
@@ -10,9 +10,9 @@ pub(crate) fn render(node: &Shared) -> String {
     let (usage, counts, budgets) = (node.engine.usage(), node.engine.counts(), &node.budgets);
     let log = node.metrics.log_cached.load(Ordering::Relaxed);
     let connections = (node.registry.queued_bytes() + node.transactions.used()) as u64;
-    let mut page = Page(String::new());
+    let mut page = Page::default();
     page.metric("memory_limit_bytes", "gauge", "Effective memory limit of the process");
-    page.line("memory_limit_bytes", "", budgets.memory);
+    page.sample("memory_limit_bytes", &[], budgets.memory);
     page.metric("memory_bytes", "gauge", "Memory in use, by component");
     let parts = [
         ("overlay", usage.overlay, budgets.overlay),
@@ -22,16 +22,22 @@ pub(crate) fn render(node: &Shared) -> String {
         ("connections", connections, budgets.connections),
     ];
     for (part, used, _) in parts {
-        page.line("memory_bytes", part, used);
+        page.sample("memory_bytes", &[("part", part)], used);
     }
     page.metric("memory_budget_bytes", "gauge", "Memory budget, by component");
     for (part, _, budget) in parts {
-        page.line("memory_budget_bytes", part, budget);
+        page.sample("memory_budget_bytes", &[("part", part)], budget);
     }
-    page.line("memory_budget_bytes", "peers", budgets.peers);
-    page.line("memory_budget_bytes", "snapshots", budgets.snapshots);
+    page.sample("memory_budget_bytes", &[("part", "peers")], budgets.peers);
+    page.sample("memory_budget_bytes", &[("part", "snapshots")], budgets.snapshots);
     page.metric("state_disk_bytes", "gauge", "Size of the state engine's LSM tables");
-    page.line("state_disk_bytes", "", usage.disk);
+    page.sample("state_disk_bytes", &[], usage.disk);
+    if let Ok(disk) = rustix::fs::statvfs(&node.settings.dir) {
+        let help = "Space that the node can still use on the data directory's file system";
+        page.gauge("disk_free_bytes", help, disk.f_bavail.saturating_mul(disk.f_frsize));
+        let help = "Size of the data directory's file system";
+        page.gauge("disk_size_bytes", help, disk.f_blocks.saturating_mul(disk.f_frsize));
+    }
     let counters = [
         (
             "state_bytes_written",
@@ -48,7 +54,7 @@ pub(crate) fn render(node: &Shared) -> String {
     ];
     for (name, help, value) in counters {
         page.metric(name, "counter", help);
-        page.line(&format!("{name}_total"), "", value);
+        page.sample(&format!("{name}_total"), &[], value);
     }
     let metrics = &node.metrics;
     let written = metrics.log_bytes_written.get()
@@ -60,26 +66,8 @@ pub(crate) fn render(node: &Shared) -> String {
         "Bytes written to the log, tables and snapshots per byte of commands applied, since \
          startup",
     );
-    page.ratio("write_amplification", written, metrics.command_bytes_applied.get());
-    page.0
-}
-
-struct Page(String);
-
-impl Page {
-    fn metric(&mut self, name: &str, kind: &str, help: &str) {
-        // Writing to a string cannot fail.
-        let _ = writeln!(self.0, "# HELP kontiki_{name} {help}\n# TYPE kontiki_{name} {kind}");
-    }
-
-    fn line(&mut self, name: &str, part: &str, value: u64) {
-        let label = if part.is_empty() { String::new() } else { format!("{{part=\"{part}\"}}") };
-        let _ = writeln!(self.0, "kontiki_{name}{label} {value}");
-    }
-
-    /// Writes a ratio, which is 0 if the denominator is 0.
-    fn ratio(&mut self, name: &str, numerator: u64, denominator: u64) {
-        let value = if denominator == 0 { 0.0 } else { numerator as f64 / denominator as f64 };
-        let _ = writeln!(self.0, "kontiki_{name} {value:.3}");
-    }
+    let applied = metrics.command_bytes_applied.get();
+    let ratio = if applied == 0 { 0.0 } else { written as f64 / applied as f64 };
+    page.sample("write_amplification", &[], format_args!("{ratio:.3}"));
+    page.into_text()
 }

@@ -3,9 +3,10 @@
 
 use bytes::Bytes;
 use kontiki_kv::table::CommandId;
-use kontiki_replica::ScriptTrace;
+use kontiki_replica::{ScriptTrace, audited_args};
 use tracing::warn;
 
+use crate::audit::Actor;
 use crate::runtime::clock;
 use crate::shared::Shared;
 
@@ -74,6 +75,10 @@ impl Recorder {
 pub(crate) fn emit(trace: &ScriptTrace, node: &Shared) {
     for (&command, &count) in &trace.calls {
         node.metrics.statistics.count_in_script(command, count);
+        let entry = command.entry();
+        if let Some(args) = audited_args(entry, &[entry.name.into()]) {
+            node.audit.record(Actor::Script, &args);
+        }
     }
     for (database, args) in &trace.monitored {
         node.monitor_script_command(*database, args);

@@ -10,8 +10,10 @@ use bytes::Bytes;
 use kontiki_kv::command::glob;
 use kontiki_kv::{Limit, Policy};
 use kontiki_replica::host::PubSub;
+use kontiki_shard::NODES_PER_GROUP_MAX;
 use kontiki_types::DATABASES;
 
+use crate::metadata::value;
 use crate::metrics::slow_log::SLOWLOG_LEN_MAX;
 use crate::shared::Shared;
 use setting::{Effect, Set, Setting, ValueType};
@@ -121,6 +123,15 @@ fn mutable_settings(node: &Shared) -> Vec<Setting> {
             node.pubsub.events().to_string(),
             ValueType::Text,
             Shared::change_events,
+        ),
+        setting(
+            "replicas",
+            value(node.metadata.own().replicas).to_string(),
+            ValueType::Number(0, NODES_PER_GROUP_MAX as i64),
+            |node, replicas| {
+                node.metadata.set_replicas(number(replicas).unsigned_abs());
+                Ok(())
+            },
         ),
         setting(
             "slowlog-log-slower-than",

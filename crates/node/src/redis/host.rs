@@ -12,16 +12,18 @@ use kontiki_replica::host::{
     Topology,
 };
 use kontiki_replica::{
-    AclDenial, Call, CrossSlot, Description, Invalidations, KillFilter, Message, Pause, Redirect,
-    RedisMode, RoutingTable, SlowCall, Subscriptions, Tracking, quoted,
+    AclDenial, Call, CrossSlot, Description, Invalidations, KillFilter, Message, Pause, Port,
+    Redirect, RedisMode, RoutingTable, SlowCall, Subscriptions, Tracking, quoted,
 };
 use kontiki_types::{Instant, LogTime, NodeId, SplitMix64};
 
+use crate::audit::Actor;
 use crate::input::Input;
 use crate::observe::info;
 use crate::redis::config_command;
 use crate::redis::control_message::ControlMessage;
 use crate::runtime::clock;
+use crate::sentinel::command::{self as sentinel, ClientPort};
 use crate::shared::Shared;
 
 impl Shared {
@@ -103,6 +105,10 @@ impl Topology for Shared {
 
     fn replicas_in_quorum(&self) -> usize {
         self.published.voters.load(Ordering::Relaxed) / 2
+    }
+
+    fn sentinel_command(&self, args: &[Bytes], port: Port) -> Reply {
+        sentinel::execute(self, args, ClientPort::Redis(port))
     }
 
     /// Always false in a sharded store, where only a group's leader knows.
@@ -267,6 +273,10 @@ impl Telemetry for Shared {
 
     fn latency_command(&self, args: &[Bytes]) -> Reply {
         self.metrics.slow.execute(args, &self.metrics.statistics)
+    }
+
+    fn record_audit(&self, connection: u64, user: &[u8], args: &[Bytes]) {
+        self.audit.record(Actor::Redis(self.registry.address(connection), user), args);
     }
 
     fn reset_statistics(&self) {

@@ -34,6 +34,7 @@ use crate::clients::outbox::{Delivery, Outbox, answer_bytes};
 use crate::clients::read_ahead::ReadAhead;
 use crate::input::Input;
 use crate::redis::output::Output;
+use crate::redis::rdb_download;
 use crate::redis::stream::{ClientStream, Ready};
 use crate::runtime::clock;
 use crate::shared::Shared;
@@ -229,6 +230,11 @@ impl Session {
             }
             let unread = self.unread();
             if self.connection.is_finished() && unread == 0 {
+                if self.connection.awaits_rdb_file() {
+                    // Boxed, so that the download's state does not enlarge every session.
+                    Box::pin(rdb_download::send(&mut self.socket, &self.node)).await?;
+                    return self.close().await;
+                }
                 return Ok(());
             }
             if self.output.is_stalled() {

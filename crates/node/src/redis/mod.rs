@@ -9,5 +9,6 @@ pub(crate) mod invalidation;
 pub(crate) mod listener;
 pub(crate) mod notify_setting;
 pub(crate) mod output;
+mod rdb_download;
 pub(crate) mod stream;
 pub(crate) mod subscribers;

@@ -43,6 +43,7 @@ impl Connection {
         if host.is_monitored() {
             self.feed_monitors(args, &step, host);
         }
+        self.audit(args, &step, host);
         self.account_queued(&step, args);
         if !self.multi.is_open() {
             self.tracking.finish_command(&args[0]);

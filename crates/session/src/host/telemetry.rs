@@ -6,7 +6,7 @@ use kontiki_kv::table::CommandId;
 
 use super::config::RedisMode;
 
-/// The node's statistics and slow log.
+/// The node's statistics, slow log and audit log.
 pub trait Telemetry {
     /// Returns the text of `INFO` for a client that sees `mode`. `sections` are in lower case; if
     /// there are none, the default sections are returned.
@@ -29,6 +29,12 @@ pub trait Telemetry {
     fn latency_command(&self, args: &[Bytes]) -> Reply {
         let _ = args;
         Reply::Error(Bytes::from_static(b"ERR slow events are not kept here"))
+    }
+
+    /// Records a command in the audit log. `args` comes from
+    /// [`audited_args`](crate::connection::audited_args).
+    fn record_audit(&self, connection: u64, user: &[u8], args: &[Bytes]) {
+        let _ = (connection, user, args);
     }
 
     /// Resets the `INFO` counters.

@@ -12,10 +12,13 @@ pub(crate) const COMMANDS: &[&Entry] = &[
     &LATENCY,
     &MODULE,
     &MONITOR,
+    &REPLCONF,
     &ROLE,
     &SAVE,
+    &SENTINEL,
     &SHUTDOWN,
     &SLOWLOG,
+    &SYNC,
     &TIME,
 ];
 
@@ -194,6 +197,12 @@ const MONITOR: Entry = Entry::new("monitor", 1, Group::Server, "1.0.0")
     .doc("O(1)", "Streams the commands that this node's clients send.")
     .differs("Shows only this node's clients, but the commands of all scripts.");
 
+const REPLCONF: Entry = Entry::new("replconf", -1, Group::Server, "3.0.0")
+    .flags(&[Flag::Admin, Flag::Noscript, Flag::Loading, Flag::Stale, Flag::AllowBusy])
+    .syntax("[(option_value:option value)...]")
+    .doc("O(1)", "Sets the options of a following `SYNC`.")
+    .differs("Accepts only `capa` and `rdb-only`, which `redis-cli --rdb` sends.");
+
 const ROLE: Entry = Entry::new("role", 1, Group::Server, "2.8.12")
     .flags(&[Flag::Noscript, Flag::Loading, Flag::Stale, Flag::Fast])
     .categories(&[Category::Admin, Category::Dangerous])
@@ -202,6 +211,33 @@ const ROLE: Entry = Entry::new("role", 1, Group::Server, "2.8.12")
 const SAVE: Entry = Entry::new("save", 1, Group::Server, "1.0.0")
     .flags(&[Flag::Admin, Flag::Noscript, Flag::NoAsyncLoading, Flag::NoMulti])
     .doc("O(1)", "No-op: acknowledged writes are already on disk.");
+
+const SENTINEL: Entry = Entry::new("sentinel", -2, Group::Server, "2.8.4")
+    .doc("by subcommand", "Names the node that [Sentinel clients](sentinel.md) should use.")
+    .subcommands(&[
+        sentinel_query("sentinel|get-master-addr-by-name", "Returns the master's host and port."),
+        Entry::new("sentinel|help", 2, Group::Server, "6.2.0")
+            .flags(&[Flag::Loading, Flag::Stale])
+            .doc("O(1)", "Lists the subcommands of SENTINEL."),
+        sentinel_query("sentinel|master", "Describes the master."),
+        Entry::new("sentinel|masters", 2, Group::Server, "2.8.4")
+            .flags(&[Flag::Noscript, Flag::Loading, Flag::Stale])
+            .categories(&[Category::Connection])
+            .doc("O(1)", "Returns a list with the description of the master."),
+        sentinel_query("sentinel|replicas", "Returns an empty list: every node accepts writes."),
+        sentinel_query("sentinel|sentinels", "Describes the other nodes."),
+        sentinel_query("sentinel|slaves", "An alias for SENTINEL REPLICAS."),
+    ]);
+
+/// Returns the entry of a `SENTINEL` subcommand that takes the master's name. Applications send
+/// these to connect, so they are not in `@admin`, unlike in Redis.
+const fn sentinel_query(name: &'static str, summary: &'static str) -> Entry {
+    Entry::new(name, 3, Group::Server, "2.8.4")
+        .flags(&[Flag::Noscript, Flag::Loading, Flag::Stale])
+        .categories(&[Category::Connection])
+        .syntax("master-name")
+        .doc("O(N) in the number of nodes", summary)
+}
 
 const SHUTDOWN: Entry = Entry::new("shutdown", -1, Group::Server, "1.0.0")
     .flags(&[
@@ -240,6 +276,11 @@ const SLOWLOG: Entry = Entry::new("slowlog", -2, Group::Server, "2.2.12")
             .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
             .doc("O(1)", "Clears the slow log."),
     ]);
+
+const SYNC: Entry = Entry::new("sync", 1, Group::Server, "1.0.0")
+    .flags(&[Flag::Admin, Flag::Noscript, Flag::NoAsyncLoading, Flag::NoMulti])
+    .doc("O(N) in the size of the store", "Sends the store as an RDB file, for `redis-cli --rdb`.")
+    .differs("No replication stream follows. The user must be allowed to read all keys.");
 
 const TIME: Entry = Entry::new("time", 1, Group::Server, "2.6.0")
     .flags(&[Flag::Loading, Flag::Stale, Flag::Fast])

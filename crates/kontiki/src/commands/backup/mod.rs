@@ -4,27 +4,29 @@
 //! and reads each to its end. Every key thus appears exactly once, even during slot migrations.
 //! Each group is read at a single log index, which it reached after the command started.
 
+mod archive;
+mod export;
 mod file;
+mod location;
 mod restore;
 mod salvage;
 
-use std::fs::{self, File};
-use std::io::{self, BufWriter};
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 use bytes::Bytes;
 use kontiki_client::{AnyRow, Client, GroupView};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use crate::cli::BackupArgs;
+use crate::cli::{BackupArgs, print_stderr};
 use crate::commands::bulk::{PAGE_BYTES, connect, runtime};
 use crate::connect::client_error;
 use file::{Header, Totals, Writer};
+use location::Location;
 
+pub(crate) use archive::Archive;
+pub(crate) use export::run as export;
 pub(crate) use restore::run as restore;
 pub(crate) use salvage::run as recover_with_loss;
 
@@ -32,52 +34,32 @@ pub(crate) use salvage::run as recover_with_loss;
 const READERS: usize = 4;
 
 pub(crate) fn backup(args: &BackupArgs) -> Result<()> {
-    if args.file.exists() && !args.force {
-        bail!("{} exists\nhint: choose another name, or pass --force", args.file.display());
-    }
-    runtime()?.block_on(async {
-        let client = connect(&args.address.connector()?).await?;
-        let partial = with_suffix(&args.file, "partial");
-        let written = write_backup(&client, &partial).await;
-        let (totals, groups) = match written {
-            Ok(written) => written,
-            Err(error) => {
-                let _ = fs::remove_file(&partial);
-                return Err(error);
-            }
-        };
-        fs::rename(&partial, &args.file)
-            .with_context(|| format!("cannot rename the backup to {}", args.file.display()))?;
-        sync_parent(&args.file)?;
-        let Totals { keys, bytes } = totals;
-        let groups = if groups == 1 { "1 group".to_owned() } else { format!("{groups} groups") };
-        println!("{keys} keys, {bytes} bytes, of {groups}: {}", args.file.display());
-        Ok(())
-    })
+    let location = Location::for_output(&args.file, args.force)?;
+    let (Totals { keys, bytes }, groups) = runtime()?.block_on(async {
+        write_backup(&connect(&args.address.connector()?).await?, &location).await
+    })?;
+    let groups = if groups == 1 { "1 group".to_owned() } else { format!("{groups} groups") };
+    location.print_summary(&format!("{keys} keys, {bytes} bytes, of {groups}"));
+    Ok(())
 }
 
-/// Writes and syncs the backup. Returns its totals and the number of groups.
-async fn write_backup(client: &Client, path: &Path) -> Result<(Totals, usize)> {
+/// Writes the backup durably. Returns its totals and the number of groups.
+async fn write_backup(client: &Client, location: &Location) -> Result<(Totals, usize)> {
+    let context = || format!("cannot write {location}");
+    let output = location.create().with_context(context)?;
     let views = client
         .open_views()
         .await
         .map_err(client_error)
         .context("cannot open views of all groups")?;
-    if !views.are_whole {
-        eprintln!(
-            "note: no snapshot barrier was established, so the backup may contain part of a \
-             cross-group transaction"
-        );
-    }
+    warn_unless_atomic(views.are_whole);
     let header = Header {
         cluster: client.status().await.map_err(client_error)?.cluster_id,
         taken_at_ms: SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis() as u64,
         epoch: views.groups.first().map_or(0, |view| view.opened.epoch),
         groups: views.groups.iter().map(|view| (view.group, view.opened.applied_index)).collect(),
     };
-    let file = create_private(path).with_context(|| format!("cannot write {}", path.display()))?;
-    let context = || format!("cannot write {}", path.display());
-    let mut writer = Writer::new(BufWriter::new(file), &header).with_context(context)?;
+    let mut writer = Writer::new(output, &header).with_context(context)?;
 
     let (sender, mut pages) = mpsc::channel::<Vec<AnyRow>>(READERS);
     let mut pending_views = views.groups.clone();
@@ -101,9 +83,18 @@ async fn write_backup(client: &Client, path: &Path) -> Result<(Totals, usize)> {
     while let Some(rows) = pages.recv().await {
         writer.write_rows(&rows).with_context(context)?;
     }
-    let (file, totals) = writer.finish().with_context(context)?;
-    file.into_inner().map_err(|error| error.into_error()).with_context(context)?.sync_all()?;
+    let (output, totals) = writer.finish().with_context(context)?;
+    output.finish().with_context(context)?;
     Ok((totals, views.groups.len()))
+}
+
+fn warn_unless_atomic(is_atomic: bool) {
+    if !is_atomic {
+        print_stderr(format_args!(
+            "note: no snapshot barrier was established, so the backup may contain part of a \
+             cross-group transaction"
+        ));
+    }
 }
 
 /// Reads a view to its end, and sends its pages to the writer.
@@ -130,29 +121,4 @@ async fn read_view(view: GroupView, pages: mpsc::Sender<Vec<AnyRow>>) -> Result<
             return Ok(());
         }
     }
-}
-
-/// Creates a file with mode 0600, because a backup contains all data and the password hashes.
-fn create_private(path: &Path) -> io::Result<File> {
-    // A file left by an interrupted run would keep its mode, and other processes may have it open.
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
-    File::options().write(true).create_new(true).mode(0o600).open(path)
-}
-
-/// Returns `path` with a suffix appended, for temporary files.
-fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
-    let mut name = path.as_os_str().to_owned();
-    name.push(".");
-    name.push(suffix);
-    name.into()
-}
-
-/// Syncs the parent directory, which makes the name of `path` durable.
-fn sync_parent(path: &Path) -> Result<()> {
-    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
-    let dir = dir.unwrap_or(Path::new("."));
-    File::open(dir)?.sync_all().with_context(|| format!("cannot sync {}", dir.display()))
 }

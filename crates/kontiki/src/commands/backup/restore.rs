@@ -1,9 +1,10 @@
 //! `kontiki restore`: loads a backup into a new or a running store.
 //!
-//! The whole file is verified before anything is written.
+//! The whole file is verified before anything is written. A pipe is therefore spooled to a temporary
+//! file first.
 
 use std::fs::{self, File};
-use std::io::{BufRead, BufReader};
+use std::io::{self, BufRead, BufReader, Read, Seek};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
@@ -11,13 +12,22 @@ use anyhow::{Context, Result, bail};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::file::{Header, Reader, Totals};
-use super::{sync_parent, with_suffix};
+use super::location::{Location, sync_parent, with_suffix};
 use crate::cli::RestoreArgs;
 use crate::commands::bulk::{BulkLoader, runtime, show_progress};
 use crate::connect::{Connector, NODE_VARIABLES};
 
+/// The variables of a node's environment that would make the temporary cluster act as that node's.
+const MANAGEMENT_VARIABLES: [&str; 4] = [
+    "KONTIKI_CLUSTER_SIZE",
+    "KONTIKI_PEER_TEMPLATE",
+    "KONTIKI_LISTEN_SENTINEL",
+    "KONTIKI_BACKUP_TO",
+];
+
 pub(crate) fn run(args: &RestoreArgs) -> Result<()> {
-    let (header, totals) = verify_file(&args.file)?;
+    let source = Source::new(Location::parse(&args.file)?, args.check)?;
+    let (header, totals) = source.verify()?;
     let Totals { keys, bytes } = totals;
     let taken_at = header.taken_at_ms / 1000;
     if args.check {
@@ -31,10 +41,12 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<()> {
         return Ok(());
     }
     match &args.dir {
-        Some(dir) => restore_into_dir(args, dir, totals)?,
-        None => {
-            runtime()?.block_on(restore_into_store(args, &args.address.connector()?, totals))?
-        }
+        Some(dir) => restore_into_dir(args, dir, (&source, totals))?,
+        None => runtime()?.block_on(restore_into_store(
+            args,
+            &args.address.connector()?,
+            (&source, totals),
+        ))?,
     }
     println!("{keys} keys, {bytes} bytes are restored");
     if let Some(dir) = &args.dir {
@@ -43,30 +55,63 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<()> {
     Ok(())
 }
 
-/// Verifies the whole file, and returns its header and totals.
-fn verify_file(path: &Path) -> Result<(Header, Totals)> {
-    let context = || format!("the backup {} cannot be used", path.display());
-    let (mut reader, header) = open(path)?;
-    while reader.next_rows().with_context(context)?.is_some() {}
-    Ok((header, reader.totals()))
+/// A backup that can be read twice.
+struct Source {
+    location: Location,
+    /// The contents, if the location is a pipe.
+    spool: Option<File>,
 }
 
-fn open(path: &Path) -> Result<(Reader<BufReader<File>>, Header)> {
-    let file = File::open(path).with_context(|| format!("cannot open {}", path.display()))?;
-    let opened = Reader::open(BufReader::with_capacity(1 << 20, file));
-    opened.with_context(|| format!("the backup {} cannot be used", path.display()))
+impl Source {
+    fn new(location: Location, is_read_once: bool) -> Result<Self> {
+        if is_read_once || location.is_rereadable() {
+            return Ok(Self { location, spool: None });
+        }
+        let mut input = location.open().with_context(|| format!("cannot open {location}"))?;
+        let spool =
+            tempfile::tempfile().and_then(|mut file| io::copy(&mut input, &mut file).map(|_| file));
+        let spool = spool.with_context(|| {
+            let directory = std::env::temp_dir();
+            format!(
+                "cannot copy {location} to a temporary file in {} (TMPDIR)",
+                directory.display()
+            )
+        })?;
+        Ok(Self { location, spool: Some(spool) })
+    }
+
+    /// Verifies the whole file, and returns its header and totals.
+    fn verify(&self) -> Result<(Header, Totals)> {
+        let (mut reader, header) = self.open()?;
+        while reader.next_rows().with_context(|| self.unusable())?.is_some() {}
+        Ok((header, reader.totals()))
+    }
+
+    fn open(&self) -> Result<(Reader<impl Read>, Header)> {
+        let input: Box<dyn Read> = match self.spool.as_ref() {
+            Some(mut spool) => spool.rewind().and_then(|()| spool.try_clone()).map(Box::new)?,
+            None => {
+                self.location.open().with_context(|| format!("cannot open {}", self.location))?
+            }
+        };
+        Reader::open(BufReader::with_capacity(1 << 20, input)).with_context(|| self.unusable())
+    }
+
+    fn unusable(&self) -> String {
+        format!("the backup {} cannot be used", self.location)
+    }
 }
 
 /// Loads the backup into a running store.
 async fn restore_into_store(
     args: &RestoreArgs,
     connector: &Connector,
-    totals: Totals,
+    (source, totals): (&Source, Totals),
 ) -> Result<()> {
     let partial_hint =
         "the backup was only partly restored\nhint: restore again with --replace or --mirror";
     let mut loader = BulkLoader::open(connector, &args.overwrite, partial_hint).await?;
-    let (mut reader, _) = open(&args.file)?;
+    let (mut reader, _) = source.open()?;
     while let Some(rows) = reader.next_rows()? {
         let written = loader.add(rows).await?;
         show_progress(&format!("{written} of {} keys", totals.keys));
@@ -77,7 +122,7 @@ async fn restore_into_store(
 
 /// Restores into a new local cluster. Its directory is renamed to `dir` only once the restore is
 /// complete.
-fn restore_into_dir(args: &RestoreArgs, dir: &Path, totals: Totals) -> Result<()> {
+fn restore_into_dir(args: &RestoreArgs, dir: &Path, backup: (&Source, Totals)) -> Result<()> {
     let staging = with_suffix(dir, "restoring");
     for path in [dir, &staging] {
         if path.exists() {
@@ -91,11 +136,11 @@ fn restore_into_dir(args: &RestoreArgs, dir: &Path, totals: Totals) -> Result<()
     let mut cluster = TemporaryCluster::start(args, &staging)?;
     let connector =
         Connector::local(&cluster.address).with_min_timeout(args.address.call_timeout());
-    runtime()?.block_on(restore_into_store(args, &connector, totals))?;
+    runtime()?.block_on(restore_into_store(args, &connector, backup))?;
     cluster.stop()?;
     fs::rename(&staging, dir)
         .with_context(|| format!("cannot rename the directory to {}", dir.display()))?;
-    sync_parent(dir)
+    sync_parent(dir).with_context(|| format!("cannot sync the parent of {}", dir.display()))
 }
 
 /// A temporary `kontiki up` cluster, which runs for the duration of the restore.
@@ -111,7 +156,7 @@ impl TemporaryCluster {
         let mut command = Command::new(binary);
         // The temporary cluster must not inherit the addresses and credentials meant for the real
         // one.
-        NODE_VARIABLES.iter().for_each(|name| {
+        NODE_VARIABLES.iter().chain(&MANAGEMENT_VARIABLES).for_each(|name| {
             command.env_remove(name);
         });
         let mut up = command

@@ -2,7 +2,6 @@
 //! quorum loss.
 
 use std::fs::{self, DirBuilder};
-use std::io::BufWriter;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -12,7 +11,7 @@ use kontiki_client::{AnyRow, Row};
 use kontiki_node::salvage::{KeyRow, Salvage};
 
 use super::file::{Header, Totals, Writer};
-use super::{create_private, sync_parent, with_suffix};
+use super::location::{Location, with_suffix};
 use crate::cli::SalvageArgs;
 
 pub(crate) fn run(args: &SalvageArgs) -> Result<()> {
@@ -72,17 +71,12 @@ fn recover(args: &SalvageArgs, scratch: &Path) -> Result<Totals> {
         epoch: salvage.epoch(),
         groups: groups.iter().map(|group| (group.group.0, group.last.index.0)).collect(),
     };
-    let partial = with_suffix(&args.file, "partial");
-    let context = || format!("cannot write {}", partial.display());
-    let mut writer =
-        Writer::new(BufWriter::new(create_private(&partial).with_context(context)?), &header)
-            .with_context(context)?;
+    let context = || format!("cannot write {}", args.file.display());
+    let output = Location::File(args.file.clone()).create().with_context(context)?;
+    let mut writer = Writer::new(output, &header).with_context(context)?;
     salvage.read(|rows| writer.write_rows(&rows.into_iter().map(as_row).collect::<Vec<_>>()))?;
-    let (file, totals) = writer.finish().with_context(context)?;
-    file.into_inner().map_err(|error| error.into_error()).with_context(context)?.sync_all()?;
-    fs::rename(&partial, &args.file)
-        .with_context(|| format!("cannot rename the backup to {}", args.file.display()))?;
-    sync_parent(&args.file)?;
+    let (output, totals) = writer.finish().with_context(context)?;
+    output.finish().with_context(context)?;
     Ok(totals)
 }
 

@@ -325,6 +325,8 @@ fn command_table_matches_redis() {
             table::all().flat_map(|entry| std::iter::once(entry).chain(entry.subcommands));
         // These were added in Redis 7.2.
         let later = ["client|setinfo", "cluster|myshardid"];
+        // Only a Redis in Sentinel mode has SENTINEL.
+        let entries = entries.filter(|entry| entry.command() != "sentinel");
         for entry in entries.filter(|entry| !later.contains(&entry.name)) {
             let request = [text("INFO"), text(entry.name)];
             let ours = to_frame(&table::command(&request), protocol);

@@ -16,6 +16,7 @@ use kontiki_types::{GroupId, NodeId, SLOTS, Slot};
 
 use crate::connection::pipeline::encode;
 use crate::routing_table::RoutingTable;
+pub use crate::types::Port;
 use crate::types::{FIRST_GROUP, NodeInfo};
 
 /// The cached slot map replies.
@@ -24,16 +25,6 @@ pub(crate) enum SlotMapKind {
     Slots,
     Shards,
     Nodes,
-}
-
-/// The kind of Redis port that is advertised to a client, which is the kind that it connected to.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Port {
-    /// Plaintext.
-    #[default]
-    Plain,
-    /// TLS.
-    Tls,
 }
 
 impl Port {

@@ -6,7 +6,7 @@ use kontiki_kv::command::format_f64;
 use kontiki_resp::{Encoder, Protocol};
 
 /// Appends `reply` to `out`.
-pub(crate) fn reply(reply: &Reply, protocol: Protocol, out: &mut BytesMut) {
+pub fn reply(reply: &Reply, protocol: Protocol, out: &mut BytesMut) {
     put(reply, &mut Encoder::new(out, protocol));
 }
 

@@ -83,6 +83,9 @@ impl Connection {
                 let master = Reply::Bulk(Bytes::from_static(b"master"));
                 Reply::Array(vec![master, Reply::Integer(0), Reply::Array(Vec::new())])
             }
+            "sentinel" => host.sentinel_command(args, self.cluster.port()),
+            "replconf" => self.sync.configure(&args[1..]),
+            "sync" => return self.sync(),
             "save" => Reply::Ok,
             "bgsave" => match args {
                 [_] => Reply::Simple("Background saving started"),

@@ -1,9 +1,11 @@
 //! Commands that a connection executes locally, such as `CLIENT`, `CLUSTER` and `ACL`.
 
 pub(crate) mod acl;
-mod client;
+pub(crate) mod audit;
+pub(crate) mod client;
 pub(crate) mod cluster;
 mod local;
 pub(crate) mod monitor;
 mod multi;
 mod pubsub;
+pub(crate) mod sync;

@@ -158,14 +158,21 @@ impl Selector {
             }
             None => resolve_command(name, allows)?,
         };
+        let is_known = |name: &[u8]| origin != RuleOrigin::Version2 || !is_since_version_3(name);
+        if !is_known(name) {
+            return Err(UNKNOWN);
+        }
         if origin == RuleOrigin::Stored {
             self.commands.push(Rule { allows, target });
             return Ok(());
         }
         // Drop the earlier rules that this one supersedes, and omit this one if it changes nothing.
         self.commands.retain(|rule| !rule.target.is_within(&target));
-        let changes =
-            |entry: &Entry| target.covers(entry, &[]) && self.allows(entry, &[]) != allows;
+        let changes = |entry: &Entry| {
+            is_known(entry.name.as_bytes())
+                && target.covers(entry, &[])
+                && self.allows(entry, &[]) != allows
+        };
         // `-@connection` also revokes an earlier `+select|0`, although SELECT as a whole was not
         // allowed.
         let is_revoked = |rule: &Rule| match rule.target {
@@ -256,12 +263,14 @@ impl Selector {
                 }
             }
         }
+        let reads_all_keys = || self.keys.iter().any(|keys| keys.reads && keys.pattern == ANY);
         if let Some(option) = dynamic_key_option(entry, args)
-            && !self.keys.iter().any(|keys| keys.reads && keys.pattern == ANY)
+            && !reads_all_keys()
         {
             return Err(Denied::Option(option));
         }
         let (channels, is_pattern) = match entry.name {
+            "sync" if !reads_all_keys() => return Err(Denied::Command),
             "publish" | "spublish" => (1..2, false),
             "subscribe" | "ssubscribe" => (1..args.len(), false),
             "psubscribe" => (1..args.len(), true),
@@ -357,6 +366,12 @@ fn resolve_command(name: &[u8], allows: bool) -> Result<RuleTarget, &'static str
         [] => Err(SYNTAX),
         argument => Ok(RuleTarget::FirstArgument(entry.name, Bytes::copy_from_slice(argument))),
     }
+}
+
+/// Returns whether a command or subcommand is unknown to replicas below cluster version 3.
+fn is_since_version_3(name: &[u8]) -> bool {
+    let command = name.split(|byte| *byte == b'|').next().unwrap_or_default();
+    matches!(command, b"replconf" | b"sentinel" | b"sync")
 }
 
 fn all_commands() -> impl Iterator<Item = &'static Entry> {

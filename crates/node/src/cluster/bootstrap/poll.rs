@@ -1,0 +1,146 @@
+//! Discovery rounds: calls to all configured nodes, and the interpretation of their answers.
+
+use std::collections::BTreeMap;
+use std::error::Error as _;
+use std::time::Duration;
+
+use kontiki_net::proto::metadata_client::MetadataClient;
+use kontiki_net::proto::{self, DescribeRequest, DescribeResponse, InitialGroup, StateMember};
+use kontiki_replica::NodeInfo;
+use kontiki_replica::discovery::{InitialLayout, PeerStatus, Registration, Round};
+use kontiki_types::{Incarnation, Member, NodeId};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+use tonic::{Code, Status};
+
+use super::plan::FormatPlan;
+use crate::cluster::handshake::{channel, hello};
+use crate::config::settings::Settings;
+use crate::error::StartError;
+
+/// The timeout of a call, which includes resolving the host name.
+const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The identity and settings of the polling node.
+#[derive(Clone)]
+pub(super) struct Poller {
+    pub(super) settings: Settings,
+    pub(super) me: NodeInfo,
+    pub(super) layout: InitialLayout,
+}
+
+impl Poller {
+    /// Polls all configured nodes concurrently. Also returns the answers of those that responded.
+    pub(super) async fn poll(
+        &self,
+    ) -> Result<(Round, BTreeMap<NodeId, DescribeResponse>), StartError> {
+        let mut calls = JoinSet::new();
+        for (id, address) in self.settings.peers.clone() {
+            let poller = self.clone();
+            calls.spawn(async move {
+                let answer = timeout(CALL_TIMEOUT, poller.describe(&address)).await;
+                (id, address, answer.unwrap_or_else(|_| Err(Status::unavailable("no response"))))
+            });
+        }
+        let (mut round, mut answers) = (Round::new(), BTreeMap::new());
+        for (id, address, answer) in calls.join_all().await {
+            let status = match answer {
+                Err(status) => {
+                    PeerStatus::Unreachable(format!("{address} ({})", root_cause(&status)))
+                }
+                Ok(answer) if answer.node.as_ref().is_none_or(|node| node.id != id.0) => {
+                    return Err(StartError::Refused(format!(
+                        "--peer {id}={address}: the node at that address has a different id"
+                    )));
+                }
+                Ok(answer) => self.interpret(answers.entry(id).or_insert(answer)),
+            };
+            round.insert(id, status);
+        }
+        Ok((round, answers))
+    }
+
+    async fn describe(&self, address: &str) -> Result<DescribeResponse, Status> {
+        let channel = channel(&self.settings.live(), address, CALL_TIMEOUT)
+            .map_err(|error| Status::unavailable(error.to_string()))?;
+        match MetadataClient::new(channel).describe(DescribeRequest {}).await {
+            Err(status) if status.code() == Code::Unimplemented => {
+                Ok(self.describe_older_release(hello(&self.settings, address, &self.me).await?))
+            }
+            answer => Ok(answer?.into_inner()),
+        }
+    }
+
+    /// Derives a description from the `Hello` of a release that reports neither its settings nor
+    /// its initial groups. They are this node's, if those lead to the same cluster id.
+    fn describe_older_release(&self, hello: proto::HelloResponse) -> DescribeResponse {
+        let layout = InitialLayout { replicas: None, ..self.layout.clone() };
+        let initial = hello.members.iter().filter(|node| layout.nodes.contains(&NodeId(node.id)));
+        let describe = |node: &proto::NodeInfo| DescribeResponse {
+            node: Some(node.clone()),
+            ..Default::default()
+        };
+        let mut plan =
+            FormatPlan::bootstrap(self.me.clone(), initial.map(describe).collect(), &layout);
+        if plan.cluster != hello.cluster_id {
+            plan.initial_groups.clear();
+        }
+        let member = |member: &Member| StateMember {
+            node: member.node.0,
+            incarnation: member.incarnation.0,
+            replica: member.replica.0,
+        };
+        let groups = plan.initial_groups.iter().map(|(id, members)| InitialGroup {
+            id: id.0,
+            members: members.iter().map(member).collect(),
+        });
+        DescribeResponse {
+            node: hello.node,
+            cluster_id: hello.cluster_id,
+            initial_nodes: layout.nodes.iter().map(|id| id.0).collect(),
+            groups: layout.groups as u32,
+            members: hello.members,
+            initial_groups: groups.collect(),
+            bootstrap_version: plan.bootstrap_version.get().into(),
+            ..DescribeResponse::default()
+        }
+    }
+
+    fn interpret(&self, answer: &DescribeResponse) -> PeerStatus {
+        if answer.cluster_id == 0 {
+            return PeerStatus::Empty {
+                incarnation: Incarnation(answer.node.as_ref().map_or(0, |node| node.incarnation)),
+                layout: InitialLayout {
+                    nodes: answer.initial_nodes.iter().copied().map(NodeId).collect(),
+                    groups: answer.groups as usize,
+                    replicas: Some(answer.replicas as usize).filter(|replicas| *replicas > 0),
+                },
+            };
+        }
+        let id = self.me.id.0;
+        let known = answer.members.iter().find(|node| node.id == id).map(|node| node.incarnation);
+        let mut voters = answer.initial_groups.iter().flat_map(|group| &group.members);
+        // An initial member without replicas is only in the list of nodes.
+        let initial =
+            voters.find(|voter| voter.node == id).map(|voter| voter.incarnation).or(known);
+        let registration = match known {
+            _ if !answer.initial_groups.is_empty() && initial == Some(self.me.incarnation.0) => {
+                Registration::InitialMember
+            }
+            None => Registration::Unknown,
+            Some(_) if answer.alive.contains(&id) => Registration::Alive,
+            Some(_) => Registration::Down,
+        };
+        PeerStatus::Member {
+            cluster: answer.cluster_id,
+            known_nodes: answer.members.len(),
+            registration,
+        }
+    }
+}
+
+/// Returns the innermost cause of a failed call, such as "Connection refused".
+fn root_cause(status: &Status) -> String {
+    let causes = std::iter::successors(status.source(), |&cause| cause.source());
+    causes.last().map_or_else(|| status.message().to_owned(), ToString::to_string)
+}

@@ -1,0 +1,156 @@
+//! Anti-entropy for the cluster metadata, and the `Metadata` gRPC service of a running node.
+//!
+//! A node exchanges profiles with a peer when its own has changed, or the peer has restarted. A
+//! stable cluster thus sends nothing.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use kontiki_apply::notes;
+use kontiki_net::Authenticated;
+use kontiki_net::proto::metadata_client::MetadataClient;
+use kontiki_net::proto::metadata_server::Metadata;
+use kontiki_net::proto::{
+    DescribeRequest, DescribeResponse, InitialGroup, NodeProfile, StateMember,
+};
+use kontiki_replica::NodeInfo;
+use kontiki_replica::host::Topology;
+use kontiki_storage::directory::Directory;
+use kontiki_storage::disk::RealDisk;
+use kontiki_types::{Incarnation, Member, NodeId};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+use tonic::{Code, Request, Response, Status};
+
+use crate::cluster::handshake::{channel, to_proto};
+use crate::shared::Shared;
+
+/// The time after which a peer that has not responded counts as unreachable.
+pub(crate) const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The interval between checks for restarted peers, and between retries.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// A connection to a peer's `Metadata` service.
+pub(crate) struct MetadataLink {
+    peer: NodeInfo,
+    client: Option<MetadataClient<Authenticated>>,
+}
+
+impl MetadataLink {
+    pub(crate) fn new(node: &Shared, peer: NodeInfo) -> Self {
+        let client = channel(&node.security, &peer.grpc, EXCHANGE_TIMEOUT).ok();
+        Self { peer, client: client.map(MetadataClient::new) }
+    }
+
+    /// Exchanges profiles. Returns the peer's, or `None` if it is unreachable or shutting down.
+    pub(crate) async fn exchange(&mut self, node: &Shared) -> Option<NodeProfile> {
+        let call = self.client.as_mut()?.exchange(node.metadata.own());
+        let profile = match timeout(EXCHANGE_TIMEOUT, call).await.ok()? {
+            Ok(response) => response.into_inner(),
+            // An older release has no labels and no registers.
+            Err(status) if status.code() == Code::Unimplemented => NodeProfile {
+                node: self.peer.id.0,
+                incarnation: self.peer.incarnation.0,
+                ..NodeProfile::default()
+            },
+            Err(_) => return None,
+        };
+        node.metadata.merge(&profile);
+        (profile.node == self.peer.id.0).then_some(profile)
+    }
+}
+
+/// Exchanges profiles with the selected peers concurrently. Returns the profiles of those that
+/// responded.
+pub(crate) async fn exchange_with(
+    node: &Arc<Shared>,
+    is_selected: impl Fn(&NodeInfo) -> bool,
+) -> Vec<NodeProfile> {
+    let mut calls = JoinSet::new();
+    for (peer, _) in node.routing_table().nodes.values() {
+        if peer.id != node.id && is_selected(peer) {
+            let (mut link, node) = (MetadataLink::new(node, peer.clone()), Arc::clone(node));
+            calls.spawn(async move { link.exchange(&node).await });
+        }
+    }
+    calls.join_all().await.into_iter().flatten().collect()
+}
+
+/// Keeps the peers up to date with this node's profile.
+pub(crate) async fn run(node: Arc<Shared>) {
+    let mut changes = node.metadata.changes();
+    // The profile that each peer last received, and the peer's boot at that time.
+    let mut delivered: BTreeMap<NodeId, (NodeProfile, Incarnation, u32)> = BTreeMap::new();
+    loop {
+        let (own, routing) = (changes.borrow_and_update().own.clone(), node.routing_table());
+        let current = |peer: &NodeInfo| (own.clone(), peer.incarnation, peer.boot);
+        let is_due = |peer: &NodeInfo| delivered.get(&peer.id) != Some(&current(peer));
+        for profile in exchange_with(&node, is_due).await {
+            if let Some((peer, _)) = routing.nodes.get(&NodeId(profile.node)) {
+                delivered.insert(peer.id, current(peer));
+            }
+        }
+        if timeout(CHECK_INTERVAL, changes.changed()).await.is_ok() {
+            node.placement_waker.wake();
+        }
+    }
+}
+
+/// The `Metadata` service of a running node.
+pub(crate) struct MetadataService {
+    pub(crate) node: Arc<Shared>,
+    pub(crate) directory: Arc<Mutex<Directory<RealDisk>>>,
+}
+
+fn stopping() -> Status {
+    Status::unavailable("the node is stopping")
+}
+
+#[tonic::async_trait]
+impl Metadata for MetadataService {
+    async fn describe(
+        &self,
+        _: Request<DescribeRequest>,
+    ) -> Result<Response<DescribeResponse>, Status> {
+        let nodes = self.node.status_report().await.ok_or_else(stopping)?.nodes;
+        let me = nodes.iter().find(|(info, _)| info.id == self.node.id);
+        let directory = self.directory.lock().unwrap_or_else(PoisonError::into_inner);
+        let member = |member: &Member| StateMember {
+            node: member.node.0,
+            incarnation: member.incarnation.0,
+            replica: member.replica.0,
+        };
+        let initial_groups = directory.initials().map(|(id, members)| InitialGroup {
+            id: id.0,
+            members: members.iter().map(member).collect(),
+        });
+        Ok(Response::new(DescribeResponse {
+            node: me.map(|(info, _)| to_proto(info)),
+            zone: self.node.metadata.own().zone,
+            cluster_id: self.node.cluster,
+            members: nodes.iter().map(|(info, _)| to_proto(info)).collect(),
+            alive: nodes.iter().filter(|(_, alive)| *alive).map(|(info, _)| info.id.0).collect(),
+            initial_groups: initial_groups.collect(),
+            bootstrap_version: notes::bootstrap_version(&directory).get().into(),
+            ..DescribeResponse::default()
+        }))
+    }
+
+    async fn exchange(
+        &self,
+        request: Request<NodeProfile>,
+    ) -> Result<Response<NodeProfile>, Status> {
+        let peer = request.get_ref();
+        if peer.cluster_id != self.node.cluster {
+            return Err(Status::failed_precondition("the caller belongs to another cluster"));
+        }
+        if self.node.stopping.load(Ordering::Acquire) {
+            return Err(stopping());
+        }
+        self.node.metadata.merge(peer);
+        Ok(Response::new(self.node.metadata.own()))
+    }
+}

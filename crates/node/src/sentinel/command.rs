@@ -1,0 +1,153 @@
+//! The `SENTINEL` command, and the events that announce a new master.
+
+use bytes::Bytes;
+use kontiki_kv::Reply;
+use kontiki_net::proto::Register;
+use kontiki_replica::host::Topology;
+use kontiki_replica::{Message, NodeInfo, Port, RoutingTable, Topic};
+use kontiki_types::NodeId;
+
+use crate::cluster::metadata_exchange::EXCHANGE_TIMEOUT;
+use crate::config::advertise::split_host_port;
+use crate::metadata::{keep_newer, value};
+use crate::shared::Shared;
+
+/// The port that a client is connected to, which determines the addresses that it is given.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ClientPort {
+    Redis(Port),
+    Sentinel,
+}
+
+impl ClientPort {
+    /// Returns a node's host and Redis port. The port is empty if the node has none of this kind.
+    fn redis_address(self, node: &NodeInfo) -> (String, String) {
+        let is_tls =
+            self == Self::Redis(Port::Tls) || self == Self::Sentinel && node.resp.is_empty();
+        host_and_port(if is_tls { &node.resp_tls } else { &node.resp })
+    }
+}
+
+fn host_and_port(address: &str) -> (String, String) {
+    let (host, port) = split_host_port(address);
+    (host.to_owned(), port.map(|port| port.to_string()).unwrap_or_default())
+}
+
+/// Executes `SENTINEL`. The arguments have been checked against the command table.
+pub(crate) fn execute(node: &Shared, args: &[Bytes], port: ClientPort) -> Reply {
+    let routing = node.routing_table();
+    let subcommand = args[1].to_ascii_lowercase();
+    let is_known_name = args.get(2).is_none_or(|name| *name == node.sentinel_name);
+    // A node that is cut off from the majority may have missed a failover.
+    let alive = routing.nodes.values().filter(|(_, is_alive)| *is_alive).count();
+    let is_informed = 2 * alive > routing.nodes.len();
+    let master = master(node, &routing).filter(|_| is_known_name);
+    match (&subcommand[..], master) {
+        (b"get-master-addr-by-name", Some(master)) if is_informed => {
+            let (host, port) = port.redis_address(master);
+            Reply::Array(vec![Reply::Bulk(host.into()), Reply::Bulk(port.into())])
+        }
+        (b"get-master-addr-by-name", _) => Reply::NilArray,
+        (_, None) => Reply::Error(Bytes::from_static(b"ERR No such master with that name")),
+        (b"master" | b"masters", Some(master)) => {
+            let entry = describe_master(node, &routing, (master, is_informed), port);
+            if subcommand == b"master" { entry } else { Reply::Array(vec![entry]) }
+        }
+        (b"sentinels", _) => Reply::Array(describe_peers(node, &routing, port)),
+        _ => Reply::Array(Vec::new()),
+    }
+}
+
+/// Returns the master. If there is none yet, it proposes the leader of the first group, which saves
+/// an unsharded store the forwarding.
+pub(crate) fn master<'a>(node: &Shared, routing: &'a RoutingTable) -> Option<&'a NodeInfo> {
+    if value(node.metadata.own().master) == 0 {
+        let leader = routing.owners().first().and_then(|group| routing.leader(*group));
+        // Version 0 loses against the master that the others may have, if this node just restarted.
+        let proposal = Register { version: 0, value: leader.unwrap_or(node.id).0 };
+        node.metadata.update(|own| keep_newer(&mut own.master, Some(proposal)));
+    }
+    let id = NodeId(value(node.metadata.own().master));
+    routing.nodes.get(&id).or_else(|| routing.nodes.get(&node.id)).map(|(info, _)| info)
+}
+
+fn describe_master(
+    node: &Shared,
+    routing: &RoutingTable,
+    (master, is_up): (&NodeInfo, bool),
+    port: ClientPort,
+) -> Reply {
+    let (host, port) = port.redis_address(master);
+    entry([
+        ("name", node.sentinel_name.clone()),
+        ("ip", host),
+        ("port", port),
+        ("runid", run_id(node, master)),
+        ("flags", flags("master", is_up)),
+        ("role-reported", "master".to_owned()),
+        ("down-after-milliseconds", EXCHANGE_TIMEOUT.as_millis().to_string()),
+        ("config-epoch", node.metadata.own().master.unwrap_or_default().version.to_string()),
+        ("num-slaves", "0".to_owned()),
+        ("num-other-sentinels", routing.nodes.len().saturating_sub(1).to_string()),
+        ("quorum", (routing.nodes.len() / 2 + 1).to_string()),
+    ])
+}
+
+/// Describes the other nodes that have a port of the client's kind.
+fn describe_peers(node: &Shared, routing: &RoutingTable, port: ClientPort) -> Vec<Reply> {
+    let metadata = node.metadata.view();
+    let describe = |(peer, is_alive): &(NodeInfo, bool)| {
+        let (host, port) = match port {
+            ClientPort::Sentinel => host_and_port(&metadata.profile(peer.id)?.sentinel),
+            ClientPort::Redis(_) => port.redis_address(peer),
+        };
+        (peer.id != node.id && !port.is_empty()).then(|| {
+            entry([
+                ("name", run_id(node, peer)),
+                ("ip", host),
+                ("port", port),
+                ("runid", run_id(node, peer)),
+                ("flags", flags("sentinel", *is_alive)),
+            ])
+        })
+    };
+    routing.nodes.values().filter_map(describe).collect()
+}
+
+/// Returns a node's `run_id`, as in its `INFO`.
+fn run_id(node: &Shared, of: &NodeInfo) -> String {
+    format!("{:016x}{:016x}{:08x}", node.cluster, of.incarnation.0, of.boot)
+}
+
+fn flags(role: &str, is_up: bool) -> String {
+    if is_up { role.to_owned() } else { format!("s_down,{role},disconnected") }
+}
+
+fn entry<const FIELDS: usize>(fields: [(&'static str, String); FIELDS]) -> Reply {
+    let pair = |(name, value): (&'static str, String)| {
+        (Reply::Bulk(name.into()), Reply::Bulk(value.into()))
+    };
+    Reply::Map(fields.map(pair).into())
+}
+
+/// Returns the events that announce a failover to the clients of `port`. Most libraries subscribe
+/// to `+switch-master`, but node-redis notices only `+sdown`.
+pub(crate) fn failover_events(
+    node: &Shared,
+    (old, new): (NodeId, NodeId),
+    port: ClientPort,
+) -> [Message; 2] {
+    let routing = node.routing_table();
+    let address = |id| {
+        let (host, port) =
+            routing.nodes.get(&id).map(|(it, _)| port.redis_address(it)).unwrap_or_default();
+        format!("{host} {port}")
+    };
+    let (name, old, new) = (&node.sentinel_name, address(old), address(new));
+    [("+sdown", format!("master {name} {old}")), ("+switch-master", format!("{name} {old} {new}"))]
+        .map(|(channel, payload)| Message {
+            topic: Topic::Channel,
+            channel: channel.into(),
+            payload: payload.into(),
+        })
+}

@@ -1,0 +1,91 @@
+//! Failure detection and failover of the Sentinel master.
+//!
+//! Once a client has asked for the master, every node pings it. A node that cannot reach it polls
+//! the others. If a majority cannot, the one of them with the lowest id becomes the master.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kontiki_net::proto::NodeProfile;
+use kontiki_replica::Port;
+use kontiki_replica::host::Topology;
+use kontiki_types::NodeId;
+use tokio::time::sleep;
+use tracing::warn;
+
+use super::command::{ClientPort, failover_events};
+use crate::cluster::metadata_exchange::{MetadataLink, exchange_with};
+use crate::metadata::{keep_newer, successor, value};
+use crate::shared::Shared;
+
+/// The interval between pings of the master, and between polls of the others while it is down.
+const PING_INTERVAL: Duration = Duration::from_millis(150);
+
+/// Watches the master, and announces each change to the subscribers on the Redis ports.
+pub(crate) async fn run(node: Arc<Shared>) {
+    let mut changes = node.metadata.changes();
+    let mut master = None;
+    loop {
+        let watching = watch_master(&node);
+        let next = tokio::select! {
+            Ok(next) = async { changes.wait_for(|it| it.own.master != master).await.map(|it| it.own.master) } => next,
+            () = watching => return,
+        };
+        let (old, new) = (NodeId(value(master)), NodeId(value(next)));
+        if old != new && old.0 != 0 {
+            warn!("Sentinel failover: the master is now node {new}, instead of node {old}");
+            announce(&node, (old, new));
+        }
+        master = next;
+    }
+}
+
+/// Pings the current master, and replaces it once a majority cannot reach it. Never returns.
+async fn watch_master(node: &Arc<Shared>) {
+    let master = node.metadata.own().master;
+    let id = NodeId(value(master));
+    node.metadata.update(|own| {
+        own.unreachable_master = None;
+        // The proposed node confirms, so that later proposals lose.
+        if id == node.id && master.is_some_and(|master| master.version == 0) {
+            keep_newer(&mut own.master, successor(master, id.0));
+        }
+    });
+    if id.0 == 0 || id == node.id {
+        return std::future::pending().await;
+    }
+    loop {
+        // Connect again after each failure, since the master's address may have changed.
+        if let Some((peer, _)) = node.routing_table().nodes.get(&id) {
+            let mut link = MetadataLink::new(node, peer.clone());
+            while link.exchange(node).await.is_some() {
+                node.metadata.update(|own| own.unreachable_master = None);
+                sleep(PING_INTERVAL).await;
+            }
+        }
+        node.metadata.update(|own| own.unreachable_master = master);
+        let profiles = exchange_with(node, |peer| peer.id != id).await;
+        let agrees = |profile: &&NodeProfile| profile.unreachable_master == master;
+        let voters: Vec<u64> =
+            profiles.iter().filter(agrees).map(|it| it.node).chain([node.id.0]).collect();
+        if 2 * voters.len() > node.routing_table().nodes.len() {
+            let next = successor(master, voters.into_iter().min().unwrap_or(node.id.0));
+            node.metadata.update(|own| keep_newer(&mut own.master, next));
+        }
+        sleep(PING_INTERVAL).await;
+    }
+}
+
+/// Delivers the failover events to the local subscribers, with the addresses for their ports.
+fn announce(node: &Shared, change: (NodeId, NodeId)) {
+    let tls_port = node.addresses.resp_tls.map(|address| address.port());
+    for port in [Port::Plain, Port::Tls] {
+        let mut deliveries = Vec::new();
+        for event in failover_events(node, change, ClientPort::Redis(port)) {
+            node.pubsub.lock().for_each_match(&event, |id, push| deliveries.push((id, push)));
+        }
+        deliveries
+            .retain(|(id, _)| (node.registry.local_port(*id) == tls_port) == (port == Port::Tls));
+        node.registry.deliver_messages(deliveries, node.pubsub.limits().subscribers());
+    }
+}
