@@ -4,10 +4,12 @@
 //! - `cargo xtask fix` applies automatic fixes.
 //! - `cargo xtask acceptance SUITE` tests the store's guarantees with the release binary and stock
 //!   clients.
+//! - `cargo xtask dist` builds the packages.
 //! - `cargo xtask tables` renders the tables in the docs from the results in `bench/results/`.
 
 mod acceptance;
 mod dependencies;
+mod dist;
 mod gate;
 mod program;
 mod released;
@@ -35,6 +37,9 @@ Usage: cargo xtask COMMAND
   released
         builds the released commits into target/released, for the upgrade tests, and compiles their
         examples against the current crates
+  dist [--binary FILE]
+        builds the tarball, the Debian package and the Helm chart into target/packages, and runs the
+        first two; --binary packages an existing binary instead of building one
   tables [--check]
         renders the tables of the docs from bench/results/*.json, or checks that they are current
   deps [--check]
@@ -67,6 +72,7 @@ fn run(arguments: &[String]) -> Result<bool> {
         "fix" => gate::fix(&root),
         "acceptance" => acceptance::run(&root, rest),
         "released" => released::build(&root),
+        "dist" => dist::run(&root, rest),
         "tables" => tables::run(&root, check_only(rest)?),
         "deps" => dependencies::run(&root, check_only(rest)?),
         "help" | "--help" | "-h" => {
@@ -79,8 +85,8 @@ fn run(arguments: &[String]) -> Result<bool> {
 
 /// The commands of [`run`], for the test that the README names only existing ones.
 #[cfg(test)]
-pub(crate) const COMMANDS: [&str; 7] =
-    ["check", "fix", "acceptance", "released", "tables", "deps", "help"];
+pub(crate) const COMMANDS: [&str; 8] =
+    ["check", "fix", "acceptance", "released", "dist", "tables", "deps", "help"];
 
 fn check_only(rest: &[String]) -> Result<bool> {
     match rest {

@@ -1,0 +1,48 @@
+{{/* The name of the release's resources. It leaves room for the StatefulSet's revision label. */}}
+{{- define "kontiki.name" -}}
+{{- $name := ternary .Release.Name (printf "%s-kontiki" .Release.Name) (contains "kontiki" .Release.Name) -}}
+{{- $name | trunc 52 | trimSuffix "-" -}}
+{{- end -}}
+
+{{- define "kontiki.selector" -}}
+app.kubernetes.io/name: kontiki
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end -}}
+
+{{- define "kontiki.labels" -}}
+{{ include "kontiki.selector" . }}
+app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
+app.kubernetes.io/managed-by: {{ .Release.Service }}
+{{- end -}}
+
+{{- define "kontiki.authSecret" -}}
+{{- .Values.auth.existingSecret | default (printf "%s-auth" (include "kontiki.name" .)) -}}
+{{- end -}}
+
+{{/* The node settings, as a YAML map from their names. The same for every pod. */}}
+{{- define "kontiki.settings" -}}
+{{- $name := include "kontiki.name" . -}}
+{{- $ports := .Values.ports -}}
+dir: /var/lib/kontiki/data
+cluster-size: {{ .Values.nodes }}
+peer-template: "{{ $name }}-{ordinal}.{{ $name }}-peers.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}:{{ $ports.grpc }}"
+groups: {{ .Values.groups }}
+replicas: {{ .Values.replicas }}
+listen: 0.0.0.0:{{ $ports.redis }}
+listen-cluster: 0.0.0.0:{{ $ports.redisCluster }}
+listen-grpc: 0.0.0.0:{{ $ports.grpc }}
+listen-http: 0.0.0.0:{{ $ports.http }}
+requirepass-file: /etc/kontiki/auth/password
+cluster-secret-file: /etc/kontiki/auth/cluster-secret
+{{- if $ports.sentinel }}
+listen-sentinel: 0.0.0.0:{{ $ports.sentinel }}
+{{- end }}
+{{- if .Values.tls.existingSecret }}
+tls-listen: 0.0.0.0:{{ $ports.redisTls }}
+tls-certificate: /etc/kontiki/tls/tls.crt
+tls-key: /etc/kontiki/tls/tls.key
+tls-authority: /etc/kontiki/tls/ca.crt
+tls-server-name: {{ .Values.tls.serverName | default $name | quote }}
+tls-peer-certificates: true
+{{- end }}
+{{- end -}}

@@ -1,0 +1,71 @@
+image:
+  # No image is published. Build one from the Dockerfile, and push it to your own registry.
+  repository: kontiki
+  # Default: the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+  pullSecrets: []
+
+# Number of nodes. Raise it by any amount; lower it by one at a time.
+nodes: 3
+# Number of Raft groups. Applies only to a new cluster.
+groups: 3
+# Replicas per group, at most one per node. Five survive two failures.
+replicas: 3
+# Take each node's zone from its pod's label `topology.kubernetes.io/zone`. Needs a cluster that
+# copies this label from nodes to pods. Without the label, replicas are placed regardless of zones.
+zoneFromPodLabel: false
+
+auth:
+  # A Secret with the keys `password` and `cluster-secret`. If empty, Helm generates one and keeps
+  # it across upgrades. Set it if you render the chart without a cluster, as Argo CD does.
+  existingSecret: ""
+
+tls:
+  # A Secret with the keys `tls.crt`, `tls.key` and `ca.crt`, as cert-manager writes it. Enables
+  # mutual TLS between the nodes, and a TLS port for clients. Renewals load without a restart.
+  existingSecret: ""
+  # The name that nodes verify in each other's certificate. Default: the client service's name.
+  serverName: ""
+
+ports:
+  redis: 6379
+  redisTls: 6380
+  # The port that the slot map advertises to Redis Cluster clients.
+  redisCluster: 6381
+  grpc: 7101
+  http: 7201
+  # A dedicated Sentinel port, without a password. 0 disables it. The Redis ports answer SENTINEL too.
+  sentinel: 0
+
+# Any other node settings, by their names in docs/configuration.md.
+settings:
+  memory: 512MiB
+  # backup-to: s3://my-bucket/kontiki
+  # backup-interval: 6h
+
+# Further environment, such as the AWS_* variables for backups.
+extraEnv: []
+extraEnvFrom: []
+
+persistence:
+  size: 10Gi
+  storageClass: ""
+
+resources:
+  requests:
+    cpu: 500m
+    memory: 640Mi
+  limits:
+    memory: 1Gi
+
+# The time for which a terminating pod waits until the others can serve without it.
+safeToStopSeconds: 300
+
+clusterDomain: cluster.local
+serviceAccountName: ""
+podAnnotations: {}
+nodeSelector: {}
+tolerations: []
+# Default: prefer one pod per host.
+affinity: {}
