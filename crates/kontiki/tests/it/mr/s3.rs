@@ -5,26 +5,14 @@ use std::path::Path;
 use std::process::{Command, Output};
 use std::time::Duration;
 
-use super::support::s3_server::{BUCKET, KEY_ID, S3Server};
 use super::{kontiki, sorted};
+use crate::support::s3_server::{self, BUCKET, KEY_ID, S3Server};
 
 /// Returns a `kontiki mr run` command with the mock server's credentials.
 fn run(endpoint: &str, arguments: &[&str]) -> Command {
     let mut command = Command::new(kontiki());
-    for (name, _) in std::env::vars_os() {
-        if name.to_string_lossy().starts_with("AWS_") {
-            command.env_remove(name);
-        }
-    }
-    command
-        // Hide the user's AWS profiles.
-        .env("HOME", ".")
-        .env("AWS_ACCESS_KEY_ID", KEY_ID)
-        .env("AWS_SECRET_ACCESS_KEY", "secret")
-        .env("AWS_REGION", "eu-test-1")
-        .env("AWS_ENDPOINT_URL", endpoint)
-        .args(["mr", "run", "--workers", "2", "--quiet"])
-        .args(arguments);
+    s3_server::configure(&mut command, endpoint);
+    command.args(["mr", "run", "--workers", "2", "--quiet"]).args(arguments);
     command
 }
 

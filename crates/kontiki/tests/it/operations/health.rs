@@ -5,27 +5,13 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Command, Output};
 
-use kontiki_testkit::http;
 use kontiki_testkit::process::Process;
 use kontiki_testkit::procfs::{self, Launch};
 use serde_json::Value;
 
-use crate::support::{Cluster, Release, TIMEOUT, kontiki, temp_dir, until};
+use crate::support::{Cluster, Release, TIMEOUT, await_probe, kontiki, temp_dir, until};
 
 const HEALTHY: &str = "Healthy: any one node can fail";
-
-fn probe(address: &str, path: &str) -> Option<(u16, String)> {
-    let response = http::get(address, path, TIMEOUT).ok()?;
-    Some((response.status, response.body))
-}
-
-/// Waits until the probe has this status, and its body contains `text`.
-fn await_probe(address: &str, path: &str, status: u16, text: &str) -> String {
-    until(&format!("{path} to say {status} {text}"), || {
-        probe(address, path).filter(|(found, body)| *found == status && body.contains(text))
-    })
-    .1
-}
 
 fn safe_to_stop(cluster: &Cluster, via: usize, arguments: &[&str]) -> Output {
     let mut command = Command::new(kontiki());

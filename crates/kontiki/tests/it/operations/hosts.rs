@@ -13,7 +13,7 @@ use kontiki_testkit::process::Process;
 use kontiki_testkit::skip::skipped;
 use tempfile::TempDir;
 
-use crate::support::{TIMEOUT, is_full, kontiki, until};
+use crate::support::{TIMEOUT, await_probe, is_full, kontiki, until};
 
 /// Returns the page's code blocks in the given language, in order.
 fn blocks(kind: &str) -> Vec<String> {
@@ -336,8 +336,17 @@ fn check_certificate_rotation(hosts: &Hosts) {
     let output = host.reload();
     assert!(output.contains("stay as they were") && output.contains("not signed by"), "{output}");
     assert_eq!(ports.map(|port| host.certificate_serial(port)), after);
+    // A renewed certificate loads without a signal.
     hosts.certify(certificate, host);
-    host.reload();
+    until("the renewed certificate", || {
+        host.log().contains("files changed; reloaded: the certificate").then_some(())
+    });
+    let renewed = ports.map(|port| host.certificate_serial(port));
+    assert!(renewed[0] != after[0] && renewed[1] != after[1], "{after:?} {renewed:?}");
+    if hosts.hub.is_none() {
+        let http = format!("{}:{}", host.address, hosts.port + 200);
+        await_probe(&http, "/metrics", 200, "\nkontiki_certificate_expiry_seconds ");
+    }
 }
 
 fn check_membership_changes(hosts: &mut Hosts) {

@@ -1,17 +1,23 @@
 //! Cluster operations: backups, upgrades, restarts, slot migration and resource exhaustion.
 
+mod audit;
 mod backup;
+mod backup_locations;
+mod chart;
 mod closed_stdout;
 mod config_check;
 mod descriptors;
 mod disk_full;
 mod docs;
+mod export;
 mod file_errors;
 mod golden;
 mod health;
 mod hosts;
 mod idle;
 mod import;
+mod membership;
+mod monitoring;
 mod restarts;
 mod shards;
 mod upgrade;

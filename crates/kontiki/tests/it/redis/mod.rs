@@ -15,4 +15,5 @@ mod overload;
 mod pipelines;
 mod script_effects;
 mod script_limits;
+mod sentinel;
 mod users;

@@ -4,8 +4,11 @@ mod client;
 mod cluster;
 mod harness;
 pub(crate) mod libraries;
+mod nodes;
 mod redis;
 mod release;
+#[cfg(feature = "s3")]
+pub(crate) mod s3_server;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -15,6 +18,7 @@ use kontiki_testkit::wait;
 pub(crate) use client::{Client, WireClient};
 pub(crate) use cluster::Cluster;
 pub(crate) use harness::{figure, golden, is_full, kontiki, run, scaled};
+pub(crate) use nodes::{Nodes, await_probe};
 pub(crate) use redis::Redis;
 pub(crate) use release::Release;
 

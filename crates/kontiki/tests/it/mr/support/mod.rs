@@ -3,5 +3,3 @@
 pub(super) mod cluster;
 pub(super) mod directory;
 pub(super) mod job;
-#[cfg(feature = "s3")]
-pub(super) mod s3_server;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
+use std::process::Command;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -14,6 +15,21 @@ pub(crate) const BUCKET: &str = "books";
 pub(crate) const KEY_ID: &str = "someone";
 /// Objects per page of a listing.
 const PAGE: usize = 3;
+
+/// Points a command at the server at `endpoint`, and hides the user's own AWS settings from it.
+pub(crate) fn configure(command: &mut Command, endpoint: &str) {
+    for (name, _) in std::env::vars_os() {
+        if name.to_string_lossy().starts_with("AWS_") {
+            command.env_remove(name);
+        }
+    }
+    command
+        .env("HOME", ".")
+        .env("AWS_ACCESS_KEY_ID", KEY_ID)
+        .env("AWS_SECRET_ACCESS_KEY", "secret")
+        .env("AWS_REGION", "eu-test-1")
+        .env("AWS_ENDPOINT_URL", endpoint);
+}
 
 #[derive(Default)]
 struct BucketContents {

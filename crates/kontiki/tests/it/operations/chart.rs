@@ -1,0 +1,262 @@
+//! The Helm chart: its manifests are validated, and its pods run as local processes.
+//!
+//! The test plays the StatefulSet controller and the kubelet, with the rendered environment, probes
+//! and hook. It only maps pod names to loopback addresses, and mount paths to directories.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use kontiki_testkit::ports;
+use kontiki_testkit::process::{Process, tail};
+use kontiki_testkit::skip::{report_skip, skipped};
+use serde_json::Value;
+
+use crate::support::libraries::python;
+use crate::support::{Client, TIMEOUT, await_probe, figure, kontiki, run, temp_dir, until};
+
+const PASSWORD: &str = "a-password";
+const PEERS: &str = "db-kontiki-{ordinal}.db-kontiki-peers.default.svc.cluster.local";
+const PORTS: [&str; 5] = ["redis", "redisTls", "redisCluster", "grpc", "http"];
+
+fn succeed(command: &mut Command) -> String {
+    let output = command.output().expect("run the command");
+    assert!(output.status.success(), "{command:?}: {output:?}");
+    String::from_utf8(output.stdout).expect("UTF-8")
+}
+
+fn host(ordinal: usize) -> String {
+    format!("127.0.0.4{ordinal}")
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().expect("a string")
+}
+
+/// A release of the chart.
+struct Release {
+    pods: BTreeMap<usize, Process>,
+    /// The container of the current pod template.
+    container: Value,
+    python: PathBuf,
+    dir: PathBuf,
+    port: u16,
+}
+
+impl Release {
+    /// Renders and validates the chart, and starts the pods that are missing.
+    fn upgrade(&mut self, nodes: usize) {
+        let mut helm = Command::new("helm");
+        helm.args(["template", "db"])
+            .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../dist/helm/kontiki"));
+        let ports =
+            PORTS.iter().zip(self.port..).map(|(name, port)| format!("ports.{name}={port}"));
+        let values = [
+            format!("nodes={nodes},tls.existingSecret=tls,zoneFromPodLabel=true"),
+            "settings.memory=32MiB,settings.backup-to=/var/lib/kontiki/backups".to_owned(),
+        ];
+        helm.args(ports.chain(values).map(|value| format!("--set={value}")));
+        let file = self.dir.join("manifests.yaml");
+        fs::write(&file, succeed(&mut helm)).expect("a file");
+        succeed(
+            Command::new(self.python.with_file_name("kubernetes-validate"))
+                .arg("--strict")
+                .arg(&file),
+        );
+
+        let convert = "import json, sys, yaml; print(json.dumps(list(yaml.safe_load_all(open(sys.argv[1])))))";
+        let json = succeed(Command::new(&self.python).args(["-c", convert]).arg(&file));
+        let objects: Vec<Value> = serde_json::from_str(&json).expect("JSON");
+        let spec = |kind: &str, name: &Value| {
+            let found =
+                objects.iter().find(|it| it["kind"] == kind && it["metadata"]["name"] == *name);
+            &found.expect(kind)["spec"]
+        };
+        let set = spec("StatefulSet", &"db-kontiki".into());
+        assert_eq!(set["podManagementPolicy"], "Parallel");
+        assert_eq!(spec("Service", &set["serviceName"])["publishNotReadyAddresses"], true);
+        assert_eq!(spec("PodDisruptionBudget", &"db-kontiki".into())["maxUnavailable"], 1);
+        self.container = set["template"]["spec"]["containers"][0].clone();
+        let count = set["replicas"].as_u64().expect("a number") as usize;
+        (self.pods.len()..count).for_each(|ordinal| self.start(ordinal));
+    }
+
+    /// Returns a command in a pod's container.
+    fn command(&self, ordinal: usize, arguments: &[Value]) -> Command {
+        let mut command = Command::new(kontiki());
+        command.args(arguments.iter().map(text));
+        for variable in self.container["env"].as_array().expect("variables") {
+            let value = match variable["valueFrom"]["fieldRef"]["fieldPath"].as_str() {
+                Some("metadata.name") => format!("db-kontiki-{ordinal}"),
+                // A label that is not set.
+                Some(_) => String::new(),
+                None => text(&variable["value"])
+                    .replace(PEERS, "127.0.0.4{ordinal}")
+                    .replace("0.0.0.0", &host(ordinal))
+                    .replace("/var/lib/kontiki", &self.volume(ordinal).to_string_lossy())
+                    .replace("/etc/kontiki", &self.dir.to_string_lossy()),
+            };
+            command.env(text(&variable["name"]), value);
+        }
+        command
+    }
+
+    fn volume(&self, ordinal: usize) -> PathBuf {
+        self.dir.join(format!("volume-{ordinal}"))
+    }
+
+    fn start(&mut self, ordinal: usize) {
+        fs::create_dir_all(self.volume(ordinal).join("lost+found")).expect("a volume");
+        let command = self.command(ordinal, self.container["args"].as_array().expect("arguments"));
+        self.pods
+            .insert(ordinal, Process::start(command, &self.dir.join(format!("pod-{ordinal}"))));
+        self.await_probe(ordinal, "livenessProbe");
+    }
+
+    fn http(&self, ordinal: usize, port: &Value) -> String {
+        let mut ports = self.container["ports"].as_array().expect("ports").iter();
+        format!(
+            "{}:{}",
+            host(ordinal),
+            ports.find(|it| it["name"] == *port).expect("a port")["containerPort"]
+        )
+    }
+
+    fn await_probe(&self, ordinal: usize, probe: &str) {
+        let request = &self.container[probe]["httpGet"];
+        await_probe(&self.http(ordinal, &request["port"]), text(&request["path"]), 200, "");
+    }
+
+    fn await_ready(&self) {
+        self.pods.keys().for_each(|&ordinal| self.await_probe(ordinal, "readinessProbe"));
+    }
+
+    /// Replaces a pod, and waits until its successor is ready.
+    fn restart(&mut self, ordinal: usize) {
+        let hook = self.container["lifecycle"]["preStop"]["exec"]["command"].as_array();
+        succeed(&mut self.command(ordinal, &hook.expect("a hook")[1..]));
+        let mut pod = self.pods.remove(&ordinal).expect("a pod");
+        pod.signal("TERM");
+        assert!(pod.wait(TIMEOUT).success());
+        self.start(ordinal);
+        self.await_probe(ordinal, "readinessProbe");
+    }
+}
+
+impl Drop for Release {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.pods
+                .iter()
+                .for_each(|(at, pod)| println!("pod {at}:\n{}", tail(&pod.stderr(), 25)));
+        }
+    }
+}
+
+/// Writes the files of the two Secrets.
+fn create_secrets(dir: &Path) {
+    let script = format!(
+        "mkdir auth tls; echo {PASSWORD} > auth/password; echo a-secret > auth/cluster-secret; cd tls
+         key='-newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes'
+         openssl req -x509 $key -subj /CN=authority -keyout ca.key -out ca.crt
+         openssl req $key -subj /CN=db-kontiki -keyout tls.key -out tls.csr
+         echo subjectAltName=DNS:db-kontiki > names
+         openssl x509 -req -in tls.csr -days 365 -extfile names -CA ca.crt -CAkey ca.key \\
+           -CAcreateserial -out tls.crt"
+    );
+    succeed(Command::new("sh").args(["-ec", &script]).current_dir(dir));
+}
+
+fn connect(ordinal: usize, port: u16) -> Option<Client> {
+    let mut client = Client::try_new(&format!("{}:{port}", host(ordinal)))?;
+    client.try_run(&["AUTH", PASSWORD]).ok()?.ok().map(|_| client)
+}
+
+/// Increments a counter through any pod until `is_done`, and checks that no acknowledged increment
+/// is lost. Returns the longest time between two of them.
+fn count(key: &str, port: u16, is_done: &AtomicBool) -> Duration {
+    let (mut acknowledged, mut acknowledged_at, mut longest) = (0, Instant::now(), Duration::ZERO);
+    for ordinal in (0..5).cycle() {
+        let mut client = connect(ordinal, port);
+        while let Some(Ok(Ok(Some(value)))) = client.as_mut().map(|it| it.try_run(&["INCR", key])) {
+            let value: u64 = value.parse().expect("a number");
+            assert!(value > acknowledged, "{key} went from {acknowledged} to {value}");
+            longest = longest.max(acknowledged_at.elapsed());
+            (acknowledged, acknowledged_at) = (value, Instant::now());
+            if is_done.load(Ordering::Relaxed) {
+                return longest;
+            }
+            std::thread::sleep(Duration::from_millis(5));
+        }
+        assert!(acknowledged_at.elapsed() < TIMEOUT, "{key} is unavailable");
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    longest
+}
+
+/// Sets a flag on drop, so that a failing test also stops its clients.
+struct Finish<'a>(&'a AtomicBool);
+
+impl Drop for Finish<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+#[test]
+fn pods_form_heal_grow_and_roll_without_an_operator() {
+    if run(Command::new("helm").arg("version")).is_none() {
+        return report_skip("helm is not installed");
+    }
+    let Some(python) = python("chart-python", "../chart/requirements.txt") else {
+        return skipped("kubernetes-validate cannot be installed");
+    };
+    let (_root, dir) = temp_dir();
+    create_secrets(&dir);
+    let hosts: Vec<Ipv4Addr> = (0..5).map(|at| host(at).parse().expect("an address")).collect();
+    let port = ports::free_base_port(&hosts, &[0, 1, 2, 3, 4]).expect("free ports");
+    let mut release = Release { pods: BTreeMap::new(), container: Value::Null, python, dir, port };
+    release.upgrade(3);
+    release.await_ready();
+    connect(0, port).expect("a client").fill(2000, "v");
+
+    let is_done = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        let is_done = &is_done;
+        let clients = ["a", "b", "c"].map(|key| scope.spawn(move || count(key, port, is_done)));
+        let finish = Finish(is_done);
+        release.pods.remove(&1).expect("a pod").kill();
+        fs::remove_dir_all(release.volume(1)).expect("a volume");
+        release.start(1);
+        release.await_probe(1, "readinessProbe");
+        // The readiness probe alone must be a safe gate, so fail another pod without the hook.
+        release.pods.remove(&0).expect("a pod").kill();
+        let mut client = connect(2, port).expect("a client");
+        until("all groups to serve", || client.run(&["DBSIZE"]).ok());
+        release.start(0);
+        release.await_ready();
+        // A change of `nodes` starts the new pods, and then rolls through the old ones.
+        release.upgrade(5);
+        release.await_ready();
+        (0..3).rev().for_each(|ordinal| release.restart(ordinal));
+        until("replicas on the new pods", || {
+            let health = await_probe(&release.http(0, &"http".into()), "/health", 200, "Healthy");
+            let health: Value = serde_json::from_str(&health).expect("JSON");
+            let groups = health["groups"].as_array()?.iter().skip(1);
+            let replicas: Vec<&Value> =
+                groups.filter_map(|it| it["replicas"].as_array()).flatten().collect();
+            let votes = |id: u64| replicas.iter().any(|it| it["node"] == id && it["voter"] == true);
+            (replicas.len() == 9 && votes(4) && votes(5)).then_some(())
+        });
+        (3..5).rev().for_each(|ordinal| release.restart(ordinal));
+        drop(finish);
+        let longest = clients.map(|client| client.join().expect("no lost write")).into_iter().max();
+        figure("longest_gap_ms", longest.unwrap_or_default().as_millis());
+    });
+    assert_eq!(connect(4, port).expect("a client").text(&["DBSIZE"]), "2003");
+    await_probe(&release.http(4, &"http".into()), "/metrics", 200, "\nkontiki_backup_age_seconds ");
+}

@@ -1,0 +1,159 @@
+//! Sentinel: the replies and events, and the failover of stock clients.
+
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use kontiki_testkit::process::{Logs, Process};
+use kontiki_testkit::skip::skipped;
+
+use crate::support::libraries::{install_dir, scripts_dir};
+use crate::support::{Client, Nodes, TIMEOUT, WireClient, figure, is_full, run, until};
+
+const ASK: [&str; 3] = ["SENTINEL", "get-master-addr-by-name", "mymaster"];
+
+fn start(settings: &[&str]) -> Nodes {
+    let mut nodes = Nodes::new();
+    (1..=3).for_each(|id| start_node(&mut nodes, id, settings));
+    nodes.await_ready();
+    nodes
+}
+
+fn start_node(nodes: &mut Nodes, id: u64, settings: &[&str]) {
+    let sentinel = nodes.sentinel(id);
+    nodes.start(id, 3, &[&["--groups", "3", "--listen-sentinel", &sentinel], settings].concat());
+}
+
+/// Waits until these nodes name the same one of them as the master, and returns it.
+fn agreed_master(nodes: &Nodes, asked: &[u64]) -> u64 {
+    until("one master", || {
+        let ask = |id: &u64| Client::new(&nodes.sentinel(*id)).run(&ASK).ok().flatten();
+        let named: Vec<String> = asked.iter().map(ask).collect::<Option<_>>()?;
+        let is_named = |id: &u64| named.iter().all(|it| it.replace('\n', ":") == nodes.resp(*id));
+        asked.iter().copied().find(is_named)
+    })
+}
+
+fn others(master: u64) -> Vec<u64> {
+    (1..=3).filter(|id| *id != master).collect()
+}
+
+#[test]
+fn nodes_agree_on_a_master_and_replace_a_frozen_one() {
+    let mut nodes = start(&["--requirepass", "swordfish"]);
+    let master = agreed_master(&nodes, &[1, 2, 3]);
+    let (others, address) = (others(master), nodes.resp(master).replace(':', " "));
+    let mut client = nodes.client(others[0]);
+    assert!(client.run(&ASK).is_err_and(|error| error.starts_with("NOAUTH")));
+    client.text(&["AUTH", "swordfish"]);
+    let masters = client.text(&["SENTINEL", "MASTERS"]).replace('\n', " ");
+    for field in ["name mymaster ", "flags master ", "num-other-sentinels 2 "] {
+        assert!(masters.contains(field), "{masters}");
+    }
+    assert_eq!(
+        client.text(&["SENTINEL", "SENTINELS", "mymaster"]).matches("\nsentinel").count(),
+        2
+    );
+    assert_eq!(client.text(&["SENTINEL", "REPLICAS", "mymaster"]), "");
+    assert_eq!(client.text(&["INFO", "sentinel"]), "");
+    assert!(
+        client.run(&["SENTINEL", "MASTER", "other"]).is_err_and(|it| it.contains("No such master"))
+    );
+    client.text(&["SUBSCRIBE", "+switch-master"]);
+
+    // The dedicated port needs no password, and gives access to nothing else.
+    let mut dedicated = WireClient::new(&nodes.sentinel(others[1]));
+    assert_eq!(dedicated.fields("INFO")["redis_mode"], "sentinel");
+    for line in ["GET k", "CONFIG GET *", "PUBLISH +switch-master x", "CLIENT LIST"] {
+        assert!(dedicated.run(line)[0].starts_with("-ERR unknown command"), "{line}");
+    }
+    assert!(dedicated.run("HELLO 3").contains(&"$sentinel".to_owned()));
+    assert_eq!(dedicated.run("SENTINEL MASTER mymaster")[0], "%11");
+    dedicated.run("PSUBSCRIBE [-+]sdown");
+
+    nodes.process(master).signal("STOP");
+    let successor = agreed_master(&nodes, &others);
+    let switch = format!("mymaster {address} {}", nodes.resp(successor).replace(':', " "));
+    assert_eq!(client.receive(), format!("message\n+switch-master\n{switch}"));
+    assert_eq!(dedicated.receive().last(), Some(&format!("$master mymaster {address}")));
+
+    // Neither the old master's return nor its restart moves the clients again.
+    nodes.process(master).signal("CONT");
+    assert_eq!(agreed_master(&nodes, &[1, 2, 3]), successor);
+    nodes.kill(master);
+    start_node(&mut nodes, master, &["--requirepass", "swordfish"]);
+    nodes.await_ready();
+    assert_eq!(agreed_master(&nodes, &[1, 2, 3]), successor);
+}
+
+/// The programs in `tests/clients/sentinel`. Each prints the Unix time in milliseconds after every
+/// success, and finishes once its input ends.
+const PROGRAMS: [&str; 8] = [
+    "redis_py.py",
+    "ioredis.js",
+    "node_redis.js",
+    "redis_rb.rb",
+    "predis.php",
+    "perl_redis.pl",
+    "celery_jobs.py",
+    "bullmq_jobs.js",
+];
+
+fn spawn(program: &str, home: &Path, nodes: &Nodes) -> Option<Process> {
+    let mut command = match program.rsplit('.').next() {
+        Some("py") => Command::new(home.join("python/bin/python")),
+        Some("js") => Command::new("node"),
+        Some("rb") => Command::new("ruby"),
+        Some("pl") => Command::new("perl"),
+        _ => Command::new("php"),
+    };
+    command
+        .arg(scripts_dir().join("sentinel").join(program))
+        .args((1..=3).map(|id| nodes.resp(id)));
+    command.env("NODE_PATH", home.join("node/node_modules")).stdin(Stdio::piped());
+    let logs = Logs::redirect(&mut command, &nodes.dir.join(program)).expect("log files");
+    let mut process = Process::spawn(&mut command).ok()?.with_logs(logs);
+    // A missing library ends the program at once.
+    until(program, || (!process.stdout().is_empty() || !process.is_running()).then_some(()));
+    if !process.is_running() {
+        println!("{}", process.stderr());
+    }
+    process.is_running().then_some(process)
+}
+
+#[test]
+fn stock_clients_and_queues_carry_on_after_the_master_is_killed() {
+    let home = install_dir("client-apps");
+    let install =
+        "import pathlib, run, sys; run.install(pathlib.Path(sys.argv[1]), run.programs())";
+    let mut python = Command::new("python3");
+    let installed =
+        run(python.args(["-c", install]).arg(&home).current_dir(scripts_dir().join("apps")));
+    if !installed.as_ref().is_some_and(|(success, _)| *success) {
+        return skipped(&format!("the libraries cannot be installed: {installed:?}"));
+    }
+    let mut nodes = start(&[]);
+    let start = |program| {
+        let process = spawn(program, &home, &nodes);
+        if process.is_none() {
+            skipped(&format!("{program} does not start"));
+        }
+        Some((program, process?))
+    };
+    let mut running: Vec<(&str, Process)> = PROGRAMS.into_iter().filter_map(start).collect();
+
+    nodes.kill(agreed_master(&nodes, &[1, 2, 3]));
+    let killed_at = SystemTime::now().duration_since(UNIX_EPOCH).expect("a time").as_millis();
+    running.iter_mut().for_each(|(_, process)| process.child_mut().stdin = None);
+    for (program, process) in &mut running {
+        assert!(process.wait(TIMEOUT).success(), "{program}: {}", process.stderr());
+        if !program.contains("_jobs") {
+            let output = process.stdout();
+            let times = output.lines().filter_map(|line| line.parse::<u128>().ok());
+            // Skip a reply that was already in transit.
+            let resumed_at = times.filter(|time| *time > killed_at).nth(1).expect("a success");
+            figure(&format!("{program}_resumed_ms"), resumed_at - killed_at);
+            assert!(!is_full() || resumed_at - killed_at < 2000, "{program}");
+        }
+    }
+}
