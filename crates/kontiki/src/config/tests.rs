@@ -294,7 +294,7 @@ fn hosts_example_parses() {
     let mut config = Config::default();
     file::apply(&mut config, "docs/hosts.md", file.expect("a file")).expect("known keys");
     config.check().expect("consistent settings");
-    assert_eq!((config.id, config.peer.len()), (Some(1), 2));
+    assert_eq!(config.members().expect("a valid template").len(), 3);
 }
 
 #[test]
