@@ -32,6 +32,7 @@ async def main():
     begun = time.time()
     await queue.enqueue_job("run", given.JOBS, _defer_by=1)
     sent = [await queue.enqueue_job("run", number) for number in range(given.JOBS)]
+    assert all(sent), "EXEC aborted, so arq dropped a job"
     await asyncio.to_thread(jobs.check, given.JOBS + 1)
     results = [await job.result(timeout=10, poll_delay=0.02) for job in sent]
     assert results == [number * 2 for number in range(given.JOBS)]
