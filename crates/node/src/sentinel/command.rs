@@ -1,5 +1,7 @@
 //! The `SENTINEL` command, and the events that announce a new master.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use kontiki_kv::Reply;
 use kontiki_net::proto::Register;
@@ -130,13 +132,18 @@ fn entry<const FIELDS: usize>(fields: [(&'static str, String); FIELDS]) -> Reply
     Reply::Map(fields.map(pair).into())
 }
 
+/// The delay after which `+sdown` is repeated, for a client that asked for the master just before a
+/// failover and subscribed just after it. A repeated `+switch-master` would make others reconnect.
+pub(crate) const REMINDER_DELAY: Duration = Duration::from_secs(1);
+
 /// Returns the events that announce a failover to the clients of `port`. Most libraries subscribe
 /// to `+switch-master`, but node-redis notices only `+sdown`.
 pub(crate) fn failover_events(
     node: &Shared,
     (old, new): (NodeId, NodeId),
     port: ClientPort,
-) -> [Message; 2] {
+    is_reminder: bool,
+) -> Vec<Message> {
     let routing = node.routing_table();
     let address = |id| {
         let (host, port) =
@@ -145,9 +152,12 @@ pub(crate) fn failover_events(
     };
     let (name, old, new) = (&node.sentinel_name, address(old), address(new));
     [("+sdown", format!("master {name} {old}")), ("+switch-master", format!("{name} {old} {new}"))]
+        .into_iter()
+        .take(if is_reminder { 1 } else { 2 })
         .map(|(channel, payload)| Message {
             topic: Topic::Channel,
             channel: channel.into(),
             payload: payload.into(),
         })
+        .collect()
 }

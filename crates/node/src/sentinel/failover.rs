@@ -13,7 +13,7 @@ use kontiki_types::NodeId;
 use tokio::time::sleep;
 use tracing::warn;
 
-use super::command::{ClientPort, failover_events};
+use super::command::{ClientPort, REMINDER_DELAY, failover_events};
 use crate::cluster::metadata_exchange::{MetadataLink, exchange_with};
 use crate::metadata::{keep_newer, successor, value};
 use crate::shared::Shared;
@@ -34,7 +34,12 @@ pub(crate) async fn run(node: Arc<Shared>) {
         let (old, new) = (NodeId(value(master)), NodeId(value(next)));
         if old != new && old.0 != 0 {
             warn!("Sentinel failover: the master is now node {new}, instead of node {old}");
-            announce(&node, (old, new));
+            announce(&node, (old, new), false);
+            let node = Arc::clone(&node);
+            tokio::spawn(async move {
+                sleep(REMINDER_DELAY).await;
+                announce(&node, (old, new), true);
+            });
         }
         master = next;
     }
@@ -77,11 +82,11 @@ async fn watch_master(node: &Arc<Shared>) {
 }
 
 /// Delivers the failover events to the local subscribers, with the addresses for their ports.
-fn announce(node: &Shared, change: (NodeId, NodeId)) {
+fn announce(node: &Shared, change: (NodeId, NodeId), is_reminder: bool) {
     let tls_port = node.addresses.resp_tls.map(|address| address.port());
     for port in [Port::Plain, Port::Tls] {
         let mut deliveries = Vec::new();
-        for event in failover_events(node, change, ClientPort::Redis(port)) {
+        for event in failover_events(node, change, ClientPort::Redis(port), is_reminder) {
             node.pubsub.lock().for_each_match(&event, |id, push| deliveries.push((id, push)));
         }
         deliveries

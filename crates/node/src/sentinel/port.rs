@@ -19,9 +19,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::command::{self, ClientPort, failover_events};
+use super::command::{self, ClientPort, REMINDER_DELAY, failover_events};
 use crate::metadata::value;
 use crate::shared::Shared;
 
@@ -89,6 +89,7 @@ impl SentinelSession {
         let (mut input, mut args) = (BytesMut::new(), Vec::new());
         let mut changes = self.node.metadata.changes();
         let mut master = value(changes.borrow().own.master);
+        let mut reminder: Option<(Instant, (NodeId, NodeId))> = None;
         let mut is_open = true;
         while is_open {
             match parser.parse(&mut input, &mut args) {
@@ -102,8 +103,18 @@ impl SentinelSession {
                     _ = changes.changed() => {
                         let old = std::mem::replace(&mut master, value(changes.borrow().own.master));
                         if old != master && old != 0 {
-                            self.announce((NodeId(old), NodeId(master)));
+                            let change = (NodeId(old), NodeId(master));
+                            self.announce(change, false);
+                            reminder = Some((Instant::now() + REMINDER_DELAY, change));
                         }
+                    }
+                    Some(change) = async move {
+                        let (at, change) = reminder?;
+                        sleep_until(at).await;
+                        Some(change)
+                    } => {
+                        self.announce(change, true);
+                        reminder = None;
                     }
                 },
             }
@@ -216,8 +227,8 @@ impl SentinelSession {
         is_within_limit
     }
 
-    fn announce(&mut self, change: (NodeId, NodeId)) {
-        for event in failover_events(&self.node, change, ClientPort::Sentinel) {
+    fn announce(&mut self, change: (NodeId, NodeId), is_reminder: bool) {
+        for event in failover_events(&self.node, change, ClientPort::Sentinel, is_reminder) {
             let [channel, payload] = [event.channel.clone(), event.payload].map(Reply::Bulk);
             if self.channels.contains(&event.channel) {
                 self.push(&[bulk("message"), channel.clone(), payload.clone()]);

@@ -75,7 +75,9 @@ fn nodes_agree_on_a_master_and_replace_a_frozen_one() {
     let successor = agreed_master(&nodes, &others);
     let switch = format!("mymaster {address} {}", nodes.resp(successor).replace(':', " "));
     assert_eq!(client.receive(), format!("message\n+switch-master\n{switch}"));
-    assert_eq!(dedicated.receive().last(), Some(&format!("$master mymaster {address}")));
+    for _announcement_and_reminder in 0..2 {
+        assert_eq!(dedicated.receive().last(), Some(&format!("$master mymaster {address}")));
+    }
 
     // Neither the old master's return nor its restart moves the clients again.
     nodes.process(master).signal("CONT");
@@ -146,7 +148,8 @@ fn stock_clients_and_queues_carry_on_after_the_master_is_killed() {
     let killed_at = SystemTime::now().duration_since(UNIX_EPOCH).expect("a time").as_millis();
     running.iter_mut().for_each(|(_, process)| process.child_mut().stdin = None);
     for (program, process) in &mut running {
-        assert!(process.wait(TIMEOUT).success(), "{program}: {}", process.stderr());
+        let status = process.wait_timeout(TIMEOUT);
+        assert!(status.is_some_and(|it| it.success()), "{program}: {}", process.stderr());
         if !program.contains("_jobs") {
             let output = process.stdout();
             let times = output.lines().filter_map(|line| line.parse::<u128>().ok());
