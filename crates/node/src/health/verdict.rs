@@ -14,7 +14,7 @@ use kontiki_replica::Readiness;
 
 use super::text;
 
-/// One node's response to a poll.
+/// A node's response to a poll.
 #[derive(Clone, Debug)]
 pub(super) struct NodeReport {
     pub(super) version: String,
