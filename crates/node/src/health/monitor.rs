@@ -152,11 +152,19 @@ impl HealthMonitor {
         };
         let metadata = node.metadata.view();
         let zone = |id: &NodeId| Some((id.0, metadata.profile(*id)?.zone.clone()));
+        let reports: BTreeMap<u64, NodeReport> = peers.chain(own).map(report).collect();
+        let mut groups = groups(&routing);
+        if !routing.is_sharded() {
+            // A node that has just joined may not know yet that the store has more groups.
+            for &group in reports.values().flat_map(|report| report.replicas.keys()) {
+                groups.entry(group).or_default();
+            }
+        }
         Survey {
             zones: routing.nodes.keys().filter_map(zone).collect(),
             nodes: readiness.keys().copied().collect(),
-            groups: groups(&routing),
-            reports: peers.chain(own).map(report).collect(),
+            groups,
+            reports,
         }
     }
 }
