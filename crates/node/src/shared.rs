@@ -1,6 +1,6 @@
 //! State shared by a node's tasks and threads.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -57,6 +57,8 @@ pub(crate) struct Shared {
     limit: Mutex<Limit>,
     pub(crate) security: LiveSecurity,
     pub(crate) metadata: ClusterMetadata,
+    /// The peers to which the transport has lost its connection.
+    pub(crate) disconnected_peers: Mutex<BTreeSet<NodeId>>,
     pub(crate) audit: AuditLog,
     /// The name by which Sentinel clients ask for the master.
     pub(crate) sentinel_name: String,
@@ -156,6 +158,7 @@ impl Shared {
             started: clock::now(),
             addresses,
             metadata: ClusterMetadata::new(profile),
+            disconnected_peers: Mutex::default(),
             audit: AuditLog::new(id, management.audit_log.clone()),
             sentinel_name: management.sentinel_name.clone(),
             backup_interval: management.backups.as_ref().map(|schedule| schedule.interval),

@@ -1,5 +1,6 @@
 //! The `SENTINEL` command, and the events that announce a new master.
 
+use std::sync::PoisonError;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -70,7 +71,12 @@ pub(crate) fn master<'a>(node: &Shared, routing: &'a RoutingTable) -> Option<&'a
         node.metadata.update(|own| keep_newer(&mut own.master, Some(proposal)));
     }
     let id = NodeId(value(node.metadata.own().master));
-    routing.nodes.get(&id).or_else(|| routing.nodes.get(&node.id)).map(|(info, _)| info)
+    // Clients see a crash as early as the peers do, and ask before the failover. node-redis never
+    // stops dialling the address that it gets, so name the likely successor instead of a dead node.
+    let disconnected = node.disconnected_peers.lock().unwrap_or_else(PoisonError::into_inner);
+    let is_connected = |(info, _): &&(NodeInfo, bool)| !disconnected.contains(&info.id);
+    let successor = || routing.nodes.values().filter(is_connected).find(|(_, is_alive)| *is_alive);
+    routing.nodes.get(&id).filter(is_connected).or_else(successor).map(|(info, _)| info)
 }
 
 fn describe_master(

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use kontiki_testkit::process::{Logs, Process};
+use kontiki_testkit::process::{Logs, Process, tail};
 use kontiki_testkit::skip::skipped;
 
 use crate::support::libraries::{install_dir, scripts_dir};
@@ -88,6 +88,18 @@ fn nodes_agree_on_a_master_and_replace_a_frozen_one() {
     assert_eq!(agreed_master(&nodes, &[1, 2, 3]), successor);
 }
 
+#[test]
+fn killed_master_is_not_named_while_the_failover_runs() {
+    let mut nodes = start(&[]);
+    let master = agreed_master(&nodes, &[1, 2, 3]);
+    let (asked, dead) = (others(master)[1], nodes.resp(master).replace(':', "\n"));
+    let mut client = nodes.client(asked);
+    nodes.kill(master);
+    let noticed = format!("no connection to peer node={master} reason=\"closed by the peer");
+    until("the disconnect", || nodes.process(asked).stderr().contains(&noticed).then_some(()));
+    assert_ne!(client.text(&ASK), dead);
+}
+
 /// The programs in `tests/clients/sentinel`. Each prints the Unix time in milliseconds after every
 /// success, and finishes once its input ends.
 const PROGRAMS: [&str; 8] = [
@@ -149,7 +161,8 @@ fn stock_clients_and_queues_carry_on_after_the_master_is_killed() {
     running.iter_mut().for_each(|(_, process)| process.child_mut().stdin = None);
     for (program, process) in &mut running {
         let status = process.wait_timeout(TIMEOUT);
-        assert!(status.is_some_and(|it| it.success()), "{program}: {}", process.stderr());
+        let errors = tail(&process.stderr(), 10);
+        assert!(status.is_some_and(|it| it.success()), "{program} ({status:?}): {errors}");
         if !program.contains("_jobs") {
             let output = process.stdout();
             let times = output.lines().filter_map(|line| line.parse::<u128>().ok());
