@@ -154,6 +154,7 @@ mod recovery;
 mod rng;
 mod snapshot_meta;
 mod status;
+mod trace;
 pub mod wire;
 
 pub use config::{Config, Lease};
@@ -169,6 +170,7 @@ pub use persist::{
 pub use raft::Raft;
 pub use snapshot_meta::SnapshotMeta;
 pub use status::{PeerState, PeerStatus, Status};
+pub use trace::{ElectionEvent, ElectionStep, Objection, Traffic};
 
 pub use kontiki_types::{
     GroupId, Incarnation, Index, Instant, LogId, Member, NodeId, ReplicaId, Term,

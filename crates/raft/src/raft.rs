@@ -27,6 +27,7 @@ use kontiki_types::{Index, Instant, LogId, Member, Term};
 use crate::log::Log;
 use crate::recovery::recover_log;
 use crate::rng::Rng;
+use crate::trace::{ElectionStep, ElectionTrace};
 use crate::{
     AppendResult, Body, Config, Entry, HardState, Membership, Message, Output, Payload, Reason,
     Receipt, Recovered, RestartError, Role, Session, Status, StorageSpace,
@@ -96,6 +97,7 @@ pub struct Raft<P> {
     last_role_emitted: (Role, Term, Option<Member>),
     mismatch: Option<(Member, Member)>,
     pub(crate) dropped: u64,
+    trace: ElectionTrace,
 }
 
 impl<P: Payload> Raft<P> {
@@ -166,6 +168,7 @@ impl<P: Payload> Raft<P> {
             last_role_emitted: (Role::Follower, recovered.hard_state.term, None),
             mismatch: None,
             dropped: 0,
+            trace: ElectionTrace::default(),
             config,
         };
         let base = raft.log.base().id.index;
@@ -634,8 +637,16 @@ impl<P: Payload> Raft<P> {
     pub(crate) fn emit_role_change(&mut self) {
         let state = (self.role, self.term(), self.leader);
         if state != self.last_role_emitted {
-            self.last_role_emitted = state;
+            let (old_role, old_term, _) = core::mem::replace(&mut self.last_role_emitted, state);
             let (role, term, leader) = state;
+            match (role, leader) {
+                (Role::Leader, _) => self.record(term, ElectionStep::Won),
+                (Role::Follower, Some(leader)) => self.record(term, ElectionStep::Followed(leader)),
+                _ if (old_role, old_term) == (Role::Leader, term) => {
+                    self.record(term, ElectionStep::SteppedDown);
+                }
+                _ => {}
+            }
             self.outbox.push_back(Output::Role { role, term, leader });
         }
     }

@@ -12,14 +12,34 @@
 //! - A replica answers vote requests even if its own configuration does not list it as a voter,
 //!   because that configuration may be stale.
 
+use core::time::Duration;
+
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{Instant, LogId, Member, Term};
 
 use super::Raft;
 use super::durability::HeldOutput;
-use crate::{Body, Message, Payload, Role};
+use crate::{Body, ElectionEvent, ElectionStep, Message, Objection, Payload, Role};
 
 impl<P: Payload> Raft<P> {
+    /// Returns the oldest election event that has not been taken. Call it after draining
+    /// [`Raft::poll`], or not at all: events are only for observability.
+    pub fn take_election_event(&mut self) -> Option<ElectionEvent> {
+        self.trace.pop()
+    }
+
+    /// Returns the time left on the election timer and its current timeout, if it is running.
+    pub fn election_timer(&self, now: Instant) -> Option<(Duration, Duration)> {
+        let is_electable =
+            matches!(self.role, Role::Follower | Role::PreCandidate | Role::Candidate);
+        (is_electable && !self.quiescent && self.may_campaign())
+            .then(|| (self.election_at.since(now), self.randomized_timeout))
+    }
+
+    pub(crate) fn record(&mut self, term: Term, step: ElectionStep) {
+        self.trace.push(ElectionEvent { term, last: self.log.last(), step });
+    }
+
     /// Returns whether this replica may campaign. It may even if an uncommitted configuration
     /// removes it, since it may have the only sufficiently up-to-date log (thesis §4.2.2). Its own
     /// vote does not count in that case.
@@ -97,6 +117,7 @@ impl<P: Payload> Raft<P> {
             self.fail_forwarded();
         }
         self.role = Role::PreCandidate;
+        self.record(self.term().next(), ElectionStep::TimedOut);
         self.votes.clear();
         self.votes.push((self.config.me, true));
         // Retry soon: some voters may still be sticking to the old leader, and will grant their
@@ -117,6 +138,7 @@ impl<P: Payload> Raft<P> {
         self.become_follower(now, term, None);
         self.hard_state.vote = Some(self.config.me);
         self.role = Role::Candidate;
+        self.record(term, ElectionStep::Campaigned { is_transfer: transfer });
         self.reset_election_timer(now);
         let last = self.log.last();
         for to in self.other_voters() {
@@ -133,8 +155,15 @@ impl<P: Payload> Raft<P> {
     }
 
     pub(crate) fn on_pre_vote(&mut self, now: Instant, from: Member, term: Term, last: LogId) {
-        let granted =
-            term > self.term() && !self.sticks_to_leader(now, from) && self.is_up_to_date(last);
+        let objection = if term <= self.term() {
+            Some(Objection::LaterTerm)
+        } else if self.sticks_to_leader(now, from) {
+            Some(Objection::LeaderAlive)
+        } else {
+            self.objection_to_log(last)
+        };
+        self.record(term, ElectionStep::Voted { candidate: from, is_pre_vote: true, objection });
+        let granted = objection.is_none();
         let mut reply = self.message(from, Body::PreVoteReply { granted });
         if granted {
             // Delay our own campaign, to avoid a split vote.
@@ -172,20 +201,26 @@ impl<P: Payload> Raft<P> {
         last: LogId,
         transfer: bool,
     ) {
+        let decision =
+            |objection| ElectionStep::Voted { candidate: from, is_pre_vote: false, objection };
         if term >= self.term()
             && self.sticks_to_leader(now, from)
             && !transfer
             && !injected(InjectedBug::LeaseBrokenByVote)
         {
-            return;
+            return self.record(term, decision(Some(Objection::LeaderAlive)));
         }
         if term > self.term() {
             self.become_follower(now, term, None);
         }
-        let granted = term == self.term()
-            && self.leader.is_none()
-            && self.hard_state.vote.is_none_or(|member| member == from)
-            && self.is_up_to_date(last);
+        let objection = match self.hard_state.vote {
+            _ if term < self.term() => Some(Objection::LaterTerm),
+            Some(other) if other != from => Some(Objection::AlreadyVoted(other)),
+            _ if self.leader.is_some() => Some(Objection::LeaderAlive),
+            _ => self.objection_to_log(last),
+        };
+        self.record(term, decision(objection));
+        let granted = objection.is_none();
         if granted {
             if self.hard_state.vote.is_none() {
                 self.hard_state.vote = Some(from);
@@ -199,6 +234,12 @@ impl<P: Payload> Raft<P> {
             return self.outbox.push_back(crate::Output::Send(reply));
         }
         self.durability.hold(HeldOutput::Send(reply.into()));
+    }
+
+    fn objection_to_log(&self, last: LogId) -> Option<Objection> {
+        let is_same_term = last.term == self.log.last().term;
+        let objection = if is_same_term { Objection::LongerLog } else { Objection::NewerLog };
+        (!self.is_up_to_date(last)).then_some(objection)
     }
 
     /// Returns whether a log that ends with `last` is at least as up-to-date as ours (§5.4.1).

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use kontiki_raft::{Body, Role};
+use kontiki_raft::{Body, ElectionStep, Objection, Role};
 use kontiki_types::Term;
 
 use crate::cluster::{Cluster, isolate, log_id, ms, n};
@@ -319,4 +319,38 @@ fn healthy_group_is_stable() {
     cluster.run_all(ms(10_000));
     assert_eq!(cluster.leader(), Some(n(2)));
     assert_eq!(cluster.raft(1).term(), Term(1));
+}
+
+/// Election events report every step, and the reason for each refusal.
+#[test]
+fn events_explain_an_election() {
+    let mut cluster = Cluster::new(&[1, 2, 3]);
+    cluster.elect(1);
+    let steps = |cluster: &mut Cluster, node| -> Vec<ElectionStep> {
+        std::iter::from_fn(|| cluster.raft(node).take_election_event()).map(|it| it.step).collect()
+    };
+    let voted = |node, is_pre_vote, objection| ElectionStep::Voted {
+        candidate: n(node),
+        is_pre_vote,
+        objection,
+    };
+    let campaigned = ElectionStep::Campaigned { is_transfer: false };
+    assert_eq!(steps(&mut cluster, 1), [ElectionStep::TimedOut, campaigned, ElectionStep::Won]);
+    let followed = ElectionStep::Followed(n(1));
+    assert_eq!(steps(&mut cluster, 2), [voted(1, true, None), voted(1, false, None), followed]);
+
+    let last = cluster.raft(2).last();
+    let (index, term) = (last.index.0, last.term.0);
+    for (wait, from, next, request, objection) in [
+        (0, 3, term + 1, vote(index, term), Some(Objection::LeaderAlive)),
+        (1000, 3, term + 1, vote(index + 5, term - 1), Some(Objection::NewerLog)),
+        (0, 3, term + 1, vote(index - 1, term), Some(Objection::LongerLog)),
+        (0, 3, term + 1, vote(index, term), None),
+        (0, 1, term + 1, vote(index, term), Some(Objection::AlreadyVoted(n(3)))),
+        (0, 1, term, vote(index, term), Some(Objection::LaterTerm)),
+    ] {
+        cluster.now = cluster.now + ms(wait);
+        cluster.inject(from, 2, next, request);
+        assert_eq!(steps(&mut cluster, 2), [voted(from, false, objection)]);
+    }
 }
