@@ -23,7 +23,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_raft::{Config, Recovered};
+use kontiki_raft::{Config, ElectionEvent, Recovered};
 use kontiki_session::types::{Answer, Caller, NodeInfo};
 #[cfg(feature = "plants")]
 use kontiki_types::injection::{InjectedBug, injected};
@@ -116,6 +116,8 @@ pub struct Core {
 struct Queues {
     /// Groups whose leader or voters have changed since the last flush.
     leader_changes: Vec<GroupId>,
+    /// The election events of the last flush.
+    election_events: Vec<(GroupId, ElectionEvent)>,
     /// Groups that are buffering committed entries, each with its deadline for applying them.
     lagging: VecDeque<(Instant, GroupId)>,
     /// Requests to reroute.
@@ -304,6 +306,7 @@ impl Core {
     /// `effects`, a reusable buffer that must be empty. Call it once per batch of inputs, so that
     /// the outputs are batched too.
     pub fn flush(&mut self, effects: &mut Vec<Effect>) {
+        self.queues.election_events.clear();
         self.enforce_limit();
         self.drain_returned();
         self.poll_router();
@@ -381,6 +384,7 @@ impl Core {
             reads_are_slow: self.forwarder.reads_are_slow(),
             is_store_full: self.maxmemory.is_full(),
             leader_changes: &mut self.queues.leader_changes,
+            election_events: &mut self.queues.election_events,
             lagging: &mut self.queues.lagging,
             returned: &mut self.queues.returned,
             internal_answers: &mut self.queues.internal_answers,

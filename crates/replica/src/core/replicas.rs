@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 use kontiki_kv::{Checked, Outcome};
-use kontiki_raft::{Entries, Raft, Receipt, RestartError, SnapshotMeta};
+use kontiki_raft::{ElectionEvent, Entries, Raft, Receipt, RestartError, SnapshotMeta, Traffic};
 use kontiki_session::types::{Caller, ChangeFailure, ChangeKind, Readiness};
 use kontiki_shard::SlotSet;
 use kontiki_types::injection::{InjectedBug, injected};
-use kontiki_types::{GroupId, Index, LogId, LogTime, Member, ReplicaId};
+use kontiki_types::{GroupId, Index, LogId, LogTime, Member, NodeId, ReplicaId};
 
 use super::{Core, Opened};
 use crate::effect::Effect;
@@ -233,6 +233,16 @@ impl Core {
     /// Returns the Raft core of a local replica, for inspection.
     pub fn replica(&self, group: GroupId) -> Option<&Raft<Bytes>> {
         self.replicas.get(group).map(Group::consensus)
+    }
+
+    /// Returns the election events that the last [`Core::flush`] produced.
+    pub fn election_events(&self) -> &[(GroupId, ElectionEvent)] {
+        &self.queues.election_events
+    }
+
+    /// Returns the messages that a local replica has sent to each peer since it was opened.
+    pub fn traffic(&self, group: GroupId) -> &[(NodeId, Traffic)] {
+        self.replicas.get(group).map_or(&[], Group::traffic)
     }
 
     /// Returns the number of local callers' writes that are not yet applied, over all groups.

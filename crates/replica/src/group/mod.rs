@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_kv::Checked;
-use kontiki_raft::{EntryData, Output, Raft, Receipt, Role, Status};
+use kontiki_raft::{ElectionEvent, EntryData, Output, Raft, Receipt, Role, Status, Traffic};
 use kontiki_session::routing_table::GroupPlacement;
 use kontiki_session::types::{Answer, Ask, Caller, Failure, PendingRead, Target};
 use kontiki_shard::{Configuration, SlotSet};
@@ -150,6 +150,8 @@ pub(crate) struct Node<'a> {
     pub(crate) is_store_full: bool,
     /// Groups whose leader or voters have changed.
     pub(crate) leader_changes: &'a mut Vec<GroupId>,
+    /// The replicas' election events.
+    pub(crate) election_events: &'a mut Vec<(GroupId, ElectionEvent)>,
     /// Groups that are buffering committed entries, each with its deadline for applying them.
     pub(crate) lagging: &'a mut VecDeque<(Instant, GroupId)>,
     /// Requests returned to the router.
@@ -227,6 +229,8 @@ pub(crate) struct Group {
     persisted: Index,
     /// The index and time of the last request to persist the state engine.
     persist_requested: Option<(Index, Instant)>,
+    /// The messages sent to each peer.
+    traffic: Vec<(NodeId, Traffic)>,
     /// This group's entries in the node-level indexes.
     pub(crate) scheduled: Scheduled,
 }
@@ -299,6 +303,7 @@ impl Group {
             // A freshly opened state was read from the state engine, so it is durable.
             persisted: applied.index,
             persist_requested: None,
+            traffic: Vec::new(),
             scheduled: Scheduled::default(),
             config,
         };
@@ -607,6 +612,9 @@ impl Group {
         while let Some(output) = self.raft.poll(node.now) {
             self.handle_output(output, node);
         }
+        while let Some(event) = self.raft.take_election_event() {
+            node.election_events.push((self.id, event));
+        }
         if self.has_waiting() {
             // Writes that a leader already has are resent only after `retry_after`, so check less
             // often.
@@ -649,10 +657,25 @@ impl Group {
         }
     }
 
+    pub(crate) fn traffic(&self) -> &[(NodeId, Traffic)] {
+        &self.traffic
+    }
+
+    fn traffic_to(&mut self, peer: NodeId) -> &mut Traffic {
+        let index = self.traffic.iter().position(|(node, _)| *node == peer).unwrap_or_else(|| {
+            self.traffic.push((peer, Traffic::default()));
+            self.traffic.len() - 1
+        });
+        &mut self.traffic[index].1
+    }
+
     fn handle_output(&mut self, output: Output<Bytes>, node: &mut Node<'_>) {
         let group = self.id;
         match output {
-            Output::Send(message) => node.frames.to(message.to.node).raft(group, &message),
+            Output::Send(message) => {
+                self.traffic_to(message.to.node).count(&message.body);
+                node.frames.to(message.to.node).raft(group, &message);
+            }
             Output::Write(batch) => node.effects.push(Effect::Persist { group, batch }),
             Output::Apply(entries) => {
                 if entries.iter().any(|entry| matches!(entry.data, EntryData::Membership(_))) {
