@@ -11,7 +11,7 @@ use std::sync::OnceLock;
 use crate::program::Program;
 use crate::rust_source::Source;
 
-/// All text files, keyed by their `/`-separated path from the root.
+/// All files, keyed by their `/`-separated path from the root.
 #[derive(Default)]
 pub struct Tree {
     files: BTreeMap<String, File>,
@@ -44,9 +44,8 @@ impl Tree {
                 continue;
             }
             let bytes = std::fs::read(&full).with_context(|| format!("cannot read {path}"))?;
-            if let Ok(text) = String::from_utf8(bytes) {
-                files.insert(path.to_string(), File::new(text));
-            }
+            // A binary file counts as empty, so that a link to a picture is still checked.
+            files.insert(path.to_string(), File::new(String::from_utf8(bytes).unwrap_or_default()));
         }
         Ok(Tree { files })
     }
