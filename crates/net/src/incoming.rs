@@ -15,6 +15,7 @@ use tonic::transport::server::Connected;
 
 use crate::connection_limit::{ConnectionLimit, ConnectionPermit, EvictionPolicy};
 use crate::live_security::LiveSecurity;
+use crate::security::ClientCertificates;
 use crate::tls_stream::{Caller, MaybeTlsStream};
 
 /// The bytes that a gRPC client must send before the deadline: the HTTP/2 preface and the first
@@ -44,6 +45,8 @@ pub(crate) struct Incoming {
     is_rejecting: bool,
     /// The source of the TLS configuration; `None` for a plaintext listener.
     security: Option<LiveSecurity>,
+    /// The certificate policy of an HTTPS listener; `None` for gRPC.
+    clients: Option<ClientCertificates>,
 }
 
 impl Incoming {
@@ -55,8 +58,8 @@ impl Incoming {
         security: LiveSecurity,
     ) -> Self {
         let first_bytes = (HTTP2_FIRST_BYTES, first_bytes_timeout);
-        let security = Some(security);
-        Self { listener, limit, first_bytes, pause: None, is_rejecting: false, security }
+        let (security, clients) = (Some(security), None);
+        Self { listener, limit, first_bytes, pause: None, is_rejecting: false, security, clients }
     }
 
     fn poll_accept(&mut self, context: &mut Context<'_>) -> Poll<(Connection, SocketAddr)> {
@@ -88,7 +91,11 @@ impl Incoming {
                 tracing::debug!(%remote, %error, "connection closed right after accept");
                 continue;
             }
-            let tls = match self.security.as_ref().map(LiveSecurity::grpc).transpose() {
+            let tls = self.security.as_ref().map(|security| match self.clients {
+                Some(clients) => security.redis(clients).map(Some),
+                None => security.grpc(),
+            });
+            let tls = match tls.transpose() {
                 Ok(tls) => tls.flatten(),
                 Err(error) => {
                     tracing::error!(%remote, %error, "connection rejected: invalid TLS settings");
@@ -120,8 +127,22 @@ impl HttpListener {
     pub fn new(listener: TcpListener, connections_max: usize) -> Self {
         let limit = ConnectionLimit::new(connections_max, EvictionPolicy::LongestIdle);
         let first_bytes = (HTTP_FIRST_BYTES, HTTP_FIRST_BYTES_TIMEOUT);
-        let (pause, security) = (None, None);
-        Self(Incoming { listener, limit, first_bytes, pause, is_rejecting: false, security })
+        let (pause, security, clients) = (None, None, None);
+        Self(Incoming {
+            listener,
+            limit,
+            first_bytes,
+            pause,
+            is_rejecting: false,
+            security,
+            clients,
+        })
+    }
+
+    /// Enables TLS, with the configuration of [`LiveSecurity::redis`].
+    #[must_use]
+    pub fn with_tls(self, security: LiveSecurity, clients: ClientCertificates) -> Self {
+        Self(Incoming { security: Some(security), clients: Some(clients), ..self.0 })
     }
 
     /// Accepts a connection, and returns it with the remote address. Cancel safe.

@@ -4,7 +4,7 @@
 //! written goes to the node's log instead.
 
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::net::SocketAddr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
@@ -12,7 +12,7 @@ use std::sync::OnceLock;
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 
 use kontiki_types::NodeId;
-use serde_json::json;
+use serde_json::{Value, json};
 use tracing::warn;
 
 use crate::runtime::clock;
@@ -22,6 +22,9 @@ const QUEUE_MAX: usize = 4096;
 
 /// The size at which the file is rotated. One old file is kept.
 const FILE_BYTES_MAX: u64 = 16 << 20;
+
+/// The size of the end of the file that the console shows.
+const TAIL_BYTES: u64 = 32 << 10;
 
 /// The originator of an audited action.
 #[derive(Clone, Copy, Debug)]
@@ -48,6 +51,20 @@ pub(crate) struct AuditLog {
 impl AuditLog {
     pub(crate) fn new(node: NodeId, path: Option<PathBuf>) -> Self {
         Self { node, path, queue: OnceLock::new() }
+    }
+
+    /// Returns the latest records, oldest first, or `None` if they do not go to a regular file.
+    /// Blocks on the disk.
+    pub(crate) fn tail(&self) -> Option<Vec<Value>> {
+        let path = self.path.as_ref()?;
+        let Ok(metadata) = fs::metadata(path) else { return Some(Vec::new()) };
+        let mut file = metadata.is_file().then(|| File::open(path).ok())??;
+        file.seek(SeekFrom::Start(metadata.len().saturating_sub(TAIL_BYTES))).ok()?;
+        let mut bytes = Vec::new();
+        file.take(TAIL_BYTES).read_to_end(&mut bytes).ok()?;
+        // The first line may be incomplete, and several nodes may share the file.
+        let records = bytes.split(|byte| *byte == b'\n').flat_map(serde_json::from_slice::<Value>);
+        Some(records.filter(|record| record["node"] == self.node.0).collect())
     }
 
     /// Records an action, given as a command and its arguments.

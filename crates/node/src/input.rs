@@ -83,6 +83,8 @@ pub(crate) enum Input {
     Remove { group: GroupId, member: Member },
     /// A request for the per-slot load, for rebalancing.
     Loads(oneshot::Sender<Loads>),
+    /// The console's request for the state of a replica, which is `None` if there is none.
+    DescribeReplica { group: GroupId, reply: oneshot::Sender<Option<serde_json::Value>> },
     /// A status request.
     Status(oneshot::Sender<StatusReport>),
     /// A request to transfer all leaderships before shutdown. Answered once no transferable group

@@ -110,6 +110,18 @@ impl Metrics {
         gauge.set(expires.cast_signed());
     }
 
+    /// Returns the certificate's expiry as a Unix timestamp, if the node has a certificate.
+    pub(crate) fn certificate_expiry(&self) -> Option<i64> {
+        self.certificate_expiry.get().map(Gauge::get)
+    }
+
+    /// Returns a group's numbers of decided cross-group transactions and of lock conflicts.
+    pub(crate) fn transactions(&self, group: GroupId) -> [u64; 2] {
+        let label = GroupLabel { group: group.0 };
+        [&self.txns, &self.txn_conflicts]
+            .map(|it| it.get(&label).map_or(0, |it| it.get().cast_unsigned()))
+    }
+
     pub(crate) fn new() -> Self {
         let mut registry = Registry::with_prefix("kontiki");
         macro_rules! metric {

@@ -31,6 +31,7 @@ use crate::config::settings::LiveSettings;
 use crate::input::{Input, StatusReport};
 use crate::metadata::ClusterMetadata;
 use crate::metrics::Metrics;
+use crate::recorder::Recorder;
 use crate::runtime::clock;
 use crate::runtime::mailbox::InboxSender;
 use crate::runtime::wakeups::{MigrationWakeups, PlacementWaker, Wakeup};
@@ -60,6 +61,9 @@ pub(crate) struct Shared {
     /// The peers to which the transport has lost its connection.
     pub(crate) disconnected_peers: Mutex<BTreeSet<NodeId>>,
     pub(crate) audit: AuditLog,
+    pub(crate) recorder: Recorder,
+    /// See [`Management::isolation`].
+    isolation: Arc<AtomicBool>,
     /// The name by which Sentinel clients ask for the master.
     pub(crate) sentinel_name: String,
     /// The interval of scheduled backups, if there are any.
@@ -160,6 +164,8 @@ impl Shared {
             metadata: ClusterMetadata::new(profile),
             disconnected_peers: Mutex::default(),
             audit: AuditLog::new(id, management.audit_log.clone()),
+            recorder: Recorder::default(),
+            isolation: Arc::clone(&management.isolation),
             sentinel_name: management.sentinel_name.clone(),
             backup_interval: management.backups.as_ref().map(|schedule| schedule.interval),
             rdb_downloads: Semaphore::new(1),
@@ -196,6 +202,11 @@ impl Shared {
             removed: Notify::new(),
             random: AtomicU64::new(seed),
         }
+    }
+
+    /// Returns whether the node simulates a network partition between itself and all peers.
+    pub(crate) fn is_isolated(&self) -> bool {
+        self.isolation.load(Ordering::Relaxed)
     }
 
     /// Signals that the node was removed from the cluster and must exit.

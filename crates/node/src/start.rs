@@ -13,7 +13,7 @@ use kontiki_apply::{
     LostReplica, OpenOutcome, Opener, Outputs, Stage, Transfers, bootstrap_groups, open_log,
 };
 use kontiki_net::proto::NodeProfile;
-use kontiki_net::{ClusterId, Local, PeerTransport, serve_node};
+use kontiki_net::{ClusterId, HttpListener, Local, PeerTransport, serve_node};
 use kontiki_raft::{Config, StorageSpace};
 use kontiki_replica::ownership::CONTROLLER;
 use kontiki_replica::{Core, GroupConfig, NodeInfo, Port, Readiness};
@@ -34,7 +34,7 @@ use crate::cluster::state_recovery::{self, SnapshotServer};
 use crate::cluster::{bootstrap, metadata_notes, migration, placement, rejoin, topology};
 use crate::config::advertise::{Advertised, advertised_address};
 use crate::config::descriptors::Descriptors;
-use crate::config::listeners::{Addresses, Listeners};
+use crate::config::listeners::{Addresses, HttpListeners, Listeners};
 use crate::config::management::Management;
 use crate::config::memory::{Budgets, Governor};
 use crate::config::settings::{LiveSettings, Membership, Settings};
@@ -44,9 +44,9 @@ use crate::health::monitor::HealthMonitor;
 use crate::input::Input;
 use crate::metrics::Metrics;
 use crate::observe::event_log::report_peer_events;
-use crate::observe::http::Phase;
 use crate::observe::startup_timing::{PendingReplay, StartClock};
-use crate::observe::{certificates, http};
+use crate::observe::{certificates, http, sampler};
+use crate::phase::Phase;
 use crate::pipeline::apply::{self, ApplyStage, Work};
 use crate::pipeline::engine::open_engine;
 use crate::pipeline::event_loop::{EventLoop, LoopExit};
@@ -55,13 +55,14 @@ use crate::pipeline::long_reads::LongReads;
 use crate::pipeline::offload::JobThread;
 use crate::pipeline::scrub::Scrubber;
 use crate::pipeline::{disk_full, persist, preallocator, script_threads};
+use crate::recorder::journal::EventKind;
 use crate::redis::listener::{self, ListenerKind};
 use crate::redis::{acl_refresh, notify_setting};
 use crate::runtime::clock;
 use crate::runtime::mailbox::{inbox, mailbox};
 use crate::runtime::wakeups::Wakeup;
 use crate::shared::Shared;
-use crate::{backup, sentinel};
+use crate::{backup, console, sentinel};
 
 /// Runs a node until `stop` completes or a fatal error occurs.
 ///
@@ -96,11 +97,17 @@ pub async fn run_managed(
     budgets.clamp_settings(&mut settings);
     let descriptors = Descriptors::apply(&mut settings);
     settings.live = Some(settings.live());
-    let (listeners, http_listener) = Listeners::bind(&settings, management.sentinel_listen).await?;
-    let addresses = listeners.addresses(&http_listener)?;
+    let (listeners, http_listeners) = Listeners::bind(&settings, &management).await?;
+    let addresses = listeners.addresses(&http_listeners.plain)?;
     let (stop_sender, stop_receiver) = watch::channel(false);
     let (phase, phases) = watch::channel(Phase::Starting("the node is starting".to_owned()));
-    let http = tokio::spawn(http::serve(http_listener, descriptors.http, phases, stop_receiver));
+    let http = tokio::spawn(serve_http(
+        http_listeners,
+        descriptors.http,
+        (&settings, &management, &addresses),
+        phases,
+        stop_receiver,
+    ));
     let on_wait = |reason| drop(phase.send_replace(Phase::Starting(reason)));
     let stop = std::pin::pin!(stop);
     let mut stop = stop;
@@ -117,6 +124,35 @@ pub async fn run_managed(
     let result = node.run_until(stop, stop_sender, health).await;
     let _ = http.await;
     result
+}
+
+/// Returns the HTTP server for the probes and the console.
+fn serve_http(
+    HttpListeners { plain, console_tls }: HttpListeners,
+    connections_max: usize,
+    (settings, management, addresses): (&Settings, &Management, &Addresses),
+    phase: watch::Receiver<Phase>,
+    stop: watch::Receiver<bool>,
+) -> impl Future<Output = ()> + use<> {
+    let console = console::routes((settings, management, addresses), phase.clone());
+    let connections_max = connections_max / (1 + usize::from(console_tls.is_some()));
+    let (console, secure) = match console_tls {
+        None => (console, None),
+        Some(listener) => {
+            let listener = HttpListener::new(listener, connections_max);
+            let listener = listener.with_tls(settings.live(), settings.client_certificates);
+            let notice = console::notice("The console is served over TLS, on tls-listen-console.");
+            (notice, Some(http::serve(listener, console, stop.clone())))
+        }
+    };
+    let routes = http::probes(phase).merge(console);
+    let plain = http::serve(HttpListener::new(plain, connections_max), routes, stop);
+    async move {
+        match secure {
+            Some(secure) => drop(tokio::join!(plain, secure)),
+            None => plain.await,
+        }
+    }
 }
 
 /// A node whose threads are running.
@@ -514,7 +550,7 @@ fn own_profile(
     }
 }
 
-/// Starts the tasks for metadata, Sentinel and backups, which are cancelled when `stop` fires.
+/// Starts the tasks for metadata, Sentinel, backups and the console, which are cancelled when `stop` fires.
 fn spawn_management(
     (node, directory): (&Arc<Shared>, &Arc<Mutex<Directory<RealDisk>>>),
     management: &Management,
@@ -533,6 +569,8 @@ fn spawn_management(
     let replicas = management.replicas.subscribe();
     spawn(Box::pin(metadata_exchange::run(Arc::clone(node))));
     spawn(Box::pin(metadata_notes::run(Arc::clone(node), Arc::clone(directory), replicas)));
+    node.recorder.journal().record(EventKind::Node, format!("Node {} started.", node.id));
+    spawn(Box::pin(sampler::run(Arc::clone(node))));
     spawn(Box::pin(sentinel::failover::run(Arc::clone(node))));
     if let Some(listener) = sentinel_listener {
         spawn(Box::pin(sentinel::port::serve(listener, Arc::clone(node))));

@@ -130,7 +130,7 @@ impl RoutingTable {
     ///
     /// # Errors
     /// Returns the error reply if the command needs a higher version.
-    pub(crate) fn adapt_to_cluster_version(&self, command: Parsed) -> Result<Parsed, Reply> {
+    pub fn adapt_to_cluster_version(&self, command: Parsed) -> Result<Parsed, Reply> {
         let Some(laggard) = self.laggard.filter(|_| !injected(InjectedBug::LevelIgnored)) else {
             return Ok(command);
         };

@@ -31,7 +31,7 @@ const fn tool(dir: &'static str) -> CrateInfo {
 }
 
 /// All crates: the layers from bottom to top, then the tools.
-pub const CRATES: [CrateInfo; 24] = [
+pub const CRATES: [CrateInfo; 25] = [
     core("types", 0),
     core("raft", 1),
     core("values", 1),
@@ -41,6 +41,7 @@ pub const CRATES: [CrateInfo; 24] = [
     core("commands", 2),
     driver("wal", 2),
     driver("net", 2),
+    driver("console", 2),
     core("kv", 3),
     driver("client", 3),
     core("session", 4),

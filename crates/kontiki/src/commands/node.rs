@@ -4,6 +4,7 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -56,6 +57,16 @@ pub(crate) fn run(args: NodeArgs, log: &LogArgs) -> Result<()> {
         let mut interrupt = listen(SignalKind::interrupt())?;
         let mut terminate = listen(SignalKind::terminate())?;
         let hangups = listen(SignalKind::hangup())?;
+        // The playground of `kontiki up` isolates a node with SIGUSR1, and ends that with SIGUSR2.
+        let switches = [(SignalKind::user_defined1(), true), (SignalKind::user_defined2(), false)];
+        for (kind, is_isolated) in switches.into_iter().filter(|_| args.parent.is_some()) {
+            let (mut signals, isolation) = (listen(kind)?, Arc::clone(&management.isolation));
+            tokio::spawn(async move {
+                while signals.recv().await.is_some() {
+                    isolation.store(is_isolated, Ordering::Relaxed);
+                }
+            });
+        }
         let stop = async move {
             tokio::select! {
                 _ = interrupt.recv() => {}
@@ -198,7 +209,7 @@ pub(super) fn settings(config: &Config) -> Result<Settings> {
     Ok(settings)
 }
 
-/// Resolves the Sentinel port, the audit log and the destination of backups.
+/// Resolves the Sentinel port, the audit log, the console and the destination of backups.
 pub(super) fn management(config: &Config, settings: &Settings) -> Result<Management> {
     let mut management = Management::default();
     management.cluster_size = config.cluster_size;
@@ -208,6 +219,11 @@ pub(super) fn management(config: &Config, settings: &Settings) -> Result<Managem
     management.sentinel_listen = config.listen_sentinel.as_deref().map(resolve).transpose()?;
     let audit_log = config.audit_log.clone().unwrap_or_else(|| settings.dir.join("audit.log"));
     management.audit_log = Some(audit_log).filter(|path| path.as_os_str() != OFF);
+    management.console = config.console;
+    let hosts = config.console_hosts.iter().flat_map(|hosts| hosts.split(','));
+    management.console_hosts = hosts.map(|host| host.trim().to_owned()).collect();
+    management.console_tls_listen =
+        config.tls_listen_console.as_deref().map(resolve).transpose()?;
     if let Some(location) = &config.backup_to {
         let archive = Archive::open(location, config.backup_keep).context("backup-to")?;
         let (interval, destination) = (config.backup_interval, Arc::new(archive));

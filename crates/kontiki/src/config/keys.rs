@@ -150,8 +150,8 @@ sections! {
         /// Listen address for peers and native clients. Default: the port of `listen` + 100, or of
         /// `tls-listen` + 100 if `listen` is off.
         listen_grpc: Option<String> = None, "\"127.0.0.1:7101\"";
-        /// Listen address for metrics and health checks. Default: the port of `listen` + 200, or of
-        /// `tls-listen` + 200 if `listen` is off.
+        /// Listen address for metrics, health checks and the console. Default: the port of
+        /// `listen` + 200, or of `tls-listen` + 200 if `listen` is off.
         listen_http: Option<String> = None, "\"127.0.0.1:7201\"";
         /// Host name that peers and clients use to reach this node, if it differs from the host of
         /// `listen`. Required with `0.0.0.0`. If a container's ports are remapped, append the
@@ -351,6 +351,17 @@ sections! {
         backup_interval: Duration = Duration::from_secs(24 * 3600), "\"24h\"";
         /// Number of scheduled backups to keep. Older ones are deleted after each successful backup.
         backup_keep: usize = 7, "7";
+    }
+    "Console" {
+        /// Serve the [web console](console.md) and `/api` on `listen-http`.
+        console: bool = true, "false";
+        /// Comma-separated host names under which the console may be opened. IP addresses,
+        /// `localhost` and the advertised host always work.
+        console_hosts: Option<String> = None, "\"kontiki.example.org\"";
+        /// Listen address for the console over TLS, with `tls-certificate` and
+        /// `tls-client-certificates`. `listen-http` then serves only metrics and health checks.
+        /// Default: disabled.
+        tls_listen_console: Option<String> = None, "\"127.0.0.1:7601\"";
     }
     "Process" {
         /// Number of network I/O threads.

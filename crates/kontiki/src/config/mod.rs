@@ -177,6 +177,9 @@ impl Config {
         if self.tls_listen_cluster.is_some() && self.tls_listen.is_none() {
             return reject("tls-listen-cluster", "needs tls-listen");
         }
+        if self.tls_listen_console.is_some() && self.tls_certificate.is_none() {
+            return reject("tls-listen-console", "needs tls-certificate");
+        }
         if self.redis_mode == RedisMode::Standalone && self.redirect == Redirect::Always {
             return reject("redirect", "cannot be \"always\" with redis-mode = \"standalone\"");
         }

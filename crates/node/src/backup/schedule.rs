@@ -15,6 +15,7 @@ use super::access::client_settings;
 use crate::cluster::metadata_exchange::exchange_with;
 use crate::config::management::BackupSchedule;
 use crate::metadata::{successor, value};
+use crate::recorder::journal::EventKind;
 use crate::runtime::clock;
 use crate::shared::Shared;
 
@@ -48,6 +49,11 @@ pub(crate) async fn run(node: Arc<Shared>, schedule: BackupSchedule) {
                 own.backup = successor(own.backup, started);
             }
         });
+        let text = match &result {
+            Ok(location) => format!("Scheduled backup completed: {location}"),
+            Err(reason) => format!("Scheduled backup failed: {reason}"),
+        };
+        node.recorder.journal().record(EventKind::Backup, text);
         match result {
             Ok(location) => info!(location, "scheduled backup completed"),
             Err(reason) => {

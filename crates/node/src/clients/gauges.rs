@@ -128,6 +128,17 @@ impl Gauges {
         CONNECTION_BYTES + buffers.into_iter().chain(arguments).map(get).sum::<usize>()
     }
 
+    /// Returns the name of the last command.
+    pub(crate) fn last_command(&self) -> Option<&'static str> {
+        let index = get(&self.command).checked_sub(1)?;
+        CommandId::all().nth(index).map(|(_, entry)| entry.name)
+    }
+
+    /// Returns the time of the last command or answer.
+    pub(crate) fn active_at(&self) -> Instant {
+        Instant(self.active_at.load(Ordering::Relaxed))
+    }
+
     /// Formats the `CLIENT LIST` fields from `fd` on. `waiting` is the count and size of the
     /// answers in the outbox.
     pub(crate) fn format(
@@ -159,8 +170,6 @@ impl Gauges {
         let events = [(is_read, 'r'), (output > 0, 'w')];
         let events: String =
             events.iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag).collect();
-        let index = get(&self.command).checked_sub(1);
-        let command = index.and_then(|index| CommandId::all().nth(index));
         format!(
             "fd={} name={} age={age} idle={} flags={flags} db={} sub={channels} psub={patterns} \
              ssub={shards} multi={queued} \
@@ -169,7 +178,7 @@ impl Gauges {
              watch={} lib-name={} lib-ver={}",
             self.descriptor.load(Ordering::Relaxed),
             description.name,
-            now.since(Instant(self.active_at.load(Ordering::Relaxed))).as_secs().min(age),
+            now.since(self.active_at()).as_secs().min(age),
             description.database,
             get(&self.input) + get(&self.request_bytes),
             get(&self.input_free),
@@ -180,7 +189,7 @@ impl Gauges {
             waiting.0,
             waiting.1,
             self.bytes() + waiting.1,
-            command.map_or("NULL", |(_, entry)| entry.name),
+            self.last_command().unwrap_or("NULL"),
             description.user(),
             description.tracking.map_or(-1, |(redirect, _)| redirect.cast_signed()),
             description.protocol,

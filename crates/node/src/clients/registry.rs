@@ -23,6 +23,15 @@ struct Entry {
     description: Description,
 }
 
+/// A connection, as the console lists it.
+pub(crate) struct ClientSummary {
+    pub(crate) peer: SocketAddr,
+    pub(crate) description: Description,
+    pub(crate) connected_at: Instant,
+    pub(crate) active_at: Instant,
+    pub(crate) last_command: Option<&'static str>,
+}
+
 /// All open connections of a node.
 pub(crate) struct Registry {
     /// The limit on the queued answers of one connection, in bytes.
@@ -282,6 +291,21 @@ impl Registry {
             );
         }
         text
+    }
+
+    /// Returns the `count` most recently active connections.
+    pub(crate) fn most_active(&self, count: usize) -> Vec<ClientSummary> {
+        let entries = self.lock();
+        let mut active: Vec<&Entry> = entries.values().collect();
+        active.sort_by_cached_key(|entry| std::cmp::Reverse(entry.outbox.gauges.active_at()));
+        let summary = |entry: &Entry| ClientSummary {
+            peer: entry.peer,
+            description: entry.description.clone(),
+            connected_at: entry.connected_at,
+            active_at: entry.outbox.gauges.active_at().max(entry.connected_at),
+            last_command: entry.outbox.gauges.last_command(),
+        };
+        active.into_iter().take(count).map(summary).collect()
     }
 
     /// Returns a connection's remote address, or an empty string if it is closed.

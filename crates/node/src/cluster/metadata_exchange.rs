@@ -47,7 +47,8 @@ impl MetadataLink {
 
     /// Exchanges profiles. Returns the peer's, or `None` if it is unreachable or shutting down.
     pub(crate) async fn exchange(&mut self, node: &Shared) -> Option<NodeProfile> {
-        let call = self.client.as_mut()?.exchange(node.metadata.own());
+        let call =
+            self.client.as_mut().filter(|_| !node.is_isolated())?.exchange(node.metadata.own());
         let profile = match timeout(EXCHANGE_TIMEOUT, call).await.ok()? {
             Ok(response) => response.into_inner(),
             // An older release has no labels and no registers.
@@ -147,7 +148,7 @@ impl Metadata for MetadataService {
         if peer.cluster_id != self.node.cluster {
             return Err(Status::failed_precondition("the caller belongs to another cluster"));
         }
-        if self.node.stopping.load(Ordering::Acquire) {
+        if self.node.stopping.load(Ordering::Acquire) || self.node.is_isolated() {
             return Err(stopping());
         }
         self.node.metadata.merge(peer);

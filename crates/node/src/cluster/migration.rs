@@ -18,8 +18,10 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 use tracing::{debug, info};
 
+use crate::cluster::reshard::cancel_reason;
 use crate::input::Input;
 use crate::metrics::side_name;
+use crate::recorder::journal::EventKind;
 use crate::runtime::clock;
 use crate::runtime::wakeups::Wakeup;
 use crate::shared::Shared;
@@ -121,6 +123,7 @@ fn dispatch(node: &Arc<Shared>, output: MigratorOutput, pending: &mut JoinSet<Co
 
 fn record_report(node: &Shared, report: Report) {
     let metrics = &node.metrics.migrations;
+    let journal = |text| node.recorder.journal().record(EventKind::Migration, text);
     match report {
         Report::Stage { id, attempt, side, stage } => {
             debug!(%id, attempt, side = side_name(side), %stage, "migration stage changed");
@@ -130,6 +133,7 @@ fn record_report(node: &Shared, report: Report) {
         Report::Began { id, attempt } => {
             info!(%id, attempt, "migration attempt started");
             metrics.attempts.inc();
+            journal(format!("Slot migration {} started.", id.0));
         }
         Report::Sent { id, bytes } => {
             debug!(%id, bytes, "migration data sent");
@@ -141,6 +145,8 @@ fn record_report(node: &Shared, report: Report) {
             let freeze_ms = freeze.map(|freeze| freeze.as_secs_f64() * 1000.0);
             info!(%id, bytes, freeze_ms, "migration completed");
             metrics.completed.inc();
+            let cutover = freeze_ms.map(|ms| format!(", with a cutover of {ms:.1} ms"));
+            journal(format!("Slot migration {} completed{}.", id.0, cutover.unwrap_or_default()));
             if let Some(freeze) = freeze {
                 metrics.record_cutover(id, freeze);
             }
@@ -148,6 +154,7 @@ fn record_report(node: &Shared, report: Report) {
         Report::GivenUp { id, why } => {
             info!(%id, reason = ?why, "migration attempt aborted");
             metrics.aborted.inc();
+            journal(format!("Slot migration {} aborted: {}.", id.0, cancel_reason(why)));
         }
     }
 }

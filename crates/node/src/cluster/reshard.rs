@@ -48,7 +48,7 @@ const PLAN_ATTEMPTS_MAX: usize = 8;
 /// A consistent snapshot of the controller's state.
 pub(crate) struct Overview {
     pub(crate) configuration: Configuration,
-    migrations: Vec<Move>,
+    pub(crate) migrations: Vec<Move>,
     pub(crate) observed: BTreeMap<GroupId, Observed>,
 }
 
@@ -219,7 +219,7 @@ fn migration_to_proto(migration: &Move) -> proto::SlotMove {
     }
 }
 
-fn cancel_reason(why: Why) -> String {
+pub(super) fn cancel_reason(why: Why) -> String {
     match why {
         Why::Asked => "cancelled on request".to_owned(),
         Why::Late => "timed out".to_owned(),

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 
 use tokio::net::{TcpListener, TcpSocket};
 
+use crate::config::management::Management;
 use crate::config::settings::Settings;
 use crate::error::StartError;
 use crate::runtime::backoff::retry_while_in_use;
@@ -25,6 +26,12 @@ pub struct Addresses {
     pub http: SocketAddr,
 }
 
+/// The listeners of the HTTP server.
+pub(crate) struct HttpListeners {
+    pub(crate) plain: TcpListener,
+    pub(crate) console_tls: Option<TcpListener>,
+}
+
 /// The listeners for clients and peers.
 pub(crate) struct Listeners {
     pub(crate) resp: Option<TcpListener>,
@@ -36,11 +43,11 @@ pub(crate) struct Listeners {
 }
 
 impl Listeners {
-    /// Binds all ports. The HTTP listener is separate, because it is served first.
+    /// Binds all ports. The HTTP listeners are separate, because they are served first.
     pub(crate) async fn bind(
         settings: &Settings,
-        sentinel: Option<SocketAddr>,
-    ) -> Result<(Self, TcpListener), StartError> {
+        management: &Management,
+    ) -> Result<(Self, HttpListeners), StartError> {
         let bind = async |address: SocketAddr| {
             let resource = format!("the address {address}");
             let is_in_use = |error: &std::io::Error| error.kind() == ErrorKind::AddrInUse;
@@ -56,8 +63,9 @@ impl Listeners {
         let resp_tls = bind_optional(settings.resp_tls).await?;
         let [plain, tls] = settings.cluster_ports();
         let cluster = [bind_optional(plain).await?, bind_optional(tls).await?];
-        let sentinel = bind_optional(sentinel).await?;
-        let http = bind(settings.http).await?;
+        let sentinel = bind_optional(management.sentinel_listen).await?;
+        let console_tls = bind_optional(management.console_tls_listen).await?;
+        let http = HttpListeners { plain: bind(settings.http).await?, console_tls };
         let grpc = bind(settings.grpc).await?.into_std().map_err(StartError::Listener)?;
         Ok((Self { resp, resp_tls, cluster, sentinel, grpc }, http))
     }

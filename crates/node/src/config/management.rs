@@ -1,10 +1,11 @@
-//! The settings by which a node manages its cluster: membership, placement, Sentinel, backups and
-//! auditing.
+//! The settings by which a node manages its cluster: membership, placement, Sentinel, backups,
+//! auditing and the console.
 
 use std::fmt::Debug;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use kontiki_client::Options;
@@ -30,6 +31,15 @@ pub struct Management {
     pub audit_log: Option<PathBuf>,
     /// The schedule of backups.
     pub backups: Option<BackupSchedule>,
+    /// Whether to serve the web console and `/api`.
+    pub console: bool,
+    /// The host names under which the console may be opened, besides the advertised one.
+    pub console_hosts: Vec<String>,
+    /// The listen address of the console over TLS, which then leaves the plain HTTP port.
+    pub console_tls_listen: Option<SocketAddr>,
+    /// A switch for fault injection. While it is set, the node exchanges nothing with its peers but
+    /// the console's reports.
+    pub isolation: Arc<AtomicBool>,
 }
 
 impl Default for Management {
@@ -42,6 +52,10 @@ impl Default for Management {
             sentinel_listen: None,
             audit_log: None,
             backups: None,
+            console: false,
+            console_hosts: Vec::new(),
+            console_tls_listen: None,
+            isolation: Arc::default(),
         }
     }
 }

@@ -10,7 +10,7 @@ use kontiki_net::proto::monitor_client::MonitorClient;
 use kontiki_net::proto::monitor_server::Monitor;
 use kontiki_net::proto::{
     ClusterStatusRequest, Condition, GroupHealth, HealthRequest, HealthResponse, InspectRequest,
-    InspectResponse, MembershipEntry,
+    InspectResponse, MembershipEntry, ReportRequest, ReportResponse,
 };
 use kontiki_replica::host::Topology;
 use kontiki_replica::ownership::CONTROLLER;
@@ -136,7 +136,7 @@ impl HealthMonitor {
         let (node, routing) = (&self.node, self.node.routing_table());
         let mut calls = JoinSet::new();
         for (peer, _) in routing.nodes.values() {
-            if peer.id != node.id && includes(peer.id.0) {
+            if peer.id != node.id && includes(peer.id.0) && !node.is_isolated() {
                 calls.spawn(timeout(POLL_TIMEOUT, fetch_status(Arc::clone(node), peer.clone())));
             }
         }
@@ -175,10 +175,20 @@ impl Monitor for HealthMonitor {
         Ok(Response::new(Arc::unwrap_or_clone(self.current().await)))
     }
 
+    async fn report(
+        &self,
+        request: Request<ReportRequest>,
+    ) -> Result<Response<ReportResponse>, Status> {
+        crate::report::serve(&self.node, request.get_ref()).await.map(Response::new)
+    }
+
     async fn inspect(
         &self,
         _: Request<InspectRequest>,
     ) -> Result<Response<InspectResponse>, Status> {
+        if self.node.is_isolated() {
+            return Err(Status::unavailable("the node is isolated"));
+        }
         let response = inspect(&self.node).await;
         response.map(Response::new).ok_or_else(|| Status::unavailable("the node is shutting down"))
     }

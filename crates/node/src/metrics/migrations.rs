@@ -112,6 +112,14 @@ impl MigrationMetrics {
         self.bytes_by_id.get_or_create(&label).inc_by(bytes.cast_signed());
     }
 
+    /// Returns the id, stage and sent bytes of each migration whose source this node drives.
+    pub(crate) fn sources(&self) -> Vec<(u64, &'static str, i64)> {
+        let sides = self.sides.lock().unwrap_or_else(PoisonError::into_inner);
+        let bytes = |id| self.bytes_by_id.get(&MigrationLabel { id }).map_or(0, |it| it.get());
+        let sources = sides.active.iter().filter(|label| label.side == side_name(Side::Source));
+        sources.map(|label| (label.id, label.stage, bytes(label.id))).collect()
+    }
+
     /// Records a migration's cutover time.
     pub(crate) fn record_cutover(&self, id: MoveId, duration: Duration) {
         self.freeze_seconds.observe(duration.as_secs_f64());

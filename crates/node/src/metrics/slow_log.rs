@@ -114,6 +114,12 @@ impl SlowEvents {
         lock(&self.log).entries.len() as u64
     }
 
+    /// Returns the latest `count` slow commands, each with its Unix time and its client's address.
+    pub(crate) fn latest_calls(&self, count: usize) -> Vec<(u64, Option<SocketAddr>, SlowCall)> {
+        let log = lock(&self.log);
+        log.entries.iter().take(count).map(|it| (it.at, it.address, it.call.clone())).collect()
+    }
+
     /// Samples a command's latency, and returns whether the command belongs in the slow log.
     pub(crate) fn observe_call(&self, call: &Call<'_>) -> bool {
         let Some(command) = call.command.filter(|_| !call.is_rejected) else { return false };

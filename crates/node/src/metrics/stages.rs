@@ -3,6 +3,7 @@
 //! Stages are timed per batch rather than per request. That shows where the time goes, at
 //! negligible cost.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use kontiki_types::{GroupId, Index, Instant};
@@ -13,20 +14,35 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 /// Histograms of all stages, in seconds.
 pub(crate) struct Stages {
     /// From the socket to the event loop.
-    pub(crate) queue: Histogram,
+    pub(crate) queue: StageLatency,
     /// Writing a batch to the log file.
-    pub(crate) append: Histogram,
+    pub(crate) append: StageLatency,
     /// The batch's `fdatasync`.
-    pub(crate) sync: Histogram,
+    pub(crate) sync: StageLatency,
     /// From the event loop until a majority has the batch, counting this node.
-    pub(crate) replicate: Histogram,
+    pub(crate) replicate: StageLatency,
     /// From the event loop until the batch is committed: the longer of `replicate` and the local
     /// disk write.
-    pub(crate) commit: Histogram,
+    pub(crate) commit: StageLatency,
     /// From commit until the batch is applied.
-    pub(crate) apply: Histogram,
+    pub(crate) apply: StageLatency,
     /// From a reply being ready until it is written to the socket.
-    pub(crate) reply: Histogram,
+    pub(crate) reply: StageLatency,
+}
+
+/// The histogram of a stage. Its totals are kept separately, since a histogram cannot be read.
+pub(crate) struct StageLatency {
+    histogram: Histogram,
+    batches: AtomicU64,
+    nanos: AtomicU64,
+}
+
+impl StageLatency {
+    pub(crate) fn observe(&self, latency: Duration) {
+        self.histogram.observe(seconds(latency));
+        self.batches.fetch_add(1, Ordering::Relaxed);
+        self.nanos.fetch_add(latency.as_nanos() as u64, Ordering::Relaxed);
+    }
 }
 
 /// The metric family of the stage histograms.
@@ -42,7 +58,11 @@ impl Stages {
     pub(crate) fn new() -> (Self, StageFamily) {
         let buckets: fn() -> Histogram = || Histogram::new(exponential_buckets(0.000_01, 2.0, 20));
         let family = StageFamily::new_with_constructor(buckets);
-        let histogram = |stage| family.get_or_create(&StageLabel { stage }).clone();
+        let histogram = |stage| StageLatency {
+            histogram: family.get_or_create(&StageLabel { stage }).clone(),
+            batches: AtomicU64::new(0),
+            nanos: AtomicU64::new(0),
+        };
         let stages = Self {
             queue: histogram("queue"),
             append: histogram("append"),
@@ -53,6 +73,15 @@ impl Stages {
             reply: histogram("reply"),
         };
         (stages, family)
+    }
+
+    /// Returns the name, batch count and total nanoseconds of the stages that make up a write.
+    pub(crate) fn totals(&self) -> [(&'static str, u64, u64); 5] {
+        let Self { queue, append, sync, commit, apply, .. } = self;
+        [("queue", queue), ("append", append), ("sync", sync), ("commit", commit), ("apply", apply)]
+            .map(|(name, it)| {
+                (name, it.batches.load(Ordering::Relaxed), it.nanos.load(Ordering::Relaxed))
+            })
     }
 }
 
@@ -72,11 +101,11 @@ impl StageTimer {
     }
 
     /// Records the timed batch's latency if `group` has completed it by reaching `upto`.
-    pub(crate) fn end(&mut self, group: GroupId, upto: Index, now: Instant, stage: &Histogram) {
+    pub(crate) fn end(&mut self, group: GroupId, upto: Index, now: Instant, stage: &StageLatency) {
         if let Some((_, _, start)) =
             self.0.take_if(|(timed, last, _)| *timed == group && *last <= upto)
         {
-            stage.observe(seconds(now.since(start)));
+            stage.observe(now.since(start));
         }
     }
 

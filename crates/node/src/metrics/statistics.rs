@@ -16,6 +16,9 @@ use kontiki_types::Instant;
 /// The maximum number of error prefixes tracked. About a dozen exist.
 const ERROR_KINDS_MAX: usize = 128;
 
+/// The maximum length of an error code. Scripts choose their own.
+const ERROR_CODE_BYTES_MAX: usize = 32;
+
 /// The minimum interval between rate samples, and the number of samples averaged. Both match Redis.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 const SAMPLES: usize = 16;
@@ -177,6 +180,18 @@ impl Statistics {
         lock(&self.errors).clone()
     }
 
+    /// Returns the error counts by code. Prefixes that do not look like one count as `other`.
+    pub(crate) fn errors_by_code(&self) -> BTreeMap<String, u64> {
+        let mut errors = self.errors();
+        errors.retain(|code, _| {
+            (1..=ERROR_CODE_BYTES_MAX).contains(&code.len())
+                && code.bytes().all(|it| it.is_ascii_uppercase())
+        });
+        let others = self.error_replies().saturating_sub(errors.values().sum());
+        errors.insert("other".to_owned(), others);
+        errors
+    }
+
     /// Returns every command that was called or rejected, in command table order.
     pub(crate) fn commands(&self) -> impl Iterator<Item = (&'static Entry, &CommandStats)> {
         CommandId::all().filter_map(|(id, entry)| {
@@ -307,7 +322,7 @@ fn bucket_index(micros: u64) -> usize {
 }
 
 /// Returns the upper bound of a bucket.
-fn bucket_upper_bound(index: usize) -> u64 {
+pub(crate) fn bucket_upper_bound(index: usize) -> u64 {
     let Some(above) = index.checked_sub(LINEAR_BUCKETS) else { return index as u64 };
     let shift = above / SUB_BUCKETS + (LINEAR_BUCKETS / SUB_BUCKETS).ilog2() as usize;
     (((SUB_BUCKETS + above % SUB_BUCKETS + 1) as u64) << shift) - 1
@@ -318,6 +333,11 @@ impl LatencyHistogram {
         if let Some(count) = self.0.get(bucket_index(micros)).or(self.0.last()) {
             add(count, 1);
         }
+    }
+
+    /// Returns the count of each bucket.
+    pub(crate) fn counts(&self) -> impl ExactSizeIterator<Item = u64> {
+        self.0.iter().map(read)
     }
 
     /// Returns the number of latencies below `micros`, which must be a power of two or `u64::MAX`.

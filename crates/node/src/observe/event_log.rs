@@ -51,6 +51,9 @@ const SETTLED_AFTER: Duration = Duration::from_secs(10);
 /// The maximum number of rejected peers tracked, since a caller can claim any node id.
 const REJECTED_PEERS_MAX: usize = 64;
 
+/// The beginning of the lines that report elections.
+pub(crate) const LEADER_CHANGED: &str = "leader changed";
+
 /// The subject of a condition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Topic {
@@ -290,7 +293,7 @@ impl EventLog {
         let leader = |group| self.leaders.get(group).copied().unwrap_or_default();
         if let [(group, previous)] = elected.iter().collect::<Vec<_>>()[..] {
             return Some(format!(
-                "leader changed: node {} leads group {group}, previously node {previous}",
+                "{LEADER_CHANGED}: node {} leads group {group}, previously node {previous}",
                 leader(group)
             ));
         }
@@ -299,7 +302,7 @@ impl EventLog {
         let counts =
             counts.iter().map(|(node, count)| format!("node {node} leads {count} of them"));
         let counts = counts.collect::<Vec<_>>().join(", ");
-        Some(format!("leader changed in {} groups: {counts}", elected.len()))
+        Some(format!("{LEADER_CHANGED} in {} groups: {counts}", elected.len()))
     }
 }
 

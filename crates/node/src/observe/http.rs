@@ -1,10 +1,11 @@
-//! The HTTP server for metrics and health checks.
+//! The HTTP server, with the routes for metrics and health checks.
 
 use std::fmt::Display;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use axum::Router;
 use axum::extract::FromRequestParts;
@@ -15,7 +16,6 @@ use axum::routing::get;
 use axum::serve::Listener;
 use kontiki_net::{Connection, HttpListener};
 use kontiki_replica::host::Topology;
-use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tracing::warn;
 
@@ -23,7 +23,11 @@ use crate::health::monitor::HealthMonitor;
 use crate::health::render;
 use crate::metrics::exposition;
 use crate::observe::{service_metrics, storage_metrics};
+use crate::phase::Phase;
 use crate::shared::Shared;
+
+/// The time that requests get to finish at shutdown. An event stream would never do so.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// An adapter from `HttpListener` to axum's listener trait.
 struct AxumListener(HttpListener);
@@ -39,15 +43,6 @@ impl Listener for AxumListener {
     fn local_addr(&self) -> io::Result<SocketAddr> {
         self.0.local_addr()
     }
-}
-
-/// The node as the HTTP server sees it. The server starts first, so that it can answer probes while
-/// the node waits to bootstrap.
-#[derive(Clone)]
-pub(crate) enum Phase {
-    /// The node is not running yet, for this reason.
-    Starting(String),
-    Running(Arc<Shared>, HealthMonitor),
 }
 
 /// An extractor for the running node, which responds with 503 until there is one.
@@ -78,14 +73,9 @@ fn failure(reason: impl Display) -> Probe {
     (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n"))
 }
 
-/// Serves at most `connections_max` connections at once, until `stop` fires or is dropped.
-pub(crate) async fn serve(
-    listener: TcpListener,
-    connections_max: usize,
-    phase: watch::Receiver<Phase>,
-    mut stop: watch::Receiver<bool>,
-) {
-    let routes = Router::new()
+/// Returns the routes of the metrics and the probes.
+pub(crate) fn probes(phase: watch::Receiver<Phase>) -> Router {
+    Router::new()
         .route("/metrics", get(metrics))
         // Liveness: succeeds whenever the process responds.
         .route("/healthz", get(|| async { "ok\n" }))
@@ -93,13 +83,18 @@ pub(crate) async fn serve(
         .route("/serving", get(serving))
         .route("/safe-to-stop", get(safe_to_stop))
         .route("/health", get(health))
-        .with_state(phase);
-    let stopped = async move {
-        let _ = stop.changed().await;
-    };
-    let axum_listener = AxumListener(HttpListener::new(listener, connections_max));
-    if let Err(error) = axum::serve(axum_listener, routes).with_graceful_shutdown(stopped).await {
-        warn!(%error, "HTTP server failed");
+        .with_state(phase)
+}
+
+/// Serves `routes` until `stop` fires or is dropped.
+pub(crate) async fn serve(listener: HttpListener, routes: Router, stop: watch::Receiver<bool>) {
+    let stopped = |mut stop: watch::Receiver<bool>| async move { drop(stop.changed().await) };
+    let server = axum::serve(AxumListener(listener), routes);
+    tokio::select! {
+        result = server.with_graceful_shutdown(stopped(stop.clone())) => if let Err(error) = result {
+            warn!(%error, "HTTP server failed");
+        },
+        () = async { stopped(stop).await; tokio::time::sleep(DRAIN_TIMEOUT).await } => {}
     }
 }
 

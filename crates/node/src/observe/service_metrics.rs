@@ -8,9 +8,6 @@ use crate::shared::Shared;
 /// The bounds of the latency buckets, as powers of two of microseconds: 64 µs to 8.4 s.
 const BUCKET_POWERS: std::ops::RangeInclusive<u32> = 6..=23;
 
-/// Scripts choose their own error codes. Longer ones are counted as `other`.
-const ERROR_KIND_BYTES_MAX: usize = 32;
-
 /// Renders the metrics in the OpenMetrics text format.
 pub(super) fn render(node: &Shared) -> String {
     let mut page = Page::default();
@@ -44,18 +41,12 @@ fn render_commands(node: &Shared, page: &mut Page) {
 
 fn render_errors(node: &Shared, page: &mut Page) {
     page.metric("errors", "counter", "Error replies to Redis clients, by error code");
-    let mut errors = node.metrics.statistics.errors();
-    let is_code = |kind: &str| {
-        (1..=ERROR_KIND_BYTES_MAX).contains(&kind.len())
-            && kind.bytes().all(|it| it.is_ascii_uppercase())
-    };
-    errors.retain(|kind, _| is_code(kind));
+    let mut errors = node.metrics.statistics.errors_by_code();
     // `rate` cannot see the first increment of a series, so those that alerts use start at zero.
     for kind in ["CLUSTERDOWN", "TRYAGAIN", "UNKNOWN", "MISCONF", "OOM"] {
         errors.entry(kind.to_owned()).or_default();
     }
-    let others = node.metrics.statistics.error_replies().saturating_sub(errors.values().sum());
-    for (kind, count) in errors.into_iter().chain([("other".to_owned(), others)]) {
+    for (kind, count) in errors {
         page.sample("errors_total", &[("kind", &kind)], count);
     }
 }

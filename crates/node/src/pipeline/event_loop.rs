@@ -1,6 +1,7 @@
 //! The event loop, which owns the node's core. Each iteration drains the inputs, steps the core,
 //! and dispatches its effects.
 
+mod change;
 mod throttle;
 
 use std::sync::Arc;
@@ -12,7 +13,7 @@ use kontiki_net::PeerTransport;
 use kontiki_raft::{Role, StorageSpace};
 use kontiki_replica::host::{PubSub, Topology};
 use kontiki_replica::ownership::CONTROLLER;
-use kontiki_replica::{Caller, ChangeFailure, Core, Effect, EventSetting, NodeInfo, Request};
+use kontiki_replica::{Caller, Core, Effect, EventSetting, NodeInfo, Request};
 use kontiki_types::{GroupId, Member};
 use tokio::sync::{oneshot, watch};
 use tracing::{debug, info, warn};
@@ -21,17 +22,20 @@ use crate::config::memory::Governor;
 use crate::input::{DATA_GROUP, Input, StatusReport};
 use crate::metrics::resident_bytes;
 use crate::metrics::stages::{StageTimer, seconds};
-use crate::observe::event_log::EventLog;
+use crate::observe::elections;
+use crate::observe::event_log::{EventLog, LEADER_CHANGED};
 use crate::observe::startup_timing::StartupMilestones;
 use crate::pipeline::apply::{ApplyHandle, Work};
 use crate::pipeline::log_writer::LogJob;
 use crate::pipeline::script_threads::ScriptBatch;
 use crate::pipeline::script_trace;
+use crate::recorder::journal::EventKind;
 use crate::redis::control_message::ControlMessage;
 use crate::runtime::clock;
 use crate::runtime::mailbox::{Inbox, Sender};
 use crate::runtime::wakeups::Wakeup;
 use crate::shared::Shared;
+use change::PendingChange;
 use throttle::Throttle;
 
 /// The maximum number of yields per iteration to collect more inputs.
@@ -71,7 +75,7 @@ pub(crate) struct EventLoop {
     pub(crate) scripts: Sender<ScriptBatch>,
     pub(crate) peers: PeerTransport,
     pub(crate) node: Arc<Shared>,
-    changes: std::collections::BTreeMap<u64, oneshot::Sender<Result<(), ChangeFailure>>>,
+    changes: std::collections::BTreeMap<u64, PendingChange>,
     next_change: u64,
     /// See [`Effect::Full`].
     is_store_full: bool,
@@ -233,7 +237,7 @@ impl EventLoop {
         let core = &mut self.core;
         match input {
             Input::Requests { connection, requests, at } => {
-                self.node.metrics.stages.queue.observe(seconds(self.iteration_start.since(at)));
+                self.node.metrics.stages.queue.observe(self.iteration_start.since(at));
                 self.node.metrics.count_commands(requests.len());
                 for Request { ticket, to, ask } in requests {
                     core.request(to, Caller { connection, ticket }, ask);
@@ -251,10 +255,11 @@ impl EventLoop {
             }
             Input::Change { group, kind, done } => {
                 self.next_change += 1;
-                self.changes.insert(self.next_change, done);
+                self.changes.insert(self.next_change, PendingChange { group, kind, done });
                 let caller = Caller { connection: 0, ticket: self.next_change };
                 core.change(group, caller, kind);
             }
+            Input::Frame { .. } if self.node.is_isolated() => {}
             Input::Frame { from, frame } => {
                 if let Err(error) = core.receive(from, frame) {
                     warn!(%from, %error, "malformed frame from peer");
@@ -322,6 +327,11 @@ impl EventLoop {
             Input::Peer(event) => self.event_log.record_peer_event(event, clock::now()),
             Input::ThrottleSlots { group, slots } => core.throttle(group, slots),
             Input::Loads(sender) => drop(sender.send(core.loads())),
+            Input::DescribeReplica { group, reply } => {
+                let (traffic, now) = (core.traffic(group), self.iteration_start);
+                let describe = |raft| kontiki_console::raft::replica(raft, traffic, now);
+                let _ = reply.send(core.replica(group).map(describe));
+            }
             Input::Status(sender) => {
                 let report = StatusReport {
                     nodes: core.nodes(),
@@ -390,10 +400,13 @@ impl EventLoop {
         self.core.set_reads_slow(self.node.engine.waits_for_disk());
         self.core.flush(&mut effects);
         self.time_stages(&effects);
+        for &(group, event) in self.core.election_events() {
+            elections::record(&self.node, group, event);
+        }
         // Send to peers first, since replication has the longest latency.
         for (to, frame) in self.core.take_frames() {
             self.node.metrics.frame_sent(frame.len());
-            if self.peers.send(to, frame).is_err() {
+            if self.node.is_isolated() || self.peers.send(to, frame).is_err() {
                 self.node.metrics.frame_dropped();
             }
         }
@@ -429,8 +442,8 @@ impl EventLoop {
                 }
                 Effect::Answer { caller, answer } => answers.push((caller, answer)),
                 Effect::Changed { caller, result } => {
-                    if let Some(results) = self.changes.remove(&caller.ticket) {
-                        let _ = results.send(result);
+                    if let Some(change) = self.changes.remove(&caller.ticket) {
+                        change.complete(result, &self.node);
                     }
                 }
                 Effect::Role { group, role, term, leader } => {
@@ -642,6 +655,11 @@ impl EventLoop {
                 let ahead = self.core.clock_ahead();
                 for line in self.event_log.poll(&self.node.routing_table(), ahead, now) {
                     warn!("{line}");
+                    // The journal has each election already.
+                    if !line.starts_with(LEADER_CHANGED) {
+                        let text = format!("Node {} reports: {line}.", self.node.id);
+                        self.node.recorder.journal().record(EventKind::Node, text);
+                    }
                 }
             }
             self.core.share_key_counts(&self.node.key_counts());

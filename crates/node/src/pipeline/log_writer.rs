@@ -87,9 +87,9 @@ impl LogDriver for LogWriter {
         self.metrics.sync_seconds.observe(elapsed.as_secs_f64());
         let counts = self.log.counters().read();
         let sync = Duration::from_nanos(counts.sync_nanos - before.sync_nanos);
-        self.metrics.stages.sync.observe(sync.as_secs_f64());
+        self.metrics.stages.sync.observe(sync);
         self.metrics.slow.sample(slow_log::FSYNC_EVENT, sync);
-        self.metrics.stages.append.observe(elapsed.saturating_sub(sync).as_secs_f64());
+        self.metrics.stages.append.observe(elapsed.saturating_sub(sync));
         self.metrics.update_log(counts.syncs, counts.bytes_written);
         Ok(())
     }

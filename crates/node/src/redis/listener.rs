@@ -226,7 +226,7 @@ impl Session {
             let reads_ahead = self.read_ahead();
             if let Some(since) = answered_at.take() {
                 let elapsed = clock::now().since(since);
-                self.node.metrics.stages.reply.observe(elapsed.as_secs_f64());
+                self.node.metrics.stages.reply.observe(elapsed);
             }
             let unread = self.unread();
             if self.connection.is_finished() && unread == 0 {
@@ -522,6 +522,10 @@ impl Session {
             match self.parser.parse(&mut self.input, &mut self.args) {
                 RequestParse::Incomplete => return true,
                 RequestParse::Request => {
+                    let hot_keys = &self.node.recorder.hot_keys;
+                    if hot_keys.is_sampling() && self.connection.is_authenticated() {
+                        hot_keys.observe(self.connection.description().database, &self.args);
+                    }
                     let before = self.requests.len();
                     self.connection.command(&self.args, &*self.node, &mut self.requests);
                     self.parser.set_authenticated(self.connection.is_authenticated());

@@ -42,6 +42,12 @@ pub struct Entry {
 }
 
 impl Entry {
+    /// Returns the keys among a request's arguments.
+    pub fn request_keys<'a>(&self, args: &'a [Bytes]) -> impl Iterator<Item = &'a Bytes> + use<'a> {
+        let specs = self.key_specs.iter().filter(|spec| spec.flags != "not_key");
+        specs.flat_map(|spec| spec.positions(args)).filter_map(|position| args.get(position))
+    }
+
     pub(crate) const fn new(
         name: &'static str,
         arity: i8,

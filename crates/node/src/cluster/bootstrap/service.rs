@@ -147,6 +147,13 @@ impl Monitor for BootstrapService {
         Err(bootstrapping_error())
     }
 
+    async fn report(
+        &self,
+        _request: Request<proto::ReportRequest>,
+    ) -> Result<Response<proto::ReportResponse>, Status> {
+        Err(bootstrapping_error())
+    }
+
     async fn inspect(
         &self,
         _request: Request<proto::InspectRequest>,

@@ -1,0 +1,134 @@
+// The keys page: a read-only browser, and the hottest keys.
+
+import { messageOf, pathOf, request, subscribe } from "./api.js";
+import { h } from "./dom.js";
+import { bytes, capitalize, compact, count, duration, groupName, plural } from "./format.js";
+import * as ui from "./widgets.js";
+
+const DATABASES = 16;
+
+/** The number of bytes of a string that the node returns. */
+const STRING_BYTES_MAX = 16_384;
+
+/** @type {(key: KeyValue) => Content} */
+function valueOfKey({ name, type, slot, group, ttl_ms, length, columns, rows }) {
+  const isString = type === "string";
+  const isCut = isString ? length > STRING_BYTES_MAX : length > rows.length;
+  const facts = [
+    isString ? bytes(length) : plural(length, "element"),
+    ttl_ms === null ? "no expiry" : `expires in ${duration(1000 * ttl_ms)}`,
+    `slot ${slot} in ${groupName(group).toLowerCase()}`,
+  ];
+  const cells = rows.map((row) => row.map(ui.literal));
+  return [
+    h("p.key-name", null, ui.badge("accent", type), ui.literal(name)),
+    h("p.note", null, facts.join(" · ")),
+    isString
+      ? h("pre", { tabindex: 0, role: "group", "aria-label": "Value" }, rows[0]?.[0])
+      : ui.table("Elements", columns.map(capitalize), cells),
+    isCut && h("p.note", null, `Only the first ${isString ? bytes(STRING_BYTES_MAX) : rows.length} are shown.`),
+  ];
+}
+
+/** @type {Page} */
+export function keysPage(context) {
+  /** @type {Feed<HotKeys> | false} */
+  const hot = context.isAdmin && subscribe(context, "hot-keys");
+  const search = { database: "0", pattern: "" };
+  /** A response fills the object that was current at its request, so a late one changes nothing. @type {Feed<KeyPage>} */
+  let list = {};
+  /** @type {(Feed<KeyValue> & { name: string }) | undefined} */
+  let selected;
+
+  /** @type {<T>(feed: Feed<T>, response: Promise<T>) => Promise<void>} */
+  async function fill(feed, response) {
+    await response.then(
+      (data) => Object.assign(feed, { data }),
+      (error) => Object.assign(feed, { failure: messageOf(error) }),
+    );
+    context.redraw();
+  }
+
+  /** Fetches the first page of keys, or the one after `before`. @param {KeyPage} [before] */
+  function scan(before) {
+    /** @type {Promise<KeyPage>} */
+    const page = request(pathOf("keys", { ...search, cursor: before?.cursor }));
+    list = { data: before };
+    const append = (/** @type {KeyPage} */ it) => ({
+      ...it,
+      keys: [...new Set([...(before?.keys ?? []), ...it.keys])],
+    });
+    fill(list, page.then(append));
+    context.redraw();
+  }
+
+  /** @type {(name: string, database: string | number) => void} */
+  function open(name, database) {
+    selected = { name };
+    document.querySelector("#value")?.scrollIntoView({ block: "nearest" });
+    fill(selected, request(pathOf("key", { name, database })));
+    context.redraw();
+  }
+
+  /** @type {(name: string, database: string | number) => VNode} */
+  const keyButton = (name, database) =>
+    ui.button(ui.literal(name), () => open(name, database), {
+      class: "link",
+      "aria-current": name === selected?.name && "true",
+    });
+
+  /** @type {(page: KeyPage) => Content} */
+  function keyList(page) {
+    const { keys, cursor } = page;
+    const items = keys.map((name) => h("li", null, keyButton(name, search.database)));
+    const nothing = cursor ? "No match in the keys scanned so far." : search.pattern ? "No key matches." : "No keys.";
+    const more = cursor !== null && ui.button("Scan further", () => scan(page));
+    return [
+      keys.length ? h("ul.key-list", { "aria-label": "Keys" }, items) : ui.empty(nothing),
+      h("div.controls", null, more, keys.length > 0 && ui.note(plural(keys.length, "key"))),
+    ];
+  }
+
+  /** @type {(snapshot: HotKeys) => Content} */
+  function hotKeys({ keys, missing }) {
+    const rows = keys.map(({ name, database, slot, group, rate }) => [
+      keyButton(name, database),
+      database,
+      count(slot),
+      groupName(group),
+      [compact(rate), ui.meter(rate / keys[0].rate)],
+    ]);
+    const columns = ["Key", ">Database", ">Slot", "Group", "Requests per second"];
+    return [ui.missingNodes(missing), rows.length ? ui.table("Hot keys", columns, rows) : ui.empty("No requests yet.")];
+  }
+
+  const onsubmit = (/** @type {SubmitEvent} */ event) => {
+    event.preventDefault();
+    search.pattern = String(new FormData(/** @type {HTMLFormElement} */ (event.target)).get("pattern"));
+    scan();
+  };
+  /** @type {[string, string][]} */
+  const databases = Array.from({ length: DATABASES }, (_, number) => [`${number}`, `Database ${number}`]);
+  const chooseDatabase = (/** @type {string} */ database) => {
+    [search.database, selected] = [database, undefined];
+    scan();
+  };
+  scan();
+
+  return () => {
+    const input = h("input", { name: "pattern", "aria-label": "Pattern", placeholder: "Pattern, such as user:*" });
+    const form = h("form.player", { role: "search", onsubmit }, input, h("button", null, "Search"));
+    const value = selected ? ui.loaded(selected, valueOfKey) : ui.empty("Choose a key to see its value.");
+    const hotList = hot ? ui.loaded(hot, hotKeys) : ui.empty("These need a user with the @admin category.");
+    return [
+      ui.heading("Keys", ui.select("Database", databases, search.database, chooseDatabase)),
+      h(
+        "div.columns",
+        null,
+        ui.card("Browse", null, form, ui.loaded(list, keyList)),
+        ui.card(h("span", { id: "value" }, "Value"), ui.note("Read-only"), value),
+      ),
+      ui.card("Hot keys", ui.note("Sampled while this page is open"), hotList),
+    ];
+  };
+}

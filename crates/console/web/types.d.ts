@@ -1,0 +1,227 @@
+// The JSON of /api, which docs/console-api.md explains, and of a simulation's recording.
+// Times are Unix milliseconds, except in a recording, where they count from the start of the run.
+
+/** The nodes whose data is missing, each with the reason. */
+type Missing = Record<string, string>;
+
+interface Session {
+  node: number;
+  version: string;
+  user: string;
+  admin: boolean;
+}
+
+interface Overview {
+  summary: string;
+  failures_tolerated: number;
+  advice: string[];
+  nodes: NodeHealth[];
+  groups: GroupHealth[];
+  snapshots: { group: number; node: number; sent_bytes: number; bytes: number }[];
+  missing: Missing;
+}
+
+interface NodeHealth {
+  id: number;
+  address: string | null;
+  version: string | null;
+  zone: string | null;
+  condition: string;
+  safe_to_stop: boolean;
+  stop_blocker: string | null;
+  resources: {
+    uptime_seconds: number;
+    memory_bytes: number;
+    memory_limit_bytes: number;
+    disk_free_bytes: number | null;
+    disk_size_bytes: number | null;
+    certificate_expiry: number | null;
+  } | null;
+}
+
+interface GroupHealth {
+  id: number;
+  leader: number | null;
+  failures_tolerated: number;
+  reconfiguring: boolean;
+  replicas: { node: number; voter: boolean; condition: string; lag: number | null }[];
+}
+
+interface Replica {
+  node: number;
+  role: string;
+  term: number;
+  leader: number | null;
+  members: number[];
+  quiescent: boolean;
+  timer: { left_ms: number; timeout_ms: number } | null;
+  last: number;
+  durable: number;
+  commit: number;
+  applied: number;
+  /** The first index and the term of each run of entries at the end of the log. */
+  terms: [number, number][];
+  sent: { to: number; appends: number; heartbeats: number; replies: number }[];
+}
+
+interface ElectionEvent {
+  time: number;
+  node: number;
+  term: number;
+  step: "timeout" | "pre-vote" | "campaign" | "transfer" | "vote" | "won" | "follow" | "step-down";
+  peer: number | null;
+  objection: "later-term" | "leader-alive" | "already-voted" | "newer-log" | "longer-log" | null;
+  voted_for: number | null;
+  last: number;
+}
+
+interface RaftSnapshot {
+  time: number;
+  group: number;
+  groups: number[];
+  voters: number[];
+  replicas: Replica[];
+  events: ElectionEvent[];
+  isolated: number[];
+  missing: Missing;
+}
+
+interface Latency {
+  calls: number;
+  rate: number;
+  p50: number | null;
+  p99: number | null;
+  p999: number | null;
+}
+
+interface JournalEntry {
+  time: number;
+  kind: string;
+  text: string;
+}
+
+interface PerformanceSnapshot {
+  until: number;
+  seconds: number;
+  step_seconds: number;
+  series: (Latency & { time: number })[];
+  commands: (Latency & { name: string })[];
+  write_micros: Record<"queue" | "sync" | "replication" | "apply", number> | null;
+  errors: Record<string, number>;
+  transactions: number;
+  conflicts: number;
+  connections: number;
+  marks: JournalEntry[];
+  missing: Missing;
+}
+
+interface ClientsSnapshot {
+  slow: { node: number; time: number; micros: number; command: string[]; address: string | null; name: string }[];
+  clients: {
+    node: number;
+    address: string;
+    name: string;
+    user: string;
+    library: string;
+    age_seconds: number;
+    idle_seconds: number;
+    last_command: string | null;
+  }[];
+}
+
+interface Migration {
+  id: number;
+  from: number | null;
+  to: number;
+  ranges: [number, number][];
+  stage: string;
+  sent_bytes: number | null;
+}
+
+interface SlotsSnapshot {
+  /** The first slot, the last slot and the owner of each range. */
+  ranges: [number, number, number | null][];
+  heat: [number, number][];
+  migrations: Migration[] | null;
+  missing: Missing;
+}
+
+interface HotKeys {
+  keys: { database: number; name: string; slot: number; group: number | null; rate: number }[];
+  missing: Missing;
+}
+
+interface KeyPage {
+  keys: string[];
+  cursor: string | null;
+}
+
+interface KeyValue {
+  name: string;
+  type: string;
+  slot: number;
+  group: number | null;
+  ttl_ms: number | null;
+  length: number;
+  columns: string[];
+  rows: string[][];
+}
+
+interface EventsSnapshot {
+  events: JournalEntry[];
+  missing: Missing;
+}
+
+interface AuditSnapshot {
+  records: { time: string; node: number; via: string; client: string | null; user: string | null; action: string[] }[];
+  without_file: number[];
+}
+
+interface PlaygroundSnapshot {
+  nodes: { id: number; state: string }[];
+  counter: {
+    key: string;
+    group: number | null;
+    acknowledged: number;
+    lost: number;
+    gap_ms: number;
+    longest_gap_ms: number;
+  };
+}
+
+interface Recording {
+  seed: string;
+  violation: string | null;
+  faults: { time: number; name: string }[];
+  frames: { time: number; groups: Record<string, Replica[]>; missing: Missing }[];
+  events: (ElectionEvent & { group: number })[];
+}
+
+// The front end's own types.
+
+/** An element to render. Attributes named `on…` are event handlers, and `after` receives the element. */
+interface VNode {
+  tag: string;
+  attributes: Record<string, unknown>;
+  children: (VNode | string)[];
+}
+
+type Content = VNode | string | number | null | undefined | false | Content[];
+
+/** The latest response of an endpoint, and the reason if it could not be renewed. */
+interface Feed<T> {
+  data?: T;
+  failure?: string;
+}
+
+/** The environment of a page. */
+interface PageContext {
+  params: URLSearchParams;
+  isAdmin: boolean;
+  /** Aborted when the user leaves the page. */
+  signal: AbortSignal;
+  redraw: () => void;
+}
+
+/** Starts a page, and returns the function that renders it. */
+type Page = (context: PageContext) => () => Content;

@@ -1,0 +1,76 @@
+//! The snapshots of the cluster's structure: the session, the overview and a Raft group.
+
+use axum::http::StatusCode;
+use kontiki_console::ApiError;
+use kontiki_replica::FIRST_GROUP;
+use kontiki_replica::host::Topology;
+use kontiki_types::GroupId;
+use serde_json::{Value, json};
+
+use super::gather::Gathered;
+use super::viewer::View;
+use crate::health::render::health_json;
+use crate::report::Query;
+use crate::report::escape::escape;
+use crate::runtime::clock;
+
+pub(super) async fn session(View { node, viewer, .. }: View) -> Result<Value, ApiError> {
+    Ok(json!({
+        "node": node.id.0,
+        "version": env!("CARGO_PKG_VERSION"),
+        "user": escape(viewer.name()),
+        "admin": viewer.is_admin(),
+    }))
+}
+
+/// Returns the health verdict, with each node's resources and the snapshot transfers.
+pub(super) async fn overview(view: View) -> Result<Value, ApiError> {
+    let (health, resources) =
+        tokio::join!(view.health.recent(), view.gather::<Value>(Query::Resources));
+    let Gathered { mut parts, missing } = resources;
+    let snapshots: Vec<Value> =
+        parts.iter_mut().flat_map(|part| part.take_list("snapshots")).collect();
+    let mut overview = health_json(&health);
+    let routing = view.node.routing_table();
+    for node in overview["nodes"].as_array_mut().into_iter().flatten() {
+        let part = parts.iter_mut().find(|part| node["id"] == part.node);
+        let info =
+            routing.nodes.values().map(|(info, _)| info).find(|info| node["id"] == info.id.0);
+        node["address"] =
+            json!(info.map(|it| if it.resp.is_empty() { &it.resp_tls } else { &it.resp }));
+        node["resources"] = json!(part.map(|part| part.report.take()));
+    }
+    overview["snapshots"] = snapshots.into();
+    overview["missing"] = json!(missing);
+    Ok(overview)
+}
+
+/// Returns a group's replicas and their election events.
+pub(super) async fn raft(view: View) -> Result<Value, ApiError> {
+    let routing = view.node.routing_table();
+    let first = routing.owners().first().copied().unwrap_or(FIRST_GROUP);
+    let group = view.params.group.map_or(first, GroupId);
+    let Gathered { mut parts, missing } =
+        view.gather::<Value>(Query::Raft { group: group.0 }).await;
+    let voters = routing.groups.get(&group).map(|placement| &placement.nodes);
+    let mut events: Vec<Value> =
+        parts.iter_mut().flat_map(|part| part.take_list("events")).collect();
+    let time = |event: &Value| event["time"].as_f64().unwrap_or_default();
+    events.sort_by(|left, right| time(left).total_cmp(&time(right)));
+    let isolated = parts.iter().filter(|part| part.report["isolated"] == true);
+    let replicas = parts.iter().map(|part| &part.report["replica"]).filter(|it| it.is_object());
+    let replicas: Vec<&Value> = replicas.collect();
+    if voters.is_none() && replicas.is_empty() && group != first {
+        return Err(ApiError(StatusCode::NOT_FOUND, format!("There is no group {group}.")));
+    }
+    Ok(json!({
+        "time": clock::wall_time().0,
+        "group": group.0,
+        "groups": routing.groups.keys().map(|group| group.0).collect::<Vec<_>>(),
+        "voters": voters.into_iter().flatten().map(|node| node.0).collect::<Vec<_>>(),
+        "replicas": replicas,
+        "events": events,
+        "isolated": isolated.map(|part| part.node).collect::<Vec<_>>(),
+        "missing": missing,
+    }))
+}

@@ -1,0 +1,162 @@
+//! The read-only key browser. It runs ordinary read commands, each checked against the viewer's ACL
+//! rules.
+
+use axum::http::StatusCode;
+use bytes::Bytes;
+use kontiki_console::ApiError;
+use kontiki_kv::Reply;
+use kontiki_kv::command::users::Denied;
+use kontiki_kv::command::{Parsed, ScanPosition, parse_in};
+use kontiki_replica::host::Topology;
+use kontiki_replica::{Answer, Target};
+use kontiki_types::{DATABASES, Slot};
+use serde_json::{Value, json};
+
+use super::viewer::{READ_TIMEOUT, View};
+use crate::report::escape::{escape, unescape};
+
+/// The number of keys that a page aims for, and the maximum number of a collection's elements.
+const PAGE_SIZE: usize = 50;
+
+/// The maximum number of `SCAN` calls for a page. A rare pattern may thus give an empty one.
+const SCANS_MAX: u32 = 32;
+
+/// The lengths to which a string and an element of a collection are truncated.
+const STRING_BYTES_MAX: usize = 16 << 10;
+const ELEMENT_BYTES_MAX: usize = 1 << 10;
+
+/// Returns a page of the keys that match a pattern and the viewer's key patterns.
+pub(super) async fn list(view: View) -> Result<Value, ApiError> {
+    if view.viewer.check(&["TYPE".into(), Bytes::new()]) == Err(Denied::Command) {
+        return Err(ApiError::forbidden("This user may not run TYPE."));
+    }
+    let pattern = view.params.pattern.as_deref().filter(|it| !it.is_empty()).unwrap_or("*");
+    let pattern = Bytes::from(unescape(pattern));
+    let (mut cursor, mut keys) = (view.params.cursor.unwrap_or(0), Vec::new());
+    for scan in 0..SCANS_MAX {
+        // Look further ahead as long as nothing matches.
+        let count = if keys.is_empty() { PAGE_SIZE << scan.min(4) } else { PAGE_SIZE };
+        let [from, count] = [cursor, count as u64].map(|it| Bytes::from(it.to_string()));
+        let args = ["SCAN".into(), from, "MATCH".into(), pattern.clone(), "COUNT".into(), count];
+        let reply = execute(&view, &args, ScanPosition::from_cursor(cursor).slot()).await?;
+        let mut found = flatten(reply).into_iter();
+        cursor = found.next().as_deref().and_then(parse_number).unwrap_or(0);
+        keys.extend(found.filter(|key| view.viewer.may_see(key)));
+        if cursor == 0 || keys.len() >= PAGE_SIZE {
+            break;
+        }
+    }
+    keys.sort();
+    Ok(json!({
+        "keys": keys.iter().map(|key| escape(key)).collect::<Vec<_>>(),
+        "cursor": (cursor != 0).then(|| cursor.to_string()),
+    }))
+}
+
+/// Returns a key's type, expiry and size, and the beginning of its value.
+pub(super) async fn read(view: View) -> Result<Value, ApiError> {
+    let name = view.params.name.as_deref().ok_or_else(|| ApiError::invalid("name is missing."))?;
+    let key = Bytes::from(unescape(name));
+    let slot = Slot::of(&key);
+    let run = async |line: &str| {
+        let mut args: Vec<Bytes> = line.split(' ').map(|word| word.to_owned().into()).collect();
+        args.insert(1, key.clone());
+        execute(&view, &args, slot).await
+    };
+    let first = |reply| flatten(reply).into_iter().next().unwrap_or_default();
+    let kind = first(run("TYPE").await?);
+    let last = PAGE_SIZE - 1;
+    let (length, contents, columns): (_, _, &[&str]) = match &kind[..] {
+        b"string" => ("STRLEN", format!("GETRANGE 0 {}", STRING_BYTES_MAX - 1), &["value"]),
+        b"list" => ("LLEN", format!("LRANGE 0 {last}"), &["element"]),
+        b"set" => ("SCARD", format!("SSCAN 0 COUNT {PAGE_SIZE}"), &["member"]),
+        b"hash" => ("HLEN", format!("HSCAN 0 COUNT {PAGE_SIZE}"), &["field", "value"]),
+        b"zset" => ("ZCARD", format!("ZRANGE 0 {last} WITHSCORES"), &["member", "score"]),
+        b"stream" => ("XLEN", format!("XRANGE - + COUNT {PAGE_SIZE}"), &["id", "fields"]),
+        _ => return Err(ApiError(StatusCode::NOT_FOUND, "The key does not exist.".to_owned())),
+    };
+    let cells = match (&kind[..], run(&contents).await?) {
+        (b"stream", Reply::Array(entries)) => entries.into_iter().flat_map(stream_entry).collect(),
+        (b"set" | b"hash", reply) => flatten(reply).into_iter().skip(1).collect(),
+        (_, reply) => flatten(reply),
+    };
+    let bytes_max = if kind == "string" { STRING_BYTES_MAX } else { ELEMENT_BYTES_MAX };
+    let show = |cell: &Bytes| match cell.split_at_checked(bytes_max) {
+        Some((shown, rest @ [_, ..])) => {
+            format!("{}... ({} more bytes)", escape(shown), rest.len())
+        }
+        _ => escape(cell),
+    };
+    let rows = cells.chunks(columns.len()).take(PAGE_SIZE);
+    Ok(json!({
+        "name": escape(&key),
+        "type": escape(&kind),
+        "slot": slot.get(),
+        "group": view.node.routing_table().owner(slot).map(|group| group.0),
+        "ttl_ms": parse_number(&first(run("PTTL").await?)),
+        "length": parse_number(&first(run(length).await?)),
+        "columns": columns,
+        "rows": rows.map(|row| row.iter().map(show).collect::<Vec<_>>()).collect::<Vec<_>>(),
+    }))
+}
+
+/// Returns a stream entry's id, and its fields and values as one string.
+fn stream_entry(entry: Reply) -> [Bytes; 2] {
+    let mut parts = flatten(entry).into_iter();
+    [parts.next().unwrap_or_default(), parts.collect::<Vec<_>>().join(&b' ').into()]
+}
+
+/// Executes a read command in the group that owns `slot`.
+async fn execute(view: &View, args: &[Bytes], slot: Slot) -> Result<Reply, ApiError> {
+    let View { node, viewer, params, .. } = view;
+    if params.database >= DATABASES {
+        return Err(ApiError::invalid(format!("database must be less than {DATABASES}.")));
+    }
+    let select = ["SELECT".into(), params.database.to_string().into()];
+    for args in [args].into_iter().chain((params.database > 0).then_some(&select[..])) {
+        viewer.check(args).map_err(|denied| match denied {
+            Denied::Command => {
+                ApiError::forbidden(format!("This user may not run {}.", escape(&args[0])))
+            }
+            _ => ApiError::forbidden("This user may not read this key."),
+        })?;
+    }
+    let to_error = |reply| ApiError::invalid(escape(&flatten(reply).concat()));
+    let command = parse_in(params.database, args, 0).map_err(to_error)?;
+    let Parsed::Read(read) =
+        node.routing_table().adapt_to_cluster_version(command).map_err(to_error)?
+    else {
+        unreachable!("the key browser runs only reads")
+    };
+    match tokio::time::timeout(READ_TIMEOUT, node.read(Target::Slot(slot), read)).await {
+        Ok(Some(Answer::Reply(error @ Reply::Error(_)))) => Err(to_error(error)),
+        Ok(Some(Answer::Reply(reply))) => Ok(reply),
+        _ => Err(ApiError::unavailable(
+            "Reading keys needs a majority of their group, which is unavailable.",
+        )),
+    }
+}
+
+/// Returns the scalars of a reply in order, as RESP2 would show them.
+fn flatten(reply: Reply) -> Vec<Bytes> {
+    match reply {
+        Reply::Array(replies) | Reply::Set(replies) => {
+            replies.into_iter().flat_map(flatten).collect()
+        }
+        Reply::Map(pairs) | Reply::Keyed(pairs) | Reply::Pairs(pairs) => {
+            pairs.into_iter().flat_map(<[Reply; 2]>::from).flat_map(flatten).collect()
+        }
+        Reply::Bulk(text) | Reply::Status(text) | Reply::Decimal(text) | Reply::Error(text) => {
+            vec![text]
+        }
+        Reply::Simple(text) => vec![text.into()],
+        Reply::Integer(number) => vec![number.to_string().into()],
+        Reply::Double(number) => vec![number.to_string().into()],
+        _ => Vec::new(),
+    }
+}
+
+/// Parses a number. Negative ones, such as the `PTTL` of a key without expiry, give `None`.
+fn parse_number(text: &[u8]) -> Option<u64> {
+    std::str::from_utf8(text).ok()?.parse().ok()
+}

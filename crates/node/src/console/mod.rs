@@ -1,0 +1,165 @@
+//! The console's API, which docs/console-api.md specifies.
+//!
+//! A page is one snapshot of the cluster, or a stream of them. The serving node authenticates the
+//! viewer ([`viewer`]), and merges the reports of the nodes that respond ([`gather`]). Only keys and
+//! ACL users need a majority.
+
+mod activity;
+mod cluster;
+mod gather;
+mod keys;
+mod performance;
+mod slots;
+mod viewer;
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::{Query, Request};
+use axum::http::StatusCode;
+use axum::response::IntoResponse;
+use axum::routing::{MethodRouter, get};
+use kontiki_console::{ApiError, Credentials, guard, pages, respond};
+use kontiki_net::ClientCertificates;
+use kontiki_replica::host::Topology;
+use serde_json::Value;
+use tokio::sync::watch;
+
+use crate::config::advertise::{Advertised, split_host_port};
+use crate::config::listeners::Addresses;
+use crate::config::management::Management;
+use crate::config::settings::Settings;
+use crate::phase::Phase;
+use gather::Peers;
+use viewer::{Params, View, Viewer};
+
+/// The number of groups per second of pause between snapshots that cover all groups.
+const GROUPS_PER_SECOND: u32 = 250;
+
+/// Returns the routes of the console, or of a notice if it is turned off.
+pub(crate) fn routes(
+    (settings, management, addresses): (&Settings, &Management, &Addresses),
+    phase: watch::Receiver<Phase>,
+) -> Router {
+    if !management.console {
+        return notice("The console is turned off by the setting console.");
+    }
+    // The console must not open a way to the keys that the Redis ports do not have.
+    let needs_certificate = settings.client_certificates == ClientCertificates::Required;
+    let is_safe = match management.console_tls_listen {
+        Some(address) => needs_certificate || address.ip().is_loopback(),
+        None => settings.http.ip().is_loopback() && (settings.resp_plain || !needs_certificate),
+    };
+    let api = Api { phase, peers: Arc::default(), needs_password: !is_safe && !settings.insecure };
+    let every = |millis| move |_| Duration::from_millis(millis);
+    let by_groups =
+        |groups: usize| Duration::from_secs(1) * (1 + groups as u32 / GROUPS_PER_SECOND);
+    let routes = pages()
+        .route("/api/session", api.page(every(2000), cluster::session))
+        .route("/api/overview", api.page(by_groups, cluster::overview))
+        .route("/api/raft", api.page(every(250), cluster::raft))
+        .route("/api/performance", api.page(every(2000), performance::performance))
+        .route("/api/clients", api.page(every(2000), activity::clients))
+        .route("/api/slots", api.page(by_groups, slots::slots))
+        .route("/api/hot-keys", api.page(every(2000), slots::hot_keys))
+        .route("/api/keys", api.page(every(2000), keys::list))
+        .route("/api/key", api.page(every(2000), keys::read))
+        .route("/api/events", api.page(every(2000), activity::events))
+        .route("/api/audit", api.page(every(2000), activity::audit));
+    let advertised = split_host_port(&Advertised::new(settings, addresses).http).0.to_owned();
+    guard(routes, management.console_hosts.iter().cloned().chain([advertised]).collect())
+}
+
+/// Returns routes that explain why there is no console.
+pub(crate) fn notice(reason: &'static str) -> Router {
+    Router::new()
+        .route("/", get(async move || (StatusCode::NOT_FOUND, format!("{reason}\n"))))
+        .route(
+            "/api/{*page}",
+            get(async move || ApiError(StatusCode::NOT_FOUND, reason.to_owned())),
+        )
+}
+
+#[derive(Clone)]
+struct Api {
+    phase: watch::Receiver<Phase>,
+    peers: Arc<Peers>,
+    /// Whether the API is refused while the store has no password, which a reload can change.
+    needs_password: bool,
+}
+
+impl Api {
+    /// Returns the handler of a page. `pause` maps the number of groups to the time between two
+    /// snapshots of a stream.
+    fn page<F>(
+        &self,
+        pause: impl Fn(usize) -> Duration + Copy + Send + Sync + 'static,
+        snapshot: fn(View) -> F,
+    ) -> MethodRouter
+    where
+        F: Future<Output = Result<Value, ApiError>> + Send + 'static,
+    {
+        // Boxed, so that the HTTP machinery is compiled once for all pages.
+        self.serve(Arc::new(pause), Arc::new(move |view| Box::pin(snapshot(view))))
+    }
+
+    fn serve(
+        &self,
+        pause: Arc<dyn Fn(usize) -> Duration + Send + Sync>,
+        snapshot: Snapshot,
+    ) -> MethodRouter {
+        let api = self.clone();
+        get(async move |request: Request| {
+            let params = match Query::<Params>::try_from_uri(request.uri()) {
+                Ok(Query(params)) => params,
+                Err(error) => return ApiError::invalid(error.body_text()).into_response(),
+            };
+            let groups = match &*api.phase.borrow() {
+                Phase::Running(node, _) => node.routing_table().groups.len(),
+                Phase::Starting(_) => 0,
+            };
+            let (headers, pause) = (request.into_parts().0.headers, pause(groups));
+            let credentials = Credentials::of(&headers);
+            let next = move || {
+                let (api, snapshot) = (api.clone(), Arc::clone(&snapshot));
+                let (credentials, params) = (credentials.clone(), params.clone());
+                // Every snapshot authenticates again, so that a stream ends with the user's rights.
+                async move { snapshot(api.view(credentials, params).await?).await }
+            };
+            respond(&headers, pause, next).await
+        })
+    }
+
+    async fn view(
+        &self,
+        credentials: Option<Credentials>,
+        params: Params,
+    ) -> Result<View, ApiError> {
+        let phase = self.phase.borrow().clone();
+        match phase {
+            Phase::Starting(reason) => {
+                Err(ApiError::unavailable(format!("Not running yet: {reason}.")))
+            }
+            Phase::Running(node, _) if node.stopping.load(Ordering::Relaxed) => {
+                Err(ApiError::unavailable("The node is shutting down."))
+            }
+            Phase::Running(node, _)
+                if self.needs_password && node.security.now().password.is_none() =>
+            {
+                Err(ApiError::forbidden(
+                    "The console needs a password at this address. Set requirepass.",
+                ))
+            }
+            Phase::Running(node, health) => {
+                let viewer = Viewer::authenticate(&node, credentials).await?;
+                Ok(View { node, health, peers: Arc::clone(&self.peers), viewer, params })
+            }
+        }
+    }
+}
+
+/// A function that builds the snapshot of a page.
+type Snapshot = Arc<dyn Fn(View) -> SnapshotFuture + Send + Sync>;
+type SnapshotFuture = std::pin::Pin<Box<dyn Future<Output = Result<Value, ApiError>> + Send>>;
