@@ -1,26 +1,26 @@
 //! `kontiki up`: runs a local cluster, with one child process per node.
 
+mod children;
+mod console;
+mod counter;
+mod playground;
 mod topology;
 
 use std::fs;
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
-use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
 use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use kontiki_types::NodeId;
-use rustix::process::{Pid, Signal, kill_process};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::cli::{LogArgs, UpArgs, print_stderr};
+use crate::cli::{LogArgs, UpArgs};
 use crate::commands::reload::Terminals;
-use crate::config::LogFormat;
 use crate::free_ports::FreePorts;
-use crate::memory;
+use children::{Children, Event, LocalNode, NodeState};
 use topology::Topology;
 
 /// Startup timeout for the cluster.
@@ -32,44 +32,24 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 const OTHERS_TIMEOUT: Duration = Duration::from_secs(1);
 const PROBE_BYTES_MAX: u64 = 4096;
 
-/// Time that the nodes get to exit before they are killed.
-const STOP_TIMEOUT: Duration = Duration::from_secs(10);
-
 /// Offset of a node's cluster port from its Redis port. It is below the HTTP offset, so it does not
 /// widen the cluster's port range. It is not a round number, which avoids collisions with other
 /// clusters on round base ports.
 const CLUSTER_PORT_OFFSET: u16 = 160;
 
-/// An event for the main thread.
-enum Event {
-    /// A node has started listening.
-    Listening,
-    /// A node's process has exited, with the last lines of its stderr.
-    Exited(u64, String),
-    /// Ctrl-C, SIGTERM or a terminal hangup.
-    Stop,
-    /// SIGHUP: the nodes should reload their credentials.
-    Reload,
-}
-
 pub(crate) fn run(args: &UpArgs, log: &LogArgs) -> Result<()> {
     let topology = Topology::resolve(args)?;
     check_ports(args.base_port, topology.nodes)?;
-    let mut nodes = plan_nodes(args, topology.nodes)?;
+    let nodes = plan_nodes(args, topology.nodes)?;
     format_directories(args, &topology, &nodes)?;
     let (events, inbox) = mpsc::channel();
     watch_signals(events.clone())?;
-    let mut children = Children(Vec::new());
-    for node in &nodes {
-        children.0.push(spawn_node(node, &nodes, args, log, &events)?);
-    }
-    for (node, child) in nodes.iter_mut().zip(&children.0) {
-        node.pid = child.id();
-    }
-    match await_ready(&nodes, &inbox)? {
+    let mut children = Children::start(nodes, (args, log), events.clone())?;
+    match await_ready(&children, &inbox)? {
         Some(()) => {
-            print_table(&nodes)?;
-            supervise(&inbox, &children);
+            let console = console::start(args, &children, events)?;
+            print_table(&children.nodes, console)?;
+            children.supervise(&inbox);
         }
         None => eprintln!("stopped before it was ready"),
     }
@@ -82,18 +62,6 @@ fn check_ports(base: u16, nodes: u64) -> Result<()> {
         bail!("--base-port {base} leaves no room for the ports above it");
     }
     Ok(())
-}
-
-/// A node's directory, ports and PID.
-#[derive(Clone, Debug)]
-struct LocalNode {
-    id: u64,
-    dir: PathBuf,
-    resp: u16,
-    cluster: u16,
-    grpc: u16,
-    http: u16,
-    pid: u32,
 }
 
 fn plan_nodes(args: &UpArgs, nodes: u64) -> Result<Vec<LocalNode>> {
@@ -159,83 +127,6 @@ fn warn_about_empty_dir(args: &UpArgs, node: &LocalNode, grpc: u16) {
     );
 }
 
-/// Spawns a node's process, and a thread that reports when it listens and when it exits.
-fn spawn_node(
-    node: &LocalNode,
-    nodes: &[LocalNode],
-    args: &UpArgs,
-    log: &LogArgs,
-    events: &mpsc::Sender<Event>,
-) -> Result<Child> {
-    let binary = std::env::current_exe().context("cannot locate the kontiki executable")?;
-    let mut command = Command::new(binary);
-    command
-        .args(["node", "--id", &node.id.to_string()])
-        .arg("--dir")
-        .arg(&node.dir)
-        .args(["--listen", &format!("127.0.0.1:{}", node.resp)])
-        .args(["--listen-cluster", &format!("127.0.0.1:{}", node.cluster)])
-        .args(["--listen-grpc", &format!("127.0.0.1:{}", node.grpc)])
-        .args(["--listen-http", &format!("127.0.0.1:{}", node.http)])
-        .args(["--parent", &std::process::id().to_string()]);
-    for peer in nodes.iter().filter(|peer| peer.id != node.id) {
-        command.args(["--peer", &format!("{}=127.0.0.1:{}", peer.id, peer.grpc)]);
-    }
-    // Pass the default memory share only if neither a file nor the environment can set it, since a
-    // flag would override both.
-    let is_configured = args.config.is_some() || std::env::var_os("KONTIKI_MEMORY").is_some();
-    let share = || memory::share(memory::NODE_BYTES, nodes.len() as u64);
-    if let Some(memory) = args.memory.or_else(|| (!is_configured).then(share)) {
-        command.args(["--memory", &memory.to_string()]);
-    }
-    if let Some(log_keep) = args.log_keep {
-        command.args(["--log-keep", &log_keep.to_string()]);
-    }
-    if let Some(config) = &args.config {
-        command.arg("--config").arg(config);
-    }
-    if let Some(level) = &log.log_level {
-        command.args(["--log-level", level]);
-    }
-    if log.log_format == Some(LogFormat::Json) {
-        command.args(["--log-format", "json"]);
-    }
-    let mut child = command
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .with_context(|| format!("cannot start node {}", node.id))?;
-    let (id, events) = (node.id, events.clone());
-    let (stdout, stderr) = (child.stdout.take(), child.stderr.take());
-    thread::spawn(move || {
-        let errors = thread::spawn(move || forward_stderr(id, stderr));
-        for line in stdout.into_iter().flat_map(|out| BufReader::new(out).lines()) {
-            if line.is_ok_and(|line| line.starts_with("listening")) {
-                let _ = events.send(Event::Listening);
-            }
-        }
-        // Both pipes are closed, so the process has exited.
-        let last = errors.join().unwrap_or_default();
-        let _ = events.send(Event::Exited(id, last));
-    });
-    Ok(child)
-}
-
-/// Forwards a node's stderr line by line, and returns the last three lines.
-fn forward_stderr(id: u64, stderr: Option<impl std::io::Read>) -> String {
-    let mut last = std::collections::VecDeque::new();
-    for line in stderr.into_iter().flat_map(|err| BufReader::new(err).lines()).map_while(Result::ok)
-    {
-        print_stderr(format_args!("[node {id}] {line}"));
-        last.push_back(line);
-        if last.len() > 3 {
-            last.pop_front();
-        }
-    }
-    Vec::from(last).join("\n")
-}
-
 fn watch_signals(events: mpsc::Sender<Event>) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let _guard = runtime.enter();
@@ -266,15 +157,19 @@ fn watch_signals(events: mpsc::Sender<Event>) -> Result<()> {
 
 /// Waits until all running nodes are ready. After `OTHERS_TIMEOUT`, one ready node suffices, since
 /// the others may have a long log to catch up on. Returns `None` if interrupted.
-fn await_ready(nodes: &[LocalNode], inbox: &mpsc::Receiver<Event>) -> Result<Option<()>> {
+fn await_ready(children: &Children<'_>, inbox: &mpsc::Receiver<Event>) -> Result<Option<()>> {
     let deadline = Instant::now() + READY_TIMEOUT;
-    let mut nodes: Vec<&LocalNode> = nodes.iter().collect();
+    let mut nodes: Vec<&LocalNode> = children.nodes.iter().collect();
     let mut listening = 0;
     let mut exited: Vec<(u64, String)> = Vec::new();
     while listening + exited.len() < nodes.len() {
         match inbox.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
-            Ok(Event::Listening) => listening += 1,
+            Ok(Event::Listening(id)) => {
+                children.set_state(id, NodeState::Running);
+                listening += 1;
+            }
             Ok(Event::Exited(id, reason)) => {
+                children.set_state(id, NodeState::Stopped);
                 exited.push((id, reason));
                 // The cluster cannot serve without a majority.
                 if exited.len() * 2 >= nodes.len() {
@@ -285,15 +180,17 @@ fn await_ready(nodes: &[LocalNode], inbox: &mpsc::Receiver<Event>) -> Result<Opt
             }
             Ok(Event::Stop) => return Ok(None),
             // The nodes are starting, so they load their credentials anyway.
-            Ok(Event::Reload) => {}
+            Ok(Event::Reload | Event::Act(..)) => {}
             Err(_) => bail!("the nodes did not listen within {READY_TIMEOUT:?}"),
         }
     }
     nodes.retain(|node| exited.iter().all(|(id, _)| *id != node.id));
     let mut first_served = None;
     loop {
-        if let Ok(Event::Stop) = inbox.try_recv() {
-            return Ok(None);
+        match inbox.try_recv() {
+            Ok(Event::Stop) => return Ok(None),
+            Ok(Event::Exited(id, _)) => children.set_state(id, NodeState::Stopped),
+            _ => {}
         }
         // Probe the HTTP port, which needs neither a password nor a certificate.
         let serving = nodes.iter().filter(|node| probe_ready(node.http).unwrap_or(false)).count();
@@ -321,7 +218,7 @@ fn probe_ready(port: u16) -> std::io::Result<bool> {
     Ok(status == Some(b"200"))
 }
 
-fn print_table(nodes: &[LocalNode]) -> Result<()> {
+fn print_table(nodes: &[LocalNode], console: Option<SocketAddr>) -> Result<()> {
     let mut out = std::io::stdout().lock();
     for LocalNode { id, pid, resp, grpc, http, .. } in nodes {
         writeln!(
@@ -330,61 +227,10 @@ fn print_table(nodes: &[LocalNode]) -> Result<()> {
              127.0.0.1:{http}"
         )?;
     }
+    if let Some(address) = console {
+        writeln!(out, "console: http://{address}")?;
+    }
     writeln!(out, "ready: redis-cli -p {}", nodes[0].resp)?;
     out.flush()?;
     Ok(())
-}
-
-/// Supervises the nodes until Ctrl-C. If a node exits, reports it and leaves the others running.
-fn supervise(inbox: &mpsc::Receiver<Event>, children: &Children) {
-    for event in inbox {
-        match event {
-            Event::Stop => return,
-            Event::Exited(id, _) => {
-                print_stderr(format_args!("node {id} has exited; the other nodes keep running"));
-            }
-            Event::Reload => children.signal(Signal::HUP),
-            Event::Listening => {}
-        }
-    }
-}
-
-/// The nodes' processes. Dropping this value stops them.
-struct Children(Vec<Child>);
-
-impl Children {
-    /// Signals all nodes, ignoring those that have exited.
-    fn signal(&self, signal: Signal) {
-        for child in &self.0 {
-            let pid = i32::try_from(child.id()).ok().and_then(Pid::from_raw);
-            if let Some(pid) = pid {
-                let _ = kill_process(pid, signal);
-            }
-        }
-    }
-
-    /// Sends SIGTERM to all nodes and waits for them to exit. Kills them after `STOP_TIMEOUT`.
-    fn stop(&mut self) {
-        self.signal(Signal::TERM);
-        let deadline = Instant::now() + STOP_TIMEOUT;
-        for child in &mut self.0 {
-            while matches!(child.try_wait(), Ok(None)) {
-                if Instant::now() >= deadline {
-                    let _ = child.kill();
-                    let _ = child.wait();
-                    break;
-                }
-                thread::sleep(Duration::from_millis(5));
-            }
-        }
-    }
-}
-
-impl Drop for Children {
-    fn drop(&mut self) {
-        let running = self.0.iter_mut().any(|child| matches!(child.try_wait(), Ok(None)));
-        if running {
-            self.stop();
-        }
-    }
 }

@@ -1,0 +1,262 @@
+//! The processes of a local cluster.
+
+use std::io::{BufRead, BufReader};
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+use std::sync::mpsc;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail};
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::sync::{oneshot, watch};
+
+use crate::cli::{LogArgs, UpArgs, print_stderr};
+use crate::config::LogFormat;
+use crate::memory;
+
+/// Time that the nodes get to exit before they are killed.
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// An event for the main thread.
+pub(super) enum Event {
+    /// A node has started listening.
+    Listening(u64),
+    /// A node's process has exited, with the last lines of its stderr.
+    Exited(u64, String),
+    /// Ctrl-C, SIGTERM or a terminal hangup.
+    Stop,
+    /// SIGHUP: the nodes should reload their credentials.
+    Reload,
+    /// The playground asks for an action on a node, and for the reason if that fails.
+    Act(u64, Action, oneshot::Sender<Result<(), String>>),
+}
+
+/// A node's directory, ports and PID.
+#[derive(Clone, Debug)]
+pub(super) struct LocalNode {
+    pub(super) id: u64,
+    pub(super) dir: PathBuf,
+    pub(super) resp: u16,
+    pub(super) cluster: u16,
+    pub(super) grpc: u16,
+    pub(super) http: u16,
+    pub(super) pid: u32,
+}
+
+/// The state of a node's process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum NodeState {
+    Starting,
+    Running,
+    Paused,
+    Isolated,
+    Stopped,
+}
+
+/// A fault to inject into a node, or its end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Action {
+    Kill,
+    Restart,
+    Pause,
+    Resume,
+    Isolate,
+    Reconnect,
+}
+
+/// The nodes' processes. Dropping this value stops them.
+///
+/// Only the main thread may spawn one, since a node exits with the thread that spawned it. A process
+/// is not reaped until it is replaced, so its PID stays safe to signal.
+pub(super) struct Children<'a> {
+    options: (&'a UpArgs, &'a LogArgs),
+    events: mpsc::Sender<Event>,
+    pub(super) nodes: Vec<LocalNode>,
+    processes: Vec<Child>,
+    /// The state of each node, in id order.
+    pub(super) states: watch::Sender<Vec<NodeState>>,
+}
+
+impl<'a> Children<'a> {
+    pub(super) fn start(
+        nodes: Vec<LocalNode>,
+        options: (&'a UpArgs, &'a LogArgs),
+        events: mpsc::Sender<Event>,
+    ) -> Result<Self> {
+        let states = watch::Sender::new(vec![NodeState::Starting; nodes.len()]);
+        let mut children = Self { options, events, nodes, processes: Vec::new(), states };
+        for index in 0..children.nodes.len() {
+            let process = children.spawn(index)?;
+            children.processes.push(process);
+        }
+        Ok(children)
+    }
+
+    fn spawn(&mut self, index: usize) -> Result<Child> {
+        let (args, log) = self.options;
+        let process = spawn_node(&self.nodes[index], &self.nodes, args, log, &self.events)?;
+        self.nodes[index].pid = process.id();
+        Ok(process)
+    }
+
+    pub(super) fn set_state(&self, id: u64, state: NodeState) {
+        self.states.send_modify(|states| states[id as usize - 1] = state);
+    }
+
+    /// Supervises the nodes until Ctrl-C. If a node exits, reports it and leaves the others running.
+    pub(super) fn supervise(&mut self, inbox: &mpsc::Receiver<Event>) {
+        for event in inbox {
+            match event {
+                Event::Stop => return,
+                Event::Exited(id, _) => {
+                    self.set_state(id, NodeState::Stopped);
+                    print_stderr(format_args!(
+                        "node {id} has exited; the other nodes keep running"
+                    ));
+                }
+                Event::Reload => self.signal(Signal::HUP),
+                Event::Listening(id) => self.set_state(id, NodeState::Running),
+                Event::Act(id, action, done) => {
+                    let _ = done.send(self.act(id, action).map_err(|error| format!("{error:#}")));
+                }
+            }
+        }
+    }
+
+    fn act(&mut self, id: u64, action: Action) -> Result<()> {
+        use NodeState::{Isolated, Paused, Running, Starting, Stopped};
+        let index = self.nodes.iter().position(|node| node.id == id);
+        let index = index.with_context(|| format!("There is no node {id}."))?;
+        let state = self.states.borrow()[index];
+        let (signal, next) = match (state, action) {
+            // The state changes when the process has exited.
+            (Starting | Running | Paused | Isolated, Action::Kill) => (Signal::KILL, state),
+            (Running, Action::Pause) => (Signal::STOP, Paused),
+            (Paused, Action::Resume) => (Signal::CONT, Running),
+            (Running, Action::Isolate) => (Signal::USR1, Isolated),
+            (Isolated, Action::Reconnect) => (Signal::USR2, Running),
+            (Stopped, Action::Restart) => {
+                let process = self.spawn(index)?;
+                std::mem::replace(&mut self.processes[index], process).wait()?;
+                self.set_state(id, Starting);
+                return Ok(());
+            }
+            _ => bail!("Node {id} is {}.", format!("{state:?}").to_lowercase()),
+        };
+        kill_process(Pid::from_child(&self.processes[index]), signal)?;
+        self.set_state(id, next);
+        Ok(())
+    }
+
+    /// Signals all nodes, ignoring those that have exited.
+    fn signal(&self, signal: Signal) {
+        for child in &self.processes {
+            let _ = kill_process(Pid::from_child(child), signal);
+        }
+    }
+
+    /// Sends SIGTERM to all nodes and waits for them to exit. Kills them after `STOP_TIMEOUT`.
+    pub(super) fn stop(&mut self) {
+        self.signal(Signal::TERM);
+        // A paused node would not handle it.
+        self.signal(Signal::CONT);
+        let deadline = Instant::now() + STOP_TIMEOUT;
+        for child in &mut self.processes {
+            while matches!(child.try_wait(), Ok(None)) {
+                if Instant::now() >= deadline {
+                    let _ = child.kill();
+                    let _ = child.wait();
+                    break;
+                }
+                thread::sleep(Duration::from_millis(5));
+            }
+        }
+    }
+}
+
+impl Drop for Children<'_> {
+    fn drop(&mut self) {
+        let running = self.processes.iter_mut().any(|child| matches!(child.try_wait(), Ok(None)));
+        if running {
+            self.stop();
+        }
+    }
+}
+
+/// Spawns a node's process, and a thread that reports when it listens and when it exits.
+fn spawn_node(
+    node: &LocalNode,
+    nodes: &[LocalNode],
+    args: &UpArgs,
+    log: &LogArgs,
+    events: &mpsc::Sender<Event>,
+) -> Result<Child> {
+    let binary = std::env::current_exe().context("cannot locate the kontiki executable")?;
+    let mut command = Command::new(binary);
+    command
+        .args(["node", "--id", &node.id.to_string()])
+        .arg("--dir")
+        .arg(&node.dir)
+        .args(["--listen", &format!("127.0.0.1:{}", node.resp)])
+        .args(["--listen-cluster", &format!("127.0.0.1:{}", node.cluster)])
+        .args(["--listen-grpc", &format!("127.0.0.1:{}", node.grpc)])
+        .args(["--listen-http", &format!("127.0.0.1:{}", node.http)])
+        .args(["--parent", &std::process::id().to_string()]);
+    for peer in nodes.iter().filter(|peer| peer.id != node.id) {
+        command.args(["--peer", &format!("{}=127.0.0.1:{}", peer.id, peer.grpc)]);
+    }
+    // Pass the default memory share only if neither a file nor the environment can set it, since a
+    // flag would override both.
+    let is_configured = args.config.is_some() || std::env::var_os("KONTIKI_MEMORY").is_some();
+    let share = || memory::share(memory::NODE_BYTES, nodes.len() as u64);
+    if let Some(memory) = args.memory.or_else(|| (!is_configured).then(share)) {
+        command.args(["--memory", &memory.to_string()]);
+    }
+    if let Some(log_keep) = args.log_keep {
+        command.args(["--log-keep", &log_keep.to_string()]);
+    }
+    if let Some(config) = &args.config {
+        command.arg("--config").arg(config);
+    }
+    if let Some(level) = &log.log_level {
+        command.args(["--log-level", level]);
+    }
+    if log.log_format == Some(LogFormat::Json) {
+        command.args(["--log-format", "json"]);
+    }
+    let mut child = command
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .with_context(|| format!("cannot start node {}", node.id))?;
+    let (id, events) = (node.id, events.clone());
+    let (stdout, stderr) = (child.stdout.take(), child.stderr.take());
+    thread::spawn(move || {
+        let errors = thread::spawn(move || forward_stderr(id, stderr));
+        for line in stdout.into_iter().flat_map(|out| BufReader::new(out).lines()) {
+            if line.is_ok_and(|line| line.starts_with("listening")) {
+                let _ = events.send(Event::Listening(id));
+            }
+        }
+        // Both pipes are closed, so the process has exited.
+        let last = errors.join().unwrap_or_default();
+        let _ = events.send(Event::Exited(id, last));
+    });
+    Ok(child)
+}
+
+/// Forwards a node's stderr line by line, and returns the last three lines.
+fn forward_stderr(id: u64, stderr: Option<impl std::io::Read>) -> String {
+    let mut last = std::collections::VecDeque::new();
+    for line in stderr.into_iter().flat_map(|err| BufReader::new(err).lines()).map_while(Result::ok)
+    {
+        print_stderr(format_args!("[node {id}] {line}"));
+        last.push_back(line);
+        if last.len() > 3 {
+            last.pop_front();
+        }
+    }
+    Vec::from(last).join("\n")
+}

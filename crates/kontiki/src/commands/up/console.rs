@@ -1,0 +1,131 @@
+//! The console of a local cluster: the playground, and a reverse proxy to a working node.
+//!
+//! A page that a node served would die with that node, just when there is something to watch.
+
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use axum::body::Body;
+use axum::extract::{Request, State};
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::middleware::map_response;
+use axum::response::Response;
+use axum::routing::get;
+use hyper_util::rt::TokioIo;
+use kontiki_console::{ApiError, guard, pages};
+use tokio::net::TcpStream;
+use tokio::sync::watch;
+use tokio_stream::StreamExt;
+
+use super::children::{Children, Event, NodeState};
+use super::playground::Playground;
+use crate::cli::UpArgs;
+use crate::config::{Config, ConfigArgs};
+
+/// The offset of the console's port from the base port. The nodes' HTTP ports follow it.
+const PORT_OFFSET: u16 = 200;
+
+/// The header by which the front end detects the playground.
+const PLAYGROUND_HEADER: (&str, &str) = ("kontiki-playground", "1");
+
+/// The time that a node gets to begin its response.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Serves the console on a thread of its own. Returns its address, unless the configuration has no
+/// console on the plain HTTP ports.
+pub(super) fn start(
+    args: &UpArgs,
+    children: &Children<'_>,
+    events: mpsc::Sender<Event>,
+) -> Result<Option<SocketAddr>> {
+    let config = Config::load(args.config.as_deref(), std::env::vars(), &ConfigArgs::default());
+    let Some(config) = config.ok().filter(|it| it.console && it.tls_listen_console.is_none())
+    else {
+        return Ok(None);
+    };
+    let bind = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port));
+    let port = if args.base_port == 0 { 0 } else { args.base_port + PORT_OFFSET };
+    let listener = bind(port).or_else(|_| bind(0)).context("cannot listen for the console")?;
+    listener.set_nonblocking(true)?;
+    let address = listener.local_addr()?;
+
+    let proxy = Proxy {
+        ports: children.nodes.iter().map(|node| node.http).collect(),
+        states: children.states.subscribe(),
+    };
+    let routes = pages()
+        .route("/api/{page}", get(forward))
+        .with_state(proxy)
+        .merge(Playground::routes(config, children, events))
+        .layer(map_response(async |response: Response| ([PLAYGROUND_HEADER], response)));
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    std::thread::spawn(move || {
+        runtime.block_on(async {
+            axum::serve(tokio::net::TcpListener::from_std(listener)?, guard(routes, Vec::new()))
+                .await
+        })
+    });
+    Ok(Some(address))
+}
+
+#[derive(Clone)]
+struct Proxy {
+    ports: Arc<[u16]>,
+    states: watch::Receiver<Vec<NodeState>>,
+}
+
+/// Forwards a request to the first node that responds, preferring those without a fault.
+async fn forward(State(proxy): State<Proxy>, request: Request) -> Result<Response, ApiError> {
+    let (request, _) = request.into_parts();
+    let target = request.uri.path_and_query().map_or("/", |it| it.as_str());
+    let states = proxy.states.borrow().clone();
+    let mut order: Vec<usize> =
+        (0..states.len()).filter(|it| states[*it] != NodeState::Paused).collect();
+    order.sort_by_key(|index| states[*index] != NodeState::Running);
+    for index in order {
+        let (mut changes, state) = (proxy.states.clone(), states[index]);
+        // A stream from a node that has since been paused or isolated must move to another.
+        let changed = async move { drop(changes.wait_for(|states| states[index] != state).await) };
+        let response = fetch(proxy.ports[index], target, &request.headers, changed);
+        match tokio::time::timeout(RESPONSE_TIMEOUT, response).await {
+            Ok(Ok(response))
+                if state == NodeState::Running
+                    || response.status() != StatusCode::SERVICE_UNAVAILABLE =>
+            {
+                return Ok(response);
+            }
+            _ => {}
+        }
+    }
+    Err(ApiError::unavailable("No node is running."))
+}
+
+/// Sends a GET request to a node. The response's body ends early once `cancel` completes.
+async fn fetch(
+    port: u16,
+    target: &str,
+    headers: &HeaderMap,
+    cancel: impl Future<Output = ()> + Send + 'static,
+) -> Result<Response> {
+    let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?;
+    let (mut sender, connection) =
+        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+    tokio::spawn(async move {
+        tokio::select! {
+            _ = connection => {}
+            () = cancel => {}
+        }
+    });
+    let mut request = Request::get(target).header(header::HOST, "localhost");
+    for name in [header::ACCEPT, header::AUTHORIZATION] {
+        if let Some(value) = headers.get(&name) {
+            request = request.header(name, value);
+        }
+    }
+    let (parts, body) = sender.send_request(request.body(Body::empty())?).await?.into_parts();
+    // A broken stream ends normally, so that the browser reconnects without logging an error.
+    let chunks = Body::new(body).into_data_stream().take_while(Result::is_ok);
+    Ok(Response::from_parts(parts, Body::from_stream(chunks)))
+}

@@ -1,0 +1,143 @@
+//! The playground's API, which injects faults into a local cluster and migrates its slots.
+
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
+
+use axum::extract::State;
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::response::Response;
+use axum::routing::get;
+use axum::{Json, Router};
+use kontiki_client::{Change, Client, MoveSlots, Options, SlotRange};
+use kontiki_console::{ApiError, Credentials, respond};
+use serde_json::{Value, json};
+use tokio::sync::{oneshot, watch};
+
+use super::children::{Action, Children, Event, NodeState};
+use super::counter::{self, Counter};
+use crate::commands::reload::security;
+use crate::config::Config;
+
+const UPDATE_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The time after which a request is retried on another node. It adds to the gap after a pause.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// The number of slots that one migration moves.
+const MIGRATED_SLOTS: u32 = 512;
+
+const ACTIONS: [(&str, Action); 6] = [
+    ("kill", Action::Kill),
+    ("restart", Action::Restart),
+    ("pause", Action::Pause),
+    ("resume", Action::Resume),
+    ("isolate", Action::Isolate),
+    ("reconnect", Action::Reconnect),
+];
+
+pub(super) struct Playground {
+    config: Config,
+    /// The nodes' gRPC addresses.
+    addresses: Vec<String>,
+    states: watch::Receiver<Vec<NodeState>>,
+    events: mpsc::Sender<Event>,
+    counter: Arc<Counter>,
+}
+
+impl Playground {
+    pub(super) fn routes(
+        config: Config,
+        children: &Children<'_>,
+        events: mpsc::Sender<Event>,
+    ) -> Router {
+        let addresses =
+            children.nodes.iter().map(|node| format!("127.0.0.1:{}", node.grpc)).collect();
+        let (states, counter) = (children.states.subscribe(), Arc::default());
+        let playground = Arc::new(Self { config, addresses, states, events, counter });
+        Router::new().route("/api/playground", get(status).post(act)).with_state(playground)
+    }
+
+    /// Checks for the configured password, and returns the options of a client. No ACL rule permits
+    /// killing a node, and all nodes may be down.
+    fn authorize(&self, credentials: Option<&Credentials>) -> Result<Options, ApiError> {
+        // The files are read each time, since they can be rotated.
+        let security =
+            security(&self.config).map_err(|error| ApiError::unavailable(error.to_string()))?;
+        let is_allowed = match credentials {
+            None => security.password.is_none(),
+            Some(Credentials { user, password }) => {
+                user == b"default"
+                    && security.password.as_ref().is_none_or(|it| it.matches(password))
+            }
+        };
+        if !is_allowed {
+            return Err(ApiError::forbidden("The playground needs the user default."));
+        }
+        let (token, tls) = (security.password, security.tls);
+        Ok(Options { token, tls, attempt_timeout: ATTEMPT_TIMEOUT, ..Options::default() })
+    }
+
+    /// Migrates the slots around the counter's to the next group.
+    async fn migrate(&self, options: Options) -> Result<String, kontiki_client::Error> {
+        let client = Client::connect(
+            &self.addresses,
+            Options { attempt_timeout: Options::default().attempt_timeout, ..options },
+        )
+        .await?;
+        let slots = client.slots(None).await?;
+        let owner = counter::owner(&slots);
+        let others =
+            || slots.groups.iter().filter(|it| Some(it.id) != owner && !it.leaving).map(|it| it.id);
+        let Some(to) = others().find(|id| Some(*id) > owner).or_else(|| others().next()) else {
+            return Ok("There is no other group to migrate slots to.".to_owned());
+        };
+        let first = counter::slot() / MIGRATED_SLOTS * MIGRATED_SLOTS;
+        let last = first + MIGRATED_SLOTS - 1;
+        let ranges = vec![SlotRange { first, last, group: 0 }];
+        client.reshape(Change::Move(MoveSlots { ranges, to })).await?;
+        Ok(format!("Started to migrate slots {first} to {last} to group {to}."))
+    }
+}
+
+/// Reports the nodes and the counter. The counter runs only for a client that streams them.
+async fn status(State(playground): State<Arc<Playground>>, headers: HeaderMap) -> Response {
+    let credentials = Credentials::of(&headers);
+    let is_stream = headers.get(header::ACCEPT).is_some_and(|accept| accept == "text/event-stream");
+    let snapshot = move || {
+        let Playground { addresses, states, counter, .. } = &*playground;
+        std::future::ready(playground.authorize(credentials.as_ref()).map(|options| {
+            if is_stream {
+                counter.keep_running(addresses, options);
+            }
+            let node = |(id, state): (u64, &NodeState)| json!({ "id": id, "state": format!("{state:?}").to_lowercase() });
+            let nodes: Vec<Value> = (1..).zip(&*states.borrow()).map(node).collect();
+            json!({ "nodes": nodes, "counter": counter.to_json() })
+        }))
+    };
+    respond(&headers, UPDATE_INTERVAL, snapshot).await
+}
+
+async fn act(
+    State(playground): State<Arc<Playground>>,
+    headers: HeaderMap,
+    Json(request): Json<Value>,
+) -> Result<Json<Value>, ApiError> {
+    let options = playground.authorize(Credentials::of(&headers).as_ref())?;
+    let conflict = |message: String| ApiError(StatusCode::CONFLICT, message);
+    if request["action"] == "migrate" {
+        let message =
+            playground.migrate(options).await.map_err(|error| conflict(error.to_string()))?;
+        return Ok(Json(json!({ "message": message })));
+    }
+    let action = ACTIONS.iter().find(|(name, _)| request["action"] == *name);
+    let (Some(&(_, action)), Some(id)) = (action, request["node"].as_u64()) else {
+        return Err(ApiError::invalid("The request needs a known action, and a node."));
+    };
+    let (done, result) = oneshot::channel();
+    let _ = playground.events.send(Event::Act(id, action, done));
+    result
+        .await
+        .map_err(|_| ApiError::unavailable("The cluster is stopping."))?
+        .map_err(conflict)?;
+    Ok(Json(json!({ "message": null })))
+}
