@@ -67,6 +67,10 @@ pub(crate) struct SimArgs {
     /// Write the client history to this file, as JSON lines. Requires --seed.
     #[arg(long, value_name = "FILE", requires = "seed")]
     history: Option<PathBuf>,
+    /// Write a web page to this file, which replays the run in the console's Raft view. Requires
+    /// --seed, and one of the swarm's scenarios.
+    #[arg(long, value_name = "FILE", requires = "seed", conflicts_with = "all")]
+    html: Option<PathBuf>,
     /// Write an HTML timeline to this file if the swarm finds a linearizability violation.
     #[arg(long, value_name = "FILE")]
     timeline: Option<PathBuf>,
@@ -179,6 +183,11 @@ fn run_cores(seed: u64) -> Result<()> {
 }
 
 fn run_lab(lab: &Lab, args: &SimArgs) -> Result<()> {
+    ensure!(
+        args.html.is_none(),
+        "--html cannot replay {}\nhint: it works with {SWARM}, {TYPES}, {SHARDS} and {TRANSACTIONS}",
+        lab.name
+    );
     let (first, count) = match args.seed {
         Some(seed) => (seed, 1),
         None => (args.from, args.seeds.unwrap_or(if args.plant.is_some() { 1000 } else { 1 })),
@@ -320,7 +329,15 @@ fn thread_cpu() -> Duration {
 fn run_one_seed(seed: u64, config: &SwarmConfig, args: &SimArgs) -> Result<()> {
     println!("{}: seed {seed}", scenario_name(config));
     let start = thread_cpu();
-    let report = swarm::run(seed, config);
+    let report = match &args.html {
+        None => swarm::run(seed, config),
+        Some(path) => {
+            let (report, page) = swarm::run_with_replay(seed, config);
+            std::fs::write(path, page)
+                .with_context(|| format!("cannot write {}", path.display()))?;
+            report
+        }
+    };
     let cpu = thread_cpu().saturating_sub(start);
     let mut out = stdout().lock();
     for line in &report.trace {

@@ -19,6 +19,7 @@ mod log_stage;
 mod migration;
 mod migration_steps;
 mod node;
+mod recording;
 mod shadow_log;
 mod startup;
 mod state_recovery;
@@ -220,6 +221,7 @@ pub struct StoreCluster {
     installs_in_move: u64,
     trace_hash: u64,
     trace: Option<Vec<String>>,
+    recording: Option<recording::Recording>,
     outputs: Vec<NodeOutput>,
 }
 
@@ -287,6 +289,7 @@ impl StoreCluster {
             installs_in_move: 0,
             trace_hash: 0,
             trace: None,
+            recording: None,
             outputs: Vec::new(),
         };
         for id in ids {
@@ -630,6 +633,7 @@ impl StoreCluster {
                     self.check(check_migration_report(id, &report));
                 }
                 NodeOutput::OwnershipChanged(group) => self.check_ownership(id, group),
+                NodeOutput::Elections(events) => self.record(id, &events),
                 NodeOutput::StateLost => self.restore_lost_states(id),
                 NodeOutput::Opened(group, shadow) => {
                     if let Some(node) = self.nodes.get_mut(&id) {
@@ -670,6 +674,7 @@ impl StoreCluster {
             }
         }
         self.outputs = outputs;
+        self.record(id, &[]);
         let now = clock.monotonic(self.now);
         let running = self.nodes.get(&id).and_then(|node| node.running.as_ref());
         // Check the invariants of each of the node's replicas.

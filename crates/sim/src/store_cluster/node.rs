@@ -12,7 +12,7 @@ use bytes::{Bytes, BytesMut};
 use kontiki_apply::{Event, FetchedSnapshot, LogRequest, LostReplica, Task};
 use kontiki_kv::command::Read;
 use kontiki_kv::{Execution, Fetch, decode_field, encode_field};
-use kontiki_raft::{Role, SnapshotMeta};
+use kontiki_raft::{ElectionEvent, Role, SnapshotMeta};
 use kontiki_replica::ownership::InitialOwnership;
 use kontiki_replica::{
     Answer, Ask, Caller, ChangeFailure, ChangeKind, Connection, ConnectionLimits, Core, Effect,
@@ -141,6 +141,8 @@ pub(super) enum NodeOutput {
         term: Term,
         leader: Option<Member>,
     },
+    /// The election events of an event loop iteration.
+    Elections(Vec<(GroupId, ElectionEvent)>),
     /// A batch was submitted to the log.
     WriteSubmitted(GroupId, Change),
     /// The oldest in-flight batch of each of these groups is durable.
@@ -453,6 +455,9 @@ impl Running {
         self.core.tick();
         let mut effects = Vec::new();
         self.core.flush(&mut effects);
+        if !self.core.election_events().is_empty() {
+            self.outputs.push(NodeOutput::Elections(self.core.election_events().to_vec()));
+        }
         if self.routing_table_version != self.core.routing_table_version() {
             self.routing_table_version = self.core.routing_table_version();
             self.routing_table = Arc::new(self.core.routing_table());

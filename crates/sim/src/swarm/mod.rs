@@ -26,6 +26,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kontiki_types::{Instant, NodeId};
+use serde_json::json;
 
 pub use nemesis::kinds::{Area, FaultKind};
 pub use plan::OPERATIONS_MIN;
@@ -197,6 +198,25 @@ struct Swarm {
 
 /// Runs one seed.
 pub fn run(seed: u64, config: &SwarmConfig) -> Report {
+    report(&mut prepare(seed, config))
+}
+
+/// Runs one seed, and also returns a self-contained web page that replays its Raft groups.
+pub fn run_with_replay(seed: u64, config: &SwarmConfig) -> (Report, String) {
+    let mut swarm = prepare(seed, config);
+    swarm.cluster.start_recording();
+    let report = report(&mut swarm);
+    let mut recording = swarm.cluster.take_recording();
+    let faults = report.plan.iter().filter(|(index, at, _)| swarm.is_injected(*index, *at));
+    let faults =
+        faults.map(|(_, at, kind)| json!({ "time": at.as_millis() as u64, "name": kind.name() }));
+    recording["seed"] = seed.to_string().into();
+    recording["faults"] = faults.collect();
+    recording["violation"] = report.violation.as_ref().map(ToString::to_string).into();
+    (report, kontiki_console::replay_page(&recording))
+}
+
+fn prepare(seed: u64, config: &SwarmConfig) -> Swarm {
     let mut plan = Plan::from_seed(seed, config);
     if let Some((connections, sessions)) = config.clients {
         plan.clients = (plan.clients.0.min(connections), plan.clients.1.min(sessions));
@@ -204,9 +224,13 @@ pub fn run(seed: u64, config: &SwarmConfig) -> Report {
     if let Some(until) = config.faults_until {
         plan.faults_until = plan.faults_until.min(until);
     }
-    let nodes = plan.config.voters;
-    let mut swarm = Swarm::new(plan, config);
-    let violation = swarm.run(config).err();
+    Swarm::new(plan, config)
+}
+
+/// Runs a prepared swarm to its end.
+fn report(swarm: &mut Swarm) -> Report {
+    let (seed, nodes) = (swarm.plan.seed, swarm.plan.config.voters);
+    let violation = swarm.run().err();
     let faults = swarm.plan.faults.iter().enumerate();
     let plan = faults.map(|(index, fault)| (index, fault.at, fault.kind)).collect();
     let slot_admin = swarm.slot_operator.as_ref();
@@ -226,7 +250,7 @@ pub fn run(seed: u64, config: &SwarmConfig) -> Report {
         violation,
         unordered: swarm.counterexample.take(),
         trace: swarm.cluster.take_trace(),
-        history: swarm.history,
+        history: std::mem::take(&mut swarm.history),
         plan,
         installs_in_move: swarm.cluster.installs_in_move(),
         transactions: swarm.bank.completed_count(),
@@ -289,10 +313,15 @@ impl Swarm {
         }
     }
 
-    fn run(&mut self, config: &SwarmConfig) -> Checked {
+    /// Returns whether the planned fault with this index and start time is injected.
+    fn is_injected(&self, index: usize, at: Duration) -> bool {
+        self.only_faults.as_ref().is_none_or(|only| only.contains(&index))
+            && at < self.plan.faults_until
+    }
+
+    fn run(&mut self) -> Checked {
         for (index, fault) in self.plan.faults.clone().into_iter().enumerate() {
-            let is_wanted = config.only_faults.as_ref().is_none_or(|only| only.contains(&index));
-            if is_wanted && fault.at < self.plan.faults_until {
+            if self.is_injected(index, fault.at) {
                 self.set_alarm(self.start + fault.at, Alarm::FaultStart(index));
             }
         }
