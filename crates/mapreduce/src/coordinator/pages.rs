@@ -1,19 +1,7 @@
 //! HTML status pages, rendered from the JSON status. User-supplied text is escaped.
 
+use kontiki_console::STYLESHEET;
 use serde_json::Value;
-
-const STYLE: &str = "body{font:15px/1.45 system-ui,sans-serif;margin:2em auto;max-width:80em;padding:0 1em;\
-     color:#1b1f24}h1{font-size:1.5em}h2{font-size:1.2em;margin:1.6em 0 .4em}h3{font-size:1em;margin:1em 0 .3em}\
-     table{border-collapse:collapse}td,th{padding:.25em .8em;text-align:left;vertical-align:top;\
-     white-space:nowrap}td:last-child{white-space:pre-wrap;overflow-wrap:anywhere}\
-     th{color:#57606a;font-weight:600}\
-     tr:nth-child(even){background:#f6f8fa}small{color:#57606a;font-weight:400}\
-     .state{border-radius:1em;padding:.1em .7em;font-size:.85em;color:#fff;background:#57606a}\
-     .running{background:#0969da}.done,.passed{background:#1a7f37}.failed{background:#cf222e}\
-     .cancelled,.lost{background:#9a6700}.line{width:30em;min-width:12em;position:relative}\
-     .line i{position:absolute;top:.45em;height:.8em;border-radius:.2em;min-width:2px}\
-     pre{background:#f6f8fa;padding:.8em;overflow:auto;white-space:pre-wrap}\
-     .error{border-left:.3em solid #cf222e}";
 
 const PHASE_COLUMNS: [&str; 10] = [
     "total",
@@ -30,23 +18,24 @@ const PHASE_COLUMNS: [&str; 10] = [
 
 /// Renders the overview of all jobs and workers.
 pub(super) fn render_overview(status: &Value) -> String {
-    let mut body = "<h1>Kontiki MapReduce</h1>".to_owned() + render_login(status);
+    let mut body = "<h1>Jobs</h1>".to_owned() + render_login(status);
     let jobs = as_list(&status["jobs"]);
     if jobs.is_empty() {
-        body += "<p>No jobs yet.</p>";
+        body += "<p class=\"empty\">No jobs yet. Submit one with <code>kontiki mr run --coordinator</code>.</p>";
     }
     for job in jobs.iter().rev() {
         let link =
             format!("<a href=\"/jobs/{}\">{}</a>", to_html(&job["job"]), to_html(&job["name"]));
-        body += &format!("<h2>{link} {}</h2>", render_title(job));
+        body += &format!("<section class=\"card\"><h2>{link} {}</h2>", render_title(job));
         body += &render_profile(job);
         body += &render_phases(job);
         body += &render_error(job);
         let columns = ["task", "attempt", "worker", "seconds", "permille", "backup", "status"];
         body += &render_section("Running", as_list(&job["running"]), &columns);
+        body += "</section>";
     }
     let columns = ["worker", "address", "slots", "running", "done", "failed"];
-    body += &render_section("Workers", as_list(&status["workers"]), &columns);
+    body += &render_card(&render_section("Workers", as_list(&status["workers"]), &columns));
     render_page("Kontiki MapReduce", &body, Some(2))
 }
 
@@ -56,14 +45,16 @@ pub(super) fn render_job(job: &Value) -> String {
     let mut body =
         format!("<p><a href=\"/\">All jobs</a></p><h1>{name} {}</h1>", render_title(job));
     body += render_login(job);
-    body += &render_profile(job);
-    body += &render_error(job);
-    body += &render_phases(job);
-    body += &render_timeline(as_list(&job["attempts"]));
+    body += &render_card(&(render_profile(job) + &render_error(job) + &render_phases(job)));
+    body += &render_card(&render_timeline(as_list(&job["attempts"])));
     let columns = ["task", "attempt", "worker", "error"];
-    body += &render_section("Errors", as_list(&job["errors"]), &columns);
-    body += &render_stderr(as_list(&job["attempts"]));
-    body += &render_section("Counters", as_list(&job["counters"]), &["group", "name", "sum"]);
+    body += &render_card(&render_section("Errors", as_list(&job["errors"]), &columns));
+    body += &render_card(&render_stderr(as_list(&job["attempts"])));
+    body += &render_card(&render_section(
+        "Counters",
+        as_list(&job["counters"]),
+        &["group", "name", "sum"],
+    ));
     let is_running = job["state"] == "running";
     render_page(&format!("{name} - Kontiki MapReduce"), &body, is_running.then_some(5))
 }
@@ -74,9 +65,19 @@ fn render_page(title: &str, body: &str, refresh_seconds: Option<u32>) -> String 
     });
     format!(
         "<!doctype html><html lang=\"en\"><head><meta charset=\"utf-8\"><meta name=\"viewport\" \
-         content=\"width=device-width\">{refresh}<title>{title}</title><style>{STYLE}</style></head>\
-         <body>{body}</body></html>"
+         content=\"width=device-width\">{refresh}<title>{title}</title><style>{STYLESHEET}</style></head>\
+         <body><header class=\"top\"><a class=\"brand\" href=\"/\">Kontiki</a><nav><a href=\"/\" \
+         aria-current=\"page\">MapReduce jobs</a></nav></header><main class=\"jobs\">{body}</main>\
+         </body></html>"
     )
+}
+
+fn render_card(content: &str) -> String {
+    if content.is_empty() {
+        String::new()
+    } else {
+        format!("<section class=\"card\">{content}</section>")
+    }
 }
 
 fn render_login(status: &Value) -> &'static str {
