@@ -18,3 +18,6 @@ jobs:
           # The upgrade tests build the released commits.
           fetch-depth: 0
       - run: bash .ci/run
+        env:
+          # Ubuntu packages Chromium only as a snap.
+          CHROMIUM: /usr/bin/google-chrome

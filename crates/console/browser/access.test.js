@@ -1,0 +1,151 @@
+// Logins, ACL rules, TLS, and requests from other web pages.
+
+import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
+import http from "node:http";
+import https from "node:https";
+import { createServer } from "node:net";
+import { join } from "node:path";
+import { after, before, test } from "node:test";
+import { assertUsable } from "./checks.js";
+import { cardOf, openPage, run, scratchDirectory, startBrowser, startCluster, startProcess, until } from "./support.js";
+
+const PASSWORD = "schwert:fïsch";
+const ADMIN = `default:${PASSWORD}`;
+const ADMIN_PAGES = ["clients", "hot-keys", "audit"];
+
+let browser, cluster, node;
+const redis = (...args) => cluster.redis("-a", PASSWORD, ...args);
+before(async () => {
+  const config = `requirepass = "${PASSWORD}"\nconsole-hosts = "a.test, db.test"`;
+  [browser, cluster] = await Promise.all([startBrowser(), startCluster({ config })]);
+  node = `http://${cluster.nodes[0].http}`;
+  await redis("MSET", "shop:1", "mine", "bank:1", "secret", "inbox:1", "write-only");
+  await redis("ACL", "SETUSER", "shop", "on", ">pw", "~shop:*", "%W~inbox:*", "+@read");
+});
+after(() => Promise.all([browser?.close(), cluster?.stop()]));
+
+/** Returns a response. Unlike `fetch`, it can set `Host` and `Origin`. */
+function send(url, { body, ...options } = {}) {
+  return new Promise((resolve, reject) => {
+    const request = (url.startsWith("https") ? https : http).request(url, options, async (response) => {
+      const text = Buffer.concat(await response.toArray()).toString();
+      resolve({ status: response.statusCode, headers: response.headers, text });
+    });
+    request.on("error", reject).end(body);
+  });
+}
+const statusOf = async (url, options) => (await send(url, options)).status;
+
+test("the API needs a login, but the probes do not", async () => {
+  const pages = ["session", "overview", "raft", "performance", "slots", "keys", "key?name=shop:1", "events"];
+  for (const page of [...pages, ...ADMIN_PAGES]) {
+    const statuses = [undefined, "default:wrong", "shop:wrong", `nobody:${PASSWORD}`, "shop:pw", ADMIN].map((auth) =>
+      statusOf(`${node}/api/${page}`, { auth }),
+    );
+    const expected = [401, 401, 401, 401, ADMIN_PAGES.includes(page) ? 403 : 200, 200];
+    assert.deepEqual(await Promise.all(statuses), expected, page);
+  }
+  for (const probe of ["healthz", "metrics"]) {
+    assert.equal(await statusOf(`${node}/${probe}`, { headers: { Host: "other.test" } }), 200);
+  }
+});
+
+test("a restricted user sees only their keys, until they are deleted", async () => {
+  const { page } = await openPage(browser, `${cluster.url}/#keys`);
+  await page.getByLabel("User").fill("shop");
+  await page.getByLabel("Password").fill("wrong");
+  await page.keyboard.press("Enter");
+  await page.getByText("Wrong user name or password.").waitFor();
+  await assertUsable(page);
+  await page.getByLabel("Password").fill("pw");
+  await page.keyboard.press("Enter");
+
+  await page.getByRole("button", { name: "shop:1" }).click();
+  await cardOf(page, "Value").getByText("mine").waitFor();
+  assert.deepEqual(await page.locator(".key-list li").allInnerTexts(), ["inbox:1", "shop:1"]);
+  await page.getByRole("button", { name: "inbox:1" }).click();
+  await page.getByText("This user may not read this key.").waitFor();
+  await cardOf(page, "Hot keys").getByText("@admin").waitFor();
+  assert.equal(await page.getByRole("link", { name: "Playground" }).count(), 0);
+  for (const path of ["key?name=bank:1", "key?name=bank:missing", "keys?database=1", "playground"]) {
+    assert.equal(await statusOf(`${cluster.url}/api/${path}`, { auth: "shop:pw" }), 403, path);
+  }
+
+  await page.getByRole("link", { name: "Overview" }).click();
+  await page.getByRole("heading", { name: /^Healthy/ }).waitFor();
+  await redis("ACL", "DELUSER", "shop");
+  await page.getByLabel("User").fill("default");
+  await page.getByLabel("Password").fill(PASSWORD);
+  await page.keyboard.press("Enter");
+  await page.getByRole("link", { name: "Playground" }).click();
+  await cardOf(page, "Counter").getByText("in group").waitFor();
+  await page.close();
+});
+
+test("other web pages can neither read nor press a button", async () => {
+  for (const url of [node, cluster.url]) {
+    for (const headers of [
+      { Host: "other.test" },
+      { Origin: "http://127.0.0.1:1" },
+      { "Sec-Fetch-Site": "same-site" },
+    ]) {
+      assert.equal(await statusOf(`${url}/api/keys`, { auth: ADMIN, headers }), 403);
+    }
+    assert.match((await send(url)).headers["content-security-policy"], /^default-src 'none'; script-src 'self';/);
+  }
+  assert.equal(await statusOf(`${node}/api/keys`, { auth: ADMIN, headers: { Host: "db.test" } }), 200);
+
+  const post = (auth, headers) =>
+    statusOf(`${cluster.url}/api/playground`, { method: "POST", body: '{"action":"kill","node":1}', auth, headers });
+  const json = { "Content-Type": "application/json" };
+  assert.equal(await post(ADMIN, { ...json, Origin: "http://other.test" }), 403);
+  assert.equal(await post(ADMIN, { "Content-Type": "text/plain" }), 415);
+  assert.equal(await post(undefined, json), 403);
+  assert.equal(await redis("PING"), "PONG");
+});
+
+test("without a majority, only the configured password logs in", async () => {
+  await redis("ACL", "SETUSER", "operator", "on", ">pw", "~*", "+@all");
+  assert.equal(await statusOf(`${node}/api/audit`, { auth: "operator:pw" }), 200);
+  for (const { pid } of cluster.nodes.slice(1)) process.kill(pid, "SIGKILL");
+  const summary = async () => JSON.parse((await send(`${node}/api/overview`, { auth: ADMIN })).text).summary;
+  await until("the verdict", async () => /unavailable: node 2 is down, node 3 is down/.test(await summary()));
+  const { status, text } = await send(`${node}/api/overview`, { auth: "operator:pw" });
+  assert.deepEqual([status, /Without a majority/.test(text)], [503, true]);
+});
+
+/** Runs `check` with the HTTP address of a single node. */
+async function withNode(flags, check) {
+  const base = ["node", "--id", "1", "--bootstrap", "--dir", scratchDirectory(), "--listen", "127.0.0.1:0"];
+  const single = await startProcess([...base, ...flags], /^listening.*\n/m);
+  await check(`http://127.0.0.1:${single.output().match(/ http \S+:(\d+)/)[1]}`).finally(single.stop);
+}
+
+test("without a password, a public HTTP port serves only metrics and probes", async () => {
+  for (const [flag, status] of [
+    ["--listen-http=0.0.0.0:0", 403],
+    ["--console=false", 404],
+  ]) {
+    await withNode([flag], async (url) => {
+      assert.deepEqual([await statusOf(`${url}/api/keys`), await statusOf(`${url}/healthz`)], [status, 200]);
+      assert.match((await send(`${url}/api/keys`)).text, /The console (needs a password|is turned off)/);
+    });
+  }
+});
+
+test("with TLS, the console leaves the plain port", async () => {
+  const [certificate, key] = ["node.pem", "node.key"].map((name) => join(scratchDirectory(), name));
+  const request = "req -x509 -newkey ed25519 -nodes -subj /CN=node -addext subjectAltName=IP:127.0.0.1";
+  await run("openssl", ...request.split(" "), "-keyout", key, "-out", certificate);
+  const probe = createServer();
+  await new Promise((resolve) => probe.listen(0, "127.0.0.1", resolve));
+  const address = `127.0.0.1:${probe.address().port}`;
+  probe.close();
+  const tls = ["--tls-certificate", certificate, "--tls-key", key, "--tls-authority", certificate];
+  await withNode([...tls, "--tls-listen-console", address], async (url) => {
+    const { text } = await send(`https://${address}/api/overview`, { ca: readFileSync(certificate) });
+    assert.ok(JSON.parse(text).summary);
+    assert.deepEqual([await statusOf(`${url}/api/overview`), await statusOf(`${url}/metrics`)], [404, 200]);
+  });
+});

@@ -1,0 +1,86 @@
+// The console while nodes fail, driven through the playground.
+
+import assert from "node:assert/strict";
+import { after, before, test } from "node:test";
+import { assertUsable } from "./checks.js";
+import { cardOf, openPage, shownLeader, startBrowser, startCluster, until } from "./support.js";
+
+let browser, cluster, page, errors;
+before(async () => {
+  [browser, cluster] = await Promise.all([startBrowser(), startCluster()]);
+  ({ page, errors } = await openPage(browser, `${cluster.url}/#playground`));
+});
+after(() => Promise.all([browser?.close(), cluster?.stop()]));
+
+const press = (name) => page.getByRole("button", { name }).click();
+const verdict = (name) => page.getByRole("heading", { name }).waitFor();
+const status = async () => (await (await fetch(`${cluster.url}/api/playground`)).json()).counter;
+
+/** Waits until the counter advances, and checks that it has lost nothing. */
+async function assertCounting() {
+  const { acknowledged } = await status();
+  await until("further writes", async () => (await status()).acknowledged > acknowledged + 5);
+  assert.match(await cardOf(page, "Counter").innerText(), /Lost\s+0\s/);
+}
+
+test("a killed leader's election has the term and the votes that the nodes logged", async () => {
+  await verdict("Healthy: any one node can fail");
+  const group = await until("the counter's group", async () => (await status()).group);
+  await page.getByText(`in group ${group}`).waitFor();
+  await assertCounting();
+  const [killed, logged] = [await shownLeader(page), cluster.output().length];
+  await press(`Kill node ${killed}`);
+  await verdict(new RegExp(`^One more failure stops group 0: node ${killed} is down$`));
+
+  await until("the story of the election", async () => {
+    const find = (pattern) => [...cluster.output().slice(logged).matchAll(new RegExp(pattern, "g"))];
+    const win = find(`\\[node (\\d)].* role changed group=${group} role=Leader term=(\\d+)`)[0];
+    const votes = find(`\\[node (\\d)].* vote granted group=${group} term=${win?.[2]} candidate=(\\d)`);
+    const shown = await page.locator(".steps li > :last-child").allInnerTexts();
+    const shownVotes = shown.filter((text) => text.includes("votes for node") && text.endsWith(` term ${win?.[2]}.`));
+    const loggedVotes = votes.map(([, voter, to]) => `Node ${voter} votes for node ${to} in term ${win[2]}.`);
+    const hasWinner = shown.includes(`Node ${win?.[1]} has a majority, and leads term ${win?.[2]}.`);
+    return hasWinner && votes.length === 1 && `${shownVotes}` === `${loggedVotes}`;
+  });
+  await assertCounting();
+  await assertUsable(page);
+  assert.deepEqual(errors, []);
+
+  const second = (killed % 3) + 1;
+  await press(`Kill node ${second}`);
+  const down = [killed, second].sort().map((id) => `node ${id} is down`);
+  await verdict(`Group 0 is unavailable: ${down.join(", ")}`);
+  await page.getByText("No winner yet").waitFor();
+  const slots = await (await fetch(`${cluster.url}/api/slots`)).json();
+  assert.deepEqual([slots.ranges.length, slots.migrations, slots.missing[killed]], [3, null, "unreachable"]);
+
+  for (const id of [killed, second]) await press(`Restart node ${id}`);
+  await verdict("Healthy: any one node can fail");
+  await assertCounting();
+});
+
+for (const [fault, undo, label] of [
+  ["Pause", "Resume", "No response"],
+  ["Isolate", "Reconnect", "Pre-candidate, isolated"],
+]) {
+  test(`${fault} takes out the node that served the page, and loses no write`, async () => {
+    await press(`${fault} node 1`);
+    await verdict("One more failure stops group 0: node 1 is down");
+    await page.locator('.ring-node[data-node="1"]').getByText(label).waitFor();
+    await assertCounting();
+    await press(`${undo} node 1`);
+    await verdict("Healthy: any one node can fail");
+  });
+}
+
+test("the counter survives the migration of its slot", async () => {
+  const { group } = await status();
+  await press("Migrate slots");
+  await page.getByText(`in group ${(group % 3) + 1}`).waitFor();
+  await assertCounting();
+  // The browser logs each request that fails while the serving node goes down.
+  assert.deepEqual(
+    errors.filter((error) => !error.includes("503")),
+    [],
+  );
+});

@@ -1,0 +1,163 @@
+// The pages of a healthy cluster, and the replay of a simulation.
+
+import assert from "node:assert/strict";
+import { rmSync, writeFileSync } from "node:fs";
+import { join } from "node:path";
+import { after, before, test } from "node:test";
+import { pathToFileURL } from "node:url";
+import { assertUsable } from "./checks.js";
+import { cardOf, KONTIKI, openPage, run, startBrowser, startCluster, until } from "./support.js";
+
+const HOSTILE = "<script>document.title='owned'</script><img src=x>";
+
+let browser, cluster;
+before(async () => {
+  [browser, cluster] = await Promise.all([startBrowser(), startCluster()]);
+});
+after(() => Promise.all([browser?.close(), cluster?.stop()]));
+
+const api = async (path) => (await fetch(`http://${cluster.nodes[1].http}/api/${path}`)).json();
+
+/** Runs `check` on a page of node 2's own console, and then the checks for every page. */
+async function visit(name, check) {
+  const { page, errors } = await openPage(browser, `http://${cluster.nodes[1].http}/#${name}`);
+  await check(page);
+  await assertUsable(page);
+  assert.equal(await page.locator("main script, main img").count(), 0);
+  assert.deepEqual(errors, []);
+  await page.close();
+}
+
+test("the overview shows the verdict, and only `up` has a playground", () =>
+  visit("overview", async (page) => {
+    await page.getByRole("heading", { name: "Healthy: any one node can fail" }).waitFor();
+    assert.equal(await cardOf(page, "Replicas").locator("tbody tr").count(), 4);
+    assert.match(await cardOf(page, "Node 3").innerText(), /MiB of .* free of .*Safe to stop\s+Yes/s);
+    assert.equal(await page.getByRole("link", { name: "Playground" }).count(), 0);
+    assert.equal((await fetch(`http://${cluster.nodes[1].http}/api/playground`)).status, 404);
+  }));
+
+test("appends merge into bands under load, and the keyboard drives the replay", () =>
+  visit("raft?group=2", async (page) => {
+    const key = await until("a key of group 2", async () => {
+      const name = `key${Math.random()}`;
+      await cluster.redis("SET", name, "1");
+      return (await api(`key?name=${name}`)).group === 2 && name;
+    });
+    await until("a band", async () => {
+      const load = run("redis-benchmark", "-p", cluster.nodes[0].port, "-n", "3000", "-c", "8", "INCR", key);
+      const band = page.locator(".flow.append.band").first().waitFor({ state: "attached", timeout: 2000 });
+      return (await Promise.allSettled([band, load]))[0].status === "fulfilled";
+    });
+    await page.getByRole("slider").press("Home");
+    await page.getByRole("heading", { name: /^Step 1 of/ }).waitFor();
+    await page.keyboard.press("ArrowRight");
+    await page.getByRole("heading", { name: /^Step 2 of/ }).waitFor();
+  }));
+
+test("keys of every type are shown, as text", () =>
+  visit("keys", async (page) => {
+    const values = [
+      [["SET", HOSTILE, HOSTILE, "EX", "1000"], [[HOSTILE]]],
+      [
+        ["RPUSH", "list", "a", HOSTILE],
+        [["a"], [HOSTILE]],
+      ],
+      [["SADD", "set", "m"], [["m"]]],
+      [["HSET", "hash", "f", "v"], [["f", "v"]]],
+      [["ZADD", "zset", "1.5", "m"], [["m", "1.5"]]],
+      [["XADD", "stream", "1-1", "f", "v"], [["1-1", "f v"]]],
+    ];
+    for (const [command, rows] of values) {
+      for (const database of ["0", "3"]) {
+        await cluster.redis("-n", database, ...command);
+        assert.deepEqual((await api(`key?${new URLSearchParams({ name: command[1], database })}`)).rows, rows);
+      }
+    }
+    assert.deepEqual((await api("keys?database=3")).keys, values.map(([command]) => command[1]).sort());
+    await cluster.redis("--quoted-input", "SET", String.raw`"<\xff\x00\\"`, String.raw`"\x01"`);
+
+    await page.getByLabel("Pattern").fill("<*");
+    await page.keyboard.press("Enter");
+    await cardOf(page, "Browse").getByRole("button", { name: String.raw`<\xff\x00\\` }).click();
+    await cardOf(page, "Value").getByText(String.raw`\x01`).waitFor();
+    await cardOf(page, "Browse").getByRole("button", { name: HOSTILE }).click();
+    await cardOf(page, "Value").getByText("expires in").waitFor();
+    assert.equal(await cardOf(page, "Value").locator("pre").innerText(), HOSTILE);
+    await until("the hot key", async () => {
+      await cluster.redis("-r", "2000", "GET", "{hot}<b>");
+      return (await cardOf(page, "Hot keys").locator("td").allInnerTexts())[0] === "{hot}<b>";
+    });
+    assert.equal(await page.title(), "Keys · Kontiki");
+  }));
+
+test("paging through the keys finds each of them, in all groups", async () => {
+  const names = Array.from({ length: 400 }, (_, number) => `page:${number}`);
+  await cluster.redis("MSET", ...names.flatMap((name) => [name, "v"]));
+  const found = [];
+  for (let cursor = "0"; cursor !== null; ) {
+    const page = await api(`keys?pattern=page:*&cursor=${cursor}`);
+    found.push(...page.keys);
+    cursor = page.cursor;
+  }
+  assert.deepEqual(found.sort(), names.sort());
+});
+
+test("performance adds up the nodes, and shows errors and the slow log", () =>
+  visit("performance", async (page) => {
+    for (const { port } of cluster.nodes) await run("redis-cli", "-p", port, "-r", "40", "APPEND", "log", "x");
+    await cluster.redis("CONFIG", "SET", "slowlog-log-slower-than", "0");
+    await cluster.redis("LPOP", HOSTILE);
+    await cluster.redis("CONFIG", "SET", "slowlog-log-slower-than", "10000");
+    await page.getByRole("row", { name: /^APPEND 120 / }).waitFor();
+    await page.getByRole("row", { name: "WRONGTYPE 1" }).waitFor();
+    await page.getByText(/The slowest part is (queue|sync|replication|apply)/).waitFor();
+    await cardOf(page, "Slow log").getByText(`LPOP ${HOSTILE}`).waitFor();
+    const { series } = await api("performance?command=APPEND");
+    assert.equal(
+      series.reduce((sum, { calls }) => sum + calls, 0),
+      120,
+    );
+    assert.equal((await api("performance?seconds=3601")).status, 400);
+  }));
+
+test("a migration is seen moving", () =>
+  visit("slots", async (page) => {
+    const failpoint = join(cluster.dir, "source-copying");
+    writeFileSync(failpoint, "");
+    const move = run(KONTIKI, "cluster", "move", "--slots", "0-49", "--to", "3", "--addr", cluster.nodes[0].grpc);
+    await page.getByRole("row", { name: /^0–49 Group 1 → Group 3/ }).waitFor();
+    rmSync(failpoint);
+    await move;
+    await cardOf(page, "Owners")
+      .getByRole("row", { name: /^Group 3 .* 0–49, / })
+      .waitFor();
+    await page.getByText("No slots are migrating.").waitFor();
+  }));
+
+test("events include elections, migrations and the audit log", () =>
+  visit("events", async (page) => {
+    await cluster.redis("-n", "3", "FLUSHDB");
+    await page
+      .getByText(/^Node \d became the leader of group 1/)
+      .first()
+      .waitFor();
+    await page
+      .getByText(/^Slot migration \d+ completed/)
+      .first()
+      .waitFor();
+    await cardOf(page, "Audit log")
+      .getByRole("row", { name: /default .* FLUSHDB/i })
+      .waitFor();
+  }));
+
+test("a simulation replays from one file, and recording does not change it", async () => {
+  const [file, sim] = [join(cluster.dir, "replay.html"), ["sim", "--seed", "7"]];
+  assert.equal(await run(KONTIKI, ...sim, "--html", file), await run(KONTIKI, ...sim));
+  const { page, errors } = await openPage(browser, pathToFileURL(file).href, { offline: true });
+  await page.getByRole("button", { name: "Next election" }).click();
+  await page.getByText(/^Node \d has a majority, and leads term/).waitFor();
+  await page.locator(".ring-node.leader").waitFor();
+  await assertUsable(page);
+  assert.deepEqual(errors, []);
+});
