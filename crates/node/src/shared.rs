@@ -13,7 +13,7 @@ use kontiki_replica::host::{ServerConfig, Topology};
 use kontiki_replica::{Answer, Ask, Caller, Failure, QueueBudget, RedisMode, RoutingTable, Target};
 use kontiki_storage::engine::EngineMeter;
 use kontiki_types::{ClientId, GroupId, Incarnation, Instant, NodeId};
-use tokio::sync::{Notify, Semaphore, oneshot};
+use tokio::sync::{Notify, Semaphore, oneshot, watch};
 
 use crate::audit::AuditLog;
 use crate::clients::backpressure::FlowControl;
@@ -59,7 +59,7 @@ pub(crate) struct Shared {
     pub(crate) security: LiveSecurity,
     pub(crate) metadata: ClusterMetadata,
     /// The peers to which the transport has lost its connection.
-    pub(crate) disconnected_peers: Mutex<BTreeSet<NodeId>>,
+    pub(crate) disconnected_peers: watch::Sender<BTreeSet<NodeId>>,
     pub(crate) audit: AuditLog,
     pub(crate) recorder: Recorder,
     /// See [`Management::isolation`].
@@ -162,7 +162,7 @@ impl Shared {
             started: clock::now(),
             addresses,
             metadata: ClusterMetadata::new(profile),
-            disconnected_peers: Mutex::default(),
+            disconnected_peers: watch::Sender::default(),
             audit: AuditLog::new(id, management.audit_log.clone()),
             recorder: Recorder::default(),
             isolation: Arc::clone(&management.isolation),

@@ -6,7 +6,9 @@ const { inputEnded, sentinels, sleep } = require("./count");
 
 const options = { connection: { sentinels, name: "mymaster", maxRetriesPerRequest: null } };
 const queue = new Queue("work", options);
-const add = (first, count) => queue.addBulk(Array.from({ length: count }, (_, at) => ({ name: "double", data: first + at })));
+// ioredis resends unanswered commands after a reconnect, so the ids make adding idempotent.
+const job = (data) => ({ name: "double", data, opts: { jobId: `job-${data}` } });
+const add = (first, count) => queue.addBulk(Array.from({ length: count }, (_, at) => job(first + at)));
 
 async function double(job) {
   console.log(Date.now());

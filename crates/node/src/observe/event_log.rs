@@ -7,7 +7,7 @@
 //! resolved. No condition can thus flood the log, however long it lasts.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_net::PeerEvent;
@@ -309,16 +309,15 @@ impl EventLog {
 /// Returns a callback that logs peer connection events and forwards them to the event loop.
 pub(crate) fn report_peer_events(node: Arc<Shared>) -> impl Fn(PeerEvent) + Send + Sync {
     move |event| {
-        let disconnected =
-            || node.disconnected_peers.lock().unwrap_or_else(PoisonError::into_inner);
+        let disconnected = &node.disconnected_peers;
         match &event {
             PeerEvent::Connected(node) => {
-                disconnected().remove(node);
+                disconnected.send_if_modified(|peers| peers.remove(node));
                 info!(%node, "connected to peer");
             }
             PeerEvent::Accepted(node) => info!(%node, "peer connected"),
             PeerEvent::Disconnected(node, reason) => {
-                disconnected().insert(*node);
+                disconnected.send_if_modified(|peers| peers.insert(*node));
                 info!(%node, reason, "no connection to peer");
             }
             PeerEvent::RefusedBy(node, reason) => info!(%node, reason, "rejected by peer"),

@@ -1,6 +1,5 @@
 //! The `SENTINEL` command, and the events that announce a new master.
 
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -73,7 +72,7 @@ pub(crate) fn master<'a>(node: &Shared, routing: &'a RoutingTable) -> Option<&'a
     let id = NodeId(value(node.metadata.own().master));
     // Clients see a crash as early as the peers do, and ask before the failover. node-redis never
     // stops dialling the address that it gets, so name the likely successor instead of a dead node.
-    let disconnected = node.disconnected_peers.lock().unwrap_or_else(PoisonError::into_inner);
+    let disconnected = node.disconnected_peers.borrow();
     let is_connected = |(info, _): &&(NodeInfo, bool)| !disconnected.contains(&info.id);
     let successor = || routing.nodes.values().filter(is_connected).find(|(_, is_alive)| *is_alive);
     routing.nodes.get(&id).filter(is_connected).or_else(successor).map(|(info, _)| info)

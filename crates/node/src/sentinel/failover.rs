@@ -10,7 +10,7 @@ use kontiki_net::proto::NodeProfile;
 use kontiki_replica::Port;
 use kontiki_replica::host::Topology;
 use kontiki_types::NodeId;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tracing::warn;
 
 use super::command::{ClientPort, REMINDER_DELAY, failover_events};
@@ -59,13 +59,16 @@ async fn watch_master(node: &Arc<Shared>) {
     if id.0 == 0 || id == node.id {
         return std::future::pending().await;
     }
+    let mut disconnects = node.disconnected_peers.subscribe();
     loop {
         // Connect again after each failure, since the master's address may have changed.
         if let Some((peer, _)) = node.routing_table().nodes.get(&id) {
             let mut link = MetadataLink::new(node, peer.clone());
             while link.exchange(node).await.is_some() {
                 node.metadata.update(|own| own.unreachable_master = None);
-                sleep(PING_INTERVAL).await;
+                // Ping at once after a disconnect. A client that has already reconnected when the
+                // failover is announced would drop that connection too, and resend its commands.
+                let _ = timeout(PING_INTERVAL, disconnects.changed()).await;
             }
         }
         node.metadata.update(|own| own.unreachable_master = master);
