@@ -86,6 +86,10 @@ function logs(snapshot) {
     const replica = snapshot.replicas.find((it) => it.node === node);
     const name = h("span.log-name", null, `Node ${node}`);
     if (!replica) return h("div.log", null, name, h("span.log-absent", null, absence(snapshot, node)));
+    if (replica.last < indexes[0]) {
+      const lag = `${count(end - replica.last)} entries behind: its log ends at ${count(replica.last)}`;
+      return h("div.log", null, name, h("span.log-absent", null, lag));
+    }
     const cells = indexes.map((index) => {
       const term = index <= replica.last ? replica.terms.findLast(([first]) => first <= index)?.[1] : undefined;
       if (term === undefined) return h("span.cell", { class: index <= replica.last && "compacted" });
@@ -126,6 +130,9 @@ export function raftView(redraw) {
     const hasMore = next && isPlaying && next.index + 1 < next.steps.length;
     timer = hasMore ? setTimeout(() => seek({ ...next, index: next.index + 1 }, true), STEP_MS) : undefined;
     redraw();
+    // Only the list scrolls, so that the ring stays in view.
+    const item = /** @type {HTMLElement | undefined} */ (document.querySelectorAll(".steps li")[next?.index ?? 0]);
+    item?.parentElement?.scrollTo({ top: item.offsetTop - item.parentElement.clientHeight / 2 });
   }
 
   /** @type {(steps: ElectionEvent[]) => VNode} */
