@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use axum::body::Body;
 use axum::extract::{Request, State};
-use axum::http::{HeaderMap, StatusCode, header};
+use axum::http::{HeaderMap, header};
 use axum::middleware::map_response;
 use axum::response::Response;
 use axum::routing::get;
@@ -89,14 +89,8 @@ async fn forward(State(proxy): State<Proxy>, request: Request) -> Result<Respons
         // A stream from a node that has since been paused or isolated must move to another.
         let changed = async move { drop(changes.wait_for(|states| states[index] != state).await) };
         let response = fetch(proxy.ports[index], target, &request.headers, changed);
-        match tokio::time::timeout(RESPONSE_TIMEOUT, response).await {
-            Ok(Ok(response))
-                if state == NodeState::Running
-                    || response.status() != StatusCode::SERVICE_UNAVAILABLE =>
-            {
-                return Ok(response);
-            }
-            _ => {}
+        if let Ok(Ok(response)) = tokio::time::timeout(RESPONSE_TIMEOUT, response).await {
+            return Ok(response);
         }
     }
     Err(ApiError::unavailable("No node is running."))
