@@ -85,6 +85,26 @@ def compare(resp: str, http: str, rounds: int, seconds: float) -> None:
               f"| {statistics.mean(ratios):.3f} ± {error:.3f} |", flush=True)
 
 
+def cpu_share(pids: list[str], seconds: float) -> float:
+    """Returns the share of one core that the processes use together."""
+    def nanos() -> int:
+        threads = (path for pid in pids for path in Path(f"/proc/{pid}/task").glob("*/schedstat"))
+        return sum(int(path.read_text().split()[0]) for path in threads)
+    before = nanos()
+    time.sleep(seconds)
+    return (nanos() - before) / 1e9 / seconds
+
+
+def compare_idle(pids: list[str], http: str) -> None:
+    """Prints the CPU time of the streams alone, which has less noise than the throughput."""
+    everything = [resource for resources, _, _ in PAGES.values() for resource in resources]
+    with watching(http, everything):
+        time.sleep(1)
+        opened = cpu_share(pids, 10)
+    print(f"\nCPU of the idle nodes: {opened:.2%} of a core with all these pages open, "
+          f"{cpu_share(pids, 10):.2%} with none")
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--kontiki", default=str(ROOT / "target/release/kontiki"),
@@ -107,14 +127,18 @@ def main() -> None:
 
         up = start(arguments.kontiki, "up", "--base-port", "0", "--dir", str(arguments.dir),
                    stdout=subprocess.PIPE)
-        node = re.search(r"resp (\S+) .* http (\S+)", up.stdout.readline() if up.stdout else "")
-        if not node:
+        table = "".join(up.stdout.readline() for _ in range(3)) if up.stdout else ""
+        nodes = re.findall(r"pid (\d+) +resp (\S+) .* http (\S+)", table)
+        if not nodes:
             raise SystemExit("error: kontiki up did not start")
-        resp, http = node.groups()
-        start("redis-benchmark", "-p", resp.split(":")[1], "-c", "64", "-r", "100000",
-              "-n", "2000000000", "--csv", "-t", "set", stdout=subprocess.DEVNULL)
+        _, resp, http = nodes[0]
+        load = start("redis-benchmark", "-p", resp.split(":")[1], "-c", "64", "-r", "100000",
+                     "-n", "2000000000", "--csv", "-t", "set", stdout=subprocess.DEVNULL)
         time.sleep(10)
         compare(resp, http, arguments.rounds, arguments.seconds)
+        load.terminate()
+        time.sleep(10)
+        compare_idle([pid for pid, _, _ in nodes], http)
 
 
 if __name__ == "__main__":
