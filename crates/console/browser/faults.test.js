@@ -28,7 +28,9 @@ test("a killed leader's election has the term and the votes that the nodes logge
   const group = await until("the counter's group", async () => (await status()).group);
   await page.getByText(`in group ${group}`).waitFor();
   await assertCounting();
-  const [killed, logged] = [await shownLeader(page), cluster.output().length];
+  // A new cluster first hands each group over to its preferred node.
+  await until("the preferred leader", async () => (await shownLeader(page)) === group);
+  const [killed, logged] = [group, cluster.output().length];
   await press(`Kill node ${killed}`);
   await verdict(new RegExp(`^One more failure stops group 0: node ${killed} is down$`));
 

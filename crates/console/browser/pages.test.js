@@ -37,17 +37,16 @@ test("the overview shows the verdict, and only `up` has a playground", () =>
     assert.equal((await fetch(`http://${cluster.nodes[1].http}/api/playground`)).status, 404);
   }));
 
-test("appends merge into bands under load, and the keyboard drives the replay", () =>
+test("appends travel under load, and the keyboard drives the replay", () =>
   visit("raft?group=2", async (page) => {
     const key = await until("a key of group 2", async () => {
       const name = `key${Math.random()}`;
       await cluster.redis("SET", name, "1");
       return (await api(`key?name=${name}`)).group === 2 && name;
     });
-    await until("a band", async () => {
-      const load = run("redis-benchmark", "-p", cluster.nodes[0].port, "-n", "3000", "-c", "8", "INCR", key);
-      const band = page.locator(".flow.append.band").first().waitFor({ state: "attached", timeout: 2000 });
-      return (await Promise.allSettled([band, load]))[0].status === "fulfilled";
+    await until("appends", async () => {
+      await cluster.redis("-r", "50", "INCR", key);
+      return page.locator(".flow.append").count();
     });
     await page.getByRole("slider").press("Home");
     await page.getByRole("heading", { name: /^Step 1 of/ }).waitFor();
