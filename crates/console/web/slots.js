@@ -9,6 +9,8 @@ const SLOTS = 16_384;
 const COLUMNS = 256;
 const CELL_PIXELS = 8;
 const OWNERS_SHOWN = 16;
+/** The share of all requests from which a slot gets a halo. */
+const HALO_SHARE = 0.02;
 
 /** @type {(group: number | null) => string} */
 const toneOfGroup = (group) => (group === null ? "muted" : `tone-${(group + 7) % 8}`);
@@ -28,20 +30,25 @@ function paint(canvas, { ranges, heat, migrations }) {
     }
   };
   context.clearRect(0, 0, canvas.width, canvas.height);
-  for (const [first, last, group] of ranges) fill(first, last, toneOfGroup(group), 0.2);
+  // Colours cannot tell many owners apart, so shades then only mark the boundaries.
+  const hasManyOwners = new Set(ranges.map(([, , group]) => group)).size > OWNERS_SHOWN;
+  ranges.forEach(([first, last, group], index) => {
+    if (hasManyOwners) fill(first, last, "tone-0", index % 2 ? 0.08 : 0.16);
+    else fill(first, last, toneOfGroup(group), 0.2);
+  });
   for (const { ranges } of migrations ?? []) {
     for (const [first, last] of ranges) {
       fill(first, last, "text", 0.2);
       fill(first, last, "text", 0.6, 3);
     }
   }
-  const mean = heat.reduce((sum, [, rate]) => sum + rate, 0) / SLOTS;
+  const total = heat.reduce((sum, [, rate]) => sum + rate, 0);
   // The scale is logarithmic, or one hot slot would hide all others.
   const hottest = Math.log1p(heat.reduce((highest, [, rate]) => Math.max(highest, rate), 10));
   for (const [slot, rate] of heat) {
     const intensity = (Math.log1p(rate) / hottest) ** 2;
     fill(slot, slot, "heat", 0.08 + 0.92 * intensity);
-    if (intensity < 0.3 || rate < 10 * mean) continue;
+    if (intensity < 0.3 || rate < HALO_SHARE * total) continue;
     // A single cell is easy to miss, so an outlier gets a halo.
     const [x, y] = [slot % COLUMNS, Math.floor(slot / COLUMNS)].map((cell) => (cell + 0.5) * CELL_PIXELS);
     context.globalAlpha = 0.3;
@@ -77,7 +84,7 @@ function owners({ ranges, heat }) {
   const rows = ordered
     .slice(0, OWNERS_SHOWN)
     .map(([group, { ranges, slots, rate }]) => [
-      [h("span.swatch", { class: toneOfGroup(group) }), groupName(group)],
+      [!isCut && h("span.swatch", { class: toneOfGroup(group) }), groupName(group)],
       count(slots),
       rangeList(ranges),
       total > 0 ? [`${Math.round((100 * rate) / total)}%`, meter(rate / total)] : "–",

@@ -62,7 +62,7 @@ pub(crate) fn routes(
         .route("/api/raft", api.page(every(250), cluster::raft))
         .route("/api/performance", api.page(every(2000), performance::performance))
         .route("/api/clients", api.page(every(2000), activity::clients))
-        .route("/api/slots", api.page(by_groups, slots::slots))
+        .route("/api/slots", api.page(every(1000), slots::slots))
         .route("/api/hot-keys", api.page(every(2000), slots::hot_keys))
         .route("/api/keys", api.page(every(2000), keys::list))
         .route("/api/key", api.page(every(2000), keys::read))
