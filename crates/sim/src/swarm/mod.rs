@@ -198,14 +198,14 @@ struct Swarm {
 
 /// Runs one seed.
 pub fn run(seed: u64, config: &SwarmConfig) -> Report {
-    report(&mut prepare(seed, config))
+    report(seed, &mut prepare(seed, config))
 }
 
 /// Runs one seed, and also returns a self-contained web page that replays its Raft groups.
 pub fn run_with_replay(seed: u64, config: &SwarmConfig) -> (Report, String) {
     let mut swarm = prepare(seed, config);
     swarm.cluster.start_recording();
-    let report = report(&mut swarm);
+    let report = report(seed, &mut swarm);
     let mut recording = swarm.cluster.take_recording();
     let faults = report.plan.iter().filter(|(index, at, _)| swarm.is_injected(*index, *at));
     let faults =
@@ -228,8 +228,8 @@ fn prepare(seed: u64, config: &SwarmConfig) -> Swarm {
 }
 
 /// Runs a prepared swarm to its end.
-fn report(swarm: &mut Swarm) -> Report {
-    let (seed, nodes) = (swarm.plan.seed, swarm.plan.config.voters);
+fn report(seed: u64, swarm: &mut Swarm) -> Report {
+    let nodes = swarm.plan.config.voters;
     let violation = swarm.run().err();
     let faults = swarm.plan.faults.iter().enumerate();
     let plan = faults.map(|(index, fault)| (index, fault.at, fault.kind)).collect();

@@ -81,3 +81,10 @@ fn jobs_are_delivered_once() {
         assert_eq!(report.violation, None, "seed {seed}");
     }
 }
+
+/// `kontiki sim --seeds` orders the reports by their seeds, and would drop one with another.
+#[test]
+fn report_names_its_seed() {
+    let config = super::SwarmConfig { is_calm: true, ..super::SwarmConfig::default() };
+    assert_eq!(super::run(3, &config).seed, 3);
+}
