@@ -53,15 +53,15 @@ pub enum ElectionStep {
 /// The reason why a replica refuses its vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Objection {
-    /// It has already reached a later term.
+    /// The voter has already reached a later term.
     LaterTerm,
-    /// It has a leader, or had one less than an election timeout ago.
+    /// The voter has a leader, or had one less than an election timeout ago.
     LeaderAlive,
-    /// It has voted for this member in the same term.
+    /// The voter has voted for this member in the same term.
     AlreadyVoted(Member),
-    /// Its log ends in a later term than the candidate's (§5.4.1).
+    /// The voter's log ends in a later term than the candidate's (§5.4.1).
     NewerLog,
-    /// Its log ends in the same term as the candidate's, but is longer (§5.4.1).
+    /// The voter's log ends in the same term as the candidate's, but is longer (§5.4.1).
     LongerLog,
 }
 

@@ -39,7 +39,7 @@ pub(crate) struct Rates {
 
 #[derive(Default)]
 pub(crate) struct HotKeys {
-    /// One command in this many is sampled. 0 turns sampling off.
+    /// The mean number of commands per sample. 0 turns sampling off.
     stride: AtomicU64,
     random: AtomicU64,
     state: Mutex<SamplingState>,
