@@ -379,18 +379,15 @@ impl<E: Engine, D: Disk> Stage<E, D> {
                     due.push(question);
                     continue;
                 }
-                Some(Asked::Answer(QueryAnswer::Closed { slot, .. }))
-                    if let Some(machine) = machine
-                        && machine
-                            .ownership()
-                            .is_some_and(|owned| owned.gate(slot) == Gate::Open) =>
-                {
-                    question.read = question.read.waiting_since(machine.applied().index);
-                    locked.push(question);
-                    continue;
-                }
                 Some(Asked::Answer(QueryAnswer::Closed { slot, gate })) => {
-                    barred.push((question, slot, gate));
+                    if let Some(machine) = machine
+                        && machine.ownership().is_some_and(|owned| owned.gate(slot) == Gate::Open)
+                    {
+                        question.read = question.read.waiting_since(machine.applied().index);
+                        locked.push(question);
+                    } else {
+                        barred.push((question, slot, gate));
+                    }
                     continue;
                 }
                 Some(Asked::Aside(read)) => {

@@ -132,9 +132,12 @@ impl Batch {
             let writes = self.remote.remove(&group).unwrap_or_default();
             let mut planned =
                 planned_part(&reads, writes.iter().map(|(_, write)| write), (now, valid_until));
-            planned.slot = match &planned.locks {
-                LockSet::Keys(keys) if let Some(key) = keys.first() => Slot::of(key),
-                _ => source.any_slot_of(group),
+            planned.slot = if let LockSet::Keys(keys) = &planned.locks
+                && let Some(key) = keys.first()
+            {
+                Slot::of(key)
+            } else {
+                source.any_slot_of(group)
             };
             planned.payload =
                 encode_field(&Part { now, valid_until: planned.valid_until, reads, writes });

@@ -209,9 +209,10 @@ impl<S: Store> Machine<S> {
     pub(super) fn writes_of_step(&self, step: &Step) -> Option<Vec<Write>> {
         let (id, payload) = match step {
             Step::Prepare { part, .. } if part.staged > 0 => return None,
-            Step::Resolve { id, is_committed: true } if let Some(held) = self.prepared.get(*id) => {
-                (*id, &held.part)
-            }
+            Step::Resolve { id, is_committed: true } => match self.prepared.get(*id) {
+                Some(held) => (*id, &held.part),
+                None => return Some(Vec::new()),
+            },
             _ => return Some(Vec::new()),
         };
         let is_small = payload.staged == 0 && payload.tail.len() < RESOLVED_INLINE_BYTES_MAX;

@@ -54,24 +54,22 @@ impl<S: Store> Machine<S> {
         let own_txn = match write {
             Write::Joint { step } if !step.waits() => return None,
             Write::Txn { .. } => return None,
-            Write::Joint { step }
+            Write::Joint { step } => {
                 if let TxnStep::Hold { id, .. } = &**step
-                    && let Some(slot) = self.txns.barrier_slot(*id) =>
-            {
-                return Some(lock_wait(slot));
-            }
-            Write::Joint { step }
+                    && let Some(slot) = self.txns.barrier_slot(*id)
+                {
+                    return Some(lock_wait(slot));
+                }
                 if step.needs_group_lock()
-                    && let Some(slot) = self.txns.other_lock_slot(step.id()) =>
-            {
-                return Some(lock_wait(slot));
+                    && let Some(slot) = self.txns.other_lock_slot(step.id())
+                {
+                    return Some(lock_wait(slot));
+                }
+                if step.is_decision() && injected(InjectedBug::HeldKeysDecided) {
+                    return None;
+                }
+                Some(step.id())
             }
-            Write::Joint { step }
-                if step.is_decision() && injected(InjectedBug::HeldKeysDecided) =>
-            {
-                return None;
-            }
-            Write::Joint { step } => Some(step.id()),
             _ if injected(InjectedBug::HeldKeysWritten) => return None,
             _ => None,
         };
@@ -241,13 +239,14 @@ impl<S: Store> Machine<S> {
                 let mut batch = self.batch();
                 for (key, change) in released {
                     match change {
-                        Some(Some(share)) if let Some(databases) = swapped_databases(key) => {
-                            SwapShare::from_value(share)?.swap(&mut batch, databases);
-                        }
                         None => {}
                         Some(None) => drop(batch.remove(key)),
                         Some(Some(transferred)) => {
-                            batch.put_value(key, transferred.value()?, transferred.expires);
+                            if let Some(databases) = swapped_databases(key) {
+                                SwapShare::from_value(transferred)?.swap(&mut batch, databases);
+                            } else {
+                                batch.put_value(key, transferred.value()?, transferred.expires);
+                            }
                         }
                     }
                 }

@@ -197,10 +197,10 @@ impl<V: StoreView> KeyView<V> {
             .take_if(|(offset, _)| *offset == PAST_LAST_ELEMENT)
             .map(|(_, key)| key)
             .or(after);
-        let mut live_rows = match after {
-            _ if let Some((_, key)) = within => LiveRows::at_key(key, &self.slots),
-            Some(key) => LiveRows::after(key, &self.slots),
-            None => LiveRows::from(ScanPosition::from_cursor(from), &self.slots),
+        let mut live_rows = match (within, after) {
+            (Some((_, key)), _) => LiveRows::at_key(key, &self.slots),
+            (None, Some(key)) => LiveRows::after(key, &self.slots),
+            (None, None) => LiveRows::from(ScanPosition::from_cursor(from), &self.slots),
         }
         .without_pages();
         let (mut bytes, mut last) = (0, None);
