@@ -83,7 +83,13 @@ fn exit_on_broken_pipe() {
     }));
 }
 
+/// The usual descriptor limit on Linux. macOS starts with 256, which is too few for a MapReduce
+/// worker or a benchmark.
+const FILE_LIMIT_MIN: u64 = 1024;
+
 fn main() -> ExitCode {
+    // A command that does run out of descriptors reports it.
+    let _ = kontiki_platform::process::raise_file_limit(FILE_LIMIT_MIN);
     let cli = Cli::parse_from(mr::arguments());
     if !matches!(cli.command, Command::Node(_)) {
         cli.log.start("warn", config::LogFormat::Text);

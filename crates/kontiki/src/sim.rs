@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Args;
+use kontiki_platform::clock::thread_cpu_time;
 use kontiki_sim::labs::{LABS, Lab};
 use kontiki_sim::raft_cluster::speed;
 use kontiki_sim::swarm::{self, Report, Summary, SwarmConfig};
@@ -172,9 +173,9 @@ fn scenarios() -> impl Iterator<Item = &'static Lab> {
 
 fn run_cores(seed: u64) -> Result<()> {
     for (name, hours, load) in [("idle", 50, false), ("loaded", 10, true)] {
-        let start = thread_cpu();
+        let start = thread_cpu_time();
         let commands = speed::run(seed, hours, load).map_err(|violation| anyhow!("{violation}"))?;
-        let cpu = thread_cpu().saturating_sub(start);
+        let cpu = thread_cpu_time().saturating_sub(start);
         println!("{name}: {hours} virtual hours of five cores, {commands} commands");
         let rate = f64::from(hours) / cpu.as_secs_f64();
         eprintln!("{name}: CPU {cpu:.1?}, {rate:.1} cluster-hours per CPU second");
@@ -291,14 +292,14 @@ fn run_seeds_in_order(
         for _ in 0..threads {
             let (sender, next, stop) = (sender.clone(), &next, &stop);
             scope.spawn(move || {
-                let start = thread_cpu();
+                let start = thread_cpu_time();
                 while !stop.load(Ordering::Relaxed) {
                     let seed = next.fetch_add(1, Ordering::Relaxed);
                     if seed >= first + count || sender.send(swarm::run(seed, config)).is_err() {
                         break;
                     }
                 }
-                let spent = thread_cpu().saturating_sub(start);
+                let spent = thread_cpu_time().saturating_sub(start);
                 cpu.fetch_add(spent.as_nanos() as u64, Ordering::Relaxed);
             });
         }
@@ -320,15 +321,9 @@ fn run_seeds_in_order(
     })
 }
 
-/// Returns this thread's CPU time.
-fn thread_cpu() -> Duration {
-    let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
-    Duration::new(time.tv_sec.unsigned_abs(), time.tv_nsec as u32)
-}
-
 fn run_one_seed(seed: u64, config: &SwarmConfig, args: &SimArgs) -> Result<()> {
     println!("{}: seed {seed}", scenario_name(config));
-    let start = thread_cpu();
+    let start = thread_cpu_time();
     let report = match &args.html {
         None => swarm::run(seed, config),
         Some(path) => {
@@ -338,7 +333,7 @@ fn run_one_seed(seed: u64, config: &SwarmConfig, args: &SimArgs) -> Result<()> {
             report
         }
     };
-    let cpu = thread_cpu().saturating_sub(start);
+    let cpu = thread_cpu_time().saturating_sub(start);
     let mut out = stdout().lock();
     for line in &report.trace {
         writeln!(out, "{line}")?;

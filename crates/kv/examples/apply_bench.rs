@@ -12,6 +12,7 @@ use kontiki_kv::command::{self, Parsed};
 use kontiki_kv::{
     Machine, MemStore, Outcome, Proposal, QueryAnswer, Store, Verdict, WriteRequest, WriteSet,
 };
+use kontiki_platform::clock::thread_cpu_time;
 use kontiki_types::{ClientId, Incarnation, Index, LogId, LogTime, Seq, Slot, Term};
 
 const CLIENTS: u64 = 64;
@@ -58,10 +59,10 @@ fn run(name: &str, batch: usize, request: impl Fn(Vec<u8>, u64) -> Vec<Vec<u8>>)
         if entries.len() < batch && number + 1 < KEYS + ENTRIES {
             continue;
         }
-        let start = cpu_time();
+        let start = thread_cpu_time();
         machine.apply(&entries, &mut outcomes).expect("entries apply");
         if number >= KEYS {
-            elapsed += cpu_time() - start;
+            elapsed += thread_cpu_time() - start;
         }
         assert!(outcomes.iter().all(|outcome| matches!(outcome.verdict, Verdict::Done(_))));
         outcomes.clear();
@@ -88,24 +89,17 @@ fn bench_store() {
         if batch.len() < 64 {
             continue;
         }
-        let start = cpu_time();
+        let start = thread_cpu_time();
         for (key, _) in &batch {
             black_box(store.get(key)).expect("memory does not fail");
         }
         store.commit(&mut batch, LogId::ZERO).expect("memory does not fail");
         if number >= KEYS {
-            elapsed += cpu_time() - start;
+            elapsed += thread_cpu_time() - start;
         }
     }
     let per_entry = elapsed.as_nanos() as f64 / ENTRIES as f64;
     println!("{:16} batches of  64: {per_entry:6.0} ns per entry", "the store alone");
-}
-
-/// Returns this thread's CPU time, which excludes time spent in other processes.
-fn cpu_time() -> Duration {
-    let text = std::fs::read_to_string("/proc/thread-self/schedstat").expect("Linux");
-    let nanos = text.split(' ').next().and_then(|nanos| nanos.parse().ok());
-    Duration::from_nanos(nanos.expect("the first number is nanoseconds"))
 }
 
 fn bench_queries(machine: &Machine<MemStore>) {
@@ -118,12 +112,12 @@ fn bench_queries(machine: &Machine<MemStore>) {
             }
         })
         .collect();
-    let start = cpu_time();
+    let start = thread_cpu_time();
     for read in &reads {
         let answer = machine.query(read, LogTime(0)).expect("reads are answered");
         assert!(matches!(black_box(answer), QueryAnswer::Reply(_)));
     }
-    let per_read = (cpu_time() - start).as_nanos() as f64 / reads.len() as f64;
+    let per_read = (thread_cpu_time() - start).as_nanos() as f64 / reads.len() as f64;
     println!("{:16} {:>15} {per_read:6.0} ns per read", "GET k", "");
 }
 

@@ -138,10 +138,8 @@ fn run_case(dir: &Path, case: &Case) {
     };
     let summary = run(&job, &Progress::default()).unwrap();
     assert!(summary.map.spills > 0, "{:?}", summary.map);
-    let status = fs::read_to_string("/proc/self/status").unwrap();
-    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
-    let kib: u64 = line.trim().trim_end_matches(" kB").parse().unwrap();
-    println!("{} {} {}", kib * 1024, summary.map.input_records, summary.reduce.records);
+    let peak = kontiki_platform::memory::peak_resident_bytes().unwrap();
+    println!("{peak} {} {}", summary.map.input_records, summary.reduce.records);
 }
 
 /// Runs a case in a child process, and returns an error message if it fails.

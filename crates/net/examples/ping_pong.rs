@@ -54,7 +54,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     println!("{:>6} {:>12} {:>12} {:>14}", "depth", "us/round", "frames/s", "cpu us/frame");
     for depth in [1, 8, 64, 512] {
         let payload = Bytes::from(vec![7; FRAME]);
-        let (mut rounds, start, cpu) = (0u32, Instant::now(), cpu_time()?);
+        let (mut rounds, start, cpu) = (0u32, Instant::now(), cpu_time());
         for _ in 0..depth {
             first.send(nodes[1], payload.clone())?;
         }
@@ -66,7 +66,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         for _ in 0..depth {
             received.recv()?;
         }
-        let (elapsed, cpu) = (start.elapsed().as_secs_f64(), (cpu_time()? - cpu).as_secs_f64());
+        let (elapsed, cpu) = (start.elapsed().as_secs_f64(), (cpu_time() - cpu).as_secs_f64());
         let rounds = f64::from(rounds);
         println!(
             "{depth:>6} {:>12.1} {:>12.0} {:>14.2}",
@@ -99,10 +99,8 @@ fn transport(
     Ok(PeerTransport::new(local, &Security::default(), config, handle, on_frame, on_event)?)
 }
 
-/// Returns the process's user and system CPU time, at a resolution of 10 ms.
-fn cpu_time() -> Result<Duration, Box<dyn Error>> {
-    let stat = std::fs::read_to_string("/proc/self/stat")?;
-    let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
-    let ticks: u64 = fields.skip(11).take(2).map(|field| field.parse().unwrap_or(0)).sum();
-    Ok(Duration::from_millis(ticks * 10))
+/// Returns the process's user and system CPU time.
+fn cpu_time() -> Duration {
+    let (user, system) = kontiki_platform::clock::process_cpu_times();
+    user + system
 }

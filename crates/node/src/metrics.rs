@@ -8,7 +8,6 @@ mod start;
 pub(crate) mod statistics;
 
 use std::fmt::Write;
-use std::fs;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, OnceLock, PoisonError};
 
@@ -438,39 +437,13 @@ impl Metrics {
     }
 }
 
-/// Returns the process's resident size in bytes, or 0 if `/proc` is unavailable.
+/// Returns the process's resident size in bytes, or 0 if it is unavailable.
 pub(crate) fn resident_bytes() -> u64 {
-    let statm = fs::read_to_string("/proc/self/statm").unwrap_or_default();
-    let pages: u64 = statm.split(' ').nth(1).and_then(|field| field.parse().ok()).unwrap_or(0);
-    pages * rustix::param::page_size() as u64
+    kontiki_platform::memory::resident_bytes().unwrap_or(0)
 }
 
-/// Returns the process's peak resident size in bytes, or `None` if `/proc` is unavailable.
-pub(crate) fn resident_bytes_peak() -> Option<u64> {
-    read_proc_kilobytes("/proc/self/status", "VmHWM:")
-}
-
-/// Returns the machine's total memory in bytes, or `None` if `/proc` is unavailable.
-pub(crate) fn system_bytes() -> Option<u64> {
-    read_proc_kilobytes("/proc/meminfo", "MemTotal:")
-}
-
-/// Reads a named field in kilobytes from a `/proc` file, and converts it to bytes.
-fn read_proc_kilobytes(file: &str, name: &str) -> Option<u64> {
-    let text = fs::read_to_string(file).ok()?;
-    let line = text.lines().find_map(|line| line.strip_prefix(name))?;
-    Some(line.split_whitespace().next()?.parse::<u64>().ok()? << 10)
-}
-
-/// Returns the process's user and system CPU seconds, or zeros if `/proc` is unavailable.
+/// Returns the process's user and system CPU seconds.
 pub(crate) fn cpu_seconds() -> (f64, f64) {
-    let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    // The second field is the process name in parentheses, which may contain spaces.
-    let fields = stat.rsplit(')').next().unwrap_or_default();
-    let mut fields = fields.split_whitespace().skip(11);
-    let ticks = rustix::param::clock_ticks_per_second() as f64;
-    let mut seconds = || -> f64 {
-        fields.next().and_then(|field| field.parse::<f64>().ok()).unwrap_or(0.0) / ticks
-    };
-    (seconds(), seconds())
+    let (user, system) = kontiki_platform::clock::process_cpu_times();
+    (user.as_secs_f64(), system.as_secs_f64())
 }

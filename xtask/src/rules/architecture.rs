@@ -31,8 +31,9 @@ const fn tool(dir: &'static str) -> CrateInfo {
 }
 
 /// All crates: the layers from bottom to top, then the tools.
-pub const CRATES: [CrateInfo; 25] = [
+pub const CRATES: [CrateInfo; 26] = [
     core("types", 0),
+    driver("platform", 0),
     core("raft", 1),
     core("values", 1),
     core("shard", 1),

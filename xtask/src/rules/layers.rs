@@ -105,6 +105,10 @@ impl Package {
                     );
                     report(message, LAYERS_HINT);
                 }
+                Some(other) if own.pure && !other.pure => report(
+                    format!("the core {dir_name} depends on {}, which does I/O", other.dir),
+                    "pass the result in as an event, or return the request as an output",
+                ),
                 None if own.pure && !PURE_DEPENDENCIES.contains(&dependency.as_str()) => report(
                     format!("the core {dir_name} depends on {dependency}"),
                     "cores do no I/O; if this crate does none either, list it in xtask/src/rules/architecture.rs",
@@ -319,6 +323,14 @@ mod tests {
         check(
             &[("crates/kv", "kontiki-kv", "[dependencies]\nbytes = \"1\"\ntokio = \"1\"")],
             &["the core kv depends on tokio"],
+        );
+    }
+
+    #[test]
+    fn rejects_lower_io_crate_in_core() {
+        check(
+            &[("crates/kv", "kontiki-kv", "[dependencies]\nkontiki-platform = \"0.1\"")],
+            &["the core kv depends on platform, which does I/O"],
         );
     }
 

@@ -139,7 +139,7 @@ const SETTLE_DELAY: Duration = Duration::from_millis(500);
 pub fn run_garbage(options: &GarbageOptions) -> Result<GarbageReport, GarbageError> {
     let (resp, grpc) = (resolve(&options.resp)?, resolve(&options.grpc)?);
     let pids = match options.server_pids.as_slice() {
-        [] => processes::listening_on(&BTreeSet::from([resp.port(), grpc.port()])),
+        [] => kontiki_platform::socket::listening_on(&BTreeSet::from([resp.port(), grpc.port()])),
         pids => pids.to_vec(),
     };
     let connect = |source| GarbageError::Connect { address: options.resp.clone(), source };

@@ -16,7 +16,7 @@ use super::metrics::Counters;
 use super::recorder::{Phase, Recorder};
 use super::workload::{KEY_BYTES, Workload, value_pool};
 use super::{KvOptions, KvReport, OperationReport, Target, etcd, resp};
-use crate::processes::{self, Usage, own_usage, usage};
+use crate::processes::{Usage, own_usage, usage};
 
 /// An error that prevented a benchmark run.
 #[derive(Debug, Error)]
@@ -132,7 +132,7 @@ impl<'a> Load<'a> {
             _ => Servers::Resp(connect_resp(options).await?),
         };
         let pids = match options.server_pids.as_slice() {
-            [] => processes::listening_on(&local_ports(&servers, options)),
+            [] => kontiki_platform::socket::listening_on(&local_ports(&servers, options)),
             pids => pids.to_vec(),
         };
         let recorder = Recorder::new(options.keys, options.ops, interval);

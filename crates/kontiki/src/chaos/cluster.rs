@@ -124,6 +124,7 @@ impl Node {
 impl Cluster {
     /// Formats data directories for `count` nodes under `dir`.
     pub(super) fn format(dir: &Path, count: u64) -> Result<Self> {
+        (1..=count).map(advertised_host).try_for_each(kontiki_platform::socket::check_loopback)?;
         let mut free = FreePorts::default();
         let mut port = |id: u64| -> Result<u16> {
             let is_bindable = |port| TcpListener::bind(advertised_address(id, port)).is_ok();
@@ -218,7 +219,11 @@ impl Drop for Cluster {
 
 /// Returns a node's advertised address.
 fn advertised_address(id: u64, port: u16) -> SocketAddr {
-    SocketAddr::from((Ipv4Addr::new(127, 0, 1, id as u8), port))
+    SocketAddr::from((advertised_host(id), port))
+}
+
+fn advertised_host(id: u64) -> Ipv4Addr {
+    Ipv4Addr::new(127, 0, 1, id as u8)
 }
 
 fn last_lines(log: &Path) -> String {

@@ -8,7 +8,6 @@
 //! owns the other end of the socket.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -107,24 +106,11 @@ impl Links {
 
     /// Returns the node that owns the socket with this local address.
     fn source(&self, address: SocketAddr) -> Option<Source> {
-        let socket = format!("socket:[{}]", socket_inode(address)?);
-        let pids = self.pids().clone();
-        let owns = |pid: u32| {
-            let files = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
-            files.filter_map(|file| fs::read_link(file.path()).ok()).any(|to| *to == *socket)
-        };
-        pids.into_iter().find(|&(_, pid)| owns(pid)).map(|(node, _)| node)
+        let nodes = self.pids().clone();
+        let pids: Vec<u32> = nodes.values().copied().collect();
+        let owner = kontiki_platform::socket::connected_from(address.port(), &pids)?;
+        nodes.into_iter().find(|&(_, pid)| pid == owner).map(|(node, _)| node)
     }
-}
-
-/// Looks up the inode of the socket with this local address in `/proc/net/tcp`.
-fn socket_inode(address: SocketAddr) -> Option<u64> {
-    let table = fs::read_to_string("/proc/net/tcp").ok()?;
-    let port = format!(":{:04X}", address.port());
-    table.lines().skip(1).find_map(|line| {
-        let fields: Vec<&str> = line.split_whitespace().collect();
-        (fields.get(1)?.ends_with(&port)).then(|| fields.get(9)?.parse().ok())?
-    })
 }
 
 async fn proxy_connection(

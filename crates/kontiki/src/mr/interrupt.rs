@@ -5,12 +5,12 @@
 //! leftovers.
 
 use std::fmt;
-use std::fs;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, Ordering::SeqCst};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use kontiki_platform::process::ignores_signal;
 use tokio::runtime::Builder;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -86,10 +86,8 @@ struct Signals {
 
 impl Signals {
     fn open() -> std::io::Result<Self> {
-        let ignored = ignored_signal_mask();
         let open = |kind: SignalKind| {
-            let is_ignored = (ignored >> (kind.as_raw_value() - 1)) & 1 == 1;
-            (!is_ignored).then(|| signal(kind)).transpose()
+            (!ignores_signal(kind.as_raw_value())).then(|| signal(kind)).transpose()
         };
         Ok(Self {
             hangup: open(SignalKind::hangup())?,
@@ -116,11 +114,4 @@ async fn wait_for_signal(signal: &mut Option<Signal>) {
     if received.is_none() {
         std::future::pending().await
     }
-}
-
-/// Returns the bit mask of ignored signals, or 0 if `/proc` does not provide it.
-fn ignored_signal_mask() -> u64 {
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0)
 }

@@ -2,10 +2,7 @@
 
 use kontiki_types::Instant;
 
-/// Returns the time on `CLOCK_BOOTTIME`, which is monotonic and keeps running during system
-/// suspend, so that leases expire across a suspend.
+/// Returns the monotonic time, which includes system suspend so that leases expire across one.
 pub(crate) fn now() -> Instant {
-    let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
-    let (seconds, nanos) = (time.tv_sec.cast_unsigned(), time.tv_nsec.cast_unsigned());
-    Instant(seconds * 1_000_000 + nanos / 1_000)
+    Instant(kontiki_platform::clock::since_boot().as_micros() as u64)
 }

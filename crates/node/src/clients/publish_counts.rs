@@ -49,8 +49,7 @@ impl PublishCounts {
     /// reliable.
     pub(crate) fn open(&self, dir: &Path, boot: u32) -> Counts {
         let path = dir.join(FILE_NAME);
-        let kernel_boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok();
-        let kernel_boot = kernel_boot.map(|id| id.trim().to_owned());
+        let kernel_boot = kontiki_platform::clock::boot_id();
         let text = std::fs::read_to_string(&path).unwrap_or_default();
         let previous = parse(&text, boot.wrapping_sub(1), kernel_boot.as_deref());
         let file = File::create(path).ok();

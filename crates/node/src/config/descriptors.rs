@@ -4,7 +4,7 @@
 //! priority and connections get the remainder. Each listener counts its connections, and
 //! immediately closes any beyond its limit.
 
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use kontiki_platform::process;
 use tracing::warn;
 
 use crate::config::settings::Settings;
@@ -73,22 +73,12 @@ impl Descriptors {
     }
 }
 
-/// Raises the soft descriptor limit to the hard limit, and returns the effective limit.
+/// Raises the descriptor limit as far as the system allows, and returns the effective limit.
 fn raise_file_limit() -> usize {
-    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    let size = |limit: Option<u64>| {
-        limit.map_or(usize::MAX, |limit| usize::try_from(limit).unwrap_or(usize::MAX))
-    };
-    if current == maximum {
-        return size(current);
+    if let Err(error) = process::raise_file_limit(u64::MAX) {
+        warn!(%error, "cannot raise the open file limit");
     }
-    match setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }) {
-        Ok(()) => size(maximum),
-        Err(error) => {
-            warn!(%error, "cannot raise the open file limit");
-            size(current)
-        }
-    }
+    usize::try_from(process::file_limit()).unwrap_or(usize::MAX)
 }
 
 #[cfg(test)]

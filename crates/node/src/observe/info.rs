@@ -139,14 +139,14 @@ fn memory(node: &Shared, mode: RedisMode) -> Vec<String> {
         format!("used_memory_rss:{resident}"),
         format!("used_memory_rss_human:{}", human_size(resident)),
     ];
-    if let Some(peak) = metrics::resident_bytes_peak() {
+    if let Some(peak) = kontiki_platform::memory::peak_resident_bytes() {
         let peak = peak.max(used);
         lines.push(format!("used_memory_peak:{peak}"));
         lines.push(format!("used_memory_peak_human:{}", human_size(peak)));
         let percent = used as f64 * 100.0 / peak.max(1) as f64;
         lines.push(format!("used_memory_peak_perc:{percent:.2}%"));
     }
-    if let Some(total) = metrics::system_bytes() {
+    if let Some(total) = kontiki_platform::memory::machine_bytes() {
         lines.push(format!("total_system_memory:{total}"));
         lines.push(format!("total_system_memory_human:{}", human_size(total)));
     }

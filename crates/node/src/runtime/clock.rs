@@ -3,14 +3,11 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use kontiki_types::{Instant, LogTime};
-use rustix::time::{ClockId, clock_gettime};
 
 /// Returns the monotonic time, which includes system suspend so that a lease cannot outlive one
 /// (rule "leases").
 pub(crate) fn now() -> Instant {
-    let time = clock_gettime(ClockId::Boottime);
-    let (seconds, nanos) = (time.tv_sec.cast_unsigned(), time.tv_nsec.cast_unsigned());
-    Instant(seconds * 1_000_000 + nanos / 1_000)
+    Instant(kontiki_platform::clock::since_boot().as_micros() as u64)
 }
 
 /// Returns the wall clock time since the Unix epoch, or zero if the clock is set earlier.

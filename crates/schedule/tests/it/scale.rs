@@ -2,9 +2,9 @@
 //! pairs.
 
 use std::collections::BTreeMap;
-use std::fs::read_to_string;
-use std::time::Duration;
 
+use kontiki_platform::clock::thread_cpu_time;
+use kontiki_platform::memory::peak_resident_bytes;
 use kontiki_schedule::{AttemptRef, Outcome, Phase};
 
 use crate::harness::Harness;
@@ -18,24 +18,11 @@ const SLOTS: u32 = 4;
 const ALLOWED_BYTES: u64 = 200 * 2 * TASKS as u64 + (64 << 20);
 const TASKS_PER_SECOND: u64 = 10_000;
 
-/// Returns this thread's CPU time, which is unaffected by concurrent tests.
-fn cpu_time() -> Duration {
-    let text = read_to_string("/proc/thread-self/schedstat").expect("Linux");
-    let nanos = text.split(' ').next().expect("a number");
-    Duration::from_nanos(nanos.parse().expect("a number"))
-}
-
-/// Returns this process's peak memory.
-fn peak_bytes() -> u64 {
-    let status = read_to_string("/proc/self/status").expect("Linux");
-    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("a peak");
-    line.trim().trim_end_matches(" kB").parse::<u64>().expect("a number") << 10
-}
-
 #[test]
 fn large_job_stays_within_memory_and_time() {
     let mut harness = Harness::unchecked();
-    let before = cpu_time();
+    // The thread's CPU time is unaffected by concurrent tests.
+    let before = thread_cpu_time();
     let job = harness.submit(TASKS, TASKS);
     (0..WORKERS).for_each(|worker| drop(harness.register(worker)));
     // Each worker's running attempts. A worker finishes half of them before it pulls again.
@@ -55,12 +42,13 @@ fn large_job_stays_within_memory_and_time() {
             attempts.extend(new.into_iter().map(|assignment| assignment.attempt));
         }
     }
-    let elapsed = cpu_time() - before;
+    let elapsed = thread_cpu_time() - before;
     assert_eq!(harness.ended, [(job, Outcome::Done)]);
     let status = harness.scheduler.job(job, harness.now).expect("job is retained");
     assert_eq!(status.maps.counts.started + status.reduces.counts.started, 2 * u64::from(TASKS));
     let rate = (2.0 * f64::from(TASKS) / elapsed.as_secs_f64()) as u64;
-    println!("{rate} tasks a second, {} MiB at most", peak_bytes() >> 20);
+    let peak = peak_resident_bytes().expect("the peak memory is known");
+    println!("{rate} tasks a second, {} MiB at most", peak >> 20);
     assert!(rate >= TASKS_PER_SECOND, "{rate} tasks a second");
-    assert!(peak_bytes() <= ALLOWED_BYTES, "{} bytes", peak_bytes());
+    assert!(peak <= ALLOWED_BYTES, "{peak} bytes");
 }

@@ -2,12 +2,11 @@
 
 use std::fs;
 use std::io;
-use std::num::NonZeroU64;
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
-use rustix::fs::{Advice, FallocateFlags, FlockOperation, fadvise, fallocate, flock, statvfs};
-use rustix::io::Errno;
+use kontiki_platform::file::{DIRECT_IO_ALIGNMENT, set_direct_io, start_writeback, try_allocate};
+use rustix::fs::{FlockOperation, flock, statvfs};
 
 use super::{Disk, File};
 
@@ -28,9 +27,6 @@ pub struct RealLock(#[expect(dead_code, reason = "held for its lock")] fs::File)
 const ZERO_CHUNK_BYTES: usize = 1 << 20;
 /// The unit of `st_blocks`.
 const BLOCK: u64 = 512;
-/// The alignment of buffers, offsets and lengths that satisfies direct I/O on all disks.
-#[cfg(target_os = "linux")]
-const ALIGNMENT: usize = 4096;
 /// The pause between preallocation chunks, which lets other I/O through.
 const PREALLOCATION_PAUSE: std::time::Duration = std::time::Duration::from_millis(2);
 
@@ -149,10 +145,7 @@ impl File for RealFile {
     // `fallocate` is cheap. If it is unsupported or reserves nothing (ZFS), write incompressible
     // data instead.
     fn hold(&self, length: u64) -> io::Result<()> {
-        match fallocate(&self.0, FallocateFlags::empty(), 0, length) {
-            Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL) => {}
-            reserved => reserved?,
-        }
+        try_allocate(&self.0, length)?;
         if self.0.metadata()?.blocks().saturating_mul(BLOCK) < length {
             let noise = noise(ZERO_CHUNK_BYTES);
             self.write_chunks(&noise, length, || self.0.sync_data())?;
@@ -191,29 +184,19 @@ fn noise(length: usize) -> Vec<u8> {
 
 /// Implements [`File::write_out`] for a standard library file.
 pub fn write_out(file: &fs::File, offset: u64, length: u64) {
-    // No safe library wraps `sync_file_range`. `POSIX_FADV_DONTNEED` also starts writeback, and
-    // leaves dirty pages in the cache.
-    let _ = fadvise(file, offset, NonZeroU64::new(length), Advice::DontNeed);
+    start_writeback(file, offset, length);
 }
 
 impl RealFile {
     /// Writes zeros with direct I/O. Going through the page cache would cost several times as much
     /// CPU, and evict pages that are in use.
-    #[cfg(target_os = "linux")]
     fn write_zeros_uncached(&self, length: u64) -> io::Result<()> {
-        use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
-        let flags = fcntl_getfl(&self.0)?;
-        fcntl_setfl(&self.0, flags | OFlags::DIRECT)?;
-        let zeros = vec![0; ZERO_CHUNK_BYTES + ALIGNMENT];
-        let start = zeros.as_ptr().align_offset(ALIGNMENT).min(ALIGNMENT);
+        set_direct_io(&self.0, true)?;
+        let zeros = vec![0; ZERO_CHUNK_BYTES + DIRECT_IO_ALIGNMENT];
+        let start = zeros.as_ptr().align_offset(DIRECT_IO_ALIGNMENT).min(DIRECT_IO_ALIGNMENT);
         let written = self.write_chunks(&zeros[start..start + ZERO_CHUNK_BYTES], length, || Ok(()));
-        fcntl_setfl(&self.0, flags)?;
+        set_direct_io(&self.0, false)?;
         written
-    }
-
-    #[cfg(not(target_os = "linux"))]
-    fn write_zeros_uncached(&self, _: u64) -> io::Result<()> {
-        Err(io::ErrorKind::InvalidInput.into())
     }
 
     fn write_zeros(&self, length: u64) -> io::Result<()> {

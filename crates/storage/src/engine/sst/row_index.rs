@@ -9,7 +9,6 @@
 //! are being read, the remaining tables use their own index.
 
 use std::fs::File;
-use std::num::NonZeroU64;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak};
@@ -20,7 +19,6 @@ use lsm_tree::table::block::{Block, BlockType};
 use lsm_tree::table::filter::block::FilterBlock;
 use lsm_tree::table::{BlockHandle, BlockOffset, DataBlock, IndexBlock};
 use lsm_tree::{CompressionType, DescriptorTable, GlobalTableId, InternalValue, SeqNo, Table};
-use rustix::fs::{Advice, fadvise};
 
 use super::latency_sampler::LatencySampler;
 
@@ -306,9 +304,7 @@ fn abbreviate(key: &[u8]) -> u128 {
 
 /// Starts asynchronous readahead of a block into the page cache.
 fn readahead(file: &File, handle: BlockHandle) {
-    let length = NonZeroU64::new(handle.size().into());
-    // Ignore errors. The actual read reports them.
-    let _ = fadvise(file, *handle.offset(), length, Advice::WillNeed);
+    kontiki_platform::file::readahead(file, *handle.offset(), handle.size().into());
 }
 
 fn read_block(
