@@ -1,9 +1,14 @@
-//! Process inspection through Linux's `/proc`.
+//! Process inspection through Linux's `/proc`. On other systems, `ps` provides the state and the
+//! resident size, and the other functions fail.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
+use std::process::Command;
 use std::{fs, io};
+
+/// Whether the system has `/proc`, which [`Launch::from_pid`] and [`threads`] need.
+pub const IS_AVAILABLE: bool = cfg!(target_os = "linux");
 
 /// A process's launch parameters, captured to restart it identically.
 #[derive(Clone, Debug)]
@@ -45,6 +50,9 @@ pub fn threads(pid: u32) -> io::Result<Vec<u32>> {
 /// Returns whether a process is gone or a zombie. Its files and locks stay open until the last
 /// thread exits, even if the main thread already has.
 pub fn has_exited(pid: u32) -> bool {
+    if !IS_AVAILABLE {
+        return ps(pid, "state=").is_none_or(|state| state.starts_with('Z'));
+    }
     match read_state(&format!("/proc/{pid}/stat")) {
         None => true,
         Some('Z') => threads(pid).map_or(true, |threads| threads.len() <= 1),
@@ -55,6 +63,9 @@ pub fn has_exited(pid: u32) -> bool {
 /// Returns whether all threads of a process are stopped. On a busy machine, some keep running for
 /// many milliseconds after SIGSTOP.
 pub fn is_suspended(pid: u32) -> io::Result<bool> {
+    if !IS_AVAILABLE {
+        return Ok(ps(pid, "state=").ok_or(io::ErrorKind::NotFound)?.starts_with('T'));
+    }
     let is_stopped = |thread| read_state(&format!("/proc/{pid}/task/{thread}/stat")) == Some('T');
     Ok(threads(pid)?.into_iter().all(is_stopped))
 }
@@ -71,15 +82,27 @@ pub fn rss_bytes(pid: u32) -> Option<u64> {
     read_status_bytes(pid, "VmRSS:")
 }
 
-/// Returns the peak resident set size of a process, or `None` if it has exited.
+/// Returns the peak resident set size of a process, or `None` if it has exited. Without `/proc`,
+/// returns the current size.
 pub fn peak_rss_bytes(pid: u32) -> Option<u64> {
     read_status_bytes(pid, "VmHWM:")
 }
 
 fn read_status_bytes(pid: u32, field: &str) -> Option<u64> {
+    if !IS_AVAILABLE {
+        // A zombie has size 0.
+        return Some(ps(pid, "rss=")?.parse::<u64>().ok().filter(|kib| *kib > 0)? << 10);
+    }
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let value = status.lines().find_map(|line| line.strip_prefix(field))?;
     Some(value.trim().strip_suffix(" kB")?.parse::<u64>().ok()? << 10)
+}
+
+/// Returns one column of `ps`, or `None` if the process is gone.
+fn ps(pid: u32, column: &str) -> Option<String> {
+    let output = Command::new("ps").args(["-o", column, "-p", &pid.to_string()]).output();
+    let value = String::from_utf8_lossy(&output.expect("run ps").stdout).trim().to_owned();
+    (!value.is_empty()).then_some(value)
 }
 
 #[cfg(test)]
@@ -89,8 +112,10 @@ mod tests {
     #[test]
     fn inspects_own_process() {
         let pid = std::process::id();
-        let launch = Launch::from_pid(pid).unwrap();
-        assert_eq!(launch.arguments.first(), std::env::args_os().next().as_ref());
+        if IS_AVAILABLE {
+            let launch = Launch::from_pid(pid).unwrap();
+            assert_eq!(launch.arguments.first(), std::env::args_os().next().as_ref());
+        }
         assert!(!has_exited(pid));
         assert!(!is_suspended(pid).unwrap());
         assert!(rss_bytes(pid) > Some(1 << 16) && peak_rss_bytes(pid) > Some(1 << 16));

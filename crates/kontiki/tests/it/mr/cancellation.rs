@@ -37,9 +37,7 @@ fn await_mapper(dir: &Path) -> Vec<u32> {
 
 /// Returns whether this process, and thus its children, ignore SIGINT.
 fn ignores_interrupts() -> bool {
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).is_some_and(|it| it & 2 != 0)
+    kontiki_platform::process::ignores_signal(rustix::process::Signal::INT.as_raw())
 }
 
 fn await_exit(pids: &[u32]) {

@@ -46,6 +46,9 @@ fn pipe_carries_a_backup_and_a_truncated_one_writes_nothing() {
 
 #[test]
 fn schedule_retains_backups_and_outlives_the_node_that_takes_them() {
+    if kontiki_testkit::skip::lacks_loopback_aliases() {
+        return;
+    }
     let mut nodes = Nodes::new();
     let archive = nodes.dir.join("backups");
     fs::create_dir(&archive).expect("a directory");
@@ -124,6 +127,9 @@ mod s3 {
 
     #[test]
     fn schedule_retains_backups_in_a_bucket() {
+        if kontiki_testkit::skip::lacks_loopback_aliases() {
+            return;
+        }
         let (server, mut nodes) = (S3Server::start(), Nodes::new());
         server.put("store/notes.txt", "kept");
         let prefix = format!("s3://{BUCKET}/store/");

@@ -209,6 +209,9 @@ impl Drop for Finish<'_> {
 
 #[test]
 fn pods_form_heal_grow_and_roll_without_an_operator() {
+    if kontiki_testkit::skip::lacks_loopback_aliases() {
+        return;
+    }
     if run(Command::new("helm").arg("version")).is_none() {
         return report_skip("helm is not installed");
     }

@@ -5,7 +5,6 @@ use std::net::TcpStream;
 
 use kontiki_testkit::cluster::Node;
 use kontiki_testkit::http;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::support::{Client, Cluster, TIMEOUT, is_full, scaled, temp_dir, until};
 
@@ -17,9 +16,7 @@ fn value(key: usize) -> String {
 
 /// Raises this process's open file limit, since it holds the client end of every connection.
 fn raise_limit() {
-    let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
-    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })
-        .expect("up to the hard limit");
+    kontiki_platform::process::raise_file_limit(u64::MAX).expect("up to the hard limit");
 }
 
 /// Opens up to `count` idle connections to each port of each node.

@@ -36,6 +36,9 @@ fn replace_disk(cluster: &Cluster, node: usize, dir: &Path) -> Process {
 
 #[test]
 fn emptied_node_blocks_a_rolling_restart_until_it_votes() {
+    if kontiki_testkit::skip::lacks_procfs() {
+        return;
+    }
     let (_root, dir) = temp_dir();
     let cluster = Cluster::up(&dir, 3);
     let http = |node: usize| cluster.nodes[node].http.as_str();

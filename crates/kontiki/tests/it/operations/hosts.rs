@@ -249,6 +249,9 @@ impl Drop for Hosts {
 
 #[test]
 fn documented_tls_deployment_works() {
+    if kontiki_testkit::skip::lacks_loopback_aliases() {
+        return;
+    }
     if Command::new("openssl").arg("version").output().is_err() {
         return skipped("openssl is not installed");
     }

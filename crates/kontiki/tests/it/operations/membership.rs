@@ -27,6 +27,9 @@ fn cluster_command(nodes: &Nodes, via: u64, arguments: &[&str]) -> (bool, String
 
 #[test]
 fn unsharded_cluster_bootstraps_heals_grows_and_shrinks() {
+    if kontiki_testkit::skip::lacks_loopback_aliases() {
+        return;
+    }
     let mut nodes = Nodes::new();
     (1..=2).for_each(|id| nodes.start(id, 3, &[]));
     await_probe(&nodes.http(1), "/readyz", 503, "waiting to bootstrap: cannot reach node 3");
@@ -66,6 +69,9 @@ fn unsharded_cluster_bootstraps_heals_grows_and_shrinks() {
 
 #[test]
 fn five_replicas_survive_any_two_failures_from_the_start() {
+    if kontiki_testkit::skip::lacks_loopback_aliases() {
+        return;
+    }
     let mut nodes = Nodes::new();
     let settings = ["--groups", "3", "--replicas", "5"];
     (1..=5).for_each(|id| nodes.start(id, 5, &settings));
@@ -81,6 +87,9 @@ fn five_replicas_survive_any_two_failures_from_the_start() {
 
 #[test]
 fn replication_factor_changes_while_the_store_serves() {
+    if kontiki_testkit::skip::lacks_loopback_aliases() {
+        return;
+    }
     let mut nodes = Nodes::new();
     let file = nodes.dir.join("kontiki.toml");
     fs::write(&file, "groups = 3\n").expect("a file");
@@ -111,6 +120,9 @@ fn replication_factor_changes_while_the_store_serves() {
 
 #[test]
 fn six_nodes_survive_the_failure_of_any_zone() {
+    if kontiki_testkit::skip::lacks_loopback_aliases() {
+        return;
+    }
     let mut nodes = Nodes::new();
     let zone = |id: u64| ["a", "b", "c"][(id as usize - 1) / 2];
     let start =
@@ -128,6 +140,9 @@ fn six_nodes_survive_the_failure_of_any_zone() {
 
 #[test]
 fn replicas_move_when_the_zones_change() {
+    if kontiki_testkit::skip::lacks_loopback_aliases() {
+        return;
+    }
     let mut nodes = Nodes::new();
     let start =
         |nodes: &mut Nodes, id: u64, zone| nodes.start(id, 5, &["--groups", "2", "--zone", zone]);

@@ -57,6 +57,9 @@ fn every_alert_has_a_passing_test_and_every_query_parses() {
 
 #[test]
 fn page_is_well_formed_and_has_every_metric_that_is_named() {
+    if kontiki_testkit::skip::lacks_loopback_aliases() {
+        return;
+    }
     let mut nodes = Nodes::new();
     let backups = nodes.dir.join("backups");
     nodes.start(1, 1, &["--groups", "2", "--backup-to", backups.to_str().expect("UTF-8")]);

@@ -76,13 +76,10 @@ fn connections_survive_restart_of_other_node() {
     stop(&cluster, 2, "TERM");
     let _third = restart(&cluster, &dir, 2);
     check_delivery(2, "after a shutdown");
-    // Only on Linux can a node verify that its unsynced publish counts have survived.
-    if cfg!(target_os = "linux") {
-        let counts = dir.join("data/node-2/publish-counts");
-        check_delivery(1, "before");
-        until("a checkpoint", || std::fs::read(&counts).ok()?.starts_with(b"clean").then_some(()));
-        stop(&cluster, 1, "KILL");
-        let _second = restart(&cluster, &dir, 1);
-        check_delivery(1, "after a crash");
-    }
+    let counts = dir.join("data/node-2/publish-counts");
+    check_delivery(1, "before");
+    until("a checkpoint", || std::fs::read(&counts).ok()?.starts_with(b"clean").then_some(()));
+    stop(&cluster, 1, "KILL");
+    let _second = restart(&cluster, &dir, 1);
+    check_delivery(1, "after a crash");
 }

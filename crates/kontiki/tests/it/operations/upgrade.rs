@@ -229,6 +229,9 @@ fn await_newest_version(log: &Path, groups: u32) {
 }
 
 fn check_rolling_upgrade(release: Release, groups: u32) {
+    if kontiki_testkit::skip::lacks_procfs() {
+        return;
+    }
     let Some(program) = release.program() else { return };
     let (_root, dir) = temp_dir();
     let cluster = Cluster::with_program(Command::new(&program), 3, &dir.join("data"), &dir, groups);

@@ -40,6 +40,9 @@ fn others(master: u64) -> Vec<u64> {
 
 #[test]
 fn nodes_agree_on_a_master_and_replace_a_frozen_one() {
+    if kontiki_testkit::skip::lacks_loopback_aliases() {
+        return;
+    }
     let mut nodes = start(&["--requirepass", "swordfish"]);
     let master = agreed_master(&nodes, &[1, 2, 3]);
     let (others, address) = (others(master), nodes.resp(master).replace(':', " "));
@@ -90,6 +93,9 @@ fn nodes_agree_on_a_master_and_replace_a_frozen_one() {
 
 #[test]
 fn killed_master_is_not_named_while_the_failover_runs() {
+    if kontiki_testkit::skip::lacks_loopback_aliases() {
+        return;
+    }
     let mut nodes = start(&[]);
     let master = agreed_master(&nodes, &[1, 2, 3]);
     let (asked, dead) = (others(master)[1], nodes.resp(master).replace(':', "\n"));
@@ -137,6 +143,9 @@ fn spawn(program: &str, home: &Path, nodes: &Nodes) -> Option<Process> {
 
 #[test]
 fn stock_clients_and_queues_carry_on_after_the_master_is_killed() {
+    if kontiki_testkit::skip::lacks_loopback_aliases() {
+        return;
+    }
     let home = install_dir("client-apps");
     let install =
         "import pathlib, run, sys; run.install(pathlib.Path(sys.argv[1]), run.programs())";
