@@ -3,8 +3,10 @@
 //!
 //! `--json` prints JSON. `--small` does a single run with a tenth of the entries.
 //!
-//! This is a separate package so that Kontiki does not depend on another Raft library.
+//! This is a separate package so that Kontiki does not depend on another Raft library. On
+//! macOS it measures only Kontiki.
 
+#[cfg(target_os = "linux")]
 mod raft_rs;
 
 use std::process::ExitCode;
@@ -12,6 +14,7 @@ use std::process::ExitCode;
 use kontiki_bench::allocations::Counting;
 use kontiki_bench::raft::{DEPTHS, Kontiki, OURS, Size, measure, table};
 use mimalloc::MiMalloc;
+#[cfg(target_os = "linux")]
 use raft_rs::RaftRs;
 
 #[global_allocator]
@@ -32,7 +35,9 @@ fn main() -> ExitCode {
     let mut rows = Vec::new();
     for depth in DEPTHS {
         rows.push(measure(OURS, depth, size, Kontiki::new));
+        #[cfg(target_os = "linux")]
         rows.push(measure("raft 0.7", depth, size, || RaftRs::new(false)));
+        #[cfg(target_os = "linux")]
         rows.push(measure("raft 0.7, batch_append", depth, size, || RaftRs::new(true)));
     }
     match serde_json::to_string_pretty(&rows) {
@@ -43,6 +48,7 @@ fn main() -> ExitCode {
 }
 
 #[cfg(test)]
+#[cfg(target_os = "linux")]
 mod tests {
     use super::*;
     use kontiki_bench::raft::{Group, drive};

@@ -10,7 +10,7 @@ fn prints_row_per_library_and_depth() {
         .expect("the benchmark starts");
     let rows: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON");
     let rows = rows.as_array().expect("a list");
-    assert_eq!(rows.len(), 9);
+    assert_eq!(rows.len(), if cfg!(target_os = "linux") { 9 } else { 3 });
     for row in rows {
         assert!(row["ns_best"].as_f64() > Some(0.0) && row["allocations"].is_number(), "{row}");
     }
