@@ -11,24 +11,40 @@ jobs:
   packages:
     strategy:
       matrix:
-        # The oldest images, since the binary needs the glibc that it was built with.
-        runner: [ubuntu-22.04, ubuntu-22.04-arm]
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
+    # Ubuntu 22.04 with compilers. The binary needs the glibc that it was built with, here 2.35.
+    container: buildpack-deps:jammy
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
+      - name: Install Rust
+        shell: bash
+        run: |
+          curl --proto =https --fail --silent --show-error https://sh.rustup.rs |
+            sh -s -- -y --profile minimal
+          echo "$HOME/.cargo/bin" >>"$GITHUB_PATH"
       - run: cargo xtask dist
       - name: Check that the tag names the version
         run: test "v$(target/dist/kontiki --version | cut -d ' ' -f 2)" = "$GITHUB_REF_NAME"
-      - name: Check that the image builds and runs
-        run: docker build -t kontiki . && docker run --rm kontiki --version
       - uses: actions/upload-artifact@v4
         with:
           name: packages-${{ matrix.runner }}
           path: target/packages
 
+  image:
+    strategy:
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+      - name: Check that the image builds and runs
+        run: docker build -t kontiki . && docker run --rm kontiki --version
+
   release:
-    needs: packages
+    needs: [packages, image]
     runs-on: ubuntu-24.04
     permissions:
       contents: write
