@@ -1,13 +1,14 @@
-//! The apply thread, which drives the apply stage and owns the state machines.
+//! The driver of the apply stage, which owns the state machines. [`scheduler`] decides where it runs.
 //!
 //! It consumes committed entries in order, and produces outcomes and replies. Reads run here too,
 //! between batches of entries, so each sees a single state (rule "one state per read"). Large work
 //! never delays replication: it runs off the event loop, which is notified on completion.
 
+mod scheduler;
 mod work;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -28,25 +29,19 @@ use tracing::{error, warn};
 
 use crate::clients::outbox;
 use crate::cluster::peers_file::Peers;
-use crate::input::{DATA_GROUP, FailOnPanic, Input};
+use crate::input::{DATA_GROUP, Input};
 use crate::pipeline::log_writer::LogJob;
 use crate::pipeline::long_reads::LongReads;
 use crate::pipeline::offload::JobThread;
 use crate::pipeline::persist::{FlushReason, PersistJob};
-use crate::runtime::fair_queue::FairQueue;
 use crate::runtime::mailbox::{Receiver, Sender};
 use crate::runtime::priority::lower_priority;
 use crate::shared::Shared;
 use crate::views;
+pub(crate) use scheduler::ApplyHandle;
+use scheduler::Executor;
 pub(crate) use work::Work;
-use work::{SLICE, SLICE_UNCONTENDED, command_bytes, split_work};
-
-/// The idle time before the stage runs a garbage collection step.
-const GC_AFTER: Duration = Duration::from_millis(5);
-
-/// The interval at which an idle stage checks for garbage, since the event loop may have applied a
-/// `FLUSHALL` inline.
-const IDLE_POLL: Duration = Duration::from_secs(1);
+use work::command_bytes;
 
 /// The limits for inline execution. Larger work goes to the thread.
 const INLINE_ENTRIES_MAX: usize = 256;
@@ -109,25 +104,6 @@ pub(crate) struct PublishedStats {
     lookups: (LookupCounts, LookupCounts),
 }
 
-/// The event loop's handle to the apply stage.
-///
-/// Work goes to the stage's thread, in order. If the thread is idle and the work is small, it runs
-/// inline instead, which saves two wake-ups per request. The event loop thus applies entries under
-/// light load, and the thread takes over as the load grows.
-pub(crate) struct ApplyHandle {
-    stage: Arc<dyn Inline>,
-    thread: Sender<Work>,
-    /// The number of requests submitted to the thread and not yet completed.
-    in_flight: Arc<AtomicUsize>,
-}
-
-/// Inline execution, with the engine type erased.
-trait Inline: Send + Sync {
-    /// Executes `work` and appends the results to `out`. Returns any work that the thread must do
-    /// instead.
-    fn try_execute(&self, work: Vec<Work>, out: &mut Vec<Input>) -> Result<(), Vec<Work>>;
-}
-
 /// Brief read access to the node's states from other threads.
 pub(crate) trait StateAccess: Send + Sync {
     /// Calls `look` with a group's state at `now` and its applied index, and returns whether the state was
@@ -168,124 +144,53 @@ impl<E: Engine> StateAccess for Mutex<ApplyStage<E>> {
     }
 }
 
-impl<E: Engine> Inline for Mutex<ApplyStage<E>> {
-    fn try_execute(&self, work: Vec<Work>, out: &mut Vec<Input>) -> Result<(), Vec<Work>> {
-        let Ok(mut stage) = self.try_lock() else { return Err(work) };
-        if !stage.may_inline(&work) {
-            return Err(work);
+impl<E: Engine> Executor for ApplyStage<E>
+where
+    Self: Send,
+{
+    fn execute_inline(&mut self, work: Vec<Work>) -> Vec<Work> {
+        if !self.may_inline(&work) {
+            return work;
         }
-        stage.is_inline = true;
+        self.is_inline = true;
         // The work looks cheap, but small entries can have large effects and leave some of it
         // undone.
-        let remaining = stage.execute(work);
-        stage.is_inline = false;
-        out.append(&mut stage.pending_inputs);
-        match remaining {
-            Some((_, remaining)) => Err(remaining),
-            None => Ok(()),
-        }
+        let remaining = self.execute(work);
+        self.is_inline = false;
+        remaining.map(|(_, remaining)| remaining).unwrap_or_default()
     }
-}
 
-impl ApplyHandle {
-    /// Executes `work` inline, appending the results to `results`, or submits it to the thread.
-    pub(crate) fn submit(&self, work: Vec<Work>, results: &mut Vec<Input>) {
-        // Only the event loop submits work, so the thread stays idle after this check.
-        let work = if self.in_flight.load(Ordering::Acquire) == 0 {
-            match self.stage.try_execute(work, results) {
-                Ok(()) => return,
-                Err(work) => work,
-            }
-        } else {
-            work
-        };
-        self.in_flight.fetch_add(work.len(), Ordering::AcqRel);
-        self.thread.send_all(work);
+    fn execute_slice(&mut self, work: Vec<Work>) -> Option<(GroupId, Vec<Work>)> {
+        self.execute(work)
+    }
+
+    fn run_idle_work(&mut self) -> bool {
+        self.collect_garbage()
+    }
+
+    fn results(&mut self) -> &mut Vec<Input> {
+        &mut self.pending_inputs
+    }
+
+    fn needs_wakeup(&self) -> bool {
+        // Applied entries can wait for the next iteration, unless a local client is waiting.
+        let is_awaited = self.node.published.pending.load(Ordering::Acquire) > 0;
+        let is_applied = |input: &Input| matches!(input, Input::Event(Event::Applied { .. }));
+        self.pending_inputs.iter().any(|input| is_awaited || !is_applied(input))
     }
 }
 
 /// Starts the apply thread, which receives work from the given mailbox.
 pub(crate) fn start<E: Engine>(
     stage: ApplyStage<E>,
-    (thread, work): (Sender<Work>, Receiver<Work>),
+    mailbox: (Sender<Work>, Receiver<Work>),
 ) -> std::io::Result<(ApplyHandle, Arc<dyn StateAccess>)>
 where
     <E::Store as GroupStore>::Persister: Send,
 {
-    let in_flight = Arc::new(AtomicUsize::new(0));
-    let node = Arc::clone(&stage.node);
+    let events = stage.node.events.clone();
     let stage = Arc::new(Mutex::new(stage));
-    let states = Arc::clone(&stage) as _;
-    let handle =
-        ApplyHandle { stage: Arc::clone(&stage) as _, thread, in_flight: Arc::clone(&in_flight) };
-    let run = move || {
-        let _guard = FailOnPanic(node.events.clone(), "apply");
-        let mut items = Vec::new();
-        let mut queue = FairQueue::default();
-        // For each blocked group, the number of requests that complete when it resumes.
-        let mut deferred_completions = BTreeMap::new();
-        let mut out = Vec::new();
-        let mut has_garbage = true;
-        loop {
-            // Wait for work, but only briefly while garbage remains to be collected.
-            let timeout = match has_garbage {
-                _ if !queue.is_empty() => Duration::ZERO,
-                true => GC_AFTER,
-                false => IDLE_POLL,
-            };
-            work.receive(&mut items, Some(timeout));
-            for work in items.drain(..) {
-                let group = work.group();
-                match work {
-                    Work::Finished { .. } => {
-                        let completions = deferred_completions.remove(&group).unwrap_or_default();
-                        queue.unblock(group, (work, completions));
-                    }
-                    _ => split_work(work).for_each(|piece| queue.push(group, piece)),
-                }
-            }
-            let mut stage = stage.lock().unwrap_or_else(PoisonError::into_inner);
-            if queue.is_empty() {
-                has_garbage = stage.run_idle_work();
-                continue;
-            }
-            has_garbage = true;
-            // Run one slice of the next group, round-robin.
-            let pieces = queue.next(SLICE, SLICE_UNCONTENDED, |(work, _)| work.weight());
-            let completed = pieces.iter().map(|(_, completions)| completions).sum();
-            let blocked = pieces.last().filter(|(work, _)| work.is_async());
-            let blocked = blocked.map(|(work, _)| (work.group(), Vec::new()));
-            let offloaded = stage.execute(pieces.into_iter().map(|(work, _)| work).collect());
-            out.append(&mut stage.pending_inputs);
-            drop(stage);
-            // If the group's work continues on another thread, block its queue until
-            // `Work::Finished`.
-            match offloaded.or(blocked) {
-                Some((group, remaining)) => {
-                    queue.block(group);
-                    // Defer the completion count to the last piece, so that the event loop cannot
-                    // overtake it inline.
-                    let last = remaining.len().checked_sub(1);
-                    deferred_completions.insert(group, if last.is_none() { completed } else { 0 });
-                    let completions = |at| if Some(at) == last { completed } else { 0 };
-                    let remaining =
-                        remaining.into_iter().enumerate().map(|(at, work)| (work, completions(at)));
-                    queue.requeue(group, remaining);
-                }
-                None => drop(in_flight.fetch_sub(completed, Ordering::AcqRel)),
-            }
-            let applied_only =
-                out.iter().all(|input| matches!(input, Input::Event(Event::Applied { .. })));
-            if applied_only && node.published.pending.load(Ordering::Acquire) == 0 {
-                // No local client is waiting, so don't wake the event loop for this.
-                node.events.send_all_without_waking(out.drain(..));
-            } else {
-                node.events.send_all(out.drain(..));
-            }
-        }
-    };
-    thread::Builder::new().name("apply".into()).spawn(run)?;
-    Ok((handle, states))
+    Ok((ApplyHandle::start(Arc::clone(&stage) as _, mailbox, events)?, stage))
 }
 
 impl<E: Engine> ApplyStage<E> {
@@ -675,7 +580,7 @@ impl<E: Engine> ApplyStage<E> {
 
     /// Runs one step of idle work: garbage collection after `FLUSHALL` and migrations, and counting
     /// expiring keys after startup. Returns whether more remains.
-    fn run_idle_work(&mut self) -> bool {
+    fn collect_garbage(&mut self) -> bool {
         if self.node.engine.is_background_io_paused() {
             return true;
         }
@@ -704,7 +609,7 @@ impl<E: Engine> ApplyStage<E> {
                     self.node.set_keys(group, Some(keys));
                     // An idle group would otherwise never count towards `maxmemory`.
                     if let Some(size) = machine.size() {
-                        self.node.events.send(Input::Event(Event::Sized { group, size }));
+                        self.pending_inputs.push(Input::Event(Event::Sized { group, size }));
                     }
                 }
                 Err(error) => warn!(%group, %error, "cannot count keys with an expiry"),

@@ -170,7 +170,7 @@ impl EventLoop {
     /// Runs until the node stops.
     pub(crate) async fn run(mut self) -> LoopExit {
         let inbox = Arc::clone(&self.inputs);
-        let mut inputs = Vec::new();
+        let (mut inputs, mut results) = (Vec::new(), Vec::new());
         let mut timer = std::pin::pin!(tokio::time::sleep(Duration::ZERO));
         loop {
             let now = clock::now();
@@ -185,11 +185,14 @@ impl EventLoop {
             self.gather(&inbox, &mut inputs).await;
             self.iteration_start = clock::now();
             self.core.set_time(self.iteration_start, clock::wall_time());
-            self.node.metrics.count_event_batch(inputs.len());
+            // Take the apply stage's results after the inputs and handle them first, so that no
+            // input overtakes a result that preceded it.
+            self.apply.take_results(&mut results);
+            self.node.metrics.count_event_batch(results.len() + inputs.len());
             let mut ticked = false;
             // Process the results of inline apply work in the same iteration.
             loop {
-                for input in inputs.drain(..) {
+                for input in results.drain(..).chain(inputs.drain(..)) {
                     if let Some(exit) = self.handle_input(input) {
                         return exit;
                     }
@@ -199,10 +202,11 @@ impl EventLoop {
                 if !std::mem::replace(&mut ticked, true) {
                     self.core.tick();
                 }
-                if let Some(exit) = self.dispatch_effects(&mut inputs) {
+                if let Some(exit) = self.dispatch_effects() {
                     return exit;
                 }
-                if inputs.is_empty() {
+                self.apply.take_results(&mut results);
+                if results.is_empty() {
                     break;
                 }
             }
@@ -297,31 +301,30 @@ impl EventLoop {
                 });
             }
             Input::RestoreState(adopted) => {
-                self.apply.submit(vec![Work::Task(Task::Adopt(adopted))], &mut Vec::new());
+                self.apply.submit(vec![Work::Task(Task::Adopt(adopted))]);
             }
             Input::TableFiles(reply) => {
-                self.apply.submit(vec![Work::TableFiles(reply)], &mut Vec::new());
+                self.apply.submit(vec![Work::TableFiles(reply)]);
             }
             Input::PeerHello(info) => core.introduced(info),
             Input::BuildSnapshot { group } => {
                 if core.replica(group).is_some() {
-                    self.apply
-                        .submit(vec![Work::Task(Task::BuildSnapshot { group })], &mut Vec::new());
+                    self.apply.submit(vec![Work::Task(Task::BuildSnapshot { group })]);
                 }
             }
             Input::TakeView { group, reply } => {
-                self.apply.submit(vec![Work::TakeView { group, reply }], &mut Vec::new());
+                self.apply.submit(vec![Work::TakeView { group, reply }]);
             }
             Input::Bootstrap { group, member, initial_state } => {
                 if core.replica(group).is_none() && !core.withheld().any(|other| other == group) {
                     let work = Work::Task(Task::Begin { group, member, beginning: initial_state });
-                    self.apply.submit(vec![work], &mut Vec::new());
+                    self.apply.submit(vec![work]);
                 }
             }
             Input::Remove { group, member } => core.remove(group, member),
             Input::ReadState { group, mut look, reply } => {
                 look.set_clock(core.next_timestamp(group));
-                self.apply.submit(vec![Work::ReadState { group, look, reply }], &mut Vec::new());
+                self.apply.submit(vec![Work::ReadState { group, look, reply }]);
             }
             Input::PauseIo => core.pause_background_io(),
             Input::Peer(event) => self.event_log.record_peer_event(event, clock::now()),
@@ -394,8 +397,8 @@ impl EventLoop {
         }
     }
 
-    /// Dispatches the core's effects. The results of inline apply work are appended to `results`.
-    fn dispatch_effects(&mut self, results: &mut Vec<Input>) -> Option<LoopExit> {
+    /// Dispatches the core's effects.
+    fn dispatch_effects(&mut self) -> Option<LoopExit> {
         let mut effects = std::mem::take(&mut self.effects);
         self.core.set_reads_slow(self.node.engine.waits_for_disk());
         self.core.flush(&mut effects);
@@ -531,7 +534,7 @@ impl EventLoop {
             self.log.send_all(batch);
         }
         if !work.is_empty() {
-            self.apply.submit(work, results);
+            self.apply.submit(work);
         }
         if !answers.is_empty() {
             self.node.registry.deliver(answers);
@@ -598,7 +601,7 @@ impl EventLoop {
         // It may have crashed between changing a user and broadcasting the change.
         self.node.users_are_stale.notify_one();
         self.peers.set_peer(peer.id, peer.incarnation, &peer.grpc);
-        self.apply.submit(vec![Work::RememberPeer(peer.clone())], &mut Vec::new());
+        self.apply.submit(vec![Work::RememberPeer(peer.clone())]);
     }
 
     /// Publishes the core's state to other threads, and runs periodic tasks such as flushing the
@@ -646,7 +649,7 @@ impl EventLoop {
         if self.housekeeping_at <= now {
             self.housekeeping_at = now + Duration::from_secs(1);
             for group in self.core.enforce_log_retention() {
-                self.apply.submit(vec![Work::PersistEngine { group }], &mut Vec::new());
+                self.apply.submit(vec![Work::PersistEngine { group }]);
             }
             if let Some(governor) = &mut self.governor {
                 governor.adjust(resident_bytes());

@@ -120,13 +120,12 @@ impl<T> InboxSender<T> {
 
     pub(crate) fn send_all(&self, items: impl IntoIterator<Item = T>) {
         self.0.items.lock().unwrap_or_else(PoisonError::into_inner).extend(items);
-        self.0.arrived.notify_one();
+        self.wake();
     }
 
-    /// Queues items for the loop's next iteration, which happens by the next heartbeat at the
-    /// latest.
-    pub(crate) fn send_all_without_waking(&self, items: impl IntoIterator<Item = T>) {
-        self.0.items.lock().unwrap_or_else(PoisonError::into_inner).extend(items);
+    /// Wakes the event loop without an item.
+    pub(crate) fn wake(&self) {
+        self.0.arrived.notify_one();
     }
 }
 
