@@ -128,6 +128,9 @@ impl Core {
     }
 
     /// Reports that the apply stage has applied all entries up to `applied`.
+    ///
+    /// # Panics
+    /// Panics if `applied` precedes the group's last report: results must arrive in log order.
     pub fn applied(
         &mut self,
         group: GroupId,

@@ -485,10 +485,13 @@ impl Group {
         log_time: LogTime,
         next_due: Option<LogTime>,
     ) -> bool {
-        // Two stages may report out of order, so ignore stale reports.
-        if applied.index < self.applied.index {
-            return false;
-        }
+        assert!(
+            applied.index >= self.applied.index,
+            "group {}: the apply stage reported entry {} after entry {}",
+            self.id,
+            applied.index,
+            self.applied.index,
+        );
         self.applied = applied;
         self.clock.advance(now, log_time);
         let has_backlog = next_due.is_some_and(|due| due <= log_time);

@@ -490,6 +490,9 @@ impl Group {
             if outcome.verdict != Verdict::Stale && self.coordinator.queue.contains(id) {
                 answered.insert(id);
             }
+            if !matches!(outcome.verdict, Verdict::Done(_)) {
+                self.request_rejected(outcome.index);
+            }
             #[cfg(feature = "plants")]
             let id = self.waits_for_index(id, outcome.index);
             match outcome.verdict {

@@ -9,4 +9,6 @@ mod pubsub;
 mod quiescence;
 mod rejected_writes;
 mod routing;
+mod speculation;
+mod transactions;
 mod world;

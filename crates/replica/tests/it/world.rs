@@ -26,6 +26,8 @@ use kontiki_types::{
     ReplicaId, Seq, Slot,
 };
 
+use crate::speculation::execute;
+
 const DELAY: Duration = Duration::from_millis(1);
 /// Wall clock of every node at time zero.
 const EPOCH_MS: u64 = 1_000_000;
@@ -87,6 +89,8 @@ pub struct World {
     /// Every nth frame is lost or duplicated, respectively; 0 for never.
     pub loss_interval: u64,
     pub duplicate_interval: u64,
+    /// Whether the apply stages omit the results of the commits that take effect.
+    pub omits_verdicts: bool,
     pub frames: u64,
     pub frame_bytes: u64,
     /// Entries applied at each node, by group.
@@ -106,6 +110,12 @@ impl World {
     /// Creates a cluster of `nodes` nodes. `groups` lists each group with the nodes that replicate
     /// it.
     pub fn new(nodes: u64, groups: &[(u32, &[u64])]) -> Self {
+        Self::with_version(nodes, groups, ClusterVersion::FIRST)
+    }
+
+    /// Like [`World::new`], with nodes that raise their groups to `version`.
+    pub fn with_version(nodes: u64, groups: &[(u32, &[u64])], version: ClusterVersion) -> Self {
+        let me = |id| NodeInfo { level: version, level_max: version, ..me(id) };
         let ids: Vec<NodeId> = (1..=nodes).map(NodeId).collect();
         let mut world = Self {
             now: Instant(1_000_000),
@@ -116,6 +126,7 @@ impl World {
             deferred: Vec::new(),
             loss_interval: 0,
             duplicate_interval: 0,
+            omits_verdicts: false,
             frames: 0,
             frame_bytes: 0,
             applied: BTreeMap::new(),
@@ -400,10 +411,22 @@ impl World {
                 *self.applied.entry((id, group)).or_default() += batch.len() as u64;
                 let mut outcomes = Vec::new();
                 machine.set_events(node.events, LogTime(0));
+                let (version, txn_changes) = (machine.cluster_version(), machine.txn_changes());
                 machine.apply(&batch, &mut outcomes).expect("entries of this version");
+                if self.omits_verdicts && !machine.effective_scripts().is_empty() {
+                    outcomes.clear();
+                } else {
+                    node.core.scripts_took_effect(group, machine.effective_scripts());
+                }
                 let (at, time, due) = (machine.applied(), machine.log_time(), machine.next_due());
                 node.core.applied(group, at, time, due, outcomes);
                 node.core.publish_key_events(group, machine.take_events());
+                if machine.cluster_version() != version {
+                    node.core.group_upgraded(group, machine.cluster_version());
+                }
+                if machine.txn_changes() != txn_changes {
+                    node.core.txns_changed(group);
+                }
                 self.report_ownership(id, group);
             }
             Effect::Expect { reads, .. } => node.prefetched.extend(reads),
@@ -422,8 +445,11 @@ impl World {
                     }
                 }
             }
-            // These tests run no scripts.
-            Effect::Rehearse { .. } => {}
+            Effect::Rehearse { group, batch, term, log_time, writes, .. } => {
+                let routing = node.core.routing_table();
+                let execution = execute(&mut node.machines, routing, group, log_time, &writes);
+                node.core.batch_executed(group, (term, batch), execution, Default::default());
+            }
             Effect::Answer { caller, answer } => self.deliver_answer(id, caller, answer),
             Effect::Role { group, role, term, .. } => {
                 node.migrator.role(group, (role == Role::Leader).then_some(term));

@@ -8,9 +8,9 @@ use kontiki_kv::{
 use kontiki_raft::Reason;
 use kontiki_session::types::Failure;
 use kontiki_types::injection::{InjectedBug, injected};
-use kontiki_types::{ClientId, GroupId, Index, Seq, Slot};
+use kontiki_types::{ClientId, GroupId, Index, Seq};
 
-use super::{Batch, PESSIMISTIC_FOR, Phase, Planned, Setback};
+use super::{Batch, Decision, PESSIMISTIC_FOR, Phase, Planned, Setback};
 use crate::effect::Effect;
 use crate::group::{Group, Node};
 use crate::peer::Refusal;
@@ -178,7 +178,7 @@ impl Group {
         for group in std::mem::take(&mut batch.leased) {
             self.send_lock_message(batch.id, group, LockMessageKind::Release, node);
         }
-        batch.phase = Phase::Committing { index: entry.index, took_effect: false };
+        batch.phase = Phase::Committing { index: entry.index, decision: Decision::Unknown };
         self.keep(batch);
     }
 
@@ -193,15 +193,27 @@ impl Group {
     /// Releases the side effects of commits that have taken effect, if this node proposed them.
     pub(crate) fn scripts_took_effect(&mut self, entries: &[Index], node: &mut Node<'_>) {
         node.effects.extend(entries.iter().flat_map(|index| self.outbox.take(*index)));
+        entries.iter().for_each(|entry| self.record_decision(*entry, Decision::Committed));
+    }
+
+    /// Records that the entry at `index` has rejected a request. A commit is all-or-nothing, so none
+    /// of it took effect.
+    pub(in crate::group) fn request_rejected(&mut self, index: Index) {
+        self.record_decision(index, Decision::Rejected);
+    }
+
+    fn record_decision(&mut self, entry: Index, verdict: Decision) {
         for batch in self.coordinator.batches.values_mut() {
-            if let Phase::Committing { index, took_effect } = &mut batch.phase {
-                *took_effect |= entries.contains(index);
+            if let Phase::Committing { index, decision } = &mut batch.phase
+                && *index == entry
+            {
+                *decision = verdict;
             }
         }
     }
 
-    /// Finishes the batches whose commit has been applied. The requests that are not `answered` have
-    /// had no effect, and are retried.
+    /// Finishes the batches whose commit has been applied. Unless it took effect, the requests that
+    /// are not `answered` are retried, which their completion records make safe.
     pub(in crate::group) fn finish_applied_batches(
         &mut self,
         answered: &BTreeSet<(ClientId, Seq)>,
@@ -218,7 +230,8 @@ impl Group {
         for id in finished {
             let Some(mut batch) = self.coordinator.batches.remove(&id) else { continue };
             self.coordinator.reschedule();
-            let took_effect = matches!(batch.phase, Phase::Committing { took_effect: true, .. });
+            let took_effect =
+                matches!(batch.phase, Phase::Committing { decision: Decision::Committed, .. });
             let queue = &mut self.coordinator.queue;
             batch.requests.retain(|request| {
                 let is_done = took_effect || answered.contains(&request.write.id);
@@ -236,7 +249,7 @@ impl Group {
         }
     }
 
-    /// Aborts a batch that has not committed and never will, and retries its requests.
+    /// Releases a batch that is not known to have committed, and retries its requests.
     pub(super) fn abort(&mut self, mut batch: Batch, setback: Setback, node: &mut Node<'_>) {
         self.release(&batch, node);
         self.coordinator.reschedule();
@@ -275,13 +288,17 @@ impl Group {
         }
     }
 
-    /// Releases everything that an aborted batch holds in any group.
+    /// Releases everything that a batch holds in any group. This is the only place that aborts
+    /// participants without asking the log.
     pub(super) fn release(&mut self, batch: &Batch, node: &mut Node<'_>) {
         self.locks.release(batch.id);
-        let involved = batch.planned.as_ref().map(|planned| &planned.involved);
-        for &group in involved.into_iter().flatten() {
-            let step = Step::Resolve { id: batch.id, is_committed: false };
-            self.send_write((group, Slot::default()), &step.into(), Purpose::BestEffort, node);
+        if let Some(Planned { txn, involved, .. }) = &batch.planned {
+            match batch.phase {
+                Phase::Committing { decision, .. } if decision != Decision::Rejected => {
+                    self.query_coordinator(*txn, involved.clone(), node);
+                }
+                _ => self.resolve(txn.id, involved, false, node),
+            }
         }
         for &group in &batch.leased {
             self.send_lock_message(batch.id, group, LockMessageKind::Release, node);

@@ -39,8 +39,8 @@ struct Delivery {
 #[derive(Debug, Default)]
 pub(super) struct Decisions {
     deliveries: BTreeMap<TxnId, Delivery>,
-    /// The transactions whose coordinator is being queried.
-    queried: BTreeSet<TxnId>,
+    /// The transactions whose coordinator is being queried, each with the groups to resolve it in.
+    queried: BTreeMap<TxnId, BTreeSet<GroupId>>,
     scan_at: Option<Instant>,
     /// The end of the period after an election in which the previous leader's commits are applied.
     eager_until: Instant,
@@ -159,11 +159,12 @@ impl Group {
                 self.recover(decode_field(&bytes).unwrap_or_default(), node);
             }
             (Purpose::Query(txn), result) => {
-                decisions.queried.remove(&txn.id);
+                // Without an answer, the participants' own recovery repeats the query.
+                let groups = decisions.queried.remove(&txn.id).unwrap_or_default();
                 if let StepResult::Reply(reply) = result {
                     let is_committed =
                         matches!(&reply, Reply::Array(parts) if parts[..] == [Reply::Integer(1)]);
-                    self.resolve_here(txn.id, is_committed, node);
+                    self.resolve(txn.id, &groups, is_committed, node);
                 }
             }
             _ => decisions.scan_at = Some(node.now + SCAN_INTERVAL),
@@ -188,32 +189,50 @@ impl Group {
         let now = self.next_timestamp(node.now, node.wall, node.id, node.clocks);
         for (txn, since) in prepared {
             if Duration::from_millis(now.0.saturating_sub(since.0)) >= DOUBT_AFTER {
-                self.query_coordinator(txn, node);
+                self.query_coordinator(txn, [self.id].into(), node);
             }
         }
         // Without this group's vote, the transaction cannot have committed. The query still goes to
         // the coordinator, since a prepare may be on its way.
         for txn in staged.into_iter().filter(|txn| txn.deadline < now) {
-            self.query_coordinator(txn, node);
+            self.query_coordinator(txn, [self.id].into(), node);
         }
     }
 
-    fn query_coordinator(&mut self, txn: Txn, node: &mut Node<'_>) {
+    /// Asks the coordinator's log whether a transaction has committed, and resolves it accordingly
+    /// in `groups`.
+    pub(super) fn query_coordinator(
+        &mut self,
+        txn: Txn,
+        groups: BTreeSet<GroupId>,
+        node: &mut Node<'_>,
+    ) {
         if injected(InjectedBug::ReleasedByTimer) {
-            return self.resolve_here(txn.id, false, node);
+            return self.resolve(txn.id, &groups, false, node);
         }
         let Txn { id, home, deadline } = txn;
         let owner = node.configuration.map_or(Some(self.id), |known| known.owner(home));
-        if let Some(coordinator) = owner
-            && self.coordinator.decisions.queried.insert(id)
-        {
+        let Some(coordinator) = owner.filter(|_| !groups.is_empty()) else { return };
+        let waiting = self.coordinator.decisions.queried.entry(id).or_default();
+        let is_in_flight = !waiting.is_empty();
+        waiting.extend(groups);
+        if !is_in_flight {
             let write = Write::Joint { step: Box::new(TxnStep::Withdraw { id, home, deadline }) };
             self.send_write((coordinator, home), &write, Purpose::Query(txn), node);
         }
     }
 
-    fn resolve_here(&mut self, id: TxnId, is_committed: bool, node: &mut Node<'_>) {
-        let step = Step::Resolve { id, is_committed };
-        self.send_write((self.id, Slot::default()), &step.into(), Purpose::BestEffort, node);
+    /// Sends a decision to `groups` once. Recovery makes up for a lost one.
+    pub(super) fn resolve(
+        &mut self,
+        id: TxnId,
+        groups: &BTreeSet<GroupId>,
+        is_committed: bool,
+        node: &mut Node<'_>,
+    ) {
+        for &group in groups {
+            let step = Step::Resolve { id, is_committed };
+            self.send_write((group, Slot::default()), &step.into(), Purpose::BestEffort, node);
+        }
     }
 }

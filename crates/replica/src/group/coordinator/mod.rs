@@ -12,7 +12,8 @@
 //! 5. *Preparing* all participants in parallel.
 //! 6. *Committing* in the own log. [`decisions`] then delivers the decision.
 //!
-//! A batch that fails at any point releases its locks, and its requests return to the queue.
+//! A batch that fails at any point releases its locks, and its requests return to the queue. Once
+//! its commit is proposed, only the log can abort it (rule "explicit verdict").
 
 mod commit;
 mod decisions;
@@ -141,11 +142,20 @@ enum Phase {
     Executing,
     Staging,
     Preparing,
-    /// The commit is in the log at `index`. `took_effect` is set when it is applied successfully.
+    /// The commit is in the log at `index`.
     Committing {
         index: Index,
-        took_effect: bool,
+        decision: Decision,
     },
+}
+
+/// The log's verdict on a proposed commit, as far as the apply stage has reported it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Decision {
+    /// Not reported, even if the entry has been applied. It may have taken effect.
+    Unknown,
+    Committed,
+    Rejected,
 }
 
 /// The reason why a batch is aborted.

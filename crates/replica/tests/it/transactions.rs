@@ -1,0 +1,90 @@
+//! Tests of the coordinator's decision on a cross-group transaction.
+
+use kontiki_kv::Reply;
+use kontiki_kv::command::numbers::IncrBy;
+use kontiki_kv::command::{Parsed, Write};
+use kontiki_replica::{Answer, Ask, SessionWrite, Target};
+use kontiki_types::{ClusterVersion, GroupId, LogId, LogTime, Slot};
+
+use crate::world::{World, client, get, session};
+
+/// A key of group 1, which coordinates, and a key of group 2.
+const KEYS: [&str; 2] = ["b", "a"];
+
+fn world() -> World {
+    let groups: &[(u32, &[u64])] = &[(0, &[1, 2, 3]), (1, &[1, 2, 3]), (2, &[1, 2, 3])];
+    let mut world = World::with_version(3, groups, ClusterVersion::NEWEST);
+    world.wait_for_leaders(&[0, 1, 2]);
+    world.until("the newest cluster version", |world| {
+        let mut machines = world.nodes.values().flat_map(|node| node.machines.values());
+        machines.all(|machine| machine.cluster_version() == ClusterVersion::NEWEST)
+    });
+    let routing = world.core(1).routing_table();
+    assert_eq!(KEYS.map(|key| routing.owner(slot(key))), [Some(GroupId(1)), Some(GroupId(2))]);
+    world
+}
+
+fn slot(key: &str) -> Slot {
+    Slot::of(key.as_bytes())
+}
+
+/// Builds a transaction that increments both keys.
+fn increment_both(seq: u64, world: &World) -> SessionWrite {
+    let commands = KEYS.map(|key| Parsed::Write(IncrBy { key: key.into(), by: 1 }.into()));
+    let exec = Write::Exec { watched: Vec::new(), commands: commands.into() };
+    session(client(1), seq, None, KEYS[0], &exec, world)
+}
+
+fn send(world: &mut World, write: SessionWrite) -> u64 {
+    world.request(1, Target::Slot(slot(KEYS[0])), Ask::Write(write))
+}
+
+fn reply(world: &mut World, node: u64, ticket: u64) -> Reply {
+    match world.answer(node, ticket) {
+        Answer::Reply(reply) => reply,
+        Answer::Failed(failure) => panic!("{failure:?}"),
+    }
+}
+
+fn both(count: i64) -> Reply {
+    Reply::Array(vec![Reply::Integer(count); 2])
+}
+
+#[track_caller]
+fn assert_counters(world: &mut World, count: &'static str) {
+    for key in KEYS {
+        let ticket = world.request(2, Target::Slot(slot(key)), get(key));
+        assert_eq!(reply(world, 2, ticket), Reply::Bulk(count.into()), "{key}");
+    }
+}
+
+/// The coordinator used to take a missing result for a rejection, and aborted the participant.
+#[test]
+fn commit_without_a_reported_result_takes_effect_in_all_groups() {
+    let mut world = world();
+    world.omits_verdicts = true;
+    let write = increment_both(1, &world);
+    let ticket = send(&mut world, write);
+    assert_eq!(reply(&mut world, 1, ticket), both(1));
+    assert_counters(&mut world, "1");
+}
+
+/// A duplicate's commit has no effect, although it rejects no request.
+#[test]
+fn duplicate_unlocks_its_participant_without_waiting_for_recovery() {
+    let mut world = world();
+    let write = increment_both(1, &world);
+    let start = world.now;
+    for _ in 0..2 {
+        let ticket = send(&mut world, write.clone());
+        assert_eq!(reply(&mut world, 1, ticket), both(1));
+        assert_counters(&mut world, "1");
+    }
+    assert!(world.now.since(start).as_millis() < 500, "{:?}", world.now.since(start));
+}
+
+#[test]
+#[should_panic(expected = "the apply stage reported entry 0 after")]
+fn results_out_of_log_order_stop_the_core() {
+    world().core(1).applied(GroupId(1), LogId::ZERO, LogTime(0), None, Vec::new());
+}
