@@ -3,16 +3,19 @@
 use std::task::{Context, Poll};
 
 use http::{Request, Response};
+use kontiki_types::NodeId;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::metadata::{BinaryMetadataKey, MetadataMap};
 use tower_layer::Layer;
 use tower_service::Service;
 
+use crate::caller_certificate::CallerCertificate;
 use crate::failure::{Failure, FailureCode};
 use crate::live_security::LiveSecurity;
-use crate::security::{Secret, Security};
-use crate::tls_stream;
+use crate::node_addresses::NodeAddresses;
+use crate::security::{Secret, Security, Tls};
+use crate::tls_stream::Caller;
 
 /// The metadata key that carries the cluster secret or the password.
 pub(crate) const TOKEN: &str = "kontiki-token-bin";
@@ -24,13 +27,15 @@ pub(crate) const TOKENS_MAX: usize = 2;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Role {
     Node,
+    /// A node that may still be unknown, because it is joining or has a new address.
+    Newcomer,
     Operator,
     Client,
 }
 
 fn required_role(path: &str) -> Option<Role> {
     match path {
-        "/kontiki.v1.Admin/Hello" => Some(Role::Node),
+        "/kontiki.v1.Admin/Hello" | "/kontiki.v1.Metadata/Describe" => Some(Role::Newcomer),
         path if path.starts_with("/kontiki.v1.Peer/") => Some(Role::Node),
         path if path.starts_with("/kontiki.v1.Metadata/") => Some(Role::Node),
         path if path.starts_with("/kontiki.v1.Admin/") => Some(Role::Operator),
@@ -51,66 +56,128 @@ fn required_mapreduce_role(call: &str) -> Option<Role> {
     }
 }
 
-/// The credentials presented with a call.
-struct Credentials {
-    /// The tokens. There are two while the caller's secret is being rotated.
-    tokens: Vec<Vec<u8>>,
-    certificate: bool,
+/// What a certificate that the CA has signed says about its holder, in ascending order of trust.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Holder {
+    /// An application: no server can use the certificate.
+    Application,
+    /// A server, but no known node.
+    Server,
+    Node,
 }
 
-impl Credentials {
-    fn matches(&self, secret: Option<&Secret>) -> bool {
-        secret.is_some_and(|secret| {
-            // Don't short-circuit, so that timing does not reveal which token matched.
-            self.tokens.iter().fold(false, |matched, token| matched | secret.matches(token))
-        })
+impl Holder {
+    fn of(certificate: &CallerCertificate, tls: &Tls, nodes: Option<&NodeAddresses>) -> Self {
+        if !certificate.is_for_server(tls) {
+            return Self::Application;
+        }
+        let is_node = match (&tls.server_name, nodes) {
+            // All nodes have this name, whatever their address.
+            (Some(name), _) => certificate.is_for_address(tls, name),
+            (None, Some(nodes)) => nodes.covers(tls, certificate),
+            (None, None) => true,
+        };
+        if is_node { Self::Node } else { Self::Server }
     }
 }
 
-fn is_authorized(security: &Security, role: Role, credentials: &Credentials) -> bool {
-    let (secret, password) = (security.secret.as_ref(), security.password.as_ref());
-    let certificates = security.tls.as_ref().is_some_and(|tls| tls.peer_certificates);
+/// Returns whether the credentials suffice for `role`. There are two `tokens` while the caller's
+/// secret is being rotated. `holder` examines the caller's certificate, if it has one.
+fn is_authorized(
+    security: &Security,
+    role: Role,
+    tokens: &[Vec<u8>],
+    holder: impl Fn(&Tls) -> Option<Holder>,
+) -> bool {
+    let matches = |secret: &Option<Secret>| {
+        secret.as_ref().is_some_and(|secret| {
+            // Don't short-circuit, so that timing does not reveal which token matched.
+            tokens.iter().fold(false, |matched, token| matched | secret.matches(token))
+        })
+    };
+    let Security { secret, password, .. } = security;
+    let has_token = || matches(secret) || matches(password);
+    let is_client = || password.is_none() || has_token();
+    let certifies = |least| security.mutual_tls().is_none_or(|tls| holder(tls) >= Some(least));
     match role {
-        Role::Node => {
-            (secret.is_none() || credentials.matches(secret))
-                && (!certificates || credentials.certificate)
+        Role::Client => is_client(),
+        Role::Operator if secret.is_some() || password.is_some() => has_token(),
+        Role::Operator => certifies(Holder::Application),
+        Role::Node | Role::Newcomer if secret.is_some() => {
+            matches(secret) && certifies(Holder::Application)
         }
-        Role::Operator => {
-            let open = secret.is_none() && password.is_none() && !certificates;
-            open || credentials.matches(secret)
-                || credentials.matches(password)
-                || (certificates && credentials.certificate)
-        }
-        Role::Client => {
-            password.is_none() || credentials.matches(password) || credentials.matches(secret)
-        }
+        // Released nodes send no password on the peer transport, so the certificate must suffice.
+        Role::Node => certifies(Holder::Node),
+        // The password stands in for a known name: whoever has it may change the membership anyway.
+        Role::Newcomer => certifies(if is_client() { Holder::Server } else { Holder::Node }),
     }
 }
 
 /// Returns whether these credentials are those of a node.
-pub(crate) fn is_node(security: &Security, tokens: Vec<Vec<u8>>, certificate: bool) -> bool {
-    is_authorized(security, Role::Node, &Credentials { tokens, certificate })
+pub(crate) fn is_node(
+    security: &Security,
+    nodes: &NodeAddresses,
+    tokens: &[Vec<u8>],
+    caller: &Caller,
+) -> bool {
+    let holder = |tls: &Tls| Some(Holder::of(caller.certificate()?, tls, Some(nodes)));
+    is_authorized(security, Role::Node, tokens, holder)
 }
 
-fn check<B>(security: &Security, request: &Request<B>) -> Result<(), Status> {
+/// Makes the caller of `Hello` a known node, if its certificate is valid for the address that it
+/// announces. Does nothing if the caller already passes as a node.
+pub(crate) fn introduce(
+    security: &Security,
+    nodes: &NodeAddresses,
+    caller: Option<&Caller>,
+    (node, address): (NodeId, &str),
+) -> Result<(), Status> {
+    let (None, Some(tls)) = (&security.secret, security.mutual_tls()) else { return Ok(()) };
+    match caller.and_then(Caller::certificate) {
+        Some(certificate) if Holder::of(certificate, tls, Some(nodes)) == Holder::Node => Ok(()),
+        Some(certificate) if certificate.is_for_address(tls, address) => {
+            nodes.announce(node, address);
+            Ok(())
+        }
+        _ => {
+            let name = tls.server_name.as_deref().unwrap_or(address);
+            Err(rejection(format!("the certificate of node {node} is not valid for {name}")))
+        }
+    }
+}
+
+fn check<B>(
+    security: &Security,
+    nodes: Option<&NodeAddresses>,
+    request: &Request<B>,
+) -> Result<(), Status> {
     let Some(role) = required_role(request.uri().path()) else { return Ok(()) };
     let tokens = extract_tokens(request.headers());
-    let has_tokens = !tokens.is_empty();
-    let certificate = request
-        .extensions()
-        .get::<tls_stream::Caller>()
-        .is_some_and(tls_stream::Caller::has_certificate);
-    if is_authorized(security, role, &Credentials { tokens, certificate }) {
+    let certificate = request.extensions().get::<Caller>().and_then(Caller::certificate);
+    if is_authorized(security, role, &tokens, |tls| Some(Holder::of(certificate?, tls, nodes))) {
         return Ok(());
     }
+    let has_secret = security.secret.is_some();
     let required = match role {
-        Role::Node => "the cluster secret or a node's certificate",
-        Role::Operator => "the cluster secret or the client password",
+        Role::Node | Role::Newcomer if has_secret && security.mutual_tls().is_some() => {
+            "the cluster secret and a node's certificate"
+        }
+        Role::Node | Role::Newcomer if has_secret => "the cluster secret",
+        Role::Node => "a certificate that is valid for a node's name",
+        Role::Newcomer => "a node's certificate, and the client password if one is set",
+        Role::Operator if has_secret || security.password.is_some() => {
+            "the cluster secret or the client password"
+        }
+        Role::Operator => "a certificate",
         Role::Client => "the client password",
     };
-    let problem = if has_tokens { "wrong credentials" } else { "no credentials" };
-    let message = format!("{problem}: this call needs {required}");
-    Err(Failure::not_applied(FailureCode::Unauthenticated, message).into())
+    let is_anonymous = tokens.is_empty() && certificate.is_none();
+    let problem = if is_anonymous { "no credentials" } else { "wrong credentials" };
+    Err(rejection(format!("{problem}: this call needs {required}")))
+}
+
+fn rejection(message: String) -> Status {
+    Failure::not_applied(FailureCode::Unauthenticated, message).into()
 }
 
 fn extract_tokens(headers: &http::HeaderMap) -> Vec<Vec<u8>> {
@@ -126,13 +193,17 @@ fn extract_tokens(headers: &http::HeaderMap) -> Vec<Vec<u8>> {
 
 /// A layer that wraps a service in a [`AuthService`].
 #[derive(Clone, Debug)]
-pub(crate) struct AuthLayer(pub(crate) LiveSecurity);
+pub(crate) struct AuthLayer {
+    pub(crate) security: LiveSecurity,
+    /// The known nodes, or `None` if the server has no list of its peers, as in MapReduce.
+    pub(crate) nodes: Option<NodeAddresses>,
+}
 
 impl<S> Layer<S> for AuthLayer {
     type Service = AuthService<S>;
 
     fn layer(&self, inner: S) -> AuthService<S> {
-        AuthService { inner, security: self.0.clone() }
+        AuthService { inner, layer: self.clone() }
     }
 }
 
@@ -140,7 +211,7 @@ impl<S> Layer<S> for AuthLayer {
 #[derive(Clone, Debug)]
 pub(crate) struct AuthService<S> {
     inner: S,
-    security: LiveSecurity,
+    layer: AuthLayer,
 }
 
 impl<S> Service<Request<Body>> for AuthService<S>
@@ -158,7 +229,7 @@ where
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        match check(&self.security.now(), &request) {
+        match check(&self.layer.security.now(), self.layer.nodes.as_ref(), &request) {
             Ok(()) => AuthFuture::Admitted(Box::pin(self.inner.call(request))),
             Err(status) => AuthFuture::Rejected(Some(status.into_http())),
         }
@@ -190,16 +261,54 @@ where
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::security::Tls;
 
     fn admitted(security: &Security, role: Role, token: Option<&str>, cert: bool) -> bool {
-        let tokens = token.map(|token| token.as_bytes().to_vec()).into_iter().collect();
-        is_authorized(security, role, &Credentials { tokens, certificate: cert })
+        let tokens = Vec::from_iter(token.map(Vec::from));
+        is_authorized(security, role, &tokens, |_| cert.then_some(Holder::Node))
+    }
+
+    #[test]
+    fn least_certificate_for_each_role_under_mutual_tls() {
+        use Holder::{Application, Node, Server};
+        let holders = [None, Some(Application), Some(Server), Some(Node)];
+        // The index in `holders` of the least certificate that is admitted.
+        let (none, any, server, node, never) = (0, 1, 2, 3, 4);
+        let (secret, password) = (Some("secret"), Some("password"));
+        // The settings, the caller's token, and the results for node, newcomer and operator.
+        let table = [
+            ((None, None), None, [node, server, any]),
+            ((None, password), None, [node, node, never]),
+            ((None, password), secret, [node, node, never]),
+            ((None, password), password, [node, server, none]),
+            ((secret, None), None, [never, never, never]),
+            ((secret, None), secret, [any, any, none]),
+            ((secret, password), None, [never, never, never]),
+            ((secret, password), password, [never, never, none]),
+            ((secret, password), secret, [any, any, none]),
+        ];
+        for ((secret, password), token, expected) in table {
+            let security = Security {
+                secret: secret.map(Secret::new),
+                password: password.map(Secret::new),
+                tls: Some(Tls { peer_certificates: true, ..Tls::default() }),
+            };
+            let tokens = Vec::from_iter(token.map(Vec::from));
+            let roles = [Role::Node, Role::Newcomer, Role::Operator];
+            for (role, least) in roles.into_iter().zip(expected) {
+                for (index, holder) in holders.into_iter().enumerate() {
+                    assert_eq!(
+                        is_authorized(&security, role, &tokens, |_| holder),
+                        index >= least,
+                        "{role:?} with {token:?} and {holder:?}, under {secret:?} and {password:?}"
+                    );
+                }
+            }
+        }
     }
 
     #[test]
     fn default_settings_admit_everyone() {
-        for role in [Role::Node, Role::Operator, Role::Client] {
+        for role in [Role::Node, Role::Newcomer, Role::Operator, Role::Client] {
             assert!(admitted(&Security::default(), role, None, false));
         }
     }
@@ -246,7 +355,9 @@ mod tests {
 
     #[test]
     fn maps_paths_to_roles() {
-        assert_eq!(required_role("/kontiki.v1.Admin/Hello"), Some(Role::Node));
+        assert_eq!(required_role("/kontiki.v1.Admin/Hello"), Some(Role::Newcomer));
+        assert_eq!(required_role("/kontiki.v1.Metadata/Describe"), Some(Role::Newcomer));
+        assert_eq!(required_role("/kontiki.v1.Metadata/Exchange"), Some(Role::Node));
         assert_eq!(required_role("/kontiki.v1.Peer/Exchange"), Some(Role::Node));
         assert_eq!(required_role("/kontiki.v1.Admin/Transfer"), Some(Role::Operator));
         assert_eq!(required_role("/kontiki.v1.Monitor/Health"), Some(Role::Operator));

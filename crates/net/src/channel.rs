@@ -3,7 +3,6 @@
 use std::io;
 use std::time::Duration;
 
-use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -90,9 +89,7 @@ pub(crate) async fn connect_stream(
     let stream = TcpStream::connect(address).await?;
     stream.set_nodelay(true)?;
     let Some(tls) = tls else { return Ok(Box::new(stream)) };
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host.trim_matches(['[', ']']));
-    let name = tls.server_name.as_deref().unwrap_or(host).to_owned();
-    let name = ServerName::try_from(name).map_err(io::Error::other)?;
+    let name = tls.expected_name(address).map_err(io::Error::other)?;
     let connector = TlsConnector::from(tls.client_config().map_err(io::Error::other)?);
     Ok(Box::new(connector.connect(name, stream).await?))
 }

@@ -12,6 +12,7 @@
 //! and decide whether an authenticated peer may vote.
 
 mod auth;
+mod caller_certificate;
 mod certificate;
 mod channel;
 mod connection_limit;
@@ -21,6 +22,7 @@ mod failure;
 mod incoming;
 mod key_form;
 mod live_security;
+mod node_addresses;
 mod peer;
 mod security;
 mod serve;

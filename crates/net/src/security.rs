@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::{self, PemObject as _};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::{CertificateDer, InvalidDnsNameError, PrivateKeyDer, ServerName};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig};
 use tonic::transport::{Certificate, ClientTlsConfig, Identity};
@@ -84,7 +84,7 @@ pub struct Tls {
     /// The name to expect in a server's certificate, instead of the host in its address.
     pub server_name: Option<String>,
     /// Whether a server requires peers to present a certificate signed by `authority` (mTLS).
-    /// Native clients are exempt.
+    /// Without a secret, it must also be valid for a node's name. Native clients are exempt.
     pub peer_certificates: bool,
 }
 
@@ -118,6 +118,16 @@ impl Tls {
             true => ClientCertificates::Optional,
             false => ClientCertificates::Off,
         }
+    }
+
+    /// Returns the name that the certificate of the server at `address` (`HOST:PORT`) must have.
+    pub(crate) fn expected_name(
+        &self,
+        address: &str,
+    ) -> Result<ServerName<'static>, InvalidDnsNameError> {
+        let host =
+            address.rsplit_once(':').map_or(address, |(host, _)| host.trim_matches(['[', ']']));
+        self.server_name.as_deref().unwrap_or(host).to_owned().try_into()
     }
 
     /// Builds a server configuration with the given ALPN protocols.
@@ -237,9 +247,12 @@ impl fmt::Debug for Tls {
 ///
 /// | caller | must present |
 /// |---|---|
-/// | another node (`Peer`, `Admin.Hello`) | the secret, if set, and a certificate, if `tls.peer_certificates` |
-/// | an operator (the rest of `Admin`) | the secret or the password, if either is set; or a certificate, if `tls.peer_certificates` |
+/// | another node (`Peer`, `Metadata`, `Admin.Hello`) | the secret, if set, and a certificate, if `tls.peer_certificates` |
+/// | an operator (`Monitor`, the rest of `Admin`) | the secret or the password, if either is set; otherwise a certificate, if `tls.peer_certificates` |
 /// | a native client (`Kv`) | the password or the secret, if a password is set |
+///
+/// Without a secret, a node's certificate must be valid for the name of a known node. A new node
+/// becomes known through [`PeerTransport::introduce`](crate::PeerTransport::introduce).
 ///
 /// The default requires nothing, and is suitable only for loopback.
 #[derive(Clone, Debug, Default)]
@@ -250,6 +263,13 @@ pub struct Security {
     pub password: Option<Secret>,
     /// TLS for all traffic on the gRPC port.
     pub tls: Option<Tls>,
+}
+
+impl Security {
+    /// Returns the TLS settings, if peers must present a certificate.
+    pub(crate) fn mutual_tls(&self) -> Option<&Tls> {
+        self.tls.as_ref().filter(|tls| tls.peer_certificates)
+    }
 }
 
 /// Invalid security settings.

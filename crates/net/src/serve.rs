@@ -196,10 +196,11 @@ async fn run(
     let limit = ConnectionLimit::new(limits.connections_max, EvictionPolicy::SilentOnly);
     let first_bytes = limits.first_bytes_timeout;
     let incoming = Incoming::new(listener, limit.clone(), first_bytes, security.clone());
+    let nodes = peers.as_ref().map(PeerTransport::addresses);
     let incoming = Demux::new(incoming, peers, security.clone());
     let (shutdown_sender, shutdown_started) = tokio::sync::oneshot::channel();
     let serving = server
-        .layer(AuthLayer(security))
+        .layer(AuthLayer { security, nodes })
         .add_routes(routes)
         .serve_with_incoming_shutdown(incoming, async {
             shutdown.await;

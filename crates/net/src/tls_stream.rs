@@ -4,8 +4,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 
 use rustls::ServerConfig;
@@ -14,17 +13,19 @@ use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 use tokio_rustls::{Accept, TlsAcceptor};
 
+use crate::caller_certificate::CallerCertificate;
+
 /// Connection info about a client.
 #[derive(Clone, Debug, Default)]
 pub struct Caller {
     address: Option<SocketAddr>,
-    /// Whether the client presented a certificate signed by the trusted CA.
-    has_certificate: Arc<AtomicBool>,
+    /// The client's certificate, once the handshake has verified it against the trusted CA.
+    certificate: Arc<OnceLock<CallerCertificate>>,
 }
 
 impl Caller {
-    pub(crate) fn has_certificate(&self) -> bool {
-        self.has_certificate.load(Ordering::Acquire)
+    pub(crate) fn certificate(&self) -> Option<&CallerCertificate> {
+        self.certificate.get()
     }
 }
 
@@ -63,8 +64,9 @@ impl MaybeTlsStream {
     fn poll_open(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Open<'_>>> {
         if let Stream::Handshaking(accept) = &mut self.stream {
             let stream = ready!(Pin::new(&mut **accept).poll(context))?;
-            let has_certificate = stream.get_ref().1.peer_certificates().is_some();
-            self.caller.has_certificate.store(has_certificate, Ordering::Release);
+            if let Some(chain) = stream.get_ref().1.peer_certificates() {
+                self.caller.certificate.get_or_init(|| CallerCertificate::new(chain));
+            }
             self.stream = Stream::Tls(Box::new(stream));
         }
         Poll::Ready(Ok(match &mut self.stream {

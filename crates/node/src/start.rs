@@ -473,7 +473,13 @@ impl Node {
             tokio::spawn(async move {
                 let kv = KvService(Arc::clone(&node));
                 let (dir, snapshot_server) = (settings.dir.clone(), SnapshotServer::default());
-                let admin = AdminService { node, security: security.clone(), dir, snapshot_server };
+                let admin = AdminService {
+                    node,
+                    security: security.clone(),
+                    peers: peers.clone(),
+                    dir,
+                    snapshot_server,
+                };
                 let limits = settings.grpc_limits;
                 let services = (kv, admin, health, metadata);
                 serve_node(listeners.grpc, services, &peers, &security, &limits, stop).await

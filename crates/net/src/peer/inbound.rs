@@ -44,7 +44,7 @@ impl PeerService {
         let Ok(Ok((hello, tokens))) = timeout(HELLO_TIMEOUT, reader.handshake()).await else {
             return;
         };
-        if !auth::is_node(security, tokens, caller.has_certificate()) {
+        if !auth::is_node(security, &self.0.addresses, &tokens, &caller) {
             return;
         }
         let Ok(sender) = self.admit(&hello) else { return };

@@ -27,8 +27,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use kontiki_types::{Incarnation, NodeId};
 use tokio::runtime::Handle;
+use tonic::{Request, Status};
 
+use crate::auth;
 use crate::live_security::LiveSecurity;
+use crate::node_addresses::NodeAddresses;
+use crate::proto::HelloRequest;
 use crate::security::SecurityError;
 
 pub(crate) use self::framing::MAGIC;
@@ -141,6 +145,7 @@ struct Shared {
     security: LiveSecurity,
     runtime: Handle,
     links: RwLock<BTreeMap<NodeId, Arc<Link>>>,
+    addresses: NodeAddresses,
     /// The sequence number of each node's newest inbound connection.
     inbound: Mutex<BTreeMap<NodeId, Arc<std::sync::atomic::AtomicU64>>>,
     /// Nodes that were removed from the cluster.
@@ -177,6 +182,7 @@ impl PeerTransport {
             security,
             runtime,
             links: RwLock::default(),
+            addresses: NodeAddresses::default(),
             inbound: Mutex::default(),
             removed: RwLock::default(),
             refusals: Mutex::default(),
@@ -192,10 +198,29 @@ impl PeerTransport {
         if links.get(&node).is_some_and(|link| link.has_target(incarnation, address)) {
             return;
         }
+        self.0.addresses.set_peer(node, address);
         let link = Link::start(&self.0, node, incarnation, address);
         if let Some(old) = links.insert(node, link) {
             old.stop();
         }
+    }
+
+    /// Authenticates the node that a `Hello` call announces. A server must call this before it
+    /// acts on the announcement.
+    ///
+    /// Under mutual TLS without a secret, a peer's certificate must be valid for the host of an
+    /// address given to [`set_peer`](Self::set_peer), or of one that was announced here.
+    ///
+    /// # Errors
+    /// Fails if the caller's certificate is valid neither for a known node nor for the announced one.
+    pub fn introduce(&self, hello: &Request<HelloRequest>) -> Result<(), Status> {
+        let Some(node) = &hello.get_ref().caller else { return Ok(()) };
+        let (security, caller) = (self.0.security.now(), hello.extensions().get());
+        auth::introduce(&security, &self.0.addresses, caller, (NodeId(node.id), &node.grpc))
+    }
+
+    pub(crate) fn addresses(&self) -> NodeAddresses {
+        self.0.addresses.clone()
     }
 
     /// Sets the list of removed nodes, whose new connections are rejected. Existing connections
@@ -207,6 +232,7 @@ impl PeerTransport {
 
     /// Removes a peer and drops its queued frames.
     pub fn remove_peer(&self, node: NodeId) {
+        self.0.addresses.remove(node);
         let old = self.0.links.write().unwrap_or_else(PoisonError::into_inner).remove(&node);
         if let Some(old) = old {
             old.stop();

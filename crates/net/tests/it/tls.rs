@@ -1,13 +1,14 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kontiki_net::proto::GetRequest;
-use kontiki_net::proto::HelloRequest;
 use kontiki_net::proto::admin_client::AdminClient;
 use kontiki_net::proto::kv_client::KvClient;
-use kontiki_net::{Authenticated, ConnectError, PeerEvent, Security, Tls, connect};
+use kontiki_net::proto::{ClusterStatusRequest, GetRequest, HelloRequest};
+use kontiki_net::{Authenticated, ConnectError, PeerEvent, Secret, Security, Tls, connect};
 use kontiki_types::{Incarnation, NodeId};
-use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
+use rcgen::{
+    BasicConstraints, CertificateParams, CertifiedIssuer, ExtendedKeyUsagePurpose, IsCa, KeyPair,
+};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore};
@@ -36,11 +37,26 @@ impl Authority {
     }
 
     fn sign(&self) -> (Vec<u8>, Vec<u8>) {
-        let names = vec!["localhost".to_owned(), "127.0.0.1".to_owned()];
-        let params = CertificateParams::new(names).expect("valid names");
+        self.sign_for(&["localhost", "127.0.0.1"], &[])
+    }
+
+    fn sign_for(&self, names: &[&str], usages: &[ExtendedKeyUsagePurpose]) -> (Vec<u8>, Vec<u8>) {
+        let names: Vec<_> = names.iter().map(|name| (*name).to_owned()).collect();
+        let mut params = CertificateParams::new(names).expect("valid names");
+        params.extended_key_usages = usages.to_vec();
         let key = KeyPair::generate().expect("random numbers");
         let certificate = params.signed_by(&key, &self.0).expect("valid");
         (certificate.pem().into_bytes(), key.serialize_pem().into_bytes())
+    }
+
+    /// Returns certificates that no node could use.
+    fn sign_applications(&self) -> [(Vec<u8>, Vec<u8>); 3] {
+        let client = [ExtendedKeyUsagePurpose::ClientAuth];
+        [
+            self.sign_for(&[], &client),
+            self.sign_for(&["127.0.0.1"], &client),
+            self.sign_for(&[], &[]),
+        ]
     }
 
     fn node(&self, peer_certificates: bool) -> Setup {
@@ -63,6 +79,7 @@ async fn clients_and_peers_use_tls() {
     let authority = Authority::new();
     let mut first = Node::with(1, authority.node(true));
     let mut second = Node::with(2, authority.node(true));
+    second.transport.set_peer(NodeId(1), Incarnation(1), &first.address);
     first.transport.set_peer(NodeId(2), Incarnation(2), &second.address);
     first.connected_to(2).await;
     first.transport.send(NodeId(2), Bytes::from_static(b"hi")).expect("queue has space");
@@ -79,6 +96,40 @@ async fn clients_and_peers_use_tls() {
     let tls = Tls { identity: Some(authority.sign()), ..tls };
     let channel = dial(&first, &tls).await.expect("trusted");
     AdminClient::new(channel).hello(HelloRequest::default()).await.expect("a certificate");
+}
+
+#[tokio::test]
+async fn certificate_does_not_replace_the_password() {
+    let (authority, password) = (Authority::new(), Secret::new("password"));
+    for secret in [None, Some(Secret::new("secret"))] {
+        let mut setup = authority.node(true);
+        (setup.security.password, setup.security.secret) = (Some(password.clone()), secret);
+        let node = Node::with(1, setup);
+        for identity in authority.sign_applications().into_iter().chain([authority.sign()]) {
+            let (identity, authority) = (Some(identity), Some(authority.pem()));
+            let tls = Tls { identity, authority, ..Tls::default() };
+            for (token, expected) in [(None, Err(Code::Unauthenticated)), (Some(&password), Ok(()))]
+            {
+                let channel = connect(&node.address, token, Some(&tls), TIMEOUT).await;
+                let mut admin = AdminClient::new(channel.expect("trusted"));
+                let status = admin.cluster_status(ClusterStatusRequest::default()).await;
+                assert_eq!(status.map(drop).map_err(|status| status.code()), expected);
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn application_cannot_introduce_itself_as_a_node() {
+    let authority = Authority::new();
+    let node = Node::with(1, authority.node(true));
+    for identity in authority.sign_applications() {
+        let tls =
+            Tls { identity: Some(identity), authority: Some(authority.pem()), ..Tls::default() };
+        let channel = dial(&node, &tls).await.expect("trusted");
+        let refused = AdminClient::new(channel).hello(HelloRequest::default()).await;
+        assert_eq!(refused.expect_err("not a node").code(), Code::Unauthenticated);
+    }
 }
 
 #[tokio::test]
@@ -118,11 +169,17 @@ async fn client_rejects_untrusted_server() {
 
 /// Speaks the framed protocol directly, since a transport would hide a rejection by using gRPC.
 #[tokio::test]
-async fn framed_connection_needs_a_certificate() {
+async fn framed_connection_needs_the_certificate_of_a_known_node() {
     let authority = Authority::new();
     let node = Node::with(1, authority.node(true));
     let der = |pem: &[u8]| CertificateDer::from_pem_slice(pem).expect("valid");
-    for (identity, expected) in [(None, None), (Some(authority.sign()), Some(b'+'))] {
+    let peer = Node::with(2, authority.node(true));
+    node.transport.set_peer(NodeId(2), Incarnation(2), &peer.address);
+    let other_server = authority.sign_for(&["web.example.org"], &[]);
+    let refused = authority.sign_applications().into_iter().chain([other_server]);
+    let refused = refused.map(|identity| (Some(identity), None));
+    for (identity, expected) in refused.chain([(None, None), (Some(authority.sign()), Some(b'+'))])
+    {
         let mut roots = RootCertStore::empty();
         roots.add(der(&authority.pem())).expect("valid");
         let provider = Arc::new(rustls::crypto::ring::default_provider());

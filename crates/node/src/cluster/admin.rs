@@ -8,7 +8,8 @@ use kontiki_net::proto::admin_client::AdminClient;
 use kontiki_net::proto::admin_server::Admin;
 use kontiki_net::proto::reshape_request::Change;
 use kontiki_net::{
-    Authenticated, Failure, FailureCode, LiveSecurity, PROTOCOL_VERSION, caller_address, proto,
+    Authenticated, Failure, FailureCode, LiveSecurity, PROTOCOL_VERSION, PeerTransport,
+    caller_address, proto,
 };
 use kontiki_raft::PeerState;
 use kontiki_replica::{ChangeFailure, ChangeKind, GroupStatus, NodeInfo};
@@ -30,6 +31,7 @@ const FORWARDED_KEY: &str = "kontiki-passed-on";
 pub(crate) struct AdminService {
     pub(crate) node: Arc<Shared>,
     pub(crate) security: LiveSecurity,
+    pub(crate) peers: PeerTransport,
     /// The data directory.
     pub(crate) dir: PathBuf,
     pub(crate) snapshot_server: SnapshotServer,
@@ -228,9 +230,9 @@ impl Admin for AdminService {
         &self,
         request: Request<proto::HelloRequest>,
     ) -> RpcResult<proto::HelloResponse> {
-        let caller = request.into_inner();
-        check_hello(&caller, self.node.cluster)?;
-        if let Some(caller) = &caller.caller {
+        check_hello(request.get_ref(), self.node.cluster)?;
+        self.peers.introduce(&request)?;
+        if let Some(caller) = &request.get_ref().caller {
             self.node.events.send(Input::PeerHello(from_proto(caller)));
         }
         let report = self.status_report().await?;

@@ -15,13 +15,21 @@ use crate::metrics::Metrics;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// Logs problems with the certificate until the node stops.
+/// Logs problems with the certificate until the node stops. Recommends a secret if certificates
+/// are the nodes' only credential.
 pub(crate) async fn watch(
     security: LiveSecurity,
     name: Option<String>,
     metrics: Arc<Metrics>,
     mut stop: watch::Receiver<bool>,
 ) {
+    let current = security.now();
+    if current.secret.is_none() && current.tls.as_ref().is_some_and(|tls| tls.peer_certificates) {
+        warn!(
+            "no cluster secret is set, so any certificate that is valid for a node's name passes \
+             as a node: set cluster-secret-file on all nodes"
+        );
+    }
     let mut changes = security.changes();
     loop {
         check_certificate(&security, name.as_deref(), &metrics);
