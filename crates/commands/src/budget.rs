@@ -56,7 +56,7 @@ pub(crate) const ELEMENT_BYTES: u64 = 32;
 const AMBIGUOUS_BYTES: usize = 1 << 10;
 
 /// A collection of up to this size has no pages, and is cheap to serialise.
-const INLINE_BYTES: usize = 16 << 10;
+pub(crate) const INLINE_BYTES: usize = 16 << 10;
 
 /// The limit at which an apply batch ends, in overlay bytes or in budget steps. Tiny entries can
 /// have huge effects, so the number of entries in a batch does not bound either.
@@ -119,11 +119,16 @@ pub enum Scope {
     Unbudgeted,
 }
 
+/// A limit that a request can exceed.
 #[derive(Clone, Copy, Debug)]
-enum Resource {
+pub(crate) enum Resource {
     Bytes,
     Steps,
     Transfer,
+    /// The effects and read set of a speculative execution, with their limit in bytes.
+    Effects(u64),
+    /// The working set of a speculative execution, with its limit in bytes.
+    Execution(u64),
 }
 
 /// The charges for one key.
@@ -235,6 +240,12 @@ impl Usage {
             Resource::Steps => format!("command-work-max ({steps} steps of repeated work)"),
             Resource::Transfer => {
                 format!("transfer-bytes-max ({TRANSFER_BYTES_MAX} bytes written to other groups)")
+            }
+            Resource::Effects(bytes) => {
+                format!("effects-bytes-max ({bytes} bytes of effects and keys, 1/2 of `memory`)")
+            }
+            Resource::Execution(bytes) => {
+                format!("execution-bytes-max ({bytes} bytes of loaded values, 5/4 of `memory`)")
             }
         };
         let outcome = match self.scope {
@@ -393,11 +404,7 @@ impl<'a> Meter<'a> {
         };
         let bytes = match value {
             Value::String(_) => return Ok(()),
-            // Short elements take many times their size in a tree.
-            Value::Held(tree) if tree.bytes() > INLINE_BYTES => {
-                tree.bytes().max(tree.weight() / 2) as u64
-            }
-            value => logical_bytes(value),
+            value => copied_bytes(value),
         };
         add(&usage.written, bytes);
         self.scan(key, bytes.saturating_mul(BUILD_STEPS_PER_BYTE))
@@ -410,6 +417,13 @@ impl<'a> Meter<'a> {
             && bytes() > TRANSFER_BYTES_MAX
         {
             usage.exceeded.set(Some(Resource::Transfer));
+        }
+    }
+
+    /// Aborts the write because of a limit that the caller tracks.
+    pub(crate) fn exceed(self, resource: Resource) {
+        if let Some(usage) = self.0.filter(|_| !self.is_exceeded()) {
+            usage.exceeded.set(Some(resource));
         }
     }
 
@@ -448,6 +462,17 @@ pub fn logical_bytes(value: &Value) -> u64 {
     match value {
         Value::Held(collection) if collection.bytes() > INLINE_BYTES => collection.bytes() as u64,
         value => value.to_bytes().len() as u64,
+    }
+}
+
+/// Returns the bytes charged for a value that is written whole. Loads no pages of a large one.
+pub(crate) fn copied_bytes(value: &Value) -> u64 {
+    match value {
+        // Short elements take many times their size in a tree.
+        Value::Held(tree) if tree.bytes() > INLINE_BYTES => {
+            tree.bytes().max(tree.weight() / 2) as u64
+        }
+        value => logical_bytes(value),
     }
 }
 

@@ -97,7 +97,8 @@ impl Value {
         match self {
             Self::String(bytes) | Self::Form(_, bytes) => bytes.clone(),
             Self::Held(collection) => {
-                let mut encoded = Vec::new();
+                // The size is approximate, and growing the buffer would briefly hold it twice.
+                let mut encoded = Vec::with_capacity(collection.bytes() / 8 * 9);
                 collection.put(&mut encoded);
                 encoded.into()
             }

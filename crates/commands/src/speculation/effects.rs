@@ -2,18 +2,22 @@
 //!
 //! A command that touches one group is its own effect: that group executes it again, against the
 //! same data. A command that spans groups is split into one effect per modified key.
+//!
+//! Such an effect may assign a whole value. If the same write assigns the key again, and no effect
+//! in between depends on it, the first value is never logged.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use kontiki_types::GroupId;
 use kontiki_types::injection::{InjectedBug, injected};
-use kontiki_values::Reply;
 use kontiki_values::codec::Field;
+use kontiki_values::{Kind, Reply};
 
 use super::Speculation;
 use crate::TransferredValue;
+use crate::budget::copied_bytes;
 use crate::command::generic::keyspace::{Flush, SwapDb};
 use crate::command::scripting::scripts::ScriptFlush;
 use crate::command::txn::writes::{Assign, SwapSlots};
@@ -28,6 +32,17 @@ pub(super) struct CommandTrace {
     spans_groups: Cell<bool>,
     /// The keyspace notifications, each with its key.
     pub(super) events: Vec<(&'static str, Bytes)>,
+    /// The accessed keys that have a [`PendingAssign`].
+    assigned: RefCell<BTreeSet<Bytes>>,
+}
+
+/// An [`Assign`] effect whose value a later one can supersede.
+#[derive(Debug)]
+pub(super) struct PendingAssign {
+    /// Its position among the write's effects.
+    position: usize,
+    /// The charge for its value.
+    bytes: u64,
 }
 
 /// Returns whether a write is FLUSHALL or SWAPDB, which one group cannot execute for the others.
@@ -41,6 +56,9 @@ pub(super) fn needs_all_groups(write: &Write) -> bool {
 impl Speculation<'_> {
     /// Notes that the running command depends on `key`.
     pub(super) fn trace_access(&self, key: &[u8]) {
+        if let Some((key, _)) = self.assigns.get_key_value(key) {
+            self.trace.assigned.borrow_mut().insert(key.clone());
+        }
         if self.may_span && !self.trace.spans_groups.get() {
             let group = self.group_of(key);
             let first = self.trace.group.replace(Some(group));
@@ -61,12 +79,12 @@ impl Speculation<'_> {
         if self.changes.count() == before {
             return reply;
         }
-        let mut encoded = Vec::new();
-        write.put(&mut encoded);
-        self.command_bytes += encoded.len();
+        let bytes = encoded_len(write);
+        self.command_bytes += bytes;
         if self.may_span && write.covers_keyspace() {
+            self.assigns.clear();
             for (group, slots) in self.read_keyspace() {
-                self.effects.push((group, for_slots(write, slots)));
+                self.push_effect(group, for_slots(write, slots));
             }
             return reply;
         }
@@ -74,7 +92,11 @@ impl Speculation<'_> {
         write.each_key(&mut |key| self.trace_access(key));
         if self.trace.spans_groups.get() {
             self.split(write, &reply, before);
-        } else {
+        } else if self.charge_effect(bytes as u64) {
+            // Its group executes the command again, and needs the values that it has accessed.
+            for key in self.trace.assigned.take() {
+                self.assigns.remove(&key);
+            }
             let group = self.trace.group.get().unwrap_or(self.source.own);
             self.effects.push((group, write.clone()));
         }
@@ -98,17 +120,60 @@ impl Speculation<'_> {
                 Write::Data(command) => command.effect_on(key, reply),
                 _ => None,
             };
-            let effect = incremental.unwrap_or_else(|| {
-                let mut value = self.changes.get(key).flatten().as_ref().map(TransferredValue::of);
-                if injected(InjectedBug::TransferDropsExpiry) {
-                    value.iter_mut().for_each(|value| value.expires = None);
-                }
-                let events = events.remove(key).unwrap_or_default();
-                Assign { key: key.clone(), value, events }.into()
-            });
-            self.effects.push((self.group_of(key), effect));
+            if let Some(effect) = incremental {
+                self.assigns.remove(key);
+                self.push_effect(self.group_of(key), effect);
+            } else {
+                self.push_assign(key, events.remove(key).unwrap_or_default());
+            }
         }
     }
+
+    /// Records an effect, unless it stops the write.
+    fn push_effect(&mut self, group: GroupId, effect: Write) {
+        if !self.is_stopped() && self.charge_effect(encoded_len(&effect) as u64) {
+            self.effects.push((group, effect));
+        }
+    }
+
+    /// Records the key's new value as an effect, unless that stops the write.
+    fn push_assign(&mut self, key: &Bytes, events: Vec<Bytes>) {
+        self.supersede_assign(key);
+        let record = self.changes.get(key).flatten();
+        let bytes = record.as_ref().map_or(0, |record| copied_bytes(&record.value));
+        // Charge first, so that an oversized collection is refused before its pages are loaded.
+        if !self.charge_effect(key.len() as u64 + bytes) {
+            return;
+        }
+        let mut value = record.as_ref().map(TransferredValue::of);
+        if injected(InjectedBug::TransferDropsExpiry) {
+            value.iter_mut().for_each(|value| value.expires = None);
+        }
+        if value.is_some() {
+            self.assigns.insert(key.clone(), PendingAssign { position: self.effects.len(), bytes });
+        }
+        let effect = Assign { key: key.clone(), value, events };
+        self.effects.push((self.group_of(key), effect.into()));
+    }
+
+    /// Replaces the value of the key's pending assignment with an empty string. The effect itself
+    /// stays, because it emits keyspace notifications.
+    fn supersede_assign(&mut self, key: &Bytes) {
+        let Some(PendingAssign { position, bytes }) = self.assigns.remove(key) else { return };
+        let (_, effect) = &mut self.effects[position];
+        if let Some(Assign { key, events, .. }) = effect.data() {
+            let (kind, form) = (Kind::String, Bytes::new());
+            let value = Some(TransferredValue { kind, form, expires: None, version: 0 });
+            *effect = Assign { key: key.clone(), value, events: events.clone() }.into();
+            self.charges.refund_effect(bytes);
+        }
+    }
+}
+
+fn encoded_len(write: &Write) -> usize {
+    let mut encoded = Vec::new();
+    write.put(&mut encoded);
+    encoded.len()
 }
 
 /// Returns the part of a write to the whole store for a group that serves `slots`.

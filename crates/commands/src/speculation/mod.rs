@@ -14,7 +14,9 @@
 //! - No reply or effect is used unless everything that it depends on is in the plan's read set.
 //! - An execution may observe a state that never existed, since it reads groups and keys at
 //!   different times. Its plan then fails validation. That includes a script which exceeds a limit
-//!   because of what it has read.
+//!   because of what it has read. The exception is an aborted write whose read set is too large to
+//!   be logged.
+//! - Effects, the read set and loaded pages are charged to the batch's working set as they grow.
 
 mod access;
 mod effects;
@@ -23,6 +25,7 @@ mod overlay;
 mod pages;
 mod plan;
 mod reads;
+mod working_set;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -41,11 +44,12 @@ use crate::command::txn::fetch::{Fetch, Fetched};
 use crate::command::txn::locks::Footprint;
 use crate::command::{LARGE, Parsed, Write};
 use crate::{Access, Body, Decision, Proposal, Record, Run, ScriptEffects, WriteRequest};
-use effects::CommandTrace;
+use effects::{CommandTrace, PendingAssign};
 use overlay::{Overlay, ReadSet};
 use plan::Batch;
 pub use plan::{Plan, PlannedPart};
 use reads::Source;
+use working_set::Charges;
 
 /// The applied state that a speculative execution reads.
 pub trait Base {
@@ -94,6 +98,19 @@ pub trait Groups: Send + Sync {
     /// Reads from any replica of a group at the execution's timestamp. Returns `None` if none is
     /// available.
     fn fetch(&self, group: GroupId, fetch: &Fetch) -> Option<Fetched>;
+
+    /// Returns the node's `memory` setting, from which the execution's memory limits are computed.
+    /// Without one, the execution is limited only by the budgets of its writes.
+    fn memory(&self) -> Option<u64> {
+        None
+    }
+
+    /// Grows the execution's share of the node's memory to `bytes`, and may block to do so. Returns
+    /// `false` if other executions leave no room, which defers the current write.
+    fn reserve(&self, bytes: u64) -> bool {
+        let _ = bytes;
+        true
+    }
 }
 
 /// The reply to a command that needs memory in a full store.
@@ -240,7 +257,7 @@ pub enum SpeculationFailure {
     Stale,
     /// The write must be the first of its batch, because it does not fit or needs key versions.
     NotAlone,
-    /// The write is too slow to run while other writes wait for it.
+    /// The write is too slow to run while other writes wait for it, or must wait for memory.
     Slow,
 }
 
@@ -258,6 +275,9 @@ pub struct Speculation<'a> {
     changes: Overlay,
     effects: Vec<(GroupId, Write)>,
     messages: Vec<Emitted>,
+    /// The current write's assignments on which no later effect depends, by key.
+    assigns: BTreeMap<Bytes, PendingAssign>,
+    charges: Charges,
     /// The encoded size of the current write's commands that have modified the overlay.
     command_bytes: usize,
     /// The groups and notifications of the running command.
@@ -302,6 +322,8 @@ impl<'a> Speculation<'a> {
             changes: Overlay::default(),
             effects: Vec::new(),
             messages: Vec::new(),
+            assigns: BTreeMap::new(),
+            charges: Charges::default(),
             command_bytes: 0,
             trace: CommandTrace::default(),
             footprint: Footprint::default(),
@@ -384,28 +406,34 @@ impl<'a> Speculation<'a> {
         };
         let write = decision.map_or(write, |decision| &decision.write);
         self.begin_write(request.slot, write, decision);
-        let reply = self.unless_cancelled(|this| {
-            let reply = this.execute_request(write);
-            this.end_write(reply, decision)
+        let reply = pages::cancellable(|| {
+            // A request that is cancelled by a memory limit still has to be aborted.
+            let reply = self.unless_cancelled(|this| this.execute_request(write));
+            self.end_write(reply, decision)
         });
+        let reply = reply.or_else(|| self.fail_as_stale()).unwrap_or(Reply::Nil);
         let (reads, changes) = (self.reads.take(), std::mem::take(&mut self.changes));
         let effects = std::mem::take(&mut self.effects);
         self.footprint = plan::footprint(&reads, &effects);
         if let Some(failure) = self.failure.take() {
             return Err(failure);
         }
+        // The earlier writes may hold the memory that this one needs.
+        let is_alone = self.batch.runs.is_empty();
+        if self.charges.has_overflowed.get() && !is_alone {
+            return Err(SpeculationFailure::NotAlone);
+        }
         // Validation covers only stored keys. One in the overlay must not outlive its expiry either.
         if self.earliest_expiry.is_some_and(|expiry| expiry <= self.source.horizon.get()) {
             return Err(SpeculationFailure::Stale);
         }
         // Add the write to the batch if it fits. Otherwise retry it alone, or fail it if it already
-        // is alone. Only scripts are limited: other commands have their budget, as in one group.
+        // is alone. Only scripts must fit into an entry: the effects of other commands are staged.
         let (own, others): (Vec<_>, Vec<_>) =
             effects.into_iter().partition(|(group, _)| *group == self.source.own);
         let mut run = Run::new(request, own.into_iter().map(|(_, write)| write).collect(), reply);
         let checked = run.checked_bytes(&others).map(|bytes| bytes + self.command_bytes);
         let bytes = *checked.as_ref().unwrap_or(&bytes_max);
-        let is_alone = self.batch.runs.is_empty();
         let is_exempt = is_alone && self.may_span && !runs_scripts(write);
         if checked.is_ok() && (bytes <= bytes_max || is_exempt) {
             self.batch.add(changes, reads, request.client, others);
@@ -422,17 +450,24 @@ impl<'a> Speculation<'a> {
             return Err(SpeculationFailure::NotAlone);
         }
         self.batch.needs_memory |= self.needs_memory;
-        self.batch.effort = self.batch.effort.saturating_add(self.usage.effort());
+        let effort = self.usage.effort().max(self.charges.logged());
+        self.batch.effort = self.batch.effort.saturating_add(effort);
+        self.charges.keep_write();
         self.batch.runs.push(run);
         Ok(bytes)
     }
 
-    /// Runs commands, and marks the execution as stale if a page load cancels them.
+    /// Runs commands. If a page load cancels them, the write is out of memory or else stale.
     fn unless_cancelled(&mut self, work: impl FnOnce(&mut Self) -> Reply) -> Reply {
         let database = self.database.get();
         let reply = pages::cancellable(|| work(self));
         self.database.set(database);
-        reply.or_else(|| self.fail_as_stale()).unwrap_or(Reply::Nil)
+        reply.unwrap_or_else(|| {
+            if !self.stop_on_shortage() {
+                self.fail_as_stale::<()>();
+            }
+            self.usage.rollback_error().unwrap_or(Reply::Nil)
+        })
     }
 
     /// Resets the per-write state.
@@ -442,7 +477,9 @@ impl<'a> Speculation<'a> {
         let scope = if has_several { Scope::Transaction } else { Scope::Command };
         self.usage = Rc::new(Usage::new(Budget::STANDARD, scope));
         (self.needs_memory, self.command_bytes, self.slot) = (false, 0, slot);
-        (self.aborted, self.missing) = Default::default();
+        (self.aborted, self.missing, self.assigns) = Default::default();
+        self.charges.begin_write();
+        self.update_working_set();
         self.may_span = self.source.may_span && decision.is_none();
         self.participant_keys = match decision.map(Decision::records).transpose() {
             Ok(foreign) => foreign.unwrap_or_default(),
@@ -464,13 +501,15 @@ impl<'a> Speculation<'a> {
         let has_missing = !missing.keys.is_empty() || !missing.scripts.is_empty();
         let aborted = self.aborted.take().or_else(|| self.usage.rollback_error());
         let is_killed = matches!(&aborted, Some(Reply::Error(line)) if line.starts_with(KILLED));
-        if is_killed || aborted.is_some() && self.source.is_consistent() {
+        let skips_validation = self.source.is_consistent() || self.has_oversized_read_set();
+        if is_killed || aborted.is_some() && skips_validation {
             // The abort stands whatever has changed since, so there is nothing to validate.
             self.reads.take();
         }
         if let Some(error_reply) = aborted.or_else(|| has_missing.then(|| missing.reply())) {
             self.messages.clear();
             self.effects.clear();
+            self.charges.refund_effects();
             (self.changes, self.command_bytes, reply) = (Overlay::default(), 0, error_reply);
         }
         if let Some(decision) = decision {
@@ -573,6 +612,7 @@ impl<'a> Speculation<'a> {
     /// has written it may finish, so that a worker can pop a job and then update its counters.
     pub fn execute_command(&mut self, command: &Parsed) -> Reply {
         let usage = Rc::clone(&self.usage);
+        self.evict_pages(command);
         self.is_opaque = reads::is_opaque(command);
         let reply = usage.rollback_error().unwrap_or_else(|| {
             usage.script_call(matches!(command, Parsed::Write(_)), || {
@@ -634,10 +674,13 @@ impl<'a> Speculation<'a> {
             }
             _ => return self.execute_top_level(write),
         };
-        let replies = commands.iter().map(|command| match command {
-            _ if self.meter().is_aborted() || self.must_retry() => Reply::Nil,
-            Parsed::Read(read) => read.execute(self),
-            Parsed::Write(write) => self.execute_top_level(write),
+        let replies = commands.iter().map(|command| {
+            self.evict_pages(command);
+            match command {
+                _ if self.meter().is_aborted() || self.must_retry() => Reply::Nil,
+                Parsed::Read(read) => read.execute(self),
+                Parsed::Write(write) => self.execute_top_level(write),
+            }
         });
         Reply::Array(replies.collect())
     }

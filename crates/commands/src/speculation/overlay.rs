@@ -44,6 +44,13 @@ impl ReadSet {
         self.keys.len() + self.versions.len() + self.scripts.len()
     }
 
+    /// Drops a key's cached record, but not its version.
+    pub(super) fn evict(&mut self, key: &[u8]) {
+        if let Some(read) = self.keys.get_mut(key) {
+            read.record = None;
+        }
+    }
+
     /// Adds later reads. The first result of a repeated read is the one to validate.
     pub(super) fn extend(&mut self, later: Self) {
         for (key, read) in later.keys {

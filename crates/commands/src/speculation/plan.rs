@@ -6,6 +6,7 @@ use bytes::Bytes;
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClientId, ClusterVersion, GroupId, Index, LogTime, Slot};
 use kontiki_values::Reply;
+use kontiki_values::codec::Field;
 
 use super::overlay::{Overlay, ReadSet};
 use super::reads::Source;
@@ -13,6 +14,7 @@ use crate::command::Write;
 use crate::command::txn::locks::{Footprint, LockSet};
 use crate::command::txn::protocol::{Part, Reads};
 use crate::command::txn::steps::encode_field;
+use crate::command::txn::writes::Assign;
 use crate::{Body, Proposal, Run, ScriptEffects, WriteRequest};
 
 /// Everything needed to commit a batch.
@@ -110,9 +112,12 @@ impl Batch {
     pub(super) fn into_plan(mut self, source: &Source<'_>, now: LogTime) -> Option<Plan> {
         let slot = self.runs.first()?.slot;
         let valid_until = source.valid_until.get();
+        // Free the values before the effects are copied into the payloads.
+        self.changes = Overlay::default();
         let mut reads = reads_by_group(std::mem::take(&mut self.reads));
         let own_reads = reads.remove(&source.own).unwrap_or_default();
         let own_writes = self.runs.iter().flat_map(|run| &run.commands);
+        let own_capacity = payload_capacity(own_writes.clone());
         let mut own =
             PlannedPart { slot, ..planned_part(&own_reads, own_writes, (now, valid_until)) };
         let (keyspace, is_legacy) = (own_reads.keyspace, source.level < ClusterVersion::THIRD);
@@ -120,7 +125,7 @@ impl Batch {
         let effects = script_effects(own_reads, self.runs, now, directly_after);
         own.payload = match is_legacy {
             true => Proposal { stamp: now, body: Body::Rehearsed(Box::new(effects)) }.to_bytes(),
-            false => encode_field(&effects),
+            false => encode_payload(effects, own_capacity),
         };
         if injected(InjectedBug::ReadersUnprepared) {
             reads.retain(|group, _| self.remote.contains_key(group));
@@ -139,8 +144,9 @@ impl Batch {
             } else {
                 source.any_slot_of(group)
             };
-            planned.payload =
-                encode_field(&Part { now, valid_until: planned.valid_until, reads, writes });
+            let capacity = payload_capacity(writes.iter().map(|(_, write)| write));
+            let part = Part { now, valid_until: planned.valid_until, reads, writes };
+            planned.payload = encode_payload(part, capacity);
             (group, planned)
         });
         Some(Plan {
@@ -152,6 +158,18 @@ impl Batch {
             is_legacy,
         })
     }
+}
+
+/// Returns a buffer size for a payload with whole values. Growing the buffer would copy them.
+fn payload_capacity<'a>(writes: impl Iterator<Item = &'a Write>) -> usize {
+    let values = writes.filter_map(|write| write.data::<Assign>()?.value.as_ref());
+    values.map(|value| value.form.len()).sum::<usize>() / 8 * 9
+}
+
+fn encode_payload(payload: impl Field, capacity: usize) -> Bytes {
+    let mut bytes = Vec::with_capacity(capacity);
+    payload.put(&mut bytes);
+    bytes.into()
 }
 
 fn script_effects(

@@ -11,8 +11,10 @@ use kontiki_values::Value;
 use kontiki_values::collection::pages::{self, Pages};
 
 use super::overlay::{KeyRead, ReadSet};
-use super::pages::FetchedPages;
+use super::pages::{FetchedPages, Readahead};
+use super::working_set::WorkingSet;
 use super::{Base, Groups, Speculation, SpeculationFailure};
+use crate::budget::INLINE_BYTES;
 use crate::command::generic::expiry::{Expire, Persist, Ttl};
 use crate::command::generic::keys::{Copy, Exists, Move, Rename, Type};
 use crate::command::txn::fetch::{Detached, Fetch, Fetched, KeyState};
@@ -46,6 +48,7 @@ pub(super) fn is_opaque(command: &Parsed) -> bool {
 pub(super) struct Source<'a> {
     pub(super) base: &'a dyn Base,
     groups: Option<Arc<dyn Groups>>,
+    pub(super) working_set: Arc<WorkingSet>,
     /// The coordinator's group.
     pub(super) own: GroupId,
     pub(super) level: ClusterVersion,
@@ -85,6 +88,7 @@ impl<'a> Source<'a> {
         Self {
             base,
             own: groups.as_ref().map_or(GroupId(1), |groups| groups.own()),
+            working_set: Arc::new(WorkingSet::new(groups.clone())),
             groups,
             level,
             may_span: may_span && level >= ClusterVersion::THIRD,
@@ -129,7 +133,9 @@ impl<'a> Source<'a> {
                 }
             });
         }
-        for (group, keys) in remote {
+        for (group, mut keys) in remote {
+            keys.sort_unstable();
+            keys.dedup();
             let mut rest = &keys[..];
             while !rest.is_empty() && self.cached_bytes.get() <= CACHED_BYTES_MAX {
                 let chunk = &rest[..rest.len().min(1024)];
@@ -141,9 +147,11 @@ impl<'a> Source<'a> {
                 rest = &rest[states.len().clamp(1, chunk.len())..];
                 for (key, state) in chunk.iter().zip(states) {
                     let Some(state) = state else { continue };
-                    if let Some(Detached::Whole(value)) = &state.value {
-                        self.add_to_cache(value);
-                    }
+                    match &state.value {
+                        Some(Detached::Whole(value)) => self.add_to_cache(value),
+                        Some(Detached::Paged(_, _, trunk)) => self.add_cached_bytes(trunk.len()),
+                        None => true,
+                    };
                     self.prefetched.borrow_mut().insert(key.clone(), (time, state));
                 }
             }
@@ -151,10 +159,15 @@ impl<'a> Source<'a> {
     }
 
     /// Returns whether a value may be cached. Strings and small collections are cheap to reread, and
-    /// a script may read any number of them.
+    /// a script may read any number of them. A paged collection is evicted by the size of its pages.
     fn add_to_cache(&self, value: &Value) -> bool {
-        let (Value::String(bytes) | Value::Form(_, bytes)) = value else { return true };
-        self.cached_bytes.set(self.cached_bytes.get().saturating_add(bytes.len()));
+        let is_paged =
+            matches!(value, Value::Held(collection) if collection.bytes() > INLINE_BYTES);
+        is_paged || !value.is_loaded() || self.add_cached_bytes(value.weight())
+    }
+
+    fn add_cached_bytes(&self, bytes: usize) -> bool {
+        self.cached_bytes.set(self.cached_bytes.get().saturating_add(bytes));
         self.cached_bytes.get() <= CACHED_BYTES_MAX
     }
 
@@ -286,6 +299,7 @@ impl Speculation<'_> {
     pub(super) fn base_version(&self, key: &[u8]) -> u64 {
         let group = self.group_of(key);
         let version = self.key_state(group, key).map_or(0, |(_, state)| state.version);
+        self.charge_read(key);
         self.reads.borrow_mut().versions.push((group, Bytes::copy_from_slice(key), version));
         version
     }
@@ -301,7 +315,13 @@ impl Speculation<'_> {
         if let Some(read) = earlier.as_ref().filter(|read| read.is_cached()) {
             return read.record.clone();
         }
+        if self.is_stopped() {
+            return None;
+        }
         let key = Bytes::copy_from_slice(key);
+        if earlier.is_none() {
+            self.charge_read(&key);
+        }
         if self.is_out_of_reach(&key) && !SYSTEM_KEYS.contains(&&key) {
             // The command derived this key from stored data, as SORT does.
             self.missing.borrow_mut().keys.insert(key);
@@ -332,16 +352,20 @@ impl Speculation<'_> {
         let value = match value? {
             Detached::Whole(value) => value,
             Detached::Paged(kind, location, trunk) => {
-                let loader = FetchedPages {
+                let loader = Arc::new(FetchedPages {
                     groups: Arc::clone(self.source.groups.as_ref()?),
                     group,
                     key: key.clone(),
                     version,
-                    readahead: Mutex::default(),
-                };
+                    readahead: Mutex::new(Readahead::new(&self.source.working_set)),
+                });
                 let pages =
-                    Pages::new(Slot::of(key), location, pages::Source::Lazy(Arc::new(loader)));
-                Value::open(kind, &trunk, pages).ok().or_else(|| self.fail_as_stale())?
+                    Pages::new(Slot::of(key), location, pages::Source::Lazy(loader.clone()));
+                let value =
+                    Value::open(kind, &trunk, pages).ok().or_else(|| self.fail_as_stale())?;
+                loader.charge_trunk(&trunk, &value);
+                self.charges.paged_keys.borrow_mut().insert(key.clone());
+                value
             }
         };
         Some(Record { value, expires, version })

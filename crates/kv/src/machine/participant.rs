@@ -116,7 +116,12 @@ impl<S: Store> Machine<S> {
         for number in 0..*staged {
             let row = self.merged().get(&layout::txn_chunk(id.client, id.seq, number))?;
             let Some(chunk) = row else { return Ok(None) };
-            bytes.extend_from_slice(&chunk.into_bytes());
+            let chunk = chunk.into_bytes();
+            if number == 0 {
+                // Chunks are equally long. Growing the buffer would briefly hold it twice.
+                bytes.reserve(chunk.len() * *staged as usize + tail.len());
+            }
+            bytes.extend_from_slice(&chunk);
         }
         bytes.extend_from_slice(tail);
         Ok(Some(bytes.into()))

@@ -17,3 +17,4 @@ mod support;
 mod time;
 mod two_phase_commit;
 mod versions;
+mod working_set;

@@ -39,7 +39,7 @@ impl Base for Full<'_> {
 }
 
 /// An interpreter that executes a script's arguments as requests.
-struct Requests;
+pub struct Requests;
 
 impl Interpreter for Requests {
     fn run(&mut self, script: &Eval, speculation: &mut Speculation<'_>) -> Reply {
@@ -59,7 +59,7 @@ impl Interpreter for Requests {
     }
 }
 
-fn script(requests: &[Vec<Bytes>]) -> command::Write {
+pub fn script(requests: &[Vec<Bytes>]) -> command::Write {
     let join = |words: &Vec<Bytes>| Bytes::from(words.join(&SPACE));
     let args = requests.iter().map(join).collect();
     let source = Source::Text(Bytes::new());

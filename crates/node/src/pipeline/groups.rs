@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use kontiki_kv::command::Read;
 use kontiki_kv::{Access, Base, Fetch, Fetched, Groups, Reply, decode_field};
@@ -12,7 +13,11 @@ use tokio::sync::oneshot;
 
 use crate::input::Input;
 use crate::pipeline::apply::StateAccess;
+use crate::pipeline::execution_memory::Reservation;
 use crate::shared::Shared;
+
+/// How long an execution waits for memory before it releases its own, and its locks, and restarts.
+const MEMORY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The groups as of one execution.
 pub(super) struct NodeGroups {
@@ -21,6 +26,7 @@ pub(super) struct NodeGroups {
     pub(super) routing: Arc<RoutingTable>,
     pub(super) states: Arc<dyn StateAccess>,
     pub(super) node: Arc<Shared>,
+    pub(super) reservation: Arc<Reservation>,
     /// Whether the thread may block, because it executes only this batch.
     pub(super) may_wait: bool,
     /// Whether a read has failed only because the thread may not block.
@@ -85,6 +91,14 @@ impl Groups for NodeGroups {
         let is_local = !self.is_remote(group)
             && self.look(group, &mut |state, _| fetched = Some(fetch.execute(state)));
         if is_local || group == self.own { fetched } else { self.fetch_remotely(group, fetch) }
+    }
+
+    fn memory(&self) -> Option<u64> {
+        Some(self.reservation.memory())
+    }
+
+    fn reserve(&self, bytes: u64) -> bool {
+        self.reservation.grow(bytes, if self.may_wait { MEMORY_TIMEOUT } else { Duration::ZERO })
     }
 }
 

@@ -4,6 +4,7 @@ pub(crate) mod apply;
 pub(crate) mod disk_full;
 pub(crate) mod engine;
 pub(crate) mod event_loop;
+mod execution_memory;
 mod groups;
 pub(crate) mod log_writer;
 pub(crate) mod long_reads;

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use crate::metrics::resident_bytes;
 
 /// The smallest `memory` value used to compute the limits, so that ordinary scripts always run.
-const MEMORY_MIN: u64 = 128 << 20;
+pub(super) const MEMORY_MIN: u64 = 128 << 20;
 
 /// The upper bound for one interpreter. Lua 5.1 stores some lengths in 32-bit integers.
 const INTERPRETER_BYTES_MAX: u64 = 1 << 30;

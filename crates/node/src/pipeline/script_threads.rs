@@ -21,6 +21,7 @@ use tracing::warn;
 
 use crate::input::{FailOnPanic, Input};
 use crate::pipeline::apply::StateAccess;
+use crate::pipeline::execution_memory::ExecutionMemory;
 use crate::pipeline::groups::{GroupState, NodeGroups};
 use crate::pipeline::script_memory::{Lease, ResidentSize, ScriptMemory};
 use crate::pipeline::script_trace::Recorder;
@@ -60,6 +61,7 @@ struct Runner {
     node: Arc<Shared>,
     slow: Arc<SlowScripts>,
     memory: Arc<ScriptMemory>,
+    executions: Arc<ExecutionMemory>,
 }
 
 /// The running slow scripts and functions. An entry expires when its thread drops it.
@@ -287,17 +289,21 @@ impl Runner {
             routing: self.node.routing_table(),
             states: Arc::clone(&self.states),
             node: Arc::clone(&self.node),
+            reservation: Arc::new(self.executions.reservation()),
             may_wait,
             would_block: AtomicBool::new(false),
         });
         limits.borrow_mut().begin_batch(pace, time_left);
         let state = GroupState { groups, is_full, is_quick: pace != Pace::Slow };
         let bytes_max = self.node.settings.entry_bytes_max();
-        let execution =
+        let mut execution =
             engine.batch(|engine| execute_batch(&state, engine, log_time, bytes_max, writes));
         let trace = limits.borrow_mut().trace.take();
         if state.groups.would_block.load(Ordering::Relaxed) {
             return Some(work);
+        }
+        if let Some(plan) = &mut execution.plan {
+            state.groups.reservation.attach(plan);
         }
         self.report(&work, execution, trace);
         None
@@ -339,7 +345,9 @@ pub(crate) fn start(
 ) -> std::io::Result<Sender<ScriptBatch>> {
     let (sender, work) = mailbox::<ScriptBatch>();
     let memory = Arc::new(ScriptMemory::new(node.budgets.memory));
-    let runner = Runner { states, node: Arc::clone(node), slow: Arc::default(), memory };
+    let executions = Arc::new(ExecutionMemory::new(node.budgets.memory));
+    let runner =
+        Runner { states, node: Arc::clone(node), slow: Arc::default(), memory, executions };
     let run = move || {
         let _guard = FailOnPanic(runner.node.events.clone(), "scripts");
         let (mut items, mut engine) = (Vec::new(), None);
