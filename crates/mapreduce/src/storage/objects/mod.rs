@@ -8,6 +8,7 @@ mod keys;
 mod local;
 #[cfg(feature = "s3")]
 mod middleware;
+mod multipart;
 #[cfg(feature = "s3")]
 mod profile;
 #[cfg(feature = "s3")]
@@ -22,11 +23,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 use bytes::Bytes;
 use object_store::memory::InMemory;
 use object_store::path::Path;
-use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt};
+use object_store::{ObjectStore, ObjectStoreExt};
 use tokio_stream::StreamExt;
 
-use crate::runtime::{self, spawn_on, storage_runtime};
+use crate::runtime::{self, storage_runtime};
 
+use multipart::PendingMultipart;
 pub use stream::ObjectWriter;
 
 /// The fetch size for sequential reads.
@@ -212,18 +214,14 @@ impl ObjectUrl {
         };
         let mut source = std::fs::File::open(file)?;
         let bytes = source.metadata()?.len();
-        let multipart = block_on(store.put_multipart(path))?;
-        let mut upload =
-            PendingMultipart { upload: Some(multipart), location: self.clone(), bytes };
+        let mut upload = PendingMultipart::start(store, path)?;
         loop {
             let mut part = Vec::new();
             (&mut source).take(part_bytes(bytes)).read_to_end(&mut part)?;
             if part.is_empty() {
                 return Ok(Upload::Parts(upload));
             }
-            if let Some(upload) = &mut upload.upload {
-                block_on(upload.put_part(Bytes::from(part).into()))?;
-            }
+            upload.put_part(part)?;
         }
     }
 
@@ -287,45 +285,12 @@ pub(crate) enum Upload {
     Parts(PendingMultipart),
 }
 
-/// A multipart upload whose parts are all uploaded.
-pub(crate) struct PendingMultipart {
-    upload: Option<Box<dyn MultipartUpload>>,
-    location: ObjectUrl,
-    bytes: u64,
-}
-
 impl Upload {
     /// Completes the upload atomically and durably.
     pub(crate) fn finish(self) -> io::Result<()> {
         match self {
             Self::File(upload) => upload.finish(),
             Self::Parts(mut upload) => upload.finish(),
-        }
-    }
-}
-
-impl PendingMultipart {
-    fn finish(&mut self) -> io::Result<()> {
-        let Some(upload) = &mut self.upload else { return Ok(()) };
-        if let Err(error) = block_on(upload.complete()) {
-            // If the completion succeeded but its response was lost, the retry fails with an
-            // unknown upload. Check whether the object exists.
-            if self.location.length().ok().flatten() != Some(self.bytes) {
-                return Err(error);
-            }
-        }
-        self.upload = None;
-        Ok(())
-    }
-}
-
-impl Drop for PendingMultipart {
-    fn drop(&mut self) {
-        if let (Some(mut upload), Ok(runtime)) = (self.upload.take(), storage_runtime()) {
-            // Best effort: leftover parts are invisible, and lifecycle rules can remove them.
-            spawn_on(runtime, async move {
-                let _ = upload.abort().await;
-            });
         }
     }
 }

@@ -2,13 +2,8 @@
 
 use std::io::{self, Read, Write};
 
-use bytes::Bytes;
-
-use super::{
-    Backend, CHUNK_BYTES, ObjectReader, ObjectUrl, PART_BYTES, PARTS_MAX, PendingMultipart,
-    block_on,
-};
-use object_store::ObjectStoreExt;
+use super::multipart::PendingMultipart;
+use super::{Backend, CHUNK_BYTES, ObjectReader, ObjectUrl, PART_BYTES, PARTS_MAX};
 
 impl ObjectUrl {
     /// Starts an upload of unknown length to an object store.
@@ -19,8 +14,7 @@ impl ObjectUrl {
         let Backend::Store { store, path, .. } = &self.0 else {
             return Err(io::Error::other("a local file cannot be written as an object"));
         };
-        let upload = Some(block_on(store.put_multipart(path))?);
-        let upload = PendingMultipart { upload, location: self.clone(), bytes: 0 };
+        let upload = PendingMultipart::start(store, path)?;
         Ok(ObjectWriter { upload, part: Vec::new(), parts: 0 })
     }
 
@@ -63,10 +57,8 @@ impl ObjectWriter {
     }
 
     fn upload_part(&mut self) -> io::Result<()> {
-        let part = Bytes::from(std::mem::take(&mut self.part));
         self.parts += 1;
-        self.upload.bytes += part.len() as u64;
-        self.upload.upload.as_mut().map_or(Ok(()), |upload| block_on(upload.put_part(part.into())))
+        self.upload.put_part(std::mem::take(&mut self.part))
     }
 }
 
@@ -89,9 +81,7 @@ impl Write for ObjectWriter {
 impl Drop for ObjectWriter {
     fn drop(&mut self) {
         // Wait for the abort, since a command exits right after a failure.
-        if let Some(mut upload) = self.upload.upload.take() {
-            let _ = block_on(upload.abort());
-        }
+        self.upload.abort();
     }
 }
 
