@@ -21,3 +21,29 @@ jobs:
         env:
           # Ubuntu packages Chromium only as a snap.
           CHROMIUM: /usr/bin/google-chrome
+
+  minimum-rust:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v4
+      - name: Install the `rust-version` of Cargo.toml
+        run: rustup default "$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' Cargo.toml)"
+      - run: cargo check --workspace --all-targets --locked
+
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+      - run: brew install redis
+      - run: cargo test --workspace --locked --no-run
+      - run: bash .ci/portability example target/debug/kontiki
+      - run: cargo test --locked -p kontiki-platform -p kontiki-testkit -p kontiki-wal
+      - name: All tests
+        # Advisory, because they have only been type-checked for macOS.
+        continue-on-error: true
+        run: |
+          ulimit -n 10240
+          for host in 0.{2..49} 1.{1..9}; do sudo ifconfig lo0 alias "127.0.$host"; done
+          CI=false cargo test --workspace --locked --no-fail-fast
