@@ -9,13 +9,31 @@ permissions:
   contents: read
 
 jobs:
-  simulation:
+  full:
+    strategy:
+      fail-fast: false
+      matrix:
+        # The CI workflow covers the minimum Rust version and macOS.
+        part: [library, mutations, seeds, upgrades, failover, simulation, mapreduce, moves, disks, operation, redis]
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 360
     steps:
       - uses: actions/checkout@v4
-      # Each run takes new seeds. A failure prints the command that replays it.
-      - run: cargo run --release --locked -- sim --seeds 10000 --from "$((GITHUB_RUN_NUMBER * 10000))"
+        with:
+          # The upgrade tests build the released commits.
+          fetch-depth: 0
+      - run: bash .ci/full ${{ matrix.part }}
+        env:
+          # Ubuntu packages Chromium only as a snap.
+          CHROMIUM: /usr/bin/google-chrome
+
+  arm:
+    runs-on: ubuntu-24.04-arm
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+      - run: sudo apt-get update && sudo apt-get install -y redis-server
+      - run: cargo test --workspace --locked
 
   dependencies:
     runs-on: ubuntu-24.04

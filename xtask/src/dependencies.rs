@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
-use crate::program::Program;
+use kontiki_testkit::program::Program;
 
 const PAGE: &str = "docs/dependencies.md";
 

@@ -5,9 +5,9 @@ use anyhow::{Result, bail};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use crate::program::Program;
 use crate::tree::Tree;
-use crate::{dependencies, rules, tables};
+use crate::{dependencies, python, rules, tables};
+use kontiki_testkit::program::Program;
 
 /// One check of the gate.
 struct Step {
@@ -21,7 +21,7 @@ struct Step {
 const DOCS_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
 /// All steps, fastest first.
-const STEPS: [Step; 8] = [
+const STEPS: [Step; 9] = [
     Step { name: "format", run: format, hint: "cargo xtask fix" },
     Step { name: "rules", run: check_rules, hint: "each finding has its hint above" },
     Step { name: "tables", run: |root| tables::run(root, true), hint: "cargo xtask tables" },
@@ -30,6 +30,7 @@ const STEPS: [Step; 8] = [
         run: |root| dependencies::run(root, true),
         hint: "cargo xtask deps",
     },
+    Step { name: "python", run: python::check, hint: "fix what ruff and mypy report above" },
     Step {
         name: "lints",
         run: lints,
@@ -103,12 +104,12 @@ fn cargo(root: &Path) -> Program {
 }
 
 fn format(root: &Path) -> Result<bool> {
-    cargo(root).args(["fmt", "--all", "--check"]).succeeds()
+    Ok(cargo(root).args(["fmt", "--all", "--check"]).succeeds()?)
 }
 
 fn lints(root: &Path) -> Result<bool> {
     let clippy = ["clippy", "--workspace", "--all-targets", "--locked", "--quiet", "--"];
-    cargo(root).args(clippy).args(["-D", "warnings"]).succeeds()
+    Ok(cargo(root).args(clippy).args(["-D", "warnings"]).succeeds()?)
 }
 
 /// Builds the public docs. Private items are omitted, since their docs are for readers of the
@@ -125,14 +126,14 @@ fn docs(root: &Path) -> Result<bool> {
 }
 
 fn tests(root: &Path) -> Result<bool> {
-    cargo(root).args(["test", "--workspace", "--locked", "--quiet"]).succeeds()
+    Ok(cargo(root).args(["test", "--workspace", "--locked", "--quiet"]).succeeds()?)
 }
 
 /// Checks that the two embeddable crates build without the rest of the tree.
 fn package(root: &Path) -> Result<bool> {
     evict_cached_crates()?;
     let crates = ["package", "-p", "kontiki-types", "-p", "kontiki-raft"];
-    cargo(root).args(crates).args(["--locked", "--allow-dirty", "--quiet"]).succeeds()
+    Ok(cargo(root).args(crates).args(["--locked", "--allow-dirty", "--quiet"]).succeeds()?)
 }
 
 /// Evicts our packaged crates from Cargo's cache. It is keyed by version, so it would serve stale

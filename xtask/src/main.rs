@@ -2,8 +2,8 @@
 //!
 //! - `cargo xtask check` runs the read-only gate.
 //! - `cargo xtask fix` applies automatic fixes.
-//! - `cargo xtask acceptance SUITE` tests the store's guarantees with the release binary and stock
-//!   clients.
+//! - `cargo xtask acceptance SUITE` runs the full form of a suite's tests against the release
+//!   binary, and records their measurements.
 //! - `cargo xtask dist` builds the packages.
 //! - `cargo xtask tables` renders the tables in the docs from the results in `bench/results/`.
 
@@ -11,7 +11,7 @@ mod acceptance;
 mod dependencies;
 mod dist;
 mod gate;
-mod program;
+mod python;
 mod released;
 mod rules;
 mod rust_source;
@@ -28,15 +28,16 @@ Kontiki's CI gate and acceptance suites.
 Usage: cargo xtask COMMAND
 
   check [--only STEP[,STEP]] [--skip STEP[,STEP]]
-        the read-only gate; steps: format, lints, docs, rules, dependencies, tables, package, tests
+        the read-only gate; steps: format, rules, tables, dependencies, python, lints, docs,
+        package, tests
   fix   rewrites: rustfmt, clippy's suggestions, docs/dependencies.md, the tables of the docs
   acceptance SUITE [--item ITEM]... [--small]
         tests target/release/kontiki and writes bench/results/SUITE.json (with --small:
         target/acceptance/SUITE-small.json); suites: failover, simulation, mapreduce, moves,
         disks, operation
-  released
-        builds the released commits into target/released, for the upgrade tests, and compiles their
-        examples against the current crates
+  released [--newest]
+        builds the released commits, or only the newest, into target/released, for the upgrade
+        tests, and compiles their examples against the current crates
   dist [--binary FILE]
         builds the tarball, the Debian package and the Helm chart into target/packages, and runs the
         first two; --binary packages an existing binary instead of building one
@@ -71,7 +72,7 @@ fn run(arguments: &[String]) -> Result<bool> {
         "check" => gate::check(&root, rest),
         "fix" => gate::fix(&root),
         "acceptance" => acceptance::run(&root, rest),
-        "released" => released::build(&root),
+        "released" => released::build(&root, rest),
         "dist" => dist::run(&root, rest),
         "tables" => tables::run(&root, check_only(rest)?),
         "deps" => dependencies::run(&root, check_only(rest)?),

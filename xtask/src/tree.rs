@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::OnceLock;
 
-use crate::program::Program;
 use crate::rust_source::Source;
+use kontiki_testkit::program::Program;
 
 /// All files, keyed by their `/`-separated path from the root.
 #[derive(Default)]

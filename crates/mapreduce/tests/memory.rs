@@ -1,13 +1,13 @@
 //! Tests that a process's peak memory, as measured by the operating system, stays within its
 //! workers' budgets plus 48 MiB.
 //!
-//! Each case runs in a child process, which is this program with the case's name as an argument.
+//! Each test runs its job in a child process, which is this program running the same test.
 
-use std::env;
 use std::fs::{self, File};
-use std::io::{BufWriter, Write};
+use std::io::{BufRead, BufReader, BufWriter, Write};
 use std::path::Path;
-use std::process::{Command, ExitCode};
+use std::process::Command;
+use std::{env, thread};
 
 use kontiki_mapreduce::api::{
     Emit, HashPartition, Job, Mapper, NoCombiner, Output, Record, Reducer, Values,
@@ -26,19 +26,12 @@ const ALLOWED_BYTES: u64 = WORKERS as u64 * MEMORY_BYTES + (48 << 20);
 /// The input size of every case, which exceeds the process's memory limit.
 const INPUT_BYTES: u64 = ALLOWED_BYTES * 3 / 2;
 
-/// A test case: its name, its number of reduce tasks and its input generator.
-type Case = (&'static str, u32, fn(&mut dyn Write) -> std::io::Result<()>);
+/// The variable that passes the job's directory to the child process.
+const DIRECTORY: &str = "KONTIKI_MEMORY_TEST_DIR";
 
-const CASES: [Case; 5] = [
-    ("sort", 4, |to| records(INPUT_BYTES, 1, to).map(|_| ())),
-    ("one-key", 2, |to| {
-        for number in 0..INPUT_BYTES / 100 {
-            let key = if number % 2 == 0 { 0 } else { number };
-            writeln!(to, "{key:010} {number:088}")?;
-        }
-        Ok(())
-    }),
-    ("large-records", 2, |to| {
+#[test]
+fn large_records() {
+    check(App::Sort, 2, |to| {
         let length = MEMORY_BYTES as usize / 4 - 16;
         for number in 0..INPUT_BYTES / length as u64 {
             let letter = b'a' + (number * 7 % 26) as u8;
@@ -46,9 +39,37 @@ const CASES: [Case; 5] = [
             writeln!(to, "{:09}", number * 7919 % 1000)?;
         }
         Ok(())
-    }),
-    ("many-reduces", 2000, |to| records(INPUT_BYTES, 2, to).map(|_| ())),
-    ("many-keys-combined", 4, |to| {
+    });
+}
+
+#[test]
+#[ignore = "nightly"]
+fn sort() {
+    check(App::Sort, 4, |to| records(INPUT_BYTES, 1, to).map(|_| ()));
+}
+
+#[test]
+#[ignore = "nightly"]
+fn many_reduces() {
+    check(App::Sort, 2000, |to| records(INPUT_BYTES, 2, to).map(|_| ()));
+}
+
+#[test]
+#[ignore = "nightly"]
+fn one_key() {
+    check(App::ByKey, 2, |to| {
+        for number in 0..INPUT_BYTES / 100 {
+            let key = if number % 2 == 0 { 0 } else { number };
+            writeln!(to, "{key:010} {number:088}")?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
+#[ignore = "nightly"]
+fn many_keys_combined() {
+    check(App::WordCount, 4, |to| {
         let mut state = 1_u64;
         for _ in 0..INPUT_BYTES / 13 {
             state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
@@ -57,8 +78,15 @@ const CASES: [Case; 5] = [
             to.write_all(b"\n")?;
         }
         Ok(())
-    }),
-];
+    });
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum App {
+    Sort,
+    ByKey,
+    WordCount,
+}
 
 /// A job that keys each line by its first word, and counts the bytes of each key's values.
 struct ByKey;
@@ -114,14 +142,13 @@ impl Job for ByKey {
     }
 }
 
-/// Runs one case and prints this process's peak memory.
-fn run_case(dir: &Path, case: &Case) {
-    let (name, reduces, _) = *case;
+/// Runs the job, and checks its counts and this process's peak memory.
+fn run_job(dir: &Path, app: App, reduces: u32) {
     let files = list(&[dir.join("in").to_str().unwrap()]).unwrap();
-    let program: Box<dyn Program> = match name {
-        "many-keys-combined" => Box::new(Compiled(WordCount)),
-        "one-key" => Box::new(Compiled(ByKey)),
-        _ => Box::new(Compiled(Sort::new(sample(&files, reduces).unwrap()))),
+    let program: Box<dyn Program> = match app {
+        App::WordCount => Box::new(Compiled(WordCount)),
+        App::ByKey => Box::new(Compiled(ByKey)),
+        App::Sort => Box::new(Compiled(Sort::new(sample(&files, reduces).unwrap()))),
     };
     let (output, work) = (dir.join("out"), dir.join("work"));
     fs::create_dir(&output).unwrap();
@@ -139,56 +166,30 @@ fn run_case(dir: &Path, case: &Case) {
     let summary = run(&job, &Progress::default()).unwrap();
     assert!(summary.map.spills > 0, "{:?}", summary.map);
     let peak = kontiki_platform::memory::peak_resident_bytes().unwrap();
-    println!("{peak} {} {}", summary.map.input_records, summary.reduce.records);
+    assert!(peak <= ALLOWED_BYTES, "{} MiB, allowed {}", peak >> 20, ALLOWED_BYTES >> 20);
+
+    let lines = summary.map.input_records;
+    assert!(app == App::WordCount || summary.reduce.records == lines, "{summary:?}");
+    if app == App::Sort {
+        let count = |reduce| {
+            let part = BufReader::new(File::open(output.join(format!("mr-out-{reduce}"))).unwrap());
+            part.split(b'\n').count() as u64
+        };
+        assert_eq!((0..reduces).map(count).sum::<u64>(), lines);
+    }
 }
 
-/// Runs a case in a child process, and returns an error message if it fails.
-fn check(case: &Case) -> Result<String, String> {
-    let (name, reduces, generate) = *case;
-    let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
+/// Generates the input, and runs the job in a child process.
+fn check(app: App, reduces: u32, generate: fn(&mut dyn Write) -> std::io::Result<()>) {
+    if let Some(dir) = env::var_os(DIRECTORY) {
+        return run_job(Path::new(&dir), app, reduces);
+    }
+    let dir = tempfile::tempdir().unwrap();
     let mut input = BufWriter::new(File::create(dir.path().join("in")).unwrap());
-    generate(&mut input).and_then(|()| input.flush()).map_err(|error| error.to_string())?;
-    let child = Command::new(env::current_exe().unwrap()).arg(dir.path()).arg(name).output();
-    let child = child.map_err(|error| error.to_string())?;
-    if !child.status.success() {
-        return Err(format!("{name}: {}", String::from_utf8_lossy(&child.stderr)));
-    }
-    let text = String::from_utf8_lossy(&child.stdout).into_owned();
-    let numbers: Vec<u64> = text.split_whitespace().map(|word| word.parse().unwrap()).collect();
-    let [peak, lines, shuffled] = numbers[..] else { return Err(format!("{name}: {text}")) };
-    if peak > ALLOWED_BYTES {
-        return Err(format!("{name}: {} MiB, allowed {}", peak >> 20, ALLOWED_BYTES >> 20));
-    }
-    if name != "many-keys-combined" && lines != shuffled {
-        return Err(format!("{name}: {lines} lines, {shuffled} pairs"));
-    }
-    let count = |reduce| fs::read(dir.path().join(format!("out/mr-out-{reduce}"))).unwrap();
-    let output: usize = (0..reduces)
-        .map(|reduce| count(reduce).iter().filter(|byte| **byte == b'\n').count())
-        .sum();
-    if name != "many-keys-combined" && name != "one-key" && output as u64 != lines {
-        return Err(format!("{name}: {lines} lines in, {output} out"));
-    }
-    Ok(format!("{name}: {} MiB of {}", peak >> 20, ALLOWED_BYTES >> 20))
-}
-
-fn main() -> ExitCode {
-    let arguments: Vec<String> = env::args().skip(1).collect();
-    if let [dir, name] = arguments.as_slice()
-        && let Some(case) = CASES.iter().find(|case| case.0 == name)
-    {
-        run_case(Path::new(dir), case);
-        return ExitCode::SUCCESS;
-    }
-    let mut code = ExitCode::SUCCESS;
-    for case in &CASES {
-        match check(case) {
-            Ok(line) => println!("ok {line}"),
-            Err(line) => {
-                println!("FAILED {line}");
-                code = ExitCode::FAILURE;
-            }
-        }
-    }
-    code
+    generate(&mut input).and_then(|()| input.flush()).unwrap();
+    let mut child = Command::new(env::current_exe().unwrap());
+    child.args(["--include-ignored", "--exact", thread::current().name().unwrap()]);
+    let child = child.env(DIRECTORY, dir.path()).output().unwrap();
+    assert!(child.status.success(), "{}", String::from_utf8_lossy(&child.stdout));
+    assert!(dir.path().join("out/mr-out-0").exists(), "the child has run no job");
 }

@@ -159,38 +159,51 @@ const ORACLE: [(InjectedBug, u64, u64); 15] = [
 ];
 
 #[test]
+#[ignore = "nightly"]
 fn oracle_detects_txn_bugs() {
     are_found_by(oracle::run_for, &ORACLE);
 }
 
 #[test]
+#[ignore = "nightly"]
 fn detects_txn_bugs() {
     are_found(&JOINT);
 }
 
 #[test]
+#[ignore = "nightly"]
 fn detects_page_bugs() {
     are_found(&PAGES);
 }
 
 #[test]
+#[ignore = "nightly"]
 fn detects_data_type_bugs() {
     are_found(&TYPES);
 }
 
 #[test]
+#[ignore = "nightly"]
 fn detects_migration_bugs() {
     are_found(&HANDOFF);
 }
 
 #[test]
+#[ignore = "nightly"]
 fn detects_quick_bugs() {
     are_found(&QUICK);
 }
 
 #[test]
+#[ignore = "nightly"]
 fn detects_slow_bugs() {
     are_found_by(run_of, &SLOW);
+}
+
+/// Shows between the nightly searches that injection and detection work at all.
+#[test]
+fn detects_an_early_acknowledgement() {
+    are_found(&[(InjectedBug::AckBeforeSync, 30)]);
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! A launcher for local clusters, based on `kontiki up`.
 
 use std::io;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::process::{Process, send_signal, tail};
@@ -38,6 +39,14 @@ impl Node {
             grpc: field("grpc")?.to_owned(),
             http: field("http")?.to_owned(),
         })
+    }
+
+    /// Returns the Redis address.
+    ///
+    /// # Panics
+    /// Panics if its host is a name.
+    pub fn resp_address(&self) -> SocketAddr {
+        self.resp.parse().expect("an IP address and a port")
     }
 
     /// Returns the port of the Redis address.
@@ -91,9 +100,14 @@ impl LocalCluster {
     ///
     /// # Panics
     /// Panics if the cluster does not start.
-    pub fn launch(mut up: Process) -> Self {
-        let nodes = await_ready(&mut up, START_TIMEOUT).unwrap_or_else(|error| panic!("{error}"));
-        Self { up, nodes }
+    pub fn launch(up: Process) -> Self {
+        Self::try_launch(up).unwrap_or_else(|error| panic!("{error}"))
+    }
+
+    /// Like [`LocalCluster::launch`], but returns an error if the cluster does not start.
+    pub fn try_launch(mut up: Process) -> io::Result<Self> {
+        let nodes = await_ready(&mut up, START_TIMEOUT)?;
+        Ok(Self { up, nodes })
     }
 
     /// Kills all nodes and `up` with SIGKILL.

@@ -5,10 +5,12 @@
 //! `xtask` builds without waiting for the product crates.
 
 pub mod cluster;
+pub mod form;
 pub mod http;
 pub mod ports;
 pub mod process;
 pub mod procfs;
+pub mod program;
 pub mod redis;
 pub mod resp;
 pub mod skip;

@@ -10,6 +10,9 @@ use std::time::Duration;
 
 use crate::wait;
 
+/// The time between SIGTERM and SIGKILL, for a program to stop its children.
+const GRACE_PERIOD: Duration = Duration::from_secs(15);
+
 /// A child process. Dropping it sends a signal, SIGKILL by default, and reaps the process.
 pub struct Process {
     child: Child,
@@ -139,6 +142,22 @@ impl Process {
             Some(status) => status,
             None => panic!("process {} did not exit within {timeout:?}", self.id()),
         }
+    }
+
+    /// Waits for the process to exit. After `timeout`, stops it and fails.
+    pub fn finish(&mut self, timeout: Duration) -> io::Result<ExitStatus> {
+        if let Some(status) = self.wait_timeout(timeout) {
+            return Ok(status);
+        }
+        let _ = self.try_signal("TERM");
+        self.wait_timeout(GRACE_PERIOD);
+        self.kill();
+        Err(io::Error::new(io::ErrorKind::TimedOut, format!("did not exit within {timeout:?}")))
+    }
+
+    /// Closes the process's stdin, if it is a pipe.
+    pub fn close_stdin(&mut self) {
+        self.child.stdin = None;
     }
 
     /// Sends a signal, named without the `SIG` prefix, to the process or its group.

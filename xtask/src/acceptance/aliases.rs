@@ -109,7 +109,7 @@ mod tests {
     fn every_alias_names_an_item() {
         for (number, name, items) in SUITES {
             assert_eq!(suite(number), name);
-            let suite = super::super::SUITES.iter().find(|suite| suite.name == name);
+            let suite = crate::acceptance::suites::SUITES.iter().find(|suite| suite.name == name);
             let known: Vec<&str> =
                 suite.expect("a suite").items.iter().map(|item| item.name).collect();
             // Newer items have no number.

@@ -4,7 +4,7 @@ use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 
-use crate::program::Program;
+use kontiki_testkit::program::Program;
 
 /// The hardware and OS properties that affect measurements.
 #[derive(Clone, Default, Serialize, Deserialize)]

@@ -1,160 +1,63 @@
-//! Acceptance tests: black-box checks of the store's guarantees against the release binary.
+//! Acceptance runs: the full form of selected tests, against the release binary, with a report of
+//! their measurements.
 //!
-//! Each suite covers one subject, such as `failover`. Its items drive real processes and stock
-//! clients under a time limit, and return measurements. CI runs `--small`, a scaled-down form of
-//! the same items.
+//! The tests themselves are ordinary Cargo tests, mostly in `crates/kontiki/tests/it`.
 
 mod aliases;
-mod cluster;
-mod dataset;
-mod disks;
-mod failover;
-mod load;
 mod machine;
-mod mapreduce;
-mod metrics;
-mod moves;
-mod operation;
+mod output;
 mod report;
-mod runners;
-mod simulation;
-mod wait;
+mod suites;
 
-use anyhow::{Context as _, Result, anyhow, bail};
-use serde_json::{Map, Value};
-use std::fmt;
-use std::path::{Path, PathBuf};
-use std::sync::mpsc::{RecvTimeoutError, channel};
+use anyhow::{Result, bail, ensure};
+use kontiki_testkit::program::Program;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
-use crate::program::{self, Program};
+use output::Measurements;
 use report::{Entry, Outcome, Report};
+use suites::{Item, SUITES, Suite};
 
-/// An item's measurements, by name.
-type Measurements = Map<String, Value>;
-
-/// A named group of related items.
-struct Suite {
-    name: &'static str,
-    items: &'static [Item],
-}
-
-static SUITES: [Suite; 6] = [
-    Suite { name: "failover", items: &failover::ITEMS },
-    Suite { name: "simulation", items: &simulation::ITEMS },
-    Suite { name: "mapreduce", items: &mapreduce::ITEMS },
-    Suite { name: "moves", items: &moves::ITEMS },
-    Suite { name: "disks", items: &disks::ITEMS },
-    Suite { name: "operation", items: &operation::ITEMS },
-];
-
-/// Returns the names of all suites.
-fn suites() -> impl Iterator<Item = &'static str> {
-    SUITES.iter().map(|suite| suite.name)
-}
-
-/// One acceptance test.
-struct Item {
-    /// The name for `--item`.
-    name: &'static str,
-    title: &'static str,
-    /// The timeout, after which the item fails and its processes are killed.
-    timeout: Duration,
-    run: fn(&Context) -> Result<Measurements>,
-}
-
-const fn minutes(count: u64) -> Duration {
-    Duration::from_secs(60 * count)
-}
-
-/// An item's execution environment.
-#[derive(Clone)]
-struct Context {
-    root: PathBuf,
-    /// The binary under test: the release build, or the test build in a small run.
-    binary: PathBuf,
-    /// The item's own directory on the project's disk, initially empty.
-    scratch: PathBuf,
-    small: bool,
-}
-
-impl Context {
-    /// Selects `full` or `small` according to the run mode.
-    fn scaled<T>(&self, full: T, small: T) -> T {
-        if self.small { small } else { full }
-    }
-}
-
-/// An error that marks an item as skipped on this machine, with the reason.
-#[derive(Debug)]
-struct Skip(String);
-
-impl fmt::Display for Skip {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for Skip {}
-
-/// Skips the item unless these programs are installed.
-fn require_programs(programs: &[&str]) -> Result<()> {
-    let missing: Vec<&str> =
-        programs.iter().copied().filter(|name| !program::is_installed(name)).collect();
-    if missing.is_empty() {
-        return Ok(());
-    }
-    Err(anyhow!(Skip(format!(
-        "not installed: {} (bash .ci/run installs them)",
-        missing.join(", ")
-    ))))
-}
-
-/// Appends incompressible bytes derived from `seed` until `value` has `length` bytes, or up to
-/// seven more.
-fn fill_with_noise(value: &mut Vec<u8>, length: usize, seed: u64) {
-    let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
-    while value.len() < length {
-        state ^= state << 13;
-        state ^= state >> 7;
-        state ^= state << 17;
-        value.extend_from_slice(&state.to_le_bytes());
-    }
-}
+/// The time for compiling, on top of an item's own timeout.
+const BUILD_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 
 /// Runs `cargo xtask acceptance SUITE [--item ITEM]... [--small]`.
 pub fn run(root: &Path, arguments: &[String]) -> Result<bool> {
-    let options = Arguments::parse(arguments)?;
+    let Arguments { suite, items, small } = Arguments::parse(arguments)?;
     let target = crate::target_directory(root);
-    let dir = target.join("acceptance");
-    std::fs::create_dir_all(&dir)?;
-    program::mirror_groups_to(dir.join("running"));
-    // A small run reuses the artifacts of `cargo test --workspace`.
-    let (build, profile_dir): (&[&str], _) = match options.small {
-        true => (&["test", "--workspace", "--no-run", "--quiet"], "debug"),
-        false => (&["build", "--release"], "release"),
-    };
-    if !Program::new("cargo").args(build).args(["--locked"]).current_dir(root).succeeds()? {
-        bail!("the binary does not build");
+    let build = Program::new("cargo").args(["build", "--release", "--locked"]).current_dir(root);
+    ensure!(build.succeeds()?, "the binary does not build");
+    if suite.name == "operation" {
+        ensure!(crate::released::build(root, &[])?, "the releases do not build");
     }
-    let file = match options.small {
-        true => dir.join(format!("{}-small.json", options.suite.name)),
-        false => root.join(format!("bench/results/{}.json", options.suite.name)),
+    let file = match small {
+        true => target.join(format!("acceptance/{}-small.json", suite.name)),
+        false => root.join(format!("bench/results/{}.json", suite.name)),
     };
-    let order = options.suite.items.iter().map(|item| item.name).collect();
-    let mut report = Report::open(root, &file, options.suite.name, order, options.small)?;
+    let order = suite.items.iter().map(|item| item.name).collect();
+    let mut report = Report::open(root, &file, suite.name, order, small)?;
     let mut all_passed = true;
-    for item in &options.items {
-        let context = Context {
-            root: root.to_path_buf(),
-            binary: target.join(profile_dir).join("kontiki"),
-            scratch: dir.join(format!("item-{}", item.name)),
-            small: options.small,
-        };
+    for item in items {
         println!("acceptance: {} {}", item.name, item.title);
-        let entry = run_item(item, context, &report)?;
+        let started = Instant::now();
+        let (outcome, measurements, reason) = match run_tests(root, item, small, &report) {
+            Ok((measurements, None)) => (Outcome::Passed, measurements, None),
+            Ok((measurements, skip)) => (Outcome::Skipped, measurements, skip),
+            Err(error) => (Outcome::Failed, Measurements::new(), Some(format!("{error:#}"))),
+        };
+        let entry = Entry {
+            item: item.name.to_string(),
+            title: item.title.to_string(),
+            outcome,
+            seconds: (started.elapsed().as_secs_f64() * 10.0).round() / 10.0,
+            commit: report.commit().to_string(),
+            date: machine::date()?,
+            machine: report.machine().clone(),
+            measurements,
+            reason,
+        };
         println!("{entry}");
-        all_passed &= entry.outcome != Outcome::Failed;
+        all_passed &= outcome != Outcome::Failed;
         report.upsert(entry);
         report.write(&file)?;
     }
@@ -162,49 +65,38 @@ pub fn run(root: &Path, arguments: &[String]) -> Result<bool> {
     Ok(all_passed)
 }
 
-/// Runs an item on its own thread, which is abandoned on timeout.
-fn run_item(item: &Item, context: Context, report: &Report) -> Result<Entry> {
-    let scratch = context.scratch.clone();
-    if scratch.exists() {
-        std::fs::remove_dir_all(&scratch).with_context(|| scratch.display().to_string())?;
+/// Runs an item's tests one at a time. Returns their measurements, and the reason if one was skipped.
+fn run_tests(
+    root: &Path,
+    item: &Item,
+    small: bool,
+    report: &Report,
+) -> Result<(Measurements, Option<String>)> {
+    let target = crate::target_directory(root);
+    let provenance = serde_json::json!({
+        "commit": report.commit(),
+        "date": machine::date()?,
+        "machine": report.machine(),
+    });
+    let (mut measurements, mut skip) = (Measurements::new(), None);
+    for &(package, filter) in item.tests {
+        // Process tests spend their time in the binary, and other tests in their own.
+        let build: &[&str] = if package == "kontiki" { &["--test", "it"] } else { &["--release"] };
+        let finished = Program::new("cargo")
+            .args(["test", "--locked", "-p", package])
+            .args(build)
+            .args(["--", filter, "--include-ignored", "--nocapture", "--test-threads", "1"])
+            .current_dir(root)
+            .env("KONTIKI_ACCEPTANCE", if small { "small" } else { "full" })
+            .env("KONTIKI_BINARY", target.join("release/kontiki"))
+            .env("KONTIKI_PROVENANCE", provenance.to_string())
+            .run_with_timeout(BUILD_TIMEOUT + item.timeout)?;
+        ensure!(finished.success, "{}{}", finished.stdout, finished.stderr);
+        ensure!(output::count_passed(&finished.stdout) > 0, "{package} has no test {filter}");
+        measurements.extend(output::measurements(&finished.stdout));
+        skip = skip.or(output::skip_reason(&finished.stderr));
     }
-    std::fs::create_dir_all(&scratch)?;
-    let started = Instant::now();
-    let (sender, receiver) = channel();
-    let run_fn = item.run;
-    std::thread::spawn(move || sender.send(run_fn(&context)));
-    let result = match receiver.recv_timeout(item.timeout) {
-        Ok(result) => result,
-        Err(RecvTimeoutError::Timeout) => {
-            program::terminate_all_groups();
-            Err(anyhow!("took longer than {} s", item.timeout.as_secs()))
-        }
-        Err(RecvTimeoutError::Disconnected) => Err(anyhow!("the item panicked; see above")),
-    };
-    let (outcome, measurements, reason) = match result {
-        Ok(measurements) => (Outcome::Passed, measurements, None),
-        Err(error) => match error.downcast_ref::<Skip>() {
-            Some(skip) if std::env::var_os("CI").is_none() => {
-                (Outcome::Skipped, Measurements::new(), Some(skip.to_string()))
-            }
-            _ => (Outcome::Failed, Measurements::new(), Some(format!("{error:#}"))),
-        },
-    };
-    // Keep a failed item's files for debugging.
-    if outcome == Outcome::Passed {
-        let _ = std::fs::remove_dir_all(&scratch);
-    }
-    Ok(Entry {
-        item: item.name.to_string(),
-        title: item.title.to_string(),
-        outcome,
-        seconds: (started.elapsed().as_secs_f64() * 10.0).round() / 10.0,
-        commit: report.commit().to_string(),
-        date: machine::date()?,
-        machine: report.machine().clone(),
-        measurements,
-        reason,
-    })
+    Ok((measurements, skip))
 }
 
 /// The parsed command line.
@@ -216,7 +108,7 @@ struct Arguments {
 
 impl Arguments {
     fn parse(arguments: &[String]) -> Result<Arguments> {
-        let known = || suites().collect::<Vec<_>>().join(", ");
+        let known = || SUITES.iter().map(|suite| suite.name).collect::<Vec<_>>().join(", ");
         let Some((suite_argument, rest)) = arguments.split_first() else {
             bail!("which suite?\nhint: there are {}", known());
         };
@@ -272,7 +164,22 @@ mod tests {
         };
         assert_eq!(names(&["failover", "--item", "minority"]), ["minority"]);
         assert_eq!(names(&["5", "--item", "6"]), ["idle-groups", "busy-groups"]);
-        assert_eq!(names(&["failover", "--small"]).len(), failover::ITEMS.len());
+        assert_eq!(names(&["failover", "--small"]).len(), SUITES[0].items.len());
+    }
+
+    #[test]
+    fn every_item_names_existing_tests() {
+        let tree = crate::tree::Tree::read(&crate::root()).expect("the sources");
+        for (package, filter) in SUITES.iter().flat_map(|it| it.items).flat_map(|it| it.tests) {
+            let dir = format!("crates/{}/", package.trim_start_matches("kontiki-"));
+            let has_test = |(path, text): (&str, &str)| {
+                let module = path.trim_end_matches(".rs").replace('/', "::");
+                let names = text.split("#[test]").skip(1).filter_map(|it| it.split("fn ").nth(1));
+                let mut names = names.filter_map(|rest| rest.split('(').next());
+                path.starts_with(&dir) && names.any(|it| format!("{module}::{it}").contains(filter))
+            };
+            assert!(tree.rust().any(has_test), "{package} has no test {filter}");
+        }
     }
 
     #[test]

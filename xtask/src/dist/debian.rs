@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 
 use super::build::Build;
 use super::staging::{copy, stage, write};
-use crate::program::{Program, is_installed};
+use kontiki_testkit::program::{Program, is_installed};
 
 /// Builds the package. Returns `None` on a machine without the tools.
 pub(super) fn package(build: &Build<'_>) -> Result<Option<PathBuf>> {
@@ -66,10 +66,7 @@ fn follow_policy(build: &Build<'_>, tree: &Path) -> Result<()> {
         .try_for_each(|name| fs::remove_file(docs.join(name)))?;
     copy(&docs.join("CHANGELOG.md"), &docs.join("changelog"))?;
     let compressed = [tree.join("usr/share/man"), docs.join("changelog")];
-    Program::new("gzip")
-        .args(["-9", "--no-name", "--recursive"])
-        .args(compressed)
-        .output()
+    Ok(Program::new("gzip").args(["-9", "--no-name", "--recursive"]).args(compressed).output()?)
         .map(drop)
 }
 

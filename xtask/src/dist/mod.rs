@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
 
-use crate::program::Program;
 use build::Build;
+use kontiki_testkit::program::Program;
 
 /// Builds all packages into `packages/` in the target directory.
 pub fn run(root: &Path, arguments: &[String]) -> Result<bool> {
@@ -86,7 +86,8 @@ fn archive(file: &Path, parent: &Path, name: &str) -> Result<()> {
     let options =
         ["--sort=name", "--owner=0", "--group=0", "--numeric-owner", "--mode=u=rwX,go=rX"];
     let tar = Program::new("tar").args(options).args(["-czf"]).args([file]).args([name]);
-    tar.current_dir(parent).output().map(drop)
+    tar.current_dir(parent).output()?;
+    Ok(())
 }
 
 fn write_checksums(dir: &Path) -> Result<String> {

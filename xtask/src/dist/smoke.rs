@@ -10,7 +10,7 @@ use kontiki_testkit::cluster::LocalCluster;
 use kontiki_testkit::process::Process;
 use kontiki_testkit::resp::{Client, Reply};
 
-use crate::program::Program;
+use kontiki_testkit::program::Program;
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 

@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::{Context, Result};
 
 use super::build::Build;
-use crate::program::Program;
+use kontiki_testkit::program::Program;
 
 /// The files and directories of the project that are installed as documentation. They keep their
 /// paths, so that the links between them work.

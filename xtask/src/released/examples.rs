@@ -12,7 +12,7 @@ use anyhow::Result;
 use serde_json::Value;
 
 use super::{RELEASES, Release};
-use crate::program::Program;
+use kontiki_testkit::program::Program;
 
 /// Enough for a clean build on a slow machine.
 const BUILD_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -45,18 +45,20 @@ pub(super) fn check(root: &Path, target: &Path) -> Result<bool> {
     Ok(all_compile)
 }
 
-/// Returns each library's rlib from Cargo's JSON messages. A library that build scripts also use is
-/// built twice; our crates link the optimised copy.
+/// Returns each library's rlib from Cargo's JSON messages. A library that build scripts also use may
+/// be built twice; our crates link the copy with more features.
 fn libraries(messages: &str) -> BTreeMap<String, String> {
+    let messages = messages.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+    let mut messages: Vec<Value> = messages.collect();
+    messages.sort_by_key(|message| message["features"].as_array().map(Vec::len));
+    let library = |message: &Value| {
+        let mut files = message["filenames"].as_array()?.iter().filter_map(Value::as_str);
+        let rlib = files.find(|file| file.ends_with(".rlib"))?;
+        Some((message["target"]["name"].as_str()?.to_owned(), rlib.to_owned()))
+    };
+    // Later entries replace earlier ones.
     let mut libraries = BTreeMap::new();
-    for message in messages.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok()) {
-        let mut files = message["filenames"].as_array().into_iter().flatten();
-        let rlib = files.find_map(|file| file.as_str().filter(|file| file.ends_with(".rlib")));
-        let (Some(name), Some(rlib)) = (message["target"]["name"].as_str(), rlib) else { continue };
-        if message["profile"]["opt_level"] != "0" || !libraries.contains_key(name) {
-            libraries.insert(name.to_owned(), rlib.to_owned());
-        }
-    }
+    libraries.extend(messages.iter().filter_map(library));
     libraries
 }
 

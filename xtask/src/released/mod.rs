@@ -5,9 +5,9 @@ mod examples;
 use anyhow::{Context, Result, bail};
 use std::fs;
 use std::path::{Path, PathBuf};
-use toml::{Table, Value};
+use toml::Table;
 
-use crate::program::Program;
+use kontiki_testkit::program::Program;
 
 /// A released commit.
 struct Release {
@@ -23,7 +23,7 @@ struct Release {
     adapt: fn(&Path) -> Result<()>,
 }
 
-const RELEASES: [Release; 2] = [
+const RELEASES: [Release; 3] = [
     Release {
         commit: "ea28346",
         binary: "kontiki",
@@ -42,13 +42,25 @@ const RELEASES: [Release; 2] = [
         upgrades: &[],
         adapt: |_| Ok(()),
     },
+    Release {
+        commit: "97f334e2",
+        binary: "kontiki-97f334e2",
+        version: "0.0.2",
+        upgrades: &[],
+        adapt: |_| Ok(()),
+    },
 ];
 
-/// Builds each missing release into `released/` in the target directory, and compiles its examples
-/// against the current crates.
-pub fn build(root: &Path) -> Result<bool> {
+/// Runs `cargo xtask released [--newest]`: builds each missing release into `released/` in the
+/// target directory, and compiles the examples of all releases against the current crates.
+pub fn build(root: &Path, arguments: &[String]) -> Result<bool> {
     let target = crate::target_directory(root);
-    for release in &RELEASES {
+    let releases = match arguments {
+        [] => &RELEASES[..],
+        [flag] if flag == "--newest" => &RELEASES[RELEASES.len() - 1..],
+        _ => bail!("unknown arguments {arguments:?}\nhint: the only flag is --newest"),
+    };
+    for release in releases {
         let binary = target.join("released").join(release.binary);
         if !binary.exists() {
             let source = source(root, &target, release)?;
@@ -94,8 +106,9 @@ fn source(root: &Path, target: &Path, release: &Release) -> Result<PathBuf> {
     (release.adapt)(&source)?;
     edit(&source.join("Cargo.lock"), |text| set_own_version(text, version))?;
 
-    let current = fs::read_to_string(root.join("Cargo.toml"))?.parse()?;
-    let profile = profile(&current, &packages(&source)?)?;
+    let current: Table = fs::read_to_string(root.join("Cargo.toml"))?.parse()?;
+    let profile = current.get("profile").and_then(|profiles| profiles.get("dev"));
+    let profile = profile.context("Cargo.toml has no dev profile")?.clone();
     let path = source.join("Cargo.toml");
     let mut manifest: Table = set_own_version(&fs::read_to_string(&path)?, version).parse()?;
     manifest.insert("profile".to_owned(), Table::from_iter([("dev".to_owned(), profile)]).into());
@@ -124,29 +137,6 @@ fn edit(path: &Path, change: impl Fn(&str) -> String) -> Result<()> {
     Ok(fs::write(path, change(&text))?)
 }
 
-/// Returns the names of the packages in `crates/`.
-fn packages(source: &Path) -> Result<Vec<String>> {
-    let mut names = Vec::new();
-    for entry in fs::read_dir(source.join("crates"))? {
-        let manifest: Table = fs::read_to_string(entry?.path().join("Cargo.toml"))?.parse()?;
-        let name = manifest.get("package").and_then(|package| package.get("name")?.as_str());
-        names.extend(name.map(str::to_owned));
-    }
-    Ok(names)
-}
-
-/// Returns the current dev profile with optimisation disabled for the release's own packages, which
-/// are never benchmarked.
-fn profile(current: &Table, packages: &[String]) -> Result<Value> {
-    let dev = current.get("profile").and_then(|profiles| profiles.get("dev")?.as_table());
-    let mut dev = dev.context("Cargo.toml has no dev profile")?.clone();
-    let overrides = dev.entry("package").or_insert(Table::new().into()).as_table_mut();
-    let unoptimised: Table = "opt-level = 0\ncodegen-units = 16".parse()?;
-    let own = packages.iter().map(|name| (name.clone(), unoptimised.clone().into()));
-    overrides.context("profile.dev.package is not a table")?.extend(own);
-    Ok(dev.into())
-}
-
 /// Sets the version of the project's own packages in a manifest or lock file.
 fn set_own_version(text: &str, version: &str) -> String {
     let mut is_own = false;
@@ -166,17 +156,7 @@ fn set_own_version(text: &str, version: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{profile, set_own_version};
-
-    #[test]
-    fn profile_disables_optimisation_of_own_packages() {
-        let current =
-            "[profile.dev]\nopt-level = \"s\"\n[profile.dev.package.lua-src]\ndebug = false";
-        let dev = profile(&current.parse().unwrap(), &["kontiki-kv".to_owned()]).unwrap();
-        assert_eq!(dev["opt-level"].as_str(), Some("s"));
-        assert_eq!(dev["package"]["lua-src"]["debug"].as_bool(), Some(false));
-        assert_eq!(dev["package"]["kontiki-kv"]["opt-level"].as_integer(), Some(0));
-    }
+    use super::set_own_version;
 
     #[test]
     fn renumbers_only_own_packages() {

@@ -1,5 +1,6 @@
 //! Integration tests that run the `kontiki` binary as real processes.
 
+mod acceptance;
 mod fuzz;
 mod mr;
 mod native;

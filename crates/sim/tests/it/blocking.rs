@@ -2,9 +2,11 @@
 
 use kontiki_sim::scenarios::BlockedClients;
 
+use crate::each_seed;
+
 #[test]
 fn blocked_clients_are_served_in_order() {
-    for seed in 1..=30 {
-        BlockedClients.run(seed).unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
-    }
+    each_seed("blocked_clients_are_served_in_order", 30, |seed| {
+        BlockedClients.run(seed).unwrap_or_else(|violation| panic!("{violation}"));
+    });
 }

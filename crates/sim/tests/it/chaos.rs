@@ -6,7 +6,8 @@ use std::time::Duration;
 use kontiki_sim::invariants::Checked;
 use kontiki_sim::network::Quality;
 use kontiki_sim::raft_cluster::{RaftCluster, RaftClusterConfig};
-use kontiki_sim::seeds::each_seed;
+
+use crate::each_seed;
 
 fn config(seed: u64) -> RaftClusterConfig {
     let network = match seed % 3 {

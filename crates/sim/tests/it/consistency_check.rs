@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use kontiki_replica::GroupConfig;
 use kontiki_sim::scenarios::Load;
-use kontiki_sim::seeds::each_seed;
 use kontiki_sim::store_cluster::{Call, StoreCluster, StoreConfig};
 use kontiki_types::{GroupId, NodeId};
+
+use crate::each_seed;
 
 const SECOND: Duration = Duration::from_secs(1);
 const GROUP: GroupId = GroupId(1);

@@ -1,7 +1,8 @@
 //! The course suites' scenarios, with a few seeds each.
 
 use kontiki_sim::labs::{LABS, find};
-use kontiki_sim::seeds::each_seed;
+
+use crate::each_seed;
 
 /// Runs the scenarios whose names start with `suite`, with `seeds` seeds each.
 fn suite(suite: &str, seeds: u64) {

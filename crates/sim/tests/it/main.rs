@@ -13,3 +13,14 @@ mod store;
 mod swarm;
 mod timeline;
 mod upgrade;
+
+use kontiki_testkit::form::scaled;
+
+/// The most seeds per scenario in the small form. Two cover both parities, which scenarios use to
+/// vary their configuration.
+const SEEDS_SMALL: u64 = 2;
+
+/// Runs `scenario` for `seeds` seeds in the full form, and for a few in the small form.
+fn each_seed(name: &str, seeds: u64, scenario: impl FnMut(u64)) {
+    kontiki_sim::seeds::each_seed(name, scaled(seeds, seeds.min(SEEDS_SMALL)), scenario);
+}

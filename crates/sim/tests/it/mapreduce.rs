@@ -1,7 +1,8 @@
 //! The MapReduce scenarios, with a few seeds each.
 
 use kontiki_sim::mapreduce_cluster::SCENARIOS;
-use kontiki_sim::seeds::each_seed;
+
+use crate::each_seed;
 
 #[test]
 fn mapreduce() {

@@ -1,7 +1,8 @@
 //! Clusters that bootstrap, grow and replace lost disks without an operator.
 
 use kontiki_sim::scenarios::{AutomaticMembership, Bootstrap};
-use kontiki_sim::seeds::each_seed;
+
+use crate::each_seed;
 
 #[test]
 fn one_configuration_bootstraps_one_cluster() {

@@ -1,8 +1,9 @@
 //! Generated programs against the serializability oracle.
 
 use kontiki_sim::oracle::{self, Feature, OracleConfig};
-use kontiki_sim::seeds::each_seed;
 use kontiki_types::ClusterVersion;
+
+use crate::each_seed;
 
 fn passes(name: &str, seeds: u64, config: &OracleConfig) {
     each_seed(name, seeds, |seed| {
@@ -34,6 +35,7 @@ fn rolling_upgrade_is_serializable() {
 
 /// The transaction protocol of cluster version 2 has known anomalies, which test the oracle itself.
 #[test]
+#[ignore = "nightly"]
 fn detects_the_anomalies_of_version_2() {
     use Feature::*;
     let cases: [(&[Feature], &str); 5] = [

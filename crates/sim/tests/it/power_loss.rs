@@ -1,13 +1,15 @@
 //! Repeated power loss of all three nodes, on disks that lose unsynced writes.
 //!
-//! `KONTIKI_ROUNDS` sets the number of rounds. The default is 200 in release builds and 40 in debug
-//! builds.
+//! `KONTIKI_ROUNDS` sets the number of rounds.
 
 use kontiki_sim::scenarios::{DataLoss, LOST, PowerLoss};
-use kontiki_sim::seeds::{count, each_seed};
+use kontiki_sim::seeds::count;
+use kontiki_testkit::form::scaled;
+
+use crate::each_seed;
 
 fn rounds() -> u64 {
-    count("KONTIKI_ROUNDS", if cfg!(debug_assertions) { 40 } else { 200 })
+    count("KONTIKI_ROUNDS", scaled(500, 10))
 }
 
 fn scenario() -> PowerLoss {

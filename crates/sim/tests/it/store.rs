@@ -10,10 +10,11 @@ use kontiki_resp::Reply;
 use kontiki_sim::invariants::Checked;
 use kontiki_sim::network::Quality;
 use kontiki_sim::scenarios::{Load, RandomFaults, Registers};
-use kontiki_sim::seeds::each_seed;
 use kontiki_sim::store_cluster::{Call, CompletedCall, GROUP, StoreCluster, StoreConfig};
 use kontiki_storage::disk::Crash;
 use kontiki_types::NodeId;
+
+use crate::each_seed;
 
 const SECOND: Duration = Duration::from_secs(1);
 

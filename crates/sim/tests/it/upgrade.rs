@@ -1,7 +1,8 @@
 //! Rolling upgrades, with two cluster versions in one store.
 
 use kontiki_sim::scenarios::Upgrade;
-use kontiki_sim::seeds::each_seed;
+
+use crate::each_seed;
 
 fn run_upgrade(name: &str, shards: u32) {
     each_seed(name, 2, |seed| {

@@ -1,5 +1,4 @@
-//! The slowdown caused by a killed worker and by a straggler. Timings are only asserted in the full
-//! form, since the small form runs an unoptimized binary on a shared machine.
+//! The cost of a killed worker and of a straggler: in attempts, and on an idle machine in time.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -9,7 +8,39 @@ use serde_json::Value;
 
 use super::support::cluster::{MrCluster, TIMEOUT, map_stat};
 use super::support::job::SlowJob;
-use super::{figure, is_full, scaled};
+use super::{figure, merged_output, scaled, sorted};
+
+/// A lease that outlasts the test, so that a job which waits for it fails.
+const ENDLESS_LEASE: Duration = Duration::from_secs(2 * TIMEOUT.as_secs());
+
+#[test]
+fn killed_worker_costs_only_its_running_attempt() {
+    let mut cluster = MrCluster::start(2, ENDLESS_LEASE);
+    let slow_job = SlowJob::new(cluster.root.path());
+    let mut run = slow_job.run(&cluster, "out");
+    let total = map_stat(&cluster.await_job(), "total");
+    cluster.await_maps_done(total / 4);
+    cluster.replace_worker(0);
+    let report = slow_job.check(&mut run);
+    assert!(map_stat(&report, "attempts") - map_stat(&report, "backups") <= total + 1, "{report}");
+}
+
+#[test]
+fn backup_attempt_overtakes_a_straggler() {
+    let cluster = MrCluster::start(2, ENDLESS_LEASE);
+    let text: String = (0..400).map(|number| format!("{number:04} line\n")).collect();
+    std::fs::write(cluster.path("input"), &text).expect("an input");
+    // Only the first attempt creates the directory.
+    let mapper = format!("mkdir {:?} 2>/dev/null && sleep 600; cat", cluster.path("straggler"));
+    let input = cluster.path("input").display().to_string();
+    let arguments =
+        ["--mapper", &mapper, "--reducer", "cat", "--split-size", "100", "--input", &input];
+    let mut run = cluster.run("out", arguments);
+    let report = run.await_report();
+    assert!(merged_output(&run.output) == sorted(text.as_bytes()), "wrong output: {report}");
+    let backups = map_stat(&report, "backups");
+    assert!((1..=map_stat(&report, "total") / 10).contains(&backups), "{report}");
+}
 
 fn seconds(report: &Value) -> f64 {
     report["seconds"].as_f64().expect("seconds")
@@ -22,7 +53,8 @@ fn median(mut all: Vec<f64>) -> f64 {
 
 /// Kills and immediately restarts one of two workers at 25%, 50% and 75% of the map tasks.
 #[test]
-fn killed_worker_slowdown_is_bounded() {
+#[ignore = "nightly"]
+fn nightly_killed_worker_slowdown_is_bounded() {
     let mut cluster = MrCluster::start(2, Duration::from_secs(10));
     let slow_job = SlowJob::new(cluster.root.path());
     let mut undisturbed = Vec::new();
@@ -43,7 +75,7 @@ fn killed_worker_slowdown_is_bounded() {
     for (quarter, times) in (1..).zip(killed).skip(scaled(0, 2)) {
         let cost = median(times) / undisturbed - 1.0;
         figure(&format!("cost_of_a_kill_at_{}_percent", quarter * 25), format!("{cost:.2}"));
-        assert!(!is_full() || cost <= 0.35, "a kill costs {:.0} %", cost * 100.0);
+        assert!(cost <= 0.35, "a kill costs {:.0} %", cost * 100.0);
     }
 }
 
@@ -57,7 +89,8 @@ fn slow_down(process: &Process) {
 
 /// One of four workers is ten times slower than the others.
 #[test]
-fn straggler_slowdown_is_bounded() {
+#[ignore = "nightly"]
+fn nightly_straggler_slowdown_is_bounded() {
     let cluster = MrCluster::start(4, Duration::from_secs(10));
     let slow_job = SlowJob::new(cluster.root.path());
     let (mut baseline, mut slow, mut backup_shares) = (Vec::new(), Vec::new(), Vec::new());
@@ -80,6 +113,6 @@ fn straggler_slowdown_is_bounded() {
     let backup_shares = backup_shares.into_iter().fold(0.0, f64::max);
     figure("cost_of_a_slow_worker", format!("{cost:.2}"));
     figure("share_of_tasks_run_twice", format!("{backup_shares:.3}"));
-    assert!(!is_full() || cost <= 0.5, "a slow worker costs {:.0} %", cost * 100.0);
+    assert!(cost <= 0.5, "a slow worker costs {:.0} %", cost * 100.0);
     assert!(backup_shares <= 0.1, "{:.0} % of the tasks ran twice", backup_shares * 100.0);
 }

@@ -126,6 +126,30 @@ mod s3 {
     }
 
     #[test]
+    fn overwrite_succeeds_only_if_the_object_is_replaced() {
+        let (_root, dir) = temp_dir();
+        let (server, cluster) = (S3Server::start(), Cluster::up(&dir, 1));
+        for name in ["backup", "export"] {
+            // Values of one length give objects of one length.
+            let write = |balance| {
+                cluster.client(0).text(&["SET", "balance", balance]);
+                let url = format!("s3://{BUCKET}/{name}");
+                let mut command = command(&cluster, &[name, "--force", &url]);
+                configure(&mut command, &server.url());
+                run(command.current_dir(&dir)).expect("a binary").0
+            };
+            assert!(write("100"), "{name}");
+            let old = server.objects(name);
+            server.deny_completions(1);
+            assert!(!write("101"), "{name}");
+            assert_eq!((server.objects(name), server.uploads_open()), (old.clone(), 0));
+            server.finish_silently(1);
+            assert!(write("102"), "{name}");
+            assert_ne!(server.objects(name), old);
+        }
+    }
+
+    #[test]
     fn schedule_retains_backups_in_a_bucket() {
         if kontiki_testkit::skip::lacks_loopback_aliases() {
             return;

@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use kontiki_testkit::cluster::Node;
 use kontiki_testkit::http;
 
-use crate::support::{Client, Cluster, TIMEOUT, is_full, scaled, temp_dir, until};
+use crate::support::{Client, Cluster, TIMEOUT, scaled, temp_dir, until};
 
 const VALUE_BYTES: usize = 20_000;
 
@@ -79,8 +79,5 @@ fn survives_with_256_descriptors() {
 
 #[test]
 fn survives_with_1024_descriptors() {
-    // In the small form, the other test covers this.
-    if is_full() {
-        check_descriptor_exhaustion(1024, 300, 1100, 10_000);
-    }
+    check_descriptor_exhaustion(1024, scaled(300, 12), 1100, scaled(10_000, 200));
 }

@@ -1,9 +1,9 @@
 //! On-disk compatibility: the current version must open files written by earlier releases, without
 //! losing data.
 //!
-//! `tests/golden/version-1` (commit ea28346) and `version-2` (commit 3559ac7) are data directories
-//! of single-node clusters. Each was killed after slot migrations, with some writes in tables and
-//! some only in the log. `version-2.backup` is a backup of the second. `KONTIKI_REWRITE=1`
+//! `tests/golden/version-1` (commit ea28346), `version-2` (3559ac7) and `version-3` (97f334e2) are
+//! data directories of single-node clusters. Each was killed after slot migrations, with some writes
+//! in tables and some only in the log. The last two have a `.backup` of the same data. `KONTIKI_REWRITE=1`
 //! regenerates them with the binaries from `cargo xtask released`.
 
 use std::fs::{self, File};
@@ -115,7 +115,7 @@ fn opens_version_1_directory() {
     assert!(slots.contains("0-1023"), "{slots}");
 }
 
-/// Version 2 writes that are flushed to tables, followed by those that stay in the log.
+/// Writes that are flushed to tables, followed by those that stay in the log.
 const BEFORE_RESTART: [&str; 9] = [
     "SET text hello",
     "SET goes later PXAT 4102444800000",
@@ -139,22 +139,92 @@ const AFTER_RESTART: [&str; 9] = [
     "HSET hash field other",
 ];
 
-/// Writes collections that are stored in pages, and a key that only scripts of version 2 could
-/// write.
+/// Writes collections that are stored in pages.
 const LARGE: &str = "
     for at = 1, 600 do
         redis.call('HSET', 'large:hash', at, string.rep('v', 30))
         redis.call('ZADD', 'large:sorted', at, 'member' .. at)
         redis.call('RPUSH', 'large:list', string.rep('e', 30) .. at)
     end
-    return redis.call('SET', string.rep('k', 62000), 'overlong')";
+    return 0";
+
+/// The files of a release that has all data types.
+struct Golden {
+    name: &'static str,
+    release: Release,
+    /// Makes the writes that are specific to the release. `is_restarted` tells whether they stay in
+    /// the log.
+    write: fn(&mut Client, is_restarted: bool),
+    check: fn(&mut Client),
+}
+
+impl Golden {
+    fn backup(&self) -> PathBuf {
+        golden(&format!("{}.backup", self.name))
+    }
+}
+
+/// Has a key that only scripts of version 2 could write.
+const VERSION_2: Golden = Golden {
+    name: "version-2",
+    release: Release::Second,
+    write: |client, is_restarted| {
+        if !is_restarted {
+            client.text(&[
+                "EVAL",
+                "return redis.call('SET', string.rep('k', 62000), 'overlong')",
+                "0",
+            ]);
+        }
+    },
+    check: |client| {
+        assert!(client.text(&["KEYS", "kk*"]) == "k".repeat(62_000), "the overlong key");
+        assert_eq!(client.text(&["DBSIZE"]), "15");
+    },
+};
+
+/// Has the entries of coordinated transactions, in another database. `{d}` and `{b}` are in different
+/// groups.
+const VERSION_3: Golden = Golden {
+    name: "version-3",
+    release: Release::Third,
+    write: |client, is_restarted| {
+        let script = "redis.call('INCR', '{d}count') return redis.call('INCR', '{b}count')";
+        client.text(&["COPY", "large:list", "{d}list", "DB", "4", "REPLACE"]);
+        client.text(&["SELECT", "4"]);
+        client.text(&["EVAL", script, "0"]);
+        if is_restarted {
+            client.text(&["SETRANGE", "{d}staged", "70000", "x"]);
+            client.text(&["RENAME", "{d}staged", "{b}staged"]);
+        }
+        for write in ["MULTI", "LMOVE {d}list {b}list LEFT RIGHT", "INCR {d}count", "EXEC"] {
+            line(client, write);
+        }
+        for write in ["RENAME {d}list {b}moved", "SWAPDB 4 5", "SWAPDB 5 4", "SELECT 0"] {
+            line(client, write);
+        }
+    },
+    check: |client| {
+        for (read, expected) in [
+            ("DBSIZE", "14"),
+            ("SELECT 4", "OK"),
+            ("DBSIZE", "5"),
+            ("MGET {d}count {b}count", "4\n2"),
+            ("LLEN {b}list", "2"),
+            ("LLEN {b}moved", "599"),
+            ("GETRANGE {b}staged 70000 -1", "x"),
+            ("SELECT 0", "OK"),
+        ] {
+            assert_eq!(line(client, read), expected, "{read}");
+        }
+    },
+};
 
 const LIBRARY: &str = "#!lua name=golden\n\
     redis.register_function('read', function(keys) return redis.call('GET', keys[1]) end)";
 
 /// Reads and their expected replies, with one line per element.
-const EXPECTED: [(&str, &str); 22] = [
-    ("DBSIZE", "15"),
+const EXPECTED: [(&str, &str); 21] = [
     ("GET text", "hello"),
     ("PEXPIRETIME goes", YEAR_2100_MS),
     ("LRANGE list 0 -1", "a\nb\nc"),
@@ -188,7 +258,7 @@ fn assert_succeeds(command: &mut Command) {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
-fn rewrite_version_2(program: &Path) {
+fn rewrite(files: &Golden, program: &Path) {
     let (_root, dir) = temp_dir();
     let data = dir.join("data");
     let first = Cluster::with_program(Command::new(program), 1, &data, &dir, 2);
@@ -196,6 +266,7 @@ fn rewrite_version_2(program: &Path) {
     BEFORE_RESTART.iter().for_each(|write| drop(line(&mut client, write)));
     client.text(&["EVAL", LARGE, "0"]);
     client.text(&["FUNCTION", "LOAD", LIBRARY]);
+    (files.write)(&mut client, false);
     // A group flushes its tables soon after it has deleted the keys of migrated slots.
     first.cluster(0, &["move", "--slots", "4096-8191", "--to", "2"]);
     first.cluster(0, &["move", "--slots", "12288-16383", "--to", "1"]);
@@ -205,20 +276,24 @@ fn rewrite_version_2(program: &Path) {
         (groups.filter(|group| group.path().join("current").exists()).count() >= 2).then_some(())
     });
     drop(first);
-    let second = Cluster::with_program(Command::new(program), 1, &data, &dir, 2);
+    // A transaction is staged in chunks of half an entry.
+    let mut command = Command::new(program);
+    command.env("KONTIKI_ENTRY_BYTES_MAX", "128KiB");
+    let second = Cluster::with_program(command, 1, &data, &dir, 2);
     second.cluster(0, &["move", "--slots", "0-1023", "--to", "2"]);
     let mut client = second.client(0);
+    (files.write)(&mut client, true);
     AFTER_RESTART.iter().for_each(|write| drop(line(&mut client, write)));
     let backup = ["backup", "--force", "--addr", &second.nodes[0].grpc];
-    assert_succeeds(Command::new(program).args(backup).arg(golden("version-2.backup")));
-    check_version_2(&second);
+    assert_succeeds(Command::new(program).args(backup).arg(files.backup()));
+    check(files, &second);
     second.kill_all();
-    save_golden(&data, "version-2");
+    save_golden(&data, files.name);
 }
 
-fn check_version_2(store: &Cluster) {
+fn check(files: &Golden, store: &Cluster) {
     let mut client = store.client(0);
-    assert!(client.text(&["KEYS", "kk*"]) == "k".repeat(62_000), "the overlong key");
+    (files.check)(&mut client);
     for (read, expected) in EXPECTED {
         assert_eq!(line(&mut client, read), expected, "{read}");
     }
@@ -227,35 +302,44 @@ fn check_version_2(store: &Cluster) {
 }
 
 /// Restores a backup into a new store with a different number of groups.
-fn check_restored(backup: &Path) {
+fn check_restored(files: &Golden, backup: &Path) {
     let (_root, dir) = temp_dir();
     let store = Cluster::with_nodes(1, &dir.join("data"), &dir, 3);
     assert_succeeds(
         Command::new(kontiki()).args(["restore", "--addr", &store.nodes[0].grpc]).arg(backup),
     );
-    check_version_2(&store);
+    check(files, &store);
 }
 
-#[test]
-fn opens_version_2_directory_and_backup() {
-    if let Some(program) = rewriter(Release::Second) {
-        rewrite_version_2(&program);
+fn check_directory_and_backup(files: &Golden) {
+    if let Some(program) = rewriter(files.release) {
+        rewrite(files, &program);
     }
     let (_root, dir) = temp_dir();
-    let store = open("version-2", &dir);
-    check_version_2(&store);
+    let store = open(files.name, &dir);
+    check(files, &store);
     let slots = store.cluster(0, &["slots"]);
     assert!(slots.contains("0-1023"), "{slots}");
     for name in ["log", "state"] {
         let mode = dir.join("data/node-1").join(name).metadata().expect("a directory").mode();
         assert_eq!(mode & 0o007, 0, "{name} is world-readable");
     }
-    check_restored(&golden("version-2.backup"));
+    check_restored(files, &files.backup());
 
-    // A new backup of the old store must also keep the overlong key, the users and the functions.
+    // A new backup of the old store must also keep the keys, the users and the functions.
     let backup = dir.join("store.backup");
     assert_succeeds(
         Command::new(kontiki()).args(["backup", "--addr", &store.nodes[0].grpc]).arg(&backup),
     );
-    check_restored(&backup);
+    check_restored(files, &backup);
+}
+
+#[test]
+fn opens_version_2_directory_and_backup() {
+    check_directory_and_backup(&VERSION_2);
+}
+
+#[test]
+fn opens_version_3_directory_and_backup() {
+    check_directory_and_backup(&VERSION_3);
 }

@@ -131,7 +131,8 @@ fn waiting_initial_member_answers_probes_and_names_the_missing_peer() {
 }
 
 #[test]
-fn status_of_an_older_release_has_no_verdict() {
+#[ignore = "nightly"]
+fn nightly_status_of_an_older_release_has_no_verdict() {
     let Some(program) = Release::Second.program() else { return };
     let (_root, dir) = temp_dir();
     let cluster = Cluster::with_program(Command::new(program), 1, &dir.join("data"), &dir, 1);

@@ -13,7 +13,7 @@ use kontiki_testkit::process::Process;
 use kontiki_testkit::skip::skipped;
 use tempfile::TempDir;
 
-use crate::support::{TIMEOUT, await_probe, is_full, kontiki, until};
+use crate::support::{Release, TIMEOUT, await_probe, is_full, kontiki, until};
 
 /// Returns the page's code blocks in the given language, in order.
 fn blocks(kind: &str) -> Vec<String> {
@@ -46,6 +46,8 @@ struct Host {
     /// The name of its network namespace, in the full form.
     network: Option<String>,
     dir: PathBuf,
+    /// The binary that the node starts with.
+    program: PathBuf,
     node: Option<Process>,
 }
 
@@ -92,7 +94,7 @@ impl Host {
 
     fn start(&mut self, arguments: &[&str]) {
         let log = File::options().create(true).append(true).open(self.dir.join("log"));
-        let mut command = self.command(&kontiki());
+        let mut command = self.command(&self.program);
         command.args(["node", "--config"]).arg(self.file()).args(arguments);
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log.expect("a log"));
         self.node =
@@ -167,6 +169,7 @@ impl Hosts {
             address: if hub.is_some() { format!("10.77.0.{id}") } else { format!("127.0.0.{id}") },
             network: hub.as_ref().map(|hub| format!("{hub}-{id}")),
             dir: root.path().join(format!("host-{id}")),
+            program: kontiki(),
             node: None,
         };
         let all: Vec<Host> = (1..=3).map(host).collect();
@@ -268,6 +271,53 @@ fn documented_tls_deployment_works() {
     check_certificate_rotation(&hosts);
     check_membership_changes(&mut hosts);
     assert_eq!(hosts.all[2].retry(&["get", "k"]), "v\n");
+}
+
+#[test]
+#[ignore = "slow"]
+fn mutual_tls_without_a_secret_survives_an_upgrade() {
+    if kontiki_testkit::skip::lacks_loopback_aliases() {
+        return;
+    }
+    let Some(released) = Release::Third.program() else { return };
+    let mut hosts = Hosts::new();
+    hosts.set_up_security();
+    // Each certificate names only its own host, and the first two nodes do not know the third.
+    let certificate = blocks("sh")[1].replace(",DNS:localhost,IP:127.0.0.1", "");
+    let third = format!(", \"3={}:{}\"", hosts.all[2].address, hosts.port + 100);
+    for host in &hosts.all {
+        hosts.certify(&certificate, host);
+        let settings = fs::read_to_string(host.file()).expect("the settings").replace(&third, "");
+        let is_kept = |line: &&str| {
+            !line.starts_with("cluster-secret") && (host.id < 3 || !line.starts_with("peer ="))
+        };
+        let lines: Vec<_> = settings.lines().filter(is_kept).collect();
+        fs::write(host.file(), lines.join("\n")).expect("written");
+    }
+    for host in &mut hosts.all[..2] {
+        host.program.clone_from(&released);
+        host.start(&["--bootstrap"]);
+    }
+    hosts.all[0].retry(&["set", "k", "0"]);
+    // With two voters, every write needs both nodes.
+    for (index, value) in [(0, "1"), (1, "2")] {
+        let host = &mut hosts.all[index];
+        host.stop();
+        host.program = kontiki();
+        host.start(&[]);
+        host.retry(&["set", "k", value]);
+        assert!(host.log().contains("set cluster-secret-file"), "{}", host.log());
+    }
+    let entry = format!("{}:{}", hosts.all[0].address, hosts.port + 100);
+    hosts.all[2].start(&["--join", &entry]);
+    let voters = hosts.all[1].retry(&["cluster", "add-replica", "--node", "3"]);
+    assert!(voters.contains("[1, 2, 3]"), "{voters}");
+    hosts.all[0].stop();
+    hosts.all[2].retry(&["set", "k", "3"]);
+    hosts.all[0].start(&[]);
+    hosts.await_all_alive(0);
+    check_membership_changes(&mut hosts);
+    assert_eq!(hosts.all[1].retry(&["get", "k"]), "3\n");
 }
 
 /// Checks TLS with `redis-cli`, if one with TLS support is installed.

@@ -11,8 +11,8 @@ use std::ffi::OsString;
 use std::fs::File;
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, RwLock, RwLockWriteGuard};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -22,6 +22,19 @@ use kontiki_testkit::procfs::{self, Launch};
 use kontiki_types::ClusterVersion;
 
 use crate::support::{Client, Cluster, Release, kontiki, scaled, temp_dir, until};
+
+/// Keeps other writes away from a cross-group transaction while 97f334e2 may coordinate it. That
+/// release can lose half of a transaction if its group applies another entry right behind it.
+struct Exclusion {
+    is_needed: AtomicBool,
+    lock: RwLock<()>,
+}
+
+impl Exclusion {
+    fn for_transaction(&self) -> Option<RwLockWriteGuard<'_, ()>> {
+        self.is_needed.load(Ordering::Acquire).then(|| self.lock.write().expect("no failure"))
+    }
+}
 
 /// A client that increments counters through one node, and tolerates no errors while that node is
 /// up.
@@ -55,6 +68,7 @@ fn increment_keys(
     name: &str,
     [stop, is_down]: [&AtomicBool; 2],
     written: &AtomicU64,
+    exclusion: &Exclusion,
 ) -> Vec<Count> {
     let mut counts = vec![Count::default(); KEYS];
     while !stop.load(Ordering::Acquire) {
@@ -66,7 +80,9 @@ fn increment_keys(
         while !stop.load(Ordering::Acquire) {
             let number = written.load(Ordering::Relaxed) as usize % KEYS;
             let key = format!("{name}:{number}");
+            let guard = exclusion.lock.read();
             let reply = client.try_run(&["INCR", &key]);
+            drop(guard);
             match reply {
                 Ok(Ok(Some(count))) => {
                     let count: u64 = count.parse().expect("a number");
@@ -90,13 +106,15 @@ fn increment_keys(
 }
 
 impl Writer {
-    fn start(node: &Node, name: String) -> Self {
+    fn start(node: &Node, name: String, exclusion: Arc<Exclusion>) -> Self {
         let [stop, is_down] = [(); 2].map(|()| Arc::new(AtomicBool::new(false)));
         let written = Arc::new(AtomicU64::new(0));
         let thread = {
             let (node, flags) = (node.clone(), [Arc::clone(&stop), Arc::clone(&is_down)]);
             let written = Arc::clone(&written);
-            thread::spawn(move || increment_keys(&node, &name, [&flags[0], &flags[1]], &written))
+            thread::spawn(move || {
+                increment_keys(&node, &name, [&flags[0], &flags[1]], &written, &exclusion)
+            })
         };
         Self { stop, is_down, written, thread }
     }
@@ -118,15 +136,19 @@ const TRANSFER: &str = "redis.call('DECRBY', KEYS[1], 7) return redis.call('INCR
 /// Transfers between the accounts through one node until stopped, and checks their total after each
 /// transfer. Requests may fail: the old protocol times out under contention. Returns the number of
 /// totals that were checked.
-fn transfer(node: &Node, first: usize, stop: &AtomicBool) -> usize {
+fn transfer(node: &Node, first: usize, stop: &AtomicBool, exclusion: &Exclusion) -> usize {
     let (mut client, mut checked) = (None, 0);
     for turn in (first..).take_while(|_| !stop.load(Ordering::Acquire)) {
         client = client.or_else(|| Client::try_new(&node.resp));
         let [from, to] = [turn, turn / 6 + 1].map(|number| ACCOUNTS[number % ACCOUNTS.len()]);
+        let guard = exclusion.for_transaction();
         let balances = client.as_mut().and_then(|client| {
             let _ = client.try_run(&["EVAL", TRANSFER, "2", from, to]).ok()?;
             client.try_run(&[&["MGET"], &ACCOUNTS[..]].concat()).ok()
         });
+        // Leave the other clients more time than the transfers take from them.
+        let pause = if guard.is_some() { 100 } else { 2 };
+        drop(guard);
         match balances {
             Some(Ok(Some(balances))) => {
                 let total: i64 = balances.lines().filter_map(|it| it.parse::<i64>().ok()).sum();
@@ -136,7 +158,7 @@ fn transfer(node: &Node, first: usize, stop: &AtomicBool) -> usize {
             Some(_) => {}
             None => client = None,
         }
-        thread::sleep(Duration::from_millis(2));
+        thread::sleep(Duration::from_millis(pause));
     }
     checked
 }
@@ -182,7 +204,8 @@ fn write_hash(cluster: &Cluster, node: usize) -> Result<Option<String>, String> 
 
 /// Issues writes that need cluster version 2 through every node, including a cross-group
 /// transaction and script. Old and new replicas must apply them identically.
-fn write_round(cluster: &Cluster) {
+fn write_round(cluster: &Cluster, exclusion: &Exclusion) {
+    let _guard = exclusion.for_transaction();
     for node in 0..3 {
         let mut client = cluster.client(node);
         client.text(&["EVAL", COUNT_BOTH, "2", "a", "b"]);
@@ -235,6 +258,9 @@ fn check_rolling_upgrade(release: Release, groups: u32) {
     let Some(program) = release.program() else { return };
     let (_root, dir) = temp_dir();
     let cluster = Cluster::with_program(Command::new(&program), 3, &dir.join("data"), &dir, groups);
+    let has_transactions = release >= Release::Second;
+    let is_needed = AtomicBool::new(release == Release::Third && groups > 1);
+    let exclusion = Arc::new(Exclusion { is_needed, lock: RwLock::default() });
     let mut client = cluster.client(0);
     let stored = |key: usize| (format!("stored:{key}"), format!("value {key}"));
     for key in 0..scaled(20_000, 500) {
@@ -242,19 +268,20 @@ fn check_rolling_upgrade(release: Release, groups: u32) {
         client.text(&["SET", &name, &value]);
     }
     client.text(&["SET", "lasting", "v", "EX", "100000"]);
-    if release == Release::Second {
+    if has_transactions {
         client.text(&["ACL", "SETUSER", "app", "on", ">secret", "~*", "+@all"]);
         client.text(&["FUNCTION", "LOAD", LIBRARY]);
-        write_round(&cluster);
+        write_round(&cluster, &exclusion);
     }
 
-    let writers: Vec<Writer> =
-        (0..3).map(|at| Writer::start(&cluster.nodes[at], format!("client-{at}"))).collect();
-    let has_transactions = release == Release::Second;
+    let writers: Vec<Writer> = (0..3)
+        .map(|at| Writer::start(&cluster.nodes[at], format!("client-{at}"), exclusion.clone()))
+        .collect();
     let transfers: Vec<_> = (0..if has_transactions { 3 } else { 0 })
         .map(|at| {
             let (node, stop) = (cluster.nodes[at].clone(), Arc::clone(&writers[at].stop));
-            thread::spawn(move || transfer(&node, at, &stop))
+            let exclusion = Arc::clone(&exclusion);
+            thread::spawn(move || transfer(&node, at, &stop, &exclusion))
         })
         .collect();
     let writes = scaled(2_000, 50);
@@ -269,8 +296,8 @@ fn check_rolling_upgrade(release: Release, groups: u32) {
         // Its client and all others must be served again, in any mix of versions.
         writer.await_writes(1);
         writer.is_down.store(false, Ordering::Release);
-        if release == Release::Second {
-            write_round(&cluster);
+        if has_transactions {
+            write_round(&cluster, &exclusion);
             check_rounds(&cluster, at + 2);
         } else if at < 2 {
             // A node that has just started considers its peers down until their gossip arrives.
@@ -282,9 +309,10 @@ fn check_rolling_upgrade(release: Release, groups: u32) {
             assert!(cluster.client(at).run(&["SCAN", "0", "TYPE", "hash"]).is_ok());
         }
     }
+    exclusion.is_needed.store(false, Ordering::Release);
     await_newest_version(&dir.join("log"), groups);
-    if release == Release::Second {
-        write_round(&cluster);
+    if has_transactions {
+        write_round(&cluster, &exclusion);
         check_rounds(&cluster, 5);
     }
     until("a hash", || write_hash(&cluster, 2).ok());
@@ -313,7 +341,10 @@ fn check_rolling_upgrade(release: Release, groups: u32) {
     let ttl: u64 = client.text(&["TTL", "lasting"]).parse().expect("a number");
     assert!((90_000..=100_000).contains(&ttl), "{ttl}");
 
-    // A downgrade is no longer possible.
+    if release == Release::Third {
+        return;
+    }
+    // The format has changed, so a downgrade is no longer possible.
     nodes[0].stop();
     let output = nodes[0].command(&program).stdout(Stdio::piped()).stderr(Stdio::piped()).output();
     let output = output.expect("run the command");
@@ -323,21 +354,37 @@ fn check_rolling_upgrade(release: Release, groups: u32) {
 }
 
 #[test]
-fn rolling_upgrade_from_version_1() {
+#[ignore = "nightly"]
+fn nightly_rolling_upgrade_from_version_1() {
     check_rolling_upgrade(Release::First, 1);
 }
 
 #[test]
-fn sharded_rolling_upgrade_from_version_1() {
+#[ignore = "nightly"]
+fn nightly_sharded_rolling_upgrade_from_version_1() {
     check_rolling_upgrade(Release::First, 3);
 }
 
 #[test]
-fn rolling_upgrade_from_version_2() {
+#[ignore = "nightly"]
+fn nightly_rolling_upgrade_from_version_2() {
     check_rolling_upgrade(Release::Second, 1);
 }
 
 #[test]
-fn sharded_rolling_upgrade_from_version_2() {
+#[ignore = "nightly"]
+fn nightly_sharded_rolling_upgrade_from_version_2() {
     check_rolling_upgrade(Release::Second, 3);
+}
+
+#[test]
+#[ignore = "slow"]
+fn rolling_upgrade_from_version_3() {
+    check_rolling_upgrade(Release::Third, 1);
+}
+
+#[test]
+#[ignore = "slow"]
+fn sharded_rolling_upgrade_from_version_3() {
+    check_rolling_upgrade(Release::Third, 3);
 }

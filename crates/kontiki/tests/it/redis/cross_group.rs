@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use crate::support::libraries::Store;
-use crate::support::{Client, Redis, WireClient, scaled};
+use crate::support::{Client, Redis, WireClient, scaled, until};
 
 /// Keys that belong to groups 1, 2 and 3.
 const KEYS: [&str; 3] = ["b", "c", "a"];
@@ -85,6 +85,36 @@ fn large_values_match_redis() {
              ZINTERSTORE scores 2 {small} {large}; ZRANGE scores 0 -1 WITHSCORES"
         ));
     }
+}
+
+/// With the smallest `memory`, effects may take 64 MiB.
+#[test]
+fn effects_are_limited() {
+    let store = Store::start(3);
+    let mut client = Client::new(&store.cluster.nodes[0].resp);
+    let [from, to, _] = KEYS;
+    until("cross-group transactions", || client.run(&["EVAL", "redis.call('FLUSHALL')", "0"]).ok());
+
+    // Only the last copy is logged.
+    client.text(&["SETRANGE", from, "1048575", "x"]);
+    client.text(&["MULTI"]);
+    for _ in 0..100 {
+        client.text(&["COPY", from, to, "REPLACE"]);
+    }
+    assert_eq!(client.text(&["EXEC"]), ["1"; 100].join("\n"));
+    assert_eq!(client.text(&["STRLEN", to]), "1048576");
+
+    // Each move logs the element, although its reply is dropped.
+    client.text(&["DEL", from, to]);
+    client.text(&["RPUSH", from, &"x".repeat(1 << 20)]);
+    let script = "for i = 1, 100 do
+        redis.pcall('RPOPLPUSH', KEYS[2 - i % 2], KEYS[1 + i % 2])
+    end
+    redis.call('DEL', KEYS[1])";
+    let error = client.run(&["EVAL", script, "2", from, to]).expect_err("an error");
+    assert!(error.contains("effects-bytes-max"), "{error}");
+    assert_eq!([from, to].map(|key| client.text(&["LLEN", key])), ["1", "0"]);
+    assert_eq!(client.text(&["RENAME", from, to]), "OK");
 }
 
 #[test]

@@ -86,7 +86,7 @@ fn offloaded_write_precedes_later_commands() {
     let is_done = AtomicBool::new(false);
     let run_unions = |node: usize| {
         let (mut client, destination) = (cluster.client(node), format!("{{a}}:of:{node}"));
-        for _ in 0..scaled(4, 20) {
+        for _ in 0..scaled(20, 4) {
             let union_size = (ELEMENTS * 3 / 2).to_string();
             assert_eq!(client.text(&["SUNIONSTORE", &destination, "{a}:1", "{a}:2"]), union_size);
             assert_eq!(client.text(&["SREM", &destination, "element:0", "element:1"]), "2");

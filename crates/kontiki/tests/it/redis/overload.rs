@@ -94,7 +94,8 @@ fn rejects_reserved_and_overlong_keys_on_every_port() {
 }
 
 #[test]
-fn recovers_from_crash_loop_of_last_release() {
+#[ignore = "nightly"]
+fn nightly_recovers_from_crash_loop_of_version_2() {
     let Some(released) = Release::Second.program() else { return };
     let (_root, dir) = temp_dir();
     let data = dir.join("data");
@@ -167,7 +168,8 @@ fn pipelined_huge_write_replies_respect_output_limit() {
 }
 
 #[test]
-fn replays_nan_script_reply_of_last_release() {
+#[ignore = "nightly"]
+fn nightly_replays_nan_script_reply_of_version_2() {
     let Some(released) = Release::Second.program() else { return };
     let (_root, dir) = temp_dir();
     let data = dir.join("data");

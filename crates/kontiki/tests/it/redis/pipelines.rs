@@ -10,12 +10,12 @@ use std::time::Duration;
 use kontiki_testkit::skip::skipped;
 use kontiki_testkit::{http, procfs, resp};
 
-use crate::support::libraries::{INSTALLING, Store, install_dir, redis_py, scripts_dir};
+use crate::support::libraries::{Store, install_dir, lock_installations, redis_py, scripts_dir};
 use crate::support::{Client, Cluster, Redis, TIMEOUT, is_full, run, scaled, temp_dir, until};
 
 /// Returns the command line of client.js, or `None` if its libraries cannot be installed.
 fn node() -> Option<Vec<String>> {
-    let _guard = INSTALLING.lock();
+    let _guard = lock_installations();
     let (home, from) = (install_dir("client-pipelines"), scripts_dir().join("pipelines"));
     for file in ["package.json", "package-lock.json", "client.js"] {
         std::fs::copy(from.join(file), home.join(file)).expect("copied");

@@ -98,12 +98,18 @@ fn killed_master_is_not_named_while_the_failover_runs() {
     }
     let mut nodes = start(&[]);
     let master = agreed_master(&nodes, &[1, 2, 3]);
-    let (asked, dead) = (others(master)[1], nodes.resp(master).replace(':', "\n"));
-    let mut client = nodes.client(asked);
+    let [asked, frozen] = others(master)[..] else { unreachable!("there are three nodes") };
+    let dead = nodes.resp(master);
+    let (host, _) = dead.split_once(':').expect("a host and a port");
+    // Without a majority the failover never ends, so only the disconnect can change the answer.
+    nodes.process(frozen).signal("STOP");
     nodes.kill(master);
-    let noticed = format!("no connection to peer node={master} reason=\"closed by the peer");
-    until("the disconnect", || nodes.process(asked).stderr().contains(&noticed).then_some(()));
-    assert_ne!(client.text(&ASK), dead);
+    let mut client = nodes.client(asked);
+    until("another master", || {
+        let entry = client.text(&["SENTINEL", "MASTER", "mymaster"]);
+        entry.lines().all(|field| field != host).then_some(())
+    });
+    assert_ne!(client.text(&ASK).replace('\n', ":"), dead);
 }
 
 /// The programs in `tests/clients/sentinel`. Each prints the Unix time in milliseconds after every

@@ -1,21 +1,9 @@
-//! The test environment: the binary under test, and the small and full forms of a test.
-//!
-//! `cargo test` runs the small form. `cargo xtask acceptance` selects the full one with
-//! `KONTIKI_ACCEPTANCE=full`, and the release binary with `KONTIKI_BINARY`. Measurements are
-//! printed as `figure NAME VALUE` lines.
+//! The test environment. The binary under test is the one that Cargo has built for the tests, unless
+//! `KONTIKI_BINARY` names another. Measurements are printed as `figure NAME VALUE` lines.
 
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-
-/// Returns whether the full form is selected.
-pub(crate) fn is_full() -> bool {
-    std::env::var_os("KONTIKI_ACCEPTANCE").is_some_and(|form| form == "full")
-}
-
-pub(crate) fn scaled<T>(full: T, small: T) -> T {
-    if is_full() { full } else { small }
-}
 
 /// Returns the path of the binary under test.
 pub(crate) fn kontiki() -> PathBuf {

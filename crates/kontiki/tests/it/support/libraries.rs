@@ -2,9 +2,9 @@
 //!
 //! The libraries are installed once, in the target directory.
 
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::Mutex;
 use std::time::Duration;
 
 use kontiki_testkit::cluster::LocalCluster;
@@ -67,8 +67,12 @@ pub(crate) fn scripts_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/clients")
 }
 
-/// Serializes installations across tests.
-pub(crate) static INSTALLING: Mutex<()> = Mutex::new(());
+/// Serializes installations across tests, which may be separate processes, until it is dropped.
+pub(crate) fn lock_installations() -> File {
+    let file = File::create(install_dir("").join("install.lock")).expect("a file");
+    file.lock().expect("a file lock");
+    file
+}
 
 /// Returns a directory that keeps installed packages between runs.
 pub(crate) fn install_dir(name: &str) -> PathBuf {
@@ -86,7 +90,7 @@ pub(crate) fn redis_py(script: &str) -> Option<Command> {
 /// Returns the interpreter of a virtual environment with these packages, or `None` if they cannot
 /// be installed.
 pub(crate) fn python(home: &str, requirements: &str) -> Option<PathBuf> {
-    let _guard = INSTALLING.lock();
+    let _guard = lock_installations();
     let home = install_dir(home);
     let python = home.join("bin/python");
     let requirements = scripts_dir().join(requirements);
@@ -102,11 +106,14 @@ pub(crate) fn python(home: &str, requirements: &str) -> Option<PathBuf> {
 }
 
 pub(crate) fn ioredis(script: &str) -> Option<Command> {
-    let _guard = INSTALLING.lock();
+    let _guard = lock_installations();
     let home = install_dir("client-ioredis");
     let script = format!("{script}.js");
     for file in ["package.json", "package-lock.json", &script] {
-        std::fs::copy(scripts_dir().join("ioredis").join(file), home.join(file)).expect("copied");
+        // Replace the file atomically, since another test may be reading it.
+        let copy = home.join("copy");
+        std::fs::copy(scripts_dir().join("ioredis").join(file), &copy).expect("copied");
+        std::fs::rename(copy, home.join(file)).expect("renamed");
     }
     if !home.join("node_modules/ioredis").exists() {
         let success = run(Command::new("npm").args(["ci", "--silent"]).current_dir(&home));

@@ -17,7 +17,8 @@ use kontiki_testkit::wait;
 
 pub(crate) use client::{Client, WireClient};
 pub(crate) use cluster::Cluster;
-pub(crate) use harness::{figure, golden, is_full, kontiki, run, scaled};
+pub(crate) use harness::{figure, golden, kontiki, run};
+pub(crate) use kontiki_testkit::form::{is_full, scaled};
 pub(crate) use nodes::{Nodes, await_probe};
 pub(crate) use redis::Redis;
 pub(crate) use release::Release;

@@ -5,12 +5,14 @@ use std::path::{Path, PathBuf};
 use kontiki_testkit::skip::skipped;
 
 /// A commit that is treated as a release.
-#[derive(Clone, Copy, PartialEq)]
+#[derive(Clone, Copy, PartialEq, PartialOrd)]
 pub(crate) enum Release {
     /// Commit ea28346, with cluster version 1: strings in one database.
     First,
     /// Commit 3559ac7, with cluster version 2.
     Second,
+    /// Commit 97f334e2, with cluster version 3.
+    Third,
 }
 
 impl Release {
@@ -20,6 +22,7 @@ impl Release {
         let (variable, name) = match self {
             Self::First => ("KONTIKI_RELEASED", "kontiki"),
             Self::Second => ("KONTIKI_RELEASED_3559AC7", "kontiki-3559ac7"),
+            Self::Third => ("KONTIKI_RELEASED_97F334E2", "kontiki-97f334e2"),
         };
         let built = || Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("released").join(name);
         let program = std::env::var_os(variable).map_or_else(built, PathBuf::from);

@@ -31,10 +31,16 @@ pub(crate) fn configure(command: &mut Command, endpoint: &str) {
         .env("AWS_ENDPOINT_URL", endpoint);
 }
 
+type Headers = Vec<(String, String)>;
+
 #[derive(Default)]
 struct BucketContents {
     objects: BTreeMap<String, Vec<u8>>,
     uploads: BTreeMap<String, BTreeMap<u32, Vec<u8>>>,
+    /// The user-defined metadata of objects, by key.
+    object_metadata: BTreeMap<String, Headers>,
+    /// The same for unfinished uploads, by upload id.
+    upload_metadata: BTreeMap<String, Headers>,
 }
 
 #[derive(Default)]
@@ -49,6 +55,8 @@ struct Shared {
     slow_until: Mutex<Option<Instant>>,
     /// Number of upcoming uploads that complete without a response.
     silent: AtomicU64,
+    /// Number of upcoming uploads whose completion is denied.
+    denied: AtomicU64,
     requests: AtomicU64,
     parts: AtomicU64,
 }
@@ -114,6 +122,11 @@ impl S3Server {
         self.shared.silent.store(uploads, SeqCst);
     }
 
+    /// Denies the completion of the next `uploads` uploads.
+    pub(crate) fn deny_completions(&self, uploads: u64) {
+        self.shared.denied.store(uploads, SeqCst);
+    }
+
     /// Returns the number of injected failures that have not occurred yet.
     pub(crate) fn failures_left(&self) -> u64 {
         self.shared.unavailable.load(SeqCst) + self.shared.truncations.load(SeqCst)
@@ -139,9 +152,16 @@ struct Request {
     body: Vec<u8>,
 }
 
+impl Request {
+    fn metadata(&self) -> Headers {
+        let headers = self.headers.clone().into_iter();
+        headers.filter(|(name, _)| name.starts_with("x-amz-meta-")).collect()
+    }
+}
+
 struct Response {
     status: &'static str,
-    headers: Vec<(&'static str, String)>,
+    headers: Headers,
     body: Vec<u8>,
     /// The content length to report for `HEAD`.
     length: Option<usize>,
@@ -156,8 +176,8 @@ impl Response {
         Self::new(status, format!("<Error><Code>{code}</Code><Message>{code}</Message></Error>"))
     }
 
-    fn with(mut self, name: &'static str, value: impl Into<String>) -> Self {
-        self.headers.push((name, value.into()));
+    fn with(mut self, name: &str, value: impl Into<String>) -> Self {
+        self.headers.push((name.to_owned(), value.into()));
         self
     }
 }
@@ -219,7 +239,10 @@ impl Shared {
             // Some S3-compatible services lack bulk deletion.
             ("POST", true) => Response::error("501 Not Implemented", "NotImplemented"),
             ("GET" | "HEAD", false) => match contents.objects.get(&request.key) {
-                Some(bytes) => object(request, bytes),
+                Some(bytes) => {
+                    let metadata = contents.object_metadata.get(&request.key).into_iter().flatten();
+                    metadata.fold(object(request, bytes), |it, (name, value)| it.with(name, value))
+                }
                 None => Response::error("404 Not Found", "NoSuchKey"),
             },
             ("PUT", false) if !upload.is_empty() => {
@@ -233,6 +256,7 @@ impl Shared {
             }
             ("PUT", false) => {
                 contents.objects.insert(request.key.clone(), request.body.clone());
+                contents.object_metadata.insert(request.key.clone(), request.metadata());
                 Response::new("200 OK", "").with("etag", "\"whole\"")
             }
             ("POST", false) if upload.is_empty() => {
@@ -242,8 +266,12 @@ impl Shared {
                     "<InitiateMultipartUploadResult><Bucket>{BUCKET}</Bucket><Key>{key}</Key>\
                      <UploadId>{upload}</UploadId></InitiateMultipartUploadResult>"
                 );
+                contents.upload_metadata.insert(upload.clone(), request.metadata());
                 contents.uploads.insert(upload, BTreeMap::new());
                 Response::new("200 OK", text)
+            }
+            ("POST", false) if take(&self.denied) => {
+                Response::error("403 Forbidden", "AccessDenied")
             }
             ("POST", false) => {
                 let Some(parts) = contents.uploads.remove(&upload) else {
@@ -257,6 +285,8 @@ impl Shared {
                 }
                 let whole = parts.into_values().flatten().collect();
                 contents.objects.insert(request.key.clone(), whole);
+                let metadata = contents.upload_metadata.remove(&upload).unwrap_or_default();
+                contents.object_metadata.insert(request.key.clone(), metadata);
                 let text = "<CompleteMultipartUploadResult><ETag>\"whole\"</ETag>\
                             </CompleteMultipartUploadResult>";
                 Response::new("200 OK", text)

@@ -1,0 +1,104 @@
+//! Full disk on all nodes. Each node gets a small tmpfs, which an unrelated file then fills.
+
+use anyhow::{Context as _, Result, ensure};
+use kontiki_testkit::resp::Reply;
+use serde_json::{Value, json};
+use std::io::Write as _;
+use std::path::PathBuf;
+
+use super::{TIMEOUT, await_keys, key, value, write_keys};
+use crate::acceptance::moves::shards::cluster_command_with_timeout;
+use crate::acceptance::{Context, Skip, wait};
+use crate::support::Cluster;
+use kontiki_testkit::program::Program;
+
+const SIZE: &str = "size=160m";
+/// Write sizes for the filler file: large pieces first, then single pages until none is free.
+const PIECE: usize = 1 << 20;
+const PAGE: usize = 4096;
+
+/// Mount points, unmounted on drop.
+pub(super) struct Mounts(pub(super) Vec<PathBuf>);
+
+impl Drop for Mounts {
+    fn drop(&mut self) {
+        for path in &self.0 {
+            let _ = Program::new("umount").args(["-l"]).args([path]).output();
+        }
+    }
+}
+
+pub(super) fn run(context: &Context) -> Result<Value> {
+    let mut mounts = Mounts(Vec::new());
+    for id in 1..=3 {
+        let path = context.scratch.join(format!("data/node-{id}"));
+        std::fs::create_dir_all(&path)?;
+        let mounted = Program::new("mount")
+            .args(["-t", "tmpfs", "-o", SIZE, "tmpfs"])
+            .args([&path])
+            .run_with_timeout(TIMEOUT)?;
+        if !mounted.success {
+            return Err(Skip(format!("no file system can be mounted: {}", mounted.stderr)).into());
+        }
+        mounts.0.push(path);
+    }
+    let flags = ["--groups", "1", "--log-keep", "256KiB", "--memory", "3MiB"];
+    let mut cluster = context.cluster_with(&flags, &super::SMALL_SEGMENTS)?;
+    write_keys(&mut cluster.connect(0)?, 1)?;
+    for path in &mounts.0 {
+        fill(&path.join("filler"))?;
+    }
+    let error = wait::until("a write to be rejected", TIMEOUT, || {
+        match cluster.connect(0)?.call(&["SET", &key(0), &value(0, 2)])? {
+            Reply::Error(text) => Ok(Some(text)),
+            _ => Ok(None),
+        }
+    })?;
+    // Acknowledged writes must stay readable, whatever the outcome of the last writes.
+    let mut client = cluster.connect(1)?;
+    for at in 1..super::KEYS {
+        let reply = client.call(&["GET", &key(at)])?;
+        ensure!(reply == Reply::Bulk(value(at, 1).into_bytes()), "GET {} while full", key(at));
+    }
+    let leader = cluster.leader(1, 1);
+    let next = cluster.nodes[(leader + 1) % 3].id.to_string();
+    cluster_command_with_timeout(context, &cluster, leader, &["transfer", "--to", &next], TIMEOUT)?;
+    cluster.kill(leader);
+    cluster.leader((leader + 1) % 3, 1);
+    await_reads(&cluster, (leader + 1) % 3)?;
+    for path in &mounts.0 {
+        std::fs::remove_file(path.join("filler"))?;
+    }
+    // The two surviving nodes must accept writes again without intervention.
+    let client = (leader + 1) % 3;
+    wait::until("writes to succeed again", TIMEOUT, || {
+        let written = cluster.connect(client).and_then(|mut client| write_keys(&mut client, 3));
+        Ok(written.ok())
+    })?;
+    cluster.restart(leader)?;
+    await_keys(&cluster, leader, 3)?;
+    cluster.stop()?;
+    Ok(json!({
+        "SET": error,
+        "GET": "answered",
+        "elections": "leadership handed over, and taken over after a kill",
+        "after space returned": "written again without a restart",
+    }))
+}
+
+fn await_reads(cluster: &Cluster, node: usize) -> Result<()> {
+    wait::until("reads while full", TIMEOUT, || {
+        let Ok(mut client) = cluster.connect(node) else { return Ok(None) };
+        let reply = client.call(&["GET", &key(1)]);
+        Ok(reply.ok().filter(|reply| *reply == Reply::Bulk(value(1, 1).into_bytes())).map(drop))
+    })
+}
+
+fn fill(path: &std::path::Path) -> Result<()> {
+    let mut file = std::fs::File::create(path).context("the filler")?;
+    for size in [PIECE, PAGE] {
+        let piece = vec![1; size];
+        while file.write_all(&piece).is_ok() {}
+    }
+    Ok(())
+}

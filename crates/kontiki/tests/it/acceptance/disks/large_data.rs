@@ -1,0 +1,270 @@
+//! A data set much larger than memory.
+//!
+//! The data must load, random reads must reach half the throughput of a small data set, and each
+//! node must stay within its memory setting. A second run puts each node in a memory cgroup, which
+//! also limits the page cache.
+//!
+//! The threshold applies to unpipelined clients, as in the other benchmarks; pipelined throughput
+//! is only reported. Reads are measured right after loading, and again after compaction has
+//! finished and a minute of reads has warmed the page cache. Machine performance can drift during
+//! the long load, so reads of all keys are interleaved with reads of a small in-memory subset.
+
+use anyhow::{Context as _, Result, ensure};
+use kontiki_testkit::procfs;
+use serde_json::{Value, json};
+use std::cell::Cell;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use crate::acceptance::metrics::Scrape;
+use crate::acceptance::{Context, Measurements, wait};
+use crate::support::Cluster;
+use kontiki_testkit::program::Program;
+
+/// Value size. Keys are 16 bytes.
+const VALUE_BYTES: u64 = 128;
+const FEW_KEYS: u64 = 10_000;
+/// Environment variable that overrides the key count.
+const KEYS_VARIABLE: &str = "KONTIKI_LARGE_KEYS";
+/// Minimum read throughput relative to the small data set.
+const RATE_MIN: f64 = 0.5;
+/// Number of interleaved measurement rounds.
+const ROUNDS: usize = 3;
+/// Maximum peak RSS relative to the memory setting.
+const RSS_FACTOR_MAX: f64 = 1.25;
+/// Cgroup limit relative to the memory setting: 640 MiB for 512 MiB.
+const CGROUP_FACTOR: f64 = 1.25;
+const TIMEOUT: Duration = Duration::from_secs(80 * 60);
+/// Idle time after which compaction counts as finished. Nodes wait ten seconds before their final
+/// compactions.
+const COMPACTION_IDLE_TIME: Duration = Duration::from_secs(15);
+
+#[test]
+#[ignore = "slow"]
+fn data_larger_than_memory_is_served() {
+    crate::acceptance::check(run);
+}
+
+fn run(context: &Context) -> Result<Measurements> {
+    let keys = match std::env::var(KEYS_VARIABLE) {
+        Ok(keys) => keys.parse().with_context(|| format!("{KEYS_VARIABLE}={keys}"))?,
+        Err(_) => context.scaled(20_000_000, 60_000),
+    };
+    let memory: u64 = context.scaled(512, 128) << 20;
+    let mut measurements = Measurements::new();
+    measurements.insert("keys".to_string(), keys.into());
+    measurements.insert("payload_bytes".to_string(), (keys * VALUE_BYTES).into());
+    measurements.insert("memory_setting_bytes".to_string(), memory.into());
+    let unconfined = measure(context, keys, memory, None)?;
+    std::fs::remove_dir_all(context.scratch.join("data"))?;
+    let limit = (memory as f64 * CGROUP_FACTOR) as u64;
+    let confined = match Cgroups::new(limit) {
+        Ok(cgroups) => measure(context, keys, memory, Some(&cgroups))?,
+        Err(error) => json!(format!("not possible here: {error:#}")),
+    };
+    println!("in cgroups: {confined}");
+    for part in [&unconfined, &confined] {
+        check_results(context, part, memory)?;
+    }
+    measurements.insert("with all of the page cache".to_string(), unconfined);
+    measurements.insert(format!("in a cgroup of {} MiB a node", limit >> 20), confined);
+    Ok(measurements)
+}
+
+/// Checks the measurements against the thresholds.
+fn check_results(context: &Context, part: &Value, memory: u64) -> Result<()> {
+    let peaks = part["peak_rss_bytes"].as_array().into_iter().flatten();
+    let peak = peaks.filter_map(Value::as_u64).max().unwrap_or_default();
+    ensure!(
+        peak as f64 <= memory as f64 * RSS_FACTOR_MAX,
+        "a node took {} MiB where {} MiB are set",
+        peak >> 20,
+        memory >> 20
+    );
+    let share = part["share"].as_f64();
+    ensure!(
+        context.small || share.is_none_or(|share| share >= RATE_MIN),
+        "random reads have {:.2} of the rate with few keys",
+        share.unwrap_or_default()
+    );
+    Ok(())
+}
+
+fn measure(context: &Context, keys: u64, memory: u64, cgroups: Option<&Cgroups>) -> Result<Value> {
+    let setting = memory.to_string();
+    let cluster = context.cluster_with(&["--groups", "3", "--memory", &setting], &[])?;
+    if let Some(cgroups) = cgroups {
+        for node in &cluster.nodes {
+            cgroups.attach(node.id, node.pid)?;
+        }
+    }
+    let bench = Bench::new(context, &cluster);
+    let few_keys = FEW_KEYS.min(keys);
+    let fill_seconds = |keys: u64| -> Result<f64> {
+        let start = Instant::now();
+        bench.run(&PIPELINED, keys, &["--warm-up", "0", "--ops", "1"])?;
+        Ok(start.elapsed().as_secs_f64())
+    };
+    fill_seconds(few_keys)?;
+    let baseline = bench.reads(&UNPIPELINED, few_keys)?;
+    let loaded = fill_seconds(keys)?;
+    println!("{keys} keys written in {loaded:.0} s");
+    let after_load = bench.reads(&UNPIPELINED, keys)?;
+    let compaction_seconds = if context.small { 0.0 } else { await_compaction(&cluster)? };
+    bench.reads_for(context.scaled("60", "0.5"), &UNPIPELINED, keys)?;
+    let (few, many) = bench.interleaved(&UNPIPELINED, few_keys, keys)?;
+    let (few_pipelined, many_pipelined) = bench.interleaved(&PIPELINED, few_keys, keys)?;
+    let mut peaks = Vec::new();
+    for node in &cluster.nodes {
+        peaks.push(
+            procfs::peak_rss_bytes(node.pid)
+                .with_context(|| format!("node {} is gone", node.id))?,
+        );
+    }
+    cluster.stop()?;
+    let (share, share_pipelined) = (many / few, many_pipelined / few_pipelined);
+    let peak = peaks.iter().copied().max().unwrap_or_default();
+    println!(
+        "{keys} keys: {many:.0} random reads/s, {share:.2} of {few:.0} with few keys, which were {baseline:.0} \
+         before loading; right after it {after_load:.0}, compaction finished after {compaction_seconds:.0} s; many at a time \
+         {many_pipelined:.0}, {share_pipelined:.2} of {few_pipelined:.0}; peak memory of a node {} MiB",
+        peak >> 20
+    );
+    Ok(json!({
+        "reads_per_second_of_few_keys": few,
+        "reads_per_second_of_few_keys_before_loading": baseline,
+        "reads_per_second_right_after_loading": after_load,
+        "reads_per_second": many,
+        "share": share,
+        "pipelined_reads_per_second_of_few_keys": few_pipelined,
+        "pipelined_reads_per_second": many_pipelined,
+        "pipelined_share": share_pipelined,
+        "seconds_to_load": loaded,
+        "seconds_until_merges_ended": compaction_seconds,
+        "peak_rss_bytes": peaks,
+    }))
+}
+
+/// Benchmark flags for the client count and pipeline depth.
+type Clients = [&'static str; 4];
+const UNPIPELINED: Clients = ["--clients", "64", "--pipeline", "1"];
+const PIPELINED: Clients = ["--clients", "16", "--pipeline", "16"];
+
+struct Bench<'a> {
+    context: &'a Context,
+    addresses: String,
+    seed: Cell<u64>,
+}
+
+impl<'a> Bench<'a> {
+    fn new(context: &'a Context, cluster: &Cluster) -> Self {
+        let addresses: Vec<_> = cluster.nodes.iter().map(|node| node.resp.clone()).collect();
+        Self { context, addresses: addresses.join(","), seed: Cell::new(1) }
+    }
+
+    /// Calls [`Bench::reads_for`] with the standard measurement time.
+    fn reads(&self, clients: &Clients, keys: u64) -> Result<f64> {
+        self.reads_for(self.context.scaled("15", "0.5"), clients, keys)
+    }
+
+    /// Measures random reads of existing keys. Each call uses a new seed, so most keys are cold.
+    fn reads_for(&self, seconds: &str, clients: &Clients, keys: u64) -> Result<f64> {
+        let warm_up = self.context.scaled("5", "0.2");
+        let seed = self.seed.replace(self.seed.get() + 1).to_string();
+        let times = ["--warm-up", warm_up, "--seconds", seconds];
+        self.run(clients, keys, &[&["--no-fill", "--seed", &seed], &times[..]].concat())
+    }
+
+    /// Returns the mean read throughput for `few` and `many` keys, measured alternately.
+    fn interleaved(&self, clients: &Clients, few: u64, many: u64) -> Result<(f64, f64)> {
+        let (mut few_total, mut many_total) = (0.0, 0.0);
+        for _ in 0..ROUNDS {
+            few_total += self.reads(clients, few)?;
+            many_total += self.reads(clients, many)?;
+        }
+        Ok((few_total / ROUNDS as f64, many_total / ROUNDS as f64))
+    }
+
+    fn run(&self, clients: &Clients, keys: u64, more: &[&str]) -> Result<f64> {
+        let output = Program::new(&self.context.binary)
+            .args(["bench", "kv", "--json", "--read-share", "1", "--addr", &self.addresses])
+            .args(["--keys", &keys.to_string(), "--value-bytes", &VALUE_BYTES.to_string()])
+            .args(*clients)
+            .args(more)
+            .output_with_timeout(TIMEOUT)?;
+        let report: Value = serde_json::from_str(&output)
+            .with_context(|| format!("unexpected output of kontiki bench kv: {output}"))?;
+        ensure!(report["errors"] == 0, "reads failed: {}", report["first_error"]);
+        report["ops_per_second"].as_f64().context("a rate")
+    }
+}
+
+/// Waits for compaction to finish on all nodes, and returns its duration in seconds.
+fn await_compaction(cluster: &Cluster) -> Result<f64> {
+    let start = Instant::now();
+    let (mut compactions, mut last) = (0.0, start);
+    wait::until("compaction to finish", TIMEOUT, || {
+        let mut now = 0.0;
+        for node in 0..cluster.nodes.len() {
+            now += Scrape::fetch(cluster, node)?.get("state_compactions_total");
+        }
+        if now != compactions {
+            (compactions, last) = (now, Instant::now());
+        }
+        wait::sleep(Duration::from_secs(1));
+        Ok((last.elapsed() >= COMPACTION_IDLE_TIME).then_some(()))
+    })?;
+    Ok((last - start).as_secs_f64())
+}
+
+/// Per-node memory cgroups (v1 or v2), removed on drop.
+struct Cgroups {
+    root: PathBuf,
+    limit_file: &'static str,
+    limit: u64,
+}
+
+impl Cgroups {
+    fn new(limit: u64) -> Result<Cgroups> {
+        let first = Path::new("/sys/fs/cgroup/memory");
+        let (parent, limit_file) = match first.is_dir() {
+            true => (first, "memory.limit_in_bytes"),
+            false => (Path::new("/sys/fs/cgroup"), "memory.max"),
+        };
+        let root = parent.join(format!("kontiki-acceptance-{}", std::process::id()));
+        std::fs::create_dir(&root).with_context(|| root.display().to_string())?;
+        let cgroups = Cgroups { root, limit_file, limit };
+        if !first.is_dir() {
+            std::fs::write(cgroups.root.join("cgroup.subtree_control"), "+memory")?;
+        }
+        // Probe whether limits can be set before starting a cluster.
+        cgroups.create(0)?;
+        Ok(cgroups)
+    }
+
+    fn create(&self, node: u64) -> Result<PathBuf> {
+        let path = self.root.join(format!("node-{node}"));
+        std::fs::create_dir(&path).with_context(|| path.display().to_string())?;
+        let file = path.join(self.limit_file);
+        std::fs::write(&file, self.limit.to_string())
+            .with_context(|| file.display().to_string())?;
+        Ok(path)
+    }
+
+    /// Moves a process into its cgroup. Memory is charged from now on, including page cache.
+    fn attach(&self, node: u64, pid: u32) -> Result<()> {
+        let file = self.create(node)?.join("cgroup.procs");
+        std::fs::write(&file, pid.to_string()).with_context(|| file.display().to_string())
+    }
+}
+
+impl Drop for Cgroups {
+    fn drop(&mut self) {
+        // `rmdir` is enough to remove a cgroup once its last process has exited.
+        let within = std::fs::read_dir(&self.root).into_iter().flatten().flatten();
+        for path in within.map(|entry| entry.path()).filter(|path| path.is_dir()) {
+            let _ = std::fs::remove_dir(path);
+        }
+        let _ = std::fs::remove_dir(&self.root);
+    }
+}

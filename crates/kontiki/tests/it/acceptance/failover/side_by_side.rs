@@ -1,0 +1,114 @@
+//! Benchmark of Kontiki, etcd and Redis in one run of `bench/side-by-side.py`.
+//!
+//! A small run is only a smoke test: it is too short for meaningful measurements.
+
+use anyhow::{Context as _, Result, ensure};
+use serde_json::Value;
+use std::time::Duration;
+
+use crate::acceptance::{Context, Measurements, require_programs};
+use kontiki_testkit::program::Program;
+
+const TIMEOUT: Duration = Duration::from_secs(25 * 60);
+
+/// Lower bounds on the comparisons, by name.
+const LOWER_BOUNDS: [(&str, f64); 4] = [
+    ("put-64-leader_vs_etcd", 5.0),
+    ("put-64-spread_vs_etcd", 5.0),
+    ("get-64-leader_vs_etcd", 5.0),
+    ("get-64-spread_vs_etcd", 5.0),
+];
+/// Upper bounds on the comparisons, by name.
+const UPPER_BOUNDS: [(&str, f64); 1] = [("put-1-leader_p50_share_of_etcd", 0.5)];
+
+#[test]
+#[ignore = "nightly"]
+fn nightly_store_beside_etcd() {
+    crate::acceptance::check(run);
+}
+
+fn run(context: &Context) -> Result<Measurements> {
+    require_programs(&["python3", "redis-server", "etcd"])?;
+    let out = match context.small {
+        true => context.scratch.join("kv-side-by-side.json"),
+        false => context.root.join("bench/results/kv-side-by-side.json"),
+    };
+    let script = context.root.join("bench/side-by-side.py");
+    let output = Program::new("python3")
+        .args([&script])
+        .args(["--rounds", context.scaled("3", "1"), "--seconds", context.scaled("3", "0.5")])
+        .args(["--kontiki".as_ref(), context.binary.as_os_str()])
+        .args(["--dir".as_ref(), context.scratch.join("servers").as_os_str()])
+        .args(["--out".as_ref(), out.as_os_str()])
+        .output_with_timeout(TIMEOUT)?;
+    println!("{}", output.trim_end());
+    let results = std::fs::read_to_string(&out).with_context(|| out.display().to_string())?;
+    let results: Value = serde_json::from_str(&results)?;
+    check_no_errors(&results)?;
+    let comparisons = results["comparisons"].as_object().cloned().unwrap_or_default();
+    if !context.small {
+        check_bounds(&comparisons)?;
+    }
+    Ok(comparisons)
+}
+
+fn check_no_errors(results: &Value) -> Result<()> {
+    for (cell, measurements) in results["results"]["kontiki"].as_object().into_iter().flatten() {
+        ensure!(
+            measurements["errors"] == 0,
+            "{cell}: errors, the first: {}",
+            measurements["first_error"]
+        );
+    }
+    Ok(())
+}
+
+fn check_bounds(comparisons: &Measurements) -> Result<()> {
+    let value = |name: &str| {
+        let found = comparisons.get(name).and_then(Value::as_f64);
+        found.with_context(|| format!("the results do not compare {name}"))
+    };
+    for (name, min) in LOWER_BOUNDS {
+        let value = value(name)?;
+        ensure!(value >= min, "{name} is {value}, less than {min}");
+    }
+    for (name, max) in UPPER_BOUNDS {
+        let value = value(name)?;
+        ensure!(value <= max, "{name} is {value}, more than {max}");
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn comparisons(put: f64, get: f64, latency: f64) -> Measurements {
+        let value = json!({
+            "put-64-leader_vs_etcd": 5.0,
+            "put-64-spread_vs_etcd": put,
+            "get-64-leader_vs_etcd": get,
+            "get-64-spread_vs_etcd": 5.0,
+            "put-1-leader_p50_share_of_etcd": latency,
+        });
+        value.as_object().cloned().unwrap_or_default()
+    }
+
+    #[test]
+    fn checks_every_bound() {
+        check_bounds(&comparisons(5.0, 6.0, 0.5)).expect("just good enough");
+        assert!(check_bounds(&comparisons(4.9, 6.0, 0.5)).is_err());
+        assert!(check_bounds(&comparisons(5.0, 4.9, 0.5)).is_err());
+        assert!(check_bounds(&comparisons(5.0, 6.0, 0.51)).is_err());
+        assert!(check_bounds(&Measurements::new()).is_err());
+    }
+
+    #[test]
+    fn errors_fail_the_run() {
+        let results =
+            |errors| json!({"results": {"kontiki": {"put-64-leader": {"errors": errors}}}});
+        assert!(check_no_errors(&results(0)).is_ok());
+        assert!(check_no_errors(&results(1)).is_err());
+    }
+}

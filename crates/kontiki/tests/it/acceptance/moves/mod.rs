@@ -1,0 +1,18 @@
+//! Slot migration, membership changes and multi-Raft scaling.
+
+mod back_and_forth;
+mod big_move;
+mod clients;
+mod cluster_client;
+mod kills;
+mod latency;
+mod load_generators;
+mod many_groups;
+mod mixed;
+mod nodes;
+mod seeds;
+pub(super) mod shards;
+mod side_by_side;
+mod transactions;
+
+use super::metrics;
