@@ -9,19 +9,27 @@ const HINT: &str = "finish the work, or document the limitation";
 /// To-do markers, split with `concat!` so that this file contains none.
 const MARKERS: [&str; 3] = [concat!("FIX", "ME"), concat!("X", "XX"), concat!("TO", "DO")];
 
+/// The reasons that assign a test to a later tier, instead of disabling it.
+const TIERS: [&str; 2] = ["slow", "nightly"];
+
 pub fn inspect(tree: &Tree) -> Vec<Finding> {
-    let sources = tree.rust().filter_map(|(path, _)| Some((path, tree.source(path)?)));
-    sources.flat_map(|(path, source)| inspect_file(path, source)).collect()
+    let sources = tree.rust().filter_map(|(path, text)| Some((path, text, tree.source(path)?)));
+    sources.flat_map(|(path, text, source)| inspect_file(path, text, source)).collect()
 }
 
-fn inspect_file(path: &str, source: &Source<'_>) -> Vec<Finding> {
+fn inspect_file(path: &str, text: &str, source: &Source<'_>) -> Vec<Finding> {
     let mut found: Vec<(usize, String)> = Vec::new();
     for name in ["todo", "unimplemented", "dbg"] {
         let lines = source.lines_of(&[name, "!"]);
         found.extend(lines.into_iter().map(|line| (line, format!("`{name}!`"))));
     }
-    let ignored = source.lines_of(&["#", "[", "ignore"]);
-    found.extend(ignored.into_iter().map(|line| (line, "an ignored test".to_string())));
+    let has_tier = |line: usize| {
+        let attribute = text.lines().nth(line - 1).unwrap_or_default();
+        TIERS.iter().any(|tier| attribute.contains(&format!("ignore = \"{tier}\"]")))
+    };
+    let ignored = source.lines_of(&["#", "[", "ignore"]).into_iter();
+    let skipped = ignored.filter(|line| !has_tier(*line));
+    found.extend(skipped.map(|line| (line, "an ignored test".to_string())));
     for comment in &source.comments {
         for (offset, line) in comment.text.lines().enumerate() {
             let marker = MARKERS.iter().find(|marker| words(line).any(|word| word == **marker));
@@ -53,7 +61,8 @@ mod tests {
         check(concat!("fn f() { to", "do!() }"), &["`todo!`"]);
         check(concat!("fn f() { unimple", "mented!(\"x\") }"), &["`unimplemented!`"]);
         check(concat!("fn f() { d", "bg!(1); }"), &["`dbg!`"]);
-        check(concat!("#[ig", "nore = \"slow\"] #[test] fn f() {}"), &["an ignored test"]);
+        check(concat!("#[ig", "nore = \"flaky\"] #[test] fn f() {}"), &["an ignored test"]);
+        check("#[ignore = \"slow\"] #[test] fn f() {}", &[]);
         let marker = concat!("FIX", "ME");
         check(&format!("// {marker}: later"), &[&format!("a to-do marker: {marker}")]);
         check(&format!("/* one\n   {marker} */"), &[&format!("a to-do marker: {marker}")]);

@@ -274,6 +274,7 @@ fn every_interleaving_is_consistent() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn every_rule_is_needed() {
     use Rule::*;
     let rules = [

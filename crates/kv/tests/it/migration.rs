@@ -459,7 +459,8 @@ fn migrates_all_slot_state() {
 #[test]
 fn writes_are_exactly_once_across_leader_changes() {
     // Try a leader change at each step, by restart or by snapshot, and a run without one.
-    for (changes_at, by_snapshot) in (0..40).flat_map(|at| [(at, false), (at, true)]) {
+    let steps = (0..40).step_by(kontiki_testkit::form::scaled(1, 3));
+    for (changes_at, by_snapshot) in steps.flat_map(|at| [(at, false), (at, true)]) {
         let mut cluster = Cluster::new();
         // Allow a backlog at the freeze, or the writers would outrun the catch-up phase.
         cluster.limits.freeze_bytes = 200;

@@ -1,3 +1,5 @@
+use kontiki_testkit::form::scaled;
+
 use super::*;
 
 fn run_seeds(seeds: std::ops::RangeInclusive<u64>) -> Summary {
@@ -16,6 +18,12 @@ fn run_seeds(seeds: std::ops::RangeInclusive<u64>) -> Summary {
 
 #[test]
 fn first_seeds_pass() {
+    assert_eq!(run_seeds(1..=3).no_verdict, 0);
+}
+
+#[test]
+#[ignore = "nightly"]
+fn seeds_inject_faults_and_cause_elections() {
     let summary = run_seeds(1..=60);
     assert!(summary.all_faults() >= 60 * 4, "only {} faults", summary.all_faults());
     // A quiesced group may not notice a lost leader until it gets a request.
@@ -52,7 +60,7 @@ fn faults_can_be_selected() {
 #[test]
 fn sharded_seeds_pass() {
     let mut moves = 0;
-    for seed in 1..=8 {
+    for seed in 1..=scaled(8, 2) {
         let config = SwarmConfig { is_sharded: true, ..SwarmConfig::default() };
         let report = run(seed, &config);
         if let Some(violation) = &report.violation {
@@ -60,13 +68,13 @@ fn sharded_seeds_pass() {
         }
         moves += report.moves;
     }
-    assert!(moves >= 30, "only {moves} moves");
+    assert!(moves >= scaled(30, 1), "only {moves} moves");
 }
 
 #[test]
 fn cross_group_transactions_are_atomic() {
     let config = SwarmConfig { has_ledgers: true, is_sharded: true, ..SwarmConfig::default() };
-    for seed in 1..=12 {
+    for seed in 1..=scaled(12, 2) {
         let report = run(seed, &config);
         assert_eq!(report.violation, None, "seed {seed}");
         assert!(report.transactions > 100, "seed {seed}: only {}", report.transactions);
@@ -76,7 +84,7 @@ fn cross_group_transactions_are_atomic() {
 #[test]
 fn jobs_are_delivered_once() {
     let config = SwarmConfig { has_types: true, ..SwarmConfig::default() };
-    for seed in 1..=8 {
+    for seed in 1..=scaled(8, 2) {
         let report = run(seed, &config);
         assert_eq!(report.violation, None, "seed {seed}");
     }

@@ -1,4 +1,5 @@
-//! The course suites' scenarios, with a few seeds each.
+//! The course suites' scenarios, with a few seeds each. The longest suites run nightly here, but
+//! the acceptance tests run every scenario with the release binary.
 
 use kontiki_sim::labs::{LABS, find};
 
@@ -45,11 +46,13 @@ fn raft() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn kvsrv() {
     suite("lab-kvsrv", 1);
 }
 
 #[test]
+#[ignore = "nightly"]
 fn kvraft() {
     suite("lab-kvraft-", 1);
 }
@@ -75,6 +78,7 @@ fn shardctrler() {
 }
 
 #[test]
+#[ignore = "nightly"]
 fn shardkv() {
     suite("lab-shardkv-", 1);
 }

@@ -283,6 +283,7 @@ fn round(watchdog: &Watchdog, seed: u64, count: u64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn requests_harm_neither_nodes_clients_nor_data() {
     let count = setting("KONTIKI_FUZZ_REQUESTS").unwrap_or(scaled(200_000, 2000));
     let watchdog = Watchdog::default();

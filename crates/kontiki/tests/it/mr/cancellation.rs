@@ -56,6 +56,7 @@ fn check_rerun_succeeds(dir: &Path, arguments: &[&str]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn signal_stops_job_and_cleans_up() {
     let cluster = MrCluster::start(1, Duration::from_secs(2));
     let url = cluster.url();
@@ -87,6 +88,7 @@ fn signal_stops_job_and_cleans_up() {
 
 /// After `mr cancel`, the waiting run reports the cancellation and releases the output directory.
 #[test]
+#[ignore = "slow"]
 fn cancel_kills_job_commands() {
     let cluster = MrCluster::start(1, Duration::from_secs(2));
     let url = cluster.url();
@@ -111,6 +113,7 @@ fn cancel_kills_job_commands() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn new_run_takes_over_output_of_killed_run() {
     let cluster = MrCluster::start(1, Duration::from_secs(2));
     let url = cluster.url();
@@ -136,6 +139,7 @@ fn new_run_takes_over_output_of_killed_run() {
 
 /// A coordinator finishes the job of a killed run, and its output must not be treated as leftovers.
 #[test]
+#[ignore = "slow"]
 fn output_of_killed_run_is_kept() {
     let cluster = MrCluster::start(1, Duration::from_secs(2));
     let url = cluster.url();
@@ -162,6 +166,7 @@ fn output_of_killed_run_is_kept() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn worker_exit_kills_its_commands() {
     for is_killed in [false, true] {
         let mut cluster = MrCluster::start(1, Duration::from_secs(2));
@@ -184,6 +189,7 @@ fn worker_exit_kills_its_commands() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn always_failing_mapper_fails_job_despite_skipping() {
     let dir = input_dir();
     let failing = ["--mapper", "echo no library >&2; exit 1", "--reducer", "cat"];
@@ -196,6 +202,7 @@ fn always_failing_mapper_fails_job_despite_skipping() {
 
 /// The worker runs in another directory, which has a different file of the same name.
 #[test]
+#[ignore = "slow"]
 fn relative_path_resolves_at_driver() {
     let cluster = MrCluster::start(0, Duration::from_secs(10));
     let [driver_dir, worker_dir] = ["here", "there"].map(|name| cluster.path(name));

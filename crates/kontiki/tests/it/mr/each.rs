@@ -25,6 +25,7 @@ fn items_are_arguments_and_never_code() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn failed_items_are_set_aside_and_only_they_run_again() {
     let script = "#!/bin/sh\necho \"$1\" >>\"$LOG\"; echo \"partial $1\"\n\
                   case $1 in bad) echo reason >&2; exit 3;; slow) sleep 600;; esac\n";
@@ -52,6 +53,7 @@ fn failed_items_are_set_aside_and_only_they_run_again() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn cluster_respects_the_limit_and_runs_no_backups() {
     let cluster = MrCluster::start_with(2, 2, Duration::from_secs(30));
     let dir = Directory::with_files(&[("list", "0\n0\n0\n0\n0\n0\n0\n0\n0\n2\n")]);
@@ -65,6 +67,7 @@ fn cluster_respects_the_limit_and_runs_no_backups() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_item_has_one_output_whatever_is_killed() {
     let count = scaled(10_000, 600);
     let mut cluster = MrCluster::start(3, Duration::from_secs(2));

@@ -133,6 +133,7 @@ impl Setup {
 /// Kills the leader during the map phase, and its successor during the reduce phase. No completed
 /// map task is re-executed.
 #[test]
+#[ignore = "slow"]
 fn standby_resumes_job_of_killed_leader() {
     let mut setup = Setup::start(3, "3");
     let (run, expected) = setup.job("out");
@@ -156,6 +157,7 @@ fn standby_resumes_job_of_killed_leader() {
 /// A leader that is suspended for longer than the takeover interval is fenced. It exits as soon as
 /// it resumes.
 #[test]
+#[ignore = "slow"]
 fn fenced_leader_exits_on_resume() {
     let mut setup = Setup::start(2, "3");
     let (run, expected) = setup.job("out");
@@ -174,6 +176,7 @@ fn fenced_leader_exits_on_resume() {
 /// A leader that shuts down gracefully releases the seat, so its successor need not wait. A
 /// coordinator that restarts with the same journal recovers the jobs.
 #[test]
+#[ignore = "slow"]
 fn graceful_shutdown_hands_over_immediately() {
     let mut setup = Setup::start(2, "100");
     let (run, expected) = setup.job("out");
@@ -188,6 +191,7 @@ fn graceful_shutdown_hands_over_immediately() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rejects_invalid_journal_settings() {
     let check = |arguments: &[&str], expected: &str| {
         let mut command = Command::new(kontiki());

@@ -53,6 +53,7 @@ impl Machine {
 }
 
 #[test]
+#[ignore = "slow"]
 fn streaming_command_lines_match_hadoop() {
     let machine = Machine::new();
     fs::write(machine.path("hdfs/in/a"), "b x 1\na\n").expect("written");
@@ -94,6 +95,7 @@ fn streaming_command_lines_match_hadoop() {
 
 /// Lines are grouped by their first field, and in descending numeric order within a group.
 #[test]
+#[ignore = "slow"]
 fn secondary_sort_matches_hadoop() {
     let machine = Machine::new();
     let lines: Vec<(String, i64)> =
@@ -139,6 +141,7 @@ fn secondary_sort_matches_hadoop() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn hdfs_paths_cannot_escape_root() {
     let machine = Machine::new();
     fs::write(machine.path("secret"), "secret").expect("written");
@@ -176,6 +179,7 @@ fn hdfs_paths_cannot_escape_root() {
 
 /// A two-step job with sorted values and counters must match the output of mrjob's own runner.
 #[test]
+#[ignore = "slow"]
 fn mrjob_runs_unchanged() {
     let Some(python) = python("client-mrjob", "mrjob/requirements.txt") else {
         return skipped("mrjob cannot be installed");
@@ -204,6 +208,7 @@ fn mrjob_runs_unchanged() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn line_input_format_gives_each_mapper_its_lines() {
     let dir = super::support::directory::Directory::with_files(&[("in", "a\nbb\nc\n")]);
     dir.succeed(

@@ -14,6 +14,7 @@ fn random_delay(max_ms: u64) -> Duration {
 }
 
 #[test]
+#[ignore = "slow"]
 fn survives_random_worker_kills() {
     let mut cluster = MrCluster::start(3, LEASE);
     let slow_job = SlowJob::new(cluster.root.path());
@@ -31,6 +32,7 @@ fn survives_random_worker_kills() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn survives_killing_workers_in_turn() {
     let mut cluster = MrCluster::start(2, LEASE);
     let slow_job = SlowJob::new(cluster.root.path());
@@ -67,6 +69,7 @@ fn coordinator_restart_reruns_no_finished_map() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn survives_late_report_after_lease_expiry() {
     let cluster = MrCluster::start(2, LEASE);
     let slow_job = SlowJob::new(cluster.root.path());

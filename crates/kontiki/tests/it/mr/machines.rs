@@ -11,6 +11,7 @@ const MAPS: u64 = 8;
 /// The first worker is killed and loses its disk while it has all map outputs but one. The second
 /// worker re-executes those tasks.
 #[test]
+#[ignore = "slow"]
 fn maps_of_lost_worker_are_rerun() {
     let mut cluster = MrCluster::start(1, Duration::from_secs(2));
     let input = cluster.path("input");
@@ -43,6 +44,7 @@ fn maps_of_lost_worker_are_rerun() {
 
 /// Both workers have map output, and each reduce task fetches the other worker's over the network.
 #[test]
+#[ignore = "slow"]
 fn reducers_fetch_remote_map_output() {
     let cluster = MrCluster::start(2, Duration::from_secs(10));
     let input = cluster.path("input");

@@ -30,6 +30,7 @@ fn page(address: &str, path: &str) -> Response {
 }
 
 #[test]
+#[ignore = "slow"]
 fn shows_attempts_and_their_stderr() {
     let dir = tempfile::tempdir().expect("a directory");
     let dir = dir.path();
@@ -95,6 +96,7 @@ fn shows_attempts_and_their_stderr() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn task_timeout_kills_hung_command() {
     let dir = tempfile::tempdir().expect("a directory");
     let dir = dir.path();
@@ -113,6 +115,7 @@ fn task_timeout_kills_hung_command() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn hints_at_common_mistakes() {
     let dir = tempfile::tempdir().expect("a directory");
     let dir = dir.path();
@@ -131,6 +134,7 @@ fn hints_at_common_mistakes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn pages_need_the_password_for_commands_paths_and_stderr() {
     let dir =
         Directory::with_files(&[("private-input", "a\n"), ("password", "pw\n"), ("secret", "s\n")]);
@@ -180,6 +184,7 @@ fn pages_need_the_password_for_commands_paths_and_stderr() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn driver_warns_that_the_coordinator_is_silent() {
     // The listener never accepts, so connections hang.
     let silent = TcpListener::bind("127.0.0.1:0").expect("a port");

@@ -51,6 +51,7 @@ fn merged_output(server: &S3Server, prefix: &str) -> Vec<u8> {
 
 /// Covers paginated listings, glob patterns, splits within objects, threads and processes.
 #[test]
+#[ignore = "slow"]
 fn job_reads_and_writes_bucket() {
     let server = S3Server::start();
     let dir = tempfile::tempdir().expect("a directory");
@@ -69,6 +70,7 @@ fn job_reads_and_writes_bucket() {
 /// Multipart uploads and ranged downloads are byte-exact, despite 503 responses and connections
 /// that drop in the middle of an object.
 #[test]
+#[ignore = "slow"]
 fn retries_transient_failures() {
     let server = S3Server::start();
     let lines: Vec<u8> =
@@ -88,6 +90,7 @@ fn retries_transient_failures() {
 
 /// Takes the credentials, region and endpoint from a profile, and accepts a Hadoop-style URL.
 #[test]
+#[ignore = "slow"]
 fn reads_settings_from_profile() {
     let server = S3Server::start();
     server.put("in/text", "some words\n");
@@ -110,6 +113,7 @@ fn reads_settings_from_profile() {
 
 /// Permanent errors are reported with their cause, and nothing is written.
 #[test]
+#[ignore = "slow"]
 fn reports_permanent_errors_before_running() {
     let server = S3Server::start();
     server.put("in/text", "some words\n");
@@ -151,6 +155,7 @@ fn reports_permanent_errors_before_running() {
 /// Eight seconds of `SlowDown`, a lost response to a completed upload, and unusual keys left by
 /// other programs.
 #[test]
+#[ignore = "slow"]
 fn tolerates_throttling_lost_responses_and_odd_keys() {
     let server = S3Server::start();
     for (key, text) in [

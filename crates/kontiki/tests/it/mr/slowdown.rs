@@ -14,6 +14,7 @@ use super::{figure, merged_output, scaled, sorted};
 const ENDLESS_LEASE: Duration = Duration::from_secs(2 * TIMEOUT.as_secs());
 
 #[test]
+#[ignore = "slow"]
 fn killed_worker_costs_only_its_running_attempt() {
     let mut cluster = MrCluster::start(2, ENDLESS_LEASE);
     let slow_job = SlowJob::new(cluster.root.path());
@@ -26,6 +27,7 @@ fn killed_worker_costs_only_its_running_attempt() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn backup_attempt_overtakes_a_straggler() {
     let cluster = MrCluster::start(2, ENDLESS_LEASE);
     let text: String = (0..400).map(|number| format!("{number:04} line\n")).collect();

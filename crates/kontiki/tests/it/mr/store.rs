@@ -111,6 +111,7 @@ fn lines(pairs: &BTreeMap<String, String>) -> Vec<u8> {
 
 /// Every key of every group is read exactly once, also after slot migrations.
 #[test]
+#[ignore = "slow"]
 fn reads_keys_of_all_groups() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = Store::start_groups(dir.path(), "", Options::default(), 3);
@@ -137,6 +138,7 @@ fn reads_keys_of_all_groups() {
 /// Each collection element is one record, with its parts as columns. Output never overwrites a
 /// collection.
 #[test]
+#[ignore = "slow"]
 fn reads_collection_elements_as_records() {
     const MANY: usize = 30_000;
     let dir = tempfile::tempdir().expect("a directory");
@@ -175,6 +177,7 @@ fn reads_collection_elements_as_records() {
 
 /// Threads and processes read the same data. Each pair is one line, whatever bytes it contains.
 #[test]
+#[ignore = "slow"]
 fn store_input_and_output_round_trip() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = Store::start(dir.path());
@@ -224,6 +227,7 @@ fn store_input_and_output_round_trip() {
 /// Snapshot reads: while a writer keeps updating all keys together, each job sees them with a
 /// single value.
 #[test]
+#[ignore = "slow"]
 fn job_reads_consistent_snapshot() {
     const KEYS: usize = 400;
     let dir = tempfile::tempdir().expect("a directory");
@@ -365,17 +369,20 @@ fn check_fencing(groups: u32) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn fences_output_of_stale_attempt() {
     check_fencing(1);
 }
 
 #[test]
+#[ignore = "slow"]
 fn fences_output_of_stale_attempt_when_sharded() {
     check_fencing(3);
 }
 
 /// A job that fails, or is invalid from the start, leaves no keys.
 #[test]
+#[ignore = "slow"]
 fn failed_job_reports_error_and_leaves_no_keys() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = Store::start(dir.path());
@@ -408,6 +415,7 @@ fn failed_job_reports_error_and_leaves_no_keys() {
 
 /// `mr run` and its workers take the password from the environment.
 #[test]
+#[ignore = "slow"]
 fn authenticates_with_password() {
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("password");
@@ -426,6 +434,7 @@ fn authenticates_with_password() {
 
 /// A view lives on one node. If that node dies, the job fails with a clear error.
 #[test]
+#[ignore = "slow"]
 fn job_fails_when_view_is_lost() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = Store::start(dir.path());

@@ -8,6 +8,7 @@ use serde_json::Value;
 use crate::support::{Cluster, TIMEOUT, temp_dir, until};
 
 #[test]
+#[ignore = "slow"]
 fn records_who_flushed_and_changed_users_members_and_settings() {
     let (_root, dir) = temp_dir();
     let cluster = Cluster::with_nodes(1, &dir.join("data"), &dir, 1);

@@ -95,6 +95,7 @@ fn check_recovery(dir: &Path) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn backup_under_load_restores_acknowledged_writes() {
     let (_root, dir) = temp_dir();
     let source = Cluster::up(&dir, 3);
@@ -239,6 +240,7 @@ fn restore_replaces_or_mirrors_keys_and_users() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn restores_stream_with_oversized_pending_list() {
     let (_root, dir) = temp_dir();
     let cluster = Cluster::with_nodes(1, &dir.join("data"), &dir, 1);

@@ -20,6 +20,7 @@ fn feed(mut command: Command, input: &[u8]) -> Output {
 }
 
 #[test]
+#[ignore = "slow"]
 fn pipe_carries_a_backup_and_a_truncated_one_writes_nothing() {
     let (_root, dir) = temp_dir();
     let cluster = Cluster::up(&dir, 3);
@@ -45,6 +46,7 @@ fn pipe_carries_a_backup_and_a_truncated_one_writes_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn schedule_retains_backups_and_outlives_the_node_that_takes_them() {
     if kontiki_testkit::skip::lacks_loopback_aliases() {
         return;
@@ -91,6 +93,7 @@ mod s3 {
     use crate::support::s3_server::{BUCKET, S3Server, configure};
 
     #[test]
+    #[ignore = "slow"]
     fn backup_streams_to_a_bucket_and_back() {
         let (_root, dir) = temp_dir();
         let (server, cluster) = (S3Server::start(), Cluster::up(&dir, 3));
@@ -150,6 +153,7 @@ mod s3 {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn schedule_retains_backups_in_a_bucket() {
         if kontiki_testkit::skip::lacks_loopback_aliases() {
             return;

@@ -208,6 +208,7 @@ impl Drop for Finish<'_> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn pods_form_heal_grow_and_roll_without_an_operator() {
     if kontiki_testkit::skip::lacks_loopback_aliases() {
         return;

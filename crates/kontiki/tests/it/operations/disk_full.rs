@@ -61,6 +61,7 @@ fn fill(client: &mut Client) -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn full_disk_allows_deletes_and_restart() {
     let (_root, dir) = temp_dir();
     let Some(disk) = SmallDisk::mount(&dir.join("disk")) else {

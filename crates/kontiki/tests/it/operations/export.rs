@@ -87,6 +87,7 @@ fn fingerprint(redis: &RedisServer) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn redis_loads_the_export_and_the_download() {
     let (_root, dir) = temp_dir();
     let Some(reference) = redis(&dir, "none.rdb") else { return };

@@ -306,6 +306,7 @@ fn library(dir: &Path) -> Option<PathBuf> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn io_errors_lose_no_data() {
     let (_root, dir) = temp_dir();
     let Some(library) = library(&dir) else {

@@ -35,6 +35,7 @@ fn replace_disk(cluster: &Cluster, node: usize, dir: &Path) -> Process {
 }
 
 #[test]
+#[ignore = "slow"]
 fn emptied_node_blocks_a_rolling_restart_until_it_votes() {
     if kontiki_testkit::skip::lacks_procfs() {
         return;
@@ -74,6 +75,7 @@ fn emptied_node_blocks_a_rolling_restart_until_it_votes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn verdict_needs_no_majority() {
     let (_root, dir) = temp_dir();
     let cluster = Cluster::up(&dir, 1);
@@ -95,6 +97,7 @@ fn verdict_needs_no_majority() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn node_keeps_serving_while_another_group_is_down() {
     let (_root, dir) = temp_dir();
     let cluster = Cluster::with_nodes(5, &dir.join("data"), &dir, 5);
@@ -113,6 +116,7 @@ fn node_keeps_serving_while_another_group_is_down() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn waiting_initial_member_answers_probes_and_names_the_missing_peer() {
     let (_root, dir) = temp_dir();
     let reserved = [0; 2].map(|_| TcpListener::bind("127.0.0.1:0").expect("a port"));

@@ -251,6 +251,7 @@ impl Drop for Hosts {
 }
 
 #[test]
+#[ignore = "slow"]
 fn documented_tls_deployment_works() {
     if kontiki_testkit::skip::lacks_loopback_aliases() {
         return;

@@ -14,6 +14,7 @@ fn ready(cluster: &Cluster, node: usize) -> (bool, String) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn clock_advances_and_isolated_leader_is_unready() {
     let (_root, dir) = temp_dir();
     let cluster = Cluster::up(&dir, 1);

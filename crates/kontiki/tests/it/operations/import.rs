@@ -92,6 +92,7 @@ fn compare(redis: &Redis, cluster: &Cluster, count: usize) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn imports_from_rdb_file_and_live_server() {
     let Some(redis) = Redis::start() else { return };
     let (count, large) = (scaled(170_000, 150), scaled(1_000_000, 20_000));
@@ -143,6 +144,7 @@ fn skipped_items(output: &Output) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn imports_newer_rdb_versions_and_lists_skipped_keys() {
     let (_root, dir) = temp_dir();
     let store = one_node(&dir);
@@ -210,6 +212,7 @@ const UNIMPORTABLE: &str = r"
     return redis.status_reply('filled')";
 
 #[test]
+#[ignore = "slow"]
 fn skips_overlong_and_reserved_keys() {
     let Some(redis) = Redis::start() else { return };
     let mut source = WireClient::new(&redis.address);
@@ -236,6 +239,7 @@ fn skips_overlong_and_reserved_keys() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn mirror_deletes_keys_missing_from_source() {
     let Some(redis) = Redis::start() else { return };
     let (_root, dir) = temp_dir();

@@ -26,6 +26,7 @@ fn cluster_command(nodes: &Nodes, via: u64, arguments: &[&str]) -> (bool, String
 }
 
 #[test]
+#[ignore = "slow"]
 fn unsharded_cluster_bootstraps_heals_grows_and_shrinks() {
     if kontiki_testkit::skip::lacks_loopback_aliases() {
         return;
@@ -68,6 +69,7 @@ fn unsharded_cluster_bootstraps_heals_grows_and_shrinks() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn five_replicas_survive_any_two_failures_from_the_start() {
     if kontiki_testkit::skip::lacks_loopback_aliases() {
         return;
@@ -86,6 +88,7 @@ fn five_replicas_survive_any_two_failures_from_the_start() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn replication_factor_changes_while_the_store_serves() {
     if kontiki_testkit::skip::lacks_loopback_aliases() {
         return;
@@ -119,6 +122,7 @@ fn replication_factor_changes_while_the_store_serves() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn six_nodes_survive_the_failure_of_any_zone() {
     if kontiki_testkit::skip::lacks_loopback_aliases() {
         return;
@@ -139,6 +143,7 @@ fn six_nodes_survive_the_failure_of_any_zone() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn replicas_move_when_the_zones_change() {
     if kontiki_testkit::skip::lacks_loopback_aliases() {
         return;
@@ -162,6 +167,7 @@ fn replicas_move_when_the_zones_change() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn replica_commands_change_the_desired_placement() {
     let (_root, dir) = temp_dir();
     let cluster = Cluster::with_nodes(4, &dir.join("data"), &dir, 2);

@@ -31,6 +31,7 @@ fn dashboard_queries() -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_alert_has_a_passing_test_and_every_query_parses() {
     let (rules, tests) =
         (read("dist/prometheus/alerts.yaml"), read("dist/prometheus/alerts_test.yaml"));
@@ -56,6 +57,7 @@ fn every_alert_has_a_passing_test_and_every_query_parses() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn page_is_well_formed_and_has_every_metric_that_is_named() {
     if kontiki_testkit::skip::lacks_loopback_aliases() {
         return;

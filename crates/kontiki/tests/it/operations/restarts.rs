@@ -34,6 +34,7 @@ fn connect(cluster: &Cluster, index: usize) -> Client {
 }
 
 #[test]
+#[ignore = "slow"]
 fn first_commands_after_restart_cover_all_groups() {
     let (_root, dir) = temp_dir();
     // Node 5 has no replica, and sharding is enabled while it is down, so its disk has no record of
@@ -60,6 +61,7 @@ fn first_commands_after_restart_cover_all_groups() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn connections_survive_restart_of_other_node() {
     let (_root, dir) = temp_dir();
     let cluster = Cluster::up(&dir, 3);

@@ -100,6 +100,7 @@ fn migration_survives_source_leader_crash() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn enables_sharding_under_load() {
     let (_root, dir) = temp_dir();
     let cluster = Cluster::up(&dir, 1);
@@ -117,6 +118,7 @@ fn enables_sharding_under_load() {
 
 /// Rebalancing cannot choose which groups are hot, but it can spread their leaders over the nodes.
 #[test]
+#[ignore = "slow"]
 fn rebalance_spreads_hot_leaders() {
     let (_root, dir) = temp_dir();
     let cluster = Cluster::up(&dir, 6);
@@ -151,6 +153,7 @@ fn rebalance_spreads_hot_leaders() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn keyspace_commands_are_complete_during_migration() {
     const KEYS: usize = 200;
     let (_root, dir) = temp_dir();

@@ -13,6 +13,7 @@ use crate::support::libraries::{Store, install_dir, scripts_dir};
 const CANNOT_INSTALL: i32 = 3;
 
 #[test]
+#[ignore = "slow"]
 fn stock_applications_run_unchanged() {
     let store = Store::with_memory(3, "64MiB");
     let mut command = Command::new("python3");

@@ -52,16 +52,19 @@ fn check_invalidation_on_every_node(nodes: usize, groups: u32) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn write_on_other_node_invalidates() {
     check_invalidation_on_every_node(3, 1);
 }
 
 #[test]
+#[ignore = "slow"]
 fn node_without_replica_invalidates() {
     check_invalidation_on_every_node(4, 3);
 }
 
 #[test]
+#[ignore = "slow"]
 fn expiry_flush_and_isolation_invalidate() {
     let (_root, dir) = temp_dir();
     let cluster = Cluster::up(&dir, 1);

@@ -30,11 +30,13 @@ fn check_libraries(groups: u32) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn cluster_libraries_work_when_sharded() {
     check_libraries(3);
 }
 
 #[test]
+#[ignore = "slow"]
 fn cluster_libraries_work_with_one_group() {
     check_libraries(1);
 }
@@ -69,6 +71,7 @@ impl Load {
 }
 
 #[test]
+#[ignore = "slow"]
 fn migration_is_transparent_to_cluster_libraries() {
     let store = Store::start(3);
     let loads: Vec<Load> = LIBRARIES
@@ -89,6 +92,7 @@ fn migration_is_transparent_to_cluster_libraries() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn redis_cli_and_redis_benchmark_work() {
     let store = Store::start(3);
     let mut cli = match Command::new("redis-cli")

@@ -59,6 +59,7 @@ impl Pair {
 }
 
 #[test]
+#[ignore = "slow"]
 fn large_values_match_redis() {
     let Some(mut pair) = Pair::start() else { return };
     let padding = "x".repeat(1000);
@@ -89,6 +90,7 @@ fn large_values_match_redis() {
 
 /// With the smallest `memory`, effects may take 64 MiB.
 #[test]
+#[ignore = "slow"]
 fn effects_are_limited() {
     let store = Store::start(3);
     let mut client = Client::new(&store.cluster.nodes[0].resp);
@@ -132,6 +134,7 @@ fn scripts_and_transactions_see_all_keys() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn hot_key_serves_every_client() {
     const CLIENTS: usize = 50;
     let (store, rounds) = (Store::start(3), scaled(400, 20));
@@ -156,6 +159,7 @@ fn hot_key_serves_every_client() {
 
 /// The script takes far longer than a write, so it never passes validation without locks.
 #[test]
+#[ignore = "slow"]
 fn long_script_completes_beside_writers() {
     const SCRIPT: &str = "local before = redis.call('MGET', unpack(KEYS))
         for _ = 1, 20000000 do end

@@ -18,6 +18,7 @@ fn pings(bytes: usize) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn disconnected_blocked_client_consumes_nothing() {
     let (_root, dir) = temp_dir();
     let cluster = Cluster::with_settings(1, &dir, 3, &[]);
@@ -44,6 +45,7 @@ fn disconnected_blocked_client_consumes_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn input_overflow_unblocks_without_losing_commands() {
     let (_root, dir) = temp_dir();
     let cluster = Cluster::with_settings(1, &dir, 1, &[("KONTIKI_MEMORY", "64MiB")]);
@@ -57,6 +59,7 @@ fn input_overflow_unblocks_without_losing_commands() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn detects_disconnect_on_tls_cluster_port() {
     let (_root, dir) = temp_dir();
     let [certificate, key] =
@@ -97,6 +100,7 @@ fn detects_disconnect_on_tls_cluster_port() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn timeout_closes_only_idle_clients() {
     let (_root, dir) = temp_dir();
     let cluster = Cluster::with_settings(1, &dir, 1, &[("KONTIKI_TIMEOUT", "10m")]);

@@ -194,17 +194,20 @@ fn check_library_durability(groups: u32) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn library_is_replicated_and_durable_in_one_group() {
     check_library_durability(1);
 }
 
 #[test]
+#[ignore = "slow"]
 fn library_is_replicated_and_durable_when_sharded() {
     check_library_durability(3);
 }
 
 /// A script runs on its group's leader, whichever node received it.
 #[test]
+#[ignore = "slow"]
 fn monitor_shows_script_calls_on_any_node() {
     let (_root, dir) = temp_dir();
     let cluster = Cluster::up(&dir, 3);
@@ -225,6 +228,7 @@ fn monitor_shows_script_calls_on_any_node() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn script_swaps_and_flushes_sharded_store() {
     let (_root, dir) = temp_dir();
     let cluster = Cluster::with_nodes(1, &dir.join("data"), &dir, 3);

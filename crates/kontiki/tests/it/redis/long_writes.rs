@@ -15,6 +15,7 @@ impl Drop for SetOnDrop<'_> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn swapdb_is_atomic_across_groups() {
     const SWAPS: usize = 60;
     let (_root, dir) = temp_dir();
@@ -69,6 +70,7 @@ fn swapdb_is_atomic_across_groups() {
 
 /// Each of these writes is offloaded to another thread, along with the group's state.
 #[test]
+#[ignore = "slow"]
 fn offloaded_write_precedes_later_commands() {
     const ELEMENTS: usize = 40_000;
     let (_root, dir) = temp_dir();

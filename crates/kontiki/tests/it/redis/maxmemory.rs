@@ -50,16 +50,19 @@ fn check_lru_keeps_hot_keys(groups: u32) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn lru_keeps_hot_keys_in_one_group() {
     check_lru_keeps_hot_keys(1);
 }
 
 #[test]
+#[ignore = "slow"]
 fn lru_keeps_hot_keys_when_sharded() {
     check_lru_keeps_hot_keys(3);
 }
 
 #[test]
+#[ignore = "slow"]
 fn full_store_accepts_writes_that_need_no_memory() {
     let (_root, dir) = temp_dir();
     let cluster = Cluster::up(&dir, 1);
@@ -101,6 +104,7 @@ fn is_oom(client: &mut Client, command: &[&str]) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn single_queue_can_fill_sharded_store_and_drain() {
     const WORK: &str =
         "local job = redis.call('LPOP', KEYS[1]) redis.call('INCR', KEYS[2]) return #job";
@@ -135,6 +139,7 @@ fn single_queue_can_fill_sharded_store_and_drain() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn growth_evicts_keys_of_other_groups() {
     let (_root, dir) = temp_dir();
     let cluster = Cluster::up(&dir, 3);

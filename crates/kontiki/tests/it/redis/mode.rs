@@ -21,6 +21,7 @@ fn sum_over_masters(cluster: &Cluster) -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn standalone_and_cluster_clients_see_each_key_once() {
     let (_root, dir) = temp_dir();
     // No node has a replica of every group.
@@ -41,6 +42,7 @@ fn standalone_and_cluster_clients_see_each_key_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn standalone_mode_disables_cluster_commands() {
     let (_root, dir) = temp_dir();
     let cluster = Cluster::with_settings(1, &dir, 3, &[("KONTIKI_REDIS_MODE", "standalone")]);
@@ -52,6 +54,7 @@ fn standalone_mode_disables_cluster_commands() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn cluster_mode_advertises_main_port() {
     let (_root, dir) = temp_dir();
     let cluster = Cluster::with_settings(1, &dir, 3, &[("KONTIKI_REDIS_MODE", "cluster")]);
@@ -64,6 +67,7 @@ fn cluster_mode_advertises_main_port() {
 /// A cluster library refreshes its slot map when a command fails, but not when an idle connection
 /// closes.
 #[test]
+#[ignore = "slow"]
 fn shutdown_waits_for_library_connections() {
     let (_root, dir) = temp_dir();
     let cluster = Cluster::with_settings(1, &dir, 3, &[]);

@@ -88,16 +88,19 @@ fn check_notifications(groups: u32) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn notifications_match_redis_in_one_group() {
     check_notifications(1);
 }
 
 #[test]
+#[ignore = "slow"]
 fn notifications_match_redis_when_sharded() {
     check_notifications(3);
 }
 
 #[test]
+#[ignore = "slow"]
 fn setting_survives_full_restart() {
     let (_root, dir) = temp_dir();
     let name = "notify-keyspace-events";

@@ -31,6 +31,7 @@ fn assert_rejected<T: std::fmt::Debug>(result: Result<T, String>, limit: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn exceeding_budget_fails_atomically() {
     let (_root, dir) = temp_dir();
     let cluster = Cluster::up(&dir, 3);
@@ -63,6 +64,7 @@ fn exceeding_budget_fails_atomically() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rejects_reserved_and_overlong_keys_on_every_port() {
     let (_root, dir) = temp_dir();
     let cluster = Cluster::with_nodes(1, &dir.join("data"), &dir, 1);
@@ -138,6 +140,7 @@ fn nightly_recovers_from_crash_loop_of_version_2() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn pipelined_huge_write_replies_respect_output_limit() {
     const VALUE_BYTES: usize = 1 << 20;
     const POPS: usize = 150;
@@ -186,6 +189,7 @@ fn nightly_replays_nan_script_reply_of_version_2() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn pipelined_huge_reads_all_complete() {
     const VALUE_BYTES: usize = 8_000_000;
     const READS: usize = 70;

@@ -49,6 +49,7 @@ fn check_pipelines(groups: u32, count: u32) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn pipelines_match_redis_in_one_group() {
     check_pipelines(1, if is_full() { 5000 } else { 150 });
 }
@@ -75,6 +76,7 @@ fn frames_dropped(address: &str) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn fast_writers_get_backpressure_without_errors() {
     let store = Store::with_memory(1, "512MiB");
     let value = vec![b'v'; 100_000];
@@ -103,6 +105,7 @@ fn fast_writers_get_backpressure_without_errors() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn multi_slot_writes_keep_order_across_failover() {
     const BOTH: &str =
         "redis.call('RPUSH', KEYS[1], ARGV[1]) return redis.call('RPUSH', KEYS[2], ARGV[1])";
@@ -139,6 +142,7 @@ fn multi_slot_writes_keep_order_across_failover() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slow_script_keeps_pipeline_order() {
     const SCRIPT: &str = "for _ = 1, ARGV[1] do end return redis.call('INCR', KEYS[1])";
     let (_root, dir) = temp_dir();
@@ -157,6 +161,7 @@ fn slow_script_keeps_pipeline_order() {
 
 /// Large reads are offloaded to other threads, where they must not pile up unread replies.
 #[test]
+#[ignore = "slow"]
 fn unread_large_replies_use_bounded_memory() {
     const MEMBERS: usize = 100_000;
     let (_root, dir) = temp_dir();

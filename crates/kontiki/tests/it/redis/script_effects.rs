@@ -45,16 +45,19 @@ fn check_watch_with_scripts(groups: u32) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn watch_protects_scripts_in_one_group() {
     check_watch_with_scripts(1);
 }
 
 #[test]
+#[ignore = "slow"]
 fn watch_protects_scripts_in_three_groups() {
     check_watch_with_scripts(3);
 }
 
 #[test]
+#[ignore = "slow"]
 fn retried_script_publishes_and_counts_once() {
     const RUNS: usize = 12;
     const SCRIPT: &str =

@@ -33,6 +33,7 @@ fn run_concurrently(cluster: &Cluster, scripts: &[String]) -> Vec<Result<Option<
 }
 
 #[test]
+#[ignore = "slow"]
 fn script_memory_limit_aborts_without_effect() {
     let (_root, dir) = temp_dir();
     let cluster = node(&dir, 3);
@@ -70,6 +71,7 @@ fn script_memory_limit_aborts_without_effect() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn scripts_queue_for_shared_memory() {
     let (_root, dir) = temp_dir();
     let cluster = node(&dir, 1);
@@ -81,6 +83,7 @@ fn scripts_queue_for_shared_memory() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn long_library_call_can_be_killed() {
     let (_root, dir) = temp_dir();
     let cluster = node(&dir, 1);

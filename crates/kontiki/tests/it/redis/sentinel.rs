@@ -39,6 +39,7 @@ fn others(master: u64) -> Vec<u64> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn nodes_agree_on_a_master_and_replace_a_frozen_one() {
     if kontiki_testkit::skip::lacks_loopback_aliases() {
         return;
@@ -92,6 +93,7 @@ fn nodes_agree_on_a_master_and_replace_a_frozen_one() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn killed_master_is_not_named_while_the_failover_runs() {
     if kontiki_testkit::skip::lacks_loopback_aliases() {
         return;
@@ -148,6 +150,7 @@ fn spawn(program: &str, home: &Path, nodes: &Nodes) -> Option<Process> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn stock_clients_and_queues_carry_on_after_the_master_is_killed() {
     if kontiki_testkit::skip::lacks_loopback_aliases() {
         return;

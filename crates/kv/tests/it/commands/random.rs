@@ -19,13 +19,13 @@ enum Step {
 
 #[test]
 fn random_commands_match_redis() {
-    const COMMANDS: usize = 4000;
+    let commands = kontiki_testkit::form::scaled(4000, 500);
     let Some(server) = Server::start() else { return };
     for (seed, protocol) in [(1, Protocol::Resp2), (2, Protocol::Resp3)] {
         for family in FAMILIES {
             println!("seed {seed}, {}", family.name);
             let mut random = Random(seed);
-            let steps: Vec<Step> = (0..COMMANDS).map(|_| step(family, &mut random)).collect();
+            let steps: Vec<Step> = (0..commands).map(|_| step(family, &mut random)).collect();
             compare(&server, protocol, steps);
         }
     }

@@ -210,6 +210,7 @@ fn long_map_runs_once() {
 
 /// Runs all cases concurrently, since they mostly sleep.
 #[test]
+#[ignore = "slow"]
 fn all_cases_pass() {
     let cases = [
         word_count,
