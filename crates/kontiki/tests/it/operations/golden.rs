@@ -7,7 +7,7 @@
 //! regenerates them with the binaries from `cargo xtask released`.
 
 use std::fs::{self, File};
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::thread;
@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use crate::support::{Client, Cluster, Release, golden, kontiki, temp_dir, until};
 
-/// The segment size recorded in the segment headers (docs/formats/log.md).
-const SEGMENT_BYTES: u64 = 64 << 20;
+/// The offset at which a segment's header records the file's length (docs/formats/log.md).
+const LENGTH_OFFSET: u64 = 4096 + 64;
 /// 1 January 2100.
 const YEAR_2100_MS: &str = "4102444800000";
 
@@ -86,8 +86,10 @@ fn open(name: &str, dir: &Path) -> Cluster {
     let data = dir.join("data");
     copy(&golden(name), &data, &|file| {
         if is_segment(file) {
-            let file = File::options().write(true).open(file).expect("a segment");
-            file.set_len(SEGMENT_BYTES).expect("space");
+            let file = File::options().read(true).write(true).open(file).expect("a segment");
+            let mut length = [0; 8];
+            file.read_exact_at(&mut length, LENGTH_OFFSET).expect("a header");
+            file.set_len(u64::from_le_bytes(length)).expect("space");
         }
     });
     let verify = Command::new(kontiki()).arg("verify").arg(data.join("node-1")).output();
