@@ -20,6 +20,8 @@ const CLIENTS: usize = 4;
 const BATCH: u64 = 32;
 /// Disk usage sampling interval.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a run may continue to reach its number of writes.
+const OVERTIME_SECONDS: u64 = 300;
 /// Maximum ratio of late to early disk usage.
 const GROWTH_MAX: f64 = 1.1;
 /// Tolerance factor for a small run, whose files are so small that a brief disk stall shows.
@@ -59,21 +61,24 @@ fn run(context: &Context) -> Result<Measurements> {
         (0..cluster.nodes.len()).map(|node| cluster.directory(node)).collect::<Vec<_>>();
     let writers = Writers::start(&addresses);
     let (start, length) = (Instant::now(), context.scaled(600, 8));
-    let mut samples: Vec<(f64, Vec<u64>)> = Vec::new();
-    while start.elapsed() < Duration::from_secs(length) {
+    // On a slow machine, the run continues until it has filled the log three times.
+    let writes_min = 3 * sizes.fixed() / VALUE_BYTES as u64;
+    let mut samples: Vec<(u64, Vec<u64>)> = Vec::new();
+    while start.elapsed().as_secs() < length || samples.last().is_none_or(|it| it.0 < writes_min) {
+        ensure!(start.elapsed().as_secs() < length + OVERTIME_SECONDS, "the log was never full");
         wait::sleep(SAMPLE_INTERVAL);
         let used = directories.iter().map(|path| used(path)).collect::<Result<_>>()?;
-        samples.push((start.elapsed().as_secs_f64(), used));
+        samples.push((writers.writes.load(Ordering::Relaxed), used));
     }
     let (writes, latest) = writers.stop()?;
     verify(&mut cluster.connect(1)?, &latest)?;
     cluster.stop()?;
 
     // Discard the first third, during which the log fills.
-    let steady = |sample: &&(f64, Vec<u64>)| sample.0 > length as f64 / 3.0;
-    let steady: Vec<&(f64, Vec<u64>)> = samples.iter().filter(steady).collect();
+    let steady = |sample: &&(u64, Vec<u64>)| sample.0 > writes / 3;
+    let steady: Vec<&(u64, Vec<u64>)> = samples.iter().filter(steady).collect();
     let (earlier, later) = steady.split_at(steady.len() / 2);
-    let peak = |samples: &[&(f64, Vec<u64>)]| {
+    let peak = |samples: &[&(u64, Vec<u64>)]| {
         samples
             .iter()
             .flat_map(|sample| sample.1.iter().copied())
@@ -92,7 +97,6 @@ fn run(context: &Context) -> Result<Measurements> {
         later >> 20,
         bound >> 20
     );
-    ensure!(written > 2 * sizes.fixed(), "only {written} bytes written: the log was never full");
     ensure!(
         earlier.max(later) <= bound,
         "a node takes {} bytes, bound {bound}",
