@@ -66,8 +66,8 @@ fn follow_policy(build: &Build<'_>, tree: &Path) -> Result<()> {
         .try_for_each(|name| fs::remove_file(docs.join(name)))?;
     copy(&docs.join("CHANGELOG.md"), &docs.join("changelog"))?;
     let compressed = [tree.join("usr/share/man"), docs.join("changelog")];
-    Ok(Program::new("gzip").args(["-9", "--no-name", "--recursive"]).args(compressed).output()?)
-        .map(drop)
+    Program::new("gzip").args(["-9", "--no-name", "--recursive"]).args(compressed).output()?;
+    Ok(())
 }
 
 /// Returns the packages of the shared libraries that the binary needs, with their versions.

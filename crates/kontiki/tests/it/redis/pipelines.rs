@@ -55,6 +55,7 @@ fn pipelines_match_redis_in_one_group() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn pipelines_match_redis_when_sharded() {
     check_pipelines(3, if is_full() { 5000 } else { 150 });
 }

@@ -38,7 +38,7 @@ fn run(context: &Context) -> Result<Measurements> {
     }
     let started = Instant::now();
     let output = Program::new("redis-cli")
-        .args(["-p", &cluster.nodes[follower].resp_port().to_owned(), "--pipe"])
+        .args(["-p", cluster.nodes[follower].resp_port(), "--pipe"])
         .input(commands)
         .output_with_timeout(Duration::from_secs(180))?;
     let loaded = started.elapsed();
