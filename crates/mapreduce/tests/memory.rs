@@ -3,11 +3,11 @@
 //!
 //! Each test runs its job in a child process, which is this program running the same test.
 
+use std::env;
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, BufWriter, Write};
 use std::path::Path;
 use std::process::Command;
-use std::{env, thread};
 
 use kontiki_mapreduce::api::{
     Emit, HashPartition, Job, Mapper, NoCombiner, Output, Record, Reducer, Values,
@@ -31,7 +31,7 @@ const DIRECTORY: &str = "KONTIKI_MEMORY_TEST_DIR";
 
 #[test]
 fn large_records() {
-    check(App::Sort, 2, |to| {
+    check("large_records", App::Sort, 2, |to| {
         let length = MEMORY_BYTES as usize / 4 - 16;
         for number in 0..INPUT_BYTES / length as u64 {
             let letter = b'a' + (number * 7 % 26) as u8;
@@ -45,19 +45,19 @@ fn large_records() {
 #[test]
 #[ignore = "nightly"]
 fn sort() {
-    check(App::Sort, 4, |to| records(INPUT_BYTES, 1, to).map(|_| ()));
+    check("sort", App::Sort, 4, |to| records(INPUT_BYTES, 1, to).map(|_| ()));
 }
 
 #[test]
 #[ignore = "nightly"]
 fn many_reduces() {
-    check(App::Sort, 2000, |to| records(INPUT_BYTES, 2, to).map(|_| ()));
+    check("many_reduces", App::Sort, 2000, |to| records(INPUT_BYTES, 2, to).map(|_| ()));
 }
 
 #[test]
 #[ignore = "nightly"]
 fn one_key() {
-    check(App::ByKey, 2, |to| {
+    check("one_key", App::ByKey, 2, |to| {
         for number in 0..INPUT_BYTES / 100 {
             let key = if number % 2 == 0 { 0 } else { number };
             writeln!(to, "{key:010} {number:088}")?;
@@ -69,7 +69,7 @@ fn one_key() {
 #[test]
 #[ignore = "nightly"]
 fn many_keys_combined() {
-    check(App::WordCount, 4, |to| {
+    check("many_keys_combined", App::WordCount, 4, |to| {
         let mut state = 1_u64;
         for _ in 0..INPUT_BYTES / 13 {
             state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
@@ -179,8 +179,8 @@ fn run_job(dir: &Path, app: App, reduces: u32) {
     }
 }
 
-/// Generates the input, and runs the job in a child process.
-fn check(app: App, reduces: u32, generate: fn(&mut dyn Write) -> std::io::Result<()>) {
+/// Generates the input, and runs the job in a child process. `test` names the caller.
+fn check(test: &str, app: App, reduces: u32, generate: fn(&mut dyn Write) -> std::io::Result<()>) {
     if let Some(dir) = env::var_os(DIRECTORY) {
         return run_job(Path::new(&dir), app, reduces);
     }
@@ -188,7 +188,7 @@ fn check(app: App, reduces: u32, generate: fn(&mut dyn Write) -> std::io::Result
     let mut input = BufWriter::new(File::create(dir.path().join("in")).unwrap());
     generate(&mut input).and_then(|()| input.flush()).unwrap();
     let mut child = Command::new(env::current_exe().unwrap());
-    child.args(["--include-ignored", "--exact", thread::current().name().unwrap()]);
+    child.args(["--include-ignored", "--exact", test]);
     let child = child.env(DIRECTORY, dir.path()).output().unwrap();
     assert!(child.status.success(), "{}", String::from_utf8_lossy(&child.stdout));
     assert!(dir.path().join("out/mr-out-0").exists(), "the child has run no job");
