@@ -41,7 +41,7 @@ jobs:
       - run: bash .ci/portability example target/debug/kontiki
       - run: cargo test --locked -p kontiki-platform -p kontiki-testkit -p kontiki-wal
       - name: All tests
-        # Advisory, because they have only been type-checked for macOS.
+        # Advisory, because they have never run on macOS.
         continue-on-error: true
         run: |
           ulimit -n 10240
