@@ -110,8 +110,10 @@ fn node_keeps_serving_while_another_group_is_down() {
         let http = &cluster.nodes[node].http;
         await_probe(http, "/readyz", 503, "group");
         await_probe(http, "/health", 503, "is unavailable");
-        let serving = await_probe(http, "/serving", 200, "of 5 groups");
-        assert!(!serving.contains("5 of 5"), "{serving}");
+        // Those two may react to another group's election, before this node has noticed the outage.
+        until("the node to notice the lost group", || {
+            (!await_probe(http, "/serving", 200, "of 5 groups").contains("5 of 5")).then_some(())
+        });
     }
 }
 
