@@ -56,7 +56,7 @@ fn required_mapreduce_role(call: &str) -> Option<Role> {
     }
 }
 
-/// What a certificate that the CA has signed says about its holder, in ascending order of trust.
+/// The kind of holder of a CA-signed certificate, in ascending order of trust.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Holder {
     /// An application: no server can use the certificate.
@@ -108,7 +108,7 @@ fn is_authorized(
         }
         // Released nodes send no password on the peer transport, so the certificate must suffice.
         Role::Node => certifies(Holder::Node),
-        // The password stands in for a known name: whoever has it may change the membership anyway.
+        // The password replaces a known name, since it also authorizes membership changes.
         Role::Newcomer => certifies(if is_client() { Holder::Server } else { Holder::Node }),
     }
 }

@@ -8,7 +8,7 @@ pub(super) struct Suite {
     pub(super) items: &'static [Item],
 }
 
-/// One entry of a report.
+/// An entry of a report.
 pub(super) struct Item {
     /// The name for `--item`.
     pub(super) name: &'static str,

@@ -28,7 +28,7 @@ struct Pool {
     has_exclusive: bool,
 }
 
-/// One execution's memory, returned on drop.
+/// An execution's memory reservation, released on drop.
 pub(super) struct Reservation {
     node: Arc<ExecutionMemory>,
     /// The share of the pool. This and `is_exclusive` change only under the pool's lock.
