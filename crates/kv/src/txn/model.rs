@@ -15,6 +15,7 @@ use std::hash::{Hash, Hasher};
 
 use bytes::Bytes;
 use kontiki_commands::command::txn::steps::{Change, Decided, Held, TransferredValue, TxnId};
+use kontiki_testkit::form::scaled;
 use kontiki_types::{ClientId, LogTime, Seq, Slot};
 use kontiki_values::Kind;
 
@@ -413,9 +414,8 @@ fn explore(budget: [u8; 4], disabled_rule: Option<Rule>) -> Result<usize, &'stat
 
 #[test]
 fn transactions_are_atomic_in_every_interleaving() {
-    // Debug builds run only the small bounds, which take a few seconds.
-    let wide: &[_] = if cfg!(debug_assertions) { &[] } else { &[[2, 0, 2, 0], [2, 1, 1, 1]] };
-    for &budget in [[1, 1, 1, 1], [1, 0, 2, 0]].iter().chain(wide) {
+    let budgets = [[1, 1, 1, 1], [1, 0, 2, 0], [2, 0, 2, 0], [2, 1, 1, 1]];
+    for &budget in &budgets[..scaled(budgets.len(), 2)] {
         let states = explore(budget, None).unwrap_or_else(|violation| panic!("{violation}"));
         println!("{budget:?}: {states} states");
     }

@@ -218,8 +218,7 @@ const SCRIPTS: usize = 2_000;
 #[test]
 fn random_calls_match_redis() {
     let Some(server) = Server::start() else { return };
-    let is_full = std::env::var_os("KONTIKI_ACCEPTANCE").is_some_and(|form| form == "full");
-    for seed in 0..if is_full { 100 } else { 1 } {
+    for seed in 0..kontiki_testkit::form::scaled(100, 1) {
         compare(&server, seed);
     }
 }

@@ -1,7 +1,9 @@
 //! Model checking scenarios and mutation tests.
 //!
-//! Debug builds use bounds that take a few seconds. For wider bounds and state counts, run
-//! `cargo test --release -p kontiki-shard model -- --nocapture`.
+//! The small form has bounds that take a few seconds. For wider bounds and state counts, run
+//! `KONTIKI_ACCEPTANCE=full cargo test --release -p kontiki-shard model -- --nocapture`.
+
+use kontiki_testkit::form::scaled;
 
 use super::explore::{Explored, explore};
 use super::world::{Bounds, World};
@@ -30,10 +32,9 @@ fn run(name: &str, bounds: Bounds, has_checksums: bool) -> Explored {
     explored
 }
 
-/// Asserts that there is no violation within `narrow` (debug builds) or `wide` (release builds).
+/// Asserts that there is no violation within `narrow` (small form) or `wide` (full form).
 fn assert_safe(name: &str, narrow: Bounds, wide: Bounds) {
-    let bounds = if cfg!(debug_assertions) { narrow } else { wide };
-    let explored = run(name, bounds, true);
+    let explored = run(name, scaled(wide, narrow), true);
     if let Some((violation, trace)) = explored.violation {
         panic!("{violation}, after\n{}", trace.join("\n"));
     }

@@ -10,6 +10,7 @@
 use std::fs;
 
 use kontiki_storage::engine::{FjallConfig, FjallEngine};
+use kontiki_testkit::form::scaled;
 use kontiki_types::SplitMix64;
 use tempfile::TempDir;
 
@@ -115,7 +116,7 @@ fn run_boots_on_disk(seed: u64) -> u64 {
 // 550 power losses in a release build.
 #[test]
 fn lsm_engine_survives_power_loss() {
-    let seeds = if cfg!(debug_assertions) { 6 } else { 50 };
+    let seeds = scaled(50, 6);
     let cuts: u64 = (0..seeds).map(run_boots_on_disk).sum();
     println!("{cuts} power cuts");
 }

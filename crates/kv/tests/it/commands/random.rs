@@ -36,8 +36,7 @@ fn random_commands_match_redis() {
 fn mixed_type_commands_match_redis() {
     const COMMANDS: usize = 10_000;
     const COMMANDS_PER_FAMILY: u64 = 300;
-    let is_full = std::env::var_os("KONTIKI_ACCEPTANCE").is_some_and(|form| form == "full");
-    let seeds = if is_full { 100 } else { 1 };
+    let seeds = kontiki_testkit::form::scaled(100, 1);
     let Some(server) = Server::start() else { return };
     for seed in 0..seeds {
         println!("seed {seed}");
