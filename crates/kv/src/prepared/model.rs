@@ -11,6 +11,8 @@
 
 use std::collections::{HashSet, VecDeque};
 
+use kontiki_testkit::form::scaled;
+
 const GROUPS: u8 = 3;
 const LOCAL_INCREMENT: u8 = 10;
 
@@ -78,6 +80,8 @@ struct State {
 
 struct Model {
     disabled: Option<Rule>,
+    /// The number of attempts in [`REQUESTS`] that take part.
+    attempts: usize,
 }
 
 /// Returns the home key and the participant's key of an attempt.
@@ -146,7 +150,7 @@ impl Model {
         for (key, group) in (0..2).flat_map(|key| (0..GROUPS).map(move |group| (key, group))) {
             step(&|next| self.migrate(next, key, group));
         }
-        for number in 0..REQUESTS.len() {
+        for number in 0..self.attempts {
             step(&|next| self.coordinate(next, number));
             step(&|next| self.prepare(next, number));
             step(&|next| self.query(next, number));
@@ -269,8 +273,9 @@ fn resolve(state: &mut State, number: usize, is_committed: bool) {
 
 #[test]
 fn every_interleaving_is_consistent() {
-    let states = Model { disabled: None }.explore().unwrap_or_else(|state| panic!("{state:#?}"));
-    assert!(states > 50_000, "{states}");
+    let model = Model { disabled: None, attempts: scaled(REQUESTS.len(), 2) };
+    let states = model.explore().unwrap_or_else(|state| panic!("{state:#?}"));
+    assert!(states > scaled(50_000, 1_000), "{states}");
 }
 
 #[test]
@@ -292,6 +297,7 @@ fn every_rule_is_needed() {
         LocksPinSlots,
         CommitRecordsPinSlots,
     ];
-    let is_unneeded = |rule: &Rule| Model { disabled: Some(*rule) }.explore().is_ok();
+    let is_unneeded =
+        |rule: &Rule| Model { disabled: Some(*rule), attempts: REQUESTS.len() }.explore().is_ok();
     assert_eq!(rules.into_iter().filter(is_unneeded).collect::<Vec<_>>(), []);
 }

@@ -84,7 +84,7 @@ fn cross_group_transactions_are_atomic() {
 #[test]
 fn jobs_are_delivered_once() {
     let config = SwarmConfig { has_types: true, ..SwarmConfig::default() };
-    for seed in 1..=scaled(8, 2) {
+    for seed in 1..=scaled(8, 1) {
         let report = run(seed, &config);
         assert_eq!(report.violation, None, "seed {seed}");
     }

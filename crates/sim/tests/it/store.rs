@@ -12,6 +12,7 @@ use kontiki_sim::network::Quality;
 use kontiki_sim::scenarios::{Load, RandomFaults, Registers};
 use kontiki_sim::store_cluster::{Call, CompletedCall, GROUP, StoreCluster, StoreConfig};
 use kontiki_storage::disk::Crash;
+use kontiki_testkit::form::scaled;
 use kontiki_types::NodeId;
 
 use crate::each_seed;
@@ -98,8 +99,8 @@ fn repeated_leader_crashes_under_load() {
         let mut cluster = cluster(seed);
         leader(&mut cluster);
         let mut load = Load::new(&mut cluster, 6);
-        let mut gaps = Vec::new();
-        for _ in 0..10 {
+        let (crashes, mut gaps) = (scaled(10, 3), Vec::new());
+        for _ in 0..crashes {
             load.next_chapter();
             load.run(&mut cluster, SECOND / 10)?;
             let leader = leader(&mut cluster);
@@ -113,10 +114,11 @@ fn repeated_leader_crashes_under_load() {
         load.finish(&mut cluster, 10 * SECOND)?;
         gaps.sort_unstable();
         println!("longest gaps without a success: {gaps:?}");
-        assert!(gaps[5] < SECOND / 2, "the median gap is {:?}", gaps[5]);
+        let median = gaps[gaps.len() / 2];
+        assert!(median < SECOND / 2, "the median gap is {median:?}");
         assert_eq!(load.refused, 0, "clients of live nodes saw errors");
         // Only the crashed node's clients may have calls with an unknown outcome.
-        assert!(load.unknown <= 10 * 6, "{} unknown", load.unknown);
+        assert!(load.unknown <= crashes * 6, "{} unknown", load.unknown);
         for node in cluster.node_ids() {
             load.verify(&mut cluster, node, u64::MAX)?;
         }
@@ -482,7 +484,7 @@ fn orphaned_replica_is_replaced() {
 
 #[test]
 fn lagging_follower_gets_snapshot() {
-    run("lagging_follower_gets_snapshot", 2, |seed| {
+    run("lagging_follower_gets_snapshot", scaled(2, 1), |seed| {
         let mut cluster = compacting_cluster(0, seed);
         let leader = leader(&mut cluster);
         let lagging = NodeId(leader.0 % 3 + 1);
@@ -654,10 +656,11 @@ fn store_cluster_is_deterministic() {
         }
         cluster.trace().join("\n")
     };
-    for seed in 1..=2 {
+    let traces = [1, 2].map(|seed| {
         let (first, second) = (trace(seed), trace(seed));
         assert!(first.len() > 20_000, "the trace is too short");
         assert!(first == second, "seed {seed} gave two traces");
-    }
-    assert!(trace(1) != trace(2));
+        first
+    });
+    assert!(traces[0] != traces[1]);
 }

@@ -1,11 +1,12 @@
 //! Rolling upgrades, with two cluster versions in one store.
 
 use kontiki_sim::scenarios::Upgrade;
+use kontiki_testkit::form::scaled;
 
 use crate::each_seed;
 
 fn run_upgrade(name: &str, shards: u32) {
-    each_seed(name, 2, |seed| {
+    each_seed(name, scaled(2, 1), |seed| {
         Upgrade { shards }.run(seed).unwrap_or_else(|violation| panic!("{violation}"));
     });
 }

@@ -5,6 +5,8 @@ use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicUsize;
 
+use kontiki_testkit::form::scaled;
+
 use super::*;
 
 const SEGMENT: u64 = 3 * PAGE;
@@ -139,6 +141,12 @@ impl Fixture {
     }
 }
 
+/// Returns the distance between the corrupted offsets. It is odd, so that they cover every
+/// alignment and every bit position.
+fn stride() -> usize {
+    scaled(1, 7)
+}
+
 fn check_every_offset(sealed: bool) -> Tally {
     let fixture = build_fixture(sealed);
     assert_eq!(dry_run_recovery(&fixture.disk).unwrap(), fixture.expected);
@@ -151,7 +159,7 @@ fn check_every_offset(sealed: bool) -> Tally {
             expected: fixture.expected.clone(),
             exempt: fixture.exempt.clone(),
         };
-        fixture.damage_all_offsets(next.fetch_add(1, Ordering::Relaxed), PARTS)
+        fixture.damage_all_offsets(next.fetch_add(stride(), Ordering::Relaxed), PARTS * stride())
     };
     std::thread::scope(|scope| {
         let parts: Vec<_> = (0..PARTS).map(|_| scope.spawn(part)).collect();
@@ -168,16 +176,20 @@ fn check_every_offset(sealed: bool) -> Tally {
 #[test]
 fn sealed_log_never_loses_data_silently() {
     let tally = check_every_offset(true);
-    assert!(tally.refused > 20_000, "refused {}", tally.refused);
-    assert!(tally.complete > 1_000, "complete {}", tally.complete);
+    assert!(tally.refused > 20_000 / stride(), "refused {}", tally.refused);
+    assert!(tally.complete > 1_000 / stride(), "complete {}", tally.complete);
     assert_eq!(tally.exempt, 0);
 }
 
 #[test]
 fn unsealed_log_loses_at_most_last_batch() {
     let tally = check_every_offset(false);
-    assert!(tally.refused > 20_000, "refused {}", tally.refused);
-    assert!(tally.exempt > 500, "too few cases hit the known limitation: {}", tally.exempt);
+    assert!(tally.refused > 20_000 / stride(), "refused {}", tally.refused);
+    assert!(
+        tally.exempt > 500 / stride(),
+        "too few cases hit the known limitation: {}",
+        tally.exempt
+    );
 }
 
 #[test]
