@@ -271,8 +271,8 @@ impl World {
                 if start == self.starts
                     && let Some(scheduler) = &mut self.scheduler
                     && let Some(batch) = self.writing.pop_front()
-                    && let Ok(receipt) = persist(&mut self.journal, batch)
                 {
+                    let Ok(receipt) = persist(&mut self.journal, batch);
                     scheduler.persisted(receipt);
                 }
             }
