@@ -183,13 +183,16 @@ fn resolve(address: &str) -> Result<SocketAddr, GarbageError> {
     found.next().ok_or_else(|| failed(io::ErrorKind::NotFound.into()))
 }
 
+/// Returns the peak RSS until `stop` is set. Takes at least one sample.
 fn watch_memory(pids: &[u32], stop: &AtomicBool) -> Option<u64> {
     let mut peak = None;
-    while !stop.load(Ordering::Relaxed) {
+    loop {
         peak = peak.max(processes::usage(pids).map(|usage| usage.rss_bytes));
+        if stop.load(Ordering::Relaxed) {
+            return peak;
+        }
         thread::sleep(SAMPLE_INTERVAL);
     }
-    peak
 }
 
 /// Runs the final checks and records failures in `report.problems`.

@@ -35,7 +35,17 @@ fn healthy_server_passes() {
     let report = run_garbage(&options(&server, 300)).expect("a running server");
     assert_eq!(report.problems, Vec::<String>::new());
     assert_eq!((report.sent, report.half_open), (300, 20));
-    assert!(report.witness_ops > 0 && report.rss_peak_bytes.is_some());
+    assert!(report.witness_ops > 0 && report.rss_peak_bytes.is_some(), "{report:?}");
+}
+
+#[test]
+fn observers_that_start_late_still_report() {
+    let (server, stopped) = (RespServer::start(), AtomicBool::new(true));
+    let witness = Witness::open(resolve(&server.address()).unwrap(), None).unwrap();
+    let mut report = GarbageReport::default();
+    witness.run(&stopped).into_report(&mut report);
+    assert_eq!(report.witness_ops, 2);
+    assert!(watch_memory(&[std::process::id()], &stopped).is_some());
 }
 
 #[test]

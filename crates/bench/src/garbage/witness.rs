@@ -66,7 +66,8 @@ impl Witness {
     pub(super) fn run(mut self, stop: &AtomicBool) -> WitnessStats {
         let mut stats = WitnessStats::default();
         for round in 0_u64.. {
-            if stop.load(Ordering::Relaxed) {
+            // On a busy machine, a short test can end before this thread is first scheduled.
+            if round > 0 && stop.load(Ordering::Relaxed) {
                 break;
             }
             let start = Instant::now();
