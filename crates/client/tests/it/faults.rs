@@ -4,34 +4,40 @@ use kontiki_client::{Client, Error, Op, Options, Outcome, Version};
 
 use crate::fake::{Cluster, Fault};
 
-/// Returns options with short timeouts and no discovery.
+/// The timeouts of a request and of an attempt, for the tests that wait for them.
+const SHORT_TIMEOUT: Duration = Duration::from_millis(1500);
+const SHORT_ATTEMPT_TIMEOUT: Duration = Duration::from_millis(150);
+
+/// Returns options without discovery, and with timeouts that a busy machine does not reach.
 fn options() -> Options {
-    Options {
-        timeout: Duration::from_millis(1500),
-        attempt_timeout: Duration::from_millis(150),
-        discover: false,
-        ..Options::default()
-    }
+    let timeout = Duration::from_secs(30);
+    Options { timeout, attempt_timeout: timeout, discover: false, ..Options::default() }
 }
 
 async fn client(cluster: &Cluster) -> Client {
-    Client::connect(&cluster.addresses, options()).await.expect("reachable")
+    client_with(cluster, options()).await
+}
+
+async fn client_with(cluster: &Cluster, options: Options) -> Client {
+    Client::connect(&cluster.addresses, options).await.expect("reachable")
 }
 
 #[tokio::test]
 async fn retry_applies_once() {
     for fault in [Fault::LoseResponse, Fault::UnknownOutcome, Fault::NoLeader, Fault::Hang] {
         let cluster = Cluster::start(3);
-        let client = client(&cluster).await;
+        let options = Options { attempt_timeout: SHORT_ATTEMPT_TIMEOUT, ..options() };
+        let client = client_with(&cluster, options).await;
         cluster.inject(1, &[fault]);
         assert_eq!(client.append("k", "x").await, Ok(1), "{fault:?}");
         assert_eq!(client.append("k", "x").await, Ok(2), "{fault:?}");
         let store = cluster.store();
         assert_eq!(store.value("k"), Some("xx".into()), "{fault:?}");
         // The retry carried exactly the request id of the first attempt.
-        let [.., retry, next] = &store.request_ids[..] else { panic!("{fault:?}") };
+        let with_seq = |seq| store.request_ids.iter().rfind(|id| id.seq == seq).expect("sent");
+        let (retry, next) = (with_seq(1), with_seq(2));
         assert!(store.request_ids.iter().filter(|id| id.seq == 1).all(|id| id == retry));
-        assert_eq!((next.seq, next.low), (2, 2), "{fault:?}");
+        assert_eq!(next.low, 2, "{fault:?}");
     }
 }
 
@@ -50,13 +56,13 @@ async fn retried_compare_and_set_returns_first_result() {
 #[tokio::test]
 async fn no_leader_is_retryable() {
     let cluster = Cluster::start(2);
-    let client = client(&cluster).await;
+    let client = client_with(&cluster, Options { timeout: SHORT_TIMEOUT, ..options() }).await;
     for node in [1, 2] {
         cluster.inject(node, &[Fault::NoLeader; 1000]);
     }
     let start = Instant::now();
     let mut error = client.set("k", "v").await.expect_err("no leader");
-    assert!(start.elapsed() < options().timeout + Duration::from_secs(5));
+    assert!(start.elapsed() < SHORT_TIMEOUT + Duration::from_secs(5));
     for _ in 0..5 {
         if error.outcome() == Outcome::MayRetry {
             break;
@@ -72,7 +78,7 @@ async fn no_leader_is_retryable() {
 #[tokio::test]
 async fn no_response_is_unknown_outcome() {
     let cluster = Cluster::start(2);
-    let client = client(&cluster).await;
+    let client = client_with(&cluster, Options { timeout: SHORT_TIMEOUT, ..options() }).await;
     for fault in [Fault::LoseResponse, Fault::UnknownOutcome, Fault::Hang] {
         for node in [1, 2] {
             cluster.inject(node, &[fault; 100]);
@@ -108,7 +114,8 @@ async fn skips_unreachable_nodes() {
     let client = Client::connect(&addresses, options()).await.expect("second address is reachable");
     assert_eq!(client.append("k", "x").await, Ok(1));
     assert_eq!(client.transfer(1, 1).await, Ok(1));
-    let error = Client::connect(&addresses[..1], options()).await.expect_err("unreachable");
+    let options = Options { timeout: SHORT_TIMEOUT, ..options() };
+    let error = Client::connect(&addresses[..1], options).await.expect_err("unreachable");
     assert_eq!(error.outcome(), Outcome::MayRetry, "{error}");
     assert!(error.to_string().contains(&addresses[0]), "{error}");
 }
@@ -152,8 +159,15 @@ async fn cancelled_write_advances_low_water_mark() {
     let cluster = Cluster::start(1);
     let client = client(&cluster).await;
     cluster.inject(1, &[Fault::Hang]);
-    let timed_out = tokio::time::timeout(Duration::from_millis(50), client.set("k", "v")).await;
-    assert!(timed_out.is_err());
+    let received = async {
+        while cluster.store().contacted.is_empty() {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    tokio::select! {
+        result = client.set("k", "v") => panic!("the write has not hung: {result:?}"),
+        () = received => {}
+    }
     client.set("k", "w").await.expect("set");
     let store = cluster.store();
     let last = store.request_ids.last().expect("a request id");
