@@ -1,9 +1,10 @@
 //! The disk space reserve.
 //!
 //! Freeing space needs space first: for the deletion's log entry, for the flush, and for the
-//! compaction that reclaims the deleted rows. So does startup. A ballast file holds that space, so
-//! that other programs cannot take it. The file is deleted when an essential write runs out of
-//! space, and recreated once there is room.
+//! compaction that reclaims the deleted rows. A ballast file holds that space, so that other
+//! programs cannot take it. The file is deleted when an essential write runs out of space, and
+//! recreated once there is room. Startup has its own file, since a compaction may spend all of the
+//! other.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,8 +12,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::disk::{Disk, File, is_full};
 
-/// The ballast file's name in the data directory.
+/// The names of the ballast files in the data directory.
 const NAME: &str = "spare-space";
+const STARTUP_NAME: &str = "startup-space";
+/// Room for a short log segment, with a copy of the last frames.
+const STARTUP_BYTES: u64 = 4 << 20;
 /// The reserve takes at most `1 / DISK_SHARE_DIVISOR` of the file system, so that small ones remain
 /// usable.
 const DISK_SHARE_DIVISOR: u64 = 16;
@@ -22,6 +26,7 @@ const DISK_SHARE_DIVISOR: u64 = 16;
 pub struct Reserve<D: Disk> {
     disk: D,
     directory: PathBuf,
+    name: &'static str,
     bytes_max: u64,
     state: Arc<Mutex<ReserveState>>,
     /// Held while the file is allocated. That may be slow, so it is separate from the lock that
@@ -46,13 +51,22 @@ impl<D: Disk> Reserve<D> {
     /// Opens the reserve of `directory`, adopting an existing file. Its size is `bytes`, capped at
     /// a sixteenth of the file system.
     pub fn open(disk: D, directory: &Path, bytes: u64) -> Self {
+        Self::open_file(disk, directory, NAME, bytes)
+    }
+
+    /// Opens the reserve of `directory` that only startup may release.
+    pub fn open_for_startup(disk: D, directory: &Path) -> Self {
+        Self::open_file(disk, directory, STARTUP_NAME, STARTUP_BYTES)
+    }
+
+    fn open_file(disk: D, directory: &Path, name: &'static str, bytes: u64) -> Self {
         let bytes_max = disk.total_space(directory).unwrap_or(u64::MAX) / DISK_SHARE_DIVISOR;
         let bytes = bytes.min(bytes_max);
-        let length = disk.open(&directory.join(NAME)).and_then(|file| file.len());
+        let length = disk.open(&directory.join(name)).and_then(|file| file.len());
         let allocated = length.ok().filter(|length| *length >= bytes).unwrap_or(0);
         let state = ReserveState { bytes, allocated, ..ReserveState::default() };
         let (directory, state) = (directory.to_path_buf(), Arc::new(Mutex::new(state)));
-        Self { disk, directory, bytes_max, state, filling: Arc::default() }
+        Self { disk, directory, name, bytes_max, state, filling: Arc::default() }
     }
 
     /// Returns the size of the reserve.
@@ -90,7 +104,7 @@ impl<D: Disk> Reserve<D> {
             releases: state.releases + 1,
             ..*state
         };
-        release(&self.disk, &self.directory)
+        release(&self.disk, &self.directory, self.name)
     }
 
     /// Creates or extends the reserve, if `free_min` bytes would remain free. Returns whether it has
@@ -100,7 +114,7 @@ impl<D: Disk> Reserve<D> {
     /// Returns I/O errors other than a full disk.
     pub fn fill(&self, free_min: u64) -> io::Result<bool> {
         let _guard = self.filling.lock().unwrap_or_else(PoisonError::into_inner);
-        let path = self.directory.join(NAME);
+        let path = self.directory.join(self.name);
         let exists = self.disk.exists(&path)?;
         let ReserveState { bytes, allocated, releases, .. } = *self.state();
         let allocated = if exists { allocated } else { 0 };
@@ -136,8 +150,8 @@ impl<D: Disk> Reserve<D> {
 }
 
 /// Deletes a directory's ballast file. Returns whether it existed.
-fn release<D: Disk>(disk: &D, directory: &Path) -> io::Result<bool> {
-    let path = directory.join(NAME);
+fn release<D: Disk>(disk: &D, directory: &Path, name: &str) -> io::Result<bool> {
+    let path = directory.join(name);
     if !disk.exists(&path)? {
         return Ok(false);
     }

@@ -25,12 +25,13 @@ pub(crate) fn reserve_bytes(state_bytes: u64, overlay: u64) -> u64 {
     COMPACTION_BYTES + unflushed.min(overlay)
 }
 
-/// Opens the data directory's reserve, and releases it if the disk is full, since startup needs
-/// some space.
+/// Opens the data directory's reserve, and releases both reserves if the disk is full, since startup
+/// needs some space.
 pub(crate) fn open_reserve(dir: &Path) -> Reserve<RealDisk> {
     let reserve = Reserve::open(RealDisk, dir, COMPACTION_BYTES);
     if RealDisk.free_space(dir).is_ok_and(|free| free < FREE_BYTES_MIN) {
         release(&reserve);
+        release(&Reserve::open_for_startup(RealDisk, dir));
     }
     reserve
 }

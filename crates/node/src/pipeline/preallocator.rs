@@ -28,6 +28,7 @@ pub(crate) fn start(
     overlay: u64,
 ) {
     let run = move || {
+        let startup_reserve = Reserve::open_for_startup(RealDisk, reserve.directory());
         let mut filled_at = None;
         loop {
             if let Err(error) = refill(&spares, &mut filled_at) {
@@ -39,7 +40,7 @@ pub(crate) fn start(
             }
             let usage = engine.usage();
             reserve.resize(disk_full::reserve_bytes(usage.overlay + usage.disk, overlay));
-            if let Err(error) = reserve.fill(FREE_BYTES_MIN) {
+            if let Err(error) = startup_reserve.fill(0).and_then(|_| reserve.fill(FREE_BYTES_MIN)) {
                 warn!(%error, "cannot allocate the disk space reserve");
             }
             spares.wait_until_empty(INTERVAL);

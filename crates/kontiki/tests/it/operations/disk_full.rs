@@ -77,11 +77,13 @@ fn full_disk_allows_deletes_and_restart() {
         let deleted = client.text(&["DEL", &format!("key:{number}"), "no such key"]);
         assert_eq!(deleted, if number < values { "1" } else { "0" });
     }
-    // Simulate another program using up the remaining space.
-    let mut filler = File::create(disk.0.join("other")).expect("a file");
-    while filler.write_all(&[1; 1 << 12]).is_ok() {}
     drop(client);
     cluster.kill_all();
+    // The worst case: a compaction has spent the reserve, and another program takes what remains.
+    let _ = fs::remove_file(data.join("node-1/spare-space"));
+    let mut filler = File::create(disk.0.join("other")).expect("a file");
+    while filler.write_all(&[1; 1 << 12]).is_ok() {}
+    drop(filler);
     let cluster = Cluster::with_nodes(1, &data, &dir, 1);
     let mut client = cluster.client(0);
     assert_eq!(client.text(&["DBSIZE"]), values.saturating_sub(DELETIONS).to_string());
