@@ -242,10 +242,10 @@ impl Usage {
                 format!("transfer-bytes-max ({TRANSFER_BYTES_MAX} bytes written to other groups)")
             }
             Resource::Effects(bytes) => {
-                format!("effects-bytes-max ({bytes} bytes of effects and keys, 1/2 of `memory`)")
+                format!("effects-bytes-max ({bytes} bytes of effects and keys; follows `memory`)")
             }
             Resource::Execution(bytes) => {
-                format!("execution-bytes-max ({bytes} bytes of loaded values, 5/4 of `memory`)")
+                format!("execution-bytes-max ({bytes} bytes of loaded values; follows `memory`)")
             }
         };
         let outcome = match self.scope {

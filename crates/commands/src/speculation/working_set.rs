@@ -60,10 +60,11 @@ impl WorkingSet {
         }
     }
 
-    /// Returns `effects-bytes-max`. A replica holds effects twice while it applies them: encoded
-    /// and decoded.
+    /// Returns `effects-bytes-max`. A node may hold a moving value four times: as the source's
+    /// pages, in the plan, joined from the staged chunks, and decoded. Beside full caches, that must
+    /// stay below twice `memory`.
     fn effects_bytes_max(&self) -> u64 {
-        self.memory / 2
+        self.memory / 4
     }
 
     /// Returns `execution-bytes-max`, which leaves room for the caches below twice `memory`.

@@ -216,7 +216,7 @@ fn value_that_a_later_effect_needs_is_logged() {
 
 #[test]
 fn effects_are_limited() {
-    let store = Coordinator::new(MIB);
+    let store = Coordinator::new(2 * MIB);
     store.run(OWN, "SETRANGE {own}string 65535 x");
     store.run(OWN, &format!("RPUSH {{own}}list {}", "x".repeat(64 << 10)));
     store.fill(OWN, "SADD {own}set", 64);
@@ -237,7 +237,7 @@ fn effects_are_limited() {
 
 #[test]
 fn oversized_collection_is_refused_before_it_is_loaded() {
-    for (memory, fits) in [(MIB, false), (2 * MIB, true)] {
+    for (memory, fits) in [(2 * MIB, false), (4 * MIB, true)] {
         let store = Coordinator::new(memory);
         store.fill(OTHER, "RPUSH list", 900);
         for request in ["RENAME list {own}to", "COPY list {own}to"] {

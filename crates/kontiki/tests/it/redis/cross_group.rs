@@ -88,7 +88,29 @@ fn large_values_match_redis() {
     }
 }
 
-/// With the smallest `memory`, effects may take 64 MiB.
+#[test]
+#[ignore = "slow"]
+fn largest_movable_value_stays_below_twice_memory() {
+    let store = Store::with_memory(3, "128MiB");
+    let mut client = Client::new(&store.cluster.nodes[0].resp);
+    let [first, second, third] = KEYS;
+    until("cross-group transactions", || client.run(&["EVAL", "redis.call('FLUSHALL')", "0"]).ok());
+    let element = "x".repeat(1 << 10);
+    let push = [vec!["RPUSH", third], vec![&element[..]; 1 << 10]].concat();
+    (0..31).for_each(|_| drop(client.text(&push)));
+    assert_eq!(client.text(&["COPY", third, first]), "1");
+    assert_eq!(client.text(&["RENAME", first, second]), "OK");
+    for node in &store.cluster.nodes {
+        assert_eq!(Client::new(&node.resp).text(&["LLEN", second]), (31 << 10).to_string());
+        let peak = kontiki_testkit::procfs::peak_rss_bytes(node.pid);
+        assert!(peak.is_none_or(|bytes| bytes < 256 << 20), "node {}: {peak:?}", node.id);
+    }
+    (0..2).for_each(|_| drop(client.text(&push)));
+    let error = client.run(&["RENAME", third, first]).expect_err("an error");
+    assert!(error.contains("effects-bytes-max"), "{error}");
+}
+
+/// With the smallest `memory`, effects may take 32 MiB.
 #[test]
 #[ignore = "slow"]
 fn effects_are_limited() {
