@@ -151,12 +151,19 @@ fn check<B>(
     nodes: Option<&NodeAddresses>,
     request: &Request<B>,
 ) -> Result<(), Status> {
-    let Some(role) = required_role(request.uri().path()) else { return Ok(()) };
+    let role = required_role(request.uri().path());
     let tokens = extract_tokens(request.headers());
-    let certificate = request.extensions().get::<Caller>().and_then(Caller::certificate);
-    if is_authorized(security, role, &tokens, |tls| Some(Holder::of(certificate?, tls, nodes))) {
+    let caller = request.extensions().get::<Caller>();
+    let certificate = caller.and_then(Caller::certificate);
+    let holder = |tls: &Tls| Some(Holder::of(certificate?, tls, nodes));
+    // Anyone may call an unknown path, so that alone must not protect a connection from eviction.
+    if is_authorized(security, role.unwrap_or(Role::Client), &tokens, holder) {
+        if let Some(caller) = caller {
+            caller.record_authentication();
+        }
         return Ok(());
     }
+    let Some(role) = role else { return Ok(()) };
     let has_secret = security.secret.is_some();
     let required = match role {
         Role::Node | Role::Newcomer if has_secret && security.mutual_tls().is_some() => {

@@ -1,7 +1,7 @@
 //! Per-listener connection limit with eviction.
 //!
-//! At the limit, a new connection evicts one that has not sent anything yet. Connections that were
-//! opened and abandoned therefore cannot lock out active clients.
+//! At the limit, a new connection evicts one that has not authenticated, or is idle. Connections
+//! that were opened and abandoned therefore cannot lock out peers and active clients.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -11,11 +11,11 @@ use std::time::Instant;
 /// The eviction policy at the connection limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum EvictionPolicy {
-    /// Evicts the oldest connection that has sent nothing. If there is none, the new connection is
-    /// rejected.
-    SilentOnly,
-    /// Like `SilentOnly`, but falls back to the longest-idle connection. Suits clients that
-    /// reconnect.
+    /// Evicts the oldest connection that has not authenticated, so that a new one has the most time
+    /// to do so. If there is none, the new connection is rejected.
+    Unauthenticated,
+    /// Evicts the oldest connection that has sent nothing, or else the longest-idle one. Suits
+    /// clients that reconnect.
     LongestIdle,
 }
 
@@ -37,6 +37,7 @@ pub(crate) struct ConnectionPermit {
     created_at: Instant,
     /// The time of the last received data, in milliseconds since `begun`; 0 if there was none.
     last_active: AtomicU64,
+    is_authenticated: AtomicBool,
     is_evicted: AtomicBool,
     waker: Mutex<Option<Waker>>,
     open: Arc<AtomicUsize>,
@@ -88,6 +89,7 @@ impl ConnectionLimit {
             open: Arc::clone(&self.0.open),
             created_at: self.0.created_at,
             last_active: AtomicU64::new(0),
+            is_authenticated: AtomicBool::new(false),
             is_evicted: AtomicBool::new(false),
             waker: Mutex::default(),
         });
@@ -100,9 +102,14 @@ impl ConnectionLimit {
         let last_active = |permit: &Weak<ConnectionPermit>| {
             permit.upgrade().map_or(0, |permit| permit.last_active.load(Ordering::Relaxed))
         };
-        let candidates = permits.iter().enumerate().map(|(at, permit)| (last_active(permit), at));
-        let (last_active, at) = candidates.min()?;
-        (last_active == 0 || self.0.eviction == EvictionPolicy::LongestIdle).then_some(at)
+        match self.0.eviction {
+            EvictionPolicy::Unauthenticated => permits.iter().position(|permit| {
+                permit.upgrade().is_none_or(|it| !it.is_authenticated.load(Ordering::Relaxed))
+            }),
+            EvictionPolicy::LongestIdle => {
+                (0..permits.len()).min_by_key(|&at| last_active(&permits[at]))
+            }
+        }
     }
 
     /// Aborts all connections. Peer streams and idle keep-alive clients would otherwise stay open.
@@ -119,6 +126,11 @@ impl ConnectionPermit {
     pub(crate) fn record_activity(&self) {
         let now = self.created_at.elapsed().as_millis().try_into().unwrap_or(u64::MAX);
         self.last_active.store(now.max(1), Ordering::Relaxed);
+    }
+
+    /// Records that the connection presented sufficient credentials for a call.
+    pub(crate) fn record_authentication(&self) {
+        self.is_authenticated.store(true, Ordering::Relaxed);
     }
 
     fn is_evicted(&self) -> bool {
@@ -153,17 +165,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn evicts_silent_connection() {
-        let limit = ConnectionLimit::new(2, EvictionPolicy::SilentOnly);
-        let (active, silent) =
+    fn evicts_unauthenticated_connection() {
+        let limit = ConnectionLimit::new(2, EvictionPolicy::Unauthenticated);
+        let (active, anonymous) =
             (limit.acquire().expect("below the limit"), limit.acquire().expect("below the limit"));
-        active.record_activity();
-        let third = limit.acquire().expect("evicts the silent connection");
-        assert!(silent.is_evicted() && !active.is_evicted() && limit.is_exceeded());
-        drop(silent);
+        active.record_authentication();
+        anonymous.record_activity();
+        let third = limit.acquire().expect("evicts the anonymous connection");
+        assert!(anonymous.is_evicted() && !active.is_evicted() && limit.is_exceeded());
+        drop(anonymous);
         assert!(!limit.is_exceeded());
-        third.record_activity();
-        assert!(limit.acquire().is_none(), "both connections are active");
+        third.record_authentication();
+        assert!(limit.acquire().is_none(), "both have authenticated");
         drop(active);
         assert!(limit.acquire().is_some());
     }
@@ -181,7 +194,7 @@ mod tests {
 
     #[test]
     fn close_all_aborts_every_connection() {
-        let limit = ConnectionLimit::new(9, EvictionPolicy::SilentOnly);
+        let limit = ConnectionLimit::new(9, EvictionPolicy::Unauthenticated);
         let permit = limit.acquire().expect("below the limit");
         limit.close_all();
         assert!(permit.is_evicted());

@@ -195,7 +195,7 @@ impl Connected for Connection {
     type ConnectInfo = Caller;
 
     fn connect_info(&self) -> Caller {
-        self.stream.caller()
+        self.stream.caller(&self.permit)
     }
 }
 

@@ -31,7 +31,7 @@ pub struct Limits {
     /// its envelope.
     pub message_bytes_max: usize,
     /// The maximum number of open connections, including those of peers. Default 4096. At the
-    /// limit, a new connection evicts one that has sent nothing, or is closed immediately.
+    /// limit, a new connection evicts one that has not authenticated, or is closed immediately.
     pub connections_max: usize,
     /// The maximum number of concurrent calls per connection. Default 256. Further calls queue at
     /// the client.
@@ -193,7 +193,7 @@ async fn run(
         .http2_keepalive_timeout(Some(limits.keepalive_timeout));
     // Validate the TLS configuration before the first client connects.
     security.grpc()?;
-    let limit = ConnectionLimit::new(limits.connections_max, EvictionPolicy::SilentOnly);
+    let limit = ConnectionLimit::new(limits.connections_max, EvictionPolicy::Unauthenticated);
     let first_bytes = limits.first_bytes_timeout;
     let incoming = Incoming::new(listener, limit.clone(), first_bytes, security.clone());
     let nodes = peers.as_ref().map(PeerTransport::addresses);

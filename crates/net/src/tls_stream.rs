@@ -4,7 +4,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::task::{Context, Poll, ready};
 
 use rustls::ServerConfig;
@@ -14,6 +14,7 @@ use tokio_rustls::server::TlsStream;
 use tokio_rustls::{Accept, TlsAcceptor};
 
 use crate::caller_certificate::CallerCertificate;
+use crate::connection_limit::ConnectionPermit;
 
 /// Connection info about a client.
 #[derive(Clone, Debug, Default)]
@@ -21,11 +22,19 @@ pub struct Caller {
     address: Option<SocketAddr>,
     /// The client's certificate, once the handshake has verified it against the trusted CA.
     certificate: Arc<OnceLock<CallerCertificate>>,
+    permit: Weak<ConnectionPermit>,
 }
 
 impl Caller {
     pub(crate) fn certificate(&self) -> Option<&CallerCertificate> {
         self.certificate.get()
+    }
+
+    /// Exempts the caller's connection from eviction at the connection limit.
+    pub(crate) fn record_authentication(&self) {
+        if let Some(permit) = self.permit.upgrade() {
+            permit.record_authentication();
+        }
     }
 }
 
@@ -56,8 +65,8 @@ impl MaybeTlsStream {
         Self { stream, caller }
     }
 
-    pub(crate) fn caller(&self) -> Caller {
-        self.caller.clone()
+    pub(crate) fn caller(&self, permit: &Arc<ConnectionPermit>) -> Caller {
+        Caller { permit: Arc::downgrade(permit), ..self.caller.clone() }
     }
 
     /// Completes the handshake if necessary, and returns the application data stream.

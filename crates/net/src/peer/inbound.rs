@@ -47,6 +47,7 @@ impl PeerService {
         if !auth::is_node(security, &self.0.addresses, &tokens, &caller) {
             return;
         }
+        caller.record_authentication();
         let Ok(sender) = self.admit(&hello) else { return };
         let receiving = async {
             while let Ok(frame) = reader.frame(self.0.config.frame_bytes_max).await

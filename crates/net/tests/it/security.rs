@@ -94,3 +94,30 @@ async fn enforces_message_size_limit() {
     assert_eq!(set(1 << 20).await.expect_err("above").code(), Code::OutOfRange);
     assert_eq!(set(0).await.expect("again").into_inner().version, 0);
 }
+
+#[tokio::test]
+async fn unauthenticated_connections_do_not_lock_out_peers_or_clients() {
+    let limits = Limits { connections_max: 3, ..Limits::default() };
+    let mut node = Node::with(2, Setup { limits, ..authenticated_setup() });
+    let address = node.address.clone();
+    let mut channels = Vec::new();
+    let mut call = async |token: &str| {
+        let channel = connect(&address, Some(&Secret::new(token)), None, TIMEOUT).await;
+        let mut client = KvClient::new(channel.expect("reachable"));
+        channels.push(client.clone());
+        client.get(GetRequest { key: "k".into() }).await.err().map(|status| status.code())
+    };
+    for _ in 0..5 {
+        assert_eq!(call("wrong").await, Some(Code::Unauthenticated));
+    }
+    let mut peer = Node::with(1, authenticated_setup());
+    peer.transport.set_peer(NodeId(2), Incarnation(2), &address);
+    peer.connected_to(2).await;
+    node.event(|event| matches!(event, PeerEvent::Accepted(_)).then_some(())).await;
+    assert_eq!([call("outer").await, call("outer").await], [None; 2]);
+
+    // The peer and the two clients fill the limit, and none of them gives way.
+    if let Ok(channel) = connect(&address, Some(&Secret::new("outer")), None, TIMEOUT).await {
+        assert!(KvClient::new(channel).get(GetRequest { key: "k".into() }).await.is_err());
+    }
+}
