@@ -13,8 +13,13 @@ use kontiki_kv::table::{CommandId, Entry};
 use kontiki_replica::Call;
 use kontiki_types::Instant;
 
-/// The maximum number of error prefixes tracked. About a dozen exist.
+/// The number of error prefixes beyond which only [`SERVER_ERROR_CODES`] are added.
 const ERROR_KINDS_MAX: usize = 128;
+
+/// The codes of the node's own errors. Alerts depend on them, so scripts must not crowd them out.
+const SERVER_ERROR_CODES: &str = "ASK BUSYGROUP BUSYKEY CLUSTERDOWN CROSSSLOT ERR EXECABORT \
+    INVALIDOBJ MISCONF MOVED NOAUTH NOGROUP NOPERM NOPROTO NOSCRIPT NOTBUSY OOM TRYAGAIN \
+    UNBLOCKED UNKNOWN WRONGPASS WRONGTYPE";
 
 /// The maximum length of an error code. Scripts choose their own.
 const ERROR_CODE_BYTES_MAX: usize = 32;
@@ -126,11 +131,16 @@ impl Statistics {
     fn count_error(&self, line: &[u8]) {
         add(&self.error_replies, 1);
         let kind = line.split(|byte| *byte == b' ').next().unwrap_or_default();
+        if kind.len() > ERROR_CODE_BYTES_MAX {
+            return;
+        }
         let kind = String::from_utf8_lossy(kind);
         let mut errors = lock(&self.errors);
         if let Some(count) = errors.get_mut(&*kind) {
             *count += 1;
-        } else if errors.len() < ERROR_KINDS_MAX {
+        } else if errors.len() < ERROR_KINDS_MAX
+            || SERVER_ERROR_CODES.split(' ').any(|code| code == kind)
+        {
             errors.insert(kind.into_owned(), 1);
         }
     }
@@ -183,10 +193,7 @@ impl Statistics {
     /// Returns the error counts by code. Prefixes that do not look like one count as `other`.
     pub(crate) fn errors_by_code(&self) -> BTreeMap<String, u64> {
         let mut errors = self.errors();
-        errors.retain(|code, _| {
-            (1..=ERROR_CODE_BYTES_MAX).contains(&code.len())
-                && code.bytes().all(|it| it.is_ascii_uppercase())
-        });
+        errors.retain(|code, _| !code.is_empty() && code.bytes().all(|it| it.is_ascii_uppercase()));
         let others = self.error_replies().saturating_sub(errors.values().sum());
         errors.insert("other".to_owned(), others);
         errors
@@ -436,5 +443,17 @@ mod tests {
         }
         let rates = Totals { commands: 10, input_bytes: 1000, output_bytes: 0 };
         assert_eq!(statistics.rates(), rates);
+    }
+
+    #[test]
+    fn script_errors_are_bounded_and_leave_room_for_server_errors() {
+        let statistics = Statistics::new();
+        statistics.count_error(&[b'X'; ERROR_CODE_BYTES_MAX + 1]);
+        assert!(statistics.errors().is_empty());
+        (0..999).for_each(|number| statistics.count_error(format!("job{number} x").as_bytes()));
+        statistics.count_error(b"OOM command not allowed");
+        assert_eq!(statistics.errors().len(), ERROR_KINDS_MAX + 1);
+        let expected = [("OOM".to_owned(), 1), ("other".to_owned(), 1000)];
+        assert_eq!(statistics.errors_by_code(), expected.into());
     }
 }
