@@ -22,6 +22,10 @@ const ARGUMENTS_MAX: usize = 2048;
 /// The maximum total argument size of a command that searches the commands or the settings.
 const SEARCH_BYTES_MAX: usize = 16 << 10;
 
+/// The maximum length of a client's name, library name and library version. Every entry of the slow
+/// log and the ACL log has a copy.
+const NAME_BYTES_MAX: usize = 1 << 10;
+
 /// Checks a node-local command against its size limits. The arity must have been checked already.
 ///
 /// # Errors
@@ -45,6 +49,11 @@ pub fn check_local_limits(entry: &Entry, args: &[Bytes]) -> Result<(), Reply> {
         "publish" | "spublish" => {
             check(lengths().next().unwrap_or(0), CHANNEL_BYTES_MAX, "bytes in a channel name")
         }
+        "client|setname" | "client|setinfo" => check(longest(), NAME_BYTES_MAX, "bytes in a name"),
+        "hello" => args
+            .windows(2)
+            .filter(|pair| pair[0].eq_ignore_ascii_case(b"setname"))
+            .try_for_each(|pair| check(pair[1].len(), NAME_BYTES_MAX, "bytes in a name")),
         "client|tracking" => check(args.len(), ARGUMENTS_MAX, "arguments"),
         "command|docs" | "command|info" | "command|list" | "config|get" | "latency|histogram" => {
             check(args.len(), ARGUMENTS_MAX, "arguments")?;
@@ -72,6 +81,9 @@ mod tests {
             ("PSUBSCRIBE a", PATTERN_BYTES_MAX),
             ("PUBSUB CHANNELS", PATTERN_BYTES_MAX),
             ("SUBSCRIBE", CHANNEL_BYTES_MAX),
+            ("CLIENT SETNAME", NAME_BYTES_MAX),
+            ("CLIENT SETINFO lib-ver", NAME_BYTES_MAX),
+            ("HELLO 3 SETNAME", NAME_BYTES_MAX),
             ("CONFIG GET", SEARCH_BYTES_MAX - "GET".len()),
         ] {
             assert_eq!(check(command, &[text(max)]), Ok(()), "{command}");
