@@ -17,6 +17,10 @@ use tokio_stream::wrappers::ReceiverStream;
 const STREAMS_MAX: usize = 32;
 static STREAMS: Semaphore = Semaphore::const_new(STREAMS_MAX);
 
+/// The time after which a stream ends if its client reads nothing. It would otherwise keep its place
+/// forever, even after its user was deleted.
+const SEND_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// A failed request: its status, and a sentence for the user.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ApiError(pub StatusCode, pub String);
@@ -72,6 +76,12 @@ impl Credentials {
     }
 }
 
+/// Returns whether [`respond`] would stream its response to a request with these headers.
+pub fn wants_stream(headers: &HeaderMap) -> bool {
+    let accept = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok());
+    accept.is_some_and(|types| types.contains("text/event-stream"))
+}
+
 /// Responds with one snapshot. If the client accepts `text/event-stream`, it sends a new snapshot
 /// after every `pause`, until the client disconnects or a snapshot fails.
 pub async fn respond<F>(
@@ -86,8 +96,7 @@ where
         Ok(first) => first,
         Err(error) => return error.into_response(),
     };
-    let accept = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok());
-    if !accept.is_some_and(|types| types.contains("text/event-stream")) {
+    if !wants_stream(headers) {
         return Json(first).into_response();
     }
     let Ok(permit) = STREAMS.try_acquire() else {
@@ -104,7 +113,7 @@ where
                 Ok(value) => Event::default().data(value.to_string()),
                 Err(error) => Event::default().event("failure").data(error.to_json().to_string()),
             };
-            if sender.send(Ok(event)).await.is_err() || next.is_err() {
+            if sender.send_timeout(Ok(event), SEND_TIMEOUT).await.is_err() || next.is_err() {
                 return;
             }
             tokio::select! {

@@ -8,6 +8,6 @@ mod assets;
 mod guard;
 pub mod raft;
 
-pub use api::{ApiError, Credentials, respond};
+pub use api::{ApiError, Credentials, respond, wants_stream};
 pub use assets::{STYLESHEET, pages, replay_page};
 pub use guard::guard;

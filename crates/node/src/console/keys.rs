@@ -75,17 +75,20 @@ pub(super) async fn read(view: View) -> Result<Value, ApiError> {
         b"stream" => ("XLEN", format!("XRANGE - + COUNT {PAGE_SIZE}"), &["id", "fields"]),
         _ => return Err(ApiError(StatusCode::NOT_FOUND, "The key does not exist.".to_owned())),
     };
-    let cells = match (&kind[..], run(&contents).await?) {
-        (b"stream", Reply::Array(entries)) => entries.into_iter().flat_map(stream_entry).collect(),
-        (b"set" | b"hash", reply) => flatten(reply).into_iter().skip(1).collect(),
-        (_, reply) => flatten(reply),
-    };
     let bytes_max = if kind == "string" { STRING_BYTES_MAX } else { ELEMENT_BYTES_MAX };
-    let show = |cell: &Bytes| match cell.split_at_checked(bytes_max) {
+    let show = |cell: Bytes| match cell.split_at_checked(bytes_max) {
         Some((shown, rest @ [_, ..])) => {
             format!("{}... ({} more bytes)", escape(shown), rest.len())
         }
-        _ => escape(cell),
+        _ => escape(&cell),
+    };
+    // Truncate at once, so that the full elements are freed before the next read.
+    let cells: Vec<String> = match (&kind[..], run(&contents).await?) {
+        (b"stream", Reply::Array(entries)) => {
+            entries.into_iter().flat_map(stream_entry).map(show).collect()
+        }
+        (b"set" | b"hash", reply) => flatten(reply).into_iter().skip(1).map(show).collect(),
+        (_, reply) => flatten(reply).into_iter().map(show).collect(),
     };
     let rows = cells.chunks(columns.len()).take(PAGE_SIZE);
     Ok(json!({
@@ -96,7 +99,7 @@ pub(super) async fn read(view: View) -> Result<Value, ApiError> {
         "ttl_ms": parse_number(&first(run("PTTL").await?)),
         "length": parse_number(&first(run(length).await?)),
         "columns": columns,
-        "rows": rows.map(|row| row.iter().map(show).collect::<Vec<_>>()).collect::<Vec<_>>(),
+        "rows": rows.collect::<Vec<_>>(),
     }))
 }
 

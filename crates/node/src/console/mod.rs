@@ -9,11 +9,13 @@ mod cluster;
 mod gather;
 mod keys;
 mod performance;
+mod read_limit;
 mod slots;
+mod stream_quota;
 mod viewer;
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::Router;
@@ -21,7 +23,7 @@ use axum::extract::{Query, Request};
 use axum::http::StatusCode;
 use axum::response::IntoResponse;
 use axum::routing::{MethodRouter, get};
-use kontiki_console::{ApiError, Credentials, guard, pages, respond};
+use kontiki_console::{ApiError, Credentials, guard, pages, respond, wants_stream};
 use kontiki_net::ClientCertificates;
 use kontiki_replica::host::Topology;
 use serde_json::Value;
@@ -33,6 +35,8 @@ use crate::config::management::Management;
 use crate::config::settings::Settings;
 use crate::phase::Phase;
 use gather::Peers;
+use read_limit::ReadLimit;
+use stream_quota::StreamQuota;
 use viewer::{Params, View, Viewer};
 
 /// The number of groups per second of pause between snapshots that cover all groups.
@@ -52,10 +56,21 @@ pub(crate) fn routes(
         Some(address) => needs_certificate || address.ip().is_loopback(),
         None => settings.http.ip().is_loopback() && (settings.resp_plain || !needs_certificate),
     };
-    let api = Api { phase, peers: Arc::default(), needs_password: !is_safe && !settings.insecure };
+    let api = Api {
+        phase,
+        peers: Arc::default(),
+        streams: Arc::default(),
+        needs_password: !is_safe && !settings.insecure,
+    };
     let every = |millis| move |_| Duration::from_millis(millis);
     let by_groups =
         |groups: usize| Duration::from_secs(1) * (1 + groups as u32 / GROUPS_PER_SECOND);
+    let limit = ReadLimit::new();
+    let list_keys = {
+        let limit = limit.clone();
+        move |view| limit.clone().run(keys::list(view))
+    };
+    let read_key = move |view| limit.clone().run(keys::read(view));
     let routes = pages()
         .route("/api/session", api.page(every(2000), cluster::session))
         .route("/api/overview", api.page(by_groups, cluster::overview))
@@ -64,8 +79,8 @@ pub(crate) fn routes(
         .route("/api/clients", api.page(every(2000), activity::clients))
         .route("/api/slots", api.page(every(1000), slots::slots))
         .route("/api/hot-keys", api.page(every(2000), slots::hot_keys))
-        .route("/api/keys", api.page(every(2000), keys::list))
-        .route("/api/key", api.page(every(2000), keys::read))
+        .route("/api/keys", api.page(every(2000), list_keys))
+        .route("/api/key", api.page(every(2000), read_key))
         .route("/api/events", api.page(every(2000), activity::events))
         .route("/api/audit", api.page(every(2000), activity::audit));
     let advertised = split_host_port(&Advertised::new(settings, addresses).http).0.to_owned();
@@ -86,6 +101,7 @@ pub(crate) fn notice(reason: &'static str) -> Router {
 struct Api {
     phase: watch::Receiver<Phase>,
     peers: Arc<Peers>,
+    streams: Arc<StreamQuota>,
     /// Whether the API is refused while the store has no password, which a reload can change.
     needs_password: bool,
 }
@@ -96,7 +112,7 @@ impl Api {
     fn page<F>(
         &self,
         pause: impl Fn(usize) -> Duration + Copy + Send + Sync + 'static,
-        snapshot: fn(View) -> F,
+        snapshot: impl Fn(View) -> F + Send + Sync + 'static,
     ) -> MethodRouter
     where
         F: Future<Output = Result<Value, ApiError>> + Send + 'static,
@@ -122,11 +138,20 @@ impl Api {
             };
             let (headers, pause) = (request.into_parts().0.headers, pause(groups));
             let credentials = Credentials::of(&headers);
+            // `next` owns the permit, and lives as long as the stream.
+            let (is_stream, permit) = (wants_stream(&headers), Arc::new(OnceLock::new()));
             let next = move || {
                 let (api, snapshot) = (api.clone(), Arc::clone(&snapshot));
                 let (credentials, params) = (credentials.clone(), params.clone());
+                let permit = Arc::clone(&permit);
                 // Every snapshot authenticates again, so that a stream ends with the user's rights.
-                async move { snapshot(api.view(credentials, params).await?).await }
+                async move {
+                    let view = api.view(credentials, params).await?;
+                    if is_stream && permit.get().is_none() && !view.viewer.is_admin() {
+                        let _ = permit.set(api.streams.acquire(view.viewer.name())?);
+                    }
+                    snapshot(view).await
+                }
             };
             respond(&headers, pause, next).await
         })
