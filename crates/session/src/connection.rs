@@ -47,6 +47,7 @@ use pipeline::queue::ReplyQueue;
 use pipeline::read_order::ReadOrder;
 use pipeline::request_ids::RequestIds;
 use pubsub::deferred::DeferredAction;
+use pubsub::quota::NameQuota;
 use pubsub::subscriber::Subscriber;
 use pubsub::tracking::ClientTracking;
 use redis::acl::{AwaitingUsers, UsersCommand};
@@ -236,6 +237,15 @@ impl Connection {
         self
     }
 
+    /// Charges the subscriptions and tracking prefixes of a new connection to `budget`, which is
+    /// shared with other connections.
+    #[must_use]
+    pub fn with_subscription_budget(mut self, budget: QueueBudget) -> Self {
+        self.subscriber = Subscriber::new(NameQuota::new(budget.clone()));
+        self.tracking = ClientTracking::new(NameQuota::new(budget));
+        self
+    }
+
     /// Sets the kind of port on which the connection was accepted.
     #[must_use]
     pub fn with_port(mut self, port: Port) -> Self {
@@ -339,6 +349,13 @@ impl Connection {
     /// Returns the bytes to write to the socket. The caller removes what it has written.
     pub fn output(&mut self) -> &mut BytesMut {
         self.queue.output()
+    }
+
+    /// Frees the capacity that a long pipeline has left behind, except that of
+    /// [`Connection::output`].
+    pub fn shrink_to_fit(&mut self) {
+        self.queue.shrink_to_fit();
+        self.accounting.shrink_to_fit();
     }
 
     /// Accepts a command, and appends the resulting requests to `requests`.

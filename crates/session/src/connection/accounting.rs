@@ -160,6 +160,10 @@ impl Accounting {
         }
     }
 
+    pub(crate) fn shrink_to_fit(&mut self) {
+        self.arguments.bytes = BytesMut::from(&self.arguments.bytes[..]);
+    }
+
     /// Discards the arguments of reported commands. `oldest` is the first queued command's record,
     /// and `is_held` whether the current command is held back.
     pub(crate) fn trim_arguments(&mut self, oldest: Option<&CommandRecord>, is_held: bool) {

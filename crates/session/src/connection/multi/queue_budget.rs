@@ -1,10 +1,10 @@
-//! The node-wide memory budget for queued transactions and watched keys.
+//! Node-wide memory budgets for the state of connections.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// A limit on the memory used by all connections' transactions and watched keys. Clones share the
-/// budget.
+/// A limit on the memory used by all connections' transactions and watched keys, or by their
+/// subscriptions. Clones share the budget.
 #[derive(Clone, Debug)]
 pub struct QueueBudget(Arc<Budget>);
 

@@ -80,6 +80,10 @@ impl ReplyQueue {
         self.items.len()
     }
 
+    pub(crate) fn shrink_to_fit(&mut self) {
+        self.items.shrink_to_fit();
+    }
+
     pub(crate) fn front(&self) -> Option<&QueueItem> {
         self.items.front()
     }

@@ -9,6 +9,7 @@ use kontiki_kv::Reply;
 use kontiki_kv::table::Entry;
 use kontiki_resp::{Encoder, Protocol};
 
+use super::quota::NameQuota;
 use crate::connection::error;
 use crate::host::PubSub;
 use crate::subscriptions::{Message, Push, Topic};
@@ -30,9 +31,20 @@ pub(crate) struct Subscriber {
     channels: BTreeSet<Bytes>,
     patterns: BTreeSet<Bytes>,
     shards: BTreeSet<Bytes>,
+    quota: NameQuota,
 }
 
 impl Subscriber {
+    pub(crate) fn new(quota: NameQuota) -> Self {
+        Self { quota, ..Self::default() }
+    }
+
+    /// Drops all subscriptions, for `RESET`.
+    pub(crate) fn reset(&mut self) {
+        self.quota.release_all();
+        *self = Self::new(std::mem::take(&mut self.quota));
+    }
+
     /// Returns whether the connection is in RESP2 subscriber mode, which allows only a few
     /// commands.
     pub(crate) fn is_subscriber_mode(&self, protocol: Protocol) -> bool {
@@ -53,8 +65,8 @@ impl Subscriber {
     }
 
     /// Executes `command`, one of the `SUBSCRIBE` and `UNSUBSCRIBE` family. Returns the changes to
-    /// apply to the node's table.
-    pub(crate) fn execute(&mut self, command: &str, names: &[Bytes]) -> Vec<Change> {
+    /// apply to the node's table, or the error if they exceed the node's budget.
+    pub(crate) fn execute(&mut self, command: &str, names: &[Bytes]) -> Result<Vec<Change>, Reply> {
         let (topic, subscribes) = match command {
             "subscribe" => (Topic::Channel, true),
             "psubscribe" => (Topic::Pattern, true),
@@ -63,6 +75,12 @@ impl Subscriber {
             "sunsubscribe" => (Topic::Shard, false),
             _ => (Topic::Channel, false),
         };
+        if subscribes {
+            let known = self.names_mut(topic);
+            let added: BTreeSet<&Bytes> =
+                names.iter().filter(|name| !known.contains(*name)).collect();
+            self.quota.acquire(added).map_err(|line| error(&line))?;
+        }
         let mut names: Vec<Bytes> = names.iter().map(|name| Bytes::copy_from_slice(name)).collect();
         if names.is_empty() {
             names = self.names_mut(topic).iter().cloned().collect();
@@ -73,7 +91,7 @@ impl Subscriber {
             let count = self.count(topic);
             changes.push(Change { topic, subscribes, name: None, count });
         }
-        changes
+        Ok(changes)
     }
 
     /// Writes a push to `output`, unless the client cannot receive it.
@@ -139,10 +157,11 @@ impl Subscriber {
     }
 
     fn change(&mut self, topic: Topic, subscribes: bool, name: Bytes) -> Change {
-        match subscribes {
-            true => self.names_mut(topic).insert(name.clone()),
-            false => self.names_mut(topic).remove(&name),
-        };
+        if subscribes {
+            self.names_mut(topic).insert(name.clone());
+        } else if self.names_mut(topic).remove(&name) {
+            self.quota.release(&name);
+        }
         Change { topic, subscribes, name: Some(name), count: self.count(topic) }
     }
 }

@@ -12,6 +12,7 @@ use kontiki_kv::command::scripts::{Eval, Source};
 use kontiki_kv::table::{self, Flag};
 use kontiki_types::split_key;
 
+use super::quota::NameQuota;
 use crate::connection::args::{parse_integer, to_lowercase, to_text};
 use crate::connection::client::ClientState;
 use crate::connection::{QueueItem, error};
@@ -28,6 +29,7 @@ pub(crate) struct ClientTracking {
     is_overridden: bool,
     /// The keys that the current command reads and the client may cache.
     keys: Vec<Bytes>,
+    prefix_quota: NameQuota,
 }
 
 /// The reads that a tracking client caches.
@@ -42,6 +44,10 @@ enum CacheMode {
 }
 
 impl ClientTracking {
+    pub(crate) fn new(prefix_quota: NameQuota) -> Self {
+        Self { prefix_quota, ..Self::default() }
+    }
+
     /// Executes `CLIENT TRACKING`.
     pub(crate) fn configure(
         &mut self,
@@ -91,7 +97,9 @@ impl ClientTracking {
             return Err(format!("ERR {conflict}"));
         }
         let existing = current.and_then(|current| current.prefixes.clone()).unwrap_or_default();
-        let prefixes = is_broadcast.then(|| merge_prefixes(existing, args.prefixes)).transpose()?;
+        let prefixes =
+            is_broadcast.then(|| merge_prefixes(existing, &args.prefixes)).transpose()?;
+        self.prefix_quota.acquire(&args.prefixes)?;
         let options =
             TrackingOptions { redirect: args.redirect, prefixes, skips_own: args.skips_own };
         host.with_tracking(&mut |table| {
@@ -111,7 +119,8 @@ impl ClientTracking {
 
     pub(crate) fn disable(&mut self, client: &mut ClientState, host: &dyn Host) {
         if self.options.is_some() {
-            *self = Self::default();
+            self.prefix_quota.release_all();
+            *self = Self::new(std::mem::take(&mut self.prefix_quota));
             client.description_mut().tracking = None;
             client.publish_description(host);
             host.with_tracking(&mut |table| {
@@ -186,7 +195,9 @@ impl ClientTracking {
 
     /// Collects the keys that `commands` read, if the client may cache them.
     pub(crate) fn collect_keys<'a>(&mut self, commands: impl Iterator<Item = &'a Parsed>) {
-        let Self { options: Some(options), mode: choice, is_overridden: is_exception, keys } = self
+        let Self {
+            options: Some(options), mode: choice, is_overridden: is_exception, keys, ..
+        } = self
         else {
             return;
         };
@@ -300,10 +311,7 @@ impl TrackingArgs {
 }
 
 /// Adds `new` to the known prefixes. Fails if any two overlap.
-fn merge_prefixes(
-    mut existing: BTreeSet<Bytes>,
-    new: Vec<Bytes>,
-) -> Result<BTreeSet<Bytes>, String> {
+fn merge_prefixes(mut existing: BTreeSet<Bytes>, new: &[Bytes]) -> Result<BTreeSet<Bytes>, String> {
     let overlap =
         |prefix: &Bytes, other: &Bytes| prefix.starts_with(other) || other.starts_with(prefix);
     let conflict = |prefix: &Bytes, kind: &str, other: &Bytes| {
@@ -325,7 +333,7 @@ fn merge_prefixes(
     if new.is_empty() {
         existing.insert(Bytes::new());
     }
-    existing.extend(new);
+    existing.extend(new.iter().cloned());
     Ok(existing)
 }
 

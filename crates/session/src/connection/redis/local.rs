@@ -9,7 +9,6 @@ use super::pubsub::pubsub_command;
 use crate::connection::args::{parse_integer, to_lowercase};
 use crate::connection::cluster::check_cluster_support;
 use crate::connection::pubsub::deferred::DeferredAction;
-use crate::connection::pubsub::subscriber::Subscriber;
 use crate::connection::{Connection, HeldCommand, Step, error};
 use crate::host::Host;
 use crate::subscriptions::Topic;
@@ -130,7 +129,7 @@ impl Connection {
     fn reset(&mut self, host: &dyn Host) -> Step {
         self.discard_transaction();
         self.tracking.disable(&mut self.client, host);
-        self.subscriber = Subscriber::default();
+        self.subscriber.reset();
         self.cluster.reset();
         self.queue.reply_mode_mut().reset();
         self.client.reset(host);

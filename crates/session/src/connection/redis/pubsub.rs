@@ -12,7 +12,10 @@ use crate::subscriptions::{Message, Subscriptions, Topic};
 
 impl Connection {
     pub(crate) fn subscribe(&mut self, command: &str, names: &[Bytes]) -> Step {
-        let changes = self.subscriber.execute(command, names);
+        let changes = match self.subscriber.execute(command, names) {
+            Ok(changes) => changes,
+            Err(refusal) => return Step::Reply(refusal),
+        };
         self.client.description_mut().subscriptions = self.subscriber.counts();
         Step::Deferred(DeferredAction::Change(changes))
     }

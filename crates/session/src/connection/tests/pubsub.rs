@@ -145,3 +145,29 @@ fn messages_are_delivered_only_while_subscribed() {
     client.deliver_pushes();
     assert_eq!(client.output(), "");
 }
+
+#[test]
+fn subscriptions_and_prefixes_share_a_budget() {
+    let budget = QueueBudget::new(1000);
+    let [mut first, mut second] = [(); 2].map(|()| {
+        let mut client = Client::new();
+        client.connection = client.connection.with_subscription_budget(budget.clone());
+        client
+    });
+    let fits = |client: &mut Client, line| {
+        assert!(client.send(line));
+        !client.output().starts_with("-ERR the subscriptions")
+    };
+    assert!(fits(&mut first, "SUBSCRIBE a a b c") && fits(&mut first, "SUBSCRIBE c"));
+    assert!(!fits(&mut second, "PSUBSCRIBE a"));
+    assert!(!fits(&mut second, "CLIENT TRACKING ON BCAST PREFIX a"));
+    first.send("UNSUBSCRIBE a other");
+    assert!(fits(&mut second, "CLIENT TRACKING ON BCAST PREFIX a"));
+    first.send("RESET");
+    second.send("CLIENT TRACKING OFF");
+    second.output();
+    assert_eq!(budget.used(), 0);
+    assert!(!fits(&mut second, "SUBSCRIBE a b c d") && fits(&mut second, "SSUBSCRIBE a"));
+    drop(second);
+    assert_eq!(budget.used(), 0);
+}
