@@ -44,9 +44,8 @@ pub(super) struct RecoveredTrees {
     pub(super) last_number: u64,
 }
 
-/// Picks each group's highest-numbered tree with an applied position, or else its lowest-numbered
-/// one. Removes the others, which an interrupted installation left behind, and quarantines corrupt
-/// trees.
+/// Picks each group's highest-numbered tree with an applied position. Removes the others, which an
+/// interrupted installation or first flush left behind, and quarantines corrupt trees.
 pub(super) fn choose_trees(path: &Path, trees: &Arc<Trees>) -> Result<RecoveredTrees, EngineError> {
     let mut candidates: BTreeMap<(GroupId, u64), PathBuf> = BTreeMap::new();
     let mut quarantined: BTreeMap<GroupId, Vec<PathBuf>> = BTreeMap::new();
@@ -68,7 +67,7 @@ pub(super) fn choose_trees(path: &Path, trees: &Arc<Trees>) -> Result<RecoveredT
     }
     // A killed process may have created a state directory without syncing its parent.
     RealDisk.sync_dir(path).map_err(io_error("sync", path))?;
-    let mut chosen: BTreeMap<GroupId, (bool, Tree)> = BTreeMap::new();
+    let mut groups = BTreeMap::new();
     let mut damaged = BTreeMap::new();
     for ((group, number), path) in candidates {
         let (tree, complete) = match open_checked(trees, &path, group, number)? {
@@ -83,15 +82,9 @@ pub(super) fn choose_trees(path: &Path, trees: &Arc<Trees>) -> Result<RecoveredT
                 continue;
             }
         };
-        let keep = complete || !chosen.contains_key(&group);
-        let dropped = if keep {
-            chosen.insert(group, (complete, tree)).map(|(_, tree)| tree)
-        } else {
-            Some(tree)
-        };
+        let dropped = if complete { groups.insert(group, tree) } else { Some(tree) };
         dropped.map_or(Ok(()), FjallEngine::remove_tree)?;
     }
-    let groups = chosen.into_iter().map(|(group, (_, tree))| (group, tree)).collect();
     Ok(RecoveredTrees { groups, damaged, quarantined, last_number })
 }
 

@@ -247,3 +247,31 @@ fn startup_removes_partial_state() {
     assert_eq!(rows(&engine.open_group(GROUP_1).unwrap()), expected);
     assert!(!tree.join(".tmpAbCdEf").exists());
 }
+
+// The tree has a manifest, but its first table is incomplete. It used to be quarantined.
+#[test]
+fn startup_removes_interrupted_first_flush() {
+    use crate::engine::sst::tables::{Tree, Trees};
+    let (_dir, path) = state_dir();
+    drop(open(&path).unwrap());
+    let trees = std::sync::Arc::new(Trees::new(1 << 20, 16));
+    Tree::new(&trees, path.join("g1.1"), 1).ensure_created().unwrap();
+    fs::write(path.join("g1.1/tables/0"), "part").unwrap();
+    let mut engine = open(&path).unwrap();
+    assert_eq!(engine.open_group(GROUP_1).unwrap().applied(), LogId::ZERO);
+    assert_eq!(engine.put_aside(GROUP_1).unwrap(), None);
+    assert!(engine.damaged().is_empty() && !path.join("g1.1").exists());
+}
+
+// A new replica has no older tree to fall back to. The partial snapshot used to become its state.
+#[test]
+fn startup_removes_interrupted_first_installation() {
+    let (_dir, path) = state_dir();
+    let mut engine = open(&path).unwrap();
+    let mut staging = engine.begin_install(GROUP_1).unwrap();
+    commit(&mut staging, 7, &[put("a", "1")]);
+    staging.persister().persist().unwrap();
+    drop((staging, engine));
+    let mut engine = open(&path).unwrap();
+    assert_eq!(rows(&engine.open_group(GROUP_1).unwrap()), Rows::new());
+}
