@@ -29,6 +29,8 @@ pub(crate) struct PersistJob<P> {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum FlushReason {
+    /// Commits may have deleted enough to justify a flush. See [`Persist::check_space`].
+    SpaceCheck,
     /// Deleted rows should be reclaimed from disk.
     Deleted,
     /// Commits need memory.
@@ -74,13 +76,18 @@ fn persist_loop<P: Persist>(
 ) {
     let mut waiting = Vec::new();
     let mut delayed: BTreeMap<GroupId, (Instant, P)> = BTreeMap::new();
+    let mut checks: BTreeMap<GroupId, (Instant, P)> = BTreeMap::new();
     loop {
-        let next = delayed.values().map(|(at, _)| *at).min();
+        let next = delayed.values().chain(checks.values()).map(|(at, _)| *at).min();
         jobs.receive(&mut waiting, next.map(|at| at.saturating_duration_since(Instant::now())));
         let now = Instant::now();
         // Coalesce the requests of each group.
         let mut latest = BTreeMap::new();
         for PersistJob { group, persister, reason } in waiting.drain(..) {
+            if reason == FlushReason::SpaceCheck {
+                checks.insert(group, (now + RECLAIM_DELAY, persister));
+                continue;
+            }
             if reason == FlushReason::Deleted {
                 let at = delayed.get(&group).map_or(now + RECLAIM_DELAY, |(at, _)| *at);
                 delayed.insert(group, (at, persister));
@@ -88,6 +95,14 @@ fn persist_loop<P: Persist>(
             }
             let reason = latest.get(&group).map_or(reason, |(_, before)| reason.max(*before));
             latest.insert(group, (persister, reason));
+        }
+        // A check may read from disk, so run only one between two rounds of flushes.
+        let due = checks.iter().find(|(_, (at, _))| *at <= now).map(|(group, _)| *group);
+        if let Some((group, (_, persister))) = due.and_then(|group| checks.remove_entry(&group))
+            && !persister.presence().is_gone()
+            && persister.check_space()
+        {
+            delayed.insert(group, (now, persister));
         }
         delayed.retain(|group, (at, persister)| {
             let is_due = *at <= now;

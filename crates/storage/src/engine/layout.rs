@@ -1,4 +1,4 @@
-//! The names of the LSM engine's files and directories.
+//! The layout of the LSM engine's files and directories.
 
 use std::path::{Path, PathBuf};
 
@@ -7,6 +7,8 @@ use lsm_tree::TableId;
 
 /// The subdirectory of a tree that holds its tables.
 pub(super) const TABLES_DIR: &str = "tables";
+/// The data block size. At half a page, most blocks lie within a single page.
+pub(super) const BLOCK_BYTES: u32 = 2 << 10;
 /// The file that points to the current manifest: version (8), the manifest's XXH3-128 (16),
 /// checksum kind (1).
 pub(super) const CURRENT: &str = "current";

@@ -38,6 +38,7 @@ use super::memtable::overlay::{EngineCounters, EngineCounts, FlushBatch, Overlay
 use super::merge::{Merge, Source};
 use super::sst::paced_io::with_writeback;
 use super::sst::reader::Reader;
+use super::sst::space_sample::SampledRow;
 use super::sst::tables::{
     APPLIED_KEY, OPEN_FILES, ROW_PREFIX, Tables, Tree, Trees, encode_applied,
 };
@@ -133,6 +134,11 @@ pub(super) struct GroupShared {
     charged_bytes: AtomicUsize,
     /// Whether a snapshot is being installed. Flushes must then omit the applied position.
     installing: AtomicBool,
+    /// See [`Persist::claim_space_check`].
+    is_space_check_pending: AtomicBool,
+    /// Whether a stalled commit has flushed since the last space check. The driver does not know of
+    /// such a flush, and so runs no compaction after it.
+    has_stall_flushed: AtomicBool,
     counters: Arc<EngineCounters>,
     full_until: Arc<Mutex<Option<Instant>>>,
     /// See [`Store::page_failure`].
@@ -264,6 +270,8 @@ impl FjallEngine {
             budget: Arc::clone(&self.budget),
             charged_bytes: AtomicUsize::new(0),
             installing: AtomicBool::new(installing),
+            is_space_check_pending: AtomicBool::new(false),
+            has_stall_flushed: AtomicBool::new(false),
             counters: Arc::clone(&self.counters),
             full_until: Arc::clone(&self.full_until),
             page_failure: OnceLock::new(),
@@ -393,6 +401,7 @@ impl GroupShared {
             let _guard = largest.flush_lock.lock().unwrap_or_else(PoisonError::into_inner);
             if self.budget.is_exceeded() {
                 largest.persist_locked(false)?;
+                largest.has_stall_flushed.store(true, Ordering::Relaxed);
             }
         }
         let runs = || self.tree.reader().map_or(0, |reader| reader.unmerged_runs);
@@ -428,6 +437,28 @@ impl GroupShared {
             self.counters.reclaims.fetch_add(1, Ordering::Relaxed);
         }
         Ok(outcome)
+    }
+
+    /// See [`Persist::check_space`].
+    fn check_space(&self) -> bool {
+        // Clear the flag first, so that a commit which this check misses claims another.
+        self.is_space_check_pending.store(false, Ordering::SeqCst);
+        let has_stall_flushed = self.has_stall_flushed.swap(false, Ordering::Relaxed);
+        self.tree.is_worth_reclaiming(|sample| {
+            let overlay = self.overlay();
+            let is_freed = |row: &&SampledRow| {
+                let newer =
+                    row.key.strip_prefix(&[ROW_PREFIX]).and_then(|key| overlay.unflushed(key));
+                newer.is_some_and(|newer| row.is_freed_by(newer.as_ref().map(Row::weight)))
+            };
+            let freed: u64 = sample.live.iter().filter(is_freed).map(|row| row.weight).sum();
+            // Count the net gain. A queue or a cache of constant size replaces all its rows, and
+            // flushing it early would only add writes.
+            match freed.saturating_sub(overlay.live_bytes() as u64) {
+                0 if !has_stall_flushed => 0,
+                gain => gain + sample.dead_bytes,
+            }
+        })
     }
 
     /// Converts a compaction error, which may indicate corrupt input tables.
@@ -666,6 +697,14 @@ impl Persist for FjallPersister {
 
     fn is_due(&self) -> bool {
         self.shared.budget.is_due(self.shared.charged_bytes.load(Ordering::Relaxed))
+    }
+
+    fn claim_space_check(&self) -> bool {
+        !self.shared.is_space_check_pending.swap(true, Ordering::SeqCst)
+    }
+
+    fn check_space(&self) -> bool {
+        self.shared.check_space()
     }
 
     fn persisted(&self) -> LogId {

@@ -138,6 +138,18 @@ pub trait Persist: Clone + Send + Sync + 'static {
     /// Returns whether [`Persist::persist`] should run soon, to avoid write stalls.
     fn is_due(&self) -> bool;
 
+    /// Returns whether the caller should schedule a call of [`Persist::check_space`], which is the
+    /// case unless one is pending. Cheap enough to call after every commit.
+    fn claim_space_check(&self) -> bool {
+        false
+    }
+
+    /// Returns whether deletions have freed enough disk space to justify [`Persist::persist`],
+    /// followed by [`Persist::compact`]. May read from disk.
+    fn check_space(&self) -> bool {
+        false
+    }
+
     /// Returns the applied position up to which the state is durable.
     fn persisted(&self) -> LogId;
 

@@ -25,6 +25,8 @@ pub(crate) struct Layer {
     hasher: RandomState,
     pub(crate) rows: Rows,
     pub(crate) bytes: usize,
+    /// The part of `bytes` that tombstones take.
+    pub(crate) tombstone_bytes: usize,
     /// Row indexes in key order. Computed only once the layer is frozen.
     order: OnceLock<Vec<usize>>,
 }
@@ -80,6 +82,7 @@ impl Layer {
             hasher: hasher.clone(),
             rows: Rows::default(),
             bytes: 0,
+            tombstone_bytes: 0,
             order: OnceLock::new(),
         }
     }
@@ -87,6 +90,9 @@ impl Layer {
     /// Inserts or replaces a row. Returns the key if it is new to this layer.
     pub(crate) fn insert(&mut self, key: Bytes, row: Option<Stored>) -> Option<&[u8]> {
         let hash = self.hasher.hash_one(&key[..]);
+        if row.is_none() {
+            self.tombstone_bytes += cost(&key, None);
+        }
         let rows = &mut self.rows;
         let is_match = |&index: &usize| {
             let row = rows.get(index);
@@ -97,6 +103,9 @@ impl Layer {
             let slot = &mut rows.get_mut(index).row;
             let previous = std::mem::replace(slot, row);
             self.bytes -= previous.as_ref().map_or(0, Stored::weight);
+            if previous.is_none() {
+                self.tombstone_bytes -= cost(&key, None);
+            }
             deferred_drop::drop_row(previous, slot.as_ref());
             return None;
         }

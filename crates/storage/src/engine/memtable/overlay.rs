@@ -99,21 +99,23 @@ impl Overlay {
 
     /// Looks up `key` in the layers and the cache. Returns `None` on a miss.
     pub(crate) fn get(&mut self, key: &[u8]) -> Option<Option<Row>> {
+        self.unflushed(key).cloned().or_else(|| self.cache.get(key))
+    }
+
+    /// Returns the newest unflushed row or tombstone for `key`, if there is one.
+    pub(crate) fn unflushed(&self, key: &[u8]) -> Option<&Option<Row>> {
         let hash = self.hasher.hash_one(key);
-        let frozen = self.frozen.iter().rev().map(|layer| &**layer);
-        let mut layers = std::iter::once(&self.active.layer).chain(frozen);
-        match layers.find_map(|layer| layer.find(hash, key)) {
-            Some(row) => Some(row.row.clone()),
-            None => self.cache.get(key),
-        }
+        self.layers().find_map(|layer| layer.find(hash, key)).map(|row| &row.row)
+    }
+
+    /// Returns the layers, newest first.
+    fn layers(&self) -> impl Iterator<Item = &Layer> {
+        std::iter::once(&self.active.layer).chain(self.frozen.iter().rev().map(|layer| &**layer))
     }
 
     /// Caches the decoded form of a row, unless a layer has a version of that key.
     pub(crate) fn cache_decoded(&mut self, key: &[u8], row: &Row) {
-        let hash = self.hasher.hash_one(key);
-        let frozen = self.frozen.iter().map(|layer| &**layer);
-        let mut layers = std::iter::once(&self.active.layer).chain(frozen);
-        if layers.all(|layer| layer.find(hash, key).is_none()) {
+        if self.unflushed(key).is_none() {
             self.cache.offer(key, Some(row));
         }
     }
@@ -128,6 +130,11 @@ impl Overlay {
     /// Returns the number of unflushed bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.active.layer.bytes + self.frozen_bytes
+    }
+
+    /// Returns the number of unflushed bytes, without tombstones.
+    pub(crate) fn live_bytes(&self) -> usize {
+        self.layers().map(|layer| layer.bytes.saturating_sub(layer.tombstone_bytes)).sum()
     }
 
     /// Freezes the active layer and returns all frozen layers, oldest first.

@@ -3,9 +3,10 @@
 //! Leveled compaction ([`Leveled`]) bounds the number of tables, but reclaims nothing once writes
 //! stop: a tombstone takes up space until a compaction merges it with the deleted row. Each table's
 //! metadata records its tombstone count, which survives restarts. When tombstones are numerous
-//! relative to the rows they may cover, all upper levels are compacted downwards, smallest
-//! compaction first, and the tombstones are dropped at the bottom level. This writes at most three
-//! times the space that it reclaims.
+//! relative to the rows they may cover, or a [sample](super::space_sample) shows that a quarter of
+//! the bytes are dead, all upper levels are compacted downwards, smallest compaction first. The
+//! tombstones are dropped at the bottom level. This writes about three times the space that it
+//! reclaims, or less.
 //!
 //! A compaction's input files stay on disk while older tree versions reference them. `lsm-tree`
 //! drops old versions only during the next compaction, which may never come, so this module drops
@@ -18,10 +19,11 @@ use lsm_tree::compaction::{Leveled, PullDown};
 use lsm_tree::{AbstractTree, AnyTree, Table};
 
 use super::paced_io::{ObsoleteFiles, with_writeback};
+use super::space_sample::SpaceSample;
 use super::tables::{Tables, Tree};
 use crate::engine::{Compacted, Effort};
 
-/// Reclaim space when tombstones may cover one in this many rows.
+/// Reclaim space when tombstones may cover one in this many rows or bytes.
 const TOMBSTONE_DIVISOR: u64 = 4;
 /// The reclamation threshold on a full disk.
 const TOMBSTONE_DIVISOR_DISK_FULL: u64 = 16;
@@ -73,9 +75,8 @@ impl TombstoneStats {
     /// full disk.
     fn is_worth_reclaiming(&self, is_scarce: bool) -> bool {
         let deleted = self.upper.min(self.rows);
-        let divisor = if is_scarce { TOMBSTONE_DIVISOR_DISK_FULL } else { TOMBSTONE_DIVISOR };
         let bytes = u128::from(self.bytes) * u128::from(deleted) / u128::from(self.rows.max(1));
-        deleted * divisor >= self.rows && bytes >= u128::from(RECLAIM_BYTES_MIN)
+        deleted * reclaim_divisor(is_scarce) >= self.rows && bytes >= u128::from(RECLAIM_BYTES_MIN)
     }
 
     /// Returns whether the bottom level is mostly tombstones, which were moved there without being
@@ -142,10 +143,20 @@ impl Tree {
         }
     }
 
+    /// Returns whether the bytes that `gain` estimates from a sample justify a compaction.
+    pub(crate) fn is_worth_reclaiming(&self, gain: impl FnOnce(&SpaceSample) -> u64) -> bool {
+        let Some(reader) = self.reader() else { return false };
+        let divisor = reclaim_divisor(self.trees.is_disk_full.load(Ordering::Relaxed));
+        let needed = (reader.disk_bytes / divisor).max(RECLAIM_BYTES_MIN);
+        reader.disk_bytes >= needed && reader.space_sample().map_or(0, gain) >= needed
+    }
+
     fn reclaim(&self, tree: &AnyTree, is_scarce: bool) -> Result<Compacted, lsm_tree::Error> {
         let (before, oldest) = (fingerprint(tree), self.oldest_view());
         let deletions = TombstoneStats::from_tree(tree);
-        if !deletions.is_worth_reclaiming(is_scarce) && !deletions.bottom_is_mostly_tombstones() {
+        let has_dead_rows = deletions.is_worth_reclaiming(is_scarce)
+            || self.is_worth_reclaiming(|sample| sample.dead_bytes);
+        if !has_dead_rows && !deletions.bottom_is_mostly_tombstones() {
             return Ok(Compacted::Nothing);
         }
         if oldest < self.visible() {
@@ -153,7 +164,7 @@ impl Tree {
             // little.
             return Ok(Compacted::Held);
         }
-        if deletions.is_worth_reclaiming(is_scarce) {
+        if has_dead_rows {
             // A threshold of 0 puts every level but the last over its limit.
             let downwards = leveled().with_l0_threshold(0);
             tree.compact(Arc::new(downwards), oldest.saturating_sub(1))?;
@@ -171,6 +182,10 @@ impl Tree {
         }
         Ok(if fingerprint(tree) == before { Compacted::Nothing } else { Compacted::Reclaimed })
     }
+}
+
+fn reclaim_divisor(is_scarce: bool) -> u64 {
+    if is_scarce { TOMBSTONE_DIVISOR_DISK_FULL } else { TOMBSTONE_DIVISOR }
 }
 
 fn leveled() -> Leveled {

@@ -6,4 +6,5 @@ pub(crate) mod orphans;
 pub(crate) mod paced_io;
 pub(crate) mod reader;
 pub(crate) mod row_index;
+pub(crate) mod space_sample;
 pub(crate) mod tables;

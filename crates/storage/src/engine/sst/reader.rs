@@ -5,13 +5,14 @@
 //! one.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
 use lsm_tree::table::filter::standard_bloom::Builder as Filter;
 use lsm_tree::{AbstractTree, AnyTree, KvPair, SeqNo, Slice, TableId, Tree};
 
 use super::row_index::{AbbreviatedKeys, IndexedTable, RowIndexes};
+use super::space_sample::SpaceSample;
 use crate::engine::corruption::RetryDeadline;
 
 type Pairs = Box<dyn Iterator<Item = lsm_tree::Result<KvPair>>>;
@@ -31,6 +32,7 @@ pub(crate) struct Reader {
     pub(crate) disk_bytes: u64,
     /// The number of level 0 runs.
     pub(crate) unmerged_runs: usize,
+    space_sample: OnceLock<SpaceSample>,
 }
 
 /// A sorted run of non-overlapping tables.
@@ -91,6 +93,7 @@ impl Reader {
             range: Arc::new(range),
             disk_bytes: tree.disk_space(),
             unmerged_runs: tree.l0_run_count(),
+            space_sample: OnceLock::new(),
         }
     }
 
@@ -99,6 +102,16 @@ impl Reader {
     pub(crate) fn build_row_indexes(&self) {
         let (upper, bottom) = self.runs.split_at(self.upper_runs);
         self.row_indexes.build_missing(all_tables(upper), all_tables(bottom));
+    }
+
+    /// Returns this version's sample, which the first call takes. Returns `None` if a table is
+    /// unreadable: that is for reads, compactions and the scrubber to report.
+    pub(crate) fn space_sample(&self) -> Option<&SpaceSample> {
+        self.space_sample.get().or_else(|| {
+            let tables: Vec<&IndexedTable> = all_tables(&self.runs).map(Arc::as_ref).collect();
+            let sample = SpaceSample::take(&tables, &self.row_indexes).ok()?;
+            Some(self.space_sample.get_or_init(|| sample))
+        })
     }
 
     /// Returns the value for `key`.

@@ -156,6 +156,37 @@ impl IndexedTable {
         true
     }
 
+    /// Returns the first data block for which `is_before` is false, by a binary search of the table's
+    /// own index.
+    pub(crate) fn find_block(
+        &self,
+        row_indexes: &RowIndexes,
+        is_before: impl Fn(&BlockEntry) -> bool,
+    ) -> lsm_tree::Result<Option<BlockEntry>> {
+        let file = self.file(&row_indexes.descriptors)?;
+        let first_of = |blocks: Vec<BlockEntry>| blocks.into_iter().find(|block| !is_before(block));
+        let top = self.read_index(&file, self.table.regions.tli)?;
+        if self.table.regions.index.is_none() {
+            return Ok(first_of(top));
+        }
+        let (mut partitions, mut found) = (&top[..], None);
+        while !partitions.is_empty() {
+            let middle = partitions.len() / 2;
+            match first_of(self.read_index(&file, partitions[middle].1)?) {
+                None => partitions = &partitions[middle + 1..],
+                block => (partitions, found) = (&partitions[..middle], block),
+            }
+        }
+        Ok(found)
+    }
+
+    fn read_index(&self, file: &File, handle: BlockHandle) -> lsm_tree::Result<Vec<BlockEntry>> {
+        let compression = self.table.metadata.index_block_compression;
+        let block = IndexBlock::new(read_block(file, handle, BlockType::Index, compression)?);
+        let entries = block.iter().map(|item| item.materialize(block.as_slice()));
+        Ok(entries.map(|entry| (entry.end_key().to_vec(), entry.into_inner())).collect())
+    }
+
     fn file(&self, descriptors: &DescriptorTable) -> lsm_tree::Result<Arc<File>> {
         if let Some(file) = descriptors.access_for_table(&self.id) {
             return Ok(file);
@@ -191,12 +222,7 @@ impl RowIndex {
         reservation: Reservation,
     ) -> lsm_tree::Result<Self> {
         let (table, file) = (&indexed.table, indexed.file(descriptors)?);
-        let compression = table.metadata.index_block_compression;
-        let index = |handle| -> lsm_tree::Result<Vec<Entry>> {
-            let block = IndexBlock::new(read_block(&file, handle, BlockType::Index, compression)?);
-            let entries = block.iter().map(|item| item.materialize(block.as_slice()));
-            Ok(entries.map(|entry| (entry.end_key().to_vec(), entry.into_inner())).collect())
-        };
+        let index = |handle| indexed.read_index(&file, handle);
         let mut blocks = index(table.regions.tli)?;
         if table.regions.index.is_some() {
             let parts: lsm_tree::Result<Vec<_>> =
@@ -208,7 +234,7 @@ impl RowIndex {
             (None, Some(handle)) => vec![(table.metadata.key_range.max().to_vec(), handle)],
             (None, None) => Vec::new(),
         };
-        let filter = |(_, handle): &Entry| {
+        let filter = |(_, handle): &BlockEntry| {
             read_block(&file, *handle, BlockType::Filter, CompressionType::None)
                 .map(FilterBlock::new)
         };
@@ -241,16 +267,16 @@ impl RowIndex {
 }
 
 /// A block's last key and its location.
-type Entry = (Vec<u8>, BlockHandle);
+pub(crate) type BlockEntry = (Vec<u8>, BlockHandle);
 
-fn ends(entries: &[Entry]) -> AbbreviatedKeys {
+fn ends(entries: &[BlockEntry]) -> AbbreviatedKeys {
     AbbreviatedKeys::new(entries.iter().map(|(key, _)| &key[..]))
 }
 
 impl Blocks {
-    fn new(entries: &[Entry]) -> lsm_tree::Result<Self> {
+    fn new(entries: &[BlockEntry]) -> lsm_tree::Result<Self> {
         let first = entries.first().map_or(0, |(_, handle)| *handle.offset());
-        let end_offset = |(_, handle): &Entry| *handle.offset() + u64::from(handle.size());
+        let end_offset = |(_, handle): &BlockEntry| *handle.offset() + u64::from(handle.size());
         let bounds =
             std::iter::once(first).chain(entries.iter().map(end_offset)).map(u32::try_from);
         let bounds: Box<[u32]> = bounds.collect::<Result<_, _>>().map_err(std::io::Error::other)?;

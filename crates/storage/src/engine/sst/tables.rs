@@ -23,7 +23,7 @@ use super::row_index::RowIndexes;
 use crate::engine::Presence;
 use crate::engine::corruption::{describe, is_corruption, with_retries};
 use crate::engine::io_pause::{IoPause, PauseFilterFactory};
-use crate::engine::layout::{REMOVED_SUFFIX, table_path};
+use crate::engine::layout::{BLOCK_BYTES, REMOVED_SUFFIX, table_path};
 use crate::engine::merge::Source;
 use crate::engine::table_file::TableFile;
 
@@ -31,8 +31,6 @@ use crate::engine::table_file::TableFile;
 pub(crate) const APPLIED_KEY: &[u8] = b"a";
 /// The key prefix of all other rows.
 pub(crate) const ROW_PREFIX: u8 = b'k';
-/// The data block size. At half a page, most blocks lie within a single page.
-const BLOCK_BYTES: u32 = 2 << 10;
 /// The default limit on open table files, across all trees.
 pub(crate) const OPEN_FILES: usize = 256;
 

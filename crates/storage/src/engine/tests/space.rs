@@ -210,3 +210,96 @@ fn compactions_and_views_match_model() {
     assert_eq!(rows(&store), model);
     assert!(reclaims + more > 0);
 }
+
+const LARGE_ROWS: u64 = 30;
+
+/// Returns a write of an incompressible 100 kB value, whose key lies among the small rows.
+fn put_large(number: u64) -> (Bytes, Option<Bytes>) {
+    let mut random = SplitMix64::new(number);
+    let words: Vec<_> = (0..12_500).map(|_| random.number().to_le_bytes()).collect();
+    (bytes(&large_key(number)), Some(words.into_flattened().into()))
+}
+
+fn large_key(number: u64) -> String {
+    format!("{} large", key(number * 50))
+}
+
+/// Opens a state in which less than 1% of the rows take nearly all the space. No commit stalls.
+fn open_skewed(path: &Path) -> (FjallEngine, FjallStore) {
+    let mut engine = FjallEngine::open(path, FjallConfig::default()).unwrap();
+    let mut store = engine.open_group(GROUP_1).unwrap();
+    let small = (0..ROWS).map(|number| put(&key(number), "small"));
+    write(&mut store, 0, small.chain((0..LARGE_ROWS).map(put_large)));
+    store.persister().persist().unwrap();
+    compact_fully(&store);
+    (engine, store)
+}
+
+#[test]
+fn few_large_rows_are_reclaimed() {
+    for (replacement, restarts) in [(None, false), (None, true), (Some(bytes("shrunk")), false)] {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut engine, mut store) = open_skewed(dir.path());
+        let before = dir_size(dir.path());
+        let change = |number| (bytes(&large_key(number)), replacement.clone());
+        write(&mut store, 2 * ROWS, (0..LARGE_ROWS).map(change));
+        let expected = rows(&store);
+        assert!(store.persister().check_space());
+        store.persister().persist().unwrap();
+        assert!(!store.persister().check_space());
+        if restarts {
+            drop((store, engine));
+            engine = open(dir.path());
+            store = engine.open_group(GROUP_1).unwrap();
+        }
+        compact_fully(&store);
+        let after = dir_size(dir.path());
+        assert!(after < before / 10, "{before} bytes before, {after} after");
+        assert_eq!(rows(&store), expected);
+        assert!(engine.counts().reclaims > 0);
+    }
+}
+
+// Such workloads would otherwise rewrite the state every few seconds.
+#[test]
+fn churn_at_constant_size_causes_no_extra_writes() {
+    let dir = tempfile::tempdir().unwrap();
+    let (_engine, mut store) = open_skewed(dir.path());
+    write(&mut store, 2 * ROWS, (0..LARGE_ROWS).map(put_large));
+    assert!(!store.persister().check_space());
+    store.persister().persist().unwrap();
+    assert_eq!(compact_fully(&store), (Compacted::Nothing, 0));
+
+    let dir = tempfile::tempdir().unwrap();
+    let (_engine, mut store) = open_skewed(dir.path());
+    let rotate = |number| [delete(&large_key(number)), put_large(LARGE_ROWS + number)];
+    write(&mut store, 2 * ROWS, (0..LARGE_ROWS).flat_map(rotate));
+    assert!(!store.persister().check_space());
+}
+
+#[test]
+fn space_check_finds_deletions_that_a_stall_has_flushed() {
+    let dir = tempfile::tempdir().unwrap();
+    drop(open_skewed(dir.path()));
+    let config = FjallConfig { overlay_bytes: 100, ..FjallConfig::default() };
+    let mut engine = FjallEngine::open(dir.path(), config).unwrap();
+    let mut store = engine.open_group(GROUP_1).unwrap();
+    let deletions: Vec<_> = (0..LARGE_ROWS).map(|number| delete(&large_key(number))).collect();
+    commit(&mut store, 2 * ROWS, &deletions);
+    assert_eq!(engine.counts().stalls, 1);
+    let persister = store.persister();
+    assert!(persister.claim_space_check() && !persister.claim_space_check());
+    assert!(persister.check_space() && persister.claim_space_check());
+}
+
+#[test]
+fn space_check_counts_small_rows() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut engine = open(dir.path());
+    let mut store = engine.open_group(GROUP_1).unwrap();
+    fill(&mut store);
+    for (range, is_due) in [(0..ROWS / 8, false), (ROWS / 8..ROWS / 2, true)] {
+        write(&mut store, ROWS + range.start, range.map(|number| delete(&key(number))));
+        assert_eq!(store.persister().check_space(), is_due);
+    }
+}
