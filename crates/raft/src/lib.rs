@@ -98,6 +98,8 @@
 //! - Every queue is bounded by [`Config`]. A call that would exceed a bound is refused, and returns
 //!   its payload.
 //!
+//! Every drain asserts the invariants that do not depend on correct peers, in release builds too.
+//!
 //! # References
 //!
 //! "Paper" is Ongaro and Ousterhout, *In Search of an Understandable Consensus Algorithm* (extended

@@ -8,6 +8,7 @@ mod change;
 mod durability;
 mod election;
 mod follower;
+mod invariants;
 mod leader;
 mod progress;
 mod proposal;
@@ -98,6 +99,9 @@ pub struct Raft<P> {
     mismatch: Option<(Member, Member)>,
     pub(crate) dropped: u64,
     trace: ElectionTrace,
+    /// The term and commit index when the invariants were last checked.
+    checked_term: Term,
+    checked_commit: Index,
 }
 
 impl<P: Payload> Raft<P> {
@@ -169,6 +173,8 @@ impl<P: Payload> Raft<P> {
             mismatch: None,
             dropped: 0,
             trace: ElectionTrace::default(),
+            checked_term: recovered.hard_state.term,
+            checked_commit: applied,
             config,
         };
         let base = raft.log.base().id.index;
@@ -432,6 +438,9 @@ impl<P: Payload> Raft<P> {
 
     /// Returns the next output. Call it until it returns `None` after every batch of events.
     /// Draining less often gives larger batches.
+    ///
+    /// # Panics
+    /// Panics if a bug in this crate has broken an invariant. No input can cause that.
     #[inline]
     pub fn poll(&mut self, now: Instant) -> Option<Output<P>> {
         if self.outbox.is_empty() {
@@ -479,6 +488,7 @@ impl<P: Payload> Raft<P> {
             self.stop_removed(now);
         }
         self.emit_committed();
+        self.assert_invariants();
     }
 
     /// Returns the replica's status.

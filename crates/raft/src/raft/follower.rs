@@ -47,10 +47,6 @@ impl<P: Payload> Raft<P> {
             _ => Index(prev.index.0.saturating_add(entries.len() as u64)),
         };
         self.leader_commit = self.leader_commit.max(commit);
-        // Skip committed entries, which are identical in the leader's log (Leader Completeness,
-        // §5.4.3).
-        let committed_count = self.commit.0.saturating_sub(prev.index.0);
-        entries.drop_front(usize::try_from(committed_count).unwrap_or(usize::MAX));
         if prev.index > self.commit && !self.log.contains(prev) {
             let hint = self.log.last_not_above(prev.index, prev.term);
             let result = AppendResult::Rejected { prev: prev.index, hint };
@@ -60,6 +56,10 @@ impl<P: Payload> Raft<P> {
         // committed entries is what makes room.
         self.verified = self.verified.max(prev.index);
         self.commit_to(commit.min(self.verified));
+        // Skip committed entries, which are identical in the leader's log (Leader Completeness,
+        // §5.4.3). This includes those just committed, so that no message can truncate one.
+        let committed_count = self.commit.0.saturating_sub(prev.index.0);
+        entries.drop_front(usize::try_from(committed_count).unwrap_or(usize::MAX));
         if !self.append_from_leader(entries) {
             let result = AppendResult::Full;
             return self.send(from, Body::AppendReply { session, result });

@@ -175,7 +175,8 @@ impl Progress {
     pub(crate) fn sent(&mut self, last: Index, bytes: usize) {
         self.inflight.push_back((last, bytes));
         self.inflight_bytes = self.inflight_bytes.saturating_add(bytes);
-        self.next = last.next();
+        // Entries that the driver has read from storage may be out of order.
+        self.next = last.max(self.matched).next();
     }
 
     pub(crate) fn clear_inflight(&mut self) {

@@ -353,7 +353,6 @@ impl<P: Payload> Raft<P> {
     /// Completes an [`Output::InstallSnapshot`]. Pass `ok` if the hash matched and the snapshot is
     /// durably installed in the state machine. Otherwise the transfer restarts from offset 0.
     pub fn snapshot_installed(&mut self, now: Instant, meta: &SnapshotMeta, ok: bool) {
-        let _ = now;
         self.changed = true;
         if !self.is_installing() {
             return;
@@ -368,6 +367,11 @@ impl<P: Payload> Raft<P> {
                 self.send(to, Body::SnapshotReply { session, snapshot, next: 0 });
             }
             return;
+        }
+        // A leader has every committed entry, so this snapshot is from a faulty peer. It replaces
+        // the log on which the leader's state is based.
+        if self.lead.is_some() && !self.log.contains(meta.id) {
+            self.become_follower(now, self.term(), None);
         }
         self.install(Base {
             id: meta.id,
@@ -388,6 +392,10 @@ impl<P: Payload> Raft<P> {
         if self.log.install(base) {
             self.durability.superseded(index);
         } else {
+            // Only a faulty peer can have committed past a conflicting snapshot during its
+            // installation. None of those entries were emitted, and they are gone.
+            self.commit = self.commit.min(index);
+            self.checked_commit = self.checked_commit.min(index);
             self.durability.replaced(index, self.commit);
             self.verified = Index(0);
         }

@@ -3,12 +3,12 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use kontiki_raft::{
-    AppendResult, Body, Entry, EntryData, Membership, Message, Output, SnapshotMeta,
+    AppendResult, Body, Config, Entry, EntryData, Membership, Message, Output, SnapshotMeta,
 };
-use kontiki_types::{Incarnation, Index, LogId, Member, NodeId, ReplicaId, Term};
+use kontiki_types::{Incarnation, Index, LogId, Member, NodeId, ReplicaId, SplitMix64, Term};
 use proptest::prelude::*;
 
-use crate::cluster::{Cluster, ms};
+use crate::cluster::{Cluster, Core, ms, n};
 
 fn number() -> impl Strategy<Value = u64> {
     prop_oneof![6 => 0u64..8, 1 => any::<u64>(), 1 => Just(u64::MAX), 1 => Just(u64::MAX - 1)]
@@ -188,7 +188,78 @@ proptest! {
     }
 }
 
-fn execute(raft: &mut crate::cluster::Core, now: kontiki_types::Instant, output: Output<Vec<u8>>) {
+/// Arbitrary messages rarely get past validation. These are close to the replica's state, and race
+/// with writes and installations that complete late and out of order.
+#[test]
+fn plausible_forgeries_break_no_invariant() {
+    for seed in 0..600 {
+        let mut random = SplitMix64::new(seed);
+        let mut now = kontiki_types::Instant(0);
+        let mut raft = Core::bootstrap(Config::new(n(1)), three_voters(), seed, now).unwrap();
+        let mut outputs = Vec::new();
+        for _ in 0..400 {
+            match random.below(8) {
+                0 => {
+                    now = now + ms(random.below(500));
+                    raft.tick(now);
+                }
+                1 => drop(raft.propose(now, b"x".to_vec())),
+                2 | 3 if !outputs.is_empty() => {
+                    let output = outputs.swap_remove(random.below(outputs.len() as u64) as usize);
+                    execute(&mut raft, now, output);
+                }
+                _ => raft.receive(now, forge(&raft, &mut random)),
+            }
+            if random.below(3) > 0 {
+                let drained = std::iter::from_fn(|| raft.poll(now));
+                outputs.extend(
+                    drained.filter(|it| !matches!(it, Output::Send(_) | Output::Role { .. })),
+                );
+            }
+        }
+    }
+}
+
+fn three_voters() -> Membership {
+    Membership::new([n(1), n(2), n(3)], [])
+}
+
+fn forge(raft: &Core, random: &mut SplitMix64) -> Message<Vec<u8>> {
+    let term = Term(raft.term().0 + u64::from(random.below(12) == 0));
+    let [id, other] = [(); 2].map(|()| {
+        let index = match random.below(300) {
+            0 => Index(u64::MAX - random.below(3)),
+            _ => Index(raft.last().index.0.saturating_add(2).saturating_sub(random.below(6))),
+        };
+        LogId::new(raft.term_at(index).filter(|_| random.below(3) > 0).unwrap_or(term), index)
+    });
+    let (session, index) = (1, other.index);
+    let body = match random.below(10) {
+        0 => Body::TimeoutNow,
+        1 | 2 => Body::VoteReply { granted: true },
+        3 => Body::AppendReply { session, result: AppendResult::Matched(index) },
+        4 => {
+            Body::AppendReply { session, result: AppendResult::Rejected { prev: index, hint: id } }
+        }
+        5 => Body::HeartbeatReply { session, round: 1, received: id.index, matched: index },
+        6 => {
+            let (membership, bytes) = (three_voters().into(), random.below(2));
+            let meta = SnapshotMeta { id, membership, membership_id: other, bytes, hash: 0 };
+            Body::Snapshot { session, meta: meta.into(), offset: 0, data: vec![0; bytes as usize] }
+        }
+        _ => {
+            let entry = |offset| Entry {
+                id: LogId::new(term, Index(id.index.0.saturating_add(offset))),
+                data: EntryData::Noop,
+            };
+            let entries = (1..=random.below(5)).map(entry).collect();
+            Body::Append { session, prev: id, commit: index, entries }
+        }
+    };
+    Message { from: n(2), to: n(1), term, body }
+}
+
+fn execute(raft: &mut Core, now: kontiki_types::Instant, output: Output<Vec<u8>>) {
     use kontiki_types::GroupId;
     match output {
         Output::Write(batch) => {
