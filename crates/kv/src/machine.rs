@@ -3,6 +3,7 @@
 mod checkpoint;
 mod commit;
 mod consistency_check;
+mod contradictions;
 mod counts;
 mod effects;
 mod evict;
@@ -86,6 +87,8 @@ pub struct Machine<S> {
     prepared: PreparedTable,
     /// The locks of cluster version 2 and of snapshot barriers, and the statistics of all.
     txns: TxnTable,
+    /// See [`Machine::take_contradictions`].
+    contradictions: Vec<String>,
     eviction: EvictionState,
     defers_gc: bool,
     /// This replica's results of recent consistency checks.
@@ -146,6 +149,7 @@ impl<S: Store> Machine<S> {
             export_cache: ExportCache::default(),
             prepared,
             txns,
+            contradictions: Vec::new(),
             eviction: EvictionState::default(),
             defers_gc: false,
             consistency_checks: ChecksumHistory::default(),

@@ -84,6 +84,11 @@ impl PreparedTable {
         self.participations.get(&id)?.prepared.as_ref()
     }
 
+    /// Returns the number of chunks that a transaction has staged.
+    pub(crate) fn chunks(&self, id: TxnId) -> u64 {
+        self.participations.get(&id).map_or(0, |participation| participation.chunks)
+    }
+
     /// Returns whether no transaction is prepared or has staged chunks.
     pub(crate) fn has_no_participations(&self) -> bool {
         self.participations.is_empty()
@@ -116,7 +121,7 @@ impl PreparedTable {
 
     /// Stores a chunk of a transaction's payload. Chunks arrive in order, and others are ignored.
     pub(crate) fn stage(&mut self, txn: Txn, number: u64, chunk: Bytes, overlay: &mut Overlay) {
-        let chunks = self.participations.get(&txn.id).map_or(0, |existing| existing.chunks);
+        let chunks = self.chunks(txn.id);
         if number == chunks && self.get(txn.id).is_none() {
             overlay.put(layout::txn_chunk(txn.id.client, txn.id.seq, number), chunk);
             self.put(Participation { txn, chunks: chunks + 1, prepared: None }, overlay);
@@ -124,7 +129,7 @@ impl PreparedTable {
     }
 
     pub(crate) fn prepare(&mut self, txn: Txn, prepared: Prepared, overlay: &mut Overlay) {
-        let chunks = self.participations.get(&txn.id).map_or(0, |existing| existing.chunks);
+        let chunks = self.chunks(txn.id);
         self.put(Participation { txn, chunks, prepared: Some(prepared) }, overlay);
     }
 

@@ -21,6 +21,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::{Registry, Unit};
+use tracing::error;
 
 use crate::metrics::slow_log::SlowEvents;
 use crate::metrics::stages::Stages;
@@ -55,6 +56,7 @@ pub(crate) struct Metrics {
     pub(crate) backup_failures: Counter,
     pub(crate) scrubs: Counter,
     pub(crate) damaged_files: Counter,
+    contradictions: Counter,
     pub(crate) replicas_without_state: Gauge,
     pub(crate) disk_full: Gauge,
     fdatasyncs: Counter,
@@ -199,6 +201,11 @@ impl Metrics {
             damaged_files: metric!(
                 "damaged_files",
                 "Corrupt files found by scrubbing",
+                Counter::default()
+            ),
+            contradictions: metric!(
+                "contradictions",
+                "Log entries or stored records that contradict the commit protocol",
                 Counter::default()
             ),
             disk_full: metric!(
@@ -378,6 +385,12 @@ impl Metrics {
         ] {
             gauge.get_or_create(&label).set(value.cast_signed());
         }
+    }
+
+    /// Logs and counts a report from [`kontiki_kv::Machine::take_contradictions`].
+    pub(crate) fn record_contradiction(&self, group: GroupId, what: &str) {
+        error!(%group, what, "commit protocol contradiction; a transaction may be partly applied");
+        self.contradictions.inc();
     }
 
     pub(crate) fn set_quiescent(&self, groups: usize) {

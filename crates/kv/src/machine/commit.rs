@@ -24,12 +24,22 @@ impl<S: Store> Machine<S> {
     ) -> Result<(), MachineError> {
         let txn = record.txn;
         let payload = self.load_payload(txn.id, &effects)?;
-        let Some(mut effects) = payload.and_then(|bytes| ScriptEffects::decode(&bytes).ok()) else {
+        let Some(decoded) = payload.map(|bytes| ScriptEffects::decode(&bytes)) else {
+            if !self.may_be_aborted(txn) {
+                self.report_contradiction(txn.id, "commit with missing chunks");
+            }
+            return Ok(());
+        };
+        let Ok(mut effects) = decoded else {
+            self.report_contradiction(txn.id, "commit with undecodable effects");
             return Ok(());
         };
         if let Some(completed) = self.progress.completed_commands(index) {
             self.resume_effects(index, effects, completed, outcomes)?;
         } else {
+            if self.prepared.is_committed(txn.id) {
+                self.report_contradiction(txn.id, "second commit");
+            }
             let own_slot =
                 |machine: &Self, run: &Run| first_closed(machine.ownership.as_deref()?, [run.slot]);
             let rejections = self.admit_runs(&effects.runs, own_slot)?;
@@ -47,6 +57,14 @@ impl<S: Store> Machine<S> {
         }
         self.prepared.release(txn.id, &mut self.overlay);
         self.batch().expire(expiry::PER_WRITE)
+    }
+
+    /// Returns whether recovery may have aborted the transaction, and deleted its chunks. The abort
+    /// record migrates with the home slot.
+    fn may_be_aborted(&mut self, txn: Txn) -> bool {
+        let ownership = self.ownership.as_deref();
+        ownership.is_some_and(|ownership| first_closed(ownership, [txn.home]).is_some())
+            || self.is_fenced(txn)
     }
 
     /// Returns whether a participant may have been told that the transaction is aborted.

@@ -25,6 +25,9 @@ impl<S: Store> Machine<S> {
     pub(super) fn participate(&mut self, step: Step) -> Result<Reply, MachineError> {
         match step {
             Step::Stage { txn, number, chunk, .. } => {
+                if self.prepared.get(txn.id).is_some_and(|held| number >= held.part.staged) {
+                    self.report_contradiction(txn.id, "new chunk for a prepared transaction");
+                }
                 self.txns.changes += 1;
                 self.prepared.stage(txn, number, chunk, &mut self.overlay);
             }
@@ -41,11 +44,17 @@ impl<S: Store> Machine<S> {
 
     /// Validates a part and takes its locks. Returns whether the group can commit it.
     fn prepare(&mut self, txn: Txn, locks: LockSet, part: Payload) -> Result<bool, MachineError> {
+        if self.prepared.get(txn.id).is_some_and(|held| held.locks != locks || held.part != part) {
+            self.report_contradiction(txn.id, "second, different prepare");
+        }
         let is_locked = self.prepared.conflicts(&locks) || self.txns.conflicts(&locks);
         if is_locked || self.txns.barrier_slot(txn.id).is_some() {
             return Ok(false);
         }
-        let Some(Part { now, valid_until, reads, writes }) = self.load_part(txn.id, &part)? else {
+        // An abort may have overtaken the prepare, and deleted its chunks.
+        let Some(bytes) = self.load_payload(txn.id, &part)? else { return Ok(false) };
+        let Ok(Part { now, valid_until, reads, writes }) = decode_field(&bytes) else {
+            self.report_contradiction(txn.id, "prepare with an undecodable part");
             return Ok(false);
         };
         let is_valid = self.serves_all(&reads, writes.iter().map(|(_, write)| write))
@@ -61,6 +70,9 @@ impl<S: Store> Machine<S> {
 
     /// Applies or drops a transaction's prepared writes, and releases its locks.
     fn resolve(&mut self, id: TxnId, is_committed: bool) -> Result<(), MachineError> {
+        if !is_committed && self.prepared.is_committed(id) {
+            self.report_contradiction(id, "abort of a committed transaction");
+        }
         if let Some(prepared) = self.prepared.get(id) {
             let held_ms = self.tables.log_time.0.saturating_sub(prepared.since.0);
             self.txns.counts.longest_ms = self.txns.counts.longest_ms.max(held_ms);
@@ -68,7 +80,12 @@ impl<S: Store> Machine<S> {
                 && let Some(part) = self.load_part(id, &prepared.part)?
             {
                 self.replay_part(&part)?;
+            } else if is_committed {
+                self.report_contradiction(id, "committed part is missing or undecodable");
             }
+        } else if is_committed && self.prepared.chunks(id) > 0 {
+            // A repeated decision would find no chunks either.
+            self.report_contradiction(id, "commit without this participant's vote");
         }
         self.txns.changes += u64::from(self.prepared.release(id, &mut self.overlay));
         if self.prepared.has_skipped_expiry.take() {
@@ -119,7 +136,9 @@ impl<S: Store> Machine<S> {
             let chunk = chunk.into_bytes();
             if number == 0 {
                 // Chunks are equally long. Growing the buffer would briefly hold it twice.
-                bytes.reserve(chunk.len() * *staged as usize + tail.len());
+                // The entry's count is not trusted with an allocation.
+                let chunks = self.prepared.chunks(id).min(*staged);
+                bytes.reserve(chunk.len() * chunks as usize + tail.len());
             }
             bytes.extend_from_slice(&chunk);
         }

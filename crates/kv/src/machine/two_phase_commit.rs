@@ -128,6 +128,9 @@ impl<S: Store> Machine<S> {
         budget: Option<Budget>,
     ) -> Result<Reply, MachineError> {
         let now = self.tables.log_time;
+        if matches!(step, TxnStep::Decide(_)) && self.txns.is_committed(step.id()) {
+            self.report_contradiction(step.id(), "second commit");
+        }
         match step {
             // Prepare: validate the watched keys, lock the keys, and return their values.
             TxnStep::Hold {
@@ -375,6 +378,9 @@ impl<S: Store> Machine<S> {
         let is_committed = self.prepared.is_committed(id) || self.txns.is_committed(id);
         let has_commit_record = Reply::Integer(is_committed.into());
         match session.record(seq, slot, now).map(|record| (record.digest, record.reply.clone())) {
+            Some((ABORT_DIGEST, _)) if is_committed => {
+                self.report_contradiction(id, "both a commit record and an abort record");
+            }
             Some((ABORT_DIGEST, _)) => {}
             Some((_, recorded)) => {
                 return Ok(Reply::Array(vec![

@@ -3,6 +3,7 @@
 
 mod budgets;
 mod commands;
+mod contradictions;
 mod eviction;
 mod exactly_once;
 mod long_writes;

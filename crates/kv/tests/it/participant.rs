@@ -11,16 +11,16 @@ use crate::support::group::{Group, WINDOW, Write, bulk, done, write};
 const COORDINATOR: u64 = 1;
 const CLIENT: u64 = 2;
 
-fn id(number: u64) -> TxnId {
+pub fn id(number: u64) -> TxnId {
     TxnId { client: ClientId::default(), seq: Seq(number) }
 }
 
-fn submit(group: &mut Group, seq: u64, step: Step) -> Verdict {
+pub fn submit(group: &mut Group, seq: u64, step: Step) -> Verdict {
     group.write(Write::from_command(COORDINATOR, seq, Slot::of(b"k"), &step.into()).proposal())
 }
 
 /// Returns the prepare of a transaction that appends to `k`.
-fn prepare(number: u64, reads: Reads) -> Step {
+pub fn prepare(number: u64, reads: Reads) -> Step {
     prepare_until(number, reads, None)
 }
 
@@ -35,7 +35,7 @@ fn prepare_until(number: u64, reads: Reads, valid_until: Option<LogTime>) -> Ste
     Step::Prepare { txn, stamp: LogTime(0), locks, frees: false, part }
 }
 
-fn resolve(number: u64, is_committed: bool) -> Step {
+pub fn resolve(number: u64, is_committed: bool) -> Step {
     Step::Resolve { id: id(number), is_committed }
 }
 
