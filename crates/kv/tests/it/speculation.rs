@@ -334,6 +334,23 @@ fn expiry_invalidates_read_set() {
     assert_eq!(group.write(late), numbers([1]));
 }
 
+/// The state is ahead of the execution's timestamp. A script must not find one key expired, and its
+/// own key with the same deadline alive.
+#[test]
+fn new_key_cannot_outlive_a_key_found_expired() {
+    let mut group = Group::new();
+    group.run("SET old 1 PXAT 10");
+    group.tick(10);
+    for (set, expected) in
+        [("SET a 1 PXAT 10", Some(SpeculationFailure::Stale)), ("SET a 1 PXAT 11", None)]
+    {
+        let batch = [write(1, &[set, "GET old", "GET a"]).proposal().to_bytes()];
+        let (_, mut results) =
+            speculate(&Applied(&group.machine), &mut Requests, LogTime(5), 1 << 20, &batch);
+        assert_eq!(results.remove(0).err(), expected, "{set}");
+    }
+}
+
 fn contents(machine: &Machine<MemStore>) -> Vec<KeyRow> {
     let view = machine.store().view().unwrap();
     let view = KeyView::open(view, machine.applied()).unwrap();

@@ -401,3 +401,21 @@ fn extrapolate((time, observed_at): (LogTime, Instant), now: Instant) -> LogTime
     let elapsed = u64::try_from(now.since(observed_at).as_millis()).unwrap_or(u64::MAX);
     LogTime(time.0.saturating_add(elapsed))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// With the time of the last refresh, a restarted node kept keys alive that other groups had
+    /// expired.
+    #[test]
+    fn restarted_node_learns_the_current_log_time() {
+        let led_log_time = (LogTime(5_000), Instant(0));
+        let leader = GossipState { led_log_time, ..GossipState::default() };
+        let now = Instant(0) + Duration::from_millis(400);
+        let summary = leader.summary(NodeId(2), BootId::default(), now);
+        let mut restarted = GossipState::default();
+        restarted.record_summary(NodeId(1), &summary, now);
+        assert_eq!(restarted.latest_log_time(now), LogTime(5_400));
+    }
+}

@@ -1,9 +1,11 @@
-//! Speculative execution without scripts, on a node that has a replica of every group.
+//! Speculative execution on a node that has a replica of every group.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use kontiki_kv::command::Parsed;
+use kontiki_kv::command::numbers::IncrBy;
 use kontiki_kv::command::scripts::Eval;
 use kontiki_kv::{
     Access, Base, Execution, Fetch, Fetched, Groups, Interpreter, Machine, MemStore, Reply,
@@ -24,7 +26,7 @@ pub fn execute(
 ) -> Execution {
     let borrowed = Mutex::new(std::mem::take(machines));
     let base = LocalBase(Arc::new(LocalGroups { machines: borrowed, routing, own: group, now }));
-    let execution = execute_batch(&base, &mut NoScripts, now, 1 << 20, writes);
+    let execution = execute_batch(&base, &mut IncrementKeys, now, 1 << 20, writes);
     *machines = std::mem::take(&mut base.0.machines.lock().unwrap());
     execution
 }
@@ -86,10 +88,13 @@ impl Base for LocalBase {
     }
 }
 
-struct NoScripts;
+/// An interpreter for which every script increments its keys.
+struct IncrementKeys;
 
-impl Interpreter for NoScripts {
-    fn run(&mut self, _: &Eval, _: &mut Speculation<'_>) -> Reply {
-        panic!("these tests run no scripts")
+impl Interpreter for IncrementKeys {
+    fn run(&mut self, script: &Eval, speculation: &mut Speculation<'_>) -> Reply {
+        let increment = |key: &Bytes| Parsed::Write(IncrBy { key: key.clone(), by: 1 }.into());
+        let replies = script.keys.iter().map(|key| speculation.execute_command(&increment(key)));
+        Reply::Array(replies.collect())
     }
 }

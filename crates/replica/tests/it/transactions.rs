@@ -2,6 +2,7 @@
 
 use kontiki_kv::Reply;
 use kontiki_kv::command::numbers::IncrBy;
+use kontiki_kv::command::scripts::{Eval, Source};
 use kontiki_kv::command::{Parsed, Write};
 use kontiki_replica::{Answer, Ask, SessionWrite, Target};
 use kontiki_types::{ClusterVersion, GroupId, LogId, LogTime, Slot};
@@ -81,6 +82,25 @@ fn duplicate_unlocks_its_participant_without_waiting_for_recovery() {
         assert_counters(&mut world, "1");
     }
     assert!(world.now.since(start).as_millis() < 500, "{:?}", world.now.since(start));
+}
+
+/// Gateways switch to version 3 before the groups do. Version 2 cannot execute their scripts.
+#[test]
+fn script_that_spans_groups_waits_for_an_imminent_upgrade() {
+    let groups: &[(u32, &[u64])] = &[(0, &[1, 2, 3]), (1, &[1, 2, 3]), (2, &[1, 2, 3])];
+    let mut world = World::upgrading(3, groups, ClusterVersion::SECOND, ClusterVersion::THIRD);
+    world.wait_for_leaders(&[0, 1, 2]);
+    world.run(1000);
+    assert_eq!(world.node(1).machines[&GroupId(1)].cluster_version(), ClusterVersion::SECOND);
+    let (source, keys) = (Source::Text("".into()), KEYS.into_iter().map(Into::into).collect());
+    let script =
+        Eval { source, keys, args: Vec::new(), only_reads: false, database: 0, user: None };
+    let write = session(client(1), 1, None, KEYS[0], &script.into(), &world);
+    let ticket = send(&mut world, write);
+    world.run(100);
+    (1..=3).for_each(|node| world.core(node).directory_upgraded(ClusterVersion::THIRD));
+    assert_eq!(reply(&mut world, 1, ticket), both(1));
+    assert_counters(&mut world, "1");
 }
 
 #[test]

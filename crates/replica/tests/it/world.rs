@@ -115,7 +115,18 @@ impl World {
 
     /// Like [`World::new`], with nodes that raise their groups to `version`.
     pub fn with_version(nodes: u64, groups: &[(u32, &[u64])], version: ClusterVersion) -> Self {
-        let me = |id| NodeInfo { level: version, level_max: version, ..me(id) };
+        Self::upgrading(nodes, groups, version, version)
+    }
+
+    /// Like [`World::with_version`], with nodes that have begun to raise their data directories to
+    /// `next`. The test completes that with [`Core::directory_upgraded`].
+    pub fn upgrading(
+        nodes: u64,
+        groups: &[(u32, &[u64])],
+        version: ClusterVersion,
+        next: ClusterVersion,
+    ) -> Self {
+        let me = |id| NodeInfo { level: version, level_max: next, ..me(id) };
         let ids: Vec<NodeId> = (1..=nodes).map(NodeId).collect();
         let mut world = Self {
             now: Instant(1_000_000),

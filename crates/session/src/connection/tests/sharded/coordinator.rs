@@ -59,3 +59,25 @@ fn woken_xread_reads_all_its_streams() {
     keys.sort();
     assert_eq!(keys, ["a", "b"]);
 }
+
+/// All streams are in one slot, so one initial read returns an attempt for each.
+#[test]
+fn woken_xread_reads_a_repeated_stream_twice() {
+    let xread = |streams: &'static str| {
+        let words = ["XREAD", "STREAMS"].into_iter().chain(streams.split(' '));
+        kontiki_kv::command::parse(&words.map(Into::into).collect::<Vec<_>>(), 0).unwrap()
+    };
+    let attempts = ["a 1", "a 2"].map(|streams| {
+        let Parsed::Read(read) = xread(streams) else { panic!("XREAD is a read") };
+        let mut bytes = Vec::new();
+        read.encode(&mut bytes);
+        Reply::Bulk(bytes.into())
+    });
+    let mut client = plain_client();
+    client.send("XREAD BLOCK 0 STREAMS a a 1 2");
+    let (ticket, ..) = client.single_request();
+    client.answer(ticket, Reply::Array(vec![Reply::Set(attempts.into())]));
+    let (registration, ..) = client.single_request();
+    client.answer(registration, Reply::Integer(0));
+    assert_eq!(client.single_request().2, xread("a a 1 2"));
+}
