@@ -13,7 +13,7 @@ use bytes::Bytes;
 use kontiki_types::GroupId;
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_values::codec::Field;
-use kontiki_values::{Kind, Reply};
+use kontiki_values::{Kind, Reply, Value};
 
 use super::Speculation;
 use crate::TransferredValue;
@@ -140,7 +140,11 @@ impl Speculation<'_> {
     fn push_assign(&mut self, key: &Bytes, events: Vec<Bytes>) {
         self.supersede_assign(key);
         let record = self.changes.get(key).flatten();
-        let bytes = record.as_ref().map_or(0, |record| copied_bytes(&record.value));
+        let bytes = record.as_ref().map_or(0, |record| match &record.value {
+            // A node also holds a large collection decoded, both as source and as destination.
+            value @ Value::Held(_) => 2 * copied_bytes(value),
+            value => copied_bytes(value),
+        });
         // Charge first, so that an oversized collection is refused before its pages are loaded.
         if !self.charge_effect(key.len() as u64 + bytes) {
             return;

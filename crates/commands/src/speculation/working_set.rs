@@ -60,9 +60,8 @@ impl WorkingSet {
         }
     }
 
-    /// Returns `effects-bytes-max`. A node may hold a moving value four times: as the source's
-    /// pages, in the plan, joined from the staged chunks, and decoded. Beside full caches, that must
-    /// stay below twice `memory`.
+    /// Returns `effects-bytes-max`. A node may hold effects three times: as built, in the plan, and
+    /// joined from the staged chunks. Beside full caches, that must stay below twice `memory`.
     fn effects_bytes_max(&self) -> u64 {
         self.memory / 4
     }

@@ -237,7 +237,7 @@ fn effects_are_limited() {
 
 #[test]
 fn oversized_collection_is_refused_before_it_is_loaded() {
-    for (memory, fits) in [(2 * MIB, false), (4 * MIB, true)] {
+    for (memory, fits) in [(4 * MIB, false), (8 * MIB, true)] {
         let store = Coordinator::new(memory);
         store.fill(OTHER, "RPUSH list", 900);
         for request in ["RENAME list {own}to", "COPY list {own}to"] {

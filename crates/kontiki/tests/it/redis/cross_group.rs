@@ -97,11 +97,11 @@ fn largest_movable_value_stays_below_twice_memory() {
     until("cross-group transactions", || client.run(&["EVAL", "redis.call('FLUSHALL')", "0"]).ok());
     let element = "x".repeat(1 << 10);
     let push = [vec!["RPUSH", third], vec![&element[..]; 1 << 10]].concat();
-    (0..31).for_each(|_| drop(client.text(&push)));
+    (0..15).for_each(|_| drop(client.text(&push)));
     assert_eq!(client.text(&["COPY", third, first]), "1");
     assert_eq!(client.text(&["RENAME", first, second]), "OK");
     for node in &store.cluster.nodes {
-        assert_eq!(Client::new(&node.resp).text(&["LLEN", second]), (31 << 10).to_string());
+        assert_eq!(Client::new(&node.resp).text(&["LLEN", second]), (15 << 10).to_string());
         let peak = kontiki_testkit::procfs::peak_rss_bytes(node.pid);
         assert!(peak.is_none_or(|bytes| bytes < 256 << 20), "node {}: {peak:?}", node.id);
     }
