@@ -7,6 +7,7 @@
 //! - [`open_log`], [`bootstrap_groups`] and [`Opener`] recover the replicas at startup.
 //! - [`Stage`] owns the state machines. It takes work and collects the outputs in [`Outputs`]. Slow
 //!   work becomes a [`BackgroundJob`], which runs concurrently with the stage.
+//! - [`scheduler`] decides where and in which order the stage's work runs.
 //! - [`LogDriver`] wraps the log, and [`execute_log_requests`] executes log requests in order.
 //! - [`Event`] reports completions, which the event loop delivers to the core.
 //! - [`notes`] stores per-group metadata in the data directory.
@@ -19,6 +20,7 @@ mod log_driver;
 mod machine;
 pub mod notes;
 mod offload;
+pub mod scheduler;
 mod snapshot_import;
 mod stage;
 mod startup;

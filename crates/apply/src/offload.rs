@@ -7,9 +7,10 @@
 //! Invariant: a group gets no other work while its state machine is offloaded.
 
 use bytes::Bytes;
-use kontiki_kv::{Machine, MachineError, Outcome};
+use kontiki_kv::{Machine, MachineError, Outcome, Proposal};
+use kontiki_raft::{Entries, Entry, EntryData};
 use kontiki_storage::disk::Disk;
-use kontiki_storage::engine::{Engine, GroupStore};
+use kontiki_storage::engine::{Engine, GroupStore, Persist as _};
 use kontiki_types::{ClusterVersion, GroupId, Index, LogId};
 
 use crate::error::StageError;
@@ -49,6 +50,11 @@ impl<S: GroupStore> Offloaded<S> {
         self.group
     }
 
+    /// Returns the state machine.
+    pub fn machine(&self) -> &Machine<S> {
+        &self.machine
+    }
+
     /// Applies the entry. The result must be passed to [`Stage::finish_offload`].
     #[must_use]
     pub fn run(mut self) -> Self {
@@ -65,6 +71,21 @@ impl<E: Engine, D: Disk> Stage<E, D> {
         machine.is_some_and(|machine| {
             machine.applied().index < id.index && machine.takes_long(payload)
         })
+    }
+
+    /// Returns whether the entries can be applied on a thread that also sends heartbeats. None may scan
+    /// many rows, and the commit must not stall on the engine.
+    pub fn applies_quickly(&self, group: GroupId, entries: &Entries<Bytes>) -> bool {
+        let Some(machine) = self.machines().get(group) else { return false };
+        let scans = |entry: &Entry<Bytes>| match &entry.data {
+            EntryData::Command(command) => {
+                Proposal::is_check(command)
+                    || self.is_slow_entry(group, entry.id, command)
+                    || machine.expires_many(command)
+            }
+            EntryData::Noop | EntryData::Membership(_) => false,
+        };
+        !entries.iter().any(scans) && !machine.store().persister().is_due()
     }
 
     /// Applies a batch, and returns the entries that had not been applied before.
@@ -190,3 +211,6 @@ impl<E: Engine, D: Disk> Stage<E, D> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -47,7 +47,7 @@ use crate::observe::event_log::report_peer_events;
 use crate::observe::startup_timing::{PendingReplay, StartClock};
 use crate::observe::{certificates, http, sampler};
 use crate::phase::Phase;
-use crate::pipeline::apply::{self, ApplyStage, Work};
+use crate::pipeline::apply::{self, ApplyStage, SharedScheduler};
 use crate::pipeline::engine::open_engine;
 use crate::pipeline::event_loop::{EventLoop, LoopExit};
 use crate::pipeline::log_writer::LogWriter;
@@ -326,9 +326,9 @@ impl Node {
             .map_err(StartError::Listener)?;
         let tombstones: Vec<_> =
             directory.lock().unwrap_or_else(PoisonError::into_inner).removed().collect();
-        let stage_mailbox = mailbox();
-        let to_stage = stage_mailbox.0.clone();
-        let on_done = move |group| to_stage.send(Work::Finished { group });
+        let scheduler = SharedScheduler::new();
+        let to_stage = scheduler.clone();
+        let on_done = move |group| to_stage.job_finished(group);
         let stage = ApplyStage {
             stage,
             node: Arc::clone(&node),
@@ -343,7 +343,7 @@ impl Node {
             peers: Peers::new(settings.dir.clone(), known.clone()),
             published: GroupMap::new(),
             scratch: Vec::new(),
-            is_inline: false,
+            inline_until: None,
             outputs: Outputs::default(),
             pending_inputs: Vec::new(),
         };
@@ -355,7 +355,7 @@ impl Node {
             metrics: Arc::clone(&node.metrics),
         };
         scrubber.start().map_err(StartError::Listener)?;
-        let (apply, states) = apply::start(stage, stage_mailbox).map_err(StartError::Listener)?;
+        let (apply, states) = apply::start(stage, scheduler).map_err(StartError::Listener)?;
         let scripts = script_threads::start(states, &node).map_err(StartError::Listener)?;
         // Quiescent groups detect failures as quickly as active ones.
         let group = GroupConfig {

@@ -7,6 +7,10 @@
 //! The simulator's README lists the checker that detects each bug, and the number of seeds it
 //! takes.
 
+mod handover;
+
+pub use handover::HandoverBug;
+
 macro_rules! injected_bugs {
     ($($variant:ident $name:literal $about:literal;)+) => {
         /// A bug that can be injected.

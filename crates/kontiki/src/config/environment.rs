@@ -7,7 +7,8 @@ use crate::compat::RENAMED_SETTINGS;
 const PREFIX: &str = "KONTIKI_";
 
 /// Variables of other commands, which often share an environment with a node.
-const OTHER_VARIABLES: [&str; 5] = ["ADDR", "PASSWORD", "PASSWORD_FILE", "HDFS", "MOVE_STOPS"];
+const OTHER_VARIABLES: [&str; 7] =
+    ["ADDR", "PASSWORD", "PASSWORD_FILE", "HDFS", "MOVE_STOPS", "CHAOS_SEED", "CHAOS_BUG"];
 
 /// Returns the setting that a variable sets.
 pub(super) fn key_of(name: &str) -> Option<&'static Key> {

@@ -1,31 +1,32 @@
-//! The driver of the apply stage, which owns the state machines. [`scheduler`] decides where it runs.
+//! The driver of the apply stage, which owns the state machines. [`kontiki_apply::scheduler`] decides
+//! where it runs.
 //!
 //! It consumes committed entries in order, and produces outcomes and replies. Reads run here too,
 //! between batches of entries, so each sees a single state (rule "one state per read"). Large work
 //! never delays replication: it runs off the event loop, which is notified on completion.
 
-mod scheduler;
-mod work;
+mod request;
+mod thread;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
-use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use kontiki_apply::scheduler::{Completion, Executor, Slice};
 use kontiki_apply::{
     BackgroundJob, Event, Offloaded, Outputs, SnapshotBuild, SnapshotImport, Stage, StageError,
     Task,
 };
-use kontiki_kv::command::{Cost, Read};
-use kontiki_kv::{Access, KeyCounts, LookupCounts, Proposal, StoreView, TxnCounts};
+use kontiki_kv::command::Read;
+use kontiki_kv::{Access, KeyCounts, LookupCounts, StoreView, TxnCounts};
 use kontiki_raft::{Entries, Entry, EntryData};
 use kontiki_replica::PendingRead;
 use kontiki_storage::disk::RealDisk;
 use kontiki_storage::engine::{Engine, GroupStore, Persist as _};
 use kontiki_types::{GroupId, GroupMap, Index, LogId, LogTime};
-use tracing::{error, warn};
+use tracing::warn;
 
 use crate::clients::outbox;
 use crate::cluster::peers_file::Peers;
@@ -34,20 +35,13 @@ use crate::pipeline::log_writer::LogJob;
 use crate::pipeline::long_reads::LongReads;
 use crate::pipeline::offload::JobThread;
 use crate::pipeline::persist::{FlushReason, PersistJob};
-use crate::runtime::mailbox::{Receiver, Sender};
+use crate::runtime::mailbox::Sender;
 use crate::runtime::priority::lower_priority;
 use crate::shared::Shared;
 use crate::views;
-pub(crate) use scheduler::ApplyHandle;
-use scheduler::Executor;
-pub(crate) use work::Work;
-use work::command_bytes;
-
-/// The limits for inline execution. Larger work goes to the thread.
-const INLINE_ENTRIES_MAX: usize = 256;
-const INLINE_BYTES_MAX: usize = 256 << 10;
-const INLINE_READS_MAX: usize = 4096;
-const INLINE_PREFETCHES_MAX: usize = 512;
+pub(crate) use request::{StageRequest, Work};
+use thread::AnyStage;
+pub(crate) use thread::{ApplyHandle, SharedScheduler};
 
 /// The time after which inline reads go to the thread, since they may have to wait for the disk.
 const INLINE_READ_TIME_MAX: Duration = Duration::from_millis(4);
@@ -75,8 +69,8 @@ pub(crate) struct ApplyStage<E: Engine> {
     /// The last published statistics of each group.
     pub(crate) published: GroupMap<PublishedStats>,
     pub(crate) scratch: Vec<(LogId, Option<Bytes>)>,
-    /// Whether the event loop is running the stage inline.
-    pub(crate) is_inline: bool,
+    /// The time limit for reads, while the event loop runs the stage inline.
+    pub(crate) inline_until: Option<Instant>,
     /// Outputs that are yet to be dispatched.
     pub(crate) outputs: Outputs<E, RealDisk>,
     /// Pending inputs for the event loop.
@@ -144,24 +138,15 @@ impl<E: Engine> StateAccess for Mutex<ApplyStage<E>> {
     }
 }
 
-impl<E: Engine> Executor for ApplyStage<E>
+impl<E: Engine> AnyStage for ApplyStage<E>
 where
     Self: Send,
 {
-    fn execute_inline(&mut self, work: Vec<Work>) -> Vec<Work> {
-        if !self.may_inline(&work) {
-            return work;
-        }
-        self.is_inline = true;
-        // The work looks cheap, but small entries can have large effects and leave some of it
-        // undone.
-        let remaining = self.execute(work);
-        self.is_inline = false;
-        remaining.map(|(_, remaining)| remaining).unwrap_or_default()
-    }
-
-    fn execute_slice(&mut self, work: Vec<Work>) -> Option<(GroupId, Vec<Work>)> {
-        self.execute(work)
+    fn run(&mut self, slice: Slice<StageRequest>) -> Result<Completion<StageRequest>, StageError> {
+        self.inline_until = slice.is_inline().then(|| Instant::now() + INLINE_READ_TIME_MAX);
+        let completion = slice.run(self);
+        self.dispatch();
+        completion
     }
 
     fn run_idle_work(&mut self) -> bool {
@@ -180,165 +165,38 @@ where
     }
 }
 
-/// Starts the apply thread, which receives work from the given mailbox.
+/// Starts the apply thread.
 pub(crate) fn start<E: Engine>(
     stage: ApplyStage<E>,
-    mailbox: (Sender<Work>, Receiver<Work>),
+    scheduler: SharedScheduler,
 ) -> std::io::Result<(ApplyHandle, Arc<dyn StateAccess>)>
 where
     <E::Store as GroupStore>::Persister: Send,
 {
     let events = stage.node.events.clone();
     let stage = Arc::new(Mutex::new(stage));
-    Ok((ApplyHandle::start(Arc::clone(&stage) as _, mailbox, events)?, stage))
+    Ok((ApplyHandle::start(Arc::clone(&stage) as _, scheduler, events)?, stage))
 }
 
-impl<E: Engine> ApplyStage<E> {
-    /// Returns whether the work is cheap enough to run on the event loop.
-    fn may_inline(&self, work: &[Work]) -> bool {
-        let (mut entries, mut bytes, mut reads, mut prefetches) = (0, 0, 0, 0);
-        for item in work {
-            match item {
-                Work::Apply { group, entries: items } => {
-                    entries += items.len();
-                    bytes += items.iter().map(command_bytes).sum::<usize>();
-                    // Heartbeats must not wait behind disk reads.
-                    if items
-                        .iter()
-                        .any(|entry| is_check(entry) || self.is_slow_entry(*group, entry))
-                    {
-                        return false;
-                    }
-                    let machine = self.stage.machines().get(*group);
-                    let expires_many = |entry: &Entry<Bytes>| match (&entry.data, machine) {
-                        (EntryData::Command(command), Some(machine)) => {
-                            machine.expires_many(command)
-                        }
-                        _ => false,
-                    };
-                    if items.iter().any(expires_many) {
-                        return false;
-                    }
-                    // The commit would stall on the engine.
-                    if machine.is_none_or(|machine| machine.store().persister().is_due()) {
-                        return false;
-                    }
-                }
-                Work::Prefetch { reads: items, .. } => {
-                    prefetches += items.len();
-                    if !items.iter().all(is_quick) {
-                        return false;
-                    }
-                }
-                Work::Query { reads: items, .. } => {
-                    reads += items.len();
-                    if items.iter().any(|question| !is_quick(&question.read)) {
-                        return false;
-                    }
-                }
-                Work::ReadState { look, .. } if look.is_urgent() => {}
-                _ => return false,
-            }
-        }
-        entries <= INLINE_ENTRIES_MAX
-            && bytes <= INLINE_BYTES_MAX
-            && reads <= INLINE_READS_MAX
-            && prefetches <= INLINE_PREFETCHES_MAX
+impl<E: Engine> Executor<StageRequest> for ApplyStage<E> {
+    fn applies_quickly(&self, group: GroupId, entries: &Entries<Bytes>) -> bool {
+        self.stage.applies_quickly(group, entries)
     }
 
-    fn is_slow_entry(&self, group: GroupId, entry: &Entry<Bytes>) -> bool {
+    fn is_slow(&self, group: GroupId, entry: &Entry<Bytes>) -> bool {
         let EntryData::Command(command) = &entry.data else { return false };
         self.stage.is_slow_entry(group, entry.id, command)
     }
 
-    /// Executes `work` in order, and queues the results. Stops at a slow entry, after a batch with
-    /// large effects, or when inline reads take too long, and returns the remaining work. On the
-    /// apply thread, the group's state machine is then offloaded so that other groups can proceed.
-    fn execute(&mut self, work: Vec<Work>) -> Option<(GroupId, Vec<Work>)> {
-        let deadline = self.is_inline.then(|| Instant::now() + INLINE_READ_TIME_MAX);
-        let mut queue = work.into_iter().peekable();
-        while let Some(work) = queue.next() {
-            let group = work.group();
-            let remaining = match work {
-                Work::Apply { entries, .. } => {
-                    // Merge consecutive apply requests of the same group.
-                    let mut batches = vec![entries];
-                    let same =
-                        |next: &Work| matches!(next, Work::Apply { .. }) && next.group() == group;
-                    while let Some(Work::Apply { entries, .. }) = queue.next_if(same) {
-                        batches.push(entries);
-                    }
-                    self.apply(group, batches)
-                }
-                Work::Query { log_time, reads, .. } => {
-                    match self.query(group, log_time, reads, deadline) {
-                        Ok(reads) if !reads.is_empty() => {
-                            self.dispatch();
-                            let rest = std::iter::once(Work::Query { group, log_time, reads });
-                            return Some((group, rest.chain(queue).collect()));
-                        }
-                        result => result.map(|_| Vec::new()),
-                    }
-                }
-                other => self.execute_other(other).map(|()| Vec::new()),
-            };
-            self.dispatch();
-            let mut remaining = match remaining {
-                Ok(remaining) if remaining.is_empty() => continue,
-                Ok(remaining) => remaining,
-                Err(error) => {
-                    error!(%error, "apply stage failed");
-                    self.pending_inputs.push(Input::StageFailed(error));
-                    return None;
-                }
-            };
-            if !self.is_inline {
-                if !self.offload(group, &remaining[0].take(1)) {
-                    continue;
-                }
-                remaining[0] = remaining[0].skip(1);
-            }
-            let remaining = remaining.into_iter().filter(|entries| !entries.is_empty());
-            let remaining = remaining.map(|entries| Work::Apply { group, entries });
-            return Some((group, remaining.chain(queue).collect()));
-        }
-        None
-    }
-
-    /// Applies one batch from the front of `batches`, and returns the remaining entries.
-    fn apply(
-        &mut self,
-        group: GroupId,
-        mut batches: Vec<Entries<Bytes>>,
-    ) -> Result<Vec<Entries<Bytes>>, StageError> {
+    fn apply(&mut self, group: GroupId, entries: &[Entries<Bytes>]) -> Result<usize, StageError> {
         let mut batch = std::mem::take(&mut self.scratch);
-        batch.clear();
-        for entries in &batches {
-            // Inline work was already checked by `may_inline`.
-            let takes_long =
-                |entry: &Entry<Bytes>| !self.is_inline && self.is_slow_entry(group, entry);
-            let slow_at = entries.iter().position(takes_long);
-            self.stage.collect(group, &entries.take(slow_at.unwrap_or(entries.len())), &mut batch);
-            if slow_at.is_some() {
-                break;
-            }
-        }
+        entries.iter().for_each(|entries| self.stage.collect(group, entries, &mut batch));
         let applied = self.apply_batch(group, &batch);
+        batch.clear();
         self.scratch = batch;
-        let mut applied = applied?;
-        batches.retain_mut(|entries| {
-            let count = applied.min(entries.len());
-            applied -= count;
-            let has_remaining = count < entries.len();
-            if has_remaining {
-                *entries = entries.skip(count);
-            }
-            has_remaining
-        });
-        Ok(batches)
+        applied
     }
 
-    /// Offloads an entry to the long-write thread. Returns whether it was offloaded.
     fn offload(&mut self, group: GroupId, entry: &Entries<Bytes>) -> bool {
         let mut batch = Vec::new();
         self.stage.collect(group, entry, &mut batch);
@@ -351,68 +209,80 @@ impl<E: Engine> ApplyStage<E> {
         true
     }
 
-    /// Dispatches the stage's outputs to the event loop, the log and the helper threads.
-    fn dispatch(&mut self) {
-        self.pending_inputs.extend(self.outputs.events.drain(..).map(Input::Event));
-        if !self.outputs.log.is_empty() {
-            self.log.send_all(self.outputs.log.drain(..).map(LogJob::Work));
+    fn finish_job(&mut self, group: GroupId) -> Result<(), StageError> {
+        if let Some(start) = self.offloaded.remove(&group) {
+            self.returned.notify_all();
+            self.stage.finish_offload(self.long_writes.result(group), &mut self.outputs)?;
+            return self.publish_stats(group, &start);
         }
-        for job in self.outputs.errands.drain(..) {
-            match job {
-                BackgroundJob::Build(snapshot_build) => {
-                    spawn_snapshot_build(*snapshot_build, &self.node)
-                }
-                BackgroundJob::Fill(import) => self.installer.submit(*import),
-                BackgroundJob::Answer(read) => self.long_reads.submit(*read),
+        self.published.remove(group);
+        self.stage.finish_install(self.installer.result(group), &mut self.outputs)
+    }
+
+    fn query(
+        &mut self,
+        group: GroupId,
+        log_time: LogTime,
+        reads: Vec<PendingRead>,
+    ) -> Result<Vec<PendingRead>, StageError> {
+        if let Some(machine) = self.stage.machines_mut().get_mut(group) {
+            machine.allow_read_replies(self.node.settings.output_bytes_max);
+        }
+        let (registry, deadline) = (&self.node.registry, self.inline_until);
+        let mut answers = Vec::with_capacity(reads.len());
+        let mut bytes = 0;
+        let (count, mut rest) = (reads.len(), reads.into_iter());
+        let reads = std::iter::from_fn(|| {
+            let is_late = rest.len().is_multiple_of(READS_PER_CHECK)
+                && deadline.is_some_and(|deadline| Instant::now() >= deadline);
+            if is_late { None } else { rest.next() }
+        });
+        let reads = reads.filter_map(|question| registry.defer_if_full(question));
+        let answer = |caller, answer| {
+            bytes += outbox::answer_bytes(&answer);
+            answers.push((caller, answer));
+            // Deliver large replies right away, so that full outboxes defer the remaining reads.
+            if bytes > ANSWER_BYTES {
+                registry.deliver(answers.drain(..));
+                bytes = 0;
             }
+        };
+        self.stage.query(group, log_time, reads, answer, &mut self.outputs)?;
+        if let Some(machine) = self.stage.machines().get(group) {
+            let (lookups, _) = machine.lookups();
+            let before =
+                std::mem::replace(&mut self.published.get_or_default(group).lookups.0, lookups);
+            self.node.metrics.statistics.count_lookups(before, lookups);
+        }
+        self.node.metrics.queries.inc_by((count - rest.len()) as u64);
+        registry.deliver(answers);
+        Ok(rest.collect())
+    }
+
+    fn prefetch(&mut self, group: GroupId, reads: &[Read]) {
+        if let Some(machine) = self.stage.machines().get(group) {
+            reads.iter().for_each(|read| machine.prefetch(read));
         }
     }
 
-    fn execute_other(&mut self, work: Work) -> Result<(), StageError> {
-        match work {
-            Work::Apply { .. } | Work::Query { .. } => Ok(()),
-            Work::Prefetch { group, reads } => {
-                if let Some(machine) = self.stage.machines().get(group) {
-                    reads.iter().for_each(|read| machine.prefetch(read));
-                }
-                Ok(())
-            }
-            Work::PersistEngine { group } => {
-                self.request_flush(group, FlushReason::Log);
-                Ok(())
-            }
-            Work::Task(task) => self.execute_task(task),
-            Work::Finished { group } => match self.offloaded.remove(&group) {
-                Some(start) => {
-                    self.returned.notify_all();
-                    let Some(offloaded) = self.long_writes.try_result() else { return Ok(()) };
-                    self.stage.finish_offload(offloaded, &mut self.outputs)?;
-                    self.publish_stats(group, &start)
-                }
-                None => {
-                    let Some(import) = self.installer.try_result() else { return Ok(()) };
-                    self.published.remove(import.group());
-                    self.stage.finish_install(import, &mut self.outputs)
-                }
-            },
-            Work::RememberPeer(peer) => {
-                if let Err(error) = self.peers.insert(peer) {
+    fn handle(&mut self, request: StageRequest) -> Result<(), StageError> {
+        match request {
+            StageRequest::PersistEngine { group } => self.request_flush(group, FlushReason::Log),
+            StageRequest::RememberPeer(peer) => {
+                if let Err(error) = self.peers.insert(*peer) {
                     warn!(%error, "cannot save a peer's address to peers.json");
                 }
-                Ok(())
             }
-            Work::ForgetPeer(peer) => {
+            StageRequest::ForgetPeer(peer) => {
                 if let Err(error) = self.peers.remove(peer) {
                     warn!(%error, "cannot remove a peer from peers.json");
                 }
-                Ok(())
             }
-            Work::TableFiles(reply) => {
+            StageRequest::TableFiles(reply) => {
                 // The requester may be gone.
                 drop(reply.send(self.stage.engine().table_files()));
-                Ok(())
             }
-            Work::ReadState { group, look, reply } => {
+            StageRequest::ReadState { group, look, reply } => {
                 let step = self.stage.machines_mut().get_mut(group);
                 let step = step.map(|machine| look.run(machine));
                 match step.transpose() {
@@ -422,21 +292,20 @@ impl<E: Engine> ApplyStage<E> {
                         warn!(%group, %error, "cannot read the state for a slot migration")
                     }
                 }
-                Ok(())
             }
-            Work::TakeView { group, reply } => {
+            StageRequest::TakeView { group, reply } => {
                 match self.stage.machines().get(group).map(views::take) {
                     // The requester may be gone.
                     Some(Ok(view)) => drop(reply.send(view)),
                     Some(Err(error)) => warn!(%group, %error, "cannot open a view of the state"),
                     None => {}
                 }
-                Ok(())
             }
         }
+        Ok(())
     }
 
-    fn execute_task(&mut self, task: Task) -> Result<(), StageError> {
+    fn run_task(&mut self, task: Task) -> Result<(), StageError> {
         if let Task::Remove { group, .. } = task {
             self.published.remove(group);
             self.node.set_keys(group, None);
@@ -459,6 +328,25 @@ impl<E: Engine> ApplyStage<E> {
         metrics.snapshot_bytes_received.inc_by(counts.received);
         metrics.snapshot_bytes_written.inc_by(counts.received);
         result
+    }
+}
+
+impl<E: Engine> ApplyStage<E> {
+    /// Dispatches the stage's outputs to the event loop, the log and the helper threads.
+    fn dispatch(&mut self) {
+        self.pending_inputs.extend(self.outputs.events.drain(..).map(Input::Event));
+        if !self.outputs.log.is_empty() {
+            self.log.send_all(self.outputs.log.drain(..).map(LogJob::Work));
+        }
+        for job in self.outputs.errands.drain(..) {
+            match job {
+                BackgroundJob::Build(snapshot_build) => {
+                    spawn_snapshot_build(*snapshot_build, &self.node)
+                }
+                BackgroundJob::Fill(import) => self.installer.submit(*import),
+                BackgroundJob::Answer(read) => self.long_reads.submit(*read),
+            }
+        }
     }
 
     /// Applies as much of a batch as fits into one commit, and returns the number of entries.
@@ -488,7 +376,7 @@ impl<E: Engine> ApplyStage<E> {
         if let Some(machine) = self.stage.machines_mut().get_mut(group) {
             garbage = machine.gc_stats();
             // When inline, leave garbage collection to the apply thread's idle time.
-            machine.defer_gc(self.is_inline);
+            machine.defer_gc(self.inline_until.is_some());
             machine.track_changed_keys(!messages.tracking().is_off());
         }
         BatchStart { started_at: at, entries: batch.len(), bytes: payload_bytes(batch), garbage }
@@ -498,11 +386,15 @@ impl<E: Engine> ApplyStage<E> {
     fn publish_stats(&mut self, group: GroupId, start: &BatchStart) -> Result<(), StageError> {
         let Some(machine) = self.stage.machines_mut().get_mut(group) else { return Ok(()) };
         let garbage_before = start.garbage;
+        for contradiction in machine.take_contradictions() {
+            self.node.metrics.record_contradiction(group, &contradiction);
+        }
         self.node.invalidate_keys(machine.take_changed_keys());
         let keys =
             machine.key_counts().map_err(|error| StageError::from_machine_error(group, &error))?;
         let (removed, (_, lookups)) = ((machine.expired(), machine.evicted()), machine.lookups());
         let (due, garbage) = (machine.store().persister().is_due(), machine.gc_stats());
+        let checks_space = machine.store().persister().claim_space_check();
         let txns = machine.txn_counts();
         let metrics = &self.node.metrics;
         metrics.entries_applied.inc_by(start.entries as u64);
@@ -530,52 +422,13 @@ impl<E: Engine> ApplyStage<E> {
         if has_cleaned || self.node.engine.is_space_scarce() {
             self.request_flush(group, FlushReason::Deleted);
         }
+        if checks_space {
+            self.request_flush(group, FlushReason::SpaceCheck);
+        }
         if due {
             self.request_flush(group, FlushReason::Memory);
         }
         Ok(())
-    }
-
-    /// Executes reads in order until `deadline`, and returns the rest.
-    fn query(
-        &mut self,
-        group: GroupId,
-        log_time: LogTime,
-        reads: Vec<PendingRead>,
-        deadline: Option<Instant>,
-    ) -> Result<Vec<PendingRead>, StageError> {
-        if let Some(machine) = self.stage.machines_mut().get_mut(group) {
-            machine.allow_read_replies(self.node.settings.output_bytes_max);
-        }
-        let registry = &self.node.registry;
-        let mut answers = Vec::with_capacity(reads.len());
-        let mut bytes = 0;
-        let (count, mut rest) = (reads.len(), reads.into_iter());
-        let reads = std::iter::from_fn(|| {
-            let is_late = rest.len().is_multiple_of(READS_PER_CHECK)
-                && deadline.is_some_and(|deadline| Instant::now() >= deadline);
-            if is_late { None } else { rest.next() }
-        });
-        let reads = reads.filter_map(|question| registry.defer_if_full(question));
-        let answer = |caller, answer| {
-            bytes += outbox::answer_bytes(&answer);
-            answers.push((caller, answer));
-            // Deliver large replies right away, so that full outboxes defer the remaining reads.
-            if bytes > ANSWER_BYTES {
-                registry.deliver(answers.drain(..));
-                bytes = 0;
-            }
-        };
-        self.stage.query(group, log_time, reads, answer, &mut self.outputs)?;
-        if let Some(machine) = self.stage.machines().get(group) {
-            let (lookups, _) = machine.lookups();
-            let before =
-                std::mem::replace(&mut self.published.get_or_default(group).lookups.0, lookups);
-            self.node.metrics.statistics.count_lookups(before, lookups);
-        }
-        self.node.metrics.queries.inc_by((count - rest.len()) as u64);
-        registry.deliver(answers);
-        Ok(rest.collect())
     }
 
     /// Runs one step of idle work: garbage collection after `FLUSHALL` and migrations, and counting
@@ -642,7 +495,7 @@ fn spawn_snapshot_build<V: StoreView + 'static>(
         });
         thread_node.events.send(built.map_or_else(Input::StageFailed, Input::Event));
     };
-    if let Err(error) = thread::Builder::new().name("snapshot".into()).spawn(run) {
+    if let Err(error) = std::thread::Builder::new().name("snapshot".into()).spawn(run) {
         warn!(%group, %error, "cannot start a thread to build a snapshot");
         node.events.send(Input::Event(Event::SnapshotBuilt { group, built: None }));
     }
@@ -650,13 +503,4 @@ fn spawn_snapshot_build<V: StoreView + 'static>(
 
 fn payload_bytes(batch: &[(LogId, Option<Bytes>)]) -> usize {
     batch.iter().filter_map(|(_, command)| Some(command.as_ref()?.len())).sum()
-}
-
-fn is_check(entry: &Entry<Bytes>) -> bool {
-    matches!(&entry.data, EntryData::Command(command) if Proposal::is_check(command))
-}
-
-/// Returns whether a read touches few keys, regardless of the store's size.
-fn is_quick(read: &Read) -> bool {
-    read.cost() < Cost::Long
 }

@@ -25,7 +25,7 @@ use crate::metrics::stages::{StageTimer, seconds};
 use crate::observe::elections;
 use crate::observe::event_log::{EventLog, LEADER_CHANGED};
 use crate::observe::startup_timing::StartupMilestones;
-use crate::pipeline::apply::{ApplyHandle, Work};
+use crate::pipeline::apply::{ApplyHandle, StageRequest, Work};
 use crate::pipeline::log_writer::LogJob;
 use crate::pipeline::script_threads::ScriptBatch;
 use crate::pipeline::script_trace;
@@ -304,7 +304,7 @@ impl EventLoop {
                 self.apply.submit(vec![Work::Task(Task::Adopt(adopted))]);
             }
             Input::TableFiles(reply) => {
-                self.apply.submit(vec![Work::TableFiles(reply)]);
+                self.apply.request(StageRequest::TableFiles(reply));
             }
             Input::PeerHello(info) => core.introduced(info),
             Input::BuildSnapshot { group } => {
@@ -313,7 +313,7 @@ impl EventLoop {
                 }
             }
             Input::TakeView { group, reply } => {
-                self.apply.submit(vec![Work::TakeView { group, reply }]);
+                self.apply.request(StageRequest::TakeView { group, reply });
             }
             Input::Bootstrap { group, member, initial_state } => {
                 if core.replica(group).is_none() && !core.withheld().any(|other| other == group) {
@@ -324,7 +324,7 @@ impl EventLoop {
             Input::Remove { group, member } => core.remove(group, member),
             Input::ReadState { group, mut look, reply } => {
                 look.set_clock(core.next_timestamp(group));
-                self.apply.submit(vec![Work::ReadState { group, look, reply }]);
+                self.apply.request(StageRequest::ReadState { group, look, reply });
             }
             Input::PauseIo => core.pause_background_io(),
             Input::Peer(event) => self.event_log.record_peer_event(event, clock::now()),
@@ -524,7 +524,7 @@ impl EventLoop {
                     info!(node = %peer, "forgetting removed node");
                     self.event_log.forget(peer);
                     self.peers.remove_peer(peer);
-                    work.push(Work::ForgetPeer(peer));
+                    work.push(StageRequest::ForgetPeer(peer).into());
                 }
                 Effect::Dismissed => self.node.signal_removed(),
             }
@@ -601,7 +601,7 @@ impl EventLoop {
         // It may have crashed between changing a user and broadcasting the change.
         self.node.users_are_stale.notify_one();
         self.peers.set_peer(peer.id, peer.incarnation, &peer.grpc);
-        self.apply.submit(vec![Work::RememberPeer(peer.clone())]);
+        self.apply.request(StageRequest::RememberPeer(Box::new(peer.clone())));
     }
 
     /// Publishes the core's state to other threads, and runs periodic tasks such as flushing the
@@ -649,7 +649,7 @@ impl EventLoop {
         if self.housekeeping_at <= now {
             self.housekeeping_at = now + Duration::from_secs(1);
             for group in self.core.enforce_log_retention() {
-                self.apply.submit(vec![Work::PersistEngine { group }]);
+                self.apply.request(StageRequest::PersistEngine { group });
             }
             if let Some(governor) = &mut self.governor {
                 governor.adjust(resident_bytes());

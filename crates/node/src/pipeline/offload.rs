@@ -60,7 +60,7 @@ impl<S: GroupStore> Job for Offloaded<S> {
 /// The stage's handle to a worker thread.
 pub(crate) struct JobThread<J: Job> {
     jobs: Sender<J>,
-    results: mpsc::Receiver<J::Done>,
+    results: mpsc::Receiver<(GroupId, J::Done)>,
 }
 
 impl<J: Job> JobThread<J> {
@@ -81,7 +81,7 @@ impl<J: Job> JobThread<J> {
                 work.receive(&mut jobs, None);
                 for job in jobs.drain(..) {
                     let group = job.group();
-                    if result_sender.send(job.run()).is_err() {
+                    if result_sender.send((group, job.run())).is_err() {
                         return;
                     }
                     on_done(group);
@@ -96,8 +96,11 @@ impl<J: Job> JobThread<J> {
         self.jobs.send(job);
     }
 
-    /// Returns the next finished job's result, in submission order.
-    pub(crate) fn try_result(&self) -> Option<J::Done> {
-        self.results.try_recv().ok()
+    /// Returns the result of the job that `on_done` has reported for `group`. Results must be taken
+    /// in that order.
+    pub(crate) fn result(&self, group: GroupId) -> J::Done {
+        let (finished, result) = self.results.try_recv().expect("a result precedes its report");
+        assert_eq!(finished, group, "the results of the {} thread are out of order", J::THREAD);
+        result
     }
 }

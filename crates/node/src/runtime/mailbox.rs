@@ -4,45 +4,29 @@
 //! most one pipeline of unanswered requests, the number of connections is limited, peers are
 //! bounded by the core's in-flight window, and each stage only responds to the work it was given.
 
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::Notify;
 
-struct Shared<T> {
-    queue: Mutex<Queue<T>>,
-    arrived: Condvar,
-}
-
-struct Queue<T> {
-    items: Vec<T>,
-    /// Whether the receiver is blocked. Saves a wake-up system call while it is running.
-    is_waiting: bool,
-}
+use super::monitor::Monitor;
+use super::perturbation::hand_over;
 
 /// The sending side. Clones send to the same receiver.
-pub(crate) struct Sender<T>(Arc<Shared<T>>);
+pub(crate) struct Sender<T>(Arc<Monitor<Vec<T>>>);
 
 /// The receiving side, used by a single thread.
-pub(crate) struct Receiver<T>(Arc<Shared<T>>);
+pub(crate) struct Receiver<T>(Arc<Monitor<Vec<T>>>);
 
 pub(crate) fn mailbox<T>() -> (Sender<T>, Receiver<T>) {
-    let shared = Arc::new(Shared {
-        queue: Mutex::new(Queue { items: Vec::new(), is_waiting: false }),
-        arrived: Condvar::new(),
-    });
-    (Sender(Arc::clone(&shared)), Receiver(shared))
+    let queue = Arc::new(Monitor::new(Vec::new(), |items| !items.is_empty()));
+    (Sender(Arc::clone(&queue)), Receiver(queue))
 }
 
 impl<T> Clone for Sender<T> {
     fn clone(&self) -> Self {
         Self(Arc::clone(&self.0))
     }
-}
-
-fn lock<T>(shared: &Shared<T>) -> MutexGuard<'_, Queue<T>> {
-    // Ignore poisoning: the queue is consistent whether or not the panicking sender pushed.
-    shared.queue.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl<T> Sender<T> {
@@ -52,43 +36,25 @@ impl<T> Sender<T> {
 
     /// Sends several items with one wake-up.
     pub(crate) fn send_all(&self, items: impl IntoIterator<Item = T>) {
-        let mut queue = lock(&self.0);
-        queue.items.extend(items);
-        let wake = queue.is_waiting && !queue.items.is_empty();
-        if wake {
-            queue.is_waiting = false;
-        }
-        drop(queue);
-        if wake {
-            self.0.arrived.notify_one();
-        }
+        hand_over();
+        self.0.update(|queue| queue.extend(items));
     }
 }
 
 impl<T> Receiver<T> {
-    /// Moves all queued items to `items`, blocking until there is one or `timeout` expires.
+    /// Moves all queued items to `items`, blocking until there is one or `timeout` expires. It may
+    /// also return early.
     pub(crate) fn receive(&self, items: &mut Vec<T>, timeout: Option<Duration>) {
-        let mut queue = lock(&self.0);
-        if queue.items.is_empty() {
-            queue.is_waiting = true;
-            let waiting = |queue: &mut Queue<T>| queue.items.is_empty();
-            queue = match timeout {
-                Some(timeout) => {
-                    let waited = self.0.arrived.wait_timeout_while(queue, timeout, waiting);
-                    waited.unwrap_or_else(PoisonError::into_inner).0
-                }
-                None => {
-                    let waited = self.0.arrived.wait_while(queue, waiting);
-                    waited.unwrap_or_else(PoisonError::into_inner)
-                }
-            };
-            queue.is_waiting = false;
-        }
-        if items.is_empty() {
-            std::mem::swap(items, &mut queue.items);
-        } else {
-            items.append(&mut queue.items);
-        }
+        self.0.wait(timeout, |queue| move_all(queue, items));
+        hand_over();
+    }
+}
+
+fn move_all<T>(from: &mut Vec<T>, to: &mut Vec<T>) {
+    if to.is_empty() {
+        std::mem::swap(from, to);
+    } else {
+        to.append(from);
     }
 }
 
@@ -119,6 +85,7 @@ impl<T> InboxSender<T> {
     }
 
     pub(crate) fn send_all(&self, items: impl IntoIterator<Item = T>) {
+        hand_over();
         self.0.items.lock().unwrap_or_else(PoisonError::into_inner).extend(items);
         self.wake();
     }
@@ -137,12 +104,8 @@ impl<T> Inbox<T> {
 
     /// Appends all queued items to `items`.
     pub(crate) fn take(&self, items: &mut Vec<T>) {
-        let mut waiting = self.items.lock().unwrap_or_else(PoisonError::into_inner);
-        if items.is_empty() {
-            std::mem::swap(items, &mut waiting);
-        } else {
-            items.append(&mut waiting);
-        }
+        move_all(&mut self.items.lock().unwrap_or_else(PoisonError::into_inner), items);
+        hand_over();
     }
 }
 

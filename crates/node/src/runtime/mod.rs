@@ -2,8 +2,10 @@
 
 pub(crate) mod backoff;
 pub(crate) mod clock;
-pub(crate) mod fair_queue;
 pub(crate) mod mailbox;
+pub(crate) mod monitor;
+pub(crate) mod perturbation;
 pub(crate) mod priority;
 pub(crate) mod semaphore;
+mod sync;
 pub(crate) mod wakeups;

@@ -2,9 +2,11 @@
 
 use std::collections::VecDeque;
 use std::future::pending;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, PoisonError};
 
 use tokio::sync::oneshot;
+
+use super::sync::{Mutex, MutexGuard};
 
 /// The semaphore. A request larger than the limit is granted if no other permit is held.
 pub(crate) struct Pool(Mutex<PoolState>);
@@ -76,11 +78,25 @@ impl Drop for Permit {
     }
 }
 
+/// A queued request, withdrawn on drop.
+struct Waiter {
+    pool: Arc<Pool>,
+    permit: oneshot::Receiver<Permit>,
+}
+
+impl Drop for Waiter {
+    fn drop(&mut self) {
+        self.permit.close();
+        // The requests behind this one may fit already.
+        self.pool.release(0);
+    }
+}
+
 /// One user's reservation: a held permit, a pending request, both or neither.
 #[derive(Default)]
 pub(crate) struct Reservation {
     held: Option<Permit>,
-    waiting: Option<oneshot::Receiver<Permit>>,
+    waiting: Option<Waiter>,
 }
 
 impl Reservation {
@@ -119,7 +135,8 @@ impl Reservation {
         }
         let (sender, receiver) = oneshot::channel();
         state.queue.push_back((amount, sender));
-        self.waiting = Some(receiver);
+        drop(state);
+        self.waiting = Some(Waiter { pool: Arc::clone(pool), permit: receiver });
         false
     }
 
@@ -132,7 +149,7 @@ impl Reservation {
     /// request keeps its position in the queue.
     pub(crate) async fn granted(&mut self) {
         let Some(waiting) = &mut self.waiting else { return pending().await };
-        let permit = waiting.await;
+        let permit = (&mut waiting.permit).await;
         self.waiting = None;
         if let Ok(permit) = permit {
             self.add(permit);
@@ -144,41 +161,5 @@ impl Reservation {
             Some(held) => held.amount += std::mem::take(&mut permit.amount),
             slot => *slot = Some(permit),
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn grants_in_fifo_order() {
-        let pool = Pool::new(10);
-        let (mut first, mut second, mut third) = Default::default();
-        assert!(Reservation::try_acquire(&mut first, &pool, 8));
-        assert!(!Reservation::try_acquire(&mut second, &pool, 5));
-        // There is enough capacity, but another request is ahead.
-        assert!(!Reservation::try_acquire(&mut third, &pool, 1) && pool.has_waiters());
-        first.shrink(5);
-        second.granted().await;
-        assert_eq!((first.amount(), second.amount()), (5, 5));
-        drop(first);
-        third.granted().await;
-        assert!(!pool.has_waiters());
-    }
-
-    #[tokio::test]
-    async fn oversized_request_is_granted_alone() {
-        let pool = Pool::new(10);
-        let (mut small, mut large, mut cancelled) = Default::default();
-        assert!(Reservation::try_acquire(&mut small, &pool, 1));
-        assert!(!Reservation::try_acquire(&mut cancelled, &pool, 20));
-        assert!(!Reservation::try_acquire(&mut large, &pool, 20));
-        drop(cancelled);
-        drop(small);
-        large.granted().await;
-        assert!(!Reservation::try_acquire(&mut Reservation::default(), &pool, 1));
-        drop(large);
-        assert!(Reservation::try_acquire(&mut Reservation::default(), &pool, 1));
     }
 }

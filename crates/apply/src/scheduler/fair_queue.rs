@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use kontiki_types::GroupId;
 
 /// Per-group work queues. Groups without work have no entry.
-pub(crate) struct FairQueue<T> {
+pub(super) struct FairQueue<T> {
     queues: BTreeMap<GroupId, VecDeque<T>>,
     /// The runnable groups, in round-robin order.
     order: VecDeque<GroupId>,
@@ -22,39 +22,50 @@ impl<T> Default for FairQueue<T> {
 
 impl<T> FairQueue<T> {
     /// Returns whether no group is runnable.
-    pub(crate) fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.order.is_empty()
     }
 
-    /// Appends an item to a group's queue. A group that becomes runnable goes to the back of the
-    /// rotation.
-    pub(crate) fn push(&mut self, group: GroupId, item: T) {
+    pub(super) fn has_blocked(&self) -> bool {
+        !self.blocked.is_empty()
+    }
+
+    pub(super) fn is_blocked(&self, group: GroupId) -> bool {
+        self.blocked.contains(&group)
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &T> {
+        self.queues.values().flatten()
+    }
+
+    /// Appends an item to a group's queue.
+    pub(super) fn push(&mut self, group: GroupId, item: T) {
+        self.enroll(group).push_back(item);
+    }
+
+    /// Returns a dequeued item to the front of a group's queue.
+    pub(super) fn push_front(&mut self, group: GroupId, item: T) {
+        self.enroll(group).push_front(item);
+    }
+
+    /// Returns a group's queue for a new item. A group that thus becomes runnable goes to the back
+    /// of the rotation.
+    fn enroll(&mut self, group: GroupId) -> &mut VecDeque<T> {
         let queue = self.queues.entry(group).or_default();
         if queue.is_empty() && !self.blocked.contains(&group) {
             self.order.push_back(group);
         }
-        queue.push_back(item);
+        queue
     }
 
     /// Blocks a group until [`FairQueue::unblock`].
-    pub(crate) fn block(&mut self, group: GroupId) {
+    pub(super) fn block(&mut self, group: GroupId) {
         self.blocked.insert(group);
         self.order.retain(|other| *other != group);
     }
 
-    /// Returns dequeued items to the front of a group's queue.
-    pub(crate) fn requeue(&mut self, group: GroupId, items: impl DoubleEndedIterator<Item = T>) {
-        let mut items = items.rev().peekable();
-        if items.peek().is_some() {
-            let queue = self.queues.entry(group).or_default();
-            items.for_each(|item| queue.push_front(item));
-        }
-    }
-
-    /// Unblocks a group, with `item` ahead of its queued work.
-    pub(crate) fn unblock(&mut self, group: GroupId, item: T) {
-        if self.blocked.remove(&group) {
-            self.queues.entry(group).or_default().push_front(item);
+    pub(super) fn unblock(&mut self, group: GroupId) {
+        if self.blocked.remove(&group) && self.queues.contains_key(&group) {
             self.order.push_back(group);
         }
     }
@@ -62,7 +73,7 @@ impl<T> FairQueue<T> {
     /// Dequeues the next group's items, up to a total weight of `slice`, or `uncontended_slice` if
     /// no other group is runnable. Always takes at least one item. The rest waits for the group's
     /// next turn.
-    pub(crate) fn next(
+    pub(super) fn next(
         &mut self,
         slice: usize,
         uncontended_slice: usize,
@@ -126,25 +137,25 @@ mod tests {
         queue.push(GroupId(1), (1, 3));
         assert_eq!(next(&mut queue), [(2, 0)]);
         assert!(queue.is_empty());
-        queue.unblock(GroupId(1), (1, 0));
-        assert_eq!(next(&mut queue), [(1, 0), (1, 2), (1, 3)]);
+        queue.unblock(GroupId(1));
+        assert_eq!(next(&mut queue), [(1, 2), (1, 3)]);
 
         // Items that were put back come first.
         queue.push(GroupId(1), (1, 5));
         queue.push(GroupId(1), (1, 6));
         assert_eq!(queue.next(1, 1, |_| 1), [(1, 5)]);
         queue.block(GroupId(1));
-        queue.requeue(GroupId(1), [(1, 8), (1, 9)].into_iter());
+        queue.push_front(GroupId(1), (1, 5));
         assert!(queue.is_empty());
-        queue.unblock(GroupId(1), (1, 7));
-        assert_eq!(next(&mut queue), [(1, 7), (1, 8), (1, 9), (1, 6)]);
+        queue.unblock(GroupId(1));
+        assert_eq!(next(&mut queue), [(1, 5), (1, 6)]);
 
         // Work pushed while the group is blocked waits too.
         queue.block(GroupId(1));
         queue.push(GroupId(1), (1, 4));
         assert!(queue.is_empty());
-        queue.unblock(GroupId(1), (1, 0));
-        assert_eq!(next(&mut queue), [(1, 0), (1, 4)]);
+        queue.unblock(GroupId(1));
+        assert_eq!(next(&mut queue), [(1, 4)]);
         assert!(queue.is_empty());
     }
 
