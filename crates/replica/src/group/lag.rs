@@ -94,7 +94,9 @@ impl Group {
     pub(crate) fn flush_lag(&mut self, node: &mut Node<'_>) {
         let lag = std::mem::take(&mut self.lag);
         let Some(last) = lag.ranges.last().and_then(|entries| entries.last()) else { return };
-        self.last_emitted = last.id.index;
+        let (index, commit) = (last.id.index, self.raft.commit());
+        assert!(index <= commit, "group {} applies entry {index}, beyond {commit}", self.id);
+        self.last_emitted = index;
         let group = self.id;
         let effects = lag.ranges.into_iter().map(|entries| Effect::Apply { group, entries });
         node.effects.extend(effects);

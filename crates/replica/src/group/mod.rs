@@ -28,7 +28,7 @@ use kontiki_raft::{ElectionEvent, EntryData, Output, Raft, Receipt, Role, Status
 use kontiki_session::routing_table::GroupPlacement;
 use kontiki_session::types::{Answer, Ask, Caller, Failure, PendingRead, Target};
 use kontiki_shard::{Configuration, SlotSet};
-use kontiki_types::injection::{InjectedBug, injected};
+use kontiki_types::injection::{HandoverBug, InjectedBug, injected};
 use kontiki_types::{
     ClusterVersion, GroupId, Index, Instant, LogId, LogTime, Member, NodeId, Slot, Term,
 };
@@ -486,7 +486,7 @@ impl Group {
         next_due: Option<LogTime>,
     ) -> bool {
         assert!(
-            applied.index >= self.applied.index,
+            applied.index >= self.applied.index || HandoverBug::is_any_injected(),
             "group {}: the apply stage reported entry {} after entry {}",
             self.id,
             applied.index,

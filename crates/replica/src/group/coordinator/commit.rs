@@ -7,7 +7,7 @@ use kontiki_kv::{
 };
 use kontiki_raft::Reason;
 use kontiki_session::types::Failure;
-use kontiki_types::injection::{InjectedBug, injected};
+use kontiki_types::injection::{HandoverBug, InjectedBug, injected};
 use kontiki_types::{ClientId, GroupId, Index, Seq};
 
 use super::{Batch, Decision, PESSIMISTIC_FOR, Phase, Planned, Setback};
@@ -48,32 +48,31 @@ impl Group {
         let txn = Txn { id: batch.id, home: plan.own.slot, deadline: self.retry_deadline(node) };
         let groups: Vec<GroupId> = plan.participants.keys().copied().chain([self.id]).collect();
         let (staged, involved) = (BTreeMap::new(), BTreeSet::new());
-        batch.planned = Some(Planned { txn, plan, staged, involved, side_effects });
-        batch.phase = Phase::Staging;
-        groups.into_iter().for_each(|group| self.stage_next(&mut batch, group, node));
+        let mut planned = Box::new(Planned { txn, plan, staged, involved, side_effects });
+        batch
+            .awaited
+            .extend(groups.into_iter().filter(|it| self.stage_next(&mut planned, *it, node)));
+        batch.phase = Phase::Staging(planned);
         self.advance(batch, node);
     }
 
-    /// Sends a group the next chunk of its payload, unless the rest fits into one entry.
-    fn stage_next(&mut self, batch: &mut Batch, group: GroupId, node: &mut Node<'_>) {
-        let Some(planned) = batch.planned.as_mut().filter(|planned| !planned.plan.is_legacy) else {
-            return;
-        };
+    /// Sends a group the next chunk of its payload, unless the rest fits into one entry. Returns
+    /// whether it has sent one.
+    fn stage_next(&mut self, planned: &mut Planned, group: GroupId, node: &mut Node<'_>) -> bool {
         let Payload { staged: number, tail } = planned.payload(group, node.chunk_bytes);
-        if tail.len() > node.chunk_bytes {
-            let &PlannedPart { slot, frees, .. } = planned.part(group);
-            let chunk = tail.slice(..node.chunk_bytes);
-            let step = Step::Stage { txn: planned.txn, number, chunk, frees };
-            planned.staged.insert(group, number + 1);
-            planned.involved.insert(group);
-            batch.awaited.insert(group);
-            self.send_write((group, slot), &step.into(), Purpose::Batch(batch.id.seq.0), node);
+        if planned.plan.is_legacy || tail.len() <= node.chunk_bytes {
+            return false;
         }
+        let &PlannedPart { slot, frees, .. } = planned.part(group);
+        let chunk = tail.slice(..node.chunk_bytes);
+        let step = Step::Stage { txn: planned.txn, number, chunk, frees };
+        planned.staged.insert(group, number + 1);
+        planned.involved.insert(group);
+        self.send_write((group, slot), &step.into(), Purpose::Batch(planned.txn.id.seq.0), node);
+        true
     }
 
-    fn prepare(&mut self, batch: &mut Batch, node: &mut Node<'_>) {
-        batch.phase = Phase::Preparing;
-        let Some(planned) = &mut batch.planned else { return };
+    fn prepare(&mut self, mut batch: Batch, mut planned: Box<Planned>, node: &mut Node<'_>) {
         let Planned { txn, plan: Plan { stamp, .. }, .. } = *planned;
         planned.involved.extend(planned.plan.participants.keys());
         for (&group, PlannedPart { locks, slot, frees, .. }) in &planned.plan.participants {
@@ -83,6 +82,8 @@ impl Group {
             batch.leased.remove(&group);
             self.send_write((group, *slot), &step.into(), Purpose::Batch(txn.id.seq.0), node);
         }
+        batch.phase = Phase::Preparing(planned);
+        self.advance(batch, node);
     }
 
     /// Handles a group's answer to the current phase of a batch.
@@ -93,10 +94,11 @@ impl Group {
         result: StepResult,
         node: &mut Node<'_>,
     ) {
-        let Some(mut batch) = self.coordinator.batches.remove(&number) else { return };
-        batch.awaited.remove(&from);
+        let batch = self.coordinator.batches.remove(&number);
+        let mut batch = batch.expect("a leader keeps a batch until its steps have their results");
+        assert!(batch.awaited.remove(&from), "batch {number} has sent no step to group {from}");
         let setback = match result {
-            StepResult::Reply(_) if batch.phase == Phase::Syncing => None,
+            StepResult::Reply(_) if matches!(batch.phase, Phase::Syncing) => None,
             StepResult::Reply(Reply::Ok) => None,
             StepResult::Reply(_) | StepResult::Returned => Some(Setback::Conflict),
             StepResult::Failed(Failure::NumberReused) => Some(Setback::Conflict),
@@ -110,8 +112,10 @@ impl Group {
         };
         let is_outvoted = injected(InjectedBug::CommitOnFirstVote) && !batch.awaited.is_empty();
         batch.setback = batch.setback.or(setback.filter(|_| !is_outvoted));
-        if batch.phase == Phase::Staging && batch.setback.is_none() {
-            self.stage_next(&mut batch, from, node);
+        if let (Phase::Staging(planned), None) = (&mut batch.phase, batch.setback)
+            && self.stage_next(planned, from, node)
+        {
+            batch.awaited.insert(from);
         }
         self.advance(batch, node);
     }
@@ -122,29 +126,31 @@ impl Group {
         if !batch.awaited.is_empty() {
             return self.keep(batch);
         }
-        match (batch.setback, batch.phase) {
-            (Some(setback), _) => self.abort(batch, setback, node),
-            (None, Phase::Syncing) => self.execute(batch, node),
-            (None, Phase::Staging) => {
-                self.prepare(&mut batch, node);
-                self.advance(batch, node);
+        if let Some(setback) = batch.setback {
+            return self.abort(batch, setback, node);
+        }
+        match std::mem::replace(&mut batch.phase, Phase::Executing) {
+            Phase::Syncing => self.execute(batch, node),
+            Phase::Staging(planned) => self.prepare(batch, planned, node),
+            Phase::Preparing(planned) => self.propose_commit(batch, planned, node),
+            Phase::Locking { .. } | Phase::Executing | Phase::Committing { .. } => {
+                unreachable!("batch {} is not in a phase that awaits groups", batch.id.seq)
             }
-            (None, _) => self.propose_commit(batch, node),
         }
     }
 
-    fn propose_commit(&mut self, mut batch: Batch, node: &mut Node<'_>) {
-        let Some(planned) = &mut batch.planned else { return };
+    fn propose_commit(&mut self, mut batch: Batch, mut planned: Box<Planned>, node: &mut Node<'_>) {
         let Plan { own, keyspace, participants, .. } = &planned.plan;
         let is_distributed = !participants.is_empty();
         if !self.locks.may_log(batch.id, &own.locks, is_distributed) {
+            batch.phase = Phase::Preparing(planned);
             return self.abort(batch, Setback::Conflict, node);
         }
         let proposed = if planned.plan.is_legacy {
             self.propose(&own.payload, node)
         } else {
             let effects = planned.payload(self.id, node.chunk_bytes);
-            let record = self.commit_record(planned, node);
+            let record = self.commit_record(&planned, node);
             let PlannedPart { valid_until, frees, .. } = *own;
             let commit = Commit { record, keyspace: *keyspace, valid_until, frees, effects };
             // A batch without keys must not advance a clock that a group-wide lock has stopped.
@@ -156,14 +162,17 @@ impl Group {
         };
         let entry = match proposed {
             Ok(entry) => entry,
-            Err(Reason::StorageFull) => {
-                return self.refuse_batch(batch, Refusal::StorageFull, node);
+            Err(reason) => {
+                batch.phase = Phase::Preparing(planned);
+                return match reason {
+                    Reason::StorageFull => self.refuse_batch(batch, Refusal::StorageFull, node),
+                    Reason::TooLarge => {
+                        self.abort(batch, Setback::Refused(Failure::TooLarge), node)
+                    }
+                    // The log will have room, or another leader will take over.
+                    _ => self.abort(batch, Setback::Unavailable, node),
+                };
             }
-            Err(Reason::TooLarge) => {
-                return self.abort(batch, Setback::Refused(Failure::TooLarge), node);
-            }
-            // The log will have room, or another leader will take over.
-            Err(_) => return self.abort(batch, Setback::Unavailable, node),
         };
         for from in batch.requests.iter().filter_map(|request| request.write.from) {
             self.raft.commit_is_awaited(from, entry.index);
@@ -178,7 +187,8 @@ impl Group {
         for group in std::mem::take(&mut batch.leased) {
             self.send_lock_message(batch.id, group, LockMessageKind::Release, node);
         }
-        batch.phase = Phase::Committing { index: entry.index, decision: Decision::Unknown };
+        batch.phase =
+            Phase::Committing { planned, index: entry.index, decision: Decision::Unknown };
         self.keep(batch);
     }
 
@@ -204,7 +214,7 @@ impl Group {
 
     fn record_decision(&mut self, entry: Index, verdict: Decision) {
         for batch in self.coordinator.batches.values_mut() {
-            if let Phase::Committing { index, decision } = &mut batch.phase
+            if let Phase::Committing { index, decision, .. } = &mut batch.phase
                 && *index == entry
             {
                 *decision = verdict;
@@ -220,15 +230,11 @@ impl Group {
         node: &mut Node<'_>,
     ) {
         let applied = self.applied.index;
-        let is_applied = |batch: &Batch| match batch.phase {
-            Phase::Committing { index, .. } => index <= applied,
-            _ => false,
-        };
-        let batches = self.coordinator.batches.iter();
-        let finished: Vec<_> =
-            batches.filter(|(_, it)| is_applied(it)).map(|(id, _)| *id).collect();
-        for id in finished {
-            let Some(mut batch) = self.coordinator.batches.remove(&id) else { continue };
+        let is_applied = |(_, batch): &(u64, Batch)| matches!(batch.phase, Phase::Committing { index, .. } if index <= applied);
+        let finished: BTreeMap<_, _>;
+        (finished, self.coordinator.batches) =
+            std::mem::take(&mut self.coordinator.batches).into_iter().partition(is_applied);
+        for mut batch in finished.into_values() {
             self.coordinator.reschedule();
             let took_effect =
                 matches!(batch.phase, Phase::Committing { decision: Decision::Committed, .. });
@@ -237,14 +243,15 @@ impl Group {
                 let is_done = took_effect || answered.contains(&request.write.id);
                 is_done.then(|| queue.finish(request.write.id)).is_none()
             });
-            match batch.planned.as_ref().filter(|_| took_effect) {
-                Some(planned) if planned.plan.participants.is_empty() => {}
-                Some(planned) => {
-                    let record = self.commit_record(planned, node);
-                    batch.footprint.0.remove(&self.id);
-                    self.deliver(record, batch.footprint, node);
+            match &batch.phase {
+                Phase::Committing { planned, decision: Decision::Committed, .. } => {
+                    if !planned.plan.participants.is_empty() {
+                        let record = self.commit_record(planned, node);
+                        batch.footprint.0.remove(&self.id);
+                        self.deliver(record, batch.footprint, node);
+                    }
                 }
-                None => self.abort(batch, Setback::Conflict, node),
+                _ => self.abort(batch, Setback::Conflict, node),
             }
         }
     }
@@ -292,12 +299,19 @@ impl Group {
     /// participants without asking the log.
     pub(super) fn release(&mut self, batch: &Batch, node: &mut Node<'_>) {
         self.locks.release(batch.id);
-        if let Some(Planned { txn, involved, .. }) = &batch.planned {
-            match batch.phase {
-                Phase::Committing { decision, .. } if decision != Decision::Rejected => {
-                    self.query_coordinator(*txn, involved.clone(), node);
-                }
-                _ => self.resolve(txn.id, involved, false, node),
+        match &batch.phase {
+            Phase::Locking { .. } | Phase::Syncing | Phase::Executing => {}
+            Phase::Committing {
+                planned,
+                decision: Decision::Unknown | Decision::Committed,
+                ..
+            } if !HandoverBug::InlineOvertakes.is_injected() => {
+                self.query_coordinator(planned.txn, planned.involved.clone(), node);
+            }
+            Phase::Staging(planned)
+            | Phase::Preparing(planned)
+            | Phase::Committing { planned, .. } => {
+                self.resolve(planned.txn.id, &planned.involved, false, node);
             }
         }
         for &group in &batch.leased {

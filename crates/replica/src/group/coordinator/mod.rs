@@ -116,10 +116,9 @@ struct Batch {
     setback: Option<Setback>,
     /// Whether the store was full when the execution began.
     was_full: bool,
-    /// The plan, once the batch is executed.
-    planned: Option<Planned>,
 }
 
+/// An executed batch's plan, and the progress of its commit.
 #[derive(Debug)]
 struct Planned {
     txn: Txn,
@@ -131,7 +130,7 @@ struct Planned {
     side_effects: Vec<Effect>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Debug)]
 enum Phase {
     /// Waiting for this group's grant. Its leader last answered at `heard_at`.
     Locking {
@@ -140,10 +139,11 @@ enum Phase {
     },
     Syncing,
     Executing,
-    Staging,
-    Preparing,
+    Staging(Box<Planned>),
+    Preparing(Box<Planned>),
     /// The commit is in the log at `index`.
     Committing {
+        planned: Box<Planned>,
         index: Index,
         decision: Decision,
     },
@@ -204,11 +204,11 @@ impl Coordinator {
     }
 
     fn has_room(&self, lane: Lane) -> bool {
-        let count = |lane, is_counted: fn(Phase) -> bool| {
+        let count = |lane, is_counted: fn(&Phase) -> bool| {
             let batches = self.batches.values();
-            batches.filter(|batch| batch.lane == lane && is_counted(batch.phase)).count()
+            batches.filter(|batch| batch.lane == lane && is_counted(&batch.phase)).count()
         };
-        let is_running = |phase| !matches!(phase, Phase::Locking { .. });
+        let is_running = |phase: &Phase| !matches!(phase, Phase::Locking { .. });
         self.batches.len() < BATCHES_MAX
             && match lane {
                 // A script may use any key, so each batch must see the effects of the previous one.
@@ -280,7 +280,6 @@ impl Group {
             awaited: BTreeSet::new(),
             setback: None,
             was_full: false,
-            planned: None,
         }
     }
 
@@ -362,7 +361,8 @@ impl Group {
     }
 
     fn keep(&mut self, batch: Batch) {
-        self.coordinator.batches.insert(batch.id.seq.0, batch);
+        let (number, batches) = (batch.id.seq.0, &mut self.coordinator.batches);
+        assert!(batches.insert(number, batch).is_none(), "batch {number} exists twice");
     }
 
     /// Handles the result of an execution: requeues the requests that did not complete, and starts
@@ -377,7 +377,9 @@ impl Group {
         if term != self.term {
             return;
         }
+        // A leader that has stepped down within its term has dropped its batches.
         let Some(mut batch) = self.coordinator.batches.remove(&number) else { return };
+        assert!(matches!(batch.phase, Phase::Executing), "batch {number} was not executing");
         self.coordinator.reschedule();
         let mut side_effects = Vec::new();
         if !trace.is_empty() {
@@ -468,7 +470,7 @@ impl Group {
             return;
         }
         if let Some(seq) = seq {
-            self.coordinator.unanswered.remove(&seq);
+            assert!(self.coordinator.unanswered.remove(&seq), "step {seq} has a second result");
         }
         match purpose {
             Purpose::Batch(number) => self.on_batch_result(number, to, result, node),
