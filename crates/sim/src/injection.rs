@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 
-pub use kontiki_types::injection::InjectedBug;
+pub use kontiki_types::injection::{HandoverBug, InjectedBug};
 
 use crate::invariants::{Checked, Violation};
 use crate::mapreduce_cluster;
@@ -88,8 +88,24 @@ pub fn search(
     bound: u64,
     run: impl Fn(u64) -> Checked + Sync,
 ) -> Option<Found> {
+    search_with(|| kontiki_types::injection::plant(Some(bug)), from, bound, run)
+}
+
+/// Like [`search`], for a bug in a hand-over between threads. It runs the oracle on three groups.
+pub fn search_handover(bug: HandoverBug, from: u64, bound: u64) -> Option<Found> {
+    let run = |seed| oracle::run(seed, &oracle::OracleConfig::all(3)).map(drop);
+    search_with(|| HandoverBug::inject(Some(bug)), from, bound, run)
+}
+
+fn search_with(
+    inject: impl FnOnce(),
+    from: u64,
+    bound: u64,
+    run: impl Fn(u64) -> Checked + Sync,
+) -> Option<Found> {
     let lock = SEARCHING.lock().unwrap_or_else(PoisonError::into_inner);
-    let injected = InjectionGuard::new(bug, &lock);
+    let injected = InjectionGuard(&lock);
+    inject();
     let next = AtomicU64::new(1);
     let first: Mutex<Option<(u64, Violation)>> = Mutex::new(None);
     let first_offset = AtomicU64::new(u64::MAX);
@@ -120,16 +136,10 @@ struct InjectionGuard<'a>(
     #[expect(dead_code, reason = "one search at a time")] &'a MutexGuard<'a, ()>,
 );
 
-impl<'a> InjectionGuard<'a> {
-    fn new(bug: InjectedBug, lock: &'a MutexGuard<'a, ()>) -> Self {
-        kontiki_types::injection::plant(Some(bug));
-        Self(lock)
-    }
-}
-
 impl Drop for InjectionGuard<'_> {
     fn drop(&mut self) {
         kontiki_types::injection::plant(None);
+        HandoverBug::inject(None);
     }
 }
 

@@ -5,7 +5,7 @@
 
 use std::sync::{Mutex, PoisonError};
 
-use kontiki_sim::injection::{InjectedBug, run_of, search};
+use kontiki_sim::injection::{HandoverBug, InjectedBug, run_of, search, search_handover};
 use kontiki_sim::invariants::Checked;
 use kontiki_sim::oracle;
 
@@ -198,6 +198,23 @@ fn detects_quick_bugs() {
 #[ignore = "nightly"]
 fn detects_slow_bugs() {
     are_found_by(run_of, &SLOW);
+}
+
+/// Starts from a fresh seed, and accepts only a violation that clients can observe.
+#[test]
+#[ignore = "nightly"]
+fn detects_handover_bugs() {
+    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    let from = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs();
+    println!("seeds after {from}");
+    for &bug in HandoverBug::ALL {
+        let found =
+            search_handover(bug, from, 5000).unwrap_or_else(|| panic!("{bug:?} is not found"));
+        let property = found.violation.property;
+        println!("{}: {} seeds: {property}", bug.name(), found.seeds);
+        assert!(found.passes_without, "seed {} also fails without {bug:?}", found.seed);
+        assert!(!["No assertion fails", "A node keeps running"].contains(&property), "{found:?}");
+    }
 }
 
 /// Shows between the nightly searches that injection and detection work at all.

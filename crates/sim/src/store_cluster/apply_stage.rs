@@ -1,42 +1,70 @@
-//! A node's simulated apply thread: the production apply stage, with background jobs run inline.
+//! A node's simulated apply stage: the production stage and its background jobs, as an [`Executor`]
+//! for the production scheduler.
 
-use std::collections::VecDeque;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use kontiki_apply::scheduler::{self, Completion, DriverRequest, Executor, Slice};
 use kontiki_apply::{
-    BackgroundJob, Event, LogRequest, Outputs, Stage, StageError, StageErrorKind, Task,
+    BackgroundJob, Event, ImportResult, LogRequest, Offloaded, Outputs, Stage, StageError,
+    StageErrorKind, Task,
 };
-use kontiki_kv::{Execution, Fetch, Store as _, execute_batch};
-use kontiki_raft::Entries;
+use kontiki_kv::{Execution, Fetch, Machine, Store as _, execute_batch};
+use kontiki_raft::{Entries, Entry, EntryData};
 use kontiki_replica::ownership::owned_slots_of;
 use kontiki_replica::{
     Answer, Caller, Inspection, InspectionResult, PendingRead, required_version,
 };
 use kontiki_script::Engine;
 use kontiki_storage::disk::SimDisk;
-use kontiki_storage::engine::{GroupStore, MemoryEngine, Persist};
+use kontiki_storage::engine::{GroupStore, MemoryEngine, MemoryStore, Persist};
 use kontiki_types::{ClusterVersion, GroupId, LogId, LogTime, Term};
 
 use super::execution::{Job, Lent, SimBase, SimGroups};
+use crate::random::{Random, mix};
 
-/// A request to the apply stage. Requests for one group execute in order.
-pub(super) enum Work {
-    Apply { group: GroupId, entries: Entries<Bytes> },
-    Query { group: GroupId, log_time: LogTime, reads: Vec<PendingRead> },
-    Execute(Box<Job>),
-    Inspect { ticket: u64, group: GroupId, look: Box<Inspection> },
-    Task(Task),
+pub(super) type Work = scheduler::Work<Inspect>;
+
+/// An entry's id and command.
+type Payload = (LogId, Option<Bytes>);
+
+/// A read of a group's state by the migration driver.
+pub(super) struct Inspect {
+    pub(super) ticket: u64,
+    pub(super) group: GroupId,
+    pub(super) look: Box<Inspection>,
+}
+
+impl DriverRequest for Inspect {
+    fn group(&self) -> GroupId {
+        self.group
+    }
+
+    fn is_quick(&self) -> bool {
+        self.look.is_urgent()
+    }
+}
+
+/// Work that a real node runs on a thread other than the event loop and the apply thread.
+pub(super) enum Background {
+    Job(BackgroundJob<MemoryEngine, SimDisk>),
+    /// The group's offloaded entry.
+    LongWrite(GroupId),
+    Scripts(Box<Job>),
 }
 
 /// The outputs of one run of the stage.
 #[derive(Default)]
 pub(super) struct StageOutput {
     pub(super) events: Vec<Event>,
+    pub(super) background: Vec<Background>,
+    /// The blocked group whose job has finished.
+    pub(super) finished: Option<GroupId>,
     pub(super) answers: Vec<(Caller, Answer)>,
     pub(super) log: Vec<LogRequest>,
-    /// The applied entries: group, id and payload.
-    pub(super) applied: Vec<(GroupId, LogId, Option<Bytes>)>,
+    /// The applied entries, each with its group and the entry applied before it.
+    pub(super) applied: Vec<(GroupId, LogId, Payload)>,
     /// The results of speculative script execution.
     pub(super) executions: Vec<(GroupId, (Term, u64), Execution)>,
     /// The batches that wait for an answer from another node.
@@ -49,7 +77,17 @@ pub(super) struct StageOutput {
 
 pub(super) struct ApplyStage {
     pub(super) stage: Stage<MemoryEngine, SimDisk>,
-    pub(super) queue: VecDeque<Work>,
+    outputs: Outputs<MemoryEngine, SimDisk>,
+    output: StageOutput,
+    /// The offloaded entries. Each is applied when its state returns, so checks can read it until then.
+    offloaded: BTreeMap<GroupId, (Offloaded<MemoryStore>, Payload)>,
+    imported: BTreeMap<GroupId, ImportResult<MemoryStore>>,
+    /// How often, per mille, work takes the path of a large value or a slow disk, which simulated
+    /// work rarely needs.
+    slow_permille: u64,
+    seed: u64,
+    random: Random,
+    is_inline: bool,
     /// The script engine, created on first use.
     scripts: Option<Engine>,
     /// The highest cluster version that the node supports.
@@ -62,10 +100,21 @@ pub(super) struct ApplyStage {
 const ENTRY_BYTES_MAX: usize = 8 << 20;
 
 impl ApplyStage {
-    pub(super) fn new(stage: Stage<MemoryEngine, SimDisk>, newest: ClusterVersion) -> Self {
+    pub(super) fn new(
+        stage: Stage<MemoryEngine, SimDisk>,
+        newest: ClusterVersion,
+        mut random: Random,
+    ) -> Self {
         Self {
             stage,
-            queue: VecDeque::new(),
+            outputs: Outputs::default(),
+            output: StageOutput::default(),
+            offloaded: BTreeMap::new(),
+            imported: BTreeMap::new(),
+            slow_permille: [0, 0, 20, 150][random.below(4) as usize],
+            seed: random.number(),
+            random,
+            is_inline: false,
             scripts: None,
             max_version: newest,
             snapshots_installed: 0,
@@ -75,6 +124,9 @@ impl ApplyStage {
 
     /// Silently flips a bit in a key's row, simulating memory or disk corruption on this replica.
     pub(super) fn corrupt_row(&mut self, group: GroupId, key: &[u8]) -> Result<(), String> {
+        if self.offloaded.contains_key(&group) {
+            return Err("the state is offloaded".to_owned());
+        }
         let Some(machine) = self.stage.machines_mut().remove(group) else { return Ok(()) };
         let mut store = machine.into_store();
         let rows = store.range(&[], &[0xff], usize::MAX).map_err(|error| error.to_string())?;
@@ -93,80 +145,79 @@ impl ApplyStage {
         Ok(())
     }
 
-    /// Executes all queued work.
-    pub(super) fn run(&mut self) -> Result<StageOutput, StageError> {
-        let mut output = StageOutput::default();
-        while let Some(work) = self.queue.pop_front() {
-            let mut done = Outputs::default();
-            self.execute(work, &mut done, &mut output)?;
-            while let Some(job) = done.errands.pop() {
-                match job {
-                    BackgroundJob::Build(building) => done.events.push(building.run(|_| {})?),
-                    BackgroundJob::Fill(filling) => {
-                        self.stage.finish_install(filling.run(), &mut done)?
-                    }
-                    BackgroundJob::Answer(read) => match read.run()? {
-                        answered if answered.0.is_internal() => {
-                            done.events.push(Event::Answered(vec![answered]));
-                        }
-                        answered => output.answers.push(answered),
-                    },
-                }
-            }
-            self.count_snapshots(&done.events, &mut output);
-            output.events.append(&mut done.events);
-            output.log.append(&mut done.log);
-        }
-        Ok(output)
+    /// Returns a group's state machine, even while it is offloaded.
+    pub(super) fn machine(&self, group: GroupId) -> Option<&Machine<MemoryStore>> {
+        let offloaded = || Some(self.offloaded.get(&group)?.0.machine());
+        self.stage.machines().get(group).or_else(offloaded)
     }
 
-    /// Returns whether a task is queued that opens a replica, removes one or replaces its state.
-    pub(super) fn has_tasks(&self) -> bool {
-        self.queue.iter().any(|work| matches!(work, Work::Task(_)))
+    pub(super) fn run(
+        &mut self,
+        slice: Slice<Inspect>,
+    ) -> Result<(Completion<Inspect>, StageOutput), StageError> {
+        self.is_inline = slice.is_inline();
+        Ok((slice.run(self)?, self.take_output()))
+    }
+
+    pub(super) fn run_background(&mut self, work: Background) -> Result<StageOutput, StageError> {
+        match work {
+            Background::Job(BackgroundJob::Build(build)) => {
+                self.outputs.events.push(build.run(|_| {})?);
+            }
+            Background::Job(BackgroundJob::Fill(import)) => {
+                self.output.finished = Some(import.group());
+                self.imported.insert(import.group(), import.run());
+            }
+            Background::Job(BackgroundJob::Answer(read)) => match read.run()? {
+                answered if answered.0.is_internal() => {
+                    self.outputs.events.push(Event::Answered(vec![answered]));
+                }
+                answered => self.output.answers.push(answered),
+            },
+            Background::LongWrite(group) => self.output.finished = Some(group),
+            Background::Scripts(job) if self.offloaded.is_empty() => self.execute_job(*job)?,
+            // A script thread waits for the states to return.
+            scripts @ Background::Scripts(_) => self.output.background.push(scripts),
+        }
+        Ok(self.take_output())
+    }
+
+    fn take_output(&mut self) -> StageOutput {
+        let Outputs { events, log, errands } = std::mem::take(&mut self.outputs);
+        let mut output = StageOutput { events, log, ..std::mem::take(&mut self.output) };
+        output.background.extend(errands.into_iter().map(Background::Job));
+        self.count_snapshots(&mut output);
+        output
     }
 
     /// Persists the group's state, and returns the event that reports the persisted position.
     pub(super) fn persist(&self, group: GroupId) -> Option<Event> {
-        let persister = self.stage.machines().get(group)?.store().persister();
+        let persister = self.machine(group)?.store().persister();
         let applied = persister.persist().ok()?;
         Some(Event::EnginePersisted { group, applied, of: persister.presence() })
     }
 
-    fn execute(
+    /// Reports the entries after `before` to the checkers. A contradiction, which a real node only
+    /// logs, fails the run.
+    fn record_applied(
         &mut self,
-        work: Work,
-        done: &mut Outputs<MemoryEngine, SimDisk>,
-        output: &mut StageOutput,
+        group: GroupId,
+        mut before: LogId,
+        entries: impl IntoIterator<Item = Payload>,
     ) -> Result<(), StageError> {
-        match work {
-            Work::Apply { group, entries } => {
-                let mut batch = Vec::new();
-                self.stage.collect(group, &entries, &mut batch);
-                self.check_supported(group, &batch)?;
-                let new = self.stage.apply(group, &batch, done)?;
-                output
-                    .applied
-                    .extend(new.iter().map(|(id, payload)| (group, *id, payload.clone())));
-                Ok(())
+        for entry in entries {
+            if entry.0.index > before.index {
+                self.output.applied.push((group, std::mem::replace(&mut before, entry.0), entry));
             }
-            Work::Query { group, log_time, reads } => {
-                let answers = &mut output.answers;
-                let answer = |caller, answer| answers.push((caller, answer));
-                self.stage.query(group, log_time, reads.into_iter(), answer, done)
-            }
-            Work::Execute(job) => self.execute_job(*job, output),
-            Work::Inspect { ticket, group, look } => {
-                let machine = self.stage.machines_mut().get_mut(group);
-                let found = machine.map(|machine| look.run(machine)).transpose();
-                let found = found.map_err(|error| StageError::from_machine_error(group, &error))?;
-                output.inspections.push((ticket, found.flatten()));
-                Ok(())
-            }
-            Work::Task(task) => self.stage.execute(task, done),
+        }
+        let machine = self.stage.machines_mut().get_mut(group);
+        match machine.and_then(|machine| machine.take_contradictions().pop()) {
+            Some(reason) => Err(StageError { group, reason, kind: StageErrorKind::Failure }),
+            None => Ok(()),
         }
     }
 
-    fn execute_job(&mut self, job: Job, output: &mut StageOutput) -> Result<(), StageError> {
+    fn execute_job(&mut self, job: Job) -> Result<(), StageError> {
         let (group, id, log_time, writes) = (job.group, job.id, job.log_time, job.writes.clone());
         let machines = self.stage.machines_mut();
         let groups: Vec<GroupId> = machines.iter_mut().map(|(group, _)| group).collect();
@@ -183,8 +234,10 @@ impl ApplyStage {
             self.stage.machines_mut().insert(group, machine);
         }
         match unanswered.zip(Arc::into_inner(base.0)) {
-            Some(((remote, fetch), groups)) => output.suspended.push((groups.job, remote, fetch)),
-            None => output.executions.push((group, id, execution)),
+            Some(((remote, fetch), groups)) => {
+                self.output.suspended.push((groups.job, remote, fetch))
+            }
+            None => self.output.executions.push((group, id, execution)),
         }
         error.map_or(Ok(()), |error| Err(StageError::from_machine_error(group, &error)))
     }
@@ -208,8 +261,8 @@ impl ApplyStage {
         Err(StageError { group, reason, kind: StageErrorKind::Failure })
     }
 
-    fn count_snapshots(&mut self, events: &[Event], output: &mut StageOutput) {
-        for event in events {
+    fn count_snapshots(&mut self, output: &mut StageOutput) {
+        for event in &output.events {
             match event {
                 Event::SnapshotBuilt { built: Some(_), .. } => self.snapshots_built += 1,
                 Event::SnapshotInstalled { group, state: Some(_), .. } => {
@@ -232,6 +285,82 @@ impl ApplyStage {
         for (_, machine) in self.stage.machines_mut().iter_mut() {
             machine.run_gc_step().map_err(|error| error.to_string())?;
         }
+        Ok(())
+    }
+}
+
+impl Executor<Inspect> for ApplyStage {
+    fn applies_quickly(&self, group: GroupId, entries: &Entries<Bytes>) -> bool {
+        self.stage.applies_quickly(group, entries)
+            && !entries.iter().any(|entry| self.is_slow(group, entry))
+    }
+
+    fn is_slow(&self, group: GroupId, entry: &Entry<Bytes>) -> bool {
+        let EntryData::Command(command) = &entry.data else { return false };
+        let is_new = |machine: &Machine<MemoryStore>| machine.applied().index < entry.id.index;
+        Random::new(mix(self.seed, entry.id.index.0)).chance(self.slow_permille)
+            && self.machine(group).is_some_and(is_new)
+            || self.stage.is_slow_entry(group, entry.id, command)
+    }
+
+    fn apply(&mut self, group: GroupId, entries: &[Entries<Bytes>]) -> Result<usize, StageError> {
+        let mut batch = Vec::new();
+        entries.iter().for_each(|entries| self.stage.collect(group, entries, &mut batch));
+        self.check_supported(group, &batch)?;
+        let Some(before) = self.machine(group).map(Machine::applied) else {
+            return Ok(batch.len());
+        };
+        // As after large effects, which end a commit early.
+        if self.random.chance(self.slow_permille) {
+            batch.truncate(batch.partition_point(|(id, _)| id.index <= before.index) + 1);
+        }
+        let count = self.stage.apply_prefix(group, &batch, &mut self.outputs)?;
+        self.record_applied(group, before, batch.into_iter().take(count)).map(|()| count)
+    }
+
+    fn offload(&mut self, group: GroupId, entry: &Entries<Bytes>) -> bool {
+        let mut batch = Vec::new();
+        self.stage.collect(group, entry, &mut batch);
+        let Some(entry) = batch.pop() else { return false };
+        let Some(offloaded) = self.stage.offload(group, entry.clone()) else { return false };
+        self.offloaded.insert(group, (offloaded, entry));
+        self.output.background.push(Background::LongWrite(group));
+        true
+    }
+
+    fn finish_job(&mut self, group: GroupId) -> Result<(), StageError> {
+        if let Some(import) = self.imported.remove(&group) {
+            return self.stage.finish_install(import, &mut self.outputs);
+        }
+        let (offloaded, entry) = self.offloaded.remove(&group).expect("a blocked group has a job");
+        self.check_supported(group, std::slice::from_ref(&entry))?;
+        let before = offloaded.machine().applied();
+        self.stage.finish_offload(offloaded.run(), &mut self.outputs)?;
+        self.record_applied(group, before, [entry])
+    }
+
+    fn query(
+        &mut self,
+        group: GroupId,
+        log_time: LogTime,
+        mut reads: Vec<PendingRead>,
+    ) -> Result<Vec<PendingRead>, StageError> {
+        let is_late = self.is_inline && self.random.chance(self.slow_permille);
+        let late = reads.split_off(if is_late { reads.len() / 2 } else { reads.len() });
+        let answer = |caller, answer| self.output.answers.push((caller, answer));
+        self.stage.query(group, log_time, reads.into_iter(), answer, &mut self.outputs)?;
+        Ok(late)
+    }
+
+    fn run_task(&mut self, task: Task) -> Result<(), StageError> {
+        self.stage.execute(task, &mut self.outputs)
+    }
+
+    fn handle(&mut self, Inspect { ticket, group, look }: Inspect) -> Result<(), StageError> {
+        let machine = self.stage.machines_mut().get_mut(group);
+        let found = machine.map(|machine| look.run(machine)).transpose();
+        let found = found.map_err(|error| StageError::from_machine_error(group, &error))?;
+        self.output.inspections.push((ticket, found.flatten()));
         Ok(())
     }
 }

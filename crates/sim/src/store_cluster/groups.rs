@@ -27,7 +27,7 @@ impl StoreCluster {
 
     /// Returns the state machine of a running node's replica.
     pub(super) fn machine(&self, group: GroupId, node: NodeId) -> Option<&Machine<MemoryStore>> {
-        self.node(node)?.stage.stage.machines().get(group)
+        self.node(node)?.stage.machine(group)
     }
 
     /// Returns the nodes that a running node knows, each with whether it is believed to be alive.

@@ -2,6 +2,7 @@
 //! connections. Steps scheduled by the cluster replace a real node's threads and sockets.
 
 mod native;
+mod threads;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -10,7 +11,6 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use kontiki_apply::{Event, FetchedSnapshot, LogRequest, LostReplica, Task};
-use kontiki_kv::command::Read;
 use kontiki_kv::{Execution, Fetch, decode_field, encode_field};
 use kontiki_raft::{ElectionEvent, Role, SnapshotMeta};
 use kontiki_replica::ownership::InitialOwnership;
@@ -24,13 +24,14 @@ use kontiki_storage::disk::SimDisk;
 use kontiki_storage::engine::MemoryEngine;
 use kontiki_types::{ClientId, GroupId, Instant, LogId, LogTime, Member, NodeId, Term};
 
-use super::apply_stage::{ApplyStage, Work};
+use super::apply_stage::{ApplyStage, Background, Inspect, Work};
 use super::execution::Job;
 use super::host::SimHost;
 use super::log_stage::LogStage;
 use super::migration::MigrationTask;
 use super::shadow_log::{Change, ShadowLog};
 use crate::random::Random;
+use threads::Threads;
 
 /// An input to the event loop.
 pub(super) enum Input {
@@ -80,8 +81,10 @@ pub(super) enum Step {
     Timer(Instant),
     /// The in-flight log batch completes.
     LogDone,
-    /// The apply stage processes its queue.
+    /// The apply thread runs a slice, or completes the one that it has run.
     Apply,
+    /// The background work with this number runs.
+    Background(u64),
     /// The group's state becomes durable.
     EnginePersisted(GroupId),
     /// The log is sealed, if it has been idle since this batch number.
@@ -107,6 +110,7 @@ impl Step {
             Self::Housekeeping => 7,
             Self::Move(_) => 8,
             Self::Waited(..) => 9,
+            Self::Background(_) => 10,
         }
     }
 }
@@ -197,7 +201,9 @@ pub(super) struct Running {
     is_loop_scheduled: bool,
     /// The deadline of the event loop's timer.
     timer: Instant,
-    is_apply_scheduled: bool,
+    threads: Threads,
+    /// The work that the event loop is about to submit to the apply stage.
+    work: Vec<Work>,
     persisting: BTreeSet<GroupId>,
     connections: BTreeMap<u64, ClientConnection>,
     /// The cross-group transactions of native clients, by ticket.
@@ -225,7 +231,7 @@ impl Running {
         log: LogStage,
         stage: ApplyStage,
         migration: MigrationTask,
-        random: Random,
+        mut random: Random,
         clock: (Instant, LogTime),
     ) -> Self {
         let (routing_table, routing_table_version) =
@@ -235,12 +241,13 @@ impl Running {
             core,
             log,
             stage,
+            threads: Threads::new(&mut random),
             random,
             inbox: Vec::new(),
             spare_inbox: Vec::new(),
             is_loop_scheduled: false,
             timer: Instant::MAX,
-            is_apply_scheduled: false,
+            work: Vec::new(),
             persisting: BTreeSet::new(),
             connections: BTreeMap::new(),
             native_txns: BTreeMap::new(),
@@ -382,7 +389,10 @@ impl Running {
                 Ok(())
             }
             Step::Seal(batch_number) => self.log.seal(batch_number),
-            Step::Apply => self.apply(),
+            Step::Apply => self.on_apply_step().map_err(|error| error.to_string()),
+            Step::Background(number) => {
+                self.run_background(number).map_err(|error| error.to_string())
+            }
             Step::EnginePersisted(group) => {
                 self.persisting.remove(&group);
                 if let Some(event) = self.stage.persist(group) {
@@ -430,7 +440,9 @@ impl Running {
 
     /// Returns whether the core's deadline has moved into the future, and no input is queued.
     fn has_nothing_due(&self) -> bool {
-        !self.is_loop_scheduled && self.inbox.is_empty() && self.core.next_deadline() > self.clock.0
+        !self.is_loop_scheduled
+            && !self.threads.has_results
+            && self.core.next_deadline() > self.clock.0
     }
 
     /// Runs one event loop iteration: feeds the queued inputs to the core, ticks it, and dispatches
@@ -448,11 +460,28 @@ impl Running {
         self.core.set_time(now, wall);
         self.core_time = now;
         let mut inputs = std::mem::replace(&mut self.inbox, std::mem::take(&mut self.spare_inbox));
+        self.deliver_results()?;
         for input in inputs.drain(..) {
             self.handle_input(input)?;
         }
         self.spare_inbox = inputs;
         self.core.tick();
+        self.dispatch_effects()?;
+        // The results of inline work are processed in the same iteration.
+        while self.deliver_results()? {
+            self.dispatch_effects()?;
+        }
+        self.schedule_log_write();
+        self.wake_migration();
+        let deadline = self.core.next_deadline().max(now + Duration::from_micros(1));
+        if deadline < self.timer {
+            self.timer = deadline;
+            self.outputs.push(NodeOutput::Timer(deadline, Step::Timer(deadline)));
+        }
+        Ok(())
+    }
+
+    fn dispatch_effects(&mut self) -> Result<(), String> {
         let mut effects = Vec::new();
         self.core.flush(&mut effects);
         if !self.core.election_events().is_empty() {
@@ -468,15 +497,7 @@ impl Running {
         for effect in effects {
             self.execute(effect)?;
         }
-        self.schedule_log_write();
-        self.schedule_apply();
-        self.wake_migration();
-        let deadline = self.core.next_deadline().max(now + Duration::from_micros(1));
-        if deadline < self.timer {
-            self.timer = deadline;
-            self.outputs.push(NodeOutput::Timer(deadline, Step::Timer(deadline)));
-        }
-        Ok(())
+        self.submit_work().map_err(|error| error.to_string())
     }
 
     fn handle_input(&mut self, input: Input) -> Result<(), String> {
@@ -509,7 +530,7 @@ impl Running {
             Input::Bootstrap { group, member, beginning } => {
                 if core.replica(group).is_none() {
                     let task = Task::Begin { group, member, beginning };
-                    self.stage.queue.push_back(Work::Task(task));
+                    self.work.push(Work::Task(task));
                 }
             }
             Input::Remove { group, member } => core.remove(group, member),
@@ -518,7 +539,7 @@ impl Running {
     }
 
     fn execute(&mut self, effect: Effect) -> Result<(), String> {
-        let queue = &mut self.stage.queue;
+        let queue = &mut self.work;
         match effect {
             Effect::Persist { group, batch } => {
                 self.outputs.push(NodeOutput::WriteSubmitted(group, Change::from_batch(&batch)));
@@ -527,15 +548,15 @@ impl Running {
             Effect::ReadEntries { group, to, from, max } => {
                 self.log.add(LogRequest::Read { group, to, from, max });
             }
-            Effect::Apply { group, entries } => queue.push_back(Work::Apply { group, entries }),
+            Effect::Apply { group, entries } => queue.push(Work::Apply { group, entries }),
             // The in-memory engine needs no prefetching.
             Effect::Expect { .. } => {}
             Effect::Query { group, log_time, reads } => {
-                queue.push_back(Work::Query { group, log_time, reads });
+                queue.push(Work::Query { group, log_time, reads });
             }
             // Scripts execute in zero virtual time.
             Effect::Rehearse { group, batch, term, log_time, writes, .. } => {
-                queue.push_back(Work::Execute(Box::new(Job {
+                self.spawn(Background::Scripts(Box::new(Job {
                     group,
                     id: (term, batch),
                     log_time,
@@ -555,35 +576,35 @@ impl Running {
                 self.outputs.push(NodeOutput::Role { group, role, term, leader });
             }
             Effect::Full(is_full) => self.is_store_full = is_full,
-            Effect::Limit(limit) => queue.push_back(Work::Task(Task::Limit(limit))),
+            Effect::Limit(limit) => queue.push(Work::Task(Task::Limit(limit))),
             Effect::Quota { group, bytes } => {
-                queue.push_back(Work::Task(Task::Quota { group, bytes }));
+                queue.push(Work::Task(Task::Quota { group, bytes }));
             }
             Effect::ChooseVictims { group } => {
-                queue.push_back(Work::Task(Task::ChooseVictims { group }));
+                queue.push(Work::Task(Task::ChooseVictims { group }));
             }
             Effect::BuildSnapshot { group } => {
-                queue.push_back(Work::Task(Task::BuildSnapshot { group }));
+                queue.push(Work::Task(Task::BuildSnapshot { group }));
             }
             Effect::ReadChunk { group, to, meta, offset, max } => {
-                queue.push_back(Work::Task(Task::ReadChunk { group, to, meta, offset, max }));
+                queue.push(Work::Task(Task::ReadChunk { group, to, meta, offset, max }));
             }
             Effect::WriteChunk { group, meta, offset, data } => {
-                queue.push_back(Work::Task(Task::WriteChunk { group, meta, offset, data }));
+                queue.push(Work::Task(Task::WriteChunk { group, meta, offset, data }));
             }
             Effect::InstallSnapshot { group, meta } => {
                 self.outputs.push(NodeOutput::Installing);
-                queue.push_back(Work::Task(Task::InstallSnapshot { group, meta }));
+                queue.push(Work::Task(Task::InstallSnapshot { group, meta }));
             }
             Effect::Create { group, member } => {
-                queue.push_back(Work::Task(Task::Create { group, member }));
+                queue.push(Work::Task(Task::Create { group, member }));
             }
             Effect::Removed { group, member } => {
                 self.outputs.push(NodeOutput::Installing);
-                queue.push_back(Work::Task(Task::Remove { group, member }));
+                queue.push(Work::Task(Task::Remove { group, member }));
             }
             Effect::RaiseDirectory(cluster_version) => {
-                queue.push_back(Work::Task(Task::RaiseDirectory(cluster_version)));
+                queue.push(Work::Task(Task::RaiseDirectory(cluster_version)));
             }
             Effect::Faulted { group } => return Err(format!("{group}: the log has failed")),
             Effect::Mismatch { .. }
@@ -621,7 +642,8 @@ impl Running {
                 }
                 MigratorOutput::Look { ticket, group, mut look } => {
                     look.set_clock(self.core.next_timestamp(group));
-                    self.stage.queue.push_back(Work::Inspect { ticket, group, look });
+                    self.work.push(Inspect { ticket, group, look }.into());
+                    self.wake();
                 }
                 MigratorOutput::Slow { group, slots } => self.core.throttle(group, slots),
                 MigratorOutput::Hush => self.core.pause_background_io(),
@@ -630,7 +652,6 @@ impl Running {
                 }
             }
         }
-        self.schedule_apply();
         if let Some(at) = self.migration.timer(now) {
             self.outputs.push(NodeOutput::Timer(at, Step::Move(Some(at))));
         }
@@ -642,80 +663,18 @@ impl Running {
         }
     }
 
-    fn schedule_apply(&mut self) {
-        if !self.is_apply_scheduled && !self.stage.queue.is_empty() {
-            self.is_apply_scheduled = true;
-            let delay = self.random.time(APPLY_MIN, APPLY_MAX);
-            self.schedule(delay, Step::Apply);
-        }
-    }
-
-    fn apply(&mut self) -> Result<(), String> {
-        self.is_apply_scheduled = false;
-        let machines = self.stage.stage.machines().iter();
-        let mut before: BTreeMap<_, _> =
-            machines.map(|(group, machine)| (group, machine.applied())).collect();
-        let output = self.stage.run().map_err(|error| error.to_string())?;
-        for (group, id, payload) in output.applied {
-            // The applied index jumps after a snapshot is installed.
-            let previous = before.insert(group, id).filter(|at| at.index.next() == id.index);
-            let before = previous.unwrap_or(LogId::new(id.term, id.index.prev()));
-            self.outputs.push(NodeOutput::Applied { group, before, entry: (id, payload) });
-        }
-        self.outputs.extend(output.events.iter().filter_map(|event| match event {
-            Event::Stewarded { group, .. } => Some(NodeOutput::OwnershipChanged(*group)),
-            _ => None,
-        }));
-        if output.installs_in_migration > 0 {
-            self.outputs.push(NodeOutput::InstalledInMigration(output.installs_in_migration));
-        }
-        for work in output.log {
-            self.log.add(work);
-        }
-        self.schedule_log_write();
-        for (caller, answer) in output.answers {
-            self.answer(caller, answer);
-        }
-        for (group, id, execution) in output.executions {
-            self.input(Input::Executed { group, id, execution: Box::new(execution) });
-        }
-        for (job, group, fetch) in output.suspended {
-            let ticket = self.next_connection;
-            self.next_connection += 1;
-            let ask = Ask::Read(Read::Fetch { now: job.log_time, fetch: Box::new(fetch.clone()) });
-            self.suspended.insert(ticket, (job, group, fetch));
-            let caller = Caller { connection: FETCHER, ticket };
-            self.input(Input::Request { to: Target::Group(group), caller, ask });
-        }
-        for (ticket, step) in output.inspections {
-            self.migration.on_inspection(ticket, step);
-        }
-        self.wake_migration();
-        // As on a real node, do not wake the event loop unless a local write is waiting. The events
-        // are delivered with the next input.
-        let is_quiet = self.core.pending_writes() == 0
-            && output.events.iter().all(|event| matches!(event, Event::Applied { .. }));
-        let inputs = output.events.into_iter().map(Input::Event);
-        if is_quiet {
-            self.inbox.extend(inputs);
-        } else {
-            inputs.for_each(|input| self.input(input));
-        }
-        Ok(())
-    }
-
     /// Adopts a peer's snapshot in place of a lost state.
     pub(super) fn adopt(&mut self, group: GroupId, meta: SnapshotMeta) {
         let Some(at) = self.lost.iter().position(|lost| lost.group == group) else { return };
         let adopted = FetchedSnapshot { lost: self.lost.remove(at), meta };
-        self.stage.queue.push_back(Work::Task(Task::Adopt(Box::new(adopted))));
-        self.schedule_apply();
+        self.work.push(Work::Task(Task::Adopt(Box::new(adopted))));
+        self.wake();
     }
 
     /// Builds a snapshot for a peer that has lost its state.
     pub(super) fn build_snapshot(&mut self, group: GroupId) {
-        self.stage.queue.push_back(Work::Task(Task::BuildSnapshot { group }));
-        self.schedule_apply();
+        self.work.push(Work::Task(Task::BuildSnapshot { group }));
+        self.wake();
     }
 
     fn answer(&mut self, caller: Caller, answer: Answer) {
@@ -745,8 +704,7 @@ impl Running {
             _ => None,
         };
         job.answers.insert((group, encode_field(&fetch)), fetched);
-        self.stage.queue.push_back(Work::Execute(Box::new(job)));
-        self.schedule_apply();
+        self.spawn(Background::Scripts(Box::new(job)));
     }
 
     /// Returns the log time that is reported to clients.
@@ -800,10 +758,10 @@ impl Running {
     /// Simulates a power loss. In-flight work of the log or the apply stage takes partial effect,
     /// and a random prefix of the engine's unpersisted commits survives.
     pub(super) fn lose_power(mut self, disk: &SimDisk, random: &mut Random) -> MemoryEngine {
-        if self.stage.has_tasks() && random.chance(700) {
+        if self.threads.has_tasks() && random.chance(700) {
             disk.cut_power_after(random.below(8));
             // The node is crashing, so its outputs and errors are irrelevant.
-            let _ = self.stage.run();
+            let _ = self.drain_threads();
         } else {
             self.log.lose_power(disk);
         }
@@ -841,8 +799,6 @@ const NATIVE_TXN: u64 = u64::MAX - 2;
 const FETCHER: u64 = u64::MAX - 3;
 const LOOP_MIN: Duration = Duration::from_micros(5);
 const LOOP_MAX: Duration = Duration::from_micros(40);
-const APPLY_MIN: Duration = Duration::from_micros(10);
-const APPLY_MAX: Duration = Duration::from_micros(200);
 const ENGINE_MIN: Duration = Duration::from_millis(1);
 const ENGINE_MAX: Duration = Duration::from_millis(20);
 const SEAL_AFTER: Duration = Duration::from_millis(20);

@@ -166,7 +166,7 @@ pub(super) fn open(
     }
     let log = LogStage::new(log, snapshots, config.disk.clone(), random.fork());
     let migration = MigrationTask::new(config, &me, has_controller);
-    let stage = ApplyStage::new(stage, max_version);
+    let stage = ApplyStage::new(stage, max_version, random.fork());
     let mut running = Running::new(me, core, log, stage, migration, random.fork(), (now, wall));
     running.lost = lost;
     for (group, shadow) in shadow_logs {

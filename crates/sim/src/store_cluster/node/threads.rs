@@ -1,0 +1,210 @@
+//! The interleaving of a node's event loop, apply thread and background threads, which the seed
+//! chooses. The production [`Scheduler`] makes all decisions.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use kontiki_apply::scheduler::{Completion, InlineLimits, Scheduler};
+use kontiki_apply::{Event, StageError};
+use kontiki_kv::command::Read;
+use kontiki_replica::{Ask, Caller, Target};
+
+use super::{FETCHER, Input, NodeOutput, Running, Step};
+use crate::random::Random;
+use crate::store_cluster::apply_stage::{Background, Inspect, StageOutput, Work};
+
+/// The range of the time that a thread needs to get to its work.
+const DELAY_MIN: Duration = Duration::from_micros(10);
+const DELAY_MAX: Duration = Duration::from_micros(200);
+/// The longest delay of a preempted thread. It exceeds a round of consensus.
+const PREEMPTION_MAX: Duration = Duration::from_millis(4);
+
+pub(super) struct Threads {
+    scheduler: Scheduler<Inspect, Event>,
+    /// The slice that the apply thread has run but not completed, with its results.
+    uncompleted: Option<(Completion<Inspect>, Vec<Event>)>,
+    is_apply_scheduled: bool,
+    /// Whether the apply thread has queued results since the event loop last took them.
+    pub(super) has_results: bool,
+    background: BTreeMap<u64, Background>,
+    spawned: u64,
+    /// How often, per mille, a thread is preempted at a hand-over.
+    preemption_permille: u64,
+}
+
+impl Threads {
+    pub(super) fn new(random: &mut Random) -> Self {
+        Self {
+            scheduler: Scheduler::new(InlineLimits::from_seed(random.number())),
+            uncompleted: None,
+            is_apply_scheduled: false,
+            has_results: false,
+            background: BTreeMap::new(),
+            spawned: 0,
+            preemption_permille: [0, 20, 200][random.below(3) as usize],
+        }
+    }
+
+    /// Returns whether work is pending that opens a replica, removes one or handles a snapshot.
+    pub(super) fn has_tasks(&self) -> bool {
+        self.scheduler.queued().any(|work| matches!(work, Work::Task(_)))
+            || self.background.values().any(|work| matches!(work, Background::Job(_)))
+    }
+
+    fn is_apply_busy(&self) -> bool {
+        self.uncompleted.is_some() || self.scheduler.has_work()
+    }
+}
+
+impl Running {
+    /// Passes the apply stage's results to the core, and returns whether there were any.
+    pub(super) fn deliver_results(&mut self) -> Result<bool, String> {
+        let mut results = Vec::new();
+        self.threads.scheduler.take_results(&mut results);
+        self.threads.has_results = false;
+        let has_results = !results.is_empty();
+        results.into_iter().try_for_each(|event| self.handle_input(Input::Event(event)))?;
+        Ok(has_results)
+    }
+
+    /// Submits the event loop's work, and runs it inline if the scheduler says so.
+    pub(super) fn submit_work(&mut self) -> Result<(), StageError> {
+        if self.work.is_empty() {
+            return Ok(());
+        }
+        // The apply thread may have progressed since the event loop took its results.
+        while self.threads.is_apply_busy() && self.random.chance(500) {
+            self.step_apply_thread()?;
+        }
+        if let Some(slice) = self.threads.scheduler.submit(std::mem::take(&mut self.work)) {
+            // A preempted script thread holds the stage's lock.
+            let (completion, output) = match self.is_preempted() {
+                true => (slice.decline(), StageOutput::default()),
+                false => self.stage.run(slice)?,
+            };
+            let mut results = self.dispatch_output(output);
+            self.threads.scheduler.complete(completion, &mut results);
+        }
+        self.schedule_apply();
+        Ok(())
+    }
+
+    pub(super) fn on_apply_step(&mut self) -> Result<(), StageError> {
+        self.threads.is_apply_scheduled = false;
+        self.step_apply_thread()?;
+        self.schedule_apply();
+        Ok(())
+    }
+
+    /// Runs the apply thread to the end of a slice, or until it is preempted just before that.
+    fn step_apply_thread(&mut self) -> Result<(), StageError> {
+        if self.threads.scheduler.has_work()
+            && let Some(slice) = self.threads.scheduler.next_slice()
+        {
+            let (completion, output) = self.stage.run(slice)?;
+            self.threads.uncompleted = Some((completion, self.dispatch_output(output)));
+            if self.is_preempted() {
+                return Ok(());
+            }
+        }
+        let Some((completion, mut results)) = self.threads.uncompleted.take() else {
+            return Ok(());
+        };
+        // As on a real node, applied entries wake the event loop only if a local write is waiting.
+        let is_awaited = self.core.pending_writes() > 0;
+        if results.iter().any(|event| is_awaited || !matches!(event, Event::Applied { .. })) {
+            self.wake();
+        }
+        self.threads.has_results |= !results.is_empty();
+        self.threads.scheduler.complete(completion, &mut results);
+        Ok(())
+    }
+
+    fn schedule_apply(&mut self) {
+        if !self.threads.is_apply_scheduled && self.threads.is_apply_busy() {
+            self.threads.is_apply_scheduled = true;
+            self.schedule_thread(Step::Apply);
+        }
+    }
+
+    pub(super) fn spawn(&mut self, work: Background) {
+        self.threads.spawned += 1;
+        self.threads.background.insert(self.threads.spawned, work);
+        self.schedule_thread(Step::Background(self.threads.spawned));
+    }
+
+    pub(super) fn run_background(&mut self, number: u64) -> Result<(), StageError> {
+        let Some(work) = self.threads.background.remove(&number) else { return Ok(()) };
+        let output = self.stage.run_background(work)?;
+        for event in self.dispatch_output(output) {
+            self.input(Input::Event(event));
+        }
+        self.schedule_apply();
+        Ok(())
+    }
+
+    /// Runs all work that may write to the disk, without the event loop.
+    pub(super) fn drain_threads(&mut self) -> Result<(), StageError> {
+        loop {
+            self.threads.background.retain(|_, work| !matches!(work, Background::Scripts(_)));
+            match self.threads.background.keys().next() {
+                Some(&number) => self.run_background(number)?,
+                None if self.threads.is_apply_busy() => self.step_apply_thread()?,
+                None => return Ok(()),
+            }
+        }
+    }
+
+    fn is_preempted(&mut self) -> bool {
+        self.random.chance(self.threads.preemption_permille)
+    }
+
+    fn schedule_thread(&mut self, step: Step) {
+        let delay_max = if self.is_preempted() { PREEMPTION_MAX } else { DELAY_MAX };
+        let delay = self.random.time(DELAY_MIN, delay_max);
+        self.schedule(delay, step);
+    }
+
+    /// Dispatches what does not pass through the event loop, and returns the events that do.
+    fn dispatch_output(&mut self, output: StageOutput) -> Vec<Event> {
+        for (group, before, entry) in output.applied {
+            self.outputs.push(NodeOutput::Applied { group, before, entry });
+        }
+        self.outputs.extend(output.events.iter().filter_map(|event| match event {
+            Event::Stewarded { group, .. } => Some(NodeOutput::OwnershipChanged(*group)),
+            _ => None,
+        }));
+        if output.installs_in_migration > 0 {
+            self.outputs.push(NodeOutput::InstalledInMigration(output.installs_in_migration));
+        }
+        for request in output.log {
+            self.log.add(request);
+        }
+        self.schedule_log_write();
+        for work in output.background {
+            self.spawn(work);
+        }
+        if let Some(group) = output.finished {
+            self.threads.scheduler.job_finished(group);
+        }
+        for (caller, answer) in output.answers {
+            self.answer(caller, answer);
+        }
+        for (group, id, execution) in output.executions {
+            self.input(Input::Executed { group, id, execution: Box::new(execution) });
+        }
+        for (job, group, fetch) in output.suspended {
+            let ticket = self.next_connection;
+            self.next_connection += 1;
+            let ask = Ask::Read(Read::Fetch { now: job.log_time, fetch: Box::new(fetch.clone()) });
+            self.suspended.insert(ticket, (job, group, fetch));
+            let caller = Caller { connection: FETCHER, ticket };
+            self.input(Input::Request { to: Target::Group(group), caller, ask });
+        }
+        for (ticket, step) in output.inspections {
+            self.migration.on_inspection(ticket, step);
+        }
+        self.wake_migration();
+        output.events
+    }
+}
