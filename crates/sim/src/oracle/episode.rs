@@ -5,25 +5,19 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_replica::ownership::{self, CONTROLLER};
-use kontiki_replica::{Ask, Target};
 use kontiki_resp::Reply;
-use kontiki_shard::Op;
 use kontiki_storage::disk::Crash;
-use kontiki_types::{ClientId as Session, ClusterVersion, LogTime, NodeId, Seq, Slot};
+use kontiki_types::{ClusterVersion, LogTime, NodeId, Slot};
 
+use super::backend::Backend;
 use super::history::{History, Operation};
 use super::keyspace::{DATABASES, KEYS};
 use super::program::{self, Command, Container, Generator, Unit};
-use super::{Feature, model};
+use super::{Coverage, Feature, model, search};
 use crate::invariants::{Checked, Violation};
 use crate::random::Random;
-use crate::scenarios::RandomFaults;
-use crate::store_cluster::{Call, ClientId, CompletedCall, StoreCluster};
-use crate::swarm::session_write;
+use crate::store_cluster::{ClientId, CompletedCall};
 
-/// The injected faults. A majority of wrong wall clocks would legitimately expire keys.
-const FAULTS: RandomFaults = RandomFaults { clocks: false, ..RandomFaults::all() };
 /// The number of rounds per episode.
 const ROUNDS: u64 = 6;
 /// The limit on the rounds that wait for the cluster version to rise.
@@ -41,38 +35,45 @@ const SETTLE_TIME: Duration = Duration::from_secs(7);
 /// The size of a clock jump. It exceeds every relative expiry time in the templates.
 const CLOCK_JUMP_MS: i64 = 1_000_000;
 
-/// A cluster, and the state that outlives its episodes.
-pub(super) struct Driver {
-    cluster: StoreCluster,
-    /// The sequence number of the last request to the controller.
-    controller_seq: u64,
+/// The oracle for one store, which no other client may write to.
+pub struct Oracle<'a> {
+    store: &'a mut dyn Backend,
     payload: Bytes,
 }
 
-impl Driver {
+impl<'a> Oracle<'a> {
     /// Loads the scripts. It does not wait for an election, so start-up is tested too.
     ///
     /// # Errors
     /// A request fails.
-    pub(super) fn new(cluster: StoreCluster) -> Result<Self, Violation> {
-        let mut driver = Self { cluster, controller_seq: 0, payload: model::string_payload() };
+    pub fn new(store: &'a mut dyn Backend) -> Result<Self, Violation> {
+        let mut oracle = Self { store, payload: model::string_payload() };
         for command in program::load_scripts() {
-            driver.execute(&command)?;
+            oracle.execute(&command)?;
         }
-        Ok(driver)
+        Ok(oracle)
     }
 
-    /// Runs an episode on an empty store, and returns its history. The node `upgrade` restarts with
-    /// the newest version during the episode.
+    /// Flushes the store, runs an episode, and checks its history.
     ///
     /// # Errors
-    /// A request fails without a fault, or an invariant of the cluster is violated.
-    pub(super) fn run_episode(
+    /// No serial order explains the replies, a request fails without a fault, or an invariant of the
+    /// cluster is violated.
+    pub fn run_episode(
+        &mut self,
+        features: BTreeSet<Feature>,
+        random: Random,
+    ) -> Result<Coverage, Violation> {
+        self.run_upgrading(features, None, random)
+    }
+
+    /// Runs an episode in which the simulated node `upgrade` restarts with the newest version.
+    pub(super) fn run_upgrading(
         &mut self,
         features: BTreeSet<Feature>,
         upgrade: Option<NodeId>,
         random: Random,
-    ) -> Result<History, Violation> {
+    ) -> Result<Coverage, Violation> {
         let mut generator = Generator::new(features, self.payload.clone(), random);
         generator.is_upgrading = upgrade.is_some();
         // A flush aligns the groups' log times, so it must come first.
@@ -87,9 +88,12 @@ impl Driver {
             operations: Vec::new(),
         };
         let (in_flight, is_faulty) = (Vec::new(), false);
-        let mut episode = Episode { driver: self, generator, history, in_flight, is_faulty };
+        let mut episode = Episode { oracle: self, generator, history, in_flight, is_faulty };
         episode.run(upgrade).map_err(|violation| episode.explain(violation))?;
-        Ok(episode.history)
+        search::check(&episode.history)?;
+        let operations = &episode.history.operations;
+        let unknown = operations.iter().filter(|it| it.is_optional()).count() as u64;
+        Ok(Coverage { operations: operations.len() as u64 - unknown, unknown })
     }
 
     /// Advances the log time of the group that owns `key`, by writing while all clocks are ahead.
@@ -97,10 +101,11 @@ impl Driver {
         // Leaders need a moment to sample the other nodes' clocks.
         const SAMPLING: Duration = Duration::from_secs(3);
         for offset_ms in [CLOCK_JUMP_MS, 0] {
-            for node in self.cluster.node_ids() {
-                self.cluster.set_wall_clock(node, offset_ms);
+            let Some(cluster) = self.store.simulated() else { return Ok(()) };
+            for node in cluster.node_ids() {
+                cluster.set_wall_clock(node, offset_ms);
             }
-            self.cluster.run(SAMPLING)?;
+            cluster.run(SAMPLING)?;
             self.execute(&Command::new(&["SET", key, "0"]))?;
         }
         self.execute(&Command::new(&["DEL", key]))
@@ -108,9 +113,7 @@ impl Driver {
 
     /// Executes a command outside the history, in a healthy cluster.
     fn execute(&mut self, command: &Command) -> Checked {
-        let client = self.connect();
-        let call = self.call(client, vec![command.0.clone()])?;
-        self.disconnect(client);
+        let call = self.call(0, std::slice::from_ref(command))?;
         match call.reply() {
             None | Some(Reply::Error(_)) => {
                 let message = format!("{command} gets {:?}", call.reply());
@@ -120,53 +123,23 @@ impl Driver {
         }
     }
 
-    /// Sends requests, and waits for their replies. No other call may be in flight.
-    fn call(
-        &mut self,
-        client: ClientId,
-        requests: Vec<Vec<Bytes>>,
-    ) -> Result<CompletedCall, Violation> {
-        self.cluster.call(client, &Call::of(requests));
-        self.wait(&[client], CALL_TIMEOUT)?;
-        let call = self.cluster.take_completed().pop();
-        call.ok_or_else(|| Violation::new("Liveness", "a request gets no reply"))
-    }
-
-    /// Waits until the clients are idle, and returns whether they are.
-    fn wait(&mut self, clients: &[ClientId], timeout: Duration) -> Result<bool, Violation> {
-        let end = self.cluster.now() + timeout;
-        self.cluster.run_until(end, |cluster| clients.iter().all(|&it| cluster.is_idle(it)))
-    }
-
-    fn connect(&mut self) -> ClientId {
-        let nodes = self.cluster.running();
-        let node = self.cluster.random().pick(&nodes).copied().unwrap_or(NodeId(1));
-        self.cluster.client(node)
-    }
-
-    fn disconnect(&mut self, client: ClientId) {
-        self.cluster.reconnect(client, NodeId(1));
-    }
-
-    /// Asks the controller to migrate the slot of `key` to another group.
-    fn migrate(&mut self, key: &str) {
-        let slot = Slot::of(key.as_bytes());
-        let Some(configuration) = self.cluster.configuration() else { return };
-        let Some(leader) = self.cluster.leader_of(CONTROLLER) else { return };
-        let groups = configuration.groups().map(|(group, _)| group);
-        let others: Vec<_> = groups.filter(|&it| configuration.owner(slot) != Some(it)).collect();
-        let Some(&target) = self.cluster.random().pick(&others) else { return };
-        let op = Op::Plan { at: None, parts: vec![([slot].into_iter().collect(), target)] };
-        let write = ownership::encode_command(&kontiki_shard::Call::Decide { op });
-        let now = self.cluster.log_time_in(CONTROLLER, leader).unwrap_or_default();
-        self.controller_seq += 1;
-        let write = session_write(&write, Session::default(), Seq(self.controller_seq), now);
-        self.cluster.request_to(Target::Group(CONTROLLER), leader, Ask::Write(write));
+    /// Sends a pipeline, and waits for its replies. No other call may be in flight.
+    fn call(&mut self, database: u8, commands: &[Command]) -> Result<CompletedCall, Violation> {
+        let select = (database > 0).then(|| Command::new(&["SELECT", &database.to_string()]));
+        self.store.send(select.iter().chain(commands).map(|it| it.0.clone()).collect());
+        let call = self.store.collect(CALL_TIMEOUT)?.pop();
+        let mut call = call.ok_or_else(|| Violation::new("Liveness", "a request gets no reply"))?;
+        if select.is_some() && !call.replies.is_empty() {
+            call.sent.remove(0);
+            call.replies.remove(0);
+            call.times.remove(0);
+        }
+        Ok(call)
     }
 }
 
-struct Episode<'a> {
-    driver: &'a mut Driver,
+struct Episode<'a, 'b> {
+    oracle: &'a mut Oracle<'b>,
     generator: Generator,
     history: History,
     /// The programs that are waiting for their replies.
@@ -175,7 +148,7 @@ struct Episode<'a> {
     is_faulty: bool,
 }
 
-impl Episode<'_> {
+impl Episode<'_, '_> {
     fn run(&mut self, upgrade: Option<NodeId>) -> Checked {
         let setup = self.generator.setup();
         self.run_serially(0, setup)?;
@@ -187,10 +160,12 @@ impl Episode<'_> {
         }
         upgrade.map(|node| self.upgrade(node)).transpose()?;
         let faulty_round = self.generator.random.below(ROUNDS);
-        // After the last node's upgrade, keep transactions in flight until the version has risen.
-        let is_last_upgrade = upgrade.is_some() && upgrade == self.driver.cluster.node_ids().pop();
         for round in 0..UPGRADE_ROUNDS_MAX {
-            if round >= ROUNDS && (!is_last_upgrade || self.driver.cluster.is_upgraded()) {
+            // After the last node's upgrade, keep transactions in flight until the version has risen.
+            let cluster = self.oracle.store.simulated();
+            let is_rising =
+                cluster.is_some_and(|it| upgrade == it.node_ids().pop() && !it.is_upgraded());
+            if round >= ROUNDS && !is_rising {
                 break;
             }
             self.run_round(self.generator.has(Feature::Faults) && round == faulty_round)?;
@@ -199,13 +174,14 @@ impl Episode<'_> {
                 break;
             }
         }
-        if self.is_faulty {
-            self.driver.cluster.run(SETTLE_TIME)?;
-            self.is_faulty = false;
+        if std::mem::take(&mut self.is_faulty) {
+            self.oracle.store.recover()?;
+            if self.history.operations.iter().any(Operation::is_optional) {
+                self.oracle.store.idle(SETTLE_TIME)?;
+            }
         }
         (0..DATABASES).try_for_each(|database| self.read_all_keys(database))?;
-        self.driver.cluster.take_responses();
-        self.driver.cluster.check_states_agree()
+        self.oracle.store.simulated().map_or(Ok(()), |cluster| cluster.check_states_agree())
     }
 
     /// Appends the episode's features and operations to a violation.
@@ -222,18 +198,18 @@ impl Episode<'_> {
     }
 
     fn upgrade(&mut self, node: NodeId) -> Checked {
+        let Some(cluster) = self.oracle.store.simulated() else { return Ok(()) };
         self.is_faulty = true;
-        self.driver.cluster.crash(node, Crash::LoseAll);
-        self.driver.cluster.set_version(node, ClusterVersion::NEWEST);
-        let started = self.driver.cluster.start(node);
+        cluster.crash(node, Crash::LoseAll);
+        cluster.set_version(node, ClusterVersion::NEWEST);
+        let started = cluster.start(node);
         started.map_err(|error| Violation::new("A node starts after a crash", error))
     }
 
     /// Gives some keys a deadline that passes during the rounds.
     fn set_deadline(&mut self) -> Checked {
-        let cluster = &self.driver.cluster;
-        let now = cluster.running().into_iter().filter_map(|node| cluster.log_time_of(node)).max();
-        let deadline = LogTime(now.unwrap_or_default().0 + self.generator.random.between(10, 80));
+        let deadline =
+            LogTime(self.oracle.store.log_time().0 + self.generator.random.between(10, 80));
         (self.generator.deadline, self.history.deadline) = (Some(deadline), Some(deadline));
         let commands = self.generator.set_deadlines();
         self.run_serially(0, commands)
@@ -242,7 +218,7 @@ impl Episode<'_> {
     fn run_round(&mut self, injects_faults: bool) -> Checked {
         if self.generator.has(Feature::Migration) && self.generator.random.chance(400) {
             let key = self.generator.random.pick(self.history.keyspace.names());
-            self.driver.migrate(key.expect("there are keys"));
+            self.oracle.store.migrate(Slot::of(key.expect("there are keys").as_bytes()));
             self.idle(Duration::from_millis(30))?;
         }
         self.is_faulty |= injects_faults;
@@ -252,19 +228,21 @@ impl Episode<'_> {
             self.send(program);
             self.switch_read_paths();
             self.idle(CALL_GAP)?;
-            if self.generator.has(Feature::Eviction) && self.generator.random.chance(50) {
+            if self.generator.has(Feature::Eviction)
+                && self.generator.random.chance(50)
+                && let Some(cluster) = self.oracle.store.simulated()
+            {
                 let key = self.generator.random.below(KEYS as u64) as usize;
-                self.driver.cluster.evict(self.history.keyspace.names()[key].as_bytes());
-                self.history.record_eviction(key, self.driver.cluster.now());
+                cluster.evict(self.history.keyspace.names()[key].as_bytes());
+                self.history.record_eviction(key, cluster.now());
             }
             if injects_faults {
-                FAULTS.inject(&mut self.driver.cluster)?;
-                FAULTS.inject(&mut self.driver.cluster)?;
+                self.oracle.store.inject_faults()?;
             }
         }
         if injects_faults {
             self.idle(FAULT_MAX)?;
-            FAULTS.stop(&mut self.driver.cluster)?;
+            self.oracle.store.heal()?;
         }
         self.collect()
     }
@@ -289,9 +267,11 @@ impl Episode<'_> {
 
     /// Randomly switches each node between local and forwarded reads.
     fn switch_read_paths(&mut self) {
-        if self.generator.has(Feature::ReadForwarding) {
-            for node in self.driver.cluster.running() {
-                self.driver.cluster.set_reads_slow(node, self.generator.random.chance(500));
+        if self.generator.has(Feature::ReadForwarding)
+            && let Some(cluster) = self.oracle.store.simulated()
+        {
+            for node in cluster.running() {
+                cluster.set_reads_slow(node, self.generator.random.chance(500));
             }
         }
     }
@@ -337,36 +317,27 @@ impl Episode<'_> {
         if commands.is_empty() {
             return Ok(Vec::new());
         }
-        let client = self.driver.connect();
-        if database > 0 {
-            self.driver.call(client, vec![Command::new(&["SELECT", &database.to_string()]).0])?;
-        }
-        let call = self.driver.call(client, commands.iter().map(|it| it.0.clone()).collect())?;
-        self.driver.disconnect(client);
+        let call = self.oracle.call(database, &commands)?;
         let program: Vec<_> = commands.into_iter().map(Unit::plain).collect();
         self.history.record(&program, database, &call, self.is_faulty)?;
         Ok(call.replies)
     }
 
-    /// Sends a program on a new connection.
+    /// Sends a program on a connection of its own.
     fn send(&mut self, program: Vec<Unit>) {
-        let client = self.driver.connect();
         let requests = program.iter().flat_map(|unit| unit.requests(&self.history.keyspace));
-        if self.driver.cluster.call(client, &Call::of(requests.collect())) {
+        if let Some(client) = self.oracle.store.send(requests.collect()) {
             self.in_flight.push((client, program));
         }
     }
 
     /// Waits for the programs in flight, and records them.
     fn collect(&mut self) -> Checked {
-        let clients: Vec<_> = self.in_flight.iter().map(|(client, _)| *client).collect();
-        self.driver.wait(&clients, CALL_TIMEOUT)?;
-        let calls = self.driver.cluster.take_completed();
+        let calls = self.oracle.store.collect(CALL_TIMEOUT)?;
         for (client, program) in std::mem::take(&mut self.in_flight) {
             let Some(call) = calls.iter().find(|call| call.client == client) else {
                 return Err(Violation::new("Liveness", format!("{program:?} gets no reply")));
             };
-            self.driver.disconnect(client);
             self.history.record(&program, 0, call, self.is_faulty)?;
         }
         Ok(())
@@ -375,6 +346,6 @@ impl Episode<'_> {
     /// Lets a random time of at most `max` pass.
     fn idle(&mut self, max: Duration) -> Checked {
         let time = self.generator.random.time(Duration::ZERO, max);
-        self.driver.cluster.run(time)
+        self.oracle.store.idle(time)
     }
 }

@@ -8,7 +8,7 @@
 //!
 //! - `templates` and `program` generate commands, and wrap them in pipelines, `MULTI`, `WATCH`,
 //!   scripts and functions.
-//! - `episode` runs the programs, and injects faults and slot migrations.
+//! - `episode` runs the programs on a [`Backend`], and injects faults and slot migrations.
 //! - `history` turns calls into atomic operations, and checks that errors are truthful.
 //! - `model` executes an operation directly: without Lua, batching, speculation or locks.
 //! - `search` finds the order.
@@ -17,6 +17,7 @@
 //!
 //! Not covered: pub/sub, keyspace notifications, and the results of plain `DBSIZE`, `SCAN` and `RANDOMKEY`.
 
+mod backend;
 mod episode;
 mod history;
 mod keyspace;
@@ -24,6 +25,7 @@ mod model;
 mod program;
 mod replies;
 mod search;
+mod simulated;
 mod templates;
 
 use std::collections::BTreeSet;
@@ -35,6 +37,8 @@ use crate::invariants::{Checked, Violation};
 use crate::labs::Lab;
 use crate::random::Random;
 use crate::store_cluster::{StoreCluster, StoreConfig};
+pub use backend::Backend;
+pub use episode::Oracle;
 
 /// The number of episodes per seed.
 const EPISODES: u64 = 6;
@@ -167,7 +171,8 @@ pub fn run(seed: u64, config: &OracleConfig) -> Result<Coverage, Violation> {
     }
     let cluster = StoreCluster::new(store, seed);
     let mut upgrades = cluster.node_ids().into_iter().filter(|_| config.is_upgrading);
-    let mut driver = episode::Driver::new(cluster)?;
+    let mut store = simulated::SimulatedStore::new(cluster);
+    let mut oracle = Oracle::new(&mut store)?;
     let mut random = Random::new(seed ^ 0x04ac1e).fork();
     let mut coverage = Coverage::default();
     for _ in 0..EPISODES {
@@ -175,10 +180,9 @@ pub fn run(seed: u64, config: &OracleConfig) -> Result<Coverage, Violation> {
         let features = config.features.iter().copied();
         let allowed = features.filter(|feature| upgrade.is_none() || feature.works_in_version_2());
         let features = allowed.filter(|_| random.chance(600)).collect();
-        let history = driver.run_episode(features, upgrade, random.fork())?;
-        search::check(&history)?;
-        let unknown = history.operations.iter().filter(|op| op.is_optional()).count() as u64;
-        coverage.operations += history.operations.len() as u64 - unknown;
+        let Coverage { operations, unknown } =
+            oracle.run_upgrading(features, upgrade, random.fork())?;
+        coverage.operations += operations;
         coverage.unknown += unknown;
     }
     Ok(coverage)
