@@ -10,6 +10,7 @@
 //! - [`mapreduce_cluster`]: a MapReduce coordinator and its workers.
 //! - [`swarm`]: swarm testing of complete nodes, with a random mix of faults for each seed.
 //! - [`oracle`]: generated concurrent programs, checked against one unsharded state machine.
+//! - [`list_append`]: a transactional workload whose check scales to long runs.
 //! - [`history`], [`linearizability`]: client histories, and the linearizability checker for
 //!   strings.
 //! - [`mod@reference`]: a linearizability checker for all data types, based on a reference model.
@@ -27,6 +28,7 @@ pub mod injection;
 pub mod invariants;
 pub mod labs;
 pub mod linearizability;
+pub mod list_append;
 pub mod mapreduce_cluster;
 pub mod network;
 pub mod oracle;
