@@ -29,6 +29,7 @@ mod log_filter;
 mod memory;
 mod mr;
 mod parent;
+mod progress;
 mod sim;
 
 use std::process::ExitCode;
@@ -92,7 +93,9 @@ fn main() -> ExitCode {
     let _ = kontiki_platform::process::raise_file_limit(FILE_LIMIT_MIN);
     let cli = Cli::parse_from(mr::arguments());
     if !matches!(cli.command, Command::Node(_)) {
-        cli.log.start("warn", config::LogFormat::Text);
+        // Simulated nodes log their injected faults, which would read as failures of the run.
+        let level = if matches!(cli.command, Command::Sim(_)) { "off" } else { "warn" };
+        cli.log.start(level, config::LogFormat::Text);
         exit_on_broken_pipe();
     }
     let result = match cli.command {

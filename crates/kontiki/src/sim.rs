@@ -4,7 +4,9 @@
 //! stderr.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::io::{Write, stdout};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc;
@@ -19,7 +21,9 @@ use kontiki_sim::raft_cluster::speed;
 use kontiki_sim::swarm::{self, Report, Summary, SwarmConfig};
 use kontiki_sim::timeline;
 use kontiki_sim::{mapreduce_cluster, oracle};
-use kontiki_types::injection::{InjectedBug, PLANTABLE};
+use kontiki_types::injection::{HandoverBug, InjectedBug, PLANTABLE};
+
+use crate::progress::ProgressLine;
 
 /// The default scenario.
 const SWARM: &str = "swarm";
@@ -78,7 +82,7 @@ pub(crate) struct SimArgs {
     /// Inject this bug into the nodes, to check that it is detected. An unknown name lists
     /// the bugs. Requires a build with the feature `plants`.
     #[arg(long = "inject", alias = "plant", value_name = "NAME", value_parser = parse_bug, conflicts_with_all = ["all", "scenario"])]
-    plant: Option<InjectedBug>,
+    injected: Option<Bug>,
     /// Print a trace of all events. Requires --seed.
     #[arg(long, requires = "seed")]
     trace: bool,
@@ -94,6 +98,43 @@ pub(crate) struct SimArgs {
     faults_until: Option<u64>,
 }
 
+impl SimArgs {
+    fn protocol_bug(&self) -> Option<InjectedBug> {
+        if let Some(Bug::Protocol(bug)) = self.injected { Some(bug) } else { None }
+    }
+
+    /// Returns the first seed, and the number of seeds.
+    fn seed_range(&self, default_count: u64) -> Result<(u64, u64)> {
+        let range = (self.from, self.seeds.unwrap_or(default_count));
+        let (first, count) = self.seed.map_or(range, |seed| (seed, 1));
+        ensure!(count > 0, "no seed has run\nhint: --seeds must be at least 1");
+        ensure!(first.checked_add(count).is_some(), "seeds must be below {}", u64::MAX);
+        Ok((first, count))
+    }
+}
+
+/// A bug for `--inject`.
+#[derive(Clone, Copy, Debug)]
+enum Bug {
+    Protocol(InjectedBug),
+    Handover(HandoverBug),
+}
+
+impl fmt::Display for Bug {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Protocol(bug) => bug.name(),
+            Self::Handover(bug) => bug.name(),
+        })
+    }
+}
+
+/// Runs a seed, and turns a panic, whose message is already printed, into an error that names it.
+fn guarded<T>(seed: u64, run: impl FnOnce(u64) -> T) -> Result<T> {
+    let result = catch_unwind(AssertUnwindSafe(|| run(seed)));
+    result.map_err(|_| anyhow!("seed {seed} fails an assertion"))
+}
+
 fn parse_voters(text: &str) -> Result<u64, String> {
     match text {
         "3" => Ok(3),
@@ -102,22 +143,29 @@ fn parse_voters(text: &str) -> Result<u64, String> {
     }
 }
 
-fn parse_bug(text: &str) -> Result<InjectedBug, String> {
-    InjectedBug::named(text).ok_or_else(|| {
-        let names: Vec<_> = InjectedBug::ALL.iter().map(|plant| plant.name()).collect();
+fn parse_bug(text: &str) -> Result<Bug, String> {
+    let protocol = InjectedBug::ALL.iter().copied().map(Bug::Protocol);
+    let all = protocol.chain(HandoverBug::ALL.iter().copied().map(Bug::Handover));
+    all.clone().find(|bug| bug.to_string() == text).ok_or_else(|| {
+        let names: Vec<_> = all.map(|bug| bug.to_string()).collect();
         format!("the injectable bugs are {}", names.join(", "))
     })
 }
 
 /// Enables the injected bug for the whole process.
-fn inject_bug(bug: InjectedBug) -> Result<()> {
+fn inject_bug(bug: Bug) -> Result<()> {
     ensure!(
         PLANTABLE,
         "this binary was built without injectable bugs\nhint: cargo run --release -p kontiki \
          --features plants -- sim --inject {bug}"
     );
-    kontiki_types::injection::plant(Some(bug));
-    println!("planted: {bug}: {}", bug.about());
+    match bug {
+        Bug::Protocol(bug) => {
+            kontiki_types::injection::plant(Some(bug));
+            println!("planted: {bug}: {}", bug.about());
+        }
+        Bug::Handover(bug) => HandoverBug::inject(Some(bug)),
+    }
     Ok(())
 }
 
@@ -139,24 +187,30 @@ pub(crate) fn run(args: &SimArgs) -> Result<()> {
         }
         return Ok(());
     }
-    if args.all {
-        for lab in scenarios() {
-            run_lab(lab, args)?;
-        }
-        run_swarm(args, true)?;
-        return run_swarm(args, false);
-    }
     if args.cores {
         return run_cores(args.from);
     }
-    if let Some(bug) = args.plant {
-        inject_bug(bug)?;
-        if bug.affects_serializability() {
+    let seeds = run_scenarios(args)?;
+    println!("passed: no violation in {seeds} {}", if seeds == 1 { "seed" } else { "seeds" });
+    Ok(())
+}
+
+/// Returns the number of seeds that have run, all without a violation.
+fn run_scenarios(args: &SimArgs) -> Result<u64> {
+    if args.all {
+        let labs = scenarios().map(|lab| run_lab(lab, args)).sum::<Result<u64>>()?;
+        return Ok(labs + run_swarm(args, true)? + run_swarm(args, false)?);
+    }
+    args.injected.map(inject_bug).transpose()?;
+    let scenario = match args.injected {
+        Some(Bug::Protocol(bug)) if bug.affects_serializability() => {
             return run_lab(&Lab { name: "oracle", about: "", run: oracle::run_for(bug) }, args);
         }
-    }
-    match args.scenario.as_deref() {
-        None | Some(SWARM) => run_swarm(args, args.plant.is_some_and(needs_groups)),
+        Some(Bug::Handover(_)) => Some("oracle-shards"),
+        _ => args.scenario.as_deref(),
+    };
+    match scenario {
+        None | Some(SWARM) => run_swarm(args, args.protocol_bug().is_some_and(needs_groups)),
         Some(TYPES) => run_swarm(args, false),
         Some(SHARDS | TRANSACTIONS) => run_swarm(args, true),
         Some(name) => match scenarios().find(|lab| lab.name == name) {
@@ -183,29 +237,26 @@ fn run_cores(seed: u64) -> Result<()> {
     Ok(())
 }
 
-fn run_lab(lab: &Lab, args: &SimArgs) -> Result<()> {
+fn run_lab(lab: &Lab, args: &SimArgs) -> Result<u64> {
     ensure!(
         args.html.is_none(),
         "--html cannot replay {}\nhint: it works with {SWARM}, {TYPES}, {SHARDS} and {TRANSACTIONS}",
         lab.name
     );
-    let (first, count) = match args.seed {
-        Some(seed) => (seed, 1),
-        None => (args.from, args.seeds.unwrap_or(if args.plant.is_some() { 1000 } else { 1 })),
-    };
+    let (first, count) = args.seed_range(if args.injected.is_some() { 1000 } else { 1 })?;
     for seed in first..first + count {
         println!("{}: seed {seed}", lab.name);
         let start = Instant::now();
-        if let Err(violation) = (lab.run)(seed) {
+        if let Err(violation) = guarded(seed, lab.run)? {
             println!("violation: {violation}");
             let scenario = format!("--scenario {}", lab.name);
-            let choice = args.plant.map_or(scenario, |bug| format!("--inject {bug}"));
+            let choice = args.injected.map_or(scenario, |bug| format!("--inject {bug}"));
             println!("replay: kontiki sim {choice} --seed {seed}");
             bail!("{} failed with seed {seed}", lab.name);
         }
         eprintln!("{}: seed {seed} took {:.2?}", lab.name, start.elapsed());
     }
-    Ok(())
+    Ok(count)
 }
 
 /// Returns the scenario name for a swarm configuration.
@@ -232,28 +283,31 @@ fn config(args: &SimArgs, is_sharded: bool) -> SwarmConfig {
         clients: args.clients,
         faults_until: args.faults_until.map(Duration::from_secs),
         keep_trace: args.trace,
-        is_legacy: args.plant.is_some_and(|plant| plant.affects_legacy_transactions()),
+        is_legacy: args.protocol_bug().is_some_and(|plant| plant.affects_legacy_transactions()),
         has_types: args.scenario.as_deref() == Some(TYPES)
-            || args.plant.is_some_and(|plant| plant.affects_data_types() || plant.affects_paging()),
+            || args
+                .protocol_bug()
+                .is_some_and(|plant| plant.affects_data_types() || plant.affects_paging()),
         has_ledgers: args.scenario.as_deref() == Some(TRANSACTIONS)
-            || args.plant.is_some_and(InjectedBug::affects_transactions),
+            || args.protocol_bug().is_some_and(InjectedBug::affects_transactions),
     }
 }
 
-fn run_swarm(args: &SimArgs, is_sharded: bool) -> Result<()> {
+fn run_swarm(args: &SimArgs, is_sharded: bool) -> Result<u64> {
     let config = config(args, is_sharded);
     if let Some(seed) = args.seed {
-        return run_one_seed(seed, &config, args);
+        return guarded(seed, |seed| run_one_seed(seed, &config, args))?.map(|()| 1);
     }
-    let (first, count) = (args.from, args.seeds.unwrap_or(100));
+    let (first, count) = args.seed_range(100)?;
     println!("{}: seeds {first} to {}", scenario_name(&config), first + count - 1);
     let (start, cpu) = (Instant::now(), AtomicU64::new(0));
     let mut summary = Summary::default();
-    let failed = run_seeds_in_order(first, count, &config, &cpu, |report| summary.add(report));
+    let failed = run_seeds_in_order(first, count, &config, &cpu, |report| summary.add(report))?;
     if let Some(report) = failed {
         println!("{}: seed {}", scenario_name(&config), report.seed);
-        return report_violation(&report, &config, args);
+        report_violation(&report, &config, args)?;
     }
+    ensure!(summary.seeds == count, "only {} of {count} seeds have run", summary.seeds);
     println!("{summary}");
     let cpu = Duration::from_nanos(cpu.into_inner());
     eprintln!(
@@ -268,7 +322,7 @@ fn run_swarm(args: &SimArgs, is_sharded: bool) -> Result<()> {
         println!("insufficient: {shortcoming}");
     }
     match shortcomings.len() {
-        0 => Ok(()),
+        0 => Ok(count),
         count => {
             Err(anyhow!("insufficient coverage: {count} required conditions were not observed"))
         }
@@ -283,7 +337,7 @@ fn run_seeds_in_order(
     config: &SwarmConfig,
     cpu: &AtomicU64,
     mut on_report: impl FnMut(&Report),
-) -> Option<Report> {
+) -> Result<Option<Report>> {
     let next = AtomicU64::new(first);
     let stop = AtomicBool::new(false);
     let threads = thread::available_parallelism().map_or(1, |threads| threads.get());
@@ -295,7 +349,8 @@ fn run_seeds_in_order(
                 let start = thread_cpu_time();
                 while !stop.load(Ordering::Relaxed) {
                     let seed = next.fetch_add(1, Ordering::Relaxed);
-                    if seed >= first + count || sender.send(swarm::run(seed, config)).is_err() {
+                    let run = || (seed, guarded(seed, |seed| swarm::run(seed, config)));
+                    if !(first..first + count).contains(&seed) || sender.send(run()).is_err() {
                         break;
                     }
                 }
@@ -306,18 +361,20 @@ fn run_seeds_in_order(
         drop(sender);
         // Buffer out-of-order reports, so that the output is deterministic.
         let (mut out_of_order, mut expected) = (BTreeMap::new(), first);
-        for report in receiver {
-            out_of_order.insert(report.seed, report);
-            while let Some(report) = out_of_order.remove(&expected) {
+        let mut progress = ProgressLine::default();
+        for (seed, report) in receiver {
+            progress.update(format_args!("{} of {count} seeds", expected - first));
+            out_of_order.insert(seed, report);
+            while let Some(report) = out_of_order.remove(&expected).transpose()? {
                 if report.violation.is_some() {
                     stop.store(true, Ordering::Relaxed);
-                    return Some(report);
+                    return Ok(Some(report));
                 }
                 on_report(&report);
                 expected += 1;
             }
         }
-        None
+        Ok(None)
     })
 }
 
@@ -354,7 +411,7 @@ fn run_one_seed(seed: u64, config: &SwarmConfig, args: &SimArgs) -> Result<()> {
     println!("{summary}");
     let ratio = report.virtual_time.as_secs_f64() / cpu.as_secs_f64();
     eprintln!("CPU {cpu:.1?}: {ratio:.0} x real time");
-    Ok(())
+    summary.shortcomings(config).pop().map_or(Ok(()), |problem| Err(anyhow!(problem)))
 }
 
 fn calm_flag(config: &SwarmConfig) -> &'static str {
@@ -366,7 +423,7 @@ fn report_violation(report: &Report, config: &SwarmConfig, args: &SimArgs) -> Re
     let seed = report.seed;
     let Some(violation) = &report.violation else { return Ok(()) };
     println!("violation: {violation}");
-    let injected = args.plant.map_or(String::new(), |bug| format!(" --inject {bug}"));
+    let injected = args.injected.map_or(String::new(), |bug| format!(" --inject {bug}"));
     let is_shrunk = config.only_faults.is_some();
     let shrunk = if is_shrunk { None } else { swarm::shrink(report, config) };
     if let Some(path) = &args.timeline {
