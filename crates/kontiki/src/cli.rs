@@ -101,8 +101,7 @@ pub(crate) enum Command {
     Manuals { dir: PathBuf },
     /// Benchmark Kontiki, its components, or other stores.
     Bench(BenchArgs),
-    /// Inject faults into a cluster of real processes, and check the client history for
-    /// linearizability.
+    /// Inject faults into a cluster of real processes, and check its replies and its data.
     Chaos(ChaosArgs),
     /// Run deterministic cluster simulations with fault injection, and check their invariants.
     Sim(SimArgs),
@@ -193,25 +192,35 @@ pub(crate) struct VerifyArgs {
 }
 
 #[derive(Args, Debug)]
-#[command(after_help = "Exits with 1 if the history is not linearizable (the error names an HTML \
-                  timeline of the violation), a node exited unexpectedly, or a node did not \
-                  recover after the faults.\n\nExample:\n  kontiki chaos --seconds 60 --history \
-                  history.jsonl")]
+#[command(after_help = "The last line is the verdict. Exits with 1 if a history is not strictly \
+                  serializable, a request hangs, a node exits, exceeds its memory or does not \
+                  recover, the replicas differ, or a backup does not restore to the same \
+                  data.\n\nExample:\n  kontiki chaos --seconds 60 --history history.jsonl")]
 pub(crate) struct ChaosArgs {
     /// Number of nodes.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(3..=9))]
     pub(crate) nodes: u64,
-    /// Duration of fault injection, in seconds.
+    /// Number of data groups. 1 is an unsharded store.
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=64))]
+    pub(crate) groups: u64,
+    /// Number of replicas of each group [default: one on every node].
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..=9))]
+    pub(crate) replicas: Option<u64>,
+    /// The executable that runs the nodes, such as another build [default: this one].
+    #[arg(long, value_name = "FILE")]
+    pub(crate) binary: Option<PathBuf>,
+    /// Duration of the workloads, in seconds. The final checks follow.
     #[arg(long, default_value_t = 60)]
     pub(crate) seconds: u64,
-    /// Random seed for faults and commands [default: different for each run]. Real processes are
+    /// Random seed for settings, faults and commands
+    /// [default: different for each run]. Real processes are
     /// not deterministic, so a seed does not reproduce a run exactly.
     #[arg(long)]
     pub(crate) seed: Option<u64>,
-    /// Number of concurrent clients.
+    /// Number of concurrent clients on strings, and again on lists.
     #[arg(long, default_value_t = 12)]
     pub(crate) clients: u64,
-    /// Write the client history to this file, as JSON lines (see docs/formats/history.md).
+    /// Write the history of the strings to this file, as JSON lines (see docs/formats/history.md).
     #[arg(long, value_name = "FILE")]
     pub(crate) history: Option<PathBuf>,
     /// Write the HTML timeline of a violation to this file [default: a file in --dir].

@@ -45,6 +45,7 @@ pub use config::settings::{Membership, RaftLimits, Settings};
 pub use error::StartError;
 pub use health::render::{condition_name, health_json};
 pub use kontiki_replica::{CrossSlot, GroupConfig, Redirect, RedisMode};
+pub use offline::comparison::compare_replicas;
 pub use offline::{salvage, verify};
 pub use start::{Bootstrapped, format_cluster, initial_layout, is_formatted, run, run_managed};
 

@@ -13,13 +13,23 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
+use kontiki_sim::random::Random;
 use kontiki_types::NodeId;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::free_ports::FreePorts;
 
 use super::proxy::Callers;
+
+/// The layout of a cluster, and the executable of its nodes.
+#[derive(Clone)]
+pub(super) struct Shape {
+    pub(super) binary: PathBuf,
+    pub(super) nodes: u64,
+    pub(super) groups: u64,
+    pub(super) replicas: u64,
+}
 
 /// A node and its process, if it is running.
 pub(super) struct Node {
@@ -29,18 +39,30 @@ pub(super) struct Node {
     resp: u16,
     grpc: u16,
     http: u16,
+    pub(super) memory_mib: u64,
+    pub(super) io_threads: u64,
+    /// The seed of the node's inline limits and, in a test build, of the delays between its threads.
+    seed: u64,
+    /// The highest resident size that was sampled.
+    pub(super) peak_mib: u64,
     child: Option<Child>,
 }
 
 /// All nodes. Dropping the cluster kills their processes.
 pub(super) struct Cluster {
     pub(super) nodes: Vec<Node>,
+    pub(super) shape: Shape,
 }
 
 impl Node {
     /// Returns the address that clients connect to, which is a proxy's.
     pub(super) fn resp(&self) -> SocketAddr {
         advertised_address(self.id, self.resp)
+    }
+
+    /// Returns the address for operators, which bypasses the proxy.
+    pub(super) fn grpc(&self) -> String {
+        format!("127.0.0.1:{}", self.grpc)
     }
 
     /// Returns the node's proxy routes: the kind of caller, the listen address and the upstream
@@ -106,8 +128,8 @@ impl Node {
         }
     }
 
-    /// Fails if the process has exited unexpectedly, or its status cannot be read.
-    pub(super) fn check(&mut self) -> Result<()> {
+    /// Fails if the process has exited unexpectedly, or has exceeded its memory bound.
+    fn check(&mut self) -> Result<()> {
         let Some(child) = &mut self.child else { return Ok(()) };
         if let Some(status) = child.try_wait()? {
             let signal = status.signal().map_or(String::new(), |signal| format!(" ({signal})"));
@@ -117,13 +139,32 @@ impl Node {
                 last_lines(&self.log)
             );
         }
+        let resident =
+            kontiki_platform::process::usage(child.id()).map_or(0, |it| it.resident_bytes);
+        self.peak_mib = self.peak_mib.max(resident >> 20);
+        // A node computes its limits from at least 128 MiB.
+        let (peak, bound) = (self.peak_mib, 2 * self.memory_mib.max(128));
+        ensure!(peak <= bound, "node {} uses {peak} MiB, more than its bound of {bound}", self.id);
         Ok(())
+    }
+
+    /// Fails if the node has logged an error, which no injected fault should cause. A node that finds
+    /// its state corrupt or diverged restarts itself, so its exit status does not tell.
+    pub(super) fn check_log(&self) -> Result<()> {
+        let log =
+            File::open(&self.log).with_context(|| format!("cannot read {}", self.log.display()))?;
+        let mut lines = BufReader::new(log).lines().map_while(Result::ok);
+        match lines.find(|line| line.contains(" ERROR ") || line.contains("panicked at")) {
+            Some(line) => bail!("node {} logged an error\n  {line}", self.id),
+            None => Ok(()),
+        }
     }
 }
 
 impl Cluster {
-    /// Formats data directories for `count` nodes under `dir`.
-    pub(super) fn format(dir: &Path, count: u64) -> Result<Self> {
+    /// Formats data directories under `dir`, and draws each node's settings.
+    pub(super) fn format(dir: &Path, shape: Shape, random: &mut Random) -> Result<Self> {
+        let count = shape.nodes;
         (1..=count).map(advertised_host).try_for_each(kontiki_platform::socket::check_loopback)?;
         let mut free = FreePorts::default();
         let mut port = |id: u64| -> Result<u16> {
@@ -139,6 +180,10 @@ impl Cluster {
                 resp: port(id)?,
                 grpc: port(id)?,
                 http: port(id)?,
+                memory_mib: [32, 128, 512][random.below(3) as usize],
+                io_threads: [1, 1, 2, 4][random.below(4) as usize],
+                seed: random.number(),
+                peak_mib: 0,
                 child: None,
             });
         }
@@ -146,8 +191,36 @@ impl Cluster {
         fs::create_dir_all(dir).with_context(|| format!("cannot use {}", dir.display()))?;
         let initial_members: Vec<_> =
             nodes.iter().map(|node| (NodeId(node.id), node.dir.as_path())).collect();
-        kontiki_node::format_cluster(&initial_members, initial_members.len(), 1)?;
-        Ok(Self { nodes })
+        kontiki_node::format_cluster(
+            &initial_members,
+            shape.replicas as usize,
+            shape.groups as usize,
+        )?;
+        Ok(Self { nodes, shape })
+    }
+
+    pub(super) fn dirs(&self) -> Vec<PathBuf> {
+        self.nodes.iter().map(|node| node.dir.clone()).collect()
+    }
+
+    /// Fails if a node has exited unexpectedly, or has exceeded its memory bound.
+    pub(super) fn check(&mut self) -> Result<()> {
+        self.nodes.iter_mut().try_for_each(Node::check)
+    }
+
+    /// Runs an operator's command on `file` against the first node.
+    pub(super) fn operate(&self, arguments: &[&str], file: &Path) -> Result<()> {
+        let mut command = Command::new(&self.shape.binary);
+        let output =
+            command.args(arguments).arg(file).args(["--addr", &self.nodes[0].grpc()]).output()?;
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        ensure!(
+            output.status.success(),
+            "`kontiki {}` failed\n{}",
+            arguments[0],
+            stderr.trim_end()
+        );
+        Ok(())
     }
 
     pub(super) fn node(&mut self, id: u64) -> &mut Node {
@@ -169,13 +242,13 @@ impl Cluster {
             .filter(|peer| peer.id != id)
             .map(|peer| format!("{}={}", peer.id, advertised_address(peer.id, peer.grpc)))
             .collect();
+        let binary = self.shape.binary.clone();
         let node = self.node(id);
         if node.child.is_some() {
             return Ok(());
         }
-        let binary = std::env::current_exe().context("cannot locate the kontiki executable")?;
         let log = File::options().create(true).append(true).open(&node.log)?;
-        let mut command = Command::new(binary);
+        let mut command = Command::new(&binary);
         command
             .args(["node", "--id", &id.to_string()])
             .arg("--dir")
@@ -184,10 +257,13 @@ impl Cluster {
             .args(["--listen-grpc", &format!("127.0.0.1:{}", node.grpc)])
             .args(["--listen-http", &format!("127.0.0.1:{}", node.http)])
             .args(["--advertise", &advertised_address(id, node.grpc).ip().to_string()])
+            .args(["--memory", &format!("{}MiB", node.memory_mib)])
+            .args(["--io-threads", &node.io_threads.to_string()])
+            .env("KONTIKI_CHAOS_SEED", node.seed.to_string())
             // Small limits force snapshots for lagging followers, and segment recycling.
-            .args(["--memory", "32MiB", "--log-keep", "256KiB", "--log-cache", "16KiB"])
+            .args(["--log-keep", "256KiB", "--log-cache", "16KiB"])
             .args(["--entry-bytes-max", "1MiB", "--segment-bytes", "2MiB"])
-            .args(["--log-level", "info"])
+            .args(["--log-level", "info", "--log-format", "text"])
             .args(["--parent", &std::process::id().to_string()]);
         for peer in peers {
             command.args(["--peer", &peer]);
@@ -200,7 +276,7 @@ impl Cluster {
             .stdout(Stdio::null())
             .stderr(log)
             .spawn()
-            .with_context(|| format!("cannot start node {id}"))?;
+            .with_context(|| format!("cannot start node {id} with {}", binary.display()))?;
         node.child = Some(child);
         Ok(())
     }

@@ -1,6 +1,8 @@
 //! Random fault injection. Several faults may be active at once.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
@@ -21,10 +23,11 @@ pub(super) enum FaultKind {
     Split,
     OneWay,
     CutClients,
+    Starve,
 }
 
 impl FaultKind {
-    pub(super) const ALL: [Self; 9] = [
+    pub(super) const ALL: [Self; 10] = [
         Self::Kill,
         Self::KillAll,
         Self::RestartLoop,
@@ -34,6 +37,7 @@ impl FaultKind {
         Self::Split,
         Self::OneWay,
         Self::CutClients,
+        Self::Starve,
     ];
 
     pub(super) fn name(self) -> &'static str {
@@ -47,6 +51,7 @@ impl FaultKind {
             Self::Split => "split",
             Self::OneWay => "cut one way",
             Self::CutClients => "cut from clients",
+            Self::Starve => "CPU starvation",
         }
     }
 
@@ -55,7 +60,7 @@ impl FaultKind {
         let (low, high) = match self {
             Self::Kill | Self::Terminate => (20, 3000),
             Self::KillAll | Self::RestartLoop => (20, 700),
-            Self::Freeze => (100, 5000),
+            Self::Freeze | Self::Starve => (100, 5000),
             Self::Isolate | Self::Split | Self::OneWay | Self::CutClients => (200, 4000),
         };
         random.time(Duration::from_millis(low), Duration::from_millis(high))
@@ -71,6 +76,8 @@ struct Fault {
     link: LinkState,
     /// Remaining repetitions.
     repeats: u64,
+    /// The busy loops of a starvation run until this is dropped.
+    lifetime: Arc<()>,
 }
 
 /// The fault scheduler: active faults, and counts of all injected ones.
@@ -107,11 +114,22 @@ impl Faults {
         self.active = active;
         if now >= self.next {
             self.next = now + self.random.time(Duration::from_millis(150), Duration::from_secs(2));
-            if let Some(fault) = self.choose(now) {
-                inject(&fault, cluster)?;
-                *self.counts.entry(fault.kind).or_default() += 1;
-                self.active.push(fault);
+            // Races between threads need a high request rate, which faults do not allow.
+            if self.random.chance(CALM_PERMILLE) {
+                self.next += self.random.time(CALM_MAX / 4, CALM_MAX);
             }
+            self.inject_one(cluster, links)?;
+        }
+        self.update_links(cluster, links);
+        Ok(())
+    }
+
+    /// Injects a random fault, unless it conflicts with the active ones.
+    pub(super) fn inject_one(&mut self, cluster: &mut Cluster, links: &Links) -> Result<()> {
+        if let Some(fault) = self.choose(Instant::now()) {
+            inject(&fault, cluster)?;
+            *self.counts.entry(fault.kind).or_default() += 1;
+            self.active.push(fault);
         }
         self.update_links(cluster, links);
         Ok(())
@@ -139,7 +157,7 @@ impl Faults {
             return None;
         }
         let random = &mut self.random;
-        let kind = match random.below(100) {
+        let kind = match random.below(110) {
             0..25 => FaultKind::Kill,
             25..30 => FaultKind::KillAll,
             30..35 => FaultKind::RestartLoop,
@@ -148,7 +166,8 @@ impl Faults {
             60..75 => FaultKind::Isolate,
             75..80 => FaultKind::Split,
             80..91 => FaultKind::OneWay,
-            _ => FaultKind::CutClients,
+            91..100 => FaultKind::CutClients,
+            _ => FaultKind::Starve,
         };
         let all: Vec<u64> = (1..=self.nodes).collect();
         let target = *random.pick(&all)?;
@@ -167,6 +186,7 @@ impl Faults {
             FaultKind::Split => (BTreeSet::new(), partition(&[target, peer].into())),
             FaultKind::OneWay => (BTreeSet::new(), vec![(target, peer)]),
             FaultKind::CutClients => (BTreeSet::new(), vec![(CLIENTS, target)]),
+            FaultKind::Starve => (BTreeSet::new(), Vec::new()),
         };
         if self.active.iter().any(|fault| !fault.nodes.is_disjoint(&nodes)) {
             return None;
@@ -174,18 +194,32 @@ impl Faults {
         let link = if random.chance(500) { LinkState::Held } else { LinkState::Broken };
         let repeats = if kind == FaultKind::RestartLoop { random.between(2, 5) } else { 0 };
         let until = now + kind.random_duration(random);
-        Some(Fault { kind, until, nodes, cut, link, repeats })
+        Some(Fault { kind, until, nodes, cut, link, repeats, lifetime: Arc::default() })
     }
 }
 
 fn inject(fault: &Fault, cluster: &mut Cluster) -> Result<()> {
+    if fault.kind == FaultKind::Starve {
+        for _ in 0..BUSY_LOOPS_PER_CORE * thread::available_parallelism().map_or(1, usize::from) {
+            let lifetime = Arc::downgrade(&fault.lifetime);
+            thread::Builder::new().spawn(move || {
+                while lifetime.strong_count() > 0 {
+                    std::hint::spin_loop();
+                }
+            })?;
+        }
+    }
     for &id in &fault.nodes {
         let node = cluster.node(id);
         match fault.kind {
             FaultKind::Kill | FaultKind::KillAll | FaultKind::RestartLoop => node.kill(),
             FaultKind::Terminate => node.terminate()?,
             FaultKind::Freeze => node.freeze(),
-            FaultKind::Isolate | FaultKind::Split | FaultKind::OneWay | FaultKind::CutClients => {}
+            FaultKind::Isolate
+            | FaultKind::Split
+            | FaultKind::OneWay
+            | FaultKind::CutClients
+            | FaultKind::Starve => {}
         }
     }
     Ok(())
@@ -203,3 +237,7 @@ fn heal(fault: &Fault, cluster: &mut Cluster) -> Result<()> {
 
 /// Maximum number of concurrent faults.
 const ACTIVE_MAX: usize = 3;
+/// How often, per mille, a long stretch without new faults follows a fault, and its maximum length.
+const CALM_PERMILLE: u64 = 100;
+const CALM_MAX: Duration = Duration::from_secs(20);
+const BUSY_LOOPS_PER_CORE: usize = 4;

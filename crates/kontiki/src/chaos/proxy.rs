@@ -90,11 +90,11 @@ impl Links {
                 let links = links.clone();
                 tokio::spawn(async move {
                     let source = match callers {
-                        Callers::Clients => Some(CLIENTS),
-                        // If no node owns the socket, the caller has exited. Drop the connection.
-                        Callers::Nodes => links.source(from),
+                        Callers::Clients => CLIENTS,
+                        // Operators use the same port.
+                        Callers::Nodes => links.source(from).unwrap_or(CLIENTS),
                     };
-                    if let Some(link) = source.and_then(|source| links.links.get(&(source, node))) {
+                    if let Some(link) = links.links.get(&(source, node)) {
                         // Broken connections are expected here.
                         let _ = proxy_connection(stream, to, link.subscribe()).await;
                     }

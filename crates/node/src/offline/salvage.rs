@@ -330,7 +330,7 @@ fn all_slots() -> impl Iterator<Item = Slot> {
 }
 
 /// Opens a group's state and replays its log, or returns the reason why that is impossible.
-fn open_replica(
+pub(super) fn open_replica(
     engine: &mut FjallEngine,
     directory: &Directory<ReadOnlyDisk>,
     group: GroupId,

@@ -1,4 +1,4 @@
-//! A `kontiki chaos` run that retains its history.
+//! `kontiki chaos` runs that retain their histories.
 
 use anyhow::{Result, ensure};
 use std::time::Duration;
@@ -7,27 +7,32 @@ use crate::acceptance::{Context, Measurements};
 use crate::support::libraries::install_dir;
 use kontiki_testkit::program::Program;
 
-/// Time allowance for startup, final reads and the linearizability check.
+/// Time allowance for startup, final reads and the checks.
 const OVERHEAD: Duration = Duration::from_secs(180);
 
 #[test]
 #[ignore = "slow"]
-fn history_is_linearizable() {
-    crate::acceptance::check(run);
+fn three_groups_pass() {
+    crate::acceptance::check(|context| run(context, "3", context.scaled(450, 95)));
 }
 
-fn run(context: &Context) -> Result<Measurements> {
-    let seconds = context.scaled(600, 25);
+#[test]
+#[ignore = "slow"]
+fn one_group_passes() {
+    crate::acceptance::check(|context| run(context, "1", context.scaled(150, 25)));
+}
+
+fn run(context: &Context, groups: &str, seconds: u64) -> Result<Measurements> {
     // Keep the history outside the scratch directory, which is deleted on success.
-    let history = install_dir("chaos").join("history.jsonl");
+    let history = install_dir("chaos").join(format!("history-{groups}.jsonl"));
     let dir = context.scratch.join("nodes");
     let output = Program::new(&context.binary)
-        .args(["chaos", "--seconds", &seconds.to_string()])
+        .args(["chaos", "--groups", groups, "--seconds", &seconds.to_string()])
         .args([std::ffi::OsStr::new("--history"), history.as_os_str()])
         .args([std::ffi::OsStr::new("--dir"), dir.as_os_str()])
         .current_dir(&context.scratch)
         .output_with_timeout(Duration::from_secs(seconds) + OVERHEAD)?;
-    ensure!(output.contains("\nlinearizable: "), "no verdict:\n{output}");
+    ensure!(output.contains("\npassed: "), "no verdict:\n{output}");
     let operations = std::fs::read_to_string(&history)?.lines().count();
     let line = |prefix: &str| {
         let found = output.lines().find_map(|line| line.strip_prefix(prefix));
@@ -36,6 +41,7 @@ fn run(context: &Context) -> Result<Measurements> {
     Ok(Measurements::from_iter([
         ("seconds".to_owned(), seconds.into()),
         ("operations_in_history".to_owned(), operations.into()),
+        ("transactions".to_owned(), line("strictly serializable: ").into()),
         ("faults".to_owned(), line("faults: ").into()),
         ("operations".to_owned(), line("operations: ").into()),
         ("longest_gap".to_owned(), line("longest time without an answer: ").into()),

@@ -1,36 +1,13 @@
-//! Chaos clients, which issue random reads and writes and record their history.
+//! The register workload: random reads and writes of strings, recorded for a linearizability check.
 
-use std::net::SocketAddr;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use bytes::{Bytes, BytesMut};
-use kontiki_resp::{Reply, ReplyParse, ReplyParser, encode_request};
+use bytes::Bytes;
 use kontiki_sim::history::{Operation, Outcome, Request};
 use kontiki_sim::random::Random;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
-/// State shared by all clients.
-#[derive(Clone)]
-pub(super) struct ClientContext {
-    pub(super) addresses: Arc<Vec<SocketAddr>>,
-    /// Origin of the history's timestamps.
-    pub(super) start: Instant,
-    pub(super) stop: Arc<AtomicBool>,
-}
-
-impl ClientContext {
-    fn now(&self) -> u64 {
-        u64::try_from(self.start.elapsed().as_nanos()).unwrap_or(u64::MAX)
-    }
-
-    fn is_stopped(&self) -> bool {
-        self.stop.load(Ordering::Relaxed)
-    }
-}
+use super::connection::{ClientContext, Connection, RECONNECT_PAUSE};
 
 /// A client with one connection, which sends one batch at a time.
 pub(super) struct Client {
@@ -41,12 +18,6 @@ pub(super) struct Client {
     connection: Option<Connection>,
     /// Counter that makes this client's values unique.
     next_value: u64,
-}
-
-struct Connection {
-    stream: TcpStream,
-    parser: ReplyParser,
-    input: BytesMut,
 }
 
 impl Client {
@@ -101,14 +72,10 @@ impl Client {
             self.connection = self.connect().await;
         }
         let Some(connection) = &mut self.connection else { return false };
-        let mut out = Vec::new();
-        for request in &batch {
-            encode(request, &mut out);
-        }
         let (call, deadline) = (self.shared.now(), tokio::time::Instant::now() + reply_timeout);
-        let mut is_alive = tokio::time::timeout_at(deadline, connection.stream.write_all(&out))
+        let mut is_alive = tokio::time::timeout_at(deadline, connection.send(&batch))
             .await
-            .is_ok_and(|written| written.is_ok());
+            .is_ok_and(|written| written.is_some());
         for request in batch {
             let mut reply = None;
             if is_alive {
@@ -130,9 +97,7 @@ impl Client {
 
     async fn connect(&mut self) -> Option<Connection> {
         let address = *self.random.pick(&self.shared.addresses)?;
-        let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await.ok()?.ok()?;
-        stream.set_nodelay(true).ok()?;
-        Some(Connection { stream, parser: ReplyParser::default(), input: BytesMut::new() })
+        Connection::open(address).await.ok()
     }
 
     /// Generates a random request on one of a few keys. The keys rotate over time, which keeps each
@@ -186,51 +151,10 @@ impl Client {
     }
 }
 
-impl Connection {
-    /// Reads the reply to a request. For a transaction, that is the reply to `EXEC`.
-    async fn read_response(&mut self, request: &Request) -> Option<Reply> {
-        if let Request::Transaction(commands) = request {
-            for _ in 0..=commands.len() {
-                self.read_reply().await?;
-            }
-        }
-        self.read_reply().await
-    }
-
-    async fn read_reply(&mut self) -> Option<Reply> {
-        loop {
-            match self.parser.parse(&mut self.input) {
-                ReplyParse::Reply(reply) => return Some(reply),
-                ReplyParse::Invalid(_) => return None,
-                ReplyParse::Incomplete => {
-                    if self.stream.read_buf(&mut self.input).await.ok()? == 0 {
-                        return None;
-                    }
-                }
-            }
-        }
-    }
-}
-
 fn bytes(words: &[&str]) -> Vec<Bytes> {
     words.iter().map(|word| Bytes::copy_from_slice(word.as_bytes())).collect()
 }
 
-fn encode(request: &Request, out: &mut Vec<u8>) {
-    match request {
-        Request::Command(words) => encode_request(out, words),
-        Request::Transaction(commands) => {
-            encode_request(out, &["MULTI"]);
-            for words in commands {
-                encode_request(out, words);
-            }
-            encode_request(out, &["EXEC"]);
-        }
-    }
-}
-
-const RECONNECT_PAUSE: Duration = Duration::from_millis(20);
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum think time between a client's calls.
 const THINK_TIME_MAX: Duration = Duration::from_millis(8);
 /// Key rotation period, in nanoseconds.
