@@ -371,8 +371,7 @@ impl<S: Store> Machine<S> {
 
     fn execute_read(&self, read: &Read, clock: LogTime) -> Result<QueryAnswer, MachineError> {
         if let Read::Ready { attempts, watches: true } = read {
-            let first_keys = attempts.iter().filter_map(|attempt| attempt.keys().first().copied());
-            first_keys.for_each(|key| self.watched_keys.watch(key));
+            self.watched_keys.update(attempts);
         }
         let usage = Usage::new(self.read_budget, Scope::Query);
         let view = QueryView { meter: usage.meter(), ..self.view(clock) };

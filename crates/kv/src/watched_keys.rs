@@ -6,6 +6,7 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use kontiki_commands::command::Parsed;
 use kontiki_types::ClientId;
 
 use crate::ChangedKeys;
@@ -22,12 +23,18 @@ pub(crate) struct WatchedKeys {
 }
 
 impl WatchedKeys {
-    /// Registers a one-shot watch on a key.
-    pub(crate) fn watch(&self, key: &Bytes) {
+    /// Registers a one-shot watch on the first key of each attempt, or cancels all watches if there
+    /// is no attempt.
+    pub(crate) fn update(&self, attempts: &[Parsed]) {
         let mut keys = self.keys.borrow_mut();
-        if !keys.contains(key) {
-            // Copy the key, so that it doesn't keep the whole message buffer alive.
-            keys.insert(Bytes::copy_from_slice(key));
+        if attempts.is_empty() {
+            keys.clear();
+        }
+        for key in attempts.iter().filter_map(|attempt| attempt.keys().first().copied()) {
+            if !keys.contains(key) {
+                // Copy the key, so that it doesn't keep the whole message buffer alive.
+                keys.insert(Bytes::copy_from_slice(key));
+            }
         }
     }
 

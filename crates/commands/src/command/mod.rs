@@ -235,6 +235,7 @@ pub enum Read {
         /// The commands.
         attempts: Vec<Parsed>,
         /// Whether to report the next change to each command's first key (`Machine::changed`).
+        /// Without commands, it cancels all such watches instead.
         watches: bool,
     },
     /// The start of a blocking read; see [`ReadCommand::awaited_from_now`]. Replies with one

@@ -25,6 +25,10 @@ const WAKEUP_TIMEOUT: Duration = Duration::from_millis(100);
 /// Number of wake-ups after which an unresponsive client is dropped.
 const WAKEUPS_MAX: u32 = 10;
 
+/// The minimum time for which a remote client stays queued without a refresh. Gateways refresh far
+/// more often, and a late refresh restores the client's position.
+const LEASE: Duration = Duration::from_secs(60);
+
 /// The recipient of a wake-up: a local request by number, or a request on another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum WakeTarget {
@@ -110,6 +114,9 @@ pub(crate) struct WaitQueue {
     keys: BTreeMap<Bytes, KeyWaiters>,
     /// The woken clients.
     woken: BTreeSet<(ClientId, QueuePosition)>,
+    /// The remote clients that are dropped at `sweep_at` unless their gateway refreshes them.
+    unrefreshed: BTreeSet<WakeTarget>,
+    sweep_at: Instant,
 }
 
 fn first_key(attempt: &Parsed) -> Option<Bytes> {
@@ -127,6 +134,26 @@ fn by_key(attempts: &[Parsed]) -> impl Iterator<Item = (Bytes, &Parsed)> {
 impl WaitQueue {
     pub(crate) fn len(&self) -> usize {
         self.waiters.len()
+    }
+
+    /// Returns the keys that have blocked clients.
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &Bytes> {
+        self.keys.keys()
+    }
+
+    /// Renews a client's lease, and drops the clients whose lease has expired, because their gateway
+    /// crashed or their cancellation was lost. Returns the keys to query.
+    pub(crate) fn renew_lease(&mut self, target: WakeTarget, now: Instant) -> Vec<Bytes> {
+        self.unrefreshed.remove(&target);
+        if now < self.sweep_at {
+            return Vec::new();
+        }
+        let expired = std::mem::take(&mut self.unrefreshed);
+        let keys = expired.into_iter().filter_map(|target| self.remove(target)).collect();
+        let is_remote = |target: &WakeTarget| matches!(target, WakeTarget::Remote(..));
+        self.unrefreshed = self.positions.keys().copied().filter(is_remote).collect();
+        self.sweep_at = now + LEASE;
+        keys
     }
 
     /// Enqueues a client, unless it is already queued. Returns the keys to query.

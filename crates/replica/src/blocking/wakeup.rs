@@ -3,6 +3,10 @@
 //! The gateway registers a client ([`super::registration`]), and the leader adds it to the group's
 //! [`WaitQueue`]. The state machine reports every change to a key with blocked clients, whatever
 //! its cause. The leader then queries how many clients the key can serve, and wakes that many.
+//!
+//! A watch ends only when its key changes, so clients that time out leave theirs behind. The leader
+//! collects this garbage by cancelling all watches and renewing the live ones. It waits until the
+//! watches may have doubled, which keeps the amortized cost constant.
 
 use std::collections::BTreeMap;
 
@@ -12,10 +16,19 @@ use kontiki_types::{GroupId, Instant};
 
 use super::wait_queue::WaitQueue;
 
+/// The bytes of new watches below which a group's watches are never reset.
+const WATCH_ALLOWANCE_MIN: usize = 32 << 10;
+
+/// Approximate memory per watch, excluding its key.
+const WATCH_BYTES: usize = 64;
+
 /// The wait queues of the locally led groups.
 #[derive(Debug, Default)]
 pub(crate) struct WaitQueues {
     queues: BTreeMap<GroupId, WaitQueue>,
+    /// The bytes of watches that each group may add before the next reset. Like the watches, it
+    /// outlives a term.
+    watch_allowances: BTreeMap<GroupId, usize>,
     /// Earliest time at which a wake-up may time out.
     poll_at: Option<Instant>,
 }
@@ -32,6 +45,18 @@ impl WaitQueues {
 
     pub(crate) fn get_or_create(&mut self, group: GroupId) -> &mut WaitQueue {
         self.queues.entry(group).or_default()
+    }
+
+    /// Accounts for watches on `keys`. Returns whether the group's watches must be reset.
+    pub(crate) fn count_watches(&mut self, group: GroupId, keys: &[Bytes]) -> bool {
+        let bytes = |key: &Bytes| key.len() + WATCH_BYTES;
+        let allowance = self.watch_allowances.entry(group).or_insert(WATCH_ALLOWANCE_MIN);
+        let remaining = allowance.checked_sub(keys.iter().map(bytes).sum());
+        *allowance = remaining.unwrap_or_else(|| {
+            let live = self.queues.get(&group).into_iter().flat_map(WaitQueue::keys);
+            WATCH_ALLOWANCE_MIN.max(live.map(bytes).sum())
+        });
+        remaining.is_none()
     }
 
     /// Drops a group's wait queue after losing leadership. The gateways register their clients with

@@ -118,6 +118,8 @@ impl Core {
         if !self.replicas.leads(group) {
             return self.notify_waiter(target, ForwardedAnswer::NotHere(self.gossip.epoch()));
         }
+        let released = self.wait_queues.get_or_create(group).renew_lease(target, self.now);
+        self.query_keys(group, released);
         let queue = self.wait_queues.get_or_create(group);
         if waiter.attempts.is_empty() {
             let key = queue.remove(target);
@@ -131,6 +133,27 @@ impl Core {
         if queue.is_checked(target) {
             self.notify_waiter(target, ForwardedAnswer::Reply(Reply::Nil));
         }
+        if self.wait_queues.count_watches(group, &keys) {
+            self.reset_watches(group);
+        }
+        self.query_keys(group, keys);
+    }
+
+    /// Cancels all watches of a group's state machine. The answer leads to [`Core::renew_watches`].
+    fn reset_watches(&mut self, group: GroupId) {
+        let caller = self.internal.register(InternalCaller::WatchReset(group));
+        let read = Read::Ready { attempts: Vec::new(), watches: true };
+        let to = Target::Replica(group);
+        let reads = vec![PendingRead { caller, read, to, give_up: Instant::MAX }];
+        let log_time = self.log_time(group);
+        self.effects.push(Effect::Query { group, log_time, reads });
+    }
+
+    /// Watches the keys that still have blocked clients. The queries also see any change that
+    /// happened while the keys were unwatched.
+    pub(super) fn renew_watches(&mut self, group: GroupId) {
+        let Some(queue) = self.wait_queues.get_mut(group) else { return };
+        let keys: Vec<Bytes> = queue.keys().cloned().collect();
         self.query_keys(group, keys);
     }
 

@@ -19,6 +19,8 @@ pub(super) enum InternalCaller {
     Probe(Caller, Target),
     /// The clients blocked on this key of the group.
     KeyQuery(GroupId, Bytes),
+    /// The wait queue of this group, which has cancelled its watches.
+    WatchReset(GroupId),
     /// The coordinator of this group.
     Coordinator(GroupId, StepTicket),
     /// A step of 2PC recovery at cluster version 2, with its sequence number if it is a write.

@@ -192,6 +192,7 @@ impl Core {
                 self.on_probe_result(to, is_served);
             }
             Some(InternalCaller::KeyQuery(group, key)) => self.on_key_counts(group, &key, answer),
+            Some(InternalCaller::WatchReset(group)) => self.renew_watches(group),
             Some(InternalCaller::Coordinator(group, ticket)) => {
                 let result = match answer {
                     Answer::Reply(reply) => StepResult::Reply(reply),
@@ -268,6 +269,7 @@ impl Core {
                 Some(InternalCaller::KeyQuery(group, key)) => {
                     return self.dismiss_waiters(group, &key);
                 }
+                Some(InternalCaller::WatchReset(group)) => return self.renew_watches(group),
                 Some(InternalCaller::Coordinator(from, ticket)) => match reason {
                     ReturnReason::Closed(..) | ReturnReason::MissingPredecessor => {
                         return self.on_step_result(from, ticket, StepResult::Returned);

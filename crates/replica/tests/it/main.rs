@@ -1,5 +1,6 @@
 //! Integration tests of several cores with state machines, which exchange frames in memory.
 
+mod blocking;
 mod catch_up;
 mod configurations;
 mod drain;

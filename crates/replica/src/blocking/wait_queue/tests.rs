@@ -175,3 +175,18 @@ fn repeated_key_is_queried_once() {
     test.wait(1, 0, &["XREAD STREAMS s 1-1", "XREAD STREAMS s 1-2", "XREAD STREAMS s 1-3"]);
     assert_eq!(test.query("s", &[1]), [(1, 0)]);
 }
+
+#[test]
+fn drops_remote_clients_that_are_not_refreshed() {
+    let mut test = Test::default();
+    let asker = Asker { life: Default::default(), number: 1 };
+    let [crashed, alive] = [2, 3].map(|node| WakeTarget::Remote(NodeId(node), asker));
+    test.wait(1, 0, &["LPOP local"]);
+    test.queue.add(crashed, waiter(2, 0, &["LPOP crashed"]));
+    test.queue.add(alive, waiter(3, 0, &["LPOP alive"]));
+    for (halves, expected) in [(0, 3), (1, 3), (2, 2), (4, 2)] {
+        test.queue.renew_lease(alive, test.now + LEASE / 2 * halves);
+        assert_eq!(test.queue.len(), expected);
+    }
+    assert!(test.queue.keys().eq(&[key("alive"), key("local")]));
+}
