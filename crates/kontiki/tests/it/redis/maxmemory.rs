@@ -13,13 +13,13 @@ fn set_maxmemory(cluster: &Cluster, bytes: &str, policy: &str) {
     let mut client = cluster.client(1);
     let set = ["CONFIG", "SET", "maxmemory", bytes, "maxmemory-policy", policy];
     assert_eq!(client.text(&set), "OK");
-    // Wait for the setting to reach every node.
+    // Wait for both settings to reach every node. The policy may be the default.
+    let get = ["CONFIG", "GET", "maxmemory", "maxmemory-policy"];
+    let settings = client.text(&get);
     for node in 0..3 {
         let mut client = cluster.client(node);
-        let is_set = |client: &mut Client| {
-            client.text(&["CONFIG", "GET", "maxmemory-policy"]).ends_with(policy).then_some(())
-        };
-        until("the policy at every node", || is_set(&mut client));
+        let is_set = |client: &mut Client| (client.text(&get) == settings).then_some(());
+        until("the settings at every node", || is_set(&mut client));
     }
 }
 
