@@ -14,6 +14,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
+use super::load::{self, Role};
+
 pub(super) const RECONNECT_PAUSE: Duration = Duration::from_millis(20);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time after which a request on an open connection counts as hung. It exceeds the longest wait
@@ -27,11 +29,13 @@ pub(super) struct ClientContext {
     /// Origin of the history's timestamps.
     pub(super) start: Instant,
     pub(super) stop: Arc<AtomicBool>,
+    /// Selects the active clients of each period.
+    pub(super) seed: u64,
 }
 
 impl ClientContext {
-    pub(super) fn new(addresses: Vec<SocketAddr>) -> Self {
-        Self { addresses: Arc::new(addresses), start: Instant::now(), stop: Arc::default() }
+    pub(super) fn new(addresses: Vec<SocketAddr>, seed: u64) -> Self {
+        Self { addresses: Arc::new(addresses), start: Instant::now(), stop: Arc::default(), seed }
     }
 
     /// Returns the time in nanoseconds.
@@ -43,7 +47,16 @@ impl ClientContext {
         self.stop.store(true, Ordering::Relaxed);
     }
 
-    pub(super) fn is_stopped(&self) -> bool {
+    /// Waits until a client is active. Returns `false` once the workload is stopped.
+    pub(super) async fn await_turn(&self, role: Role) -> bool {
+        let period = load::PERIOD.as_nanos() as u64;
+        while !self.is_stopped() && !role.is_active(self.seed, self.now() / period) {
+            sleep(load::PERIOD / 10).await;
+        }
+        !self.is_stopped()
+    }
+
+    fn is_stopped(&self) -> bool {
         self.stop.load(Ordering::Relaxed)
     }
 

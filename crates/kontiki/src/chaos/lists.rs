@@ -9,6 +9,7 @@ use kontiki_sim::random::Random;
 use tokio::time::timeout;
 
 use super::connection::{ClientContext, Connection, HANG_TIMEOUT};
+use super::load::Role;
 
 /// The most transactions in one pipeline.
 const PIPELINE_MAX: u64 = 8;
@@ -30,10 +31,10 @@ impl Lists {
     }
 
     /// Runs one client until it is stopped, or a reply is wrong or missing.
-    pub(super) async fn run_client(self, mut random: Random) -> Result<()> {
+    pub(super) async fn run_client(self, number: u64, mut random: Random) -> Result<()> {
         while let Some(mut connection) = self.context.connect(&mut random).await {
             // Changing nodes now and then returns clients to one that has restarted.
-            while !self.context.is_stopped() && !random.chance(10) {
+            while self.context.await_turn(Role::Lists(number)).await && !random.chance(10) {
                 let depth = if random.chance(300) { random.between(2, PIPELINE_MAX) } else { 1 };
                 if !self.run_pipeline(&mut connection, depth).await? {
                     break;

@@ -31,15 +31,15 @@ pub(super) fn run(
     dir: &Path,
 ) -> Result<()> {
     let (runtime, mut random) = (testbed.runtime, testbed.random.fork());
-    let context = ClientContext::new(testbed.addresses());
+    let context = ClientContext::new(testbed.addresses(), random.number());
     let lists = Lists::new(context.clone(), random.fork());
     let (mut list_clients, mut register_clients) = (JoinSet::new(), Vec::new());
     for id in 1..=args.clients {
-        list_clients.spawn_on(lists.clone().run_client(random.fork()), runtime.handle());
+        list_clients.spawn_on(lists.clone().run_client(id, random.fork()), runtime.handle());
         register_clients.push(runtime.spawn(Client::new(id, context.clone(), random.fork()).run()));
     }
     for traffic in Traffic::READERS.into_iter().chain(Traffic::WRITERS) {
-        runtime.spawn(traffic.run(context.clone(), random.fork()));
+        traffic.start(runtime, &context, &mut random);
     }
     let result = inject_faults(testbed, period, &lists, &mut list_clients);
     context.stop();
@@ -190,7 +190,7 @@ fn check_history(args: &ChaosArgs, history: &History, dir: &Path) -> Result<()> 
 /// Polling interval for faults and process exits.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The chance, per mille, that a poll starts a slot migration.
-const MIGRATION_PERMILLE: u64 = 3;
+const MIGRATION_PERMILLE: u64 = 2;
 /// Bounds on the skew between log time and the clients' clock on one machine. A leader derives its
 /// timestamps from clock samples that it has received.
 const CLOCK_AHEAD: Duration = Duration::from_millis(500);

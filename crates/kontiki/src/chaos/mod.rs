@@ -12,6 +12,7 @@ mod connection;
 mod faults;
 mod final_checks;
 mod lists;
+mod load;
 mod migrations;
 mod mixed;
 mod programs;

@@ -22,9 +22,10 @@ const FAULTS_PERMILLE: u64 = 30;
 
 /// Runs episodes until the period ends. They flush the store, so no other workload may run.
 pub(super) fn run(testbed: &mut Testbed<'_>, mut period: Period<'_>) -> Result<()> {
-    let (context, mut random) = (ClientContext::new(testbed.addresses()), testbed.random.fork());
+    let mut random = testbed.random.fork();
+    let context = ClientContext::new(testbed.addresses(), random.number());
     for traffic in Traffic::READERS {
-        testbed.runtime.spawn(traffic.run(context.clone(), random.fork()));
+        traffic.start(testbed.runtime, &context, &mut random);
     }
     let (in_flight, idle) = Default::default();
     let mut store = RealStore { testbed, context: context.clone(), calls: 0, in_flight, idle };

@@ -8,6 +8,7 @@ use kontiki_sim::random::Random;
 use tokio::time::sleep;
 
 use super::connection::{ClientContext, Connection, RECONNECT_PAUSE};
+use super::load::Role;
 
 /// A client with one connection, which sends one batch at a time.
 pub(super) struct Client {
@@ -27,7 +28,7 @@ impl Client {
 
     /// Runs until stopped, and returns the client's operations.
     pub(super) async fn run(mut self) -> Vec<Operation> {
-        while !self.shared.is_stopped() {
+        while self.shared.await_turn(Role::Registers(self.id)).await {
             let count = if self.random.chance(150) { self.random.between(2, 5) } else { 1 };
             let batch = (0..count).map(|_| self.random_request()).collect();
             let reply_timeout =

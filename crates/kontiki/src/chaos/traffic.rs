@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use kontiki_sim::history::Request;
 use kontiki_sim::random::Random;
+use tokio::runtime::Runtime;
 use tokio::time::{sleep, timeout};
 
 use super::connection::ClientContext;
+use super::load::Role;
 
 /// The keys that clients block on.
 pub(super) const QUEUES: [&str; 3] = ["queue:0", "queue:1", "queue:2"];
@@ -16,7 +18,7 @@ const SPIN: &str =
     "for i = 1, tonumber(ARGV[1]) do end if KEYS[1] then redis.call('INCR', KEYS[1]) end";
 const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The behaviour of one client.
+/// A kind of client.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Traffic {
     Scans,
@@ -24,27 +26,42 @@ pub(super) enum Traffic {
     BlockingPops,
     /// Sends requests, and disconnects without reading the replies.
     Departures,
+    /// Small writes, which the event loop applies inline.
+    Counters,
     Pushes,
     LargeValues,
     Expiry,
 }
 
 impl Traffic {
-    /// The clients that write no key.
-    pub(super) const READERS: [Self; 6] = [
-        Self::Scans,
-        Self::Scans,
-        Self::Scans,
-        Self::SlowScripts,
-        Self::BlockingPops,
-        Self::Departures,
-    ];
-    pub(super) const WRITERS: [Self; 3] = [Self::Pushes, Self::LargeValues, Self::Expiry];
+    /// The kinds that write no key.
+    pub(super) const READERS: [Self; 4] =
+        [Self::Scans, Self::SlowScripts, Self::BlockingPops, Self::Departures];
+    pub(super) const WRITERS: [Self; 4] =
+        [Self::Counters, Self::Pushes, Self::LargeValues, Self::Expiry];
+
+    /// Starts this kind's clients. The frequent kinds keep clients on every node.
+    pub(super) fn start(self, runtime: &Runtime, context: &ClientContext, random: &mut Random) {
+        let per_node = match self {
+            Self::Scans => 1,
+            Self::Counters => 2,
+            _ => return drop(runtime.spawn(self.run(context.clone(), random.fork()))),
+        };
+        for address in context.addresses.repeat(per_node) {
+            let context = ClientContext { addresses: vec![address].into(), ..context.clone() };
+            runtime.spawn(self.run(context, random.fork()));
+        }
+    }
 
     /// Runs until the workload is stopped.
-    pub(super) async fn run(self, context: ClientContext, mut random: Random) {
+    async fn run(self, context: ClientContext, mut random: Random) {
+        let permille = if matches!(self, Self::Scans | Self::Counters) { 750 } else { 350 };
+        let role = Role::Traffic { kind: self as u64, permille };
         while let Some(mut connection) = context.connect(&mut random).await {
             for _ in 0..random.between(1, 200) {
+                if !context.await_turn(role).await {
+                    return;
+                }
                 let (requests, pause_ms) = self.next(&mut random);
                 let call = async {
                     connection.send(&requests).await.filter(|()| self != Self::Departures)?;
@@ -54,8 +71,10 @@ impl Traffic {
                     Some(())
                 };
                 let is_complete = timeout(REPLY_TIMEOUT, call).await == Ok(Some(()));
-                sleep(random.time(Duration::ZERO, Duration::from_millis(pause_ms))).await;
-                if !is_complete || context.is_stopped() {
+                if pause_ms > 0 {
+                    sleep(random.time(Duration::ZERO, Duration::from_millis(pause_ms))).await;
+                }
+                if !is_complete {
                     break;
                 }
             }
@@ -68,7 +87,10 @@ impl Traffic {
         let [queue, other_queue] = [(); 2].map(|()| QUEUES[random.below(3) as usize]);
         let iterations = random.below(10_000_000).to_string();
         match self {
-            Self::Scans => (one(&["SCAN", "0"]), 2),
+            Self::Scans => (one(&["SCAN", "0", "COUNT", "1"]), 0),
+            // `b` starts in the first group, which coordinates most transactions.
+            Self::Counters if random.chance(800) => (one(&["INCR", "b"]), 0),
+            Self::Counters => (one(&["INCR", &format!("counter:{}", random.below(16))]), 0),
             Self::SlowScripts => (one(&["EVAL", SPIN, "0", &iterations]), 2000),
             Self::BlockingPops => (one(&["BLPOP", queue, other_queue, "0.1"]), 10),
             Self::Departures if random.chance(500) => (one(&["BRPOP", queue, "0"]), 100),
