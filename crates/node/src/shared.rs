@@ -17,6 +17,7 @@ use tokio::sync::{Notify, Semaphore, oneshot, watch};
 
 use crate::audit::AuditLog;
 use crate::clients::backpressure::FlowControl;
+use crate::clients::large_requests::RequestBudget;
 use crate::clients::monitors::Monitors;
 use crate::clients::pause::Pauses;
 use crate::clients::publish_counts::PublishCounts;
@@ -42,6 +43,10 @@ const TRACKING_SHARE: usize = 8;
 
 /// Input behind blocked commands gets 1/`READ_AHEAD_SHARE` of the connection memory.
 const READ_AHEAD_SHARE: usize = 2;
+
+/// Subscriptions may use `SUBSCRIPTION_FACTOR` times as much as transactions. A server that fans out
+/// messages has one or more for each of its users.
+const SUBSCRIPTION_FACTOR: usize = 3;
 
 /// The state shared by a node's tasks and threads.
 pub(crate) struct Shared {
@@ -88,6 +93,10 @@ pub(crate) struct Shared {
     pub(crate) budgets: Budgets,
     /// The memory budget for all connections' queued transactions and watched keys.
     pub(crate) transactions: QueueBudget,
+    /// The memory budget for all connections' subscriptions and tracking prefixes.
+    pub(crate) subscriptions: QueueBudget,
+    /// The memory budget for incomplete requests.
+    pub(crate) large_requests: RequestBudget,
     /// The memory budget for input behind blocked commands.
     pub(crate) read_ahead: Arc<ReadAheadBudget>,
     /// The state engine's statistics and controls.
@@ -189,6 +198,8 @@ impl Shared {
             metrics,
             budgets,
             transactions: QueueBudget::new(transactions),
+            subscriptions: QueueBudget::new(transactions.saturating_mul(SUBSCRIPTION_FACTOR)),
+            large_requests: RequestBudget::new(transactions),
             read_ahead: Arc::new(ReadAheadBudget::new(connections / READ_AHEAD_SHARE)),
             engine,
             published: PublishedState::default(),

@@ -1,8 +1,10 @@
 //! State that a node keeps about its connected clients.
 
 pub(crate) mod backpressure;
+pub(crate) mod buffer_trim;
 pub(crate) mod deferred_replies;
 pub(crate) mod gauges;
+pub(crate) mod large_requests;
 pub(crate) mod monitors;
 pub(crate) mod outbox;
 pub(crate) mod output_limits;
@@ -11,4 +13,5 @@ pub(crate) mod publish_counts;
 pub(crate) mod pubsub;
 pub(crate) mod read_ahead;
 pub(crate) mod registry;
+pub(crate) mod socket_options;
 pub(crate) mod users;

@@ -199,6 +199,13 @@ impl Outbox {
         is_open
     }
 
+    /// Frees the capacity that a burst has left behind.
+    pub(crate) fn shrink_to_fit(&self) {
+        let mut state = self.lock();
+        state.answers.shrink_to_fit();
+        state.messages.shrink_to_fit();
+    }
+
     /// Wakes the connection's task.
     pub(crate) fn wake(&self) {
         self.arrived.notify_one();

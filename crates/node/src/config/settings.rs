@@ -263,6 +263,9 @@ impl Settings {
     }
 }
 
+/// The default of `tcp-keepalive`, as in Redis.
+const TCP_KEEPALIVE_SECONDS: u64 = 300;
+
 /// Settings that `CONFIG SET` may change, and the limits derived from the fixed ones.
 #[derive(Debug)]
 pub(crate) struct LiveSettings {
@@ -270,6 +273,8 @@ pub(crate) struct LiveSettings {
     /// The highest `maxclients` that the descriptor limit allows.
     maxclients_max: usize,
     idle_timeout_seconds: AtomicU64,
+    tcp_keepalive_seconds: AtomicU64,
+    pub(crate) io_threads: usize,
     pub(crate) output_bytes_max: usize,
     /// The limit on in-flight write bytes across all connections.
     pub(crate) writes_bytes_max: usize,
@@ -291,6 +296,8 @@ impl LiveSettings {
             maxclients: AtomicUsize::new(settings.maxclients),
             maxclients_max,
             idle_timeout_seconds: AtomicU64::new(settings.idle_timeout.as_secs()),
+            tcp_keepalive_seconds: AtomicU64::new(TCP_KEEPALIVE_SECONDS),
+            io_threads: settings.io_threads.max(1),
             output_bytes_max: settings.output_bytes_max,
             // All writes may be forwarded to one leader, through a queue that also carries this
             // node's own messages as a leader.
@@ -332,6 +339,15 @@ impl LiveSettings {
 
     pub(crate) fn set_idle_timeout(&self, seconds: u64) {
         self.idle_timeout_seconds.store(seconds, Ordering::Relaxed);
+    }
+
+    /// Returns the `tcp-keepalive` setting; zero if new connections get no keepalive.
+    pub(crate) fn tcp_keepalive(&self) -> Duration {
+        Duration::from_secs(self.tcp_keepalive_seconds.load(Ordering::Relaxed))
+    }
+
+    pub(crate) fn set_tcp_keepalive(&self, seconds: u64) {
+        self.tcp_keepalive_seconds.store(seconds, Ordering::Relaxed);
     }
 
     pub(crate) fn entry_bytes_max(&self) -> usize {

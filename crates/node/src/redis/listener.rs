@@ -29,9 +29,12 @@ use tokio::time::Instant;
 use tracing::{debug, warn};
 
 use crate::clients::backpressure::WriteTracker;
+use crate::clients::buffer_trim::{BufferPeak, TrimTimer};
 use crate::clients::deferred_replies::DeferredReplies;
+use crate::clients::large_requests::RequestQuota;
 use crate::clients::outbox::{Delivery, Outbox, answer_bytes};
 use crate::clients::read_ahead::ReadAhead;
+use crate::clients::socket_options;
 use crate::input::Input;
 use crate::redis::output::Output;
 use crate::redis::rdb_download;
@@ -47,6 +50,9 @@ const READ_BYTES_MAX: usize = 256 << 10;
 
 /// The maximum number of requests for which an idle connection keeps space.
 const BATCH_CAPACITY_MAX: usize = 32;
+
+/// The maximum number of arguments for which a connection keeps space between requests.
+const ARGS_CAPACITY_MAX: usize = 1024;
 
 /// The output to accumulate before writing to the socket.
 const OUTPUT_BYTES: usize = 1 << 20;
@@ -101,7 +107,7 @@ fn accept(
 ) {
     let node = Arc::clone(node);
     let local = stream.local_addr().unwrap_or(peer);
-    let _ = stream.set_nodelay(true);
+    let _ = socket_options::configure(&stream, node.settings.tcp_keepalive());
     let Some((id, outbox)) = node.registry.open(peer, local, node.settings.maxclients()) else {
         if kind.port == Port::Plain {
             // Best effort: the rejected client may not be reading.
@@ -157,8 +163,12 @@ struct Session {
     connection: Connection,
     parser: RequestParser,
     input: BytesMut,
+    input_peak: BufferPeak,
+    request_quota: RequestQuota,
     read_ahead: ReadAhead,
     output: Output,
+    output_peak: BufferPeak,
+    trim_timer: TrimTimer,
     outbox: Arc<Outbox>,
     node: Arc<Shared>,
     args: Vec<bytes::Bytes>,
@@ -193,6 +203,7 @@ impl Session {
         let limits = node.settings.connection_limits();
         let connection = Connection::new(id, client, is_authenticated, limits)
             .with_budget(node.transactions.clone())
+            .with_subscription_budget(node.subscriptions.clone())
             .with_reply_max(node.settings.output_bytes_max)
             .with_port(kind.port);
         Self {
@@ -200,8 +211,12 @@ impl Session {
             connection: if kind.is_cluster { connection.on_cluster_port() } else { connection },
             parser,
             input: BytesMut::new(),
+            input_peak: BufferPeak::default(),
+            request_quota: RequestQuota::new(&node.large_requests),
             read_ahead: ReadAhead::new(Arc::clone(&node.read_ahead)),
             output: Output::new(Arc::clone(&node.flow)),
+            output_peak: BufferPeak::default(),
+            trim_timer: TrimTimer::default(),
             outbox,
             node,
             args: Vec::new(),
@@ -223,6 +238,7 @@ impl Session {
         loop {
             self.fire_timers();
             self.advance()?;
+            self.trim_large_buffers();
             let reads_ahead = self.read_ahead();
             if let Some(since) = answered_at.take() {
                 let elapsed = clock::now().since(since);
@@ -242,6 +258,11 @@ impl Session {
                     id = self.connection.id(),
                     unread, "client disconnected: not reading replies"
                 );
+                return Ok(());
+            }
+            let admits_input = self.admit_input();
+            if admits_input && self.request_quota.is_stalled() {
+                warn!(id = self.connection.id(), "client disconnected: stalled in a large request");
                 return Ok(());
             }
             let close_at = self.close_at(unread);
@@ -264,12 +285,13 @@ impl Session {
             let deadlines = [
                 close_at,
                 self.output.stall_check_at(),
+                self.request_quota.poll_at(),
                 blocked_until,
                 idle_at.map(clock::timer_at),
             ];
             let wake_at = deadlines.into_iter().flatten().min();
             let closes_on_input = close_at.is_some() && self.closes_on_next_command();
-            let reads = self.can_accept() || reads_ahead;
+            let reads = admits_input || reads_ahead;
             self.reserve_input();
             self.outbox.gauges.update(&mut self.connection, &self.input, unread, reads);
             let input = reads.then_some(&mut self.input);
@@ -285,9 +307,17 @@ impl Session {
                 () = sleep_until(wake_at), if wake_at.is_some() => {}
                 () = self.writes.reservation.granted(), if self.writes.reservation.is_pending() => {}
                 () = self.output.acquire_permit(), if self.output.waits_for_permit() => {}
+                () = self.request_quota.turn.granted(), if self.request_quota.turn.is_pending() => {}
+                () = self.trim_timer.fired() => self.trim_buffers(),
                 () = self.outbox.arrived() => {
                     let drained = self.outbox.take(&mut self.answers, &mut self.messages);
                     if !drained.is_open {
+                        return Ok(());
+                    }
+                    let has_pushes = !self.messages.is_empty() || !drained.monitor_output.is_empty();
+                    if has_pushes && self.output.adds_to_overload() {
+                        let id = self.connection.id();
+                        warn!(id, unread, "subscriber disconnected: too much unread output on the node");
                         return Ok(());
                     }
                     answered_at = drained.oldest_at;
@@ -297,7 +327,7 @@ impl Session {
                     let mut answers = std::mem::take(&mut self.answers);
                     answers.drain(..).for_each(|(ticket, delivery)| self.deliver(ticket, delivery));
                     self.answers = answers;
-                    self.has_messages |= !self.messages.is_empty() || !drained.monitor_output.is_empty();
+                    self.has_messages |= has_pushes;
                     self.connection.output().extend_from_slice(&drained.monitor_output);
                     self.messages.drain(..).for_each(|message| self.connection.write_push(&message));
                     if let Some(with_error) = drained.unblocked {
@@ -309,6 +339,41 @@ impl Session {
                     self.reset_drain_timer();
                 }
             }
+        }
+    }
+
+    /// Returns whether to read more of the next request.
+    fn admit_input(&mut self) -> bool {
+        // A write that waits for flow control is still in memory, so it keeps its share.
+        if self.writes.reservation.is_pending() {
+            return false;
+        }
+        let accepts = self.can_accept();
+        self.request_quota.admit(if accepts { self.input.len() } else { 0 }) && accepts
+    }
+
+    /// Frees large buffers that have drained, and schedules a trim of all others.
+    fn trim_large_buffers(&mut self) {
+        if self.input_peak.is_enlarged() || self.output_peak.is_enlarged() {
+            self.input_peak.trim_large(&mut self.input);
+            self.output_peak.trim_large(self.connection.output());
+            self.args.shrink_to(ARGS_CAPACITY_MAX);
+            self.trim_timer.start();
+        }
+    }
+
+    /// Frees the unused capacity of all buffers and queues.
+    fn trim_buffers(&mut self) {
+        self.input_peak.trim(&mut self.input);
+        self.output_peak.trim(self.connection.output());
+        self.connection.shrink_to_fit();
+        self.outbox.shrink_to_fit();
+        self.writes.shrink_to_fit();
+        self.args.shrink_to_fit();
+        self.answers.shrink_to_fit();
+        self.messages.shrink_to_fit();
+        if !self.connection.is_idle() {
+            self.trim_timer.start();
         }
     }
 
@@ -373,10 +438,6 @@ impl Session {
         if !self.connection.is_blocked() {
             if self.read_ahead.is_used() {
                 self.read_ahead.set(self.input.len());
-                if !self.read_ahead.is_used() {
-                    // Free the large buffer.
-                    self.input = BytesMut::from(&self.input[..]);
-                }
             }
             return false;
         }
@@ -398,6 +459,7 @@ impl Session {
             // Most replies to local commands fit in the socket buffer immediately.
             let unread = self.unread();
             self.outbox.gauges.record_output_peak(unread, self.connection.clock());
+            self.output_peak.record(self.connection.output());
             self.output.write(&mut self.socket, self.connection.output())?;
             let written = unread - self.unread();
             self.node.metrics.statistics.count_output(written);
@@ -463,6 +525,7 @@ impl Session {
 
     /// Records that `bytes` of input were received.
     fn record_input(&mut self, bytes: usize) {
+        self.input_peak.record(&self.input);
         self.active_at = clock::now();
         self.connection.set_clock(self.active_at);
         self.node.metrics.statistics.count_input(bytes);

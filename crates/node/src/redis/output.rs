@@ -5,6 +5,7 @@
 //! at a time get a permit for such a large output, and the others queue for one. A permit is
 //! released once the client has read its replies. A client that reads nothing is disconnected if
 //! others are waiting, so that no client waits forever.
+//! While the node is overloaded with unread output, that applies to clients without a permit too.
 
 use std::collections::VecDeque;
 use std::io;
@@ -90,6 +91,9 @@ impl Output {
 
     fn split_off_chunk(&mut self, newest: &mut BytesMut) {
         if newest.len() >= CHUNK_BYTES {
+            if self.chunks.is_empty() {
+                self.written_at = Instant::now();
+            }
             self.bytes += newest.len();
             self.chunks.push_back(newest.split());
         }
@@ -147,19 +151,25 @@ impl Output {
         (self.written, self.written_at) = (0, Instant::now());
     }
 
-    /// Returns the time of the next stall check, if the connection holds a permit.
+    /// Returns the time of the next stall check, if the connection has a permit or a backlog.
     pub(crate) fn stall_check_at(&self) -> Option<Instant> {
         let next =
             || (self.written_at + STALL_TIMEOUT).max(Instant::now() + Duration::from_secs(1));
-        self.has_permit().then(next)
+        (self.has_permit() || self.bytes > 0).then(next)
     }
 
-    /// Returns whether the client has stopped reading, and either blocks others or has reached its
-    /// output limit.
+    /// Returns whether the client has stopped reading, and blocks others, has reached its output
+    /// limit or overloads the node.
     pub(crate) fn is_stalled(&self) -> bool {
-        self.has_permit()
+        let is_blocking = || self.has_waiters() || self.reported >= self.flow.output_max();
+        (self.has_permit() || self.bytes > 0)
             && self.written_at.elapsed() >= STALL_TIMEOUT
-            && (self.has_waiters() || self.reported >= self.flow.output_max())
+            && (self.adds_to_overload() || self.has_permit() && is_blocking())
+    }
+
+    /// Returns whether the client has a backlog while the node is overloaded with unread output.
+    pub(crate) fn adds_to_overload(&self) -> bool {
+        self.bytes > 0 && self.flow.is_overloaded()
     }
 }
 
@@ -180,4 +190,26 @@ fn write(stream: &mut ClientStream, bytes: &mut BytesMut) -> io::Result<bool> {
         }
     }
     Ok(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stalled_clients_are_shed_until_the_overload_ends() {
+        const MIB: usize = 1 << 20;
+        let flow = Arc::new(FlowControl::new(MIB, MIB, MIB as u64));
+        let mut outputs = Vec::from([0, MIB, MIB, MIB, MIB, MIB].map(|bytes| {
+            let mut output = Output::new(Arc::clone(&flow));
+            output.split_off_chunk(&mut BytesMut::zeroed(bytes));
+            output.report(bytes);
+            assert!(!output.is_stalled());
+            output.written_at -= STALL_TIMEOUT;
+            output
+        }));
+        assert!(!outputs[0].is_stalled() && outputs[4].is_stalled());
+        outputs.pop();
+        assert!(!outputs[4].is_stalled());
+    }
 }
