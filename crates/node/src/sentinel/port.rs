@@ -22,12 +22,16 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::command::{self, ClientPort, REMINDER_DELAY, failover_events};
+use crate::clients::socket_options;
 use crate::metadata::value;
 use crate::shared::Shared;
 
 /// The maximum size of a request, and the maximum number of a client's subscriptions.
 const REQUEST_BYTES_MAX: usize = 4 << 10;
 const SUBSCRIPTIONS_MAX: usize = 64;
+
+/// The maximum total length of a client's channels and patterns. All of Sentinel's events fit.
+const SUBSCRIPTION_BYTES_MAX: usize = 2 << 10;
 
 /// The time after which a client that does not read its replies is disconnected.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -78,7 +82,7 @@ impl Drop for SentinelSession {
 
 impl SentinelSession {
     async fn run(mut self, mut stream: TcpStream) -> io::Result<()> {
-        stream.set_nodelay(true)?;
+        socket_options::configure(&stream, self.node.settings.tcp_keepalive())?;
         let mut parser = RequestParser::new(RequestLimits {
             args_max: 2 * SUBSCRIPTIONS_MAX,
             bulk_bytes_max: REQUEST_BYTES_MAX,
@@ -118,7 +122,13 @@ impl SentinelSession {
                     }
                 },
             }
-            timeout(WRITE_TIMEOUT, stream.write_all_buf(&mut self.output)).await??;
+            // These connections are many and mostly idle, so they keep no buffers.
+            let mut output = std::mem::take(&mut self.output);
+            args = Vec::new();
+            if input.is_empty() {
+                input = BytesMut::new();
+            }
+            timeout(WRITE_TIMEOUT, stream.write_all_buf(&mut output)).await??;
         }
         Ok(())
     }
@@ -219,9 +229,14 @@ impl SentinelSession {
                 Reply::Integer(self.subscriptions() as i64),
             ]);
         }
-        let is_within_limit = self.subscriptions() <= SUBSCRIPTIONS_MAX;
+        let bytes: usize = self.channels.iter().chain(&self.patterns).map(Bytes::len).sum();
+        let is_within_limit =
+            self.subscriptions() <= SUBSCRIPTIONS_MAX && bytes <= SUBSCRIPTION_BYTES_MAX;
         if !is_within_limit {
-            let line = format!("ERR the Sentinel port allows {SUBSCRIPTIONS_MAX} subscriptions");
+            let line = format!(
+                "ERR the Sentinel port allows {SUBSCRIPTIONS_MAX} subscriptions, with names of \
+                 {SUBSCRIPTION_BYTES_MAX} bytes in total"
+            );
             self.reply(&Reply::Error(line.into()));
         }
         is_within_limit

@@ -74,6 +74,9 @@ fn nodes_agree_on_a_master_and_replace_a_frozen_one() {
     assert!(dedicated.run("HELLO 3").contains(&"$sentinel".to_owned()));
     assert_eq!(dedicated.run("SENTINEL MASTER mymaster")[0], "%11");
     dedicated.run("PSUBSCRIBE [-+]sdown");
+    let mut greedy = WireClient::new(&nodes.sentinel(others[1]));
+    greedy.call(&["SUBSCRIBE", &"c".repeat(3000)]);
+    assert!(greedy.receive().concat().contains("2048 bytes in total"));
 
     nodes.process(master).signal("STOP");
     let successor = agreed_master(&nodes, &others);
