@@ -38,17 +38,24 @@ fn immutable_settings(node: &Shared) -> Vec<Setting> {
         value_type: form,
         effect: Effect::Immutable,
     };
+    let request_bytes_max = node.settings.request_limits().request_bytes_max.to_string();
     let is_cluster = node.is_cluster_enabled();
     let tls_port = node.addresses.resp_tls.map_or(0, |tls| tls.port());
     vec![
         setting("appendfsync", "always", ValueType::Enum("everysec, always, no")),
         setting("appendonly", "yes", ValueType::Bool),
         setting("bind", &node.addresses.resp.ip().to_string(), ValueType::Text),
-        setting("client-query-buffer-limit", "1073741824", ValueType::Memory),
+        Setting {
+            effect: Effect::ImmutableExcept("1073741824"),
+            ..setting("client-query-buffer-limit", &request_bytes_max, ValueType::Memory)
+        },
         setting("cluster-enabled", if is_cluster { "yes" } else { "no" }, ValueType::Bool),
         setting("daemonize", "no", ValueType::Bool),
         setting("databases", &DATABASES.to_string(), NUMBER),
-        setting("io-threads", "1", NUMBER),
+        Setting {
+            effect: Effect::ImmutableExcept("1"),
+            ..setting("io-threads", &node.settings.io_threads.to_string(), NUMBER)
+        },
         setting("latency-tracking", "yes", ValueType::Bool),
         setting("latency-tracking-info-percentiles", "50 99 99.9", ValueType::Text),
         setting("maxmemory-clients", "0", ValueType::MemoryOrPercent),
@@ -148,6 +155,15 @@ fn mutable_settings(node: &Shared) -> Vec<Setting> {
             ValueType::Number(0, SLOWLOG_LEN_MAX),
             |node, len| {
                 node.metrics.slow.set_log_len_max(number(len));
+                Ok(())
+            },
+        ),
+        setting(
+            "tcp-keepalive",
+            node.settings.tcp_keepalive().as_secs().to_string(),
+            ValueType::Number(0, i32::MAX as i64),
+            |node, seconds| {
+                node.settings.set_tcp_keepalive(number(seconds).unsigned_abs());
                 Ok(())
             },
         ),

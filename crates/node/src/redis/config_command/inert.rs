@@ -1,10 +1,11 @@
 //! No-op settings, which tune memory, timers, persistence and replication in Redis. They have no
 //! effect here, but programs set them at startup and read them back, so a node stores the values
-//! until it exits.
+//! until it exits. The exceptions are those whose value would promise a behaviour.
 
 use std::sync::PoisonError;
 
 use kontiki_replica::host::Topology;
+use tracing::level_filters::LevelFilter;
 
 use super::setting::{Effect, Setting, ValueType};
 use crate::shared::Shared;
@@ -44,7 +45,6 @@ const SETTINGS: &[Row] = &[
     ("lfu-log-factor", "10", COUNT),
     ("list-compress-depth", "0", COUNT),
     ("list-max-listpack-size", "-2", ValueType::Number(i32::MIN as i64, i32::MAX as i64)),
-    ("loglevel", "notice", ValueType::Enum("debug, verbose, notice, warning")),
     ("maxmemory-eviction-tenacity", "10", ValueType::Number(0, 100)),
     ("maxmemory-samples", "5", PERIOD),
     ("no-appendfsync-on-rewrite", "no", SWITCH),
@@ -67,10 +67,13 @@ const SETTINGS: &[Row] = &[
     ("stop-writes-on-bgsave-error", "yes", SWITCH),
     ("stream-node-max-bytes", "4096", ValueType::Memory),
     ("stream-node-max-entries", "100", SIZE),
-    ("tcp-keepalive", "300", COUNT),
     ("zset-max-listpack-entries", "128", SIZE),
     ("zset-max-listpack-value", "64", ValueType::Memory),
 ];
+
+/// The settings whose default describes the node's behaviour, and which therefore keep reporting it.
+const FIXED: &[&str] =
+    &["busy-reply-threshold", "lfu-decay-time", "lfu-log-factor", "oom-score-adj", "save"];
 
 /// Legacy names, each with its current name.
 const ALIASES: &[(&str, &str)] = &[
@@ -93,7 +96,9 @@ pub(super) fn settings(node: &Shared) -> Vec<Setting> {
     });
     let setting = |(name, &(canonical, value, form)): (&'static str, &Row)| {
         let value = values.get(canonical).map_or(value, String::as_str).to_owned();
-        Setting { name, value, value_type: form, effect: Effect::Stored(canonical) }
+        let effect =
+            if FIXED.contains(&canonical) { Effect::Ignored } else { Effect::Stored(canonical) };
+        Setting { name, value, value_type: form, effect }
     };
     let mut all: Vec<Setting> = current.chain(aliases).map(setting).collect();
     // Every write reaches this many other replicas before it is acknowledged.
@@ -103,5 +108,18 @@ pub(super) fn settings(node: &Shared) -> Vec<Setting> {
         let value = values.get("min-replicas-to-write").map_or("0", String::as_str).to_owned();
         all.push(Setting { name, value, value_type: replicas, effect });
     }
+    all.push(log_level());
     all
+}
+
+/// Returns `loglevel`, as the Redis level closest to the node's `log-level`.
+fn log_level() -> Setting {
+    let value = match LevelFilter::current() {
+        LevelFilter::TRACE => "debug",
+        LevelFilter::DEBUG => "verbose",
+        LevelFilter::INFO => "notice",
+        _ => "warning",
+    };
+    let value_type = ValueType::Enum("debug, verbose, notice, warning");
+    Setting { name: "loglevel", value: value.to_owned(), value_type, effect: Effect::Ignored }
 }

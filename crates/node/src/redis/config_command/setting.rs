@@ -35,6 +35,10 @@ pub(super) enum ValueType {
 pub(super) enum Effect {
     /// The change is rejected.
     Immutable,
+    /// The change is rejected, except that this value, Redis' default, is ignored.
+    ImmutableExcept(&'static str),
+    /// The change is ignored, and the setting keeps reporting the value in effect.
+    Ignored,
     /// The function validates and applies the value.
     Set(Set),
     /// The value is stored under this name, but has no effect.
@@ -62,7 +66,7 @@ impl Change {
 
     fn set(&self, node: &Shared, value: &str) -> Result<(), String> {
         match self.effect {
-            Effect::Immutable => Ok(()),
+            Effect::Immutable | Effect::ImmutableExcept(_) | Effect::Ignored => Ok(()),
             Effect::Set(set) => set(node, value),
             Effect::Stored(name) => {
                 let mut values = node.noop_settings.lock().unwrap_or_else(PoisonError::into_inner);
@@ -114,16 +118,20 @@ impl ValueType {
 }
 
 impl Setting {
-    /// Plans a change to `text`. Returns `None` if the setting already has that value.
+    /// Plans a change to `text`. Returns `None` if there is nothing to change.
     pub(super) fn change(&self, text: &str) -> Result<Option<Change>, String> {
         let after = self.value_type.normalize(text)?;
         if after == self.value {
             return Ok(None);
         }
-        if let Effect::Immutable = self.effect {
-            return Err("can't set immutable config".to_owned());
+        match self.effect {
+            Effect::Ignored => Ok(None),
+            Effect::ImmutableExcept(default) if after == default => Ok(None),
+            Effect::Immutable | Effect::ImmutableExcept(_) => {
+                Err("can't set immutable config".to_owned())
+            }
+            effect => Ok(Some(Change { effect, before: self.value.clone(), after })),
         }
-        Ok(Some(Change { effect: self.effect, before: self.value.clone(), after }))
     }
 }
 
