@@ -13,6 +13,7 @@ mod mode;
 mod notifications;
 mod overload;
 mod pipelines;
+mod resources;
 mod script_effects;
 mod script_limits;
 mod sentinel;

@@ -1,0 +1,89 @@
+//! The memory of client connections, and the settings that describe a node's resources.
+
+use std::thread;
+
+use kontiki_testkit::procfs::peak_rss_bytes;
+use kontiki_testkit::skip::lacks_procfs;
+
+use crate::support::{Client, Cluster, temp_dir};
+
+/// Runs `load` against a node with little memory, and checks the growth of its peak resident size.
+fn assert_growth_below(mib_max: u64, load: impl FnOnce(&Cluster)) {
+    if lacks_procfs() {
+        return;
+    }
+    let (_root, dir) = temp_dir();
+    let cluster = Cluster::with_settings(1, &dir, 1, &[("KONTIKI_MEMORY", "128MiB")]);
+    let peak_mib = || peak_rss_bytes(cluster.nodes[0].pid).expect("a running node") >> 20;
+    let before = peak_mib();
+    load(&cluster);
+    let growth = peak_mib().saturating_sub(before);
+    assert!(growth < mib_max, "the node grew by {growth} MiB");
+}
+
+#[test]
+#[ignore = "slow"]
+fn pooled_connections_keep_no_large_buffers() {
+    assert_growth_below(64, |cluster| {
+        let value = "x".repeat(1 << 20);
+        let mut pool: Vec<Client> = (0..128).map(|_| cluster.client(0)).collect();
+        for client in &mut pool {
+            assert!(client.text(&["ECHO", &value]) == value);
+        }
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn concurrent_large_requests_are_throttled() {
+    assert_growth_below(192, |cluster| {
+        // The node rejects the command, but only once it has received all of it.
+        let bytes = 12 << 20;
+        let request = format!("*2\r\n$4\r\nTIME\r\n${bytes}\r\n{}\r\n", "x".repeat(bytes));
+        thread::scope(|scope| {
+            for _ in 0..40 {
+                let (mut client, request) = (cluster.connect(0).expect("a client"), &request);
+                scope.spawn(move || {
+                    client.send_raw(request.as_bytes()).expect("send");
+                    assert!(client.read_frame().expect("a reply").is_error());
+                });
+            }
+        });
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn slow_subscribers_share_a_limit() {
+    assert_growth_below(192, |cluster| {
+        let mut subscribers: Vec<Client> = (0..40).map(|_| cluster.client(0)).collect();
+        for subscriber in &mut subscribers {
+            subscriber.text(&["SUBSCRIBE", "news"]);
+        }
+        let (mut publisher, message) = (cluster.client(0), "x".repeat(100_000));
+        for _ in 0..150 {
+            publisher.text(&["PUBLISH", "news", &message]);
+            assert!(subscribers[0].receive().ends_with(&message), "a reader stays connected");
+        }
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn config_get_reports_the_values_in_effect() {
+    let (_root, dir) = temp_dir();
+    let cluster = Cluster::with_settings(1, &dir, 1, &[("KONTIKI_IO_THREADS", "2")]);
+    let mut client = cluster.client(0);
+    for (name, sent, reported) in [
+        ("tcp-keepalive", "60", "60"),
+        ("io-threads", "1", "2"),
+        ("client-query-buffer-limit", "1gb", "67108864"),
+        ("lua-time-limit", "60000", "5000"),
+        ("loglevel", "debug", "notice"),
+        ("save", "60 1", ""),
+    ] {
+        assert_eq!(client.text(&["CONFIG", "SET", name, sent]), "OK");
+        assert_eq!(client.text(&["CONFIG", "GET", name]), format!("{name}\n{reported}"));
+    }
+    assert!(client.run(&["CONFIG", "SET", "io-threads", "3"]).is_err());
+}
