@@ -61,9 +61,15 @@ impl Group {
     /// Requeues reads of a key that has expired by the clock but not yet in log time, so that they
     /// wait for the tick.
     pub(crate) fn requeue_reads(&mut self, reads: Vec<PendingRead>, node: &mut Node<'_>) {
-        for question in reads {
-            self.read(question, node);
+        if !self.is_leader() {
+            // A new read index also brings the tick's commit.
+            return reads.into_iter().for_each(|question| self.read(question, node));
         }
+        // A sole voter or a lease holder confirms a read at once, so asking again would spin. Only
+        // another entry can change the result.
+        self.reads.count += reads.len();
+        self.reads.confirmed.entry(self.applied.index.next()).or_default().extend(reads);
+        self.release_reads(node);
     }
 
     /// Holds reads that have found a key locked.

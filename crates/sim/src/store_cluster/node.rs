@@ -468,7 +468,12 @@ impl Running {
         self.core.tick();
         self.dispatch_effects()?;
         // The results of inline work are processed in the same iteration.
+        let mut rounds = 0;
         while self.deliver_results()? {
+            rounds += 1;
+            if rounds > INLINE_ROUNDS_MAX {
+                return Err("inline work keeps the event loop from its inputs".to_owned());
+            }
             self.dispatch_effects()?;
         }
         self.schedule_log_write();
@@ -797,6 +802,8 @@ const MIGRATOR: u64 = u64::MAX - 1;
 const NATIVE_TXN: u64 = u64::MAX - 2;
 /// The pseudo connection id of the reads of suspended batches.
 const FETCHER: u64 = u64::MAX - 3;
+/// The number of rounds of inline work in one iteration that counts as a livelock.
+const INLINE_ROUNDS_MAX: u32 = 100;
 const LOOP_MIN: Duration = Duration::from_micros(5);
 const LOOP_MAX: Duration = Duration::from_micros(40);
 const ENGINE_MIN: Duration = Duration::from_millis(1);

@@ -664,3 +664,18 @@ fn store_cluster_is_deterministic() {
     });
     assert!(traces[0] != traces[1]);
 }
+
+/// A sole voter needs no round trip for a read, so it must not poll for the tick that expires a key.
+#[test]
+fn sole_voter_reads_a_key_while_it_expires() {
+    // Each seed draws other inline limits.
+    for seed in 1..=8 {
+        let mut cluster =
+            StoreCluster::new(StoreConfig { voters: 1, ..StoreConfig::default() }, seed);
+        let node = leader(&mut cluster);
+        call(&mut cluster, node, &["SET", "key", "1", "PX", "20"]);
+        let start = cluster.now();
+        while value(&mut cluster, node, "key").is_some() {}
+        assert!(cluster.now().since(start) < SECOND / 2, "seed {seed}");
+    }
+}
