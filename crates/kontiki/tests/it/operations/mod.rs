@@ -20,4 +20,5 @@ mod membership;
 mod monitoring;
 mod restarts;
 mod shards;
+mod soak;
 mod upgrade;
