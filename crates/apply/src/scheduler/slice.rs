@@ -114,7 +114,7 @@ pub struct Slice<R> {
     pub(super) work: Vec<Work<R>>,
 }
 
-/// What a slice has left undone.
+/// The unfinished work of a slice.
 #[must_use]
 pub struct Completion<R> {
     pub(super) is_inline: bool,
