@@ -1,5 +1,5 @@
 //! Mutation testing: injects each bug in turn and counts the seeds needed to detect it, from
-//! several starting seeds. Produces the tables in the simulator's README.
+//! several starting seeds.
 //!
 //! ```text
 //! cargo run --release -p kontiki-sim --features plants --example plants -- [SEARCHES [BOUND [NAME]...]]
