@@ -25,7 +25,9 @@ use crate::random::Random;
 use transaction::{Access, Element, Status, Transaction, key_name};
 
 /// The number of lists in use at a time.
-const ACTIVE_LISTS: usize = 16;
+const ACTIVE_LISTS: usize = 512;
+/// The number of transactions that are generated from one [`Profile`].
+const PROFILE_TRANSACTIONS: usize = 400;
 /// The number of appends after which a list is retired, which bounds the size of a read.
 const APPENDS_MAX: u32 = 32;
 /// The number of lists that one of the final transactions reads.
@@ -39,7 +41,29 @@ pub struct ListAppend {
     lists: Vec<Vec<Option<Element>>>,
     /// The lists in use, each with its number of appends.
     active: [(u32, u32); ACTIVE_LISTS],
+    profile: Profile,
     committed: u64,
+}
+
+/// The parameters of the generator, which change during a run. Contended transactions conflict, lock
+/// and share a batch. Uncontended ones commit on their own, so that many commits overlap.
+struct Profile {
+    /// The number of active lists that transactions choose from.
+    lists: u64,
+    accesses_min: u64,
+    append_permille: u64,
+    script_permille: u64,
+}
+
+impl Profile {
+    const CONTENDED: Self =
+        Self { lists: 16, accesses_min: 1, append_permille: 600, script_permille: 250 };
+    const UNCONTENDED: Self = Self {
+        lists: ACTIVE_LISTS as u64,
+        accesses_min: 2,
+        append_permille: 850,
+        script_permille: 50,
+    };
 }
 
 /// The handle of a transaction in flight.
@@ -54,6 +78,7 @@ impl ListAppend {
             transactions: Vec::new(),
             lists: vec![Vec::new(); ACTIVE_LISTS],
             active: std::array::from_fn(|list| (list as u32, 0)),
+            profile: Profile::CONTENDED,
             committed: 0,
         }
     }
@@ -65,7 +90,12 @@ impl ListAppend {
 
     /// Generates a transaction, which must not be sent before `now`, in nanoseconds.
     pub fn invoke(&mut self, now: u64) -> (Invocation, Request) {
-        let accesses = (0..self.random.between(1, 4)).map(|_| self.random_access()).collect();
+        if (self.transactions.len() + 1).is_multiple_of(PROFILE_TRANSACTIONS) {
+            let is_contended = self.random.chance(350);
+            self.profile = if is_contended { Profile::CONTENDED } else { Profile::UNCONTENDED };
+        }
+        let count = self.random.between(self.profile.accesses_min, 4);
+        let accesses = (0..count).map(|_| self.random_access()).collect();
         self.begin(accesses, now)
     }
 
@@ -117,8 +147,9 @@ impl ListAppend {
     }
 
     fn random_access(&mut self) -> Access {
-        let slot = &mut self.active[self.random.below(ACTIVE_LISTS as u64) as usize];
-        let access = Access { list: slot.0, is_append: self.random.chance(600), seen: None };
+        let slot = &mut self.active[self.random.below(self.profile.lists) as usize];
+        let is_append = self.random.chance(self.profile.append_permille);
+        let access = Access { list: slot.0, is_append, seen: None };
         slot.1 += u32::from(access.is_append);
         if slot.1 == APPENDS_MAX {
             *slot = (self.lists.len() as u32, 0);
@@ -128,7 +159,8 @@ impl ListAppend {
     }
 
     fn begin(&mut self, accesses: Vec<Access>, invoked: u64) -> (Invocation, Request) {
-        let (id, is_script) = (self.transactions.len() as u32, self.random.chance(250));
+        let id = self.transactions.len() as u32;
+        let is_script = self.random.chance(self.profile.script_permille);
         let transaction = Transaction { id, accesses, is_script, invoked, status: Status::Unknown };
         let request = transaction.request();
         self.transactions.push(transaction);
