@@ -1,8 +1,10 @@
 //! Outgoing connections: gRPC channels, and the streams of the framed peer protocol.
 
 use std::io;
+use std::net::SocketAddr;
 use std::time::Duration;
 
+use hyper_util::client::legacy::connect::HttpConnector;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -13,6 +15,7 @@ use tonic::transport::{Channel, Endpoint, Error};
 use tonic::{Request, Status};
 
 use crate::auth::TOKEN;
+use crate::resolver::Resolver;
 use crate::security::{Secret, SecurityError, Tls};
 
 /// The HTTP/2 flow control window. The largest message fits, so it never waits for a window update.
@@ -54,16 +57,20 @@ impl Interceptor for Token {
     }
 }
 
-pub(crate) fn endpoint(
-    address: &str,
-    tls: Option<&Tls>,
-    connect_timeout: Duration,
-) -> Result<Endpoint, SecurityError> {
+/// Returns the TCP connector of a channel. The timeout is set here, because [`crate::never_sent`]
+/// would not recognize that of an [`Endpoint`]. It does not include the name lookup.
+fn connector(connect_timeout: Duration) -> HttpConnector<Resolver> {
+    let mut connector = HttpConnector::new_with_resolver(Resolver::system());
+    connector.enforce_http(false);
+    connector.set_nodelay(true);
+    connector.set_connect_timeout(Some(connect_timeout));
+    connector
+}
+
+fn endpoint(address: &str, tls: Option<&Tls>) -> Result<Endpoint, SecurityError> {
     let scheme = if tls.is_some() { "https" } else { "http" };
     let endpoint = Endpoint::from_shared(format!("{scheme}://{address}"))
         .map_err(SecurityError::Unusable)?
-        .tcp_nodelay(true)
-        .connect_timeout(connect_timeout)
         .initial_stream_window_size(WINDOW_BYTES)
         .initial_connection_window_size(WINDOW_BYTES)
         .max_frame_size(FRAME_BYTES)
@@ -81,12 +88,13 @@ pub(crate) trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Duplex for S {}
 
-/// Connects to `address` (`HOST:PORT`) without gRPC.
+/// Connects to `address` (`HOST:PORT`), which resolves to `resolved`, without gRPC.
 pub(crate) async fn connect_stream(
     address: &str,
+    resolved: &[SocketAddr],
     tls: Option<&Tls>,
 ) -> io::Result<Box<dyn Duplex>> {
-    let stream = TcpStream::connect(address).await?;
+    let stream = TcpStream::connect(resolved).await?;
     stream.set_nodelay(true)?;
     let Some(tls) = tls else { return Ok(Box::new(stream)) };
     let name = tls.expected_name(address).map_err(io::Error::other)?;
@@ -105,7 +113,7 @@ pub fn connect_lazy(
     tls: Option<&Tls>,
     connect_timeout: Duration,
 ) -> Result<Authenticated, SecurityError> {
-    let channel = endpoint(address, tls, connect_timeout)?.connect_lazy();
+    let channel = endpoint(address, tls)?.connect_with_connector_lazy(connector(connect_timeout));
     Ok(InterceptedService::new(channel, Token::new(token)))
 }
 
@@ -122,7 +130,8 @@ pub async fn connect(
     tls: Option<&Tls>,
     connect_timeout: Duration,
 ) -> Result<Authenticated, ConnectError> {
-    let channel = endpoint(address, tls, connect_timeout)?.connect().await?;
+    let channel =
+        endpoint(address, tls)?.connect_with_connector(connector(connect_timeout)).await?;
     Ok(InterceptedService::new(channel, Token::new(token)))
 }
 

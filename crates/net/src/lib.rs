@@ -24,6 +24,7 @@ mod key_form;
 mod live_security;
 mod node_addresses;
 mod peer;
+mod resolver;
 mod security;
 mod serve;
 mod tls_stream;

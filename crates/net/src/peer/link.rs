@@ -1,6 +1,7 @@
 //! The outbound link to one peer: connects, handshakes, and reconnects with backoff.
 
 use std::io::ErrorKind;
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -9,7 +10,6 @@ use kontiki_types::{Incarnation, NodeId};
 use tokio::task::AbortHandle;
 use tokio::time::{sleep, timeout};
 use tokio_stream::StreamExt;
-use tonic::service::interceptor::InterceptedService;
 use tonic::{Code, Streaming};
 
 use super::framing;
@@ -17,10 +17,11 @@ use super::queue::Queue;
 use super::{
     Dropped, Local, OnEvent, PROTOCOL_VERSION, PeerConfig, PeerEvent, PeerStats, Shared, lock,
 };
-use crate::channel::{Duplex, Token, connect_stream, endpoint};
+use crate::channel::{Duplex, connect, connect_stream};
 use crate::error_chain::chain;
 use crate::proto::peer_client::PeerClient;
 use crate::proto::{Frame, PeerHello, PeerWelcome};
+use crate::resolver::Resolver;
 use crate::security::Security;
 
 /// The initial reconnect backoff, which doubles up to [`PeerConfig::backoff_max`].
@@ -152,12 +153,12 @@ impl Outgoing {
         }
     }
 
-    /// Connects and completes the handshake, within the connect timeout.
+    /// Resolves the address, then connects and completes the handshake within the connect timeout.
     async fn open(&self) -> Result<Connection, LinkDown> {
-        let config = &self.shared.config;
-        match timeout(config.connect_timeout, self.handshake(&self.shared.security.now(), config))
-            .await
-        {
+        let resolved = Resolver::system().resolve(&self.address).await;
+        let resolved = resolved.map_err(|error| LinkDown::Broken(chain(&error)))?;
+        let (security, config) = (self.shared.security.now(), &self.shared.config);
+        match timeout(config.connect_timeout, self.handshake(&resolved, &security, config)).await {
             Ok(opened) => opened,
             Err(_) => Err(LinkDown::Broken(format!("connection to {} timed out", self.address))),
         }
@@ -166,10 +167,11 @@ impl Outgoing {
     /// Offers the framed protocol, and falls back to gRPC.
     async fn handshake(
         &self,
+        resolved: &[SocketAddr],
         security: &Security,
         config: &PeerConfig,
     ) -> Result<Connection, LinkDown> {
-        let connected = connect_stream(&self.address, security.tls.as_ref()).await;
+        let connected = connect_stream(&self.address, resolved, security.tls.as_ref()).await;
         let mut stream = connected.map_err(|error| LinkDown::Broken(chain(&error)))?;
         if framing::offer(&mut stream, &self.hello(&self.shared.local), security.secret.as_ref())
             .await
@@ -200,10 +202,9 @@ impl Outgoing {
         security: &Security,
         config: &PeerConfig,
     ) -> Result<Streaming<PeerWelcome>, LinkDown> {
-        let endpoint = endpoint(&self.address, security.tls.as_ref(), config.connect_timeout)
-            .map_err(|error| LinkDown::Broken(chain(&error)))?;
-        let channel = endpoint.connect().await.map_err(|error| LinkDown::Broken(chain(&error)))?;
-        let channel = InterceptedService::new(channel, Token::new(security.secret.as_ref()));
+        let (secret, tls) = (security.secret.as_ref(), security.tls.as_ref());
+        let channel = connect(&self.address, secret, tls, config.connect_timeout).await;
+        let channel = channel.map_err(|error| LinkDown::Broken(error.to_string()))?;
         let mut client = PeerClient::new(channel).max_encoding_message_size(config.frame_bytes_max);
         let hello = Frame { payload: Bytes::new(), hello: Some(self.hello(&self.shared.local)) };
         let frames = self.queue.connection().map(|payload| Frame { payload, hello: None });

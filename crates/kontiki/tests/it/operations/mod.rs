@@ -18,6 +18,7 @@ mod idle;
 mod import;
 mod membership;
 mod monitoring;
+mod name_lookups;
 mod restarts;
 mod shards;
 mod soak;
