@@ -4,10 +4,10 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use rustls::client::WebPkiServerVerifier;
-use rustls::client::danger::ServerCertVerifier;
+use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{CertificateError, Error};
+use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+use rustls::{CertificateError, Error, RootCertStore};
 
 use crate::security::{SecurityError, Tls, certificates, provider, roots};
 
@@ -77,7 +77,7 @@ pub struct CertificateReport {
 
 impl Tls {
     /// Verifies this node's certificate as its peers would. `name` is the host name that they use
-    /// to reach the node, if known.
+    /// to reach the node, if known. Under mutual TLS, it must also pass as a client's.
     ///
     /// # Errors
     /// Fails if the certificate or the CA certificate is missing or malformed.
@@ -86,79 +86,109 @@ impl Tls {
         name: Option<&str>,
         now: SystemTime,
     ) -> Result<CertificateReport, SecurityError> {
-        let (chain, _) = self.identity.as_ref().ok_or(SecurityError::NoIdentity)?;
-        let chain = certificates(chain)?;
+        let chain = self.chain()?;
         let (leaf, intermediates) = chain.split_first().ok_or(SecurityError::NoIdentity)?;
-        let verifier =
-            WebPkiServerVerifier::builder_with_provider(Arc::new(roots(self)?), provider())
-                .build()
-                .map_err(|_| SecurityError::NoAuthority)?;
-        let time = UnixTime::since_unix_epoch(now.duration_since(UNIX_EPOCH).unwrap_or_default());
-        let verify =
-            |certificate: &CertificateDer<'_>, intermediates: &[CertificateDer<'_>], name, at| {
-                verifier.verify_server_cert(certificate, intermediates, &name, &[], at).err()
-            };
-        let server_name = ServerName::try_from(name.unwrap_or("any").to_owned());
-        let other_name = || name.map(|name| CertificateFault::OtherName(name.to_owned()));
+        let roots = Arc::new(roots(self)?);
+        let clients = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), provider())
+            .build()
+            .map_err(|_| SecurityError::NoAuthority)?;
+        let now = Duration::from_secs(now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs());
+        let (renewal, expiry) = renewal_and_expiry(&chain);
+
         let mut faults = Vec::new();
-        match server_name.map(|server_name| verify(leaf, intermediates, server_name, time)) {
-            Ok(None) => {}
-            Ok(Some(Error::InvalidCertificate(error))) => match error {
-                // Reported below, with the expiry time.
-                CertificateError::Expired | CertificateError::ExpiredContext { .. } => {}
-                CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
-                    faults.push(CertificateFault::NotYetValid);
-                }
-                CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-                    faults.push(CertificateFault::Foreign);
-                }
-                CertificateError::NotValidForName
-                | CertificateError::NotValidForNameContext { .. } => {
-                    faults.extend(other_name());
-                }
-                other => faults.push(CertificateFault::Refused(other.to_string())),
-            },
-            Ok(Some(other)) => faults.push(CertificateFault::Refused(other.to_string())),
-            Err(_) => faults.extend(other_name()),
+        if expiry < now {
+            faults.push(CertificateFault::Expired(now - expiry));
         }
-        // Extract the validity period from the verifier's errors, by verifying at times outside it.
-        let any_name = || ServerName::try_from("any").expect("a name");
-        let end = |certificate: &CertificateDer<'_>| match verify(
-            certificate,
-            &[],
-            any_name(),
-            UnixTime::since_unix_epoch(FAR_FUTURE),
-        ) {
-            Some(Error::InvalidCertificate(CertificateError::ExpiredContext {
-                not_after, ..
-            })) => Some(Duration::from_secs(not_after.as_secs())),
-            _ => None,
-        };
-        let valid_from =
-            match verify(leaf, &[], any_name(), UnixTime::since_unix_epoch(Duration::ZERO)) {
-                Some(Error::InvalidCertificate(CertificateError::NotValidYetContext {
-                    not_before,
-                    ..
-                })) => Duration::from_secs(not_before.as_secs()),
-                _ => Duration::ZERO,
-            };
-        let end = chain.iter().filter_map(end).min().unwrap_or(FAR_FUTURE);
-        let time = Duration::from_secs(time.as_secs());
-        let renewal_window =
-            RENEWAL_WINDOW.min(end.saturating_sub(valid_from) / RENEWAL_WINDOW_DIVISOR);
-        if end < time {
-            faults.insert(0, CertificateFault::Expired(time - end));
-        } else if end - time < renewal_window {
-            faults.push(CertificateFault::ExpiresSoon(end - time));
+        match verify_server(leaf, intermediates, &roots, now) {
+            Err(error) => faults.extend(chain_fault(error)),
+            Ok(()) if self.peer_certificates => {
+                let now = UnixTime::since_unix_epoch(now);
+                if let Err(error) = clients.verify_client_cert(leaf, intermediates, now) {
+                    let reason =
+                        format!("tls-peer-certificates needs the usage clientAuth: {error}");
+                    faults.push(CertificateFault::Refused(reason));
+                }
+            }
+            Ok(()) => {}
         }
-        Ok(CertificateReport { expires: UNIX_EPOCH + end, faults })
+        if let Some(name) = name.filter(|name| !covers(leaf, name)) {
+            faults.push(CertificateFault::OtherName(name.to_owned()));
+        }
+        if renewal < now && now <= expiry {
+            faults.push(CertificateFault::ExpiresSoon(expiry - now));
+        }
+        Ok(CertificateReport { expires: UNIX_EPOCH + expiry, faults })
     }
+
+    /// Returns the time after which [`Self::examine`] reports that the certificate expires soon: 21
+    /// days or a quarter of its lifetime before its expiry, whichever is shorter.
+    ///
+    /// # Errors
+    /// Fails if the certificate is missing or malformed.
+    pub fn renewal_time(&self) -> Result<SystemTime, SecurityError> {
+        Ok(UNIX_EPOCH + renewal_and_expiry(&self.chain()?).0)
+    }
+
+    fn chain(&self) -> Result<Vec<CertificateDer<'static>>, SecurityError> {
+        certificates(&self.identity.as_ref().ok_or(SecurityError::NoIdentity)?.0)
+    }
+}
+
+/// Verifies a server's chain, but not its name, at the Unix time `at`.
+fn verify_server(
+    leaf: &CertificateDer<'_>,
+    intermediates: &[CertificateDer<'_>],
+    roots: &RootCertStore,
+    at: Duration,
+) -> Result<(), Error> {
+    let (leaf, at) = (ParsedCertificate::try_from(leaf)?, UnixTime::since_unix_epoch(at));
+    let algorithms = provider().signature_verification_algorithms.all;
+    verify_server_cert_signed_by_trust_anchor(&leaf, roots, intermediates, at, algorithms)
+}
+
+/// Classifies a verifier's error. Returns `None` for expiry, which is reported with its time.
+fn chain_fault(error: Error) -> Option<CertificateFault> {
+    let Error::InvalidCertificate(error) = error else {
+        return Some(CertificateFault::Refused(error.to_string()));
+    };
+    Some(match error {
+        CertificateError::Expired | CertificateError::ExpiredContext { .. } => return None,
+        CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
+            CertificateFault::NotYetValid
+        }
+        CertificateError::UnknownIssuer | CertificateError::BadSignature => {
+            CertificateFault::Foreign
+        }
+        other => CertificateFault::Refused(other.to_string()),
+    })
+}
+
+fn covers(leaf: &CertificateDer<'_>, name: &str) -> bool {
+    let parsed = ParsedCertificate::try_from(leaf).ok().zip(ServerName::try_from(name).ok());
+    parsed.is_some_and(|(leaf, name)| verify_server_name(&leaf, &name).is_ok())
+}
+
+/// Returns the Unix times at which a chain is due for renewal, and at which it expires.
+fn renewal_and_expiry(chain: &[CertificateDer<'_>]) -> (Duration, Duration) {
+    // The verifier reveals a bound of the validity period only in the error for a time beyond it.
+    let bound = |certificate, at| match verify_server(certificate, &[], &RootCertStore::empty(), at)
+    {
+        Err(Error::InvalidCertificate(
+            CertificateError::ExpiredContext { not_after: bound, .. }
+            | CertificateError::NotValidYetContext { not_before: bound, .. },
+        )) => Duration::from_secs(bound.as_secs()),
+        _ => at,
+    };
+    let start = chain.first().map_or(Duration::ZERO, |leaf| bound(leaf, Duration::ZERO));
+    let end = chain.iter().map(|it| bound(it, FAR_FUTURE)).min().unwrap_or(FAR_FUTURE);
+    (end - RENEWAL_WINDOW.min(end.saturating_sub(start) / RENEWAL_WINDOW_DIVISOR), end)
 }
 
 #[cfg(test)]
 mod tests {
     use rcgen::{
-        BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair, date_time_ymd,
+        BasicConstraints, CertificateParams, CertifiedIssuer, ExtendedKeyUsagePurpose, IsCa,
+        KeyPair, date_time_ymd,
     };
 
     use super::*;
@@ -170,23 +200,46 @@ mod tests {
         CertifiedIssuer::self_signed(params, key).expect("valid")
     }
 
-    /// Examines a certificate that is valid in 2030, `days` days into that year.
-    fn report_at(days: u64, name: &str, is_foreign: bool) -> CertificateReport {
+    /// Returns the time `days` days into 2030.
+    fn day(days: u64) -> SystemTime {
+        UNIX_EPOCH + Duration::from_secs(1_893_456_000 + days * 86_400)
+    }
+
+    /// Issues a certificate that is valid in 2030, unless `adjust` changes that.
+    fn issue(is_foreign: bool, adjust: impl FnOnce(&mut CertificateParams)) -> Tls {
         let signer = authority();
         let mut params = CertificateParams::new(vec!["node1".to_owned()]).expect("a name");
         (params.not_before, params.not_after) =
             (date_time_ymd(2030, 1, 1), date_time_ymd(2031, 1, 1));
+        adjust(&mut params);
         let key = KeyPair::generate().expect("random numbers");
         let certificate = params.signed_by(&key, &signer).expect("valid");
         let trusted = if is_foreign { authority() } else { signer };
-        let tls = Tls {
+        Tls {
             identity: Some((certificate.pem().into(), key.serialize_pem().into())),
             authority: Some(trusted.pem().into()),
             ..Tls::default()
-        };
-        let valid_from = UNIX_EPOCH + Duration::from_secs(1_893_456_000);
-        tls.examine(Some(name), valid_from + Duration::from_secs(days * 86_400))
-            .expect("certificates")
+        }
+    }
+
+    fn report_at(days: u64, name: &str, is_foreign: bool) -> CertificateReport {
+        issue(is_foreign, |_| {}).examine(Some(name), day(days)).expect("certificates")
+    }
+
+    #[test]
+    fn mutual_tls_needs_client_usage() {
+        let usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+        let mut tls = issue(false, |params| params.extended_key_usages = usages);
+        assert_eq!(tls.examine(None, day(1)).unwrap().faults, []);
+        tls.peer_certificates = true;
+        assert!(tls.examine(None, day(1)).unwrap().faults[0].to_string().contains("clientAuth"));
+    }
+
+    #[test]
+    fn short_lived_certificate_is_due_in_its_last_quarter() {
+        assert_eq!(issue(false, |_| {}).renewal_time().unwrap(), day(365 - 21));
+        let short = issue(false, |params| params.not_after = date_time_ymd(2030, 1, 5));
+        assert_eq!(short.renewal_time().unwrap(), day(3));
     }
 
     #[test]

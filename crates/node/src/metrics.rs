@@ -92,23 +92,34 @@ pub(crate) struct Metrics {
     txn_conflicts: PerGroup,
     txn_longest_lock: PerGroup,
     pub(crate) migrations: MigrationMetrics,
+    certificate_renewal: OnceLock<Gauge>,
     certificate_expiry: OnceLock<Gauge>,
     /// The size of all groups' cached log entries, in bytes.
     pub(crate) log_cached: AtomicU64,
 }
 
 impl Metrics {
-    /// Sets the certificate's expiry as a Unix timestamp. The metric is registered on first use, so
-    /// a node without a certificate does not export it.
-    pub(crate) fn set_certificate_expiry(&self, expires: u64) {
-        let gauge = self.certificate_expiry.get_or_init(|| {
-            let gauge = Gauge::default();
-            let mut registry = self.registry.lock().unwrap_or_else(PoisonError::into_inner);
-            let help = "Expiry of the node's certificate, as a Unix timestamp";
-            registry.register_with_unit("certificate_expiry", help, Unit::Seconds, gauge.clone());
-            gauge
-        });
-        gauge.set(expires.cast_signed());
+    /// Sets the certificate's deadlines as Unix timestamps. The metrics are registered on first use,
+    /// so a node without a certificate does not export them.
+    pub(crate) fn set_certificate_times(&self, renewal: u64, expiry: u64) {
+        let set = |gauge: &OnceLock<Gauge>, name: &str, help: &str, time: u64| {
+            let gauge = gauge.get_or_init(|| {
+                let gauge = Gauge::default();
+                let mut registry = self.registry.lock().unwrap_or_else(PoisonError::into_inner);
+                registry.register_with_unit(name, help, Unit::Seconds, gauge.clone());
+                gauge
+            });
+            gauge.set(time.cast_signed());
+        };
+        let help = "Time by which the node's certificate should be renewed, as a Unix timestamp";
+        set(&self.certificate_renewal, "certificate_renewal", help, renewal);
+        let help = "Expiry of the node's certificate, as a Unix timestamp";
+        set(&self.certificate_expiry, "certificate_expiry", help, expiry);
+    }
+
+    /// Returns the Unix timestamp by which the certificate should be renewed, if the node has one.
+    pub(crate) fn certificate_renewal(&self) -> Option<i64> {
+        self.certificate_renewal.get().map(Gauge::get)
     }
 
     /// Returns the certificate's expiry as a Unix timestamp, if the node has a certificate.
@@ -328,6 +339,7 @@ impl Metrics {
             start: StartMetrics::new(&mut registry),
             iteration_seconds: turn_seconds,
             apply_seconds,
+            certificate_renewal: OnceLock::new(),
             certificate_expiry: OnceLock::new(),
             log_cached: AtomicU64::new(0),
             statistics: Statistics::new(),

@@ -444,7 +444,7 @@ impl Node {
         tokio::spawn(acl_refresh::run(Arc::clone(&node), stop_receiver.clone()));
         tokio::spawn(certificates::watch(
             settings.live(),
-            certificates::peer_host_name(&settings, &node.addresses),
+            settings.peer_host(),
             Arc::clone(&node.metrics),
             stop_receiver.clone(),
         ));

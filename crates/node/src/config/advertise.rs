@@ -34,6 +34,17 @@ impl Advertised {
     }
 }
 
+impl Settings {
+    /// Returns the host at which peers reach this node, or `None` if that is a wildcard address.
+    pub fn peer_host(&self) -> Option<String> {
+        let host = match self.advertise_grpc.as_ref().or(self.advertise.as_ref()) {
+            Some(address) => split_host_port(address).0.to_owned(),
+            None => self.grpc.ip().to_string(),
+        };
+        Some(host).filter(|host| !host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified()))
+    }
+}
+
 /// Returns the advertised address of the listener on `address`. `port_override` is that port's
 /// override setting.
 pub(crate) fn advertised_address(

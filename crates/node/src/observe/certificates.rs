@@ -1,6 +1,6 @@
-//! Checks of the node's own certificate: at startup, after each reload, and daily.
+//! Checks of the node's own certificate: at startup, after each reload, when it is due for renewal
+//! or expires, and daily.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -8,9 +8,6 @@ use kontiki_net::{CertificateFault, LiveSecurity};
 use tokio::sync::watch;
 use tracing::{error, warn};
 
-use crate::config::advertise::Advertised;
-use crate::config::listeners::Addresses;
-use crate::config::settings::Settings;
 use crate::metrics::Metrics;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -19,7 +16,7 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 /// are the nodes' only credential.
 pub(crate) async fn watch(
     security: LiveSecurity,
-    name: Option<String>,
+    host: Option<String>,
     metrics: Arc<Metrics>,
     mut stop: watch::Receiver<bool>,
 ) {
@@ -32,39 +29,29 @@ pub(crate) async fn watch(
     }
     let mut changes = security.changes();
     loop {
-        check_certificate(&security, name.as_deref(), &metrics);
+        let pause = check_certificate(&security, host.as_deref(), &metrics);
         tokio::select! {
-            () = tokio::time::sleep(DAY) => {}
+            () = tokio::time::sleep(pause) => {}
             () = changes.next() => {}
             _ = stop.changed() => return,
         }
     }
 }
 
-/// Returns the host name that peers use for this node, if known.
-pub(crate) fn peer_host_name(settings: &Settings, addresses: &Addresses) -> Option<String> {
-    if let Some(name) = settings.security.tls.as_ref().and_then(|tls| tls.server_name.clone()) {
-        return Some(name);
-    }
-    let grpc = Advertised::new(settings, addresses).grpc;
-    let (host, _) = grpc.rsplit_once(':')?;
-    let host = host.trim_start_matches('[').trim_end_matches(']');
-    let is_wildcard = host.parse::<IpAddr>().is_ok_and(|address| address.is_unspecified());
-    (!is_wildcard).then(|| host.to_owned())
-}
-
-fn check_certificate(security: &LiveSecurity, name: Option<&str>, metrics: &Metrics) {
-    let current = security.now();
-    let Some(tls) = &current.tls else { return };
-    let report = match tls.examine(name, SystemTime::now()) {
-        Ok(report) => report,
-        Err(error) => {
+/// Logs the certificate's faults and exports its deadlines. Returns the time until the next check.
+fn check_certificate(security: &LiveSecurity, host: Option<&str>, metrics: &Metrics) -> Duration {
+    let (current, now) = (security.now(), SystemTime::now());
+    let Some(tls) = &current.tls else { return DAY };
+    let name = tls.server_name.as_deref().or(host);
+    let (report, renewal) = match (tls.examine(name, now), tls.renewal_time()) {
+        (Ok(report), Ok(renewal)) => (report, renewal),
+        (Err(error), _) | (_, Err(error)) => {
             error!(%error, "cannot read the certificate of this node");
-            return;
+            return DAY;
         }
     };
-    let expires = report.expires.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-    metrics.set_certificate_expiry(expires);
+    let unix = |time: SystemTime| time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+    metrics.set_certificate_times(unix(renewal), unix(report.expires));
     for fault in &report.faults {
         match fault {
             CertificateFault::ExpiresSoon(_) | CertificateFault::OtherName(_) => {
@@ -73,4 +60,7 @@ fn check_certificate(security: &LiveSecurity, name: Option<&str>, metrics: &Metr
             _ => error!("the certificate of this node (tls-certificate) {fault}"),
         }
     }
+    // A deadline includes its own second.
+    let until = |deadline: SystemTime| (deadline + Duration::from_secs(1)).duration_since(now).ok();
+    [renewal, report.expires].into_iter().filter_map(until).fold(DAY, Duration::min)
 }

@@ -149,6 +149,7 @@ async fn resources(node: &Shared) -> Option<Value> {
         "memory_limit_bytes": node.budgets.memory,
         "disk_free_bytes": disk.map(|[free, _]| free),
         "disk_size_bytes": disk.map(|[_, size]| size),
+        "certificate_renewal": node.metrics.certificate_renewal().map(|seconds| 1000 * seconds),
         "certificate_expiry": node.metrics.certificate_expiry().map(|seconds| 1000 * seconds),
         "snapshots": snapshots.collect::<Vec<_>>(),
     }))

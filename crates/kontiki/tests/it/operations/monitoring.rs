@@ -82,8 +82,8 @@ fn page_is_well_formed_and_has_every_metric_that_is_named() {
 
     let samples = page.lines().filter(|line| !line.starts_with('#'));
     let mut exported: BTreeSet<&str> = samples.flat_map(metric_names).collect();
-    // Only a node with a certificate has this one, as the test of TLS checks.
-    exported.insert("kontiki_certificate_expiry_seconds");
+    // Only a node with a certificate has these, as the test of TLS checks.
+    exported.extend(["kontiki_certificate_expiry_seconds", "kontiki_certificate_renewal_seconds"]);
     let users = read("dist/prometheus/alerts.yaml") + &read("dist/grafana/kontiki.json");
     assert_eq!(metric_names(&users).difference(&exported).next(), None, "not exported");
     let reference = read("docs/metrics.md");
