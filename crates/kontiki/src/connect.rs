@@ -298,7 +298,11 @@ impl Connector {
         let text = error.to_string();
         let (cause, hint) = self.explain(&error, &text);
         let cause = if cause.is_empty() { text } else { format!("{cause}\ncause: {text}") };
-        let message = format!("cannot reach a cluster at {}: {cause}\nhint: {hint}", self.addr);
+        let problem = match error {
+            Error::NotApplied { reason: Reason::Unauthenticated, .. } => "authentication failed",
+            _ => "cannot reach a cluster",
+        };
+        let message = format!("{problem} at {}: {cause}\nhint: {hint}", self.addr);
         client_error(error).context(message)
     }
 
@@ -308,7 +312,10 @@ impl Connector {
         let mentions = |part: &str| text.contains(part);
         match error {
             Error::NotApplied { reason: Reason::Unauthenticated, .. } => (
-                "",
+                match self.token {
+                    Some(_) => "the password or cluster secret was rejected",
+                    None => "no password was given",
+                },
                 "pass --password-file FILE or set KONTIKI_PASSWORD; on a node's host, pass its \
                  configuration with --config FILE",
             ),
