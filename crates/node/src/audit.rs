@@ -31,6 +31,8 @@ const TAIL_BYTES: u64 = 32 << 10;
 pub(crate) enum Actor<'a> {
     /// A Redis client, with its user.
     Redis(Option<SocketAddr>, &'a [u8]),
+    /// A client of the console, with the user that it claims to be.
+    Console(Option<SocketAddr>, &'a [u8]),
     /// The command line or a native client, which have no user.
     Grpc(Option<SocketAddr>),
     /// A script that this node has executed as the leader.
@@ -73,6 +75,7 @@ impl AuditLog {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let (via, client, user) = match actor {
             Actor::Redis(client, user) => ("redis", client, Some(text(user))),
+            Actor::Console(client, user) => ("console", client, Some(text(user))),
             Actor::Grpc(client) => ("grpc", client, None),
             Actor::Script => ("script", None, None),
             Actor::Node => ("node", None, None),

@@ -6,6 +6,7 @@
 
 mod activity;
 mod cluster;
+mod failed_logins;
 mod gather;
 mod keys;
 mod performance;
@@ -14,12 +15,13 @@ mod slots;
 mod stream_quota;
 mod viewer;
 
+use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::Router;
-use axum::extract::{Query, Request};
+use axum::extract::{ConnectInfo, Query, Request};
 use axum::http::StatusCode;
 use axum::response::IntoResponse;
 use axum::routing::{MethodRouter, get};
@@ -34,6 +36,7 @@ use crate::config::listeners::Addresses;
 use crate::config::management::Management;
 use crate::config::settings::Settings;
 use crate::phase::Phase;
+use failed_logins::FailedLogins;
 use gather::Peers;
 use read_limit::ReadLimit;
 use stream_quota::StreamQuota;
@@ -60,6 +63,7 @@ pub(crate) fn routes(
         phase,
         peers: Arc::default(),
         streams: Arc::default(),
+        failed_logins: FailedLogins::default(),
         needs_password: !is_safe && !settings.insecure,
     };
     let every = |millis| move |_| Duration::from_millis(millis);
@@ -102,6 +106,7 @@ struct Api {
     phase: watch::Receiver<Phase>,
     peers: Arc<Peers>,
     streams: Arc<StreamQuota>,
+    failed_logins: FailedLogins,
     /// Whether the API is refused while the store has no password, which a reload can change.
     needs_password: bool,
 }
@@ -136,6 +141,7 @@ impl Api {
                 Phase::Running(node, _) => node.routing_table().groups.len(),
                 Phase::Starting(_) => 0,
             };
+            let client = request.extensions().get::<ConnectInfo<SocketAddr>>().map(|it| it.0);
             let (headers, pause) = (request.into_parts().0.headers, pause(groups));
             let credentials = Credentials::of(&headers);
             // `next` owns the permit, and lives as long as the stream.
@@ -146,7 +152,7 @@ impl Api {
                 let permit = Arc::clone(&permit);
                 // Every snapshot authenticates again, so that a stream ends with the user's rights.
                 async move {
-                    let view = api.view(credentials, params).await?;
+                    let view = api.view(client, credentials, params).await?;
                     if is_stream && permit.get().is_none() && !view.viewer.is_admin() {
                         let _ = permit.set(api.streams.acquire(view.viewer.name())?);
                     }
@@ -159,6 +165,7 @@ impl Api {
 
     async fn view(
         &self,
+        client: Option<SocketAddr>,
         credentials: Option<Credentials>,
         params: Params,
     ) -> Result<View, ApiError> {
@@ -178,7 +185,13 @@ impl Api {
                 ))
             }
             Phase::Running(node, health) => {
-                let viewer = Viewer::authenticate(&node, credentials).await?;
+                let user = credentials.as_ref().map(|it| it.user.clone());
+                let viewer =
+                    Viewer::authenticate(&node, credentials).await.inspect_err(|error| {
+                        if let (StatusCode::UNAUTHORIZED, Some(user)) = (error.0, &user) {
+                            self.failed_logins.record(&node, client, user);
+                        }
+                    })?;
                 Ok(View { node, health, peers: Arc::clone(&self.peers), viewer, params })
             }
         }

@@ -13,7 +13,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::IntoResponse;
 use axum::routing::get;
-use axum::serve::Listener;
+use axum::serve::{Listener, ListenerExt};
 use kontiki_net::{Connection, HttpListener};
 use kontiki_replica::host::Topology;
 use tokio::sync::watch;
@@ -89,7 +89,9 @@ pub(crate) fn probes(phase: watch::Receiver<Phase>) -> Router {
 /// Serves `routes` until `stop` fires or is dropped.
 pub(crate) async fn serve(listener: HttpListener, routes: Router, stop: watch::Receiver<bool>) {
     let stopped = |mut stop: watch::Receiver<bool>| async move { drop(stop.changed().await) };
-    let server = axum::serve(AxumListener(listener), routes);
+    // axum provides the client's address for a custom listener only through `tap_io`.
+    let listener = AxumListener(listener).tap_io(|_| {});
+    let server = axum::serve(listener, routes.into_make_service_with_connect_info::<SocketAddr>());
     tokio::select! {
         result = server.with_graceful_shutdown(stopped(stop.clone())) => if let Err(error) = result {
             warn!(%error, "HTTP server failed");
