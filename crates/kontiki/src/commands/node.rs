@@ -39,6 +39,7 @@ pub(crate) fn run(args: NodeArgs, log: &LogArgs) -> Result<()> {
         file: args.config,
         flags: args.settings,
         startup_config: config,
+        host: settings.peer_host(),
         security: live,
         replicas: management.replicas.clone(),
     };

@@ -1,4 +1,4 @@
-//! Reloading of credentials and `replicas` on SIGHUP, and of certificates when their files change.
+//! Reloading of credentials and `replicas` on SIGHUP, and of credentials when their files change.
 //!
 //! The node rereads them from the same sources as at startup. Open connections are not affected.
 
@@ -14,9 +14,9 @@ use tracing::{error, warn};
 
 use crate::config::{Config, ConfigArgs};
 
-/// The interval between reads of the certificate files. A change must last for two reads, since the
+/// The interval between reads of the credential files. A change must last for two reads, since the
 /// certificate and its key may be replaced one after the other.
-const CERTIFICATE_POLL_INTERVAL: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Records which of stdin, stdout and stderr were terminals at startup, to distinguish a terminal
 /// hangup from a reload request.
@@ -38,12 +38,14 @@ pub(crate) struct Reloader {
     pub(crate) file: Option<PathBuf>,
     pub(crate) flags: ConfigArgs,
     pub(crate) startup_config: Config,
+    /// The host at which peers reach the node, if known.
+    pub(crate) host: Option<String>,
     pub(crate) security: LiveSecurity,
     pub(crate) replicas: watch::Sender<Option<usize>>,
 }
 
 impl Reloader {
-    /// Reloads on each SIGHUP or new certificate. Returns when the terminal has hung up, and the
+    /// Reloads on each SIGHUP or changed file. Returns when the terminal has hung up, and the
     /// process should then exit.
     pub(crate) async fn run(self, mut hangups: Signal) {
         let terminals = Terminals::detect();
@@ -52,7 +54,7 @@ impl Reloader {
         loop {
             tokio::select! {
                 Some(()) = hangups.recv() => {}
-                () = self.watch_certificates(&config) => {}
+                () = self.watch_credentials(&config) => {}
             }
             if terminals.have_hung_up() {
                 return;
@@ -70,29 +72,61 @@ impl Reloader {
         }
     }
 
-    /// Reloads the certificate, its key and the CA whenever their files change. Never returns.
-    async fn watch_certificates(&self, config: &Config) {
-        if config.tls_certificate.is_none() {
+    /// Reloads each credential when its files change, as Kubernetes updates a mounted Secret
+    /// without a signal. An invalid credential does not hold up the others. Never returns.
+    async fn watch_credentials(&self, config: &Config) {
+        let password = [&config.requirepass_file, &config.requirepass_old_file];
+        let secret = [&config.cluster_secret_file, &config.cluster_secret_old_file];
+        let tls = [&config.tls_certificate, &config.tls_key, &config.tls_authority];
+        tokio::join!(
+            self.watch("password", &password, |it| Ok(Security {
+                password: config.password()?,
+                ..it
+            })),
+            self.watch("cluster secret", &secret, |it| Ok(Security {
+                secret: config.shared_secret()?,
+                ..it
+            })),
+            self.watch("certificate", &tls, |it| Ok(Security { tls: load_tls(config)?, ..it })),
+        );
+    }
+
+    /// Applies `load` to the credentials whenever `files` change. Never returns.
+    async fn watch(
+        &self,
+        name: &str,
+        files: &[&Option<PathBuf>],
+        load: impl Fn(Security) -> Result<Security>,
+    ) {
+        let files: Vec<&PathBuf> = files.iter().copied().flatten().collect();
+        // Reading a pipe again could block the node.
+        if files.is_empty() || files.iter().any(|path| path.exists() && !path.is_file()) {
             return std::future::pending().await;
         }
-        let files = [&config.tls_certificate, &config.tls_key, &config.tls_authority];
-        let read = || files.map(|path| std::fs::read(path.as_ref()?).ok());
-        let (mut previous, mut handled) = (read(), read());
+        let read = || files.iter().map(|path| std::fs::read(path).ok()).collect::<Vec<_>>();
+        // The files may have changed since they were loaded.
+        let (mut contents, mut is_loaded, mut is_reported) = (read(), false, false);
         loop {
-            tokio::time::sleep(CERTIFICATE_POLL_INTERVAL).await;
-            let contents = read();
-            let is_stable = std::mem::replace(&mut previous, contents.clone()) == contents;
-            if !is_stable || std::mem::replace(&mut handled, contents.clone()) == contents {
-                continue;
-            }
-            let current = Security::clone(&self.security.now());
-            match load_tls(config).and_then(|tls| self.install(Security { tls, ..current })) {
-                Ok(changes) if changes.is_empty() => {}
-                Ok(changes) => warn!("files changed; reloaded: {}", changes.join(", ")),
-                Err(error) => error!(
-                    "the certificate files cannot be loaded, and the old certificate stays in use: {}",
-                    crate::error_chain(&error)
-                ),
+            tokio::time::sleep(POLL_INTERVAL).await;
+            if std::mem::replace(&mut contents, read()) != contents {
+                (is_loaded, is_reported) = (false, false);
+            } else if !is_loaded {
+                let result =
+                    load(Security::clone(&self.security.now())).and_then(|it| self.install(it));
+                // A failure is retried, since a certificate may not be valid yet.
+                is_loaded = result.is_ok();
+                match result {
+                    Ok(changes) if changes.is_empty() => {}
+                    Ok(changes) => {
+                        warn!("files changed; reloaded: {}", changes.join(", "));
+                        warn_about_old_secrets(&self.security.now());
+                    }
+                    Err(_) if std::mem::replace(&mut is_reported, true) => {}
+                    Err(error) => error!(
+                        "the {name} files cannot be loaded, and the old {name} stays in use: {}",
+                        crate::error_chain(&error)
+                    ),
+                }
             }
         }
     }
@@ -122,15 +156,7 @@ impl Reloader {
         let before = self.security.now();
         if let (Some(tls), Some(before)) = (&mut security.tls, &before.tls) {
             tls.peer_certificates = before.peer_certificates;
-        }
-        if let Some(tls) = &security.tls {
-            let is_fatal = |fault: &&CertificateFault| {
-                !matches!(fault, CertificateFault::ExpiresSoon(_) | CertificateFault::OtherName(_))
-            };
-            let report = tls.examine(None, SystemTime::now())?;
-            if let Some(fault) = report.faults.iter().find(is_fatal) {
-                bail!("the certificate {fault}");
-            }
+            self.check_replacement(before, tls)?;
         }
         if security.password.is_none() != before.password.is_none()
             || security.secret.is_none() != before.secret.is_none()
@@ -140,6 +166,31 @@ impl Reloader {
         let changes = changed_credentials(&before, &security);
         self.security.replace(security)?;
         Ok(changes)
+    }
+
+    /// Fails if `new` differs from `old`, and peers would reject it.
+    fn check_replacement(&self, old: &Tls, new: &Tls) -> Result<()> {
+        if old.identity == new.identity
+            && old.authority == new.authority
+            && old.server_name == new.server_name
+        {
+            return Ok(());
+        }
+        let examine = |tls: &Tls| {
+            tls.examine(tls.server_name.as_deref().or(self.host.as_deref()), SystemTime::now())
+        };
+        let is_fatal = |fault: &&CertificateFault| match fault {
+            CertificateFault::ExpiresSoon(_) => false,
+            // If the old certificate lacks the name too, peers use another, from their `peer`.
+            CertificateFault::OtherName(_) => {
+                !examine(old).is_ok_and(|it| it.faults.contains(fault))
+            }
+            _ => true,
+        };
+        match examine(new)?.faults.iter().find(is_fatal) {
+            Some(fault) => bail!("the certificate {fault}"),
+            None => Ok(()),
+        }
     }
 }
 

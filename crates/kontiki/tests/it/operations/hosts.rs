@@ -27,6 +27,11 @@ fn blocks(kind: &str) -> Vec<String> {
         .collect()
 }
 
+/// Returns the page's shell block that starts with `prefix`.
+fn script(prefix: &str) -> String {
+    blocks("sh").into_iter().find(|script| script.starts_with(prefix)).expect("on the page")
+}
+
 fn expect_success(command: &mut Command) -> String {
     let Output { status, stdout, stderr } = command.output().expect("run the command");
     let (out, err) = (String::from_utf8_lossy(&stdout), String::from_utf8_lossy(&stderr));
@@ -268,8 +273,10 @@ fn documented_tls_deployment_works() {
     let backup = hosts.all[1].dir.join("backup").display().to_string();
     assert!(hosts.all[1].retry(&["backup", &backup]).contains("1 keys"));
     check_redis_cli_tls(&hosts);
+    check_logins(&hosts);
     check_secret_rotation(&mut hosts);
     check_certificate_rotation(&hosts);
+    check_authority_rotation(&mut hosts);
     check_membership_changes(&mut hosts);
     assert_eq!(hosts.all[2].retry(&["get", "k"]), "v\n");
 }
@@ -341,15 +348,63 @@ fn check_redis_cli_tls(hosts: &Hosts) {
     assert!(nodes.contains(&format!("{}:{}@", host.address, hosts.port + 400)), "{nodes}");
 }
 
+/// Runs the examples of connecting and of users, and checks the errors for bad credentials.
+fn check_logins(hosts: &Hosts) {
+    let (host, port) = (&hosts.all[0], hosts.port);
+    let shell = |script: &str| {
+        let mut command = host.command(Path::new("sh"));
+        let script = format!("kontiki() {{ \"$0\" \"$@\"; }}\n{script}");
+        command.args(["-ec", &script]).arg(kontiki()).current_dir(&host.dir);
+        command
+    };
+    let status =
+        script("export").replace("node1:7101", &format!("{}:{}", host.address, port + 100));
+    assert!(expect_success(&mut shell(&status)).contains("alive"));
+    for (variable, cause) in [("KONTIKI_PASSWORD=wrong", "was rejected"), ("", "no password")] {
+        let output = shell(&status.replace("KONTIKI_PASSWORD_FILE=password", variable)).output();
+        let error = String::from_utf8(output.expect("run the shell").stderr).expect("UTF-8");
+        assert!(error.contains("authentication failed at") && error.contains(cause), "{error}");
+    }
+    if Command::new("redis-cli").arg("--version").output().is_err() {
+        return skipped("redis-cli is not installed");
+    }
+    let users = hosts.all.iter().rev().fold(script("redis-cli"), |script, host| {
+        script.replace(
+            &format!("cli -p 700{}", host.id),
+            &format!("cli -h {} -p {port}", host.address),
+        )
+    });
+    assert_eq!(expect_success(&mut shell(&users)), "OK\nOK\n");
+}
+
+/// Replaces the CA. In the middle of each step a node restarts, and so needs new handshakes.
+fn check_authority_rotation(hosts: &mut Hosts) {
+    shell(&script("openssl req -x509"), &hosts.authority, &hosts.all[0]);
+    for host in &hosts.all {
+        fs::copy(hosts.authority.join("authority.pem"), host.dir.join("authority.new"))
+            .expect("copied");
+    }
+    for step in [Some("cat authority.new >>"), None, Some("cat authority.new > ")] {
+        for index in 0..3 {
+            let host = &hosts.all[index];
+            match step {
+                Some(prefix) => shell(&script(prefix), &host.dir, host),
+                None => hosts.certify(&blocks("sh")[1], host),
+            }
+            assert!(host.reload().contains("reloaded: the "), "{}", host.log());
+            if index == 0 {
+                hosts.all[0].stop();
+                hosts.all[0].start(&[]);
+                hosts.all[0].retry(&["set", "k", "v"]);
+                hosts.await_all_alive(0);
+            }
+        }
+    }
+}
+
 /// Rotates the secret and the password, restarting nodes in the middle of the rotation.
 fn check_secret_rotation(hosts: &mut Hosts) {
-    let scripts = blocks("sh");
-    let starts_with = |script: &&String, prefix: &str| script.starts_with(prefix);
-    let first =
-        scripts.iter().find(|script| starts_with(script, "cp -p secret")).expect("on the page");
-    let second =
-        scripts.iter().find(|script| starts_with(script, "rm secret.old")).expect("on the page");
-    for (round, script) in [first, second].into_iter().enumerate() {
+    for (round, script) in ["cp -p secret", "rm secret.old"].map(script).into_iter().enumerate() {
         let script = script.replace("systemctl reload kontiki\n", "");
         for index in 0..3 {
             let host = &hosts.all[index];
@@ -389,6 +444,15 @@ fn check_certificate_rotation(hosts: &Hosts) {
     fs::copy(foreign.join("node1.key"), host.dir.join("node.key")).expect("copied");
     let output = host.reload();
     assert!(output.contains("stay as they were") && output.contains("not signed by"), "{output}");
+    let names = "DNS:$NODE,IP:$ADDRESS,DNS:localhost,IP:127.0.0.1";
+    for (extensions, fault) in [
+        ("DNS:other.invalid", "is not valid for"),
+        ("IP:$ADDRESS\nextendedKeyUsage=serverAuth", "clientAuth"),
+    ] {
+        hosts.certify(&certificate.replace(names, extensions), host);
+        let output = host.reload();
+        assert!(output.contains("stay as they were") && output.contains(fault), "{output}");
+    }
     assert_eq!(ports.map(|port| host.certificate_serial(port)), after);
     // A renewed certificate loads without a signal.
     hosts.certify(certificate, host);
@@ -400,6 +464,7 @@ fn check_certificate_rotation(hosts: &Hosts) {
     if hosts.hub.is_none() {
         let http = format!("{}:{}", host.address, hosts.port + 200);
         await_probe(&http, "/metrics", 200, "\nkontiki_certificate_expiry_seconds ");
+        await_probe(&http, "/metrics", 200, "\nkontiki_certificate_renewal_seconds ");
     }
 }
 
