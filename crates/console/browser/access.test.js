@@ -51,6 +51,29 @@ test("the API needs a login, but the probes do not", async () => {
   }
 });
 
+test("failed logins are audited, up to a limit", async () => {
+  const url = `http://${cluster.nodes[1].http}/api/session`;
+  for (const auth of [undefined, ADMIN, `${"x".repeat(999)}:guess`, ...Array(20).fill("default:guess")]) {
+    await send(url, { auth });
+  }
+  await run("redis-cli", "-p", cluster.nodes[1].port, "-a", PASSWORD, "ACL", "DELUSER", "last");
+  const records = await until("the last record", async () => {
+    const all = JSON.parse((await send(`${node}/api/audit`, { auth: ADMIN })).text).records;
+    return all.some(({ action }) => action.includes("last")) && all.filter((it) => it.node === 2);
+  });
+  assert.deepEqual(
+    records.filter(({ via }) => via === "console").map((it) => `${it.action} ${it.user} ${it.client.split(":")[0]}`),
+    [...Array(9).fill("default"), "x".repeat(64)].map((user) => `login-failed ${user} 127.0.0.1`),
+  );
+});
+
+test("streams turn off a proxy's buffering", async () => {
+  const headers = { Accept: "text/event-stream", Authorization: `Basic ${Buffer.from(ADMIN).toString("base64")}` };
+  const response = await fetch(`${node}/api/session`, { headers });
+  await response.body.cancel();
+  assert.equal(response.headers.get("x-accel-buffering"), "no");
+});
+
 test("a restricted user sees only their keys, until they are deleted", async () => {
   const { page } = await openPage(browser, `${cluster.url}/#keys`);
   await page.getByLabel("User").fill("shop");

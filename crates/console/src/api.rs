@@ -122,5 +122,6 @@ where
             }
         }
     });
-    Sse::new(ReceiverStream::new(events)).into_response()
+    // By default, nginx holds a response back until its buffer is full.
+    ([("x-accel-buffering", "no")], Sse::new(ReceiverStream::new(events))).into_response()
 }

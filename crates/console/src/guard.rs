@@ -60,9 +60,12 @@ fn check(headers: &HeaderMap, path: &str, hosts: &[String]) -> Result<(), ApiErr
     let is_own = |origin: &str| {
         origin.split_once("://").is_some_and(|(_, it)| it.eq_ignore_ascii_case(authority.as_str()))
     };
+    // Browsers send `Origin` for module scripts, and a proxy may rewrite `Host`. Assets hold no data.
+    let is_foreign =
+        !text(header::ORIGIN.as_str()).is_none_or(is_own) && !path.starts_with("/assets/");
     // Other sites may link to the console, but not load its data.
     let is_cross_site = matches!(text("sec-fetch-site"), Some("cross-site" | "same-site"));
-    if !text(header::ORIGIN.as_str()).is_none_or(is_own) || is_cross_site && path != "/" {
+    if is_foreign || is_cross_site && path != "/" {
         return Err(ApiError::forbidden("Requests from other web pages are refused."));
     }
     Ok(())
@@ -86,6 +89,13 @@ mod tests {
             assert!(!is_allowed("/", &[("host", host)]), "{host}");
         }
         assert!(!is_allowed("/", &[]));
+    }
+
+    #[test]
+    fn scripts_load_through_a_proxy_that_rewrites_the_host() {
+        let headers = [("host", "127.0.0.1:7201"), ("origin", "https://proxy.example.org")];
+        assert!(is_allowed("/assets/main.js", &headers));
+        assert!(!is_allowed("/api/keys", &headers));
     }
 
     #[test]
