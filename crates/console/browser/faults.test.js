@@ -86,3 +86,21 @@ test("the counter survives the migration of its slot", async () => {
     [],
   );
 });
+
+test("a verdict that cannot be refreshed is withdrawn", async () => {
+  const { page: direct } = await openPage(browser, "about:blank");
+  await direct.clock.install();
+  await direct.goto(`http://${cluster.nodes[2].http}`);
+  const heading = direct.getByRole("heading", { level: 1 });
+  await heading.getByText(/^Healthy/).waitFor();
+  const colour = () => direct.evaluate(() => getComputedStyle(document.querySelector(".badge.good")).color);
+  const green = await colour();
+  await press("Pause node 3");
+  await verdict(/node 3 is down/);
+  await direct.clock.fastForward(11_000);
+  await heading.getByText("Health unknown").waitFor();
+  assert.notEqual(await colour(), green);
+  await press("Resume node 3");
+  await heading.getByText(/^Healthy/).waitFor();
+  await direct.close();
+});

@@ -4,6 +4,10 @@ const LOGIN_ITEM = "kontiki-login";
 const RETRY_MS = 400;
 /** The silence after which a stream is presumed dead. */
 const SILENCE_MS = 20_000;
+/** The age at which a stream's data is marked as out of date, whatever the state of its connection. */
+const OUTDATED_MS = 10_000;
+/** The time by which each group lengthens the pause between two overviews. */
+const PAUSE_PER_GROUP_MS = 4;
 
 /** The statuses that a retry cannot change. */
 const FINAL_STATUSES = [400, 401, 403, 404];
@@ -96,10 +100,18 @@ async function readEvents(path, signal, receive) {
 export function subscribe({ signal, redraw }, path, observe) {
   /** @type {Feed<T>} */
   const feed = {};
+  const expire = () => {
+    feed.failure ??= "No update has arrived.";
+    redraw();
+  };
+  /** @type {ReturnType<typeof setTimeout> | undefined} */
+  let expiry;
   const receive = (/** @type {string} */ json) => {
     const data = JSON.parse(json);
     observe?.(data, feed.data);
     Object.assign(feed, { data, failure: undefined });
+    clearTimeout(expiry);
+    expiry = setTimeout(expire, OUTDATED_MS + PAUSE_PER_GROUP_MS * (data.groups?.length ?? 0));
     redraw();
   };
   (async () => {

@@ -6,7 +6,6 @@ import { age, bytes, capitalize, count, groupName, plural } from "./format.js";
 import { badge, button, card, heading, legend, loaded, meter, note, table } from "./widgets.js";
 
 const GROUPS_PER_PAGE = 12;
-const DAY_MS = 86_400_000;
 
 /** @type {(condition: string) => string} */
 const conditionName = (condition) => capitalize(condition.replaceAll("-", " "));
@@ -32,6 +31,9 @@ export function verdict({ summary, failures_tolerated, nodes, advice }) {
     ),
   );
 }
+
+/** Replaces a verdict that cannot be refreshed. */
+const unknownVerdict = () => h("section.verdict.plain", null, h("h1", { "aria-live": "polite" }, "Health unknown"));
 
 /** @type {(overview: Overview, group: GroupHealth, node: number) => Content} */
 function replicaCell({ snapshots }, group, node) {
@@ -88,12 +90,12 @@ function replicaGrid(overview, page, turnTo) {
   );
 }
 
-/** @type {(expiry: number | null) => Content} */
-function certificate(expiry) {
+/** @type {(expiry: number | null, renewal?: number | null) => Content} */
+function certificate(expiry, renewal) {
   if (expiry === null) return "None";
-  const days = Math.floor((expiry - Date.now()) / DAY_MS);
-  if (days < 0) return badge("bad", "Expired");
-  return days < 30 ? badge("warn", `Expires in ${plural(days, "day")}`) : `Valid for ${plural(days, "day")}`;
+  if (expiry < Date.now()) return badge("bad", "Expired");
+  const left = age((expiry - Date.now()) / 1000);
+  return (renewal ?? expiry) < Date.now() ? badge("warn", `Expires in ${left}`) : `Valid for ${left}`;
 }
 
 /** @type {(overview: Overview, node: NodeHealth) => VNode} */
@@ -110,7 +112,7 @@ function nodeCard({ groups, missing }, { id, condition, resources, ...node }) {
     Leads: plural(groups.filter(({ leader }) => leader === id).length, "group"),
     Memory: resources && usage(memory ?? "", resources.memory_bytes / resources.memory_limit_bytes),
     Disk: free !== null && size !== null && usage(`${bytes(free)} free of ${bytes(size)}`, 1 - free / size),
-    Certificate: resources && certificate(resources.certificate_expiry),
+    Certificate: resources && certificate(resources.certificate_expiry, resources.certificate_renewal),
     Details: !resources && (missing[id] === "unsupported" ? "Not in this release" : "No response"),
     "Safe to stop":
       condition !== "down" &&
@@ -133,7 +135,7 @@ export function overviewPage(context) {
   return () => [
     !feed.data && heading("Overview"),
     loaded(feed, (overview) => [
-      verdict(overview),
+      feed.failure === undefined ? verdict(overview) : unknownVerdict(),
       replicaGrid(overview, page, turnTo),
       h(
         "div.cards",

@@ -35,6 +35,7 @@ interface NodeHealth {
     memory_limit_bytes: number;
     disk_free_bytes: number | null;
     disk_size_bytes: number | null;
+    certificate_renewal?: number | null;
     certificate_expiry: number | null;
   } | null;
 }

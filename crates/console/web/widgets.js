@@ -94,6 +94,6 @@ export function missingNodes(missing = {}) {
  */
 export function loaded({ data, failure }, render) {
   const text = data ? `${failure} The data below is out of date.` : failure;
-  const warning = failure !== undefined && h("p.notice.bad", { role: "alert" }, text);
+  const warning = failure !== undefined && h("p.notice.bad.outdated", { role: "alert" }, text);
   return [warning, data ? render(data) : !failure && empty("Loading…")];
 }
