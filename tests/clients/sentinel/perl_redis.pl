@@ -7,14 +7,22 @@ use Redis;
 use Time::HiRes qw(sleep time);
 
 $| = 1;
-my $store = Redis->new(sentinels => [@ARGV], service => 'mymaster', reconnect => 60, every => 50_000);
+my @sentinels = @ARGV;
+my $store;
 my $remaining = 5;
 while ($remaining) {
-    if (eval { $store->incr('perl') }) {
+    my $count = eval {
+        $store //= Redis->new(sentinels => [@sentinels], service => 'mymaster', read_timeout => 3);
+        $store->incr('perl');
+    };
+    if ($count) {
         print int(time * 1000), "\n";
         $remaining-- if IO::Select->new(\*STDIN)->can_read(0);
     } else {
         warn $@;
+        # The library never gets past a Sentinel that hangs.
+        push @sentinels, shift @sentinels;
+        undef $store;
     }
     sleep 0.02;
 }

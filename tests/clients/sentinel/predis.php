@@ -6,8 +6,12 @@ error_reporting(E_ALL & ~E_DEPRECATED);
 require 'Predis/Autoloader.php';
 Predis\Autoloader::register();
 
-$sentinels = array_map(fn ($address) => "tcp://$address", array_slice($argv, 1));
-$store = new Predis\Client($sentinels, ['replication' => 'sentinel', 'service' => 'mymaster']);
+$sentinels = array_map(fn ($address) => "tcp://$address?read_write_timeout=1", array_slice($argv, 1));
+$store = new Predis\Client($sentinels, [
+    'replication' => 'sentinel',
+    'service' => 'mymaster',
+    'parameters' => ['read_write_timeout' => 3],
+]);
 // The client retries by itself, by default after a whole second.
 for ($remaining = 5; $remaining > 0; usleep(20000)) {
     $store->incr('predis');

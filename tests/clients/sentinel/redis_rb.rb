@@ -4,7 +4,7 @@ require "redis"
 
 $stdout.sync = true
 sentinels = ARGV.map { |address| address.split(":") }.map { |host, port| { host: host, port: port.to_i } }
-store = Redis.new(url: "redis://mymaster", sentinels: sentinels, role: :master)
+store = Redis.new(url: "redis://mymaster", sentinels: sentinels, role: :master, timeout: 3)
 remaining = 5
 while remaining.positive?
   begin

@@ -41,8 +41,7 @@ pub(crate) fn execute(node: &Shared, args: &[Bytes], port: ClientPort) -> Reply 
     let subcommand = args[1].to_ascii_lowercase();
     let is_known_name = args.get(2).is_none_or(|name| *name == node.sentinel_name);
     // A node that is cut off from the majority may have missed a failover.
-    let alive = routing.nodes.values().filter(|(_, is_alive)| *is_alive).count();
-    let is_informed = 2 * alive > routing.nodes.len();
+    let is_informed = reaches_majority(&routing);
     let master = master(node, &routing).filter(|_| is_known_name);
     match (&subcommand[..], master) {
         (b"get-master-addr-by-name", Some(master)) if is_informed => {
@@ -58,6 +57,12 @@ pub(crate) fn execute(node: &Shared, args: &[Bytes], port: ClientPort) -> Reply 
         (b"sentinels", _) => Reply::Array(describe_peers(node, &routing, port)),
         _ => Reply::Array(Vec::new()),
     }
+}
+
+/// Returns whether this node has had recent contact with a majority of the nodes.
+pub(super) fn reaches_majority(routing: &RoutingTable) -> bool {
+    let alive = routing.nodes.values().filter(|(_, is_alive)| *is_alive).count();
+    2 * alive > routing.nodes.len()
 }
 
 /// Returns the master. If there is none yet, it proposes the leader of the first group, which saves

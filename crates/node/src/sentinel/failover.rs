@@ -14,6 +14,7 @@ use tokio::time::{sleep, timeout};
 use tracing::warn;
 
 use super::command::{ClientPort, REMINDER_DELAY, failover_events};
+use super::partition;
 use crate::cluster::metadata_exchange::{MetadataLink, exchange_with};
 use crate::metadata::{keep_newer, successor, value};
 use crate::shared::Shared;
@@ -21,8 +22,13 @@ use crate::shared::Shared;
 /// The interval between pings of the master, and between polls of the others while it is down.
 const PING_INTERVAL: Duration = Duration::from_millis(150);
 
-/// Watches the master, and announces each change to the subscribers on the Redis ports.
+/// Moves Sentinel clients away from a failed master, and from this node while it is cut off.
 pub(crate) async fn run(node: Arc<Shared>) {
+    tokio::join!(follow_master(Arc::clone(&node)), partition::disconnect_clients(&node));
+}
+
+/// Watches the master, and announces each change to the subscribers on the Redis ports.
+async fn follow_master(node: Arc<Shared>) {
     let mut changes = node.metadata.changes();
     let mut master = None;
     loop {

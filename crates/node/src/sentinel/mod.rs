@@ -6,4 +6,5 @@
 
 pub(crate) mod command;
 pub(crate) mod failover;
+mod partition;
 pub(crate) mod port;

@@ -117,8 +117,26 @@ fn killed_master_is_not_named_while_the_failover_runs() {
     assert_ne!(client.text(&ASK).replace('\n', ":"), dead);
 }
 
+#[test]
+#[ignore = "slow"]
+fn partitioned_master_disconnects_its_clients() {
+    if kontiki_testkit::skip::lacks_loopback_aliases() {
+        return;
+    }
+    let nodes = start(&[]);
+    let master = agreed_master(&nodes, &[1, 2, 3]);
+    let mut client = nodes.client(master);
+    client.text(&["SET", "k", "v"]);
+    others(master).into_iter().for_each(|id| nodes.process(id).signal("STOP"));
+    until("the connection to close", || client.try_run(&["INCR", "n"]).err());
+    assert_eq!(nodes.client(master).text(&ASK), "-1", "a null array");
+    others(master).into_iter().for_each(|id| nodes.process(id).signal("CONT"));
+    nodes.await_ready();
+    assert_eq!(nodes.client(master).text(&["GET", "k"]), "v");
+}
+
 /// The programs in `tests/clients/sentinel`. Each prints the Unix time in milliseconds after every
-/// success, and finishes once its input ends.
+/// success, and finishes once its input ends. The counters have the timeouts of docs/sentinel.md.
 const PROGRAMS: [&str; 8] = [
     "redis_py.py",
     "ioredis.js",
@@ -130,7 +148,7 @@ const PROGRAMS: [&str; 8] = [
     "bullmq_jobs.js",
 ];
 
-fn spawn(program: &str, home: &Path, nodes: &Nodes) -> Option<Process> {
+fn spawn(program: &str, home: &Path, nodes: &Nodes, master: u64) -> Option<Process> {
     let mut command = match program.rsplit('.').next() {
         Some("py") => Command::new(home.join("python/bin/python")),
         Some("js") => Command::new("node"),
@@ -138,9 +156,10 @@ fn spawn(program: &str, home: &Path, nodes: &Nodes) -> Option<Process> {
         Some("pl") => Command::new("perl"),
         _ => Command::new("php"),
     };
+    // The worst case: the first Sentinel fails together with the master.
     command
         .arg(scripts_dir().join("sentinel").join(program))
-        .args((1..=3).map(|id| nodes.resp(id)));
+        .args([master].into_iter().chain(others(master)).map(|id| nodes.resp(id)));
     command.env("NODE_PATH", home.join("node/node_modules")).stdin(Stdio::piped());
     let logs = Logs::redirect(&mut command, &nodes.dir.join(program)).expect("log files");
     let mut process = Process::spawn(&mut command).ok()?.with_logs(logs);
@@ -154,7 +173,7 @@ fn spawn(program: &str, home: &Path, nodes: &Nodes) -> Option<Process> {
 
 #[test]
 #[ignore = "slow"]
-fn stock_clients_and_queues_carry_on_after_the_master_is_killed() {
+fn stock_clients_and_queues_carry_on_after_the_master_is_killed_or_hangs() {
     if kontiki_testkit::skip::lacks_loopback_aliases() {
         return;
     }
@@ -167,24 +186,32 @@ fn stock_clients_and_queues_carry_on_after_the_master_is_killed() {
     if !installed.as_ref().is_some_and(|(success, _)| *success) {
         return skipped(&format!("the libraries cannot be installed: {installed:?}"));
     }
-    let mut nodes = start(&[]);
+    check_failover(&home, &PROGRAMS, "KILL");
+    let counters: Vec<&str> = PROGRAMS.into_iter().filter(|it| !it.contains("_jobs")).collect();
+    check_failover(&home, &counters, "STOP");
+}
+
+/// Checks that the programs finish after the master has received `signal`.
+fn check_failover(home: &Path, programs: &[&str], signal: &str) {
+    let nodes = start(&[]);
+    let master = agreed_master(&nodes, &[1, 2, 3]);
     let start = |program| {
-        let process = spawn(program, &home, &nodes);
+        let process = spawn(program, home, &nodes, master);
         if process.is_none() {
             skipped(&format!("{program} does not start"));
         }
         Some((program, process?))
     };
-    let mut running: Vec<(&str, Process)> = PROGRAMS.into_iter().filter_map(start).collect();
+    let mut running: Vec<(&str, Process)> = programs.iter().copied().filter_map(start).collect();
 
-    nodes.kill(agreed_master(&nodes, &[1, 2, 3]));
+    nodes.process(agreed_master(&nodes, &[1, 2, 3])).signal(signal);
     let killed_at = SystemTime::now().duration_since(UNIX_EPOCH).expect("a time").as_millis();
     running.iter_mut().for_each(|(_, process)| process.child_mut().stdin = None);
     for (program, process) in &mut running {
         let status = process.wait_timeout(TIMEOUT);
         let errors = tail(&process.stderr(), 10);
         assert!(status.is_some_and(|it| it.success()), "{program} ({status:?}): {errors}");
-        if !program.contains("_jobs") {
+        if signal == "KILL" && !program.contains("_jobs") {
             let output = process.stdout();
             let times = output.lines().filter_map(|line| line.parse::<u128>().ok());
             // Skip a reply that was already in transit.
