@@ -3,6 +3,18 @@
 groups:
   - name: kontiki
     rules:
+      # Service discovery drops dead targets, so `up` may be absent. The rule remembers the cluster
+      # through its own alert. To retire a cluster, add job!="NAME" to both ranges for a day.
+      - alert: KontikiClusterDown
+        expr: |
+          (
+            group by (job) (max_over_time(kontiki_build_info[1d]))
+            or group by (job) (max_over_time(ALERTS{alertname="KontikiClusterDown"}[1d]))
+          ) unless on (job) kontiki_build_info
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "No node of the cluster reports metrics. Start the nodes, or check their network."
       - alert: KontikiNodeDown
         expr: up == 0 and on (job) max_over_time(kontiki_build_info[1h])
         for: 2m
@@ -85,9 +97,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Scheduled backups fail on this node. Its log has the reason."
+      # The second line is for nodes whose release does not export the renewal time.
       - alert: KontikiCertificateExpiring
-        expr: kontiki_certificate_expiry_seconds - time() < 21 * 86400
+        expr: |
+          (kontiki_certificate_renewal_seconds
+            or kontiki_certificate_expiry_seconds - 21 * 86400) < time()
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "The node's certificate expires within three weeks. Renew it."
+          summary: "The node's certificate expires soon, or has expired. Renew it."

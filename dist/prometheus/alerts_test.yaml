@@ -8,6 +8,30 @@ evaluation_interval: 1m
 tests:
   - interval: 1m
     input_series:
+      - {series: 'kontiki_build_info{job="dead",instance="a"}', values: '1x5 stale'}
+      - {series: 'kontiki_build_info{job="returns",instance="a"}', values: '1x5 stale _x10 1x1500'}
+      - {series: 'kontiki_build_info{job="degraded",instance="a"}', values: '1x5 stale'}
+      - {series: 'kontiki_build_info{job="degraded",instance="b"}', values: '1x1500'}
+      - {series: 'up{job="quiet",instance="b"}', values: '0x1500'}
+    alert_rule_test:
+      - {alertname: KontikiClusterDown, eval_time: 5m}
+      - alertname: KontikiClusterDown
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: {job: "dead", severity: "critical"}
+            exp_annotations:
+              summary: "No node of the cluster reports metrics. Start the nodes, or check their network."
+          - exp_labels: {job: "returns", severity: "critical"}
+            exp_annotations:
+              summary: "No node of the cluster reports metrics. Start the nodes, or check their network."
+      - alertname: KontikiClusterDown
+        eval_time: 25h
+        exp_alerts:
+          - exp_labels: {job: "dead", severity: "critical"}
+            exp_annotations:
+              summary: "No node of the cluster reports metrics. Start the nodes, or check their network."
+  - interval: 1m
+    input_series:
       - {series: 'up{job="kontiki",instance="a"}', values: '0x90'}
       - {series: 'up{job="kontiki",instance="b"}', values: '1x90'}
       - {series: 'kontiki_build_info{job="kontiki",instance="b"}', values: '1x90'}
@@ -190,6 +214,10 @@ tests:
     input_series:
       - {series: 'kontiki_certificate_expiry_seconds{job="kontiki",instance="a"}', values: '864000x90'}
       - {series: 'kontiki_certificate_expiry_seconds{job="kontiki",instance="b"}', values: '8640000x90'}
+      - {series: 'kontiki_certificate_expiry_seconds{job="kontiki",instance="fresh"}', values: '86400x90'}
+      - {series: 'kontiki_certificate_renewal_seconds{job="kontiki",instance="fresh"}', values: '64800x90'}
+      - {series: 'kontiki_certificate_expiry_seconds{job="kontiki",instance="due"}', values: '24000x90'}
+      - {series: 'kontiki_certificate_renewal_seconds{job="kontiki",instance="due"}', values: '2400x90'}
     alert_rule_test:
       - {alertname: KontikiCertificateExpiring, eval_time: 0m}
       - alertname: KontikiCertificateExpiring
@@ -197,4 +225,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: "kontiki", instance: "a", severity: "warning"}
             exp_annotations:
-              summary: "The node's certificate expires within three weeks. Renew it."
+              summary: "The node's certificate expires soon, or has expired. Renew it."
+          - exp_labels: {job: "kontiki", instance: "due", severity: "warning"}
+            exp_annotations:
+              summary: "The node's certificate expires soon, or has expired. Renew it."
