@@ -6,7 +6,7 @@ image:
   pullPolicy: IfNotPresent
   pullSecrets: []
 
-# Number of nodes. Raise it by any amount; lower it by one at a time.
+# Number of nodes. Before `helm upgrade` lowers it, a hook moves the replicas off the surplus pods.
 nodes: 3
 # Number of Raft groups. Applies only to a new cluster.
 groups: 3
@@ -16,9 +16,16 @@ replicas: 3
 # copies this label from nodes to pods. Without the label, replicas are placed regardless of zones.
 zoneFromPodLabel: false
 
+# A backup that a new cluster restores before it serves: a file, a directory or an s3:// location.
+# It has no effect on volumes that hold a store.
+restoreFrom: ""
+# Run the pods without their nodes, so that `kontiki recover-with-loss` can read the volumes.
+maintenance: false
+
 auth:
   # A Secret with the keys `password` and `cluster-secret`. If empty, Helm generates one and keeps
   # it across upgrades. Set it if you render the chart without a cluster, as Argo CD does.
+  # Changes load without a restart. A rotation adds the keys `password-old` and `cluster-secret-old`.
   existingSecret: ""
 
 tls:
@@ -27,6 +34,8 @@ tls:
   existingSecret: ""
   # The name that nodes verify in each other's certificate. Default: the client service's name.
   serverName: ""
+  # Close the plaintext Redis port, and serve the cluster port and the console only over TLS.
+  required: false
 
 ports:
   redis: 6379
@@ -35,6 +44,8 @@ ports:
   redisCluster: 6381
   grpc: 7101
   http: 7201
+  # The console, if `tls.required` is set. `http` then serves only probes and metrics.
+  consoleTls: 7601
   # A dedicated Sentinel port, without a password. 0 disables it. The Redis ports answer SENTINEL too.
   sentinel: 0
 
@@ -47,6 +58,9 @@ settings:
 # Further environment, such as the AWS_* variables for backups.
 extraEnv: []
 extraEnvFrom: []
+# Further volumes, such as one that holds backups.
+extraVolumes: []
+extraVolumeMounts: []
 
 persistence:
   size: 10Gi

@@ -260,20 +260,25 @@ fn rejects_conflicting_client_settings() {
     }
 }
 
-/// `KONTIKI_REWRITE=1 cargo test -p kontiki documented` regenerates the page.
+/// `KONTIKI_REWRITE=1 cargo test -p kontiki documented` regenerates the page, and the names that the
+/// chart accepts.
 #[test]
 fn keys_are_documented() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/configuration.md");
-    let expected = reference_markdown();
-    if std::env::var_os("KONTIKI_REWRITE").is_some() {
-        fs::write(&path, &expected).expect("writable");
+    let names =
+        keys().map(|key| key.name).chain(crate::compat::RENAMED_SETTINGS.map(|(old, _)| old));
+    for (file, expected) in [
+        ("docs/configuration.md", reference_markdown()),
+        ("dist/helm/kontiki/settings.txt", names.flat_map(|name| [name, "\n"]).collect()),
+    ] {
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(file);
+        if std::env::var_os("KONTIKI_REWRITE").is_some() {
+            fs::write(&path, &expected).expect("writable");
+        }
+        assert!(
+            fs::read_to_string(&path).unwrap_or_default() == expected,
+            "{file} is out of date\nhint: KONTIKI_REWRITE=1 cargo test -p kontiki documented"
+        );
     }
-    let written = fs::read_to_string(&path).unwrap_or_default();
-    assert!(
-        written == expected,
-        "docs/configuration.md is out of date\n\
-         hint: KONTIKI_REWRITE=1 cargo test -p kontiki documented"
-    );
 }
 
 fn tempfile(text: &str) -> PathBuf {

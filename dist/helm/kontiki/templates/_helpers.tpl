@@ -19,6 +19,24 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- .Values.auth.existingSecret | default (printf "%s-auth" (include "kontiki.name" .)) -}}
 {{- end -}}
 
+{{/* An upgrade from an older chart with --reuse-values has no default for this port. */}}
+{{- define "kontiki.consolePort" -}}
+{{- .Values.ports.consoleTls | default 7601 -}}
+{{- end -}}
+
+{{/* The checks that values.schema.json does not make. */}}
+{{- define "kontiki.validate" -}}
+{{- if and .Values.tls.required (not .Values.tls.existingSecret) -}}
+{{- fail "tls.required needs tls.existingSecret" -}}
+{{- end -}}
+{{- $known := .Files.Lines "settings.txt" -}}
+{{- range $key, $_ := .Values.settings -}}
+{{- if not (has ($key | lower | replace "_" "-") $known) -}}
+{{- fail (printf "settings.%s is not a node setting: see docs/configuration.md" $key) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
 {{/* The node settings, as a YAML map from their names. The same for every pod. */}}
 {{- define "kontiki.settings" -}}
 {{- $name := include "kontiki.name" . -}}
@@ -28,12 +46,24 @@ cluster-size: {{ .Values.nodes }}
 peer-template: "{{ $name }}-{ordinal}.{{ $name }}-peers.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}:{{ $ports.grpc }}"
 groups: {{ .Values.groups }}
 replicas: {{ .Values.replicas }}
+{{- with .Values.restoreFrom }}
+restore-from: {{ . | quote }}
+{{- end }}
+{{- if .Values.tls.required }}
+listen: "off"
+tls-listen-cluster: 0.0.0.0:{{ $ports.redisCluster }}
+tls-listen-console: 0.0.0.0:{{ include "kontiki.consolePort" . }}
+console-hosts: {{ .Values.tls.serverName | default $name | quote }}
+{{- else }}
 listen: 0.0.0.0:{{ $ports.redis }}
 listen-cluster: 0.0.0.0:{{ $ports.redisCluster }}
+{{- end }}
 listen-grpc: 0.0.0.0:{{ $ports.grpc }}
 listen-http: 0.0.0.0:{{ $ports.http }}
 requirepass-file: /etc/kontiki/auth/password
+requirepass-old-file: /etc/kontiki/auth/password-old
 cluster-secret-file: /etc/kontiki/auth/cluster-secret
+cluster-secret-old-file: /etc/kontiki/auth/cluster-secret-old
 {{- if $ports.sentinel }}
 listen-sentinel: 0.0.0.0:{{ $ports.sentinel }}
 {{- end }}

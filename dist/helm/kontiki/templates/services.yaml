@@ -7,7 +7,9 @@ metadata:
 spec:
   selector: {{- include "kontiki.selector" . | nindent 4 }}
   ports:
+    {{- if not .Values.tls.required }}
     - {name: redis, port: {{ .Values.ports.redis }}, targetPort: redis}
+    {{- end }}
     - {name: grpc, port: {{ .Values.ports.grpc }}, targetPort: grpc}
     {{- if .Values.tls.existingSecret }}
     - {name: redis-tls, port: {{ .Values.ports.redisTls }}, targetPort: redis-tls}
@@ -29,3 +31,6 @@ spec:
   ports:
     - {name: grpc, port: {{ .Values.ports.grpc }}, targetPort: grpc}
     - {name: http, port: {{ .Values.ports.http }}, targetPort: http}
+    {{- if .Values.tls.required }}
+    - {name: console, port: {{ include "kontiki.consolePort" . }}, targetPort: console}
+    {{- end }}
