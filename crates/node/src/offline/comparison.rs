@@ -12,7 +12,8 @@ use kontiki_storage::log::inspect_log;
 use kontiki_storage::verify::lock;
 use kontiki_types::{GroupId, Index};
 
-use super::salvage::{SalvageError, open_replica};
+use super::replay::{open_state, replay};
+use super::salvage::SalvageError;
 
 /// The most differences that are listed for two states.
 const DIFFERENCES_MAX: usize = 8;
@@ -47,7 +48,9 @@ pub fn compare_replicas(dirs: &[PathBuf], scratch: &Path) -> Result<Vec<String>,
             log.entries.retain(|entry| entry.id.index <= last);
             let unreadable =
                 |detail| SalvageError::State { group, path: path.to_path_buf(), detail };
-            let machine = open_replica(engine, directory, group, Some(log)).map_err(unreadable)?;
+            let mut machine =
+                open_state(engine, directory, group, Some(&log)).map_err(unreadable)?;
+            replay(&mut machine, &log).map_err(unreadable)?;
             let found = match &first {
                 None => unfinished_transactions(&machine),
                 Some(first) => differences(first, &machine),

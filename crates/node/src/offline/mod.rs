@@ -1,5 +1,11 @@
 //! Offline tools for the data directories of stopped nodes.
 
 pub(crate) mod comparison;
+mod migrations;
+mod replay;
 pub mod salvage;
+mod transactions;
 pub mod verify;
+
+#[cfg(test)]
+mod tests;

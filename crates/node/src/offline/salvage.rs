@@ -1,16 +1,15 @@
 //! Recovery from quorum loss: extracts a store's keys from its surviving data directories.
 //!
 //! No group is resumed. The recovered keys populate a new store, whose groups are assigned slots
-//! from scratch, so the votes and epochs of the lost nodes cannot affect it. The authoritative copy
-//! is chosen across all directories: for each group, the replica with the longest log; for each
-//! slot, the group that holds its latest incarnation (rule "slot incarnations"), provided that the
-//! group had the complete slot.
+//! from scratch, so the votes and epochs of the lost nodes cannot affect it. Recovery replays each
+//! group's most up-to-date log, and then finishes the slot migrations and cross-group transactions
+//! that were in progress.
 //!
 //! The directories are never modified. States are opened through links in a scratch directory, and
 //! log replay writes only there. Replay may include uncommitted entries; their clients never got a
 //! reply, so either outcome is valid.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -18,10 +17,10 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use kontiki_apply::notes;
 pub use kontiki_kv::{KeyRow, Kind};
-use kontiki_kv::{KeyView, Machine, Store};
-use kontiki_raft::{EntryData, Recovered};
-use kontiki_replica::ownership::{BEGINS_AFTER, CONTROLLER, owned_slots_of};
-use kontiki_shard::{OwnedSlots, SlotSet};
+use kontiki_kv::{KeyView, Store};
+use kontiki_replica::FIRST_GROUP;
+use kontiki_replica::ownership::{CONTROLLER, owned_slots_of};
+use kontiki_shard::{GroupRef, OwnedSlots, SlotSet};
 use kontiki_storage::directory::{Directory, DirectoryError};
 use kontiki_storage::disk::ReadOnlyDisk;
 use kontiki_storage::engine::{
@@ -29,11 +28,12 @@ use kontiki_storage::engine::{
 };
 use kontiki_storage::log::{OpenError, inspect_log};
 use kontiki_storage::verify::{VerifyError, lock};
-use kontiki_types::{GroupId, LogId, SLOTS, Slot};
+use kontiki_types::{GroupId, LogId, Slot};
 use thiserror::Error;
 
-/// The number of entries applied per commit.
-const BATCH_ENTRIES: usize = 1024;
+use super::replay::{ReplayedGroup, SurvivingReplica, open_state};
+use super::{migrations, transactions};
+
 /// The size of a page of keys and values, in bytes.
 const PAGE_BYTES: u64 = 1 << 20;
 
@@ -98,33 +98,22 @@ pub struct SalvagedGroup {
     pub slots: SlotSet,
 }
 
-/// A replica's state with its whole log applied.
-struct RecoveredReplica {
-    path: PathBuf,
-    machine: Machine<FjallStore>,
-    /// The owned slots, or `None` if the store was unsharded and the group has every slot.
-    owned_slots: Option<OwnedSlots>,
-}
+/// The replicas of each group.
+type Replicas = BTreeMap<GroupId, Vec<SurvivingReplica<FjallStore>>>;
 
 /// The data recovered from a set of directories.
 pub struct Salvage {
     cluster: u64,
     epoch: u64,
-    replicas: BTreeMap<GroupId, RecoveredReplica>,
+    /// The data groups.
+    groups: BTreeMap<GroupId, ReplayedGroup<FjallStore>>,
     owners: BTreeMap<Slot, GroupId>,
     notes: Vec<String>,
+    in_doubt: Vec<String>,
+    is_atomic: bool,
     /// Declared before `_locks`, so that the engines are dropped first.
     _engines: Vec<FjallEngine>,
     _locks: Vec<Option<fs::File>>,
-}
-
-impl RecoveredReplica {
-    /// Returns the replica's rank within its group: the later generation wins, then the longer log.
-    fn rank(&self) -> (u64, LogId) {
-        let generation =
-            self.owned_slots.as_ref().map_or(0, |owned_slots| owned_slots.group().joined);
-        (generation, self.machine.applied())
-    }
 }
 
 impl Salvage {
@@ -138,12 +127,15 @@ impl Salvage {
         let mut salvage = Self {
             cluster: 0,
             epoch: 0,
-            replicas: BTreeMap::new(),
+            groups: BTreeMap::new(),
             owners: BTreeMap::new(),
             notes: Vec::new(),
+            in_doubt: Vec::new(),
+            is_atomic: true,
             _engines: Vec::new(),
             _locks: Vec::new(),
         };
+        let mut replicas = Replicas::new();
         for (number, path) in dirs.iter().enumerate() {
             let lock = lock(path)?;
             let directory = Directory::open_read_only(path)?;
@@ -159,10 +151,21 @@ impl Salvage {
                 path,
                 &directory,
                 FjallEngine::open(&links, FjallConfig::default())?,
+                &mut replicas,
             )?;
             salvage._locks.push(lock);
         }
-        salvage.assign_slots();
+        for (id, replicas) in replicas {
+            let on_skip =
+                |path: PathBuf, reason: String| salvage.notes.push(skipped(&path, id, &reason));
+            let group = ReplayedGroup::from_replicas(replicas, on_skip);
+            salvage.groups.extend(group.map(|group| (id, group)));
+        }
+        salvage.resolve().map_err(|(group, detail)| SalvageError::State {
+            group,
+            path: salvage.groups[&group].path.clone(),
+            detail,
+        })?;
         Ok(salvage)
     }
 
@@ -182,24 +185,36 @@ impl Salvage {
             let owned = self.owners.iter().filter(move |(_, group)| **group == id);
             owned.map(|(slot, _)| *slot).collect()
         };
-        let data = self.replicas.iter().filter(|(group, _)| **group != CONTROLLER);
-        data.map(|(&group, replica)| SalvagedGroup {
-            group,
-            path: replica.path.clone(),
-            last: replica.machine.applied(),
-            slots: slots(group),
-        })
-        .collect()
+        self.groups
+            .iter()
+            .map(|(&group, replica)| SalvagedGroup {
+                group,
+                path: replica.path.clone(),
+                last: replica.last,
+                slots: slots(group),
+            })
+            .collect()
     }
 
     /// Returns the slots that no directory covers. Their keys are lost.
     pub fn missing(&self) -> SlotSet {
-        all_slots().filter(|slot| !self.owners.contains_key(slot)).collect()
+        SlotSet::all().iter().filter(|slot| !self.owners.contains_key(slot)).collect()
     }
 
-    /// Returns warnings for the operator about individual directories.
+    /// Returns notes for the operator about individual directories, and the work done.
     pub fn notes(&self) -> &[String] {
         &self.notes
+    }
+
+    /// Returns the groups, slots and transactions whose latest state cannot be determined. There are
+    /// none if the directories have a majority of every group's voters.
+    pub fn in_doubt(&self) -> &[String] {
+        &self.in_doubt
+    }
+
+    /// Returns whether every cross-group transaction is certain to be fully included or absent.
+    pub fn is_atomic(&self) -> bool {
+        self.is_atomic
     }
 
     /// Passes every recovered key to `sink` exactly once, in pages.
@@ -210,7 +225,7 @@ impl Salvage {
         &self,
         mut sink: impl FnMut(Vec<KeyRow>) -> io::Result<()>,
     ) -> Result<(), SalvageError> {
-        for (&group, replica) in self.replicas.iter().filter(|(group, _)| **group != CONTROLLER) {
+        for (&group, replica) in &self.groups {
             let failed =
                 |detail: String| SalvageError::State { group, path: replica.path.clone(), detail };
             let view = replica.machine.store().view().map_err(|error| failed(error.to_string()))?;
@@ -233,12 +248,13 @@ impl Salvage {
         Ok(())
     }
 
-    /// Opens each replica in a directory, and keeps those that outrank the ones found so far.
+    /// Adds a directory's replicas to `replicas`.
     fn open_replicas(
         &mut self,
         path: &Path,
         directory: &Directory<ReadOnlyDisk>,
         mut engine: FjallEngine,
+        replicas: &mut Replicas,
     ) -> Result<(), SalvageError> {
         let incarnation = directory.identity().incarnation;
         let mut logs = match inspect_log(&ReadOnlyDisk, &path.join("log"), incarnation) {
@@ -260,122 +276,86 @@ impl Salvage {
         groups.sort_unstable();
         groups.dedup();
         for group in groups {
+            let (member, log) = (notes::member(directory, group), logs.remove(&group));
+            if directory.is_removed(group, member.replica) {
+                // The node crashed while it was deleting the replica.
+                continue;
+            }
             let opened = match notes::divergence(directory, group) {
-                Some(_) => Err("its state diverged from the leader's".to_owned()),
+                Some(_) => Err("it diverged from the leader's".to_owned()),
                 None => {
                     let is_suspect = notes::damage(directory, group).is_some();
                     if is_suspect && engine.proof_of_damage(group)?.is_some() {
                         engine.put_aside(group)?;
                     }
                     engine.take_back(group, |_| true)?;
-                    open_replica(&mut engine, directory, group, logs.remove(&group))
+                    open_state(&mut engine, directory, group, log.as_ref())
                 }
             };
-            match opened {
-                Ok(machine) => self.offer(path, group, machine)?,
-                Err(reason) => {
-                    self.notes
-                        .push(format!("{}: group {group} is skipped: {reason}", path.display()));
-                }
-            }
+            let state =
+                opened.map_err(|reason| self.notes.push(skipped(path, group, &reason))).ok();
+            let replica = SurvivingReplica { path: path.to_path_buf(), member, state, log };
+            replicas.entry(group).or_default().push(replica);
         }
         self._engines.push(engine);
         Ok(())
     }
 
-    /// Keeps a replica if it outranks the group's current one.
-    fn offer(
-        &mut self,
-        path: &Path,
-        group: GroupId,
-        machine: Machine<FjallStore>,
-    ) -> Result<(), SalvageError> {
-        let unreadable =
-            |detail: String| SalvageError::State { group, path: path.to_path_buf(), detail };
-        let owned_slots = match machine.ownership().filter(|_| group != CONTROLLER) {
-            Some(steward) => {
-                Some(owned_slots_of(steward).map_err(|error| unreadable(error.to_string()))?)
-            }
-            None => None,
-        };
-        let replica = RecoveredReplica { path: path.to_path_buf(), machine, owned_slots };
-        if self.replicas.get(&group).is_none_or(|current| current.rank() < replica.rank()) {
-            if let Some(configuration) = kontiki_apply::configuration(group, &replica.machine) {
-                self.epoch = configuration.epoch().0;
-            }
-            self.replicas.insert(group, replica);
-        }
-        Ok(())
-    }
-
-    /// Assigns each slot to the group that holds its latest incarnation.
-    fn assign_slots(&mut self) {
-        for slot in all_slots() {
-            let data = self.replicas.iter().filter(|(group, _)| **group != CONTROLLER);
-            let holders = data.filter_map(|(group, replica)| match &replica.owned_slots {
-                Some(owned_slots) => {
-                    owned_slots.incarnation(slot).map(|incarnation| (incarnation, *group))
+    /// Assigns the slots, finishes transactions and migrations, and records what stays in doubt.
+    fn resolve(&mut self) -> Result<(), (GroupId, String)> {
+        let controller = self.groups.remove(&CONTROLLER);
+        let configuration = controller
+            .as_ref()
+            .and_then(|it| kontiki_apply::configuration(CONTROLLER, &it.machine));
+        self.epoch = configuration.as_ref().map_or(0, |it| it.epoch().0);
+        let mut owned_slots = BTreeMap::new();
+        for (&id, group) in &self.groups {
+            let slots = match group.machine.ownership() {
+                Some(ownership) => owned_slots_of(ownership).map_err(|it| (id, it.to_string()))?,
+                // A replica that awaits its first snapshot looks like an unsharded store.
+                None if id != FIRST_GROUP || group.last == LogId::ZERO && self.groups.len() > 1 => {
+                    continue;
                 }
-                None => Some((Default::default(), *group)),
-            });
-            if let Some((_, group)) = holders.max() {
-                self.owners.insert(slot, group);
-            }
+                None => OwnedSlots::with_all_slots(GroupRef { id, joined: 0 }),
+            };
+            owned_slots.insert(id, slots);
         }
-    }
-}
+        self.owners = migrations::assign_slots(&owned_slots);
 
-fn all_slots() -> impl Iterator<Item = Slot> {
-    (0..SLOTS).filter_map(Slot::new)
-}
-
-/// Opens a group's state and replays its log, or returns the reason why that is impossible.
-pub(super) fn open_replica(
-    engine: &mut FjallEngine,
-    directory: &Directory<ReadOnlyDisk>,
-    group: GroupId,
-    log: Option<Recovered<Bytes>>,
-) -> Result<Machine<FjallStore>, String> {
-    let store = engine.open_group(group).map_err(|error| error.to_string())?;
-    let log = log.unwrap_or_default();
-    let base = log.base.as_ref().map_or(LogId::ZERO, |base| base.id);
-    if store.applied() != LogId::ZERO {
-        let machine = kontiki_apply::machine(store).map_err(|error| error.to_string())?;
-        let is_in_log = log.term_at(machine.applied().index) == Some(machine.applied().term);
-        // A state holds only committed entries, so it is valid even if the log does not cover it.
-        return if is_in_log { replay(machine, &log) } else { Ok(machine) };
-    }
-    if log.base.is_none() {
-        return Err("there is no state, and no log".to_owned());
-    }
-    let store = match notes::initial_state(directory, group) {
-        Some(initial_state) if base == BEGINS_AFTER => {
-            Machine::bootstrap(store, BEGINS_AFTER, &*initial_state.build())
-                .map_err(|error| error.to_string())?
+        // Drop the stale replicas of groups that have left. A commit record pins a slot, so they
+        // have none that matters.
+        let mut needed: BTreeSet<GroupId> = self.owners.values().copied().collect();
+        self.groups.retain(|id, it| {
+            needed.contains(id) || it.has_majority && owned_slots.contains_key(id)
+        });
+        needed.extend(configuration.iter().flat_map(|it| it.runs()).filter_map(|run| run.2));
+        let is_complete = |id: &GroupId| self.groups.get(id).is_some_and(|it| it.has_majority);
+        for id in needed.iter().filter(|id| !is_complete(id)) {
+            self.in_doubt.push(format!(
+                "group {id} lacks a majority of its voters, so its latest writes may be missing"
+            ));
         }
-        _ if base == LogId::ZERO => store,
-        _ => return Err(format!("there is no state, and the log is compacted up to {base}")),
-    };
-    replay(kontiki_apply::machine(store).map_err(|error| error.to_string())?, &log)
-}
+        self.is_atomic =
+            (self.in_doubt.is_empty() || needed.len() == 1) && self.missing().is_empty();
+        let cutover = migrations::in_cutover(&owned_slots, &self.owners);
+        let is_certain = self.in_doubt.is_empty() && controller.is_some_and(|it| it.has_majority);
+        if !is_certain && !cutover.is_empty() {
+            let text = format!("slots {cutover} were migrating, and are as of their cutover");
+            self.in_doubt.push(text);
+        }
 
-/// Applies the log's entries after the applied index.
-fn replay(
-    mut machine: Machine<FjallStore>,
-    log: &Recovered<Bytes>,
-) -> Result<Machine<FjallStore>, String> {
-    let applied = machine.applied().index;
-    let entries = log.entries.iter().filter(|entry| entry.id.index > applied);
-    let entries: Vec<_> = entries
-        .map(|entry| match &entry.data {
-            EntryData::Command(command) => (entry.id, Some(command.clone())),
-            EntryData::Noop | EntryData::Membership(_) => (entry.id, None),
+        // Transactions come first, because a group-wide command must not affect imported slots.
+        let resolution = transactions::resolve(&mut self.groups, &self.owners)?;
+        self.in_doubt.extend(resolution.in_doubt);
+        if let count @ 1.. = resolution.completed.len() {
+            self.notes.push(format!("cross-group transactions rolled forward: {count}"));
+        }
+        self.groups.iter_mut().try_for_each(|(id, group)| {
+            migrations::activate_imports(group, &owned_slots[id]).map_err(|error| (*id, error))
         })
-        .collect();
-    let mut outcomes = Vec::new();
-    for batch in entries.chunks(BATCH_ENTRIES) {
-        outcomes.clear();
-        machine.apply(batch, &mut outcomes).map_err(|error| error.to_string())?;
     }
-    Ok(machine)
+}
+
+fn skipped(path: &Path, group: GroupId, reason: &str) -> String {
+    format!("{}: the state of group {group} is skipped: {reason}", path.display())
 }

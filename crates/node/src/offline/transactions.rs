@@ -1,0 +1,182 @@
+//! Offline two-phase commit recovery, for both the current protocol and that of cluster version 2.
+//!
+//! A coordinator logs a commit only after all prepares are committed, and forgets it only after all
+//! resolutions are. If each group has all its committed entries, a prepared transaction has thus
+//! committed exactly if its commit record exists. Aborting takes no step: neither a prepare nor a
+//! staged chunk changes a key.
+//!
+//! A group without a majority may lack any of these entries. The logs then serve as further
+//! evidence, and the transactions that remain undecided are reported.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use kontiki_kv::command::{Read, Write};
+use kontiki_kv::{
+    Body, InDoubt, LockSet, Proposal, QueryAnswer, Reply, Step, Store, TxnId, TxnStep, Unresolved,
+    decode_field,
+};
+use kontiki_raft::EntryData;
+use kontiki_types::{GroupId, SYSTEM_DATABASE, Slot, split_key};
+
+use super::replay::ReplayedGroup;
+
+/// The result of the recovery.
+#[derive(Debug, Default)]
+pub(super) struct Resolution {
+    /// The committed transactions that a participant had yet to apply.
+    pub(super) completed: BTreeSet<TxnId>,
+    /// A description of each part of a transaction that may be missing.
+    pub(super) in_doubt: Vec<String>,
+}
+
+/// A group's unfinished transactions.
+struct Unfinished {
+    current: InDoubt,
+    version_2: Unresolved,
+}
+
+/// The transaction steps in the logs.
+#[derive(Default)]
+struct LoggedSteps {
+    /// The locks of each prepare.
+    locks: BTreeMap<(GroupId, TxnId), LockSet>,
+    /// The decisions that each participant has applied.
+    resolved: BTreeSet<(GroupId, TxnId)>,
+    /// The transactions with a step that can only follow a commit.
+    committed: BTreeSet<TxnId>,
+}
+
+/// Applies the prepared parts of all committed transactions. An error names the failing group.
+pub(super) fn resolve<S: Store>(
+    groups: &mut BTreeMap<GroupId, ReplayedGroup<S>>,
+    owners: &BTreeMap<Slot, GroupId>,
+) -> Result<Resolution, (GroupId, String)> {
+    let (mut unfinished, mut steps) = (BTreeMap::new(), LoggedSteps::default());
+    for (&id, group) in groups.iter() {
+        unfinished.insert(id, Unfinished::read(group).map_err(|error| (id, error))?);
+        steps.scan(id, group);
+    }
+    let records = || unfinished.values().flat_map(|it| &it.current.committed);
+    steps.committed.extend(records().map(|record| record.txn.id));
+    let decisions = || unfinished.values().flat_map(|it| &it.version_2.decided);
+    let complete: BTreeSet<GroupId> =
+        groups.iter().filter(|(_, group)| group.has_majority).map(|(id, _)| *id).collect();
+    let is_complete = |slot: Slot| owners.get(&slot).is_some_and(|it| complete.contains(it));
+
+    // Finish each participant's prepared transactions. Their locks are disjoint, so any order works.
+    let mut resolution = Resolution::default();
+    for (&id, group) in groups.iter_mut() {
+        let Unfinished { current, version_2 } = &unfinished[&id];
+        let prepared = current.prepared.iter().map(|(txn, _)| {
+            let step = Step::Resolve { id: txn.id, is_committed: true };
+            let keys = match steps.locks.get(&(id, txn.id)) {
+                Some(LockSet::Keys(keys)) => list_keys(keys),
+                _ => "any of its keys".to_owned(),
+            };
+            (txn.id, txn.home, keys, steps.committed.contains(&txn.id).then(|| step.into()))
+        });
+        let held = version_2.held.iter().filter(|(_, held)| !held.keys.iter().all(is_barrier));
+        let held = held.map(|(txn, held)| {
+            let release = decisions().find(|(other, _)| other == txn).map(|(_, decided)| {
+                let locked: BTreeSet<&Bytes> = held.keys.iter().collect();
+                let keys = decided.keys.iter().filter(|(key, _)| locked.contains(key));
+                let step =
+                    TxnStep::Release { id: *txn, keys: keys.cloned().collect(), record: None };
+                Write::Joint { step: Box::new(step) }
+            });
+            (*txn, held.home, list_keys(&held.keys), release)
+        });
+        for (txn, home, keys, commit) in prepared.chain(held) {
+            if let Some(commit) = commit {
+                group.execute(&commit).map_err(|error| (id, error))?;
+                steps.resolved.insert((id, txn));
+                resolution.completed.insert(txn);
+            } else if !group.has_majority || !is_complete(home) {
+                let text = format!("group {id} rolls back a transaction that may have committed");
+                resolution.in_doubt.push(format!("{text}, on {keys}"));
+            }
+        }
+    }
+
+    // Report the commits of which a participant has no trace.
+    let may_lack =
+        |id: GroupId, txn| !complete.contains(&id) && !steps.resolved.contains(&(id, txn));
+    for record in records() {
+        for id in record.participants.iter().filter(|id| may_lack(**id, record.txn.id)) {
+            resolution.in_doubt.push(format!(
+                "group {id} may lack its part of a transaction that committed in slot {}",
+                record.txn.home.get()
+            ));
+        }
+    }
+    for (txn, decided) in decisions() {
+        let written = decided.keys.iter().filter(|(_, change)| change.is_some()).map(|it| &it.0);
+        let is_missing =
+            |key: &&Bytes| owners.get(&Slot::of(key)).is_none_or(|id| may_lack(*id, *txn));
+        let keys = list_keys(written.filter(is_missing));
+        if !keys.is_empty() {
+            resolution
+                .in_doubt
+                .push(format!("a committed transaction may lack its writes to {keys}"));
+        }
+    }
+    Ok(resolution)
+}
+
+impl Unfinished {
+    fn read<S: Store>(group: &ReplayedGroup<S>) -> Result<Self, String> {
+        let query = |read| match group.machine.query(&read, group.machine.log_time()) {
+            Ok(QueryAnswer::Reply(Reply::Bulk(bytes))) => Ok(bytes),
+            other => Err(format!("cannot list the transactions: {other:?}")),
+        };
+        Ok(Self {
+            current: decode_field(&query(Read::InDoubt {})?).map_err(|it| it.to_string())?,
+            version_2: decode_field(&query(Read::Unsettled {})?).map_err(|it| it.to_string())?,
+        })
+    }
+}
+
+impl LoggedSteps {
+    fn scan<S>(&mut self, id: GroupId, group: &ReplayedGroup<S>) {
+        let writes = group.log.entries.iter().filter_map(|entry| {
+            let EntryData::Command(payload) = &entry.data else { return None };
+            let Body::Write(request) = Proposal::decode(payload).ok()?.body else { return None };
+            Write::decode(&request.command).ok()
+        });
+        for write in writes {
+            match write {
+                Write::Txn { step } => match *step {
+                    Step::Stage { .. } => {}
+                    Step::Prepare { txn, locks, .. } => {
+                        drop(self.locks.insert((id, txn.id), locks))
+                    }
+                    Step::Resolve { id: txn, is_committed } => {
+                        self.locks.remove(&(id, txn));
+                        self.resolved.insert((id, txn));
+                        self.committed.extend(is_committed.then_some(txn));
+                    }
+                },
+                Write::Joint { step } => match *step {
+                    TxnStep::Release { id: txn, .. } => self.resolved.extend([(id, txn)]),
+                    TxnStep::Forget { id: txn, .. } => self.committed.extend([txn]),
+                    _ => {}
+                },
+                _ => {}
+            }
+        }
+    }
+}
+
+/// Returns whether a key is the lock of a snapshot barrier, which never commits.
+fn is_barrier(key: &Bytes) -> bool {
+    matches!(split_key(key), (SYSTEM_DATABASE, name) if name.starts_with(b"rest{"))
+}
+
+fn list_keys<'a>(keys: impl IntoIterator<Item = &'a Bytes>) -> String {
+    let names = keys.into_iter().map(|key| match split_key(key) {
+        (0, name) => format!("\"{}\"", name.escape_ascii()),
+        (database, name) => format!("\"{}\" (database {database})", name.escape_ascii()),
+    });
+    names.collect::<Vec<_>>().join(", ")
+}
