@@ -24,9 +24,6 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// Keep-alives per view idle timeout.
 const KEEPALIVES_PER_TIMEOUT: u64 = 4;
 
-/// Maximum number of snapshot barriers per call.
-const BARRIERS_MAX: usize = 5;
-
 /// One view per group, in group order. The views are kept alive until this value is dropped or
 /// their node stops.
 pub struct Views {
@@ -82,7 +79,7 @@ impl Client {
     /// barrier pauses cross-group transactions for a few milliseconds, so that each is either fully
     /// included or absent ([`Views::are_whole`]).
     ///
-    /// If slots migrate between groups during the call, all views are reopened, for up to
+    /// If slots migrate during the call or the barrier fails, all views are reopened, for up to
     /// [`Options::timeout`](crate::Options::timeout).
     ///
     /// # Errors
@@ -94,17 +91,11 @@ impl Client {
     pub async fn open_views(&self) -> Result<Views, Error> {
         let deadline = Instant::now() + self.options().timeout;
         let nodes = self.connect_to_each_node().await?;
-        let (mut last_error, mut barriers) = (None, 0);
+        let (mut last_error, mut delay) = (None, RETRY_DELAY);
         loop {
-            let barrier = match barriers < BARRIERS_MAX {
-                true => self.begin_barrier().await,
-                false => Ok(None),
-            };
-            barriers = match barrier {
-                Ok(_) | Err(Error::MayRetry { .. }) => barriers + 1,
-                // The barrier is unsupported: older nodes, or too many groups.
-                Err(_) => BARRIERS_MAX,
-            };
+            let barrier = self.begin_barrier().await;
+            // Older nodes, and stores with too many groups, have no barrier.
+            let is_unsupported = matches!(barrier, Err(Error::NotApplied { .. }));
             let opened = open_once(&nodes).await;
             let are_whole = match barrier {
                 Ok(Some(barrier)) => {
@@ -122,10 +113,17 @@ impl Client {
                 Ok(Some(views)) if are_whole || views.len() == 1 => {
                     return Ok(Views::new(views, true));
                 }
-                Ok(Some(views)) if barriers >= BARRIERS_MAX || Instant::now() >= deadline => {
+                Ok(Some(views)) if is_unsupported || Instant::now() >= deadline => {
                     return Ok(Views::new(views, false));
                 }
-                Ok(Some(views)) => close(views).await,
+                Ok(Some(views)) => {
+                    close(views).await;
+                    // Each barrier pauses transactions, so back off. The last attempt starts at the
+                    // deadline, and keeps its views either way.
+                    sleep(delay.min(deadline.saturating_duration_since(Instant::now()))).await;
+                    delay += RETRY_DELAY;
+                    continue;
+                }
                 Ok(None) => {}
                 // Transient: a migration in progress, or a group without a leader.
                 Err(error @ Error::MayRetry { .. }) => last_error = Some(error),

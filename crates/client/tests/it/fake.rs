@@ -49,6 +49,8 @@ pub struct Store {
     pub routes: Vec<Route>,
     /// The sharding flag reported in status responses.
     pub sharded: bool,
+    /// If set, the store has two groups, and this many snapshot barriers expire too early.
+    pub expiring_barriers: Option<usize>,
     /// Each node's queue of injected faults.
     faults: BTreeMap<u64, VecDeque<Fault>>,
 }
@@ -348,17 +350,23 @@ impl Kv for FakeNode {
     }
 
     async fn open_view(&self, _: Request<OpenViewRequest>) -> Reply<OpenViewResponse> {
-        let opened =
-            OpenViewResponse { idle_ms: 60_000, groups: vec![1], ..OpenViewResponse::default() };
-        self.run(|_| Ok(opened)).await
+        self.run(|store| {
+            let groups = if store.expiring_barriers.is_some() { vec![1, 2] } else { vec![1] };
+            Ok(OpenViewResponse { idle_ms: 60_000, groups, ..OpenViewResponse::default() })
+        })
+        .await
     }
 
     async fn rest(&self, _: Request<RestRequest>) -> Reply<Resting> {
-        Err(no_views())
+        self.store.lock().expect("not poisoned").expiring_barriers.ok_or_else(no_views)?;
+        Ok(Response::new(Resting { groups: vec![Default::default()], ..Resting::default() }))
     }
 
     async fn end_rest(&self, _: Request<Resting>) -> Reply<EndRestResponse> {
-        Err(no_views())
+        let mut store = self.store.lock().expect("not poisoned");
+        let left = store.expiring_barriers.ok_or_else(no_views)?;
+        store.expiring_barriers = Some(left.saturating_sub(1));
+        Ok(Response::new(EndRestResponse { lasted: left == 0 }))
     }
 
     async fn read_view(&self, _: Request<ReadViewRequest>) -> Reply<ReadViewResponse> {

@@ -206,3 +206,14 @@ async fn open_views_waits_for_slow_node() {
     let views = client.open_views().await.expect("third attempt succeeds");
     assert_eq!(views.groups.len(), 1);
 }
+
+#[tokio::test]
+async fn snapshot_barrier_is_retried_until_the_timeout() {
+    for (failures, seconds, are_whole) in [(7, 60, true), (usize::MAX, 1, false)] {
+        let cluster = Cluster::start(1);
+        cluster.store().expiring_barriers = Some(failures);
+        let options = Options { timeout: Duration::from_secs(seconds), ..Options::default() };
+        let client = Client::connect(&cluster.addresses, options).await.expect("reachable");
+        assert_eq!(client.open_views().await.expect("views").are_whole, are_whole);
+    }
+}
