@@ -38,6 +38,7 @@
 pub mod blocking;
 
 mod admin;
+mod audit;
 mod client;
 mod error;
 mod nodes;
@@ -55,6 +56,8 @@ pub use admin::{
     NodeHealth, NodeStatus, Rebalance, ReplicaHealth, ReplicaStatus, Reshaped, SlotGroup, SlotMove,
     SlotRange, Slots,
 };
+#[doc(hidden)]
+pub use audit::AUDIT_METADATA;
 pub use client::Client;
 pub use error::{Error, Outcome, Reason};
 pub use options::Options;
