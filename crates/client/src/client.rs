@@ -213,7 +213,13 @@ impl Client {
     }
 
     async fn batch_by_slot(&self, form: KeyForm, ops: Vec<Op>) -> Result<Vec<OpResult>, Error> {
-        if !self.0.nodes.is_sharded() {
+        let Inner { nodes, options, .. } = &*self.0;
+        // A client without discovery must ask, or a restore would depend on `cross-slot`.
+        let is_sharded = match (form, options.discover) {
+            (KeyForm::Stored, false) => fetch_status(nodes, options).await?.sharded,
+            _ => nodes.is_sharded(),
+        };
+        if !is_sharded {
             return self.send_batch(form, ops).await;
         }
         let mut parts: BTreeMap<Slot, (Vec<usize>, Vec<Op>)> = BTreeMap::new();
