@@ -17,10 +17,10 @@ const toneOf = (tolerated, isDegraded) => (tolerated < 0 ? "bad" : tolerated ===
 const isFaulty = ({ condition }) => condition !== "healthy";
 
 /** Renders the verdict as the page's heading. @type {(overview: Overview) => VNode} */
-export function verdict({ summary, failures_tolerated, nodes, advice }) {
+export function verdict({ summary, failures_tolerated, advice }) {
   return h(
     "section.verdict",
-    { class: toneOf(failures_tolerated, nodes.some(isFaulty)) },
+    { class: toneOf(failures_tolerated, !summary.startsWith("Healthy")) },
     h("h1", { "aria-live": "polite" }, summary),
     advice.map((text) =>
       h(
