@@ -1,4 +1,5 @@
-//! The audit log: a JSON line for each flush, export, and change of users, members or settings.
+//! The audit log: a JSON line for each flush, bulk transfer, and change of users, members or
+//! settings.
 //!
 //! A thread appends the records, so that no client waits for the disk. A record that cannot be
 //! written goes to the node's log instead.

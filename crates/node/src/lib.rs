@@ -13,6 +13,7 @@
 
 mod audit;
 mod backup;
+mod backup_status;
 mod clients;
 mod cluster;
 #[doc(hidden)]
@@ -40,7 +41,7 @@ mod views;
 
 pub use backup::export::{RdbSummary, export_rdb};
 pub use config::listeners::Addresses;
-pub use config::management::{BackupDestination, BackupSchedule, Management};
+pub use config::management::{BackupDestination, BackupSchedule, Management, RestoreSource};
 pub use config::settings::{Membership, RaftLimits, Settings};
 pub use error::StartError;
 pub use health::render::{condition_name, health_json};

@@ -16,6 +16,7 @@ use kontiki_types::{ClientId, GroupId, Incarnation, Instant, NodeId};
 use tokio::sync::{Notify, Semaphore, oneshot, watch};
 
 use crate::audit::AuditLog;
+use crate::backup_status::BackupStatus;
 use crate::clients::backpressure::FlowControl;
 use crate::clients::large_requests::RequestBudget;
 use crate::clients::monitors::Monitors;
@@ -73,6 +74,7 @@ pub(crate) struct Shared {
     pub(crate) sentinel_name: String,
     /// The interval of scheduled backups, if there are any.
     pub(crate) backup_interval: Option<Duration>,
+    pub(crate) backups: watch::Sender<BackupStatus>,
     /// The permit for `SYNC`. Each download holds a whole value in memory.
     pub(crate) rdb_downloads: Semaphore,
     pub(crate) registry: Registry,
@@ -177,6 +179,7 @@ impl Shared {
             isolation: Arc::clone(&management.isolation),
             sentinel_name: management.sentinel_name.clone(),
             backup_interval: management.backups.as_ref().map(|schedule| schedule.interval),
+            backups: watch::Sender::default(),
             rdb_downloads: Semaphore::new(1),
             registry: Registry::new(settings.output_bytes_max),
             pubsub: PubSub::new(clock::wall_time(), connections / TRACKING_SHARE),
@@ -213,6 +216,11 @@ impl Shared {
             removed: Notify::new(),
             random: AtomicU64::new(seed),
         }
+    }
+
+    /// Returns why the node serves no clients yet, if the cluster may be restoring a backup.
+    pub(crate) fn loading(&self) -> Option<String> {
+        self.backups.borrow().loading.clone()
     }
 
     /// Returns whether the node simulates a network partition between itself and all peers.

@@ -208,6 +208,7 @@ impl Node {
 
         let budgets = Budgets::new(settings.memory_bytes);
         let mut directory = directory;
+        let backups = backup::restore::initial_status(&mut directory, &management)?;
         // Recover storage in order: the state engine, the log, then each replica.
         let reserve = disk_full::open_reserve(&settings.dir);
         let mut engine = open_engine(&settings, budgets.engine(), descriptors.tables)?;
@@ -283,6 +284,7 @@ impl Node {
             (budgets, meter.clone()),
             seed,
         ));
+        node.backups.send_replace(backups);
         if stage.machines().contains(CONTROLLER) {
             node.migration_wakeups.push(Wakeup::Controller);
         }
@@ -581,6 +583,8 @@ fn spawn_management(
     if let Some(listener) = sentinel_listener {
         spawn(Box::pin(sentinel::port::serve(listener, Arc::clone(node))));
     }
+    let source = management.restore.clone();
+    spawn(Box::pin(backup::restore::run(Arc::clone(node), Arc::clone(directory), source)));
     if let Some(schedule) = management.backups.clone() {
         spawn(Box::pin(backup::schedule::run(Arc::clone(node), schedule)));
     }

@@ -45,12 +45,14 @@ pub(crate) fn show_progress(line: &str) {
     }
 }
 
-/// Connects a client configured for large pages and batches.
-pub(crate) async fn connect(connector: &Connector) -> Result<Client> {
+/// Connects a client configured for large pages and batches, and records `action` in the audit log.
+pub(crate) async fn connect(connector: &Connector, action: &[&str]) -> Result<Client> {
     // Bound each attempt, so that the client can fail over to another node.
     let options = Options { attempt_timeout: Duration::from_secs(5), ..connector.options() };
     let connected = Client::connect([&connector.addr], options).await;
-    connected.map_err(|error| connector.connect_error(error))
+    let client = connected.map_err(|error| connector.connect_error(error))?;
+    client.announce(action).await.map_err(client_error)?;
+    Ok(client)
 }
 
 /// Counts a store's keys, excluding system keys.
@@ -74,13 +76,18 @@ pub(crate) struct BulkLoader {
 }
 
 impl BulkLoader {
-    /// Connects to a store, which must be empty unless `overwrite` allows otherwise.
+    /// Connects to a store, which must be empty unless `overwrite` allows otherwise. `action` is
+    /// the command and its source, for the audit log.
     pub(crate) async fn open(
         connector: &Connector,
+        action: [&str; 2],
         overwrite: &OverwriteArgs,
         hint: &'static str,
     ) -> Result<Self> {
-        let client = connect(connector).await?;
+        let mut action = action.to_vec();
+        action.extend(overwrite.replace.then_some("--replace"));
+        action.extend(overwrite.mirror.then_some("--mirror"));
+        let client = connect(connector, &action).await?;
         if !overwrite.replace && !overwrite.mirror {
             let existing = count_keys(&client).await?;
             if existing > 0 {
@@ -91,7 +98,12 @@ impl BulkLoader {
             }
         }
         let source_keys = overwrite.mirror.then(HashSet::new);
-        Ok(Self { client, in_flight: JoinSet::new(), written: 0, source_keys, hint })
+        Ok(Self { source_keys, ..Self::replacing(client, hint) })
+    }
+
+    /// Returns a loader that overwrites keys of the same name, and keeps all others.
+    pub(crate) fn replacing(client: Client, hint: &'static str) -> Self {
+        Self { client, in_flight: JoinSet::new(), written: 0, source_keys: None, hint }
     }
 
     /// Submits rows for writing. Returns the number of keys acknowledged so far.
@@ -115,7 +127,8 @@ impl BulkLoader {
     /// Waits for all writes, and returns the number of keys written.
     ///
     /// With `--mirror`, then deletes all other keys in `only_database` (or in all databases), and
-    /// prints their count. System keys are kept.
+    /// prints their count. System keys are kept. Fails instead if the source had no keys, which
+    /// usually means that it was the wrong one.
     pub(crate) async fn finish(mut self, only_database: Option<u64>) -> Result<u64> {
         self.drain_to(0).await?;
         show_progress("");
@@ -127,13 +140,21 @@ impl BulkLoader {
                 && !row.is_later_part()
                 && !source_keys.contains(&row.row.key[..])
         };
-        let deleted = self.delete(is_stale).await.context(self.hint)?;
+        let is_empty = source_keys.iter().all(|key| split_key(key).0 == SYSTEM_DATABASE);
+        let deleted = self.delete(is_stale, is_empty).await.context(self.hint)?;
+        if is_empty && deleted > 0 {
+            bail!(
+                "the source has no keys, so --mirror would delete all {deleted}; none was \
+                 deleted\nhint: check the source, or run FLUSHALL or FLUSHDB if that is intended"
+            );
+        }
         println!("{deleted} keys that did not come from the source are deleted");
         Ok(self.written)
     }
 
-    /// Scans the whole store, deletes the selected keys, and returns their number.
-    async fn delete(&self, is_selected: impl Fn(&AnyRow) -> bool) -> Result<u64> {
+    /// Scans the whole store, deletes the selected keys, and returns their number. A dry run only
+    /// counts them.
+    async fn delete(&self, is_selected: impl Fn(&AnyRow) -> bool, is_dry_run: bool) -> Result<u64> {
         let views = self.client.open_views().await.map_err(client_error)?;
         let mut deleted = 0;
         for view in &views.groups {
@@ -144,7 +165,10 @@ impl BulkLoader {
                 let deletes = rows.into_iter().filter(&is_selected);
                 let deletes: Vec<_> = deletes.map(|row| Op::Delete { key: row.row.key }).collect();
                 for batch in deletes.chunks(BATCH_KEYS) {
-                    deleted += write_batch(self.client.clone(), batch.to_vec()).await?;
+                    deleted += match is_dry_run {
+                        true => batch.len() as u64,
+                        false => write_batch(self.client.clone(), batch.to_vec()).await?,
+                    };
                 }
                 after = last;
                 if after.is_none() {

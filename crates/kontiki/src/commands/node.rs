@@ -19,7 +19,7 @@ use kontiki_types::NodeId;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cli::{LogArgs, NodeArgs, print_stderr};
-use crate::commands::backup::Archive;
+use crate::commands::backup::{Archive, BootstrapSource};
 use crate::commands::reload::{Reloader, security};
 use crate::config::{Config, OFF, Size, unknown_variables};
 use crate::parent::die_with;
@@ -229,6 +229,9 @@ pub(super) fn management(config: &Config, settings: &Settings) -> Result<Managem
         let archive = Archive::open(location, config.backup_keep).context("backup-to")?;
         let (interval, destination) = (config.backup_interval, Arc::new(archive));
         management.backups = Some(BackupSchedule { interval, destination });
+    }
+    if let Some(name) = &config.restore_from {
+        management.restore = Some(Arc::new(BootstrapSource(name.clone())));
     }
     Ok(management)
 }

@@ -351,6 +351,10 @@ sections! {
         backup_interval: Duration = Duration::from_secs(24 * 3600), "\"24h\"";
         /// Number of scheduled backups to keep. Older ones are deleted after each successful backup.
         backup_keep: usize = 7, "7";
+        /// Backup that a new cluster [restores at bootstrap](backup.md#restoring-at-bootstrap): a file
+        /// or S3 object, or a directory or S3 prefix for its newest backup. Set it on all nodes. It
+        /// has no effect on an existing cluster.
+        restore_from: Option<PathBuf> = None, "\"s3://my-bucket/kontiki\"";
     }
     "Console" {
         /// Serve the [web console](console.md) and `/api` on `listen-http`.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use kontiki_client::Options;
 use kontiki_replica::host::Topology;
+use tokio::sync::oneshot;
 
 use crate::shared::Shared;
 
@@ -26,6 +27,27 @@ pub(crate) fn client_settings(node: &Shared) -> (Vec<String>, Options) {
         ..Options::default()
     };
     (local.into_iter().chain(alive.map(|(info, _)| info.grpc.clone())).collect(), options)
+}
+
+/// Like [`client_settings`], for a client that uses only this node.
+pub(super) fn local_client_settings(node: &Shared) -> (Vec<String>, Options) {
+    let (_, options) = client_settings(node);
+    let address = match node.routing_table().nodes.get(&node.id) {
+        Some((info, _)) if options.tls.is_some() => info.grpc.clone(),
+        _ => reachable(node.addresses.grpc).to_string(),
+    };
+    (vec![address], Options { discover: false, ..options })
+}
+
+/// Runs blocking work on a thread. Unlike a blocking task, it does not delay the shutdown.
+pub(super) async fn on_thread<T: Send + 'static>(
+    name: &str,
+    work: impl FnOnce() -> Result<T, String> + Send + 'static,
+) -> Result<T, String> {
+    let (sender, result) = oneshot::channel();
+    let thread = std::thread::Builder::new().name(name.to_owned());
+    thread.spawn(move || drop(sender.send(work()))).map_err(|error| error.to_string())?;
+    result.await.map_err(|_| format!("the {name} thread panicked"))?
 }
 
 /// Replaces a wildcard address by loopback.

@@ -31,6 +31,8 @@ pub struct Management {
     pub audit_log: Option<PathBuf>,
     /// The schedule of backups.
     pub backups: Option<BackupSchedule>,
+    /// The backup that a new cluster restores before it serves clients.
+    pub restore: Option<Arc<dyn RestoreSource>>,
     /// Whether to serve the web console and `/api`.
     pub console: bool,
     /// The host names under which the console may be opened, besides the advertised one.
@@ -52,6 +54,7 @@ impl Default for Management {
             sentinel_listen: None,
             audit_log: None,
             backups: None,
+            restore: None,
             console: false,
             console_hosts: Vec::new(),
             console_tls_listen: None,
@@ -84,4 +87,32 @@ pub trait BackupDestination: Debug + Send + Sync {
         prefix: &str,
         timestamp: &str,
     ) -> Result<String, String>;
+
+    /// Returns whether there is a backup with this prefix that is no older than `timestamp`. If not,
+    /// one is taken at once. Runs on a thread of its own.
+    fn has_backup_since(&self, _prefix: &str, _timestamp: &str) -> bool {
+        true
+    }
+
+    /// Returns warnings about the stored backups, as of the last one. They appear in the health
+    /// verdict, which needs no credentials.
+    fn warnings(&self) -> Vec<String> {
+        Vec::new()
+    }
+}
+
+/// The source of the restore at bootstrap. Its methods run on a thread of their own.
+pub trait RestoreSource: Debug + Send + Sync {
+    /// Chooses and verifies a backup. Returns a line of text that identifies it across restarts.
+    ///
+    /// # Errors
+    /// Returns the reason why there is no usable backup. The call is retried.
+    fn choose(&self) -> Result<String, String>;
+
+    /// Writes the chosen backup to the store at these addresses, which accepts only
+    /// [stored keys](kontiki_client::Client::batch_stored). Must be idempotent.
+    ///
+    /// # Errors
+    /// Returns the reason why the restore is incomplete. The call is retried.
+    fn restore(&self, backup: &str, addresses: &[String], options: Options) -> Result<(), String>;
 }

@@ -124,6 +124,7 @@ async fn execute(view: &View, args: &[Bytes], slot: Slot) -> Result<Reply, ApiEr
             _ => ApiError::forbidden("This user may not read this key."),
         })?;
     }
+    node.loading().map(ApiError::unavailable).map_or(Ok(()), Err)?;
     let to_error = |reply| ApiError::invalid(escape(&flatten(reply).concat()));
     let command = parse_in(params.database, args, 0).map_err(to_error)?;
     let Parsed::Read(read) =

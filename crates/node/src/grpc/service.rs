@@ -21,6 +21,7 @@ use kontiki_types::{ClientId, GroupId, LogTime, Seq, Slot};
 use tokio::sync::oneshot;
 use tonic::{Response, Status};
 
+use crate::audit::Actor;
 use crate::input::Input;
 use crate::shared::Shared;
 
@@ -168,6 +169,28 @@ impl KvService {
         self.ask(to, Ask::Write(SessionWrite { client, seq, proposal })).await
     }
 
+    /// Fails during the restore at bootstrap, which itself uses only stored keys.
+    fn check_loaded(&self) -> Result<(), Status> {
+        let error = |reason: String| NetFailure::may_retry(FailureCode::NoLeader, reason).into();
+        self.0.loading().map(error).map_or(Ok(()), Err)
+    }
+
+    /// Records the bulk operation that a call announces, if any.
+    fn audit_announcement<T>(&self, request: &tonic::Request<T>) -> Result<(), Status> {
+        let Some(words) = request.metadata().get_bin(kontiki_client::AUDIT_METADATA) else {
+            return Ok(());
+        };
+        self.check_loaded()?;
+        let words = words.to_bytes().unwrap_or_default();
+        let action: Vec<&[u8]> = words.split(|byte| *byte == 0).collect();
+        // A client must not be able to forge the records of other actions.
+        let [b"backup" | b"export" | b"restore" | b"import", ..] = action[..] else {
+            return Err(invalid("only a backup, export, restore or import can be announced"));
+        };
+        self.0.audit.record(Actor::Grpc(kontiki_net::caller_address(request)), &action);
+        Ok(())
+    }
+
     fn now(&self) -> u64 {
         self.0.log_time().0
     }
@@ -192,6 +215,7 @@ impl Kv for KvService {
         &self,
         request: tonic::Request<proto::GetRequest>,
     ) -> RpcResult<proto::GetResponse> {
+        self.check_loaded()?;
         let key = request.into_inner().key;
         check_existing_key(&key).map_err(error_reply_status)?;
         let reply = self.read(Read::GetWithVersion { key }).await?;
@@ -208,6 +232,7 @@ impl Kv for KvService {
         &self,
         request: tonic::Request<proto::SetRequest>,
     ) -> RpcResult<proto::SetResponse> {
+        self.check_loaded()?;
         let proto::SetRequest { session, key, value } = request.into_inner();
         check_client_key(&key).map_err(error_reply_status)?;
         let commands = vec![Parsed::Write(set(key.clone(), value, 0)), read_version(key)];
@@ -221,6 +246,7 @@ impl Kv for KvService {
         &self,
         request: tonic::Request<proto::PutIfVersionRequest>,
     ) -> RpcResult<proto::SetResponse> {
+        self.check_loaded()?;
         let proto::PutIfVersionRequest { session, key, value, version } = request.into_inner();
         check_client_key(&key).map_err(error_reply_status)?;
         let reply = self.write(session, Write::PutIfVersion { key, value, version }).await?;
@@ -240,6 +266,7 @@ impl Kv for KvService {
         &self,
         request: tonic::Request<proto::AppendRequest>,
     ) -> RpcResult<proto::AppendResponse> {
+        self.check_loaded()?;
         let proto::AppendRequest { session, key, value } = request.into_inner();
         check_client_key(&key).map_err(error_reply_status)?;
         let append = Append { key: key.clone(), value };
@@ -259,6 +286,7 @@ impl Kv for KvService {
         &self,
         request: tonic::Request<proto::DeleteRequest>,
     ) -> RpcResult<proto::DeleteResponse> {
+        self.check_loaded()?;
         let proto::DeleteRequest { session, key } = request.into_inner();
         check_existing_key(&key).map_err(error_reply_status)?;
         let reply = self.write(session, Del { keys: vec![key] }.into()).await?;
@@ -273,6 +301,7 @@ impl Kv for KvService {
         let form = KeyForm::of(&request);
         let proto::BatchRequest { session, ops } = request.into_inner();
         if form == KeyForm::Client {
+            self.check_loaded()?;
             check_keys(&ops)?;
         }
         let results = self.execute_ops(session, Vec::new(), ops).await?.unwrap_or_default();
@@ -286,6 +315,7 @@ impl Kv for KvService {
         let form = KeyForm::of(&request);
         let proto::TransactionRequest { session, compares, ops } = request.into_inner();
         if form == KeyForm::Client {
+            self.check_loaded()?;
             compares
                 .iter()
                 .try_for_each(|compare| check_existing_key(&compare.key))
@@ -305,6 +335,7 @@ impl Kv for KvService {
         &self,
         request: tonic::Request<proto::CommandRequest>,
     ) -> RpcResult<proto::CommandResponse> {
+        self.check_loaded()?;
         self.0.await_topology().await.map_err(to_net_failure)?;
         let caller = kontiki_net::caller_address(&request);
         self.execute_command(request.into_inner(), caller).await.map(Response::new)
@@ -312,8 +343,9 @@ impl Kv for KvService {
 
     async fn status(
         &self,
-        _request: tonic::Request<proto::StatusRequest>,
+        request: tonic::Request<proto::StatusRequest>,
     ) -> RpcResult<proto::StatusResponse> {
+        self.audit_announcement(&request)?;
         let (sender, receiver) = oneshot::channel();
         self.0.events.send(Input::Status(sender));
         let report = receiver.await.map_err(|_| Status::unavailable("the node is stopping"))?;
@@ -339,6 +371,7 @@ impl Kv for KvService {
         &self,
         request: tonic::Request<proto::OpenViewRequest>,
     ) -> RpcResult<proto::OpenViewResponse> {
+        self.check_loaded()?;
         self.0.await_topology().await.map_err(to_net_failure)?;
         self.handle_open_view(request.into_inner()).await.map(Response::new)
     }
@@ -347,6 +380,7 @@ impl Kv for KvService {
         &self,
         _request: tonic::Request<proto::RestRequest>,
     ) -> RpcResult<proto::Resting> {
+        self.check_loaded()?;
         self.0.await_topology().await.map_err(to_net_failure)?;
         self.acquire_barrier().await.map(Response::new)
     }

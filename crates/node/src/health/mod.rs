@@ -3,6 +3,7 @@
 //! The node that is asked polls every node's status ([`monitor`]), and computes the verdict from the
 //! responses ([`verdict`]). It needs no majority, and works with peers of older releases.
 
+mod backups;
 pub(crate) mod monitor;
 pub(crate) mod render;
 mod text;

@@ -128,7 +128,7 @@ impl HealthMonitor {
             survey = self.poll(|id| survey.reports.contains_key(&id)).await;
             verdict = survey.verdict(&targets);
         }
-        verdict
+        super::backups::amend(&self.node, verdict).await
     }
 
     /// Polls this node, and the peers that `includes` selects.

@@ -159,7 +159,11 @@ async fn health(Running(_, health): Running) -> impl IntoResponse {
 
 fn check_running(node: &Shared) -> Result<(), Probe> {
     let is_stopping = node.stopping.load(Ordering::Relaxed);
-    if is_stopping { Err(failure("the node is shutting down")) } else { Ok(()) }
+    if is_stopping {
+        Err(failure("the node is shutting down"))
+    } else {
+        node.loading().map(failure).map_or(Ok(()), Err)
+    }
 }
 
 fn check_topology(node: &Shared) -> Result<(), Probe> {

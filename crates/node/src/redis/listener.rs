@@ -37,8 +37,8 @@ use crate::clients::read_ahead::ReadAhead;
 use crate::clients::socket_options;
 use crate::input::Input;
 use crate::redis::output::Output;
-use crate::redis::rdb_download;
 use crate::redis::stream::{ClientStream, Ready};
+use crate::redis::{loading, rdb_download};
 use crate::runtime::clock;
 use crate::shared::Shared;
 
@@ -121,6 +121,10 @@ fn accept(
         let socket = match kind.port {
             Port::Plain => Ok(ClientStream::new(stream)),
             Port::Tls => tls_handshake(stream, &node, stop).await,
+        };
+        let socket = match socket {
+            Ok(socket) if node.loading().is_some() => Box::pin(loading::admit(socket, &node)).await,
+            socket => socket,
         };
         let result = match socket {
             Ok(socket) => {

@@ -51,6 +51,7 @@ pub(crate) enum Query {
     HotKeys,
     Events,
     Audit,
+    Backups,
 }
 
 /// The response to [`Query::Performance`].
@@ -109,6 +110,7 @@ pub(crate) async fn build(node: &Arc<Shared>, query: Query) -> Option<String> {
             to_text(&rates.map(row).collect::<HotKeysReport>())
         }
         Query::Events => to_text(&node.recorder.journal().entries().collect::<Vec<_>>()),
+        Query::Backups => to_text(&*node.backups.borrow()),
         Query::Audit => {
             let node = Arc::clone(node);
             to_text(&tokio::task::spawn_blocking(move || node.audit.tail()).await.ok()?)

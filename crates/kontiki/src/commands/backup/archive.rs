@@ -1,27 +1,30 @@
-//! The destination of scheduled backups, and their retention.
+//! The destination of scheduled backups.
 
-use std::fs::{self, DirBuilder};
+use std::fs::DirBuilder;
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
+use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Context, Result, bail};
 use kontiki_client::{Client, Options};
 use kontiki_node::BackupDestination;
 use tracing::warn;
 
+use super::file::EXTENSION;
 use super::location::{Location, PARTIAL};
+use super::retention::{self, Retention};
 use super::write_backup;
 use crate::commands::bulk::runtime;
 use crate::connect::client_error;
-
-const EXTENSION: &str = ".backup";
 
 /// A directory or an S3 prefix with the latest backups.
 #[derive(Debug)]
 pub(crate) struct Archive {
     directory: Location,
     keep: usize,
+    /// The warnings of the last retention pass.
+    warnings: Mutex<Vec<String>>,
 }
 
 impl Archive {
@@ -29,18 +32,7 @@ impl Archive {
     pub(crate) fn open(name: &Path, keep: usize) -> Result<Self> {
         match Location::parse(name)? {
             Location::Stream => bail!("expected a directory or s3://BUCKET/PREFIX, not \"-\""),
-            directory => Ok(Self { directory, keep }),
-        }
-    }
-
-    fn entry(&self, name: &str) -> Location {
-        match &self.directory {
-            Location::Object(prefix, url) => Location::Object(
-                prefix.child(name),
-                format!("{}/{name}", url.trim_end_matches('/')),
-            ),
-            Location::File(path) => Location::File(path.join(name)),
-            Location::Stream => Location::Stream,
+            directory => Ok(Self { directory, keep, warnings: Mutex::default() }),
         }
     }
 
@@ -55,30 +47,18 @@ impl Archive {
         })
     }
 
-    fn list(&self) -> io::Result<Vec<String>> {
-        match &self.directory {
-            Location::Object(prefix, url) => {
-                let directory = format!("{}/", url.trim_end_matches('/'));
-                let name = |(url, _)| {
-                    Some(String::from_utf8(url).ok()?.strip_prefix(&directory)?.to_owned())
-                };
-                Ok(prefix.list()?.into_iter().filter_map(name).collect())
-            }
-            Location::File(path) => fs::read_dir(path)?
-                .map(|entry| Ok(entry?.file_name().to_string_lossy().into()))
-                .collect(),
-            Location::Stream => Ok(Vec::new()),
-        }
-    }
-
     fn delete_expired(&self, prefix: &str, newest: &str) -> io::Result<()> {
-        expired(self.list()?, prefix, newest, self.keep).iter().try_for_each(|name| {
-            match self.entry(name) {
-                Location::Object(object, _) => object.remove(),
-                Location::File(path) => fs::remove_file(path),
-                Location::Stream => Ok(()),
-            }
-        })
+        let (complete, partials) = own_files(self.directory.list()?, prefix, newest);
+        let summarize = |name: String| self.directory.child(&name).summary().map(|it| (name, it));
+        let backups = complete.into_iter().map(summarize).collect::<io::Result<_>>()?;
+        let Retention { expired, warnings } = retention::plan(backups, self.keep);
+        *self.warnings.lock().unwrap_or_else(PoisonError::into_inner) = warnings;
+        // Oldest first, so that an interruption leaves no gap that looks like a drop.
+        expired
+            .iter()
+            .rev()
+            .chain(&partials)
+            .try_for_each(|name| self.directory.child(name).remove())
     }
 }
 
@@ -91,31 +71,40 @@ impl BackupDestination for Archive {
         timestamp: &str,
     ) -> Result<String, String> {
         let name = format!("{prefix}{timestamp}{EXTENSION}");
-        let location = self.entry(&name);
+        let location = self.directory.child(&name);
         self.write(addresses, options, &location).map_err(|error| crate::error_chain(&error))?;
         if let Err(error) = self.delete_expired(prefix, &name) {
             warn!(%error, "cannot delete expired backups in {}", self.directory);
         }
         Ok(location.to_string())
     }
+
+    fn has_backup_since(&self, prefix: &str, timestamp: &str) -> bool {
+        let is_current = |name: &String| {
+            let time = name.strip_prefix(prefix).and_then(|rest| rest.strip_suffix(EXTENSION));
+            time.is_some_and(|time| time.len() == timestamp.len() && time >= timestamp)
+        };
+        self.directory.list().is_ok_and(|names| names.iter().any(is_current))
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        self.warnings.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
 }
 
-/// Returns the names to delete: all but the last `keep` backups up to `newest`, and the partial
-/// files of earlier attempts. Names sort by time. A name that anyone has changed is left alone.
-fn expired(mut names: Vec<String>, prefix: &str, newest: &str, keep: usize) -> Vec<String> {
+/// Returns the backups up to `newest`, and the partial files of earlier attempts. Names sort by
+/// time. A name that anyone has changed is left out.
+fn own_files(mut names: Vec<String>, prefix: &str, newest: &str) -> (Vec<String>, Vec<String>) {
     let partial = format!(".{PARTIAL}");
     names.retain(|name| {
         let complete = name.strip_suffix(&partial).unwrap_or(name);
         complete.starts_with(prefix)
             && complete.ends_with(EXTENSION)
             && complete.len() == newest.len()
-            && complete < newest
+            && name.as_str() <= newest
     });
     names.sort_unstable();
-    let (mut complete, partials): (Vec<_>, Vec<_>) =
-        names.into_iter().partition(|name| name.ends_with(EXTENSION));
-    complete.truncate(complete.len().saturating_sub(keep.saturating_sub(1)));
-    [complete, partials].concat()
+    names.into_iter().partition(|name| name.ends_with(EXTENSION))
 }
 
 #[cfg(test)]
@@ -135,9 +124,8 @@ mod tests {
             "b-1.backup",
             "notes.txt",
         ];
-        assert_eq!(
-            expired(names.map(String::from).into(), "a-", "a-5.backup", 2),
-            ["a-1.backup", "a-3.backup", "a-2.backup.partial"]
-        );
+        let (complete, partials) = own_files(names.map(String::from).into(), "a-", "a-4.backup");
+        assert_eq!(complete, ["a-1.backup", "a-3.backup", "a-4.backup"]);
+        assert_eq!(partials, ["a-2.backup.partial"]);
     }
 }

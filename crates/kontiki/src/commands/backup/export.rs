@@ -14,7 +14,8 @@ pub(crate) fn run(args: &ExportArgs) -> Result<()> {
     let location = Location::for_output(&args.file, args.force)?;
     let context = || format!("cannot export to {location}");
     let summary = runtime()?.block_on(async {
-        let client = connect(&args.address.connector()?).await?;
+        let client =
+            connect(&args.address.connector()?, &["export", &location.to_string()]).await?;
         let mut output = location.create().with_context(context)?;
         let write = async |chunk: Vec<u8>| output.write_all(&chunk);
         let summary = export_rdb(&client, write).await.with_context(context)?;

@@ -11,6 +11,12 @@ use bytes::Bytes;
 use kontiki_client::{AnyRow, Row};
 use kontiki_types::ByteReader;
 
+/// The extension of scheduled backups.
+pub(super) const EXTENSION: &str = ".backup";
+
+/// The warning about a backup or an export that is not atomic, to follow its name.
+pub(super) const SPLIT_WARNING: &str = "may contain only part of a cross-group transaction";
+
 const MAGIC: &[u8; 7] = b"KTKBKUP";
 const VERSION: u8 = 1;
 
@@ -24,6 +30,9 @@ const END: u8 = 3;
 /// older releases can read any backup whose data they support.
 const TYPED_ROWS: u8 = 4;
 
+/// The header's mark for [`Header::may_split`]. It looks like a group, so older releases accept it.
+const SPLIT_MARK: (u32, u64) = (u32::MAX, 1);
+
 /// The backup header, which identifies its source.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Header {
@@ -34,6 +43,31 @@ pub(super) struct Header {
     pub(super) epoch: u64,
     /// Each group, and the log index at which it was read.
     pub(super) groups: Vec<(u32, u64)>,
+    /// Whether the backup may contain only part of a cross-group transaction.
+    pub(super) may_split: bool,
+}
+
+/// The facts in a backup's header and end frame.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Summary {
+    pub(super) taken_at_ms: u64,
+    pub(super) may_split: bool,
+    pub(super) keys: u64,
+}
+
+impl Summary {
+    /// The bytes needed from each end of the file, enough for a header with the most groups.
+    pub(super) const BYTES: u64 = 64 << 10;
+
+    /// Decodes both ends of a file. The key count is not verified, because the end frame's checksum
+    /// depends on the number of frames.
+    pub(super) fn decode([head, tail]: &[Vec<u8>; 2]) -> Option<Self> {
+        let (_, Header { taken_at_ms, may_split, .. }) = Reader::open(&head[..]).ok()?;
+        let mut end = ByteReader::new(tail.last_chunk::<25>()?);
+        let (length, _checksum, kind, keys) =
+            (end.u32_le()?, end.u32_le()?, end.u8()?, end.u64_le()?);
+        (length == 16 && kind == END).then_some(Self { taken_at_ms, may_split, keys })
+    }
 }
 
 /// Key and byte counts of a backup.
@@ -70,7 +104,8 @@ impl<W: Write> Writer<W> {
         for number in [header.cluster, header.taken_at_ms, header.epoch] {
             body.extend_from_slice(&number.to_le_bytes());
         }
-        for (group, applied) in &header.groups {
+        for (group, applied) in header.groups.iter().chain(header.may_split.then_some(&SPLIT_MARK))
+        {
             body.extend_from_slice(&group.to_le_bytes());
             body.extend_from_slice(&applied.to_le_bytes());
         }
@@ -140,6 +175,13 @@ pub(super) enum BackupError {
     Truncated(u64),
     #[error("corrupt: the frame at byte {at} {problem}")]
     Corrupt { at: u64, problem: &'static str },
+}
+
+impl BackupError {
+    /// Returns whether the error proves that the file is damaged.
+    pub(super) fn is_corruption(&self) -> bool {
+        !matches!(self, Self::Io(_) | Self::Version(_))
+    }
 }
 
 /// A backup reader. Every returned row has passed its checksum, but the file is only known to be
@@ -245,7 +287,8 @@ fn decode_header(body: &[u8]) -> Option<Header> {
     while !cursor.is_empty() {
         groups.push((cursor.u32_le()?, cursor.u64_le()?));
     }
-    Some(Header { cluster, taken_at_ms, epoch, groups })
+    let may_split = groups.pop_if(|last| *last == SPLIT_MARK).is_some();
+    Some(Header { cluster, taken_at_ms, epoch, groups, may_split })
 }
 
 fn decode_rows(body: Bytes, has_kinds: bool) -> Option<Vec<AnyRow>> {
@@ -276,7 +319,13 @@ mod tests {
     use super::*;
 
     fn head() -> Header {
-        Header { cluster: 7, taken_at_ms: 8, epoch: 9, groups: vec![(1, 100), (2, 200)] }
+        Header {
+            cluster: 7,
+            taken_at_ms: 8,
+            epoch: 9,
+            groups: vec![(1, 100), (2, 200)],
+            may_split: false,
+        }
     }
 
     fn row(key: &str, value: &[u8], expires_at_ms: Option<u64>) -> AnyRow {

@@ -8,13 +8,14 @@ use std::fs::{self, File};
 use std::io::{self, BufWriter, IsTerminal, Read, Write};
 use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 use kontiki_mapreduce::storage::objects::{ObjectUrl, ObjectWriter, is_url};
 use tokio::task::block_in_place;
 
+use super::file::Summary;
 use crate::cli::print_stderr;
 
 /// The suffix of a file that is still being written.
@@ -53,7 +54,7 @@ impl Location {
             }
             Self::Stream => false,
             Self::File(path) => path.exists(),
-            Self::Object(_, url) if url.ends_with('/') || url.matches('/').count() < 3 => {
+            Self::Object(_, url) if is_prefix(url) => {
                 bail!("{url} names no object\nhint: use s3://BUCKET/KEY")
             }
             Self::Object(..) if overwrites => false,
@@ -93,6 +94,70 @@ impl Location {
         })
     }
 
+    /// Returns whether this is an existing file or object.
+    pub(super) fn is_file(&self) -> io::Result<bool> {
+        match self {
+            Self::Stream => Ok(false),
+            Self::File(path) => Ok(path.metadata()?.is_file()),
+            Self::Object(object, url) => Ok(!is_prefix(url) && object.length()?.is_some()),
+        }
+    }
+
+    /// Returns an entry of this directory or prefix.
+    pub(super) fn child(&self, name: &str) -> Self {
+        match self {
+            Self::Stream => Self::Stream,
+            Self::File(path) => Self::File(path.join(name)),
+            Self::Object(prefix, url) => {
+                Self::Object(prefix.child(name), format!("{}/{name}", url.trim_end_matches('/')))
+            }
+        }
+    }
+
+    /// Returns the names directly in this directory or prefix.
+    pub(super) fn list(&self) -> io::Result<Vec<String>> {
+        match self {
+            Self::Stream => Ok(Vec::new()),
+            Self::File(path) => fs::read_dir(path)?
+                .map(|entry| Ok(entry?.file_name().to_string_lossy().into()))
+                .collect(),
+            Self::Object(prefix, url) => {
+                let directory = format!("{}/", url.trim_end_matches('/'));
+                let name = |(url, _)| {
+                    Some(String::from_utf8(url).ok()?.strip_prefix(&directory)?.to_owned())
+                };
+                let names = prefix.list()?.into_iter().filter_map(name);
+                Ok(names.filter(|name| !name.contains('/')).collect())
+            }
+        }
+    }
+
+    pub(super) fn remove(&self) -> io::Result<()> {
+        match self {
+            Self::Stream => Ok(()),
+            Self::File(path) => fs::remove_file(path),
+            Self::Object(object, _) => object.remove(),
+        }
+    }
+
+    /// Reads both ends of a backup. Returns `None` if they are corrupt.
+    pub(super) fn summary(&self) -> io::Result<Option<Summary>> {
+        let ends = match self {
+            Self::Stream => return Ok(None),
+            Self::File(path) => {
+                let file = File::open(path)?;
+                let length = file.metadata()?.len();
+                let read = |offset| {
+                    let mut end = vec![0; length.min(Summary::BYTES) as usize];
+                    file.read_exact_at(&mut end, offset).map(|()| end)
+                };
+                [read(0)?, read(length.saturating_sub(Summary::BYTES))?]
+            }
+            Self::Object(object, _) => object.read_ends(Summary::BYTES)?,
+        };
+        Ok(Summary::decode(&ends))
+    }
+
     /// Returns whether a second read sees the same bytes, which it does not with a pipe.
     pub(super) fn is_rereadable(&self) -> bool {
         match self {
@@ -109,6 +174,11 @@ impl Location {
             _ => println!("{summary}: {self}"),
         }
     }
+}
+
+/// Returns whether a URL names a bucket or a prefix, and thus cannot name an object.
+fn is_prefix(url: &str) -> bool {
+    url.ends_with('/') || url.matches('/').count() < 3
 }
 
 impl fmt::Display for Location {

@@ -5,10 +5,12 @@
 //! Each group is read at a single log index, which it reached after the command started.
 
 mod archive;
+mod bootstrap;
 mod export;
 mod file;
 mod location;
 mod restore;
+mod retention;
 mod salvage;
 
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -22,10 +24,11 @@ use tokio::task::JoinSet;
 use crate::cli::{BackupArgs, print_stderr};
 use crate::commands::bulk::{PAGE_BYTES, connect, runtime};
 use crate::connect::client_error;
-use file::{Header, Totals, Writer};
+use file::{Header, SPLIT_WARNING, Totals, Writer};
 use location::Location;
 
 pub(crate) use archive::Archive;
+pub(crate) use bootstrap::BootstrapSource;
 pub(crate) use export::run as export;
 pub(crate) use restore::run as restore;
 pub(crate) use salvage::run as recover_with_loss;
@@ -36,7 +39,9 @@ const READERS: usize = 4;
 pub(crate) fn backup(args: &BackupArgs) -> Result<()> {
     let location = Location::for_output(&args.file, args.force)?;
     let (Totals { keys, bytes }, groups) = runtime()?.block_on(async {
-        write_backup(&connect(&args.address.connector()?).await?, &location).await
+        let client =
+            connect(&args.address.connector()?, &["backup", &location.to_string()]).await?;
+        write_backup(&client, &location).await
     })?;
     let groups = if groups == 1 { "1 group".to_owned() } else { format!("{groups} groups") };
     location.print_summary(&format!("{keys} keys, {bytes} bytes, of {groups}"));
@@ -58,6 +63,7 @@ async fn write_backup(client: &Client, location: &Location) -> Result<(Totals, u
         taken_at_ms: SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis() as u64,
         epoch: views.groups.first().map_or(0, |view| view.opened.epoch),
         groups: views.groups.iter().map(|view| (view.group, view.opened.applied_index)).collect(),
+        may_split: !views.are_whole,
     };
     let mut writer = Writer::new(output, &header).with_context(context)?;
 
@@ -91,8 +97,7 @@ async fn write_backup(client: &Client, location: &Location) -> Result<(Totals, u
 fn warn_unless_atomic(is_atomic: bool) {
     if !is_atomic {
         print_stderr(format_args!(
-            "note: no snapshot barrier was established, so the backup may contain part of a \
-             cross-group transaction"
+            "warning: no snapshot barrier was established, so the file {SPLIT_WARNING}"
         ));
     }
 }

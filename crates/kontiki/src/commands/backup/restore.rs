@@ -11,18 +11,19 @@ use std::process::{Child, Command, Stdio};
 use anyhow::{Context, Result, bail};
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::file::{Header, Reader, Totals};
+use super::file::{Header, Reader, SPLIT_WARNING, Totals};
 use super::location::{Location, sync_parent, with_suffix};
-use crate::cli::RestoreArgs;
+use crate::cli::{RestoreArgs, print_stderr};
 use crate::commands::bulk::{BulkLoader, runtime, show_progress};
 use crate::connect::{Connector, NODE_VARIABLES};
 
 /// The variables of a node's environment that would make the temporary cluster act as that node's.
-const MANAGEMENT_VARIABLES: [&str; 4] = [
+const MANAGEMENT_VARIABLES: [&str; 5] = [
     "KONTIKI_CLUSTER_SIZE",
     "KONTIKI_PEER_TEMPLATE",
     "KONTIKI_LISTEN_SENTINEL",
     "KONTIKI_BACKUP_TO",
+    "KONTIKI_RESTORE_FROM",
 ];
 
 pub(crate) fn run(args: &RestoreArgs) -> Result<()> {
@@ -30,6 +31,9 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<()> {
     let (header, totals) = source.verify()?;
     let Totals { keys, bytes } = totals;
     let taken_at = header.taken_at_ms / 1000;
+    if header.may_split {
+        print_stderr(format_args!("warning: the backup {SPLIT_WARNING}"));
+    }
     if args.check {
         println!(
             "sound: {keys} keys, {bytes} bytes, of {} group{}, taken {taken_at} s after 1970-01-01 from \
@@ -56,14 +60,14 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<()> {
 }
 
 /// A backup that can be read twice.
-struct Source {
+pub(super) struct Source {
     location: Location,
     /// The contents, if the location is a pipe.
     spool: Option<File>,
 }
 
 impl Source {
-    fn new(location: Location, is_read_once: bool) -> Result<Self> {
+    pub(super) fn new(location: Location, is_read_once: bool) -> Result<Self> {
         if is_read_once || location.is_rereadable() {
             return Ok(Self { location, spool: None });
         }
@@ -81,13 +85,13 @@ impl Source {
     }
 
     /// Verifies the whole file, and returns its header and totals.
-    fn verify(&self) -> Result<(Header, Totals)> {
+    pub(super) fn verify(&self) -> Result<(Header, Totals)> {
         let (mut reader, header) = self.open()?;
         while reader.next_rows().with_context(|| self.unusable())?.is_some() {}
         Ok((header, reader.totals()))
     }
 
-    fn open(&self) -> Result<(Reader<impl Read>, Header)> {
+    pub(super) fn open(&self) -> Result<(Reader<impl Read>, Header)> {
         let input: Box<dyn Read> = match self.spool.as_ref() {
             Some(mut spool) => spool.rewind().and_then(|()| spool.try_clone()).map(Box::new)?,
             None => {
@@ -110,7 +114,9 @@ async fn restore_into_store(
 ) -> Result<()> {
     let partial_hint =
         "the backup was only partly restored\nhint: restore again with --replace or --mirror";
-    let mut loader = BulkLoader::open(connector, &args.overwrite, partial_hint).await?;
+    let name = source.location.to_string();
+    let mut loader =
+        BulkLoader::open(connector, ["restore", &name], &args.overwrite, partial_hint).await?;
     let (mut reader, _) = source.open()?;
     while let Some(rows) = reader.next_rows()? {
         let written = loader.add(rows).await?;

@@ -10,7 +10,7 @@ use anyhow::{Context, Result, bail};
 use kontiki_client::{AnyRow, Row};
 use kontiki_node::salvage::{KeyRow, Salvage};
 
-use super::file::{Header, Totals, Writer};
+use super::file::{Header, SPLIT_WARNING, Totals, Writer};
 use super::location::{Location, with_suffix};
 use crate::cli::SalvageArgs;
 
@@ -51,7 +51,7 @@ fn recover(args: &SalvageArgs, scratch: &Path) -> Result<Totals> {
     }
     for group in &groups {
         println!(
-            "group {}: {} slots, with its entries to {}, from {}; later ones are lost",
+            "group {}: {} slots, with its entries to {}, from {}",
             group.group,
             group.slots.len(),
             group.last,
@@ -65,11 +65,18 @@ fn recover(args: &SalvageArgs, scratch: &Path) -> Result<Totals> {
             missing.len()
         );
     }
+    for doubt in salvage.in_doubt() {
+        println!("in doubt: {doubt}");
+    }
+    if !salvage.is_atomic() {
+        println!("warning: the backup {SPLIT_WARNING}, and is marked as such");
+    }
     let header = Header {
         cluster: salvage.cluster(),
         taken_at_ms: SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis() as u64,
         epoch: salvage.epoch(),
         groups: groups.iter().map(|group| (group.group.0, group.last.index.0)).collect(),
+        may_split: !salvage.is_atomic(),
     };
     let context = || format!("cannot write {}", args.file.display());
     let output = Location::File(args.file.clone()).create().with_context(context)?;

@@ -56,6 +56,12 @@ impl Server {
         Ok(Some(Self { address, credentials, database }))
     }
 
+    /// Returns the URL without its credentials.
+    pub(super) fn redacted_url(&self) -> String {
+        let database = self.database.map(|number| format!("/{number}")).unwrap_or_default();
+        format!("redis://{}{database}", self.address)
+    }
+
     /// Returns the database that the URL selects, or `None` for all.
     pub(super) fn database(&self) -> Option<u64> {
         self.database

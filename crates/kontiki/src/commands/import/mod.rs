@@ -39,8 +39,11 @@ pub(crate) fn run(args: &ImportArgs) -> Result<()> {
     let keys = runtime()?.block_on(async {
         let hint =
             "the keys were only partly imported\nhint: import again with --mirror or --replace";
+        // A URL may contain a password.
+        let name = server.as_ref().map_or_else(|| args.from.clone(), live::Server::redacted_url);
         let mut loader =
-            BulkLoader::open(&args.address.connector()?, &args.overwrite, hint).await?;
+            BulkLoader::open(&args.address.connector()?, ["import", &name], &args.overwrite, hint)
+                .await?;
         match &server {
             Some(server) => server.copy(args.overwrite.mirror, &mut summary, &mut loader).await?,
             None => file::copy(args.from.as_ref(), summary.keys, &mut loader).await?,

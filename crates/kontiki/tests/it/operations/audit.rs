@@ -1,11 +1,12 @@
 //! The audit log.
 
 use std::fs;
+use std::process::Command;
 
 use kontiki_testkit::resp;
 use serde_json::Value;
 
-use crate::support::{Cluster, TIMEOUT, temp_dir, until};
+use crate::support::{Cluster, TIMEOUT, kontiki, run, temp_dir, until};
 
 #[test]
 #[ignore = "slow"]
@@ -32,6 +33,12 @@ fn records_who_flushed_and_changed_users_members_and_settings() {
         let _ = client.run(&line.split(' ').collect::<Vec<_>>());
     }
     cluster.cluster(0, &["enable-sharding", "--yes"]);
+    for line in ["backup b", "export e", "restore b --mirror", "import e"] {
+        let mut command = Command::new(kontiki());
+        command.args(line.split(' ')).args(["--addr", &cluster.nodes[0].grpc]).current_dir(&dir);
+        let (is_done, output) = run(&mut command).expect("a binary");
+        assert!(is_done, "{line}: {output}");
+    }
     // A client cannot evade the log by disconnecting before the reply.
     let mut hasty =
         resp::Client::connect_with(&cluster.nodes[0].resp, TIMEOUT).expect("a connection");
@@ -60,6 +67,10 @@ fn records_who_flushed_and_changed_users_members_and_settings() {
             "script - flushdb",
             "redis ops ACL DELUSER a\n\"b",
             "grpc - enable-sharding",
+            "grpc - backup b",
+            "grpc - export e",
+            "grpc - restore b --mirror",
+            "grpc - import e",
             "redis default FLUSHALL",
         ]
     );

@@ -271,3 +271,18 @@ fn restores_stream_with_oversized_pending_list() {
     expect_success(&run(&["restore", "--addr", &cluster.nodes[0].grpc], &[&file]));
     assert_eq!(summary(&mut cluster.client(0)), before);
 }
+
+#[test]
+fn mirror_of_an_empty_source_deletes_nothing() {
+    let (_root, dir) = temp_dir();
+    let store = Cluster::with_nodes(1, &dir.join("data"), &dir, 1);
+    let (address, mut client) = (&store.nodes[0].grpc, store.client(0));
+    client.text(&["ACL", "SETUSER", "app", "on"]);
+    for (save, load) in [("backup", "restore"), ("export", "import")] {
+        let file = dir.join(save);
+        expect_success(&run(&[save, "--addr", address], &[&file]));
+        client.text(&["SET", "key", "v"]);
+        assert_fails(&run(&[load, "--mirror", "--addr", address], &[&file]), "source has no keys");
+        assert_eq!(client.text(&["DEL", "key"]), "1");
+    }
+}

@@ -84,6 +84,44 @@ fn schedule_retains_backups_and_outlives_the_node_that_takes_them() {
     assert!(foreign.exists());
 }
 
+#[test]
+#[ignore = "slow"]
+fn health_reports_failing_backups_and_the_backup_before_a_flush() {
+    if kontiki_testkit::skip::lacks_loopback_aliases() {
+        return;
+    }
+    let mut nodes = Nodes::new();
+    let start = |nodes: &mut Nodes, name: &str, interval: &str| {
+        let mut node = nodes.command(1, 3, &["--backup-keep=1", "--backup-interval", interval]);
+        node.arg("--backup-to").arg(nodes.dir.join(name));
+        nodes.spawn(1, node);
+    };
+    let backups = |nodes: &Nodes, name: &str| -> Vec<_> {
+        let entries = fs::read_dir(nodes.dir.join(name)).into_iter().flatten().flatten();
+        let paths = entries.map(|entry| entry.path());
+        paths.filter(|path| path.extension().is_some_and(|it| it == "backup")).collect()
+    };
+    // Only node 1 has a schedule, and a file is in the way of its directory.
+    fs::write(nodes.dir.join("first"), "").expect("a file");
+    start(&mut nodes, "first", "1s");
+    (2..=3).for_each(|id| nodes.start(id, 3, &[]));
+    nodes.await_ready();
+    nodes.client(2).fill(100, "v");
+    await_probe(&nodes.http(3), "/health", 200, "Degraded: scheduled backups are failing");
+    fs::remove_file(nodes.dir.join("first")).expect("a file");
+    await_probe(&nodes.http(3), "/health", 200, "Healthy: ");
+
+    nodes.client(2).text(&["FLUSHALL"]);
+    await_probe(&nodes.http(3), "/health", 200, "shrank from 100 to 0 keys");
+    nodes.kill(1);
+    let oldest = backups(&nodes, "first").into_iter().min().expect("a backup");
+    let checked = Command::new(kontiki()).args(["restore", "--check"]).arg(oldest).output();
+    assert!(checked.expect("a binary").stdout.starts_with(b"sound: 100 keys"));
+
+    start(&mut nodes, "second", "24h");
+    until("a backup in the new destination", || backups(&nodes, "second").pop());
+}
+
 #[cfg(feature = "s3")]
 mod s3 {
     use kontiki_types::SplitMix64;
@@ -101,7 +139,7 @@ mod s3 {
         let mut random = SplitMix64::new(1);
         let mut value =
             || (0..1 << 16).map(|_| format!("{:016x}", random.number())).collect::<String>();
-        let values: Vec<String> = (0..12).map(|_| value()).collect();
+        let values: Vec<String> = (0..18).map(|_| value()).collect();
         for (key, value) in values.iter().enumerate() {
             cluster.client(0).text(&["SET", &key.to_string(), value]);
         }
@@ -113,7 +151,7 @@ mod s3 {
         let url = format!("s3://{BUCKET}/daily/store.backup");
         server.fail(2, 0);
         let (is_done, output) = run(&["backup", &url]);
-        assert!(is_done && output.starts_with("12 keys") && server.parts() == 2, "{output}");
+        assert!(is_done && output.starts_with("18 keys") && server.parts() == 2, "{output}");
         assert!(run(&["backup", &url]).1.contains("--force"));
         assert!(run(&["backup", &format!("s3://{BUCKET}/")]).1.contains("names no object"));
         assert!(run(&["restore", &format!("{url}.missing")]).1.contains("no such object"));

@@ -3,6 +3,8 @@
 mod audit;
 mod backup;
 mod backup_locations;
+#[cfg(feature = "s3")]
+mod backup_pages;
 mod chart;
 mod closed_stdout;
 mod config_check;
@@ -19,7 +21,9 @@ mod import;
 mod membership;
 mod monitoring;
 mod name_lookups;
+mod recovery;
 mod restarts;
+mod restore_from;
 mod shards;
 mod soak;
 mod upgrade;

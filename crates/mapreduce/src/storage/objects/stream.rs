@@ -3,7 +3,19 @@
 use std::io::{self, Read, Write};
 
 use super::multipart::PendingMultipart;
-use super::{Backend, CHUNK_BYTES, ObjectReader, ObjectUrl, PART_BYTES, PARTS_MAX};
+use super::{Backend, CHUNK_BYTES, ObjectReader, ObjectUrl, PARTS_MAX};
+
+/// The part size of an upload of unknown length.
+const STREAM_PART_BYTES: u64 = 16 << 20;
+
+/// Returns the size of the part that follows `parts` others.
+///
+/// Cloudflare R2 requires equal parts. They grow only when the upload is about to run out of parts,
+/// so that other stores can still take it.
+fn part_bytes(parts: u64) -> usize {
+    let doublings = parts.saturating_sub(PARTS_MAX - 1000).div_ceil(100);
+    (STREAM_PART_BYTES << doublings.min(8)) as usize
+}
 
 impl ObjectUrl {
     /// Starts an upload of unknown length to an object store.
@@ -28,6 +40,19 @@ impl ObjectUrl {
             ObjectReader::new(self.clone(), self.length()?.ok_or_else(missing)?, CHUNK_BYTES);
         Ok(SequentialReader { reader, offset: 0 })
     }
+
+    /// Reads the first and the last `bytes` bytes of an object in an object store.
+    ///
+    /// # Errors
+    /// Fails if the object does not exist.
+    pub fn read_ends(&self, bytes: u64) -> io::Result<[Vec<u8>; 2]> {
+        let length = self.length()?.ok_or(io::ErrorKind::NotFound)?;
+        let read = |offset| {
+            let (reader, mut end) = (ObjectReader::new(self.clone(), length, bytes), Vec::new());
+            SequentialReader { reader, offset }.take(bytes).read_to_end(&mut end).map(|_| end)
+        };
+        Ok([read(0)?, read(length.saturating_sub(bytes))?])
+    }
 }
 
 /// A multipart upload, which stays invisible until [`ObjectWriter::finish`]. Dropping it aborts
@@ -50,12 +75,6 @@ impl ObjectWriter {
         self.upload.finish()
     }
 
-    /// Returns the size of the next part. It doubles ten times over S3's limit of parts, which
-    /// allows for the largest possible object.
-    fn part_bytes(&self) -> usize {
-        (PART_BYTES << (self.parts / (PARTS_MAX / 10)).min(9)) as usize
-    }
-
     fn upload_part(&mut self) -> io::Result<()> {
         self.parts += 1;
         self.upload.put_part(std::mem::take(&mut self.part))
@@ -64,9 +83,9 @@ impl ObjectWriter {
 
 impl Write for ObjectWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let count = bytes.len().min(self.part_bytes() - self.part.len());
+        let count = bytes.len().min(part_bytes(self.parts) - self.part.len());
         self.part.extend(bytes.iter().take(count));
-        if self.part.len() == self.part_bytes() {
+        if self.part.len() == part_bytes(self.parts) {
             self.upload_part()?;
         }
         Ok(count)
@@ -95,5 +114,17 @@ impl Read for SequentialReader {
         let count = self.reader.read_at(buffer, self.offset)?;
         self.offset += count as u64;
         Ok(count)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parts_are_equal_until_they_run_out() {
+        let sizes = || (0..PARTS_MAX).map(|parts| part_bytes(parts) as u64);
+        assert!(sizes().take_while(|size| *size == STREAM_PART_BYTES).sum::<u64>() > 140 << 30);
+        assert!(sizes().sum::<u64>() > 3 << 39 && sizes().all(|size| size <= 5 << 30));
     }
 }

@@ -1,0 +1,58 @@
+//! Polling of the peers' backup status.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kontiki_net::proto::ReportRequest;
+use kontiki_net::proto::monitor_client::MonitorClient;
+use kontiki_replica::NodeInfo;
+use kontiki_replica::host::Topology;
+use kontiki_types::NodeId;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+use tonic::Code;
+
+use crate::backup_status::BackupStatus;
+use crate::cluster::handshake::channel;
+use crate::report::Query;
+use crate::shared::Shared;
+
+/// Starts a call to each selected peer. A call yields `None` unless the peer responds in time.
+pub(super) fn call(
+    node: &Arc<Shared>,
+    limit: Duration,
+    is_selected: impl Fn(NodeId) -> bool,
+) -> JoinSet<Option<(NodeId, BackupStatus)>> {
+    let mut calls = JoinSet::new();
+    for (peer, _) in node.routing_table().nodes.values() {
+        if peer.id != node.id && is_selected(peer.id) {
+            let (node, peer) = (Arc::clone(node), peer.clone());
+            calls.spawn(async move {
+                Some((peer.id, timeout(limit, fetch(&node, &peer, limit)).await.ok()??))
+            });
+        }
+    }
+    calls
+}
+
+/// Returns the status of this node, and of the selected peers that respond within a second.
+pub(crate) async fn poll(
+    node: &Arc<Shared>,
+    is_selected: impl Fn(NodeId) -> bool,
+) -> BTreeMap<NodeId, BackupStatus> {
+    let peers = call(node, Duration::from_secs(1), is_selected).join_all().await;
+    peers.into_iter().flatten().chain([(node.id, node.backups.borrow().clone())]).collect()
+}
+
+async fn fetch(node: &Shared, peer: &NodeInfo, limit: Duration) -> Option<BackupStatus> {
+    let mut client = MonitorClient::new(channel(&node.security, &peer.grpc, limit).ok()?);
+    let query = serde_json::to_string(&Query::Backups).ok()?;
+    let response = match client.report(ReportRequest { query }).await {
+        // The peer runs an earlier release.
+        Err(error) if error.code() == Code::Unimplemented => return Some(BackupStatus::default()),
+        response => response.ok()?.into_inner(),
+    };
+    let is_peer = (response.cluster_id, response.node) == (node.cluster, peer.id.0);
+    serde_json::from_str(&response.report).ok().filter(|_| is_peer)
+}

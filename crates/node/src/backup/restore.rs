@@ -1,0 +1,186 @@
+//! The restore at bootstrap (`restore-from`).
+//!
+//! A new data directory starts out *loading* if its node is an initial member with the setting, or
+//! joins a cluster. A loading node serves no clients, even after a restart. The initial member with
+//! the lowest id restores the backup and stops loading. Every node stops loading as soon as it finds
+//! a peer that is not.
+//!
+//! Invariants
+//! - A directory never starts loading again, and a restore starts only if all nodes are loading. So
+//!   it never overwrites a client's write, even if an old copy of the restorer's disk returns.
+//! - The choice of the backup is durable before the first write. A retry after a crash thus writes
+//!   the same keys, and need not delete any.
+//! - There is no failover, so no deposed restorer can write after the cluster has opened.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use kontiki_apply::notes;
+use kontiki_replica::host::Topology;
+use kontiki_storage::directory::{Directory, DirectoryError};
+use kontiki_storage::disk::RealDisk;
+use kontiki_types::NodeId;
+use tokio::time::sleep;
+use tracing::{error, info};
+
+use super::access::{local_client_settings, on_thread};
+use super::peers;
+use crate::audit::Actor;
+use crate::backup_status::BackupStatus;
+use crate::config::management::{Management, RestoreSource};
+use crate::recorder::journal::EventKind;
+use crate::shared::Shared;
+
+/// The directory note with the state of the restore, and its values.
+const STATE_NOTE: &str = "restore";
+const LOADING: &str = "loading";
+const RESTORED: &str = "restored";
+/// The restorer's note with the chosen backup.
+const BACKUP_NOTE: &str = "restore-backup";
+
+/// The interval between polls of the peers.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The timeout of a poll, which allows for slow name lookups.
+const POLL_TIMEOUT: Duration = Duration::from_secs(10);
+/// The delay after a failed attempt, which may have downloaded a whole backup. It grows by this
+/// much with each failure, up to a minute.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+type SharedDirectory = Arc<Mutex<Directory<RealDisk>>>;
+
+/// Returns the status with which a node starts. Must be called before the log is created, because
+/// a new directory is recognized by its lack of one.
+pub(crate) fn initial_status(
+    directory: &mut Directory<RealDisk>,
+    management: &Management,
+) -> Result<BackupStatus, DirectoryError> {
+    // The directories of the first release have a log, but no note of it.
+    let is_new = !notes::has_created_log(directory)
+        && matches!(directory.log_path().try_exists(), Ok(false));
+    if is_new && (management.restore.is_some() || directory.initials().next().is_none()) {
+        directory.set_note(STATE_NOTE, LOADING)?;
+    }
+    let state = directory.note(STATE_NOTE);
+    Ok(BackupStatus {
+        loading: (state == Some(LOADING)).then(|| "the node is contacting its peers".to_owned()),
+        is_restored: state == Some(RESTORED),
+        ..BackupStatus::default()
+    })
+}
+
+/// Restores the backup or waits for another node to do so, and then admits clients.
+pub(crate) async fn run(
+    node: Arc<Shared>,
+    directory: SharedDirectory,
+    source: Option<Arc<dyn RestoreSource>>,
+) {
+    let initial_nodes = {
+        let directory = directory.lock().unwrap_or_else(PoisonError::into_inner);
+        directory.initials().flat_map(|(_, members)| members).map(|it| it.node).collect()
+    };
+    let restore = BootstrapRestore { node, directory, source, initial_nodes };
+    let mut failures = 0;
+    while restore.node.loading().is_some() {
+        if let Err(reason) = restore.advance().await {
+            error!("restore-from failed, and will be retried: {reason}");
+            restore.set_reason(format!(
+                "restore-from failed; see the log of node {}",
+                restore.node.id
+            ));
+            failures += 1;
+            sleep(RETRY_DELAY * failures.min(60)).await;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+struct BootstrapRestore {
+    node: Arc<Shared>,
+    directory: SharedDirectory,
+    source: Option<Arc<dyn RestoreSource>>,
+    /// Empty on a node that has joined.
+    initial_nodes: BTreeSet<NodeId>,
+}
+
+impl BootstrapRestore {
+    /// Polls the peers, and takes the next step if there is one.
+    async fn advance(&self) -> Result<(), String> {
+        let Self { node, initial_nodes, .. } = self;
+        let mut silent = initial_nodes.clone();
+        silent.extend(node.routing_table().nodes.keys());
+        silent.remove(&node.id);
+        let mut calls = peers::call(node, POLL_TIMEOUT, |_| true);
+        while let Some(call) = calls.join_next().await {
+            let Ok(Some((peer, status))) = call else { continue };
+            if status.loading.is_none() {
+                if !status.is_restored && !initial_nodes.is_empty() {
+                    error!(
+                        "restore-from is ignored, because node {peer} already serves clients: all \
+                         initial members need the setting"
+                    );
+                }
+                return self.finish(status.is_restored).await;
+            }
+            silent.remove(&peer);
+        }
+        self.set_reason(match (initial_nodes.first(), silent.first()) {
+            (None, _) => "no reachable peer serves clients yet".to_owned(),
+            (Some(id), _) if *id != node.id => format!("waiting for node {id} to restore a backup"),
+            (_, Some(id)) => format!("waiting for node {id} before restoring a backup"),
+            _ if !node.knows_topology() || node.routing_table().unserved().is_some() => {
+                "waiting for leaders before restoring a backup".to_owned()
+            }
+            _ => return self.restore().await,
+        });
+        Ok(())
+    }
+
+    async fn restore(&self) -> Result<(), String> {
+        let source = self.source.clone().ok_or(
+            "the setting was removed before the restore completed; set it again, or empty the data \
+             directories of all nodes",
+        )?;
+        self.set_reason("restoring a backup".to_owned());
+        let (node, directory) = (Arc::clone(&self.node), Arc::clone(&self.directory));
+        let backup = on_thread("restore", move || {
+            let directory = || directory.lock().unwrap_or_else(PoisonError::into_inner);
+            let chosen = directory().note(BACKUP_NOTE).map(str::to_owned);
+            let backup = chosen.map_or_else(|| source.choose(), Ok)?;
+            directory().set_note(BACKUP_NOTE, &backup).map_err(|error| error.to_string())?;
+            info!(backup, "restoring a backup");
+            // No other gateway may hold these writes: it could retry them after a crash of this node.
+            let (addresses, options) = local_client_settings(&node);
+            source.restore(&backup, &addresses, options).map(|()| backup)
+        });
+        let backup = backup.await?;
+        self.node.audit.record(Actor::Node, &["restore", &backup]);
+        self.finish(true).await?;
+        info!(backup, "backup restored");
+        self.node
+            .recorder
+            .journal()
+            .record(EventKind::Backup, format!("Backup restored: {backup}"));
+        Ok(())
+    }
+
+    /// Durably ends the loading state, and then admits clients.
+    async fn finish(&self, is_restored: bool) -> Result<(), String> {
+        let directory = Arc::clone(&self.directory);
+        let store = move || {
+            let mut directory = directory.lock().unwrap_or_else(PoisonError::into_inner);
+            let stored = match is_restored {
+                true => directory.set_note(STATE_NOTE, RESTORED),
+                false => directory.remove_note(STATE_NOTE),
+            };
+            stored.map_err(|error| error.to_string())
+        };
+        on_thread("restore", store).await?;
+        self.node.backups.send_modify(|it| (it.loading, it.is_restored) = (None, is_restored));
+        Ok(())
+    }
+
+    fn set_reason(&self, reason: String) {
+        self.node.backups.send_modify(|status| status.loading = Some(reason));
+    }
+}
