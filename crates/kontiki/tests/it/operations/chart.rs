@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,14 +14,15 @@ use std::time::{Duration, Instant};
 use kontiki_testkit::ports;
 use kontiki_testkit::process::{Process, tail};
 use kontiki_testkit::skip::{report_skip, skipped};
-use serde_json::Value;
+use serde_json::{Value, json};
+use tempfile::TempDir;
 
 use crate::support::libraries::python;
 use crate::support::{Client, TIMEOUT, await_probe, figure, kontiki, run, temp_dir, until};
 
 const PASSWORD: &str = "a-password";
 const PEERS: &str = "db-kontiki-{ordinal}.db-kontiki-peers.default.svc.cluster.local";
-const PORTS: [&str; 5] = ["redis", "redisTls", "redisCluster", "grpc", "http"];
+const PORTS: [&str; 6] = ["redis", "redisTls", "redisCluster", "grpc", "http", "consoleTls"];
 
 fn succeed(command: &mut Command) -> String {
     let output = command.output().expect("run the command");
@@ -37,26 +38,65 @@ fn text(value: &Value) -> &str {
     value.as_str().expect("a string")
 }
 
+fn project(path: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(path)
+}
+
+fn helm_template() -> Command {
+    let mut helm = Command::new("helm");
+    helm.args(["template", "db"]).arg(project("dist/helm/kontiki"));
+    helm
+}
+
 /// A release of the chart.
 struct Release {
     pods: BTreeMap<usize, Process>,
     /// The container of the current pod template.
     container: Value,
+    /// The Job of the resize hook.
+    hook: Value,
     python: PathBuf,
     dir: PathBuf,
     port: u16,
+    _root: TempDir,
 }
 
 impl Release {
-    /// Renders and validates the chart, and starts the pods that are missing.
-    fn upgrade(&mut self, nodes: usize) {
-        let mut helm = Command::new("helm");
-        helm.args(["template", "db"])
-            .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../dist/helm/kontiki"));
+    /// Returns a release without pods, or `None` if the test must be skipped.
+    fn new() -> Option<Self> {
+        if kontiki_testkit::skip::lacks_loopback_aliases() {
+            return None;
+        }
+        if run(Command::new("helm").arg("version")).is_none() {
+            report_skip("helm is not installed");
+            return None;
+        }
+        let Some(python) = python("chart-python", "../chart/requirements.txt") else {
+            skipped("kubernetes-validate cannot be installed");
+            return None;
+        };
+        let (_root, dir) = temp_dir();
+        create_secrets(&dir);
+        let hosts: Vec<Ipv4Addr> = (0..5).map(|at| host(at).parse().expect("an address")).collect();
+        let port = ports::free_base_port(&hosts, &[0, 1, 2, 3, 4, 5]).expect("free ports");
+        let (pods, container, hook) = Default::default();
+        Some(Self { pods, container, hook, python, dir, port, _root })
+    }
+
+    /// Renders the chart, and starts the pods that are missing.
+    fn upgrade(&mut self, values: &str) {
+        let count = self.render(values);
+        (self.pods.len()..count).for_each(|ordinal| self.start(ordinal));
+    }
+
+    /// Renders and validates the chart. Returns the number of pods.
+    fn render(&mut self, values: &str) -> usize {
+        let mut helm = helm_template();
+        helm.args((!self.container.is_null()).then_some("--is-upgrade"));
         let ports =
             PORTS.iter().zip(self.port..).map(|(name, port)| format!("ports.{name}={port}"));
         let values = [
-            format!("nodes={nodes},tls.existingSecret=tls,zoneFromPodLabel=true"),
+            format!("{values},tls.existingSecret=tls,zoneFromPodLabel=true"),
             "settings.memory=32MiB,settings.backup-to=/var/lib/kontiki/backups".to_owned(),
         ];
         helm.args(ports.chain(values).map(|value| format!("--set={value}")));
@@ -81,8 +121,12 @@ impl Release {
         assert_eq!(spec("Service", &set["serviceName"])["publishNotReadyAddresses"], true);
         assert_eq!(spec("PodDisruptionBudget", &"db-kontiki".into())["maxUnavailable"], 1);
         self.container = set["template"]["spec"]["containers"][0].clone();
-        let count = set["replicas"].as_u64().expect("a number") as usize;
-        (self.pods.len()..count).for_each(|ordinal| self.start(ordinal));
+        self.hook = objects.iter().find(|it| it["kind"] == "Job").expect("a hook").clone();
+        assert_ne!(
+            self.hook["spec"]["template"]["metadata"]["labels"],
+            set["selector"]["matchLabels"]
+        );
+        set["replicas"].as_u64().expect("a number") as usize
     }
 
     /// Returns a command in a pod's container.
@@ -103,6 +147,11 @@ impl Release {
             command.env(text(&variable["name"]), value);
         }
         command
+    }
+
+    /// Runs the CLI in a pod, and returns its output.
+    fn exec(&self, ordinal: usize, line: &str) -> String {
+        succeed(self.command(ordinal, &[]).args(line.split(' ')))
     }
 
     fn volume(&self, ordinal: usize) -> PathBuf {
@@ -210,21 +259,10 @@ impl Drop for Finish<'_> {
 #[test]
 #[ignore = "slow"]
 fn pods_form_heal_grow_and_roll_without_an_operator() {
-    if kontiki_testkit::skip::lacks_loopback_aliases() {
-        return;
-    }
-    if run(Command::new("helm").arg("version")).is_none() {
-        return report_skip("helm is not installed");
-    }
-    let Some(python) = python("chart-python", "../chart/requirements.txt") else {
-        return skipped("kubernetes-validate cannot be installed");
-    };
-    let (_root, dir) = temp_dir();
-    create_secrets(&dir);
-    let hosts: Vec<Ipv4Addr> = (0..5).map(|at| host(at).parse().expect("an address")).collect();
-    let port = ports::free_base_port(&hosts, &[0, 1, 2, 3, 4]).expect("free ports");
-    let mut release = Release { pods: BTreeMap::new(), container: Value::Null, python, dir, port };
-    release.upgrade(3);
+    let Some(mut release) = Release::new() else { return };
+    let port = release.port;
+    release.upgrade("nodes=3");
+    assert_eq!(release.hook["metadata"]["annotations"]["helm.sh/hook"], "pre-rollback");
     release.await_ready();
     connect(0, port).expect("a client").fill(2000, "v");
 
@@ -244,7 +282,15 @@ fn pods_form_heal_grow_and_roll_without_an_operator() {
         release.start(0);
         release.await_ready();
         // A change of `nodes` starts the new pods, and then rolls through the old ones.
-        release.upgrade(5);
+        release.upgrade("nodes=5");
+        assert_eq!(
+            release.hook["metadata"]["annotations"]["helm.sh/hook"],
+            "pre-upgrade,pre-rollback"
+        );
+        let resize = &release.hook["spec"]["template"]["spec"]["containers"][0];
+        let address = format!("db-kontiki:{}", port + 3);
+        assert_eq!(resize["args"], json!(["cluster", "resize", "--nodes", "5", "--addr", address]));
+        assert_eq!(resize["env"], release.container["env"]);
         release.await_ready();
         (0..3).rev().for_each(|ordinal| release.restart(ordinal));
         until("replicas on the new pods", || {
@@ -263,4 +309,86 @@ fn pods_form_heal_grow_and_roll_without_an_operator() {
     });
     assert_eq!(connect(4, port).expect("a client").text(&["DBSIZE"]), "2003");
     await_probe(&release.http(4, &"http".into()), "/metrics", 200, "\nkontiki_backup_age_seconds ");
+}
+
+#[test]
+#[ignore = "slow"]
+fn invalid_values_are_rejected() {
+    for (value, expected) in [
+        ("node=5", "node"),
+        ("tls.existingsecret=tls", "existingsecret"),
+        ("settings.memroy=1GiB", "settings.memroy is not a node setting"),
+        ("tls.required=true", "needs tls.existingSecret"),
+    ] {
+        let Some((passes, output)) = run(helm_template().args(["--set", value])) else {
+            return report_skip("helm is not installed");
+        };
+        assert!(!passes && output.contains(expected), "{value}: {output}");
+    }
+    succeed(helm_template().args(["--set", "global.a=b,image.tag=7,settings.level_max=2"]));
+}
+
+#[test]
+#[ignore = "slow"]
+fn tls_only_pods_survive_a_changed_secret_and_recover_from_their_volumes() {
+    let Some(mut release) = Release::new() else { return };
+    release.upgrade("tls.required=true");
+    release.await_ready();
+    release.exec(0, "set k v");
+    check_tls_only(&release);
+    check_rotation(&mut release);
+    check_recovery(&mut release);
+    assert_eq!(release.exec(2, "get k"), "v\n");
+}
+
+fn check_tls_only(release: &Release) {
+    TcpStream::connect((host(0), release.port)).expect_err("the plaintext port is closed");
+    await_probe(&release.http(0, &"http".into()), "/api/session", 404, "");
+    for port in ["redis-tls", "redis-cluster", "console"] {
+        let mut client = Command::new("openssl");
+        client.args(["s_client", "-connect", &release.http(0, &port.into())]);
+        assert!(succeed(&mut client).contains("db-kontiki"), "{port}");
+    }
+}
+
+/// Changes the mounted Secret without a signal, as the kubelet does.
+fn check_rotation(release: &mut Release) {
+    for name in ["password", "cluster-secret"] {
+        let file = release.dir.join("auth").join(name);
+        fs::copy(&file, file.with_file_name(format!("{name}-old"))).expect("a copy");
+        fs::write(file, format!("new-{name}")).expect("a file");
+    }
+    release.restart(2);
+    for token in ["new-password", "new-cluster-secret", PASSWORD, "a-secret"] {
+        let mut get = release.command(0, &[]);
+        get.args(["get", "k", "--password", token]);
+        until(token, || run(&mut get).filter(|(passes, _)| *passes));
+    }
+}
+
+/// Runs the recovery commands of docs/install.md, with a stand-in for `kubectl exec`.
+fn check_recovery(release: &mut Release) {
+    const KUBECTL: &str = r#"kontiki() { "$0" "$@"; }
+        kubectl() ( shift; [ "$1" != -i ] || shift; cd "volume-${1##*-}"; shift 2; "$@" )"#;
+    let page = fs::read_to_string(project("docs/install.md")).expect("the page");
+    let (_, section) = page.split_once("### Recovering").expect("the section");
+    let blocks = section.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next());
+    let [stop, recover, distribute, start] = blocks.collect::<Vec<_>>()[..] else {
+        panic!("the page has changed")
+    };
+    let values = |block: &str| {
+        let mut words = block.split_whitespace().skip_while(|word| *word != "--set");
+        format!("tls.required=true,{}", words.nth(1).expect("values"))
+    };
+    release.render(&values(stop));
+    assert_eq!(release.container["command"][0], "sleep");
+    assert!(
+        ["args", "livenessProbe", "lifecycle"].iter().all(|it| release.container[it].is_null())
+    );
+    release.pods.clear();
+    fs::remove_dir_all(release.volume(2).join("data")).expect("a directory");
+    let script = [KUBECTL, recover, distribute].join("\n");
+    succeed(Command::new("sh").args(["-ec", &script]).arg(kontiki()).current_dir(&release.dir));
+    release.upgrade(&values(start));
+    release.await_ready();
 }
