@@ -90,7 +90,7 @@ pub use kontiki_values::rdb;
 pub use kontiki_values::reply::Reply;
 pub use kontiki_values::store::{PageRows, Store, StoreError, StoreView, WriteSet};
 pub use kontiki_values::value::{Held, Row, Value};
-pub use machine::{Asked, Machine, OffloadedRead};
+pub use machine::{Asked, Machine, OffloadedRead, Register};
 pub use migration::{SizeEstimate, SizeEstimator, SlotChanges, SlotPiece};
 pub use outcome::{MachineError, Outcome, QueryAnswer, Verdict};
 pub use ownership::{Gate, OwnershipFactory, SlotOwnership, SlotRows, SlotSums};

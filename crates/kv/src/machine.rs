@@ -10,6 +10,7 @@ mod evict;
 mod legacy;
 mod offload;
 mod participant;
+mod register;
 mod savepoint;
 mod two_phase_commit;
 mod write;
@@ -17,6 +18,7 @@ mod write;
 use checkpoint::EntryProgress;
 use evict::EvictionState;
 pub use offload::{Asked, OffloadedRead};
+pub use register::Register;
 
 use std::cell::{Cell, RefCell};
 
@@ -348,6 +350,9 @@ impl<S: Store> Machine<S> {
     pub fn query(&self, read: &Read, clock: LogTime) -> Result<QueryAnswer, MachineError> {
         self.check_usable()?;
         if let Read::Steward { query } = read {
+            if self.is_for_register(query) {
+                return Ok(QueryAnswer::Reply(Reply::Bulk(self.register()?)));
+            }
             let ownership = self.ownership.as_ref();
             let answer = ownership.map(|ownership| ownership.query(query, self.tables.log_time));
             return Ok(QueryAnswer::Reply(answer.map_or_else(not_sharded_error, Reply::Bulk)));

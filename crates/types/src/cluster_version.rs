@@ -21,8 +21,11 @@ impl ClusterVersion {
     /// Version 3: memory and work budgets for writes, and transactions that a leader coordinates.
     pub const THIRD: Self = Self(3);
 
+    /// Version 4: a replicated roster of the nodes, and the detection of stale data directories.
+    pub const FOURTH: Self = Self(4);
+
     /// The newest version that this release supports.
-    pub const NEWEST: Self = Self::THIRD;
+    pub const NEWEST: Self = Self::FOURTH;
 
     /// Returns the version with this number, if this release supports it.
     pub const fn known(number: u8) -> Option<Self> {

@@ -37,6 +37,8 @@ pub const CHECKPOINT: [u8; 1] = [0x48];
 const TXN_PREPARED: u8 = 0x49;
 const TXN_DECISIONS: u8 = 0x4a;
 const TXN_CHUNKS: u8 = 0x4b;
+/// The key of the group's register, if it has been written.
+pub const REGISTER: [u8; 1] = [0x4c];
 
 /// The format version of row values, independent of the cluster version.
 pub const FORMAT: u8 = 1;
@@ -231,9 +233,9 @@ pub fn migration_tables() -> Bounds {
 }
 
 /// Returns the range of the auxiliary tables, which snapshots copy verbatim: migrations, scripts,
-/// transactions and the checkpoint.
+/// transactions, the checkpoint and the register.
 pub fn auxiliary_tables() -> Bounds {
-    (vec![STAGED], vec![TXN_CHUNKS + 1])
+    (vec![STAGED], vec![REGISTER[0] + 1])
 }
 
 /// Returns the key of a cross-group transaction's locks.

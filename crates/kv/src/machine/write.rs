@@ -190,7 +190,10 @@ impl<S: Store> Machine<S> {
             return Ok(rejection);
         }
         if let Write::Steward { call } = &write {
-            return self.call_ownership(self.current_index, call);
+            return match self.is_for_register(call) {
+                true => self.swap_register(call),
+                false => self.call_ownership(self.current_index, call),
+            };
         }
         if let Write::Txn { step } = write {
             return self.participate(*step);

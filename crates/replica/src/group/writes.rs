@@ -671,13 +671,14 @@ pub(crate) fn is_valid_write(proposal: &Bytes) -> bool {
 /// Returns the cluster version that an entry requires, or `None` if this release cannot apply it.
 pub fn required_version(proposal: &Bytes) -> Option<ClusterVersion> {
     match Proposal::decode(proposal).ok()?.body {
-        Body::Write(_) if Proposal::has_budget(proposal) => {
-            decode_write(proposal).map(|_| ClusterVersion::THIRD)
+        Body::Write(_) => {
+            let version = match decode_write(proposal)? {
+                Write::Steward { call } => required_version_of_call(&call)?,
+                write => write.min_cluster_version(),
+            };
+            let has_budget = Proposal::has_budget(proposal);
+            Some(if has_budget { version.max(ClusterVersion::THIRD) } else { version })
         }
-        Body::Write(_) => match decode_write(proposal)? {
-            Write::Steward { call } => required_version_of_call(&call),
-            write => Some(write.min_cluster_version()),
-        },
         Body::Level(version) => Some(version),
         Body::Commit(_) => Some(ClusterVersion::THIRD),
         Body::Rehearsed(_) | Body::Evict(_) => Some(ClusterVersion::SECOND),

@@ -33,7 +33,7 @@ use core::fmt;
 
 use bytes::Bytes;
 use kontiki_kv::command::{Read, Write};
-use kontiki_kv::{BadBytes, Gate, OwnershipFactory, Reply, SlotOwnership, SlotRows};
+use kontiki_kv::{BadBytes, Gate, OwnershipFactory, Register, Reply, SlotOwnership, SlotRows};
 use kontiki_shard::{
     Answer, Call, Controller, Entry, GroupCommand, GroupOp, GroupRef, ImportStatus, Op, OwnedSlots,
     Query, Refusal, Told, What, balance, initial_slots,
@@ -100,6 +100,9 @@ fn reply_payload(reply: &Reply) -> Result<&[u8], OwnershipError> {
 /// Returns the cluster version that a command requires, which for a chunk is that of its source
 /// group. Returns `None` if this release cannot apply the command.
 pub(crate) fn required_version_of_call(call: &Bytes) -> Option<ClusterVersion> {
+    if Register::is_addressed_by(call) {
+        return Some(Register::SINCE);
+    }
     match Call::from_bytes(call).ok()? {
         Call::Carry { command: GroupCommand { op: GroupOp::Chunk { payload, .. }, .. } } => payload
             .first()
