@@ -18,6 +18,7 @@ mod error;
 mod event;
 mod log_driver;
 mod machine;
+pub mod membership;
 pub mod notes;
 mod offload;
 pub mod scheduler;

@@ -7,17 +7,22 @@
 //! - Bootstrapping needs two consecutive rounds with the same answers. All nodes were then empty at
 //!   one instant between the rounds, so no cluster held data. One round is not enough: between two
 //!   of its answers, a cluster could form and one of its nodes could lose its disk.
-//! - A node takes over a known id only if a majority of the cluster responds, and none of them is
-//!   in contact with the id's previous owner.
+//! - A node takes over a known id only if no member is in contact with the id's previous owner, and
+//!   either a majority of the nodes still have their directories or every group is available.
+//! - A node with a stale directory never bootstraps, and joins only if every group is available
+//!   without it. Until then, that directory may hold the last copy of some keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use kontiki_types::{Incarnation, NodeId};
 
+const RECOVERY_ADVICE: &str = "Start the other nodes on their own data directories. If those are \
+    lost, recover with `kontiki recover-with-loss`";
+
 /// The settings on which all initial members must agree.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InitialLayout {
-    /// The initial members.
+    /// The initial members. Empty for a node with a stale directory.
     pub nodes: BTreeSet<NodeId>,
     /// The number of data groups.
     pub groups: usize,
@@ -84,12 +89,24 @@ pub struct Discovery {
     incarnation: Incarnation,
     layout: InitialLayout,
     previous: Option<Round>,
+    is_stale: bool,
+    is_available: bool,
 }
 
 impl Discovery {
     /// Starts discovery for a node whose incarnation is already durable.
     pub fn new(id: NodeId, incarnation: Incarnation, layout: InitialLayout) -> Self {
-        Self { id, incarnation, layout, previous: None }
+        Self { id, incarnation, layout, previous: None, is_stale: false, is_available: false }
+    }
+
+    /// Records that the node's directory is a stale copy, which joining will replace.
+    pub fn set_stale(&mut self) {
+        self.is_stale = true;
+    }
+
+    /// Sets whether a member has reported, during the next round, that every group is available.
+    pub fn set_available(&mut self, is_available: bool) {
+        self.is_available = is_available;
     }
 
     /// Evaluates a round, which must have begun after the previous one ended. It has an answer for
@@ -101,8 +118,15 @@ impl Discovery {
             Some(PeerStatus::Empty { incarnation, .. }) if incarnation == self.incarnation => {}
             Some(_) => return self.id_is_taken(),
         }
-        if let Some(step) = self.join_step(&round) {
-            return step;
+        match self.join_step(&round) {
+            Some(step) if !self.is_stale || self.is_available => return step,
+            _ if self.is_stale => {
+                return DiscoveryStep::Wait(format!(
+                    "waiting to rejoin: the data directory is a stale copy, and some group has no \
+                     majority without it. {RECOVERY_ADVICE}"
+                ));
+            }
+            _ => {}
         }
         if let Some(reason) = self.bootstrap_obstacle(&round) {
             return DiscoveryStep::Wait(format!("waiting to bootstrap: {reason}"));
@@ -136,15 +160,17 @@ impl Discovery {
         if find(Registration::Alive).is_some() {
             return Some(self.id_is_taken());
         }
-        let responding = round.len() - unreachable(round).len();
         let known_nodes = members.iter().map(|member| member.2).max().unwrap_or_default();
-        Some(match find(Registration::Down).is_none() || 2 * responding > known_nodes {
-            true => DiscoveryStep::Join(first),
-            false => DiscoveryStep::Wait(format!(
-                "waiting to rejoin: only {responding} of {known_nodes} nodes respond; cannot reach {}",
-                unreachable(round).join(", ")
-            )),
-        })
+        let responding = members.len();
+        if find(Registration::Down).is_none() || self.is_available || 2 * responding > known_nodes {
+            return Some(DiscoveryStep::Join(first));
+        }
+        let missing: String =
+            unreachable(round).iter().flat_map(|node| ["; cannot reach ", node]).collect();
+        Some(DiscoveryStep::Wait(format!(
+            "waiting to rejoin: only {responding} of {known_nodes} nodes respond with their \
+             data{missing}. {RECOVERY_ADVICE}"
+        )))
     }
 
     fn bootstrap_obstacle(&self, round: &Round) -> Option<String> {
@@ -157,6 +183,9 @@ impl Discovery {
         }
         round.iter().find_map(|(id, status)| {
             let PeerStatus::Empty { layout, .. } = status else { return None };
+            if layout.nodes.is_empty() {
+                return Some(format!("node {id} has a stale data directory. {RECOVERY_ADVICE}"));
+            }
             let differences = [
                 (layout.nodes != self.layout.nodes, "set of initial members"),
                 (layout.groups != self.layout.groups, "number of groups"),
@@ -232,6 +261,7 @@ mod tests {
             ([down(), member(7, Unknown)], "Join"),
             ([member(7, Down), member(7, Down)], "Join"),
             ([member(7, Down), down()], "only 1 of 3 nodes respond"),
+            ([member(7, Down), empty(3)], "only 1 of 3 nodes respond"),
             ([member(7, Down), member(7, Alive)], "node 1 is alive"),
             ([member(7, Down), member(8, Down)], "different clusters"),
         ] {

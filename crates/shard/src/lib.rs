@@ -37,7 +37,8 @@ mod message;
 mod owned_slots;
 mod runs;
 mod slot_set;
-mod wire;
+#[doc(hidden)]
+pub mod wire;
 
 pub use controller::{
     ATTEMPTS_MAX, Aborted, Command, Committed, Configuration, Controller, DEADLINE_MAX_MS,

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use kontiki_types::{
-    ByteReader, ClientId, Epoch, GroupId, Incarnation, Index, LogId, LogTime, NodeId, Seq, Slot,
-    Term, VarintError, put_varint,
+    ByteReader, ClientId, ClusterVersion, Epoch, GroupId, Incarnation, Index, LogId, LogTime,
+    Member, NodeId, ReplicaId, Seq, Slot, Term, VarintError, put_varint,
 };
 
 /// A decoding error.
@@ -41,7 +41,7 @@ pub enum BadBytes {
 }
 
 /// A [`ByteReader`] that fails with [`BadBytes`].
-pub(crate) struct Reader<'a>(ByteReader<'a>);
+pub struct Reader<'a>(ByteReader<'a>);
 
 impl<'a> Reader<'a> {
     pub(crate) fn new(bytes: &'a [u8]) -> Self {
@@ -52,7 +52,7 @@ impl<'a> Reader<'a> {
         self.0.take(length).ok_or(BadBytes::Short)
     }
 
-    pub(crate) fn u8(&mut self) -> Result<u8, BadBytes> {
+    pub fn u8(&mut self) -> Result<u8, BadBytes> {
         self.0.u8().ok_or(BadBytes::Short)
     }
 
@@ -74,20 +74,20 @@ impl<'a> Reader<'a> {
 }
 
 /// A type with a binary encoding.
-pub(crate) trait Wire: Sized {
+pub trait Wire: Sized {
     fn put(&self, out: &mut Vec<u8>);
     fn take(reader: &mut Reader<'_>) -> Result<Self, BadBytes>;
 }
 
 /// Encodes a version byte followed by the value.
-pub(crate) fn to_bytes(version: u8, value: &impl Wire) -> Vec<u8> {
+pub fn to_bytes(version: u8, value: &impl Wire) -> Vec<u8> {
     let mut out = vec![version];
     value.put(&mut out);
     out
 }
 
 /// Decodes a versioned value, which must span all of `bytes`.
-pub(crate) fn from_bytes<T: Wire>(supported: u8, bytes: &[u8]) -> Result<T, BadBytes> {
+pub fn from_bytes<T: Wire>(supported: u8, bytes: &[u8]) -> Result<T, BadBytes> {
     let mut reader = Reader::new(bytes);
     let version = reader.u8()?;
     if version != supported {
@@ -102,7 +102,7 @@ pub(crate) fn from_bytes<T: Wire>(supported: u8, bytes: &[u8]) -> Result<T, BadB
 const CHECKSUM_BYTES: usize = 4;
 
 /// Encodes like [`to_bytes`], and appends a CRC32C.
-pub(crate) fn to_checked_bytes(version: u8, value: &impl Wire) -> Vec<u8> {
+pub fn to_checked_bytes(version: u8, value: &impl Wire) -> Vec<u8> {
     let mut out = to_bytes(version, value);
     let checksum = crc32c::crc32c(&out);
     out.extend_from_slice(&checksum.to_be_bytes());
@@ -110,7 +110,7 @@ pub(crate) fn to_checked_bytes(version: u8, value: &impl Wire) -> Vec<u8> {
 }
 
 /// Verifies the trailing checksum, then decodes like [`from_bytes`].
-pub(crate) fn from_checked_bytes<T: Wire>(supported: u8, bytes: &[u8]) -> Result<T, BadBytes> {
+pub fn from_checked_bytes<T: Wire>(supported: u8, bytes: &[u8]) -> Result<T, BadBytes> {
     let (content, checksum) = bytes.split_last_chunk::<CHECKSUM_BYTES>().ok_or(BadBytes::Short)?;
     if crc32c::crc32c(content) != u32::from_be_bytes(*checksum) {
         return Err(BadBytes::Checksum);
@@ -175,6 +175,28 @@ impl Wire for Bytes {
     fn take(reader: &mut Reader<'_>) -> Result<Self, BadBytes> {
         let length = usize::try_from(reader.varint()?).map_err(|_| BadBytes::Short)?;
         reader.take(length).map(Self::copy_from_slice)
+    }
+}
+
+impl Wire for String {
+    fn put(&self, out: &mut Vec<u8>) {
+        put_varint(out, self.len() as u64);
+        out.extend_from_slice(self.as_bytes());
+    }
+
+    fn take(reader: &mut Reader<'_>) -> Result<Self, BadBytes> {
+        let bytes = <Bytes as Wire>::take(reader)?;
+        Self::from_utf8(bytes.into()).map_err(|_| BadBytes::Broken("invalid UTF-8"))
+    }
+}
+
+impl Wire for ClusterVersion {
+    fn put(&self, out: &mut Vec<u8>) {
+        out.push(self.get());
+    }
+
+    fn take(reader: &mut Reader<'_>) -> Result<Self, BadBytes> {
+        reader.u8().map(Self::at_most)
     }
 }
 
@@ -274,6 +296,8 @@ impl<K: Wire + Ord, V: Wire> Wire for BTreeMap<K, V> {
 }
 
 /// Implements `Wire` for a struct from its fields, or for an enum from its tagged variants.
+#[doc(hidden)]
+#[macro_export]
 macro_rules! wire {
     (struct $name:ident { $($field:tt),* }) => {
         impl $crate::wire::Wire for $name {
@@ -324,6 +348,8 @@ wire!(struct Incarnation { 0 });
 wire!(struct Seq { 0 });
 wire!(struct LogTime { 0 });
 wire!(struct LogId { term, index });
+wire!(struct ReplicaId { 0 });
+wire!(struct Member { node, incarnation, replica });
 
 #[cfg(test)]
 mod tests {

@@ -20,6 +20,7 @@ use kontiki_session::types::{FIRST_GROUP, Target};
 use kontiki_shard::Configuration;
 use kontiki_types::{Epoch, GroupId, Incarnation, Instant, LogTime, NodeId, Term};
 
+use crate::membership::Roster;
 use crate::ownership::CONTROLLER;
 use crate::peer::{BootId, EventSetting, Frames, Gossip, Led, LedGroup, LimitSetting};
 use crate::replicas::Replicas;
@@ -81,6 +82,8 @@ pub(crate) struct Unannounced {
 pub(crate) struct GossipState {
     /// The newest known configuration; `None` in a single-group store.
     configuration: Option<Arc<Configuration>>,
+    /// The newest known roster.
+    roster: Arc<Roster>,
     remote_leaders: BTreeMap<GroupId, GossipedLeader>,
     peers: BTreeMap<NodeId, PeerGossip>,
     /// The locally led groups, each with the sequence number of its last change and its
@@ -154,7 +157,18 @@ impl GossipState {
 
     /// Returns whether this incarnation of a node was removed from the cluster.
     pub(crate) fn is_removed(&self, node: NodeId, incarnation: Incarnation) -> bool {
-        self.configuration().is_some_and(|known| known.is_removed(node, incarnation))
+        // Below cluster version 4, the controller's configuration records removals.
+        self.roster.is_removed(node, incarnation)
+            || self.configuration().is_some_and(|known| known.is_removed(node, incarnation))
+    }
+
+    pub(crate) fn roster(&self) -> &Arc<Roster> {
+        &self.roster
+    }
+
+    pub(crate) fn set_roster(&mut self, roster: Arc<Roster>) {
+        self.roster = roster;
+        self.routing_changed();
     }
 
     pub(crate) fn routing_version(&self) -> u64 {

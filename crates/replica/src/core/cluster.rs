@@ -1,11 +1,10 @@
 //! Cluster membership of nodes: discovery, removal, startup, shutdown and upgrades.
 //!
-//! A node is omitted from slot maps and status output once a configuration records its removal. It
+//! A node is omitted from slot maps and status output once the roster records its removal. It
 //! still receives messages while it is alive, so that it learns of the removal and exits. After
 //! that it is forgotten.
 
 use kontiki_session::types::{ClientKind, NodeInfo, Readiness};
-use kontiki_shard::Configuration;
 use kontiki_types::{ClusterVersion, GroupId, Incarnation, NodeId};
 
 use super::Core;
@@ -25,8 +24,7 @@ impl Core {
     /// Returns all known nodes, including this one, each with whether it is believed to be alive.
     /// Removed nodes are omitted.
     pub fn nodes(&self) -> Vec<(NodeInfo, bool)> {
-        let others =
-            self.nodes.peers().filter(|info| !self.gossip.is_removed(info.id, info.incarnation));
+        let others = self.nodes.peers().filter(|info| !self.has_left(info));
         let others = others.map(|info| (info.clone(), self.nodes.is_alive(info.id, self.now)));
         let mut nodes: Vec<_> = others.chain([(self.nodes.me().clone(), true)]).collect();
         nodes.sort_by_key(|(info, _)| info.id);
@@ -66,8 +64,15 @@ impl Core {
         }
     }
 
+    /// Returns whether a node is a former member. Its id counts again only once the node itself has
+    /// connected, since gossip may be outdated.
+    fn has_left(&self, info: &NodeInfo) -> bool {
+        self.gossip.is_removed(info.id, info.incarnation)
+            || self.gossip.roster().has_left(info.id) && !self.nodes.is_alive(info.id, self.now)
+    }
+
     pub(super) fn on_node_info(&mut self, from: NodeId, mut info: NodeInfo) {
-        if info.id == self.nodes.id() || self.gossip.is_removed(info.id, info.incarnation) {
+        if info.id == self.nodes.id() || self.has_left(&info) {
             return;
         }
         match self.nodes.merge(from, &mut info) {
@@ -96,16 +101,14 @@ impl Core {
 
     /// Forgets removed nodes that are no longer alive.
     pub(super) fn forget_removed_nodes(&mut self) {
-        if self.gossip.configuration().map(Configuration::gone).is_none_or(<[_]>::is_empty) {
-            return;
-        }
-        let removed = self.nodes.peers().filter(|peer| {
-            self.gossip.is_removed(peer.id, peer.incarnation)
-                && !self.nodes.is_alive(peer.id, self.now)
-        });
+        let removed = self
+            .nodes
+            .peers()
+            .filter(|peer| self.has_left(peer) && !self.nodes.is_alive(peer.id, self.now));
         let removed: Vec<NodeId> = removed.map(|peer| peer.id).collect();
         for node in removed {
             self.nodes.forget(node);
+            self.membership.evidence.forget(node);
             self.effects.push(Effect::Forget(node));
         }
     }

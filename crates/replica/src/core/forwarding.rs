@@ -39,6 +39,7 @@ impl Core {
     fn forward_next(&mut self, number: u64) {
         let Some(request) = self.forwarder.get(number) else { return };
         let to = self.next_node(request.group(), request.tries());
+        let to = to.filter(|node| self.fence.admits(*node, &self.nodes));
         let id = Asker { life: self.nodes.boot_id(), number };
         self.forwarder.send(id, to, self.now, &self.config, &mut self.frames);
     }

@@ -28,11 +28,12 @@ impl Core {
 
     /// Installs a configuration if it is newer than the known one. Returns whether it was.
     pub(super) fn adopt_configuration(&mut self, configuration: Arc<Configuration>) -> bool {
+        let is_removed = configuration.is_removed(self.nodes.id(), self.nodes.me().incarnation);
         if !self.gossip.adopt_configuration(configuration) {
             return false;
         }
         self.router.schedule_reroute(self.now);
-        if self.gossip.is_removed(self.nodes.id(), self.nodes.me().incarnation) {
+        if is_removed {
             self.effects.push(Effect::Dismissed);
         }
         true

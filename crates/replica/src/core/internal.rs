@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kontiki_session::types::{Caller, Target};
-use kontiki_types::{GroupId, NodeId};
+use kontiki_session::types::{Caller, ChangeKind, Target};
+use kontiki_shard::Observed;
+use kontiki_types::{GroupId, NodeId, Term};
 
 use crate::peer::Asker;
 use crate::txn::messages::StepTicket;
@@ -25,6 +26,18 @@ pub(super) enum InternalCaller {
     Coordinator(GroupId, StepTicket),
     /// A step of 2PC recovery at cluster version 2, with its sequence number if it is a write.
     TxnRecovery(RecoveryStep, Option<u64>),
+    Reconciler(ReconcilerCall),
+}
+
+/// The purpose of one of the reconciler's requests.
+#[derive(Debug)]
+pub(super) enum ReconcilerCall {
+    /// A read or a write of the register, by the leader of this group and term.
+    Register(GroupId, Term),
+    ReadObserved,
+    Observe(GroupId, Observed),
+    Place,
+    Change(GroupId, ChangeKind),
 }
 
 /// The outstanding internal requests, and the source of all request numbers in this boot.

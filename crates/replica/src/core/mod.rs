@@ -6,10 +6,13 @@
 
 mod blocking;
 mod cluster;
+mod evidence;
 mod forwarding;
 mod gossip;
 mod internal;
+mod membership;
 mod pubsub;
+mod reconciler;
 mod replicas;
 mod resources;
 mod routing;
@@ -35,6 +38,7 @@ use crate::cluster::{CatchUp, Drain, GossipState, LoadStats, Nodes, RemoteKeys};
 use crate::effect::Effect;
 use crate::group::{Group, GroupConfig, Node};
 use crate::maxmemory::MaxMemory;
+use crate::membership::fence::Fence;
 use crate::peer::{Frame, FrameError, Frames, PeerMessage, SeenFrames};
 use crate::pubsub::PubSub;
 use crate::replicas::{ConsistencyChecks, FailureDetector, Replicas};
@@ -43,6 +47,8 @@ use crate::routing::{Forwarder, Router};
 use crate::txn::messages::TxnOutput;
 use crate::txn_recovery::TxnRecovery;
 use internal::InternalRequests;
+use membership::MembershipState;
+use reconciler::Reconciler;
 
 /// A replica's recovered state, passed to [`Core::open`].
 #[derive(Debug)]
@@ -94,6 +100,9 @@ pub struct Core {
     load: LoadStats,
     catch_up: CatchUp,
     drain: Drain,
+    membership: MembershipState,
+    fence: Fence,
+    reconciler: Reconciler,
 
     // Requests.
     router: Router,
@@ -157,6 +166,9 @@ impl Core {
             load: LoadStats::default(),
             catch_up: CatchUp::default(),
             drain: Drain::default(),
+            membership: MembershipState::default(),
+            fence: Fence::default(),
+            reconciler: Reconciler::default(),
             router: Router::default(),
             forwarder: Forwarder::default(),
             seen_frames: SeenFrames::default(),
@@ -205,8 +217,16 @@ impl Core {
         // Whether this is the first copy of the frame. Computed lazily, since only forwarded
         // requests are deduplicated.
         let mut is_first = None;
-        while let Some(message) = frame.next_message()? {
+        while !self.fence.is_stale() {
+            if let Some(message) = frame.next_membership()? {
+                self.on_membership(from, message);
+                continue;
+            }
+            let Some(message) = frame.next_message()? else { break };
             match message {
+                PeerMessage::Raft(group, _)
+                    if !self.fence.admits(from, &self.nodes)
+                        || !self.fence.admits_group(group, &self.replicas, &self.nodes) => {}
                 PeerMessage::Raft(group, message) => {
                     let to = message.to;
                     if !self.replicas.deliver(group, message, self.now) {
@@ -249,6 +269,7 @@ impl Core {
                 PeerMessage::Published(published) => self.on_published(from, published),
             }
         }
+        self.request_evidence(from);
         Ok(())
     }
 
@@ -271,10 +292,12 @@ impl Core {
         self.resend_wakeups();
         self.poll_catch_up();
         self.transfer_leaderships();
-        self.forget_removed_nodes();
+        self.reconcile();
         self.check_consistency();
         if self.nodes.announce_if_due(now, self.config.info_interval, &mut self.frames) {
+            self.forget_removed_nodes();
             self.gossip_periodically();
+            self.gossip_membership();
             self.report_load();
             self.gossip_usage();
             self.upgrade_cluster_version();
@@ -290,6 +313,7 @@ impl Core {
             self.nodes.deadline(),
             self.catch_up.deadline(),
             self.drain.deadline(),
+            self.reconciler_deadline(),
             self.router.deadline(),
             self.blocked_clients.deadline(),
             self.wait_queues.deadline(),
@@ -322,6 +346,7 @@ impl Core {
         }
         self.process_leader_changes();
         self.broadcast_changes();
+        self.reconciler.follow(self.gossip.routing_version(), self.now);
         std::mem::swap(&mut self.effects, effects);
     }
 

@@ -11,6 +11,7 @@ use kontiki_types::{GroupId, Index, LogId, LogTime, Member, NodeId, ReplicaId};
 use super::{Core, Opened};
 use crate::effect::Effect;
 use crate::group::{AppliedState, Group, GroupStatus};
+use crate::membership::NodeState;
 
 // Lifecycle and membership.
 impl Core {
@@ -75,7 +76,8 @@ impl Core {
         let me = self.nodes.me();
         let is_local = member.node == me.id
             && (member.incarnation == me.incarnation || injected(InjectedBug::WrongMemberVotes));
-        if is_local && self.replicas.begin_create(group, member.replica) {
+        let is_leaving = self.roster().state(me.id) == Some(NodeState::Leaving);
+        if is_local && !is_leaving && self.replicas.begin_create(group, member.replica) {
             self.effects.push(Effect::Create { group, member });
         }
     }

@@ -203,6 +203,7 @@ impl Core {
             Some(InternalCaller::TxnRecovery(step, seq)) => {
                 self.on_recovery_result(step, seq, Some(answer))
             }
+            Some(InternalCaller::Reconciler(call)) => self.on_reconciler_answer(call, Some(answer)),
         }
     }
 
@@ -281,6 +282,9 @@ impl Core {
                 },
                 Some(InternalCaller::TxnRecovery(step, seq)) => {
                     return self.on_recovery_result(step, seq, None);
+                }
+                Some(InternalCaller::Reconciler(call)) => {
+                    return self.on_reconciler_answer(call, None);
                 }
             }
         }

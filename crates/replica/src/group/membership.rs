@@ -2,17 +2,23 @@
 //!
 //! A replica is added in two steps: first as a non-voting learner, then as a voter once it has
 //! caught up. The group thus never waits for an empty member (thesis §4.2.1).
+//!
+//! A configuration takes effect when it is appended. So the voters change only while a majority of
+//! both the old and the new ones responds: a change that cannot commit could outlast the outage.
 
 use std::time::Duration;
 
-use kontiki_raft::{ChangeError, PeerState, PeerStatus, Reason, Status, TransferError};
-use kontiki_session::types::{Caller, ChangeFailure, ChangeKind};
+use kontiki_kv::Reply;
+use kontiki_raft::{
+    ChangeError, Membership, PeerState, PeerStatus, Reason, Role, Status, TransferError,
+};
+use kontiki_session::types::{Answer, Caller, ChangeFailure, ChangeKind, Failure};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{Incarnation, Index, Instant, LogId, Member, NodeId, ReplicaId, Term};
 
 use super::{Group, Node};
 use crate::effect::Effect;
-use crate::placement::later_replica;
+use crate::placement::{generation_of, later_replica};
 
 /// Timeout of a change. It must allow a new replica to receive the whole state.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(600);
@@ -62,6 +68,7 @@ impl Group {
             return notify_callers(node, [caller], &Err(failure));
         }
         let change = Change { callers: vec![caller], kind, deadline: node.now + CHANGE_TIMEOUT };
+        self.change_blocked_at = None;
         if let Some(superseded) = self.change.replace(change) {
             notify_callers(node, superseded.callers, &Err(incomplete_error(superseded.kind)));
         }
@@ -106,7 +113,53 @@ impl Group {
         }
     }
 
-    /// Ends the change in progress because the replica is being closed.
+    pub(crate) fn is_changing(&self) -> bool {
+        self.change.is_some()
+    }
+
+    /// Cancels an obsolete change, unless an operator is waiting for it.
+    pub(crate) fn cancel_planned_change(
+        &mut self,
+        is_obsolete: impl FnOnce(ChangeKind) -> bool,
+        node: &mut Node<'_>,
+    ) {
+        let Some(Change { callers, kind, .. }) = &self.change else { return };
+        let membership = self.raft.membership();
+        // A change whose last entry is in the log is about to complete.
+        let is_complete = match *kind {
+            ChangeKind::Add(id, incarnation) => {
+                membership.voters.iter().any(|it| (it.node, it.incarnation) == (id, incarnation))
+            }
+            _ => membership.members().all(|member| member.node != kind.node()),
+        };
+        if !is_complete && callers.iter().all(|it| it.is_internal()) && is_obsolete(*kind) {
+            self.abandon_change(node);
+        }
+    }
+
+    /// Returns a term by whose end this replica had been added, or `None` if it has yet to receive
+    /// anything from a leader.
+    pub(crate) fn added_by_term(&self) -> Option<Term> {
+        match self.raft.membership_at(self.raft.last().index) {
+            Some((id, membership)) if membership.contains(self.me) => Some(id.term),
+            _ => Some(self.raft.term()).filter(|term| *term > Term(0)),
+        }
+    }
+
+    /// Returns whether this leader knows that `member`, which was added in `term` at the latest, is
+    /// out of the group for good. Once it has committed in its own term, an earlier entry that it
+    /// lacks can never commit, and replica ids are not reused.
+    pub(crate) fn has_removed(&self, member: Member, term: Term) -> bool {
+        let status = self.raft.status();
+        status.role == Role::Leader
+            && generation_of(member.replica) == generation_of(self.me.replica)
+            && status.term >= term
+            && self.raft.term_at(status.commit) == Some(status.term)
+            && status.membership_id.index <= status.commit
+            && !status.membership.contains(member)
+    }
+
+    /// Ends the change in progress before it has completed.
     pub(super) fn abandon_change(&mut self, node: &mut Node<'_>) {
         if let Some(change) = self.change.take() {
             // A leader that was removing itself has succeeded.
@@ -217,6 +270,25 @@ impl Group {
         learners: Vec<Member>,
         replaces: LogId,
     ) -> Result<bool, ChangeFailure> {
+        // A quiescent leader does not track which of its peers respond.
+        self.raft.keep_awake(now, true);
+        let status = self.raft.status();
+        let outgoing = status.membership.voters.clone();
+        let joint = Membership { voters: voters.clone(), outgoing, learners: Vec::new() };
+        let responds = |voter: Member| {
+            voter == status.me
+                || status.peers.iter().any(|peer| peer.member == voter && peer.active)
+        };
+        if joint.voters != joint.outgoing && !joint.majority(responds) {
+            let blocked = now.since(*self.change_blocked_at.get_or_insert(now));
+            let reason =
+                "the group would lose its majority, because too many voters do not respond";
+            return match blocked < self.config.request_timeout {
+                true => Ok(false),
+                false => Err(ChangeFailure::Refused(reason.to_owned())),
+            };
+        }
+        self.change_blocked_at = None;
         match self.raft.change_membership(now, voters, learners, replaces) {
             Ok(_) | Err(ChangeError::NotReady | ChangeError::InProgress) => Ok(false),
             Err(error) => Err(ChangeFailure::Refused(error.to_string())),
@@ -270,6 +342,11 @@ fn notify_callers(
     callers: impl IntoIterator<Item = Caller>,
     result: &Result<(), ChangeFailure>,
 ) {
-    let effect = |caller| Effect::Changed { caller, result: result.clone() };
-    node.effects.extend(callers.into_iter().map(effect));
+    for caller in callers {
+        match (caller.is_internal(), result) {
+            (false, _) => node.effects.push(Effect::Changed { caller, result: result.clone() }),
+            (true, Ok(())) => node.answer(caller, Answer::Reply(Reply::Ok)),
+            (true, Err(_)) => node.fail(caller, Failure::Unknown),
+        }
+    }
 }

@@ -216,6 +216,8 @@ pub(crate) struct Group {
     outbox: Outbox,
     reads: Reads,
     change: Option<Change>,
+    /// The time since which the change has lacked a responsive majority.
+    change_blocked_at: Option<Instant>,
     /// The local result of the last consistency check.
     checked: Option<Checked>,
     /// Index of the last proposed consistency check. No other is proposed until it is applied.
@@ -295,6 +297,7 @@ impl Group {
             outbox: Outbox::default(),
             reads: Reads::default(),
             change: None,
+            change_blocked_at: None,
             checked: None,
             check_index: Index(0),
             eviction: Eviction::default(),

@@ -28,6 +28,7 @@ use kontiki_types::{
 };
 use thiserror::Error;
 
+use crate::membership::message::MembershipMessage;
 use crate::txn::messages::LockMessage;
 
 pub use forwarded::{Asker, Forwarded, ForwardedAnswer, ForwardedRequest};
@@ -132,6 +133,10 @@ const LOAD: u8 = 12;
 const PUBLISHED: u8 = 13;
 const USAGE: u8 = 14;
 const LOCK: u8 = 15;
+const MEMBERSHIP: u8 = 16;
+
+/// The version of the encoding of membership messages.
+const MEMBERSHIP_FORMAT: u8 = 1;
 
 /// Position of the checksum, which covers all bytes after it.
 const CHECKSUM: Range<usize> = 1..5;
@@ -214,6 +219,11 @@ impl FrameBuilder {
             put_text(&kind.address, out);
             put_text(&kind.library, out);
         });
+    }
+
+    pub(crate) fn membership(&mut self, message: &MembershipMessage) {
+        let bytes = kontiki_shard::wire::to_bytes(MEMBERSHIP_FORMAT, message);
+        self.message(MEMBERSHIP, |out| out.extend(bytes));
     }
 
     pub(crate) fn io_pause(&mut self) {
@@ -323,11 +333,26 @@ impl Frame {
             .map_or(0, |bytes| bytes.iter().fold(0, |sum, &byte| sum << 8 | u32::from(byte)))
     }
 
-    /// Decodes the next message, or returns `None` at the end of the frame.
+    /// Decodes the next message if it is about membership.
+    #[inline]
+    pub(crate) fn next_membership(&mut self) -> Result<Option<MembershipMessage>, FrameError> {
+        let end = self.bytes.len();
+        if self.bytes.get(self.offset) != Some(&MEMBERSHIP) {
+            return Ok(None);
+        }
+        self.offset += 1;
+        let length = self.u32(end)? as usize;
+        let decoded = kontiki_shard::wire::from_bytes(MEMBERSHIP_FORMAT, self.take(length, end)?);
+        decoded.map(Some).or_else(|_| self.malformed("a membership message cannot be decoded"))
+    }
+
+    /// Decodes the next message, or returns `None` at the end of the frame. Skips the messages about
+    /// membership, which are private to the core.
     ///
     /// # Errors
     /// Fails on a malformed message. The rest of the frame is then unreadable.
     pub fn next_message(&mut self) -> Result<Option<PeerMessage>, FrameError> {
+        while self.next_membership()?.is_some() {}
         if self.offset == self.bytes.len() {
             return Ok(None);
         }

@@ -94,7 +94,12 @@ pub fn place(
         return successor
             .map_or(Placing::Wait, |successor| Placing::Change(ChangeKind::Transfer(successor)));
     }
-    if let Some(&node) = unwanted.first() {
+    // Remove the failed members first, so that the working ones keep their majority.
+    let is_working = |node: NodeId| {
+        let directory = alive(node).map(|(info, _)| (info.id, info.incarnation));
+        membership.members().any(|member| Some((member.node, member.incarnation)) == directory)
+    };
+    if let Some(node) = unwanted.into_iter().min_by_key(|node| is_working(*node)) {
         return Placing::Change(ChangeKind::Remove(node));
     }
     match leader.filter(|leader| *leader != me) {

@@ -99,8 +99,12 @@ impl Replicas {
     /// none that is withheld or being created.
     pub(crate) fn begin_create(&mut self, id: GroupId, replica: ReplicaId) -> bool {
         let has_tombstone =
-            self.tombstones.contains(&(id, replica)) && !injected(InjectedBug::OldSessionCounts);
+            self.has_tombstone(id, replica) && !injected(InjectedBug::OldSessionCounts);
         !has_tombstone && !self.withheld.contains(&id) && self.creating.insert(id)
+    }
+
+    pub(crate) fn has_tombstone(&self, id: GroupId, replica: ReplicaId) -> bool {
+        self.tombstones.contains(&(id, replica))
     }
 
     pub(crate) fn insert(&mut self, id: GroupId, group: Group) {

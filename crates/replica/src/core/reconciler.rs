@@ -1,0 +1,358 @@
+//! The reconciler, which executes the [planner's](Planner) decisions.
+//!
+//! A pass runs shortly after each change of the node's view, and with backoff until all has
+//! converged. The metadata group's leader commits the next roster and the desired placements. Every
+//! leader starts its groups' next membership changes, and reports their voters to the controller.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kontiki_kv::command::Write;
+use kontiki_kv::{Proposal, Register, Reply, WriteRequest};
+use kontiki_raft::Status;
+use kontiki_session::types::{
+    Answer, Ask, CONTROLLER, ChangeKind, RETENTION_MILLIS, Readiness, SessionWrite, Target,
+};
+use kontiki_shard::{Call, Observed, Op, Query};
+use kontiki_types::{ClientId, GroupId, Instant, LogTime, NodeId, Seq, Slot, Term};
+
+use super::Core;
+use super::internal::{InternalCaller, ReconcilerCall};
+use crate::group::Group;
+use crate::membership::message::MembershipMessage;
+use crate::membership::{MembershipEvent, NodeState, Planner, Roster, RosterChange};
+use crate::ownership;
+use crate::placement::{Pace, Placing, leaders, place, readmission};
+
+/// The delay of a pass after a change, which lets a burst of changes share it.
+const DEBOUNCE: Duration = Duration::from_millis(20);
+/// The interval between passes while work remains. It doubles up to `RETRY_MAX`.
+const RETRY_MIN: Duration = Duration::from_millis(200);
+const RETRY_MAX: Duration = Duration::from_secs(2);
+/// The interval between passes once all has converged.
+const IDLE_INTERVAL: Duration = Duration::from_secs(30);
+/// The most requests that one pass sends.
+const REQUESTS_MAX: usize = 64;
+/// The connection number in the reconciler's client id.
+const CONNECTION: u64 = u64::MAX - 4;
+
+#[derive(Debug, Default)]
+pub(super) struct Reconciler {
+    run_at: Instant,
+    backoff: Duration,
+    routing_version: u64,
+    /// For each locally led group, the term, and the time at which the leadership or the last
+    /// change began.
+    led: BTreeMap<GroupId, (Term, Instant)>,
+    pace: Pace,
+    /// The voters that the controller has on record, as last read or reported.
+    observed: BTreeMap<GroupId, Observed>,
+    /// Whether `observed` was read since the last pass that could send requests.
+    is_observed_fresh: bool,
+    /// The register's value, and the leadership during which it was read.
+    register: Option<((GroupId, Term), Bytes)>,
+    /// An operator's request, with the version of the roster that it is for.
+    change: Option<(u64, NodeId, RosterChange)>,
+    unanswered: usize,
+    last_seq: u64,
+}
+
+impl Reconciler {
+    pub(super) fn wake(&mut self, now: Instant) {
+        (self.run_at, self.backoff) = (self.run_at.min(now + DEBOUNCE), Duration::ZERO);
+    }
+
+    /// Schedules a pass if the node's view has changed.
+    pub(super) fn follow(&mut self, routing_version: u64, now: Instant) {
+        if std::mem::replace(&mut self.routing_version, routing_version) != routing_version {
+            self.wake(now);
+        }
+    }
+
+    pub(super) fn request_change(&mut self, change: (u64, NodeId, RosterChange), now: Instant) {
+        self.change = Some(change);
+        self.wake(now);
+    }
+}
+
+/// The requests that a pass has decided on, and whether it must be repeated.
+#[derive(Default)]
+struct Pass {
+    writes: Vec<(ReconcilerCall, Write)>,
+    reads_register: Option<Term>,
+    reads_observed: bool,
+    is_waiting: bool,
+}
+
+impl Core {
+    pub(super) fn reconciler_deadline(&self) -> Instant {
+        // A stopping node only transfers its leaderships.
+        let is_off = self.membership.settings.nodes.is_empty()
+            || self.nodes.me().readiness == Readiness::Stopping;
+        if is_off { Instant::MAX } else { self.reconciler.run_at }
+    }
+
+    /// Runs a pass, if one is due.
+    pub(super) fn reconcile(&mut self) {
+        if self.reconciler_deadline() > self.now {
+            return;
+        }
+        let (planner, mut pass) = (self.planner(), Pass::default());
+        self.reconciler.led.retain(|group, _| self.replicas.leads(*group));
+        if self.replicas.leads(planner.metadata_group()) {
+            self.plan_roster(&planner, &mut pass);
+            plan_placements(&planner, &mut pass);
+        }
+        let controller = self.replicas.voters(CONTROLLER).unwrap_or_default();
+        let preferred = planner.configuration.as_ref();
+        let preferred = preferred.map(|it| leaders(it, &controller, &planner.nodes));
+        for group in self.replicas.select(Group::is_leader) {
+            let Some(status) = self.replica(group).map(|raft| raft.status()) else { continue };
+            if self.reconciler.led.get(&group).is_none_or(|(term, _)| *term != status.term) {
+                self.reconciler.led.insert(group, (status.term, self.now));
+                // Other leaders may have reported meanwhile.
+                self.reconciler.observed.remove(&group);
+            }
+            let leader = preferred.as_ref().and_then(|it| it.get(&group).copied());
+            pass.is_waiting |= !self.reconcile_group((group, &status), leader, &planner);
+            self.report_voters((group, &status), &planner, &mut pass);
+        }
+        let reconciler = &mut self.reconciler;
+        reconciler.backoff = (2 * reconciler.backoff).clamp(RETRY_MIN, RETRY_MAX);
+        let has_requests =
+            !pass.writes.is_empty() || pass.reads_register.is_some() || pass.reads_observed;
+        let wait = if pass.is_waiting || has_requests { reconciler.backoff } else { IDLE_INTERVAL };
+        reconciler.run_at = self.now + wait;
+        if reconciler.unanswered == 0 {
+            self.send_requests(planner.metadata_group(), pass);
+        }
+    }
+
+    fn plan_roster(&mut self, planner: &Planner, pass: &mut Pass) {
+        // A node that is down may be retired by the passage of time alone.
+        pass.is_waiting |= planner.is_draining() || planner.nodes.iter().any(|(_, alive)| !alive);
+        let id = planner.metadata_group();
+        let Some(group) = self.replicas.get(id) else { return };
+        let is_superseded = id != CONTROLLER && planner.roster.group() == Some(CONTROLLER);
+        if group.cluster_version() < Register::SINCE || is_superseded {
+            return;
+        }
+        let (status, reconciler) = (group.consensus().status(), &self.reconciler);
+        let stored = reconciler.register.as_ref().filter(|(read, _)| *read == (id, status.term));
+        let Some((_, stored)) = stored else { return pass.reads_register = Some(status.term) };
+
+        let lacks_observed = id == CONTROLLER && !reconciler.is_observed_fresh;
+        pass.reads_observed |= lacks_observed && planner.is_draining();
+        let has_replica = |node: NodeId| {
+            // A group may not have reported a new replica yet. Its node knows of it, and creates no
+            // other once it has the roster in which it is leaving.
+            let reports = self.nodes.is_alive(node, self.now)
+                && self.nodes.has_promised(node, Register::SINCE);
+            lacks_observed
+                || status.membership_id.index > status.commit
+                || status.membership.members().any(|member| member.node == node)
+                || reconciler.observed.values().any(|observed| observed.nodes.contains(&node))
+                || reports && self.current_summary(node).is_none_or(|it| it.has_replicas)
+        };
+        let change = reconciler.change.filter(|(version, ..)| *version == planner.roster.version);
+        let change = change.map(|(_, node, change)| (node, change));
+        if let Some(next) = planner.next_roster(change, has_replica) {
+            let write = Register::compare_and_swap(stored, &next.to_bytes());
+            pass.writes.push((ReconcilerCall::Register(id, status.term), write));
+        }
+    }
+
+    /// Starts a led group's next change. Returns whether the group has converged.
+    fn reconcile_group(
+        &mut self,
+        (id, status): (GroupId, &Status),
+        leader: Option<NodeId>,
+        planner: &Planner,
+    ) -> bool {
+        let Some(desired) = planner.desired(id) else { return true };
+        // Both sides must have opted in to readmission without an operator.
+        let settings = &self.membership.settings;
+        let readmissible = planner.nodes.iter().filter(|(info, _)| {
+            let is_replaced = || {
+                let mut members = status.membership.members();
+                members.any(|it| it.node == info.id && it.incarnation != info.incarnation)
+            };
+            let is_automatic = settings.is_automatic(info) && settings.is_automatic(self.me());
+            is_automatic && desired.contains(&info.id) && is_replaced()
+        });
+        let readmission = readmission(status, &readmissible.cloned().collect::<Vec<_>>());
+        if readmission.is_none() && !self.knows_placement((id, status), planner) {
+            return false;
+        }
+        let next = readmission
+            .map_or_else(|| place(status, &desired, leader, &planner.nodes), Placing::Change);
+
+        let is_obsolete = |running: ChangeKind| match (running, next) {
+            (ChangeKind::Transfer(_), _) => false,
+            (_, Placing::Change(kind)) => kind != running,
+            (ChangeKind::Add(node, _), _) => !desired.contains(&node),
+            (ChangeKind::Remove(node), _) => desired.contains(&node),
+        };
+        if self.replicas.get(id).is_some_and(Group::is_changing) {
+            // The next pass sees the result.
+            self.with_group(id, |group, node| group.cancel_planned_change(is_obsolete, node));
+            return false;
+        }
+        let Placing::Change(kind) = next else { return next == Placing::Settled };
+        let since = self.reconciler.led.get(&id).map_or(self.now, |(_, since)| *since);
+        match kind {
+            ChangeKind::Add(node, incarnation) => {
+                let is_supported = self.versions().check_join(id, node, incarnation).is_ok();
+                if !is_supported || !self.knows_all_members(id, node) {
+                    return false;
+                }
+            }
+            ChangeKind::Transfer(_) => {
+                // Only transfers for balance are paced.
+                let stays = desired.contains(&self.nodes.id());
+                if stays && !self.reconciler.pace.allows(id, since, self.now) {
+                    return false;
+                }
+                self.reconciler.pace.note(id, self.now);
+            }
+            ChangeKind::Remove(_) => {}
+        }
+        self.reconciler.led.insert(id, (status.term, self.now));
+        self.membership.events.push(MembershipEvent::ChangeStarted(id, kind));
+        let call = InternalCaller::Reconciler(ReconcilerCall::Change(id, kind));
+        let caller = self.internal.register(call);
+        self.with_group(id, |group, node| group.begin_change(caller, kind, node));
+        false
+    }
+
+    /// Returns whether this leader has confirmed its group's desired placement. After a restart, the
+    /// known one may be as old as the cluster.
+    fn knows_placement(&self, (id, status): (GroupId, &Status), planner: &Planner) -> bool {
+        let Some(group) = self.replicas.get(id) else { return false };
+        if id != planner.metadata_group() {
+            // The read of the observed voters also returns the configuration.
+            self.reconciler.observed.contains_key(&id)
+        } else if group.cluster_version() >= Register::SINCE {
+            self.reconciler.register.as_ref().is_some_and(|(read, _)| *read == (id, status.term))
+        } else {
+            group.consensus().term_at(status.applied) == Some(status.term)
+        }
+    }
+
+    /// Returns whether a node is in the roster, and has received it. Of any two voters, the later
+    /// one thus has the other's address, and they can elect a leader without this node.
+    fn knows_all_members(&self, group: GroupId, node: NodeId) -> bool {
+        self.replicas.get(group).is_some_and(|it| it.cluster_version() < Register::SINCE)
+            || self.roster().state(node) == Some(NodeState::Active)
+                && self.current_summary(node).is_some()
+    }
+
+    /// Reports a data group's committed voters, unless the controller has them on record.
+    fn report_voters(&self, (id, status): (GroupId, &Status), planner: &Planner, pass: &mut Pass) {
+        let Some(group) = planner.configuration.as_ref().and_then(|it| it.group_ref(id)) else {
+            return;
+        };
+        let at = status.membership_id;
+        let nodes: Vec<NodeId> = status.membership.voters.iter().map(|it| it.node).collect();
+        let known = self.reconciler.observed.get(&id);
+        if status.membership.is_joint() || at.index > status.commit {
+            pass.is_waiting = true;
+        } else if known.is_none() && !self.reconciler.is_observed_fresh {
+            pass.reads_observed = true;
+        } else if known.is_none_or(|known| known.at < at && known.nodes != nodes) {
+            let call = ReconcilerCall::Observe(id, Observed { at, nodes: nodes.clone() });
+            pass.writes.push((call, decide(Op::Observe { group, at, nodes })));
+        }
+    }
+
+    fn send_requests(&mut self, to: GroupId, pass: Pass) {
+        (self.reconciler.is_observed_fresh, self.reconciler.change) = (false, None);
+        let mut requests = Vec::new();
+        if let Some(term) = pass.reads_register {
+            requests.push((ReconcilerCall::Register(to, term), Ask::Read(Register::read())));
+        }
+        if pass.reads_observed {
+            let read = ownership::encode_query(&Query::Overview);
+            requests.push((ReconcilerCall::ReadObserved, Ask::Read(read)));
+        }
+        let low = Seq(self.reconciler.last_seq + 1);
+        for (call, write) in pass.writes.into_iter().take(REQUESTS_MAX) {
+            requests.push((call, Ask::Write(self.encode_write(&write, low))));
+        }
+        self.reconciler.unanswered = requests.len();
+        for (call, request) in requests {
+            let caller = self.internal.register(InternalCaller::Reconciler(call));
+            self.request(Target::Group(to), caller, request);
+        }
+    }
+
+    fn encode_write(&mut self, write: &Write, low: Seq) -> SessionWrite {
+        let mut command = Vec::new();
+        write.encode(&mut command);
+        self.reconciler.last_seq += 1;
+        let (me, seq) = (self.nodes.me(), Seq(self.reconciler.last_seq));
+        let client =
+            ClientId { incarnation: me.incarnation, boot: me.boot, connection: CONNECTION };
+        let deadline = LogTime(self.latest_log_time().0.saturating_add(RETENTION_MILLIS));
+        let (slot, command) = (Slot::default(), command.into());
+        let request = WriteRequest { client, seq, low, deadline, after: None, slot, command };
+        SessionWrite { client, seq, proposal: Proposal::write(LogTime(0), request).to_bytes() }
+    }
+
+    /// Handles the answer to a request. A later pass repeats one that has failed.
+    pub(super) fn on_reconciler_answer(&mut self, call: ReconcilerCall, answer: Option<Answer>) {
+        self.reconciler.unanswered -= usize::from(!matches!(call, ReconcilerCall::Change(..)));
+        let Some(Answer::Reply(reply)) = answer else {
+            // A write may have taken effect all the same.
+            match call {
+                ReconcilerCall::Register(..) => self.reconciler.register = None,
+                ReconcilerCall::Observe(group, _) => drop(self.reconciler.observed.remove(&group)),
+                _ => {}
+            }
+            return;
+        };
+        match (call, reply) {
+            (ReconcilerCall::Register(group, term), Reply::Bulk(bytes)) => {
+                let Some(roster) = Roster::from_bytes(&bytes) else { return };
+                self.reconciler.register = Some(((group, term), bytes));
+                if self.adopt_roster(roster.clone()) {
+                    self.broadcast_membership(&MembershipMessage::Roster { roster });
+                }
+            }
+            (ReconcilerCall::ReadObserved, reply) => {
+                let answer = ownership::decode_query_reply(&reply);
+                let Ok(kontiki_shard::Answer::Overview { observed, configuration, .. }) = answer
+                else {
+                    return;
+                };
+                self.set_configuration(configuration.into());
+                (self.reconciler.observed, self.reconciler.is_observed_fresh) = (observed, true);
+            }
+            (ReconcilerCall::Observe(group, observed), _) => {
+                self.reconciler.observed.insert(group, observed);
+            }
+            (ReconcilerCall::Change(group, kind), _) => {
+                self.membership.events.push(MembershipEvent::ChangeCompleted(group, kind));
+            }
+            // An accepted placement arrives as a new configuration.
+            (ReconcilerCall::Place | ReconcilerCall::Register(..), _) => return,
+        }
+        self.reconciler.wake(self.now);
+    }
+}
+
+/// Adapts the data groups' desired placements to the policy.
+fn plan_placements(planner: &Planner, pass: &mut Pass) {
+    for (id, nodes) in planner.plan_data_groups() {
+        let group = planner.configuration.as_ref().and_then(|it| it.group_ref(id));
+        if let Some((group, instead_of)) = group.zip(planner.desired(id)) {
+            pass.writes
+                .push((ReconcilerCall::Place, decide(Op::Want { group, instead_of, nodes })));
+        }
+    }
+}
+
+fn decide(op: Op) -> Write {
+    ownership::encode_command(&Call::Decide { op })
+}

@@ -1,0 +1,72 @@
+//! The peer messages about membership. They are sent only to nodes with cluster version 4.
+
+use kontiki_shard::wire;
+use kontiki_types::{GroupId, Incarnation, Member, NodeId, Term};
+
+use super::evidence::{Attestation, DurablePosition};
+use super::roster::{Roster, RosterChange};
+
+/// A node's periodic report.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct MemberSummary {
+    pub(crate) incarnation: Incarnation,
+    /// The version of its roster.
+    pub(crate) roster: u64,
+    pub(crate) has_replicas: bool,
+}
+
+#[derive(Debug)]
+pub(crate) enum MembershipMessage {
+    Summary {
+        summary: MemberSummary,
+    },
+    /// A committed roster, for a node that may lack it.
+    Roster {
+        roster: Roster,
+    },
+    /// An operator's request to the metadata group's leader. It holds only for the roster with this
+    /// version, so a delayed copy has no effect.
+    Change {
+        version: u64,
+        node: NodeId,
+        change: RosterChange,
+    },
+    /// A request for the evidence about the sender's directory.
+    EvidenceRequest {
+        incarnation: Incarnation,
+        token: u64,
+    },
+    /// The reply, with the request's token. `acknowledged` is what the sender knows as a leader.
+    Evidence {
+        token: u64,
+        witness: Incarnation,
+        attestation: Option<Attestation>,
+        acknowledged: Vec<DurablePosition>,
+    },
+    Attest {
+        attestation: Attestation,
+    },
+    /// Asks a leader whether a replica, which was added in `term` at the latest, has been removed.
+    RemovalQuery {
+        group: GroupId,
+        member: Member,
+        term: Term,
+    },
+    /// The reply, if it has.
+    Removed {
+        group: GroupId,
+        member: Member,
+    },
+}
+
+wire!(struct MemberSummary { incarnation, roster, has_replicas });
+wire!(enum MembershipMessage {
+    1 => Summary { summary },
+    2 => Roster { roster },
+    3 => Change { version, node, change },
+    4 => EvidenceRequest { incarnation, token },
+    5 => Evidence { token, witness, attestation, acknowledged },
+    6 => Attest { attestation },
+    7 => RemovalQuery { group, member, term },
+    8 => Removed { group, member },
+});

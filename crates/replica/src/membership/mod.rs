@@ -1,0 +1,43 @@
+//! Cluster membership: which nodes belong to the cluster, and where the replicas should be.
+//!
+//! - The [`Roster`] is the source of truth. It is stored in the *metadata group*, which is the
+//!   controller or the only group of an unsharded store. That group's leader writes it, and every
+//!   node caches it.
+//! - The [`Planner`] derives the next roster and the desired placements from a node's view.
+//! - Each leader then changes its group's voters, one [step](crate::placement) at a time.
+//! - A starting node is fenced until its peers' evidence shows that its directory is no stale copy.
+//!
+//! All of it is off until the driver calls [`Core::enable_membership`](crate::Core::enable_membership).
+//! Below cluster version 4 there is no roster and no evidence, and the planner works from gossip.
+
+pub(crate) mod evidence;
+pub(crate) mod fence;
+pub(crate) mod message;
+mod planner;
+mod roster;
+#[cfg(test)]
+mod tests;
+
+use kontiki_session::types::ChangeKind;
+use kontiki_types::{GroupId, NodeId};
+
+pub use evidence::BootTokens;
+pub use planner::{ClusterSettings, NodeSettings, Planner, SHARDED_REPLICAS};
+pub(crate) use roster::RosterEntry;
+pub use roster::{NodeState, Roster, RosterChange};
+
+/// An output of the membership logic.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum MembershipEvent {
+    /// Store these bytes for the next start, in place of the previous ones. Nothing waits for it.
+    Save(Vec<u8>),
+    /// The data directory is a stale copy, for this reason. Record that durably, and stop the node.
+    Stale(String),
+    /// This node has started a change that brings a group closer to its desired placement.
+    ChangeStarted(GroupId, ChangeKind),
+    /// Such a change has succeeded.
+    ChangeCompleted(GroupId, ChangeKind),
+    /// The roster has a new state for a node.
+    NodeChanged(NodeId, NodeState),
+}

@@ -1,0 +1,239 @@
+//! The planner: the next roster and the desired placements, as pure functions of a node's view.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use kontiki_session::types::{CONTROLLER, FIRST_GROUP, NodeInfo, Readiness};
+use kontiki_shard::balance::{PlacementPolicy, Placements};
+use kontiki_shard::{Configuration, REMOVED_NODES_MAX};
+use kontiki_types::{GroupId, Incarnation, NodeId};
+
+use super::roster::{NodeState, Roster, RosterChange, RosterEntry};
+use crate::placement::controller_nodes_in_zones;
+
+/// The default replication factor of a sharded store.
+pub const SHARDED_REPLICAS: usize = 3;
+
+/// A node's settings that affect placement.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct NodeSettings {
+    /// The data directory on which the node ran with these settings.
+    pub incarnation: Incarnation,
+    /// The failure domain; empty if it has none.
+    pub zone: String,
+    /// The setting `cluster-size`, or 0 without automatic membership.
+    pub cluster_size: u64,
+}
+
+/// The settings of all nodes, as far as one node knows them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ClusterSettings {
+    /// The settings of each node, including the local one.
+    pub nodes: BTreeMap<NodeId, NodeSettings>,
+    /// The replication factor, if it is set.
+    pub replicas: Option<usize>,
+}
+
+impl ClusterSettings {
+    pub(crate) fn of(&self, node: &NodeInfo) -> Option<&NodeSettings> {
+        self.nodes.get(&node.id).filter(|settings| settings.incarnation == node.incarnation)
+    }
+
+    pub(crate) fn is_automatic(&self, node: &NodeInfo) -> bool {
+        self.of(node).is_some_and(|settings| settings.cluster_size > 0)
+    }
+}
+
+/// A snapshot of a node's view of the cluster, and the plans that follow from it.
+#[derive(Clone, Debug, Default)]
+pub struct Planner {
+    pub(crate) roster: Arc<Roster>,
+    pub(crate) configuration: Option<Arc<Configuration>>,
+    /// The known nodes, each with whether it is alive.
+    pub(crate) nodes: Vec<(NodeInfo, bool)>,
+    /// The voters of the metadata group, starting with its leader.
+    pub(crate) voters: Vec<NodeId>,
+    pub(crate) policy: PlacementPolicy,
+}
+
+impl Planner {
+    /// Derives the policy. `is_long_down` tells a node that was stopped from one that restarts.
+    pub(crate) fn with_policy(
+        mut self,
+        settings: &ClusterSettings,
+        me: &NodeInfo,
+        is_long_down: impl Fn(NodeId) -> bool,
+    ) -> Self {
+        let available = self.nodes.iter().filter_map(|(info, is_alive)| {
+            let is_available = *is_alive && info.readiness != Readiness::Stopping;
+            Some((info.id, settings.of(info).filter(|_| is_available)?))
+        });
+        let inactive = self.roster.nodes.iter().filter(|(id, entry)| {
+            let has_returned = self.nodes.iter().any(|(info, alive)| info.id == **id && *alive);
+            entry.state == NodeState::Leaving || self.roster.has_left(**id) && !has_returned
+        });
+        let mut policy = PlacementPolicy {
+            nodes: available.clone().map(|(id, it)| (id, it.zone.clone())).collect(),
+            retired: inactive.map(|(id, _)| *id).collect(),
+            replicas: settings.replicas,
+            balances: settings.is_automatic(me),
+        };
+        if settings.is_automatic(me) {
+            // While the setting changes node by node, the larger size holds.
+            let size = available.map(|(_, it)| it.cluster_size).max().unwrap_or(u64::MAX);
+            let ids = self.nodes.iter().map(|(info, _)| info.id);
+            policy.retired.extend(ids.filter(|id| id.0 > size && is_long_down(*id)));
+            let default = if self.configuration.is_some() { SHARDED_REPLICAS } else { usize::MAX };
+            policy.replicas.get_or_insert(default);
+        }
+        self.policy = policy;
+        self
+    }
+
+    /// Returns the roster.
+    pub fn roster(&self) -> &Roster {
+        &self.roster
+    }
+
+    /// Returns the placement policy.
+    pub fn policy(&self) -> &PlacementPolicy {
+        &self.policy
+    }
+
+    pub(crate) fn metadata_group(&self) -> GroupId {
+        if self.configuration.is_some() { CONTROLLER } else { FIRST_GROUP }
+    }
+
+    /// Returns a group's committed desired placement, or `None` if it has none.
+    pub fn desired(&self, group: GroupId) -> Option<Vec<NodeId>> {
+        let nodes = if group != self.metadata_group() {
+            self.configuration.as_ref()?.group(group)?.nodes.clone()
+        } else if self.roster.group() == Some(group) {
+            self.roster.placement.clone()
+        } else {
+            self.plan_metadata_group()
+        };
+        (!nodes.is_empty()).then_some(nodes)
+    }
+
+    /// Returns the desired placements of all groups after the changes that are due.
+    pub fn planned(&self) -> BTreeMap<GroupId, Vec<NodeId>> {
+        let own = (self.metadata_group(), self.plan_metadata_group());
+        let all = self.data_placements().into_iter().chain(self.plan_data_groups()).chain([own]);
+        all.filter(|(_, nodes)| !nodes.is_empty()).collect()
+    }
+
+    /// Checks that the other nodes can take over a node's replicas.
+    ///
+    /// # Errors
+    /// Returns the reason for an operator.
+    pub fn check_decommission(&self, node: NodeId) -> Result<(), String> {
+        let remaining = self.staying().filter(|other| *other != node).count();
+        let needed = match &self.configuration {
+            Some(it) => it.groups().map(|(_, group)| group.nodes.len()).max().unwrap_or(0),
+            None if self.policy.replicas.is_some_and(|it| it < usize::MAX) => self.voters.len(),
+            None => 0,
+        };
+        let needed = needed.min(self.policy.replicas.unwrap_or(needed));
+        match remaining {
+            0 => Err(format!("node {node} is the last node")),
+            _ if remaining < needed => Err(format!(
+                "no other node can take the replicas of node {node}: groups have {needed} \
+                 replicas, and only {remaining} of the nodes would remain\n\
+                 hint: add a node first, or run `CONFIG SET replicas {remaining}`"
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the data groups of a sharded store whose desired placement must change.
+    pub(crate) fn plan_data_groups(&self) -> Placements {
+        self.plan(&self.data_placements())
+    }
+
+    /// Returns the next roster, if it differs. `has_replica` must err on the side of `true`.
+    pub(crate) fn next_roster(
+        &self,
+        change: Option<(NodeId, RosterChange)>,
+        has_replica: impl Fn(NodeId) -> bool,
+    ) -> Option<Roster> {
+        let mut next = Roster { placement: self.plan_metadata_group(), ..(*self.roster).clone() };
+        for (info, is_alive) in &self.nodes {
+            let state = match next.state(info.id) {
+                // Only the node itself is a reliable source of its address and incarnation.
+                Some(_) if !is_alive => continue,
+                Some(NodeState::Leaving) => NodeState::Leaving,
+                _ => NodeState::Active,
+            };
+            next.nodes.insert(info.id, RosterEntry::new(state, info));
+        }
+        let placed = self.data_placements().into_iter().flat_map(|(_, nodes)| nodes);
+        let placed: BTreeSet<NodeId> = placed.chain(next.placement.iter().copied()).collect();
+        for (&id, entry) in &mut next.nodes {
+            let is_drained =
+                || self.policy.retired.contains(&id) && !placed.contains(&id) && !has_replica(id);
+            let change = change.filter(|(node, _)| *node == id).map(|(_, change)| change);
+            entry.state = match (entry.state, change) {
+                (NodeState::Active, Some(RosterChange::Decommission))
+                    if self.check_decommission(id).is_ok() =>
+                {
+                    NodeState::Leaving
+                }
+                (NodeState::Retired, Some(RosterChange::Decommission)) => NodeState::Removed,
+                (NodeState::Leaving, Some(RosterChange::Recommission)) => NodeState::Active,
+                (NodeState::Removed, Some(RosterChange::Recommission)) => NodeState::Retired,
+                (NodeState::Leaving, _) if is_drained() => NodeState::Removed,
+                (NodeState::Active, _) if is_drained() => NodeState::Retired,
+                (state, _) => state,
+            };
+        }
+        let former = self.roster.nodes.keys().rev().filter(|id| self.roster.has_left(**id));
+        former.skip(REMOVED_NODES_MAX).for_each(|id| drop(next.nodes.remove(id)));
+
+        let group = self.metadata_group();
+        let has_changed = next != *self.roster || self.roster.group() != Some(group);
+        has_changed.then(|| Roster { version: self.roster.next_version(group), ..next })
+    }
+
+    /// Returns whether a known node is losing its replicas.
+    pub(crate) fn is_draining(&self) -> bool {
+        self.staying().count() < self.nodes.len()
+    }
+
+    fn staying(&self) -> impl Iterator<Item = NodeId> {
+        let ids = self.nodes.iter().map(|(info, _)| info.id);
+        ids.filter(|id| !self.policy.retired.contains(id))
+    }
+
+    fn data_placements(&self) -> Placements {
+        let groups = self.configuration.iter().flat_map(|it| it.groups());
+        groups.map(|(id, group)| (id, group.nodes.clone())).collect()
+    }
+
+    fn plan_metadata_group(&self) -> Vec<NodeId> {
+        if let Some(configuration) = &self.configuration {
+            // Sorted, so that the plan does not change with the leader.
+            let mut voters = self.voters.clone();
+            voters.sort_unstable();
+            return controller_nodes_in_zones(configuration, &voters, &self.policy);
+        }
+        if self.policy.replicas.is_none() && !self.is_draining() {
+            return Vec::new();
+        }
+        let stored = Some(&self.roster.placement).filter(|nodes| !nodes.is_empty());
+        let current = stored.unwrap_or(&self.voters).clone();
+        self.plan(&vec![(FIRST_GROUP, current.clone())]).pop().map_or(current, |(_, nodes)| nodes)
+    }
+
+    /// Applies the policy. A replica stays on a leaving node while its replacement is down.
+    fn plan(&self, current: &Placements) -> Placements {
+        if !self.policy.is_active() {
+            return Vec::new();
+        }
+        let possible = self.staying().count().min(self.policy.replicas.unwrap_or(usize::MAX));
+        let sizes: BTreeMap<_, _> = current.iter().map(|(id, nodes)| (*id, nodes.len())).collect();
+        let mut changes = self.policy.plan(current);
+        changes.retain(|(id, nodes)| nodes.len() >= sizes[id].min(possible));
+        changes
+    }
+}

@@ -1,0 +1,121 @@
+use std::sync::Arc;
+
+use kontiki_session::types::{CONTROLLER, FIRST_GROUP, NodeInfo};
+use kontiki_shard::Controller;
+use kontiki_types::{Incarnation, NodeId};
+
+use super::*;
+
+fn ids(nodes: &[u64]) -> Vec<NodeId> {
+    nodes.iter().copied().map(NodeId).collect()
+}
+
+/// The view of node 1, which leads an unsharded store on nodes 1 to 3.
+#[derive(Default)]
+struct View {
+    roster: Roster,
+    nodes: u64,
+    cluster_size: u64,
+    replicas: Option<usize>,
+    down: Vec<u64>,
+    is_sharded: bool,
+}
+
+impl View {
+    fn new(nodes: u64, replicas: Option<usize>) -> Self {
+        let mut view = Self { nodes, cluster_size: nodes, replicas, ..Self::default() };
+        view.commit(None, &[1, 2, 3]);
+        view
+    }
+
+    fn planner(&self) -> Planner {
+        let info = |id| NodeInfo { id: NodeId(id), ..NodeInfo::default() };
+        let known = (1..=self.nodes).filter(|id| !self.roster.has_left(NodeId(*id)));
+        let own = NodeSettings { cluster_size: self.cluster_size, ..NodeSettings::default() };
+        let nodes = known.clone().map(|id| (NodeId(id), own.clone())).collect();
+        let controller = Controller::bootstrap(&[(FIRST_GROUP, ids(&[1, 2, 3]))]);
+        let planner = Planner {
+            roster: Arc::new(self.roster.clone()),
+            configuration: self.is_sharded.then(|| Arc::new(controller.configuration().clone())),
+            nodes: known.map(|id| (info(id), !self.down.contains(&id))).collect(),
+            voters: ids(&[1, 2, 3]),
+            ..Planner::default()
+        };
+        let settings = ClusterSettings { nodes, replicas: self.replicas };
+        planner.with_policy(&settings, &info(1), |id| self.down.contains(&id.0))
+    }
+
+    /// Commits rosters until there is nothing left to change.
+    fn commit(&mut self, mut change: Option<(u64, RosterChange)>, hosts: &[u64]) {
+        for _ in 0..10 {
+            let change = change.take().map(|(id, change)| (NodeId(id), change));
+            match self.planner().next_roster(change, |id| hosts.contains(&id.0)) {
+                Some(next) => self.roster = Roster::from_bytes(&next.to_bytes()).unwrap(),
+                None => return,
+            }
+        }
+        panic!("no fixed point: {:?}", self.roster);
+    }
+
+    fn state(&self, id: u64) -> NodeState {
+        self.roster.state(NodeId(id)).unwrap()
+    }
+}
+
+#[test]
+fn node_is_removed_only_after_its_replica() {
+    let mut view = View::new(4, Some(3));
+    view.commit(Some((2, RosterChange::Decommission)), &[1, 2, 3]);
+    assert_eq!((view.state(2), &view.roster.placement), (NodeState::Leaving, &ids(&[1, 3, 4])));
+    view.commit(None, &[1, 3, 4]);
+    assert_eq!(view.roster.removed().collect::<Vec<_>>(), [(NodeId(2), Incarnation(0))]);
+    view.commit(Some((2, RosterChange::Recommission)), &[1, 3, 4]);
+    assert_eq!(view.state(2), NodeState::Retired);
+}
+
+#[test]
+fn replica_stays_while_its_replacement_is_down() {
+    let mut view = View { down: vec![4], ..View::new(4, Some(3)) };
+    view.commit(Some((2, RosterChange::Decommission)), &[1, 2, 3]);
+    assert_eq!(view.roster.placement, ids(&[1, 2, 3]));
+}
+
+#[test]
+fn concurrent_removals_keep_the_replication_factor() {
+    let mut view = View::new(4, Some(3));
+    for node in [2, 3] {
+        view.commit(Some((node, RosterChange::Decommission)), &[1, 2, 3]);
+    }
+    assert_eq!([view.state(2), view.state(3)], [NodeState::Leaving, NodeState::Active]);
+    assert!(view.planner().check_decommission(NodeId(3)).unwrap_err().contains("replicas 2"));
+}
+
+#[test]
+fn node_beyond_the_size_retires_only_while_it_is_down() {
+    let mut view = View { cluster_size: 3, down: vec![3, 5], ..View::new(5, None) };
+    view.commit(None, &[1, 2, 3, 4]);
+    assert_eq!((view.state(5), view.roster.placement), (NodeState::Retired, ids(&[1, 2, 3, 4])));
+}
+
+#[test]
+fn controller_takes_over_the_roster() {
+    let mut view = View { is_sharded: true, ..View::new(4, Some(3)) };
+    let before = view.roster.clone();
+    view.commit(None, &[1, 2, 3]);
+    assert_eq!((view.roster.group(), &view.roster.nodes), (Some(CONTROLLER), &before.nodes));
+    assert!(view.roster.version > before.next_version(FIRST_GROUP));
+}
+
+#[test]
+fn restarts_do_not_make_a_copy_current() {
+    let copy = BootTokens::extend("", 1, 0xa);
+    let restarted = |starts: u32| {
+        (2..2 + starts)
+            .fold(copy.clone(), |it, boot| BootTokens::extend(&it.to_string(), boot, 0xc))
+    };
+    for starts in [1, 2, 50] {
+        assert!(restarted(starts).excludes(2, 0xb) && !restarted(starts).excludes(1, 0xa));
+    }
+    // A witness that has been down for all the recorded starts proves nothing.
+    assert!(!restarted(100).excludes(1, 0xa));
+}
