@@ -51,7 +51,7 @@ test("a killed leader's election has the term and the votes that the nodes logge
   const second = (killed % 3) + 1;
   await press(`Kill node ${second}`);
   const down = [killed, second].sort().map((id) => `node ${id} is down`);
-  await verdict(`Group 0 is unavailable: ${down.join(", ")}`);
+  await verdict(`No key is served. Group 1 is unavailable: ${down.join(", ")}`);
   await page.getByText("No winner yet").waitFor();
   const slots = await (await fetch(`${cluster.url}/api/slots`)).json();
   assert.deepEqual([slots.ranges.length, slots.migrations, slots.missing[killed]], [3, null, "unreachable"]);

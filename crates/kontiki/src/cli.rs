@@ -206,6 +206,11 @@ pub(crate) struct ChaosArgs {
     /// Number of replicas of each group [default: one on every node].
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=9))]
     pub(crate) replicas: Option<u64>,
+    /// Generate operator actions instead of faults: add and remove nodes, change the replication
+    /// factor, and empty, return and roll back disks. Ends with `kill -9` of all nodes, and
+    /// `recover-with-loss` from a random majority.
+    #[arg(long, conflicts_with_all = ["history", "timeline"])]
+    pub(crate) operations: bool,
     /// The executable that runs the nodes, such as another build [default: this one].
     #[arg(long, value_name = "FILE")]
     pub(crate) binary: Option<PathBuf>,
@@ -500,7 +505,7 @@ pub(crate) enum ClusterCommand {
         options: ReshapeArgs,
     },
     /// Move replicas onto a node that was started with --join. In an unsharded store, use
-    /// `add-replica` instead.
+    /// `add-replica` instead. For a node that is leaving or removed, only undo `remove-node`.
     AddNode {
         /// Node id.
         #[arg(long)]
@@ -516,8 +521,16 @@ pub(crate) enum ClusterCommand {
         #[command(flatten)]
         options: ReshapeArgs,
     },
-    /// Drain a node and remove it from the cluster. Its process exits, and its data directory
-    /// cannot rejoin. Also works for a permanently failed node.
+    /// Remove the nodes with an id above N, and allow the removed ones up to N to return.
+    Resize {
+        /// The new `cluster-size`.
+        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=1024))]
+        nodes: u64,
+        #[command(flatten)]
+        options: ReshapeArgs,
+    },
+    /// Move a node's replicas to the other nodes, and remove it from the cluster. Its process exits,
+    /// and its data directory is rejected until `add-node`. Also works for a node that is down.
     RemoveNode {
         /// Node id.
         #[arg(long)]

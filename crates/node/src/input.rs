@@ -7,10 +7,11 @@ use kontiki_apply::{Event, FetchedSnapshot, StageError};
 use kontiki_kv::{EventFlags, Execution, Limit};
 use kontiki_net::PeerEvent;
 use kontiki_raft::SnapshotMeta;
+use kontiki_replica::membership::{ClusterSettings, Planner, RosterChange};
 use kontiki_replica::ownership::InitialOwnership;
 use kontiki_replica::{
-    Ask, Caller, ChangeFailure, ChangeKind, FIRST_GROUP, GroupStatus, Inspection, InspectionResult,
-    Message, NodeInfo, PendingRead, Request, ScriptTrace, Target,
+    Ask, Caller, ChangeFailure, ChangeKind, Core, FIRST_GROUP, GroupStatus, Inspection,
+    InspectionResult, Message, NodeInfo, PendingRead, Request, ScriptTrace, Target,
 };
 use kontiki_shard::SlotSet;
 use kontiki_shard::balance::Loads;
@@ -39,6 +40,10 @@ pub(crate) enum Input {
     Ask { to: Target, caller: Caller, ask: Ask },
     /// A membership change or leadership transfer.
     Change { group: GroupId, kind: ChangeKind, done: oneshot::Sender<Result<(), ChangeFailure>> },
+    /// An operator's change of the roster.
+    ChangeRoster(NodeId, RosterChange),
+    /// The settings that placement depends on.
+    ClusterSettings(ClusterSettings),
     /// A frame from a peer.
     Frame { from: NodeId, frame: Bytes },
     /// A completion event from the log thread or the apply stage.
@@ -77,9 +82,9 @@ pub(crate) enum Input {
     Peer(PeerEvent),
     /// The migration driver's request to throttle writes to slots whose writers outpace the copy.
     ThrottleSlots { group: GroupId, slots: SlotSet },
-    /// The placement reconciler's request to bootstrap a group with this replica.
+    /// A request to bootstrap a group with this replica.
     Bootstrap { group: GroupId, member: Member, initial_state: InitialOwnership },
-    /// The placement reconciler's request to remove the replica of a departed group.
+    /// A request to remove the replica of a departed group.
     Remove { group: GroupId, member: Member },
     /// A request for the per-slot load, for rebalancing.
     Loads(oneshot::Sender<Loads>),
@@ -101,6 +106,18 @@ pub(crate) struct StatusReport {
     pub(crate) groups: Vec<GroupStatus>,
     /// The groups whose local replica has lost its state.
     pub(crate) without_state: Vec<GroupId>,
+    pub(crate) planner: Planner,
+}
+
+impl StatusReport {
+    pub(crate) fn of(core: &Core) -> Self {
+        Self {
+            nodes: core.nodes(),
+            groups: core.statuses(),
+            without_state: core.withheld().collect(),
+            planner: core.planner(),
+        }
+    }
 }
 
 /// A guard that fails the event loop if its thread panics.

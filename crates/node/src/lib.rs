@@ -40,6 +40,7 @@ mod start;
 mod views;
 
 pub use backup::export::{RdbSummary, export_rdb};
+pub use cluster::bootstrap::is_stale;
 pub use config::listeners::Addresses;
 pub use config::management::{BackupDestination, BackupSchedule, Management, RestoreSource};
 pub use config::settings::{Membership, RaftLimits, Settings};
@@ -48,7 +49,13 @@ pub use health::render::{condition_name, health_json};
 pub use kontiki_replica::{CrossSlot, GroupConfig, Redirect, RedisMode};
 pub use offline::comparison::compare_replicas;
 pub use offline::{salvage, verify};
-pub use start::{Bootstrapped, format_cluster, initial_layout, is_formatted, run, run_managed};
+pub use start::{
+    Bootstrapped, format_cluster, format_cluster_at, initial_layout, is_formatted, run, run_managed,
+};
+
+// For the simulator.
+#[doc(hidden)]
+pub use health::verdict::Survey;
 
 #[doc(hidden)]
 pub use compat::*;

@@ -66,6 +66,8 @@ pub(crate) struct Shared {
     pub(crate) metadata: ClusterMetadata,
     /// The peers to which the transport has lost its connection.
     pub(crate) disconnected_peers: watch::Sender<BTreeSet<NodeId>>,
+    /// The peers that have rejected the transport since it was last connected to them.
+    pub(crate) rejecting_peers: watch::Sender<BTreeSet<NodeId>>,
     pub(crate) audit: AuditLog,
     pub(crate) recorder: Recorder,
     /// See [`Management::isolation`].
@@ -112,7 +114,7 @@ pub(crate) struct Shared {
     pub(crate) views: Arc<Views>,
     /// Notifications for the migration driver.
     pub(crate) migration_wakeups: MigrationWakeups,
-    /// Wakes the placement reconciler.
+    /// Wakes the group lifecycle task.
     pub(crate) placement_waker: PlacementWaker,
     /// Whether the node is shutting down.
     pub(crate) stopping: AtomicBool,
@@ -174,6 +176,7 @@ impl Shared {
             addresses,
             metadata: ClusterMetadata::new(profile),
             disconnected_peers: watch::Sender::default(),
+            rejecting_peers: watch::Sender::default(),
             audit: AuditLog::new(id, management.audit_log.clone()),
             recorder: Recorder::default(),
             isolation: Arc::clone(&management.isolation),

@@ -31,13 +31,15 @@ use crate::cluster::admin::AdminService;
 use crate::cluster::metadata_exchange::{self, MetadataService};
 use crate::cluster::peers_file::{self, Peers};
 use crate::cluster::state_recovery::{self, SnapshotServer};
-use crate::cluster::{bootstrap, metadata_notes, migration, placement, rejoin, topology};
+use crate::cluster::{
+    bootstrap, group_lifecycle, introduction, membership, metadata_notes, migration, topology,
+};
 use crate::config::advertise::{Advertised, advertised_address};
 use crate::config::descriptors::Descriptors;
 use crate::config::listeners::{Addresses, HttpListeners, Listeners};
 use crate::config::management::Management;
 use crate::config::memory::{Budgets, Governor};
-use crate::config::settings::{LiveSettings, Membership, Settings};
+use crate::config::settings::{LiveSettings, Settings};
 use crate::error::StartError;
 use crate::grpc::service::KvService;
 use crate::health::monitor::HealthMonitor;
@@ -381,6 +383,10 @@ impl Node {
             let group = replica.group;
             core.open(replica).map_err(|source| StartError::Replica { group, source })?;
         }
+        let token = kontiki_storage::random_u64().map_err(StartError::Listener)?;
+        let mut locked = directory.lock().unwrap_or_else(PoisonError::into_inner);
+        kontiki_apply::membership::enable(&mut core, (&RealDisk, &mut locked), token)?;
+        drop(locked);
         // Clients may connect before the event loop's first iteration.
         node.set_routing_table(Arc::new(core.routing_table()));
         let event_loop = EventLoop::new(
@@ -398,6 +404,8 @@ impl Node {
         let (changes, configured) =
             (event_loop.event_setting.subscribe(), settings.notify_keyspace_events);
         tokio::spawn(notify_setting::persist(changes, configured, Arc::clone(&directory)));
+        let states = event_loop.membership_state.subscribe();
+        tokio::spawn(membership::persist(states, settings.dir.clone()));
         let (sender, ended) = oneshot::channel();
         start_loop(event_loop, sender)?;
         Ok(Self { node, directory, peers, listeners, settings, management, lost, loop_exit: ended })
@@ -451,15 +459,17 @@ impl Node {
             stop_receiver.clone(),
         ));
         let migrator = tokio::spawn(migration::run(Arc::clone(&node), stop_receiver.clone()));
-        let reconciler = tokio::spawn(placement::run(
+        let lifecycle = tokio::spawn(group_lifecycle::run(
             Arc::clone(&node),
             Arc::clone(&directory),
             stop_receiver.clone(),
         ));
-        spawn_management((&node, &directory), &management, listeners.sentinel, &stop_receiver);
-        if matches!(settings.membership, Membership::Join(_)) || management.cluster_size.is_some() {
-            tokio::spawn(rejoin::run(Arc::clone(&node), settings.clone(), stop_receiver.clone()));
-        }
+        spawn_management(
+            (&node, &directory),
+            (&settings, &management),
+            listeners.sentinel,
+            &stop_receiver,
+        );
         let fetching = tokio::spawn(state_recovery::run(
             Arc::clone(&node),
             settings.live(),
@@ -494,7 +504,7 @@ impl Node {
             () = node.removed.notified() => ShutdownReason::Removed,
             ended = &mut ended => ShutdownReason::from_loop_exit(ended),
         };
-        if !matches!(shutdown, ShutdownReason::Ended(_)) {
+        if matches!(shutdown, ShutdownReason::Requested | ShutdownReason::Removed) {
             tokio::select! {
                 () = drain(&node, &stop_sender) => {}
                 ended = &mut ended => shutdown = ShutdownReason::from_loop_exit(ended),
@@ -506,7 +516,7 @@ impl Node {
         node.registry.kill_all();
         node.events.send(Input::Stop);
         peers.shutdown();
-        let (_, _, _) = tokio::join!(migrator, reconciler, fetching);
+        let (_, _, _) = tokio::join!(migrator, lifecycle, fetching);
         for serving in redis_ports.into_iter().flatten() {
             let _ = serving.await;
         }
@@ -531,6 +541,13 @@ impl Node {
         match shutdown {
             ShutdownReason::Requested => Ok(()),
             ShutdownReason::Removed => Err(StartError::Dismissed(node.id)),
+            ShutdownReason::Stale(proof) => {
+                kontiki_apply::membership::set_stale(&mut directory, &proof)?;
+                Err(StartError::Refused(format!(
+                    "the data directory is a stale copy: {proof}\nhint: after a restart, the node \
+                     sets it aside and rejoins, once the cluster has a majority without it"
+                )))
+            }
             ShutdownReason::Ended(result) => result,
         }
     }
@@ -561,7 +578,7 @@ fn own_profile(
 /// Starts the tasks for metadata, Sentinel, backups and the console, which are cancelled when `stop` fires.
 fn spawn_management(
     (node, directory): (&Arc<Shared>, &Arc<Mutex<Directory<RealDisk>>>),
-    management: &Management,
+    (settings, management): (&Settings, &Management),
     sentinel_listener: Option<tokio::net::TcpListener>,
     stop: &watch::Receiver<bool>,
 ) {
@@ -575,6 +592,8 @@ fn spawn_management(
         });
     };
     let replicas = management.replicas.subscribe();
+    spawn(Box::pin(introduction::run(Arc::clone(node), settings.clone())));
+    spawn(Box::pin(membership::feed_settings(Arc::clone(node))));
     spawn(Box::pin(metadata_exchange::run(Arc::clone(node))));
     spawn(Box::pin(metadata_notes::run(Arc::clone(node), Arc::clone(directory), replicas)));
     node.recorder.journal().record(EventKind::Node, format!("Node {} started.", node.id));
@@ -596,6 +615,8 @@ enum ShutdownReason {
     Requested,
     /// The node was removed from the cluster.
     Removed,
+    /// A peer has this proof that the data directory is a stale copy.
+    Stale(String),
     /// The event loop exited.
     Ended(Result<(), StartError>),
 }
@@ -604,6 +625,7 @@ impl ShutdownReason {
     fn from_loop_exit(ended: Result<LoopExit, oneshot::error::RecvError>) -> Self {
         Self::Ended(match ended {
             Ok(LoopExit::Stopped) => Ok(()),
+            Ok(LoopExit::Stale(proof)) => return Self::Stale(proof),
             Ok(LoopExit::Failed(reason)) => Err(StartError::Failed(reason)),
             Ok(LoopExit::Damaged(group, reason)) => Err(StartError::Damaged { group, reason }),
             Ok(LoopExit::Diverged(group, reason)) => Err(StartError::Differs { group, reason }),
@@ -716,6 +738,19 @@ pub fn format_cluster(
     replicas: usize,
     groups: usize,
 ) -> Result<(), StartError> {
+    format_cluster_at(ClusterVersion::NEWEST, nodes, replicas, groups)
+}
+
+/// Like [`format_cluster`], for a release that may support only `version`.
+///
+/// # Errors
+/// See [`format_cluster`].
+pub fn format_cluster_at(
+    version: ClusterVersion,
+    nodes: &[(NodeId, &Path)],
+    replicas: usize,
+    groups: usize,
+) -> Result<(), StartError> {
     let random = || kontiki_storage::random_u64().map_err(StartError::Listener);
     let cluster = random()?;
     let mut members = Vec::new();
@@ -728,8 +763,8 @@ pub fn format_cluster(
     // each node knows its cluster.
     for (_, dir) in nodes {
         let mut directory = Directory::open(RealDisk, dir, Expected::default())?;
-        directory.raise_cluster_version(ClusterVersion::NEWEST)?;
-        notes::set_bootstrap_version(&mut directory, ClusterVersion::NEWEST)?;
+        directory.raise_cluster_version(version)?;
+        notes::set_bootstrap_version(&mut directory, version)?;
         notes::set_initials(&mut directory, &members, replicas, groups)?;
     }
     Ok(())

@@ -14,7 +14,7 @@ use kontiki_client::{
 use serde_json::{Value, json};
 
 use crate::cli::{ClusterArgs, ClusterCommand, ReplicaArgs};
-use crate::commands::{health, reshard};
+use crate::commands::{decommission, health, reshard};
 use crate::connect::{AddressArgs, Connector, client_error, connect};
 
 /// Minimum timeout of a membership change, which may have to send a full snapshot to a new replica.
@@ -84,7 +84,8 @@ pub(crate) fn run(args: &ClusterArgs) -> Result<()> {
         ClusterCommand::Drain { id, options } => {
             reshard::run(Change::Drain(DrainNode { node: *id }), options)
         }
-        ClusterCommand::RemoveNode { id, options } => reshard::remove_node(*id, options),
+        ClusterCommand::RemoveNode { id, options } => decommission::remove_node(*id, options),
+        ClusterCommand::Resize { nodes, options } => decommission::resize(*nodes, options),
     }
 }
 

@@ -4,6 +4,7 @@ pub(crate) mod backup;
 pub(crate) mod bulk;
 pub(crate) mod cluster;
 pub(crate) mod config;
+mod decommission;
 mod health;
 pub(crate) mod import;
 pub(crate) mod keys;

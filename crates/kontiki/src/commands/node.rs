@@ -33,6 +33,7 @@ pub(crate) fn run(args: NodeArgs, log: &LogArgs) -> Result<()> {
     unknown_variables(std::env::vars()).iter().for_each(|warning| tracing::warn!("{warning}"));
     let mut settings = settings(&config)?;
     let management = management(&config, &settings)?;
+    let dir = settings.dir.clone();
     let live = LiveSecurity::new(settings.security.clone());
     settings.live = Some(live.clone());
     let reloader = Reloader {
@@ -87,6 +88,9 @@ pub(crate) fn run(args: NodeArgs, log: &LogArgs) -> Result<()> {
         Err(error @ (StartError::Damaged { .. } | StartError::Differs { .. })) => {
             restart_process(error)
         }
+        Err(error @ StartError::Refused(_)) if kontiki_node::is_stale(&dir) => {
+            restart_process(error)
+        }
         result => Ok(result?),
     }
 }
@@ -98,8 +102,8 @@ const RESTARTS_VARIABLE: &str = "_KONTIKI_STARTED_AGAIN";
 
 /// Re-executes the process, unless it has already restarted too often. Returns only on error.
 ///
-/// Startup discards and rebuilds a corrupt state, and does not open a diverged one, so a restart
-/// recovers from both.
+/// Startup discards and rebuilds a corrupt state, does not open a diverged one, and replaces a stale
+/// directory, so a restart recovers from all three.
 fn restart_process(error: StartError) -> Result<()> {
     let restarts = std::env::var(RESTARTS_VARIABLE)
         .ok()

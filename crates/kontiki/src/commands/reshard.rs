@@ -13,9 +13,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use kontiki_client::blocking::Client;
-use kontiki_client::{
-    CancelMoves, Change, DrainNode, Error, ForgetNode, MovePhase, SlotMove, SlotRange, Slots,
-};
+use kontiki_client::{CancelMoves, Change, Error, MovePhase, SlotMove, SlotRange, Slots};
 use kontiki_shard::SlotSet;
 use serde_json::{Value, json};
 use tokio::signal::unix::{SignalKind, signal};
@@ -77,23 +75,6 @@ pub(crate) fn run(change: Change, options: &ReshapeArgs) -> Result<()> {
              cluster slots` shows slot ownership; repeat the command to migrate the rest"
         ),
     }
-}
-
-/// Drains a node, then removes it from the cluster.
-pub(crate) fn remove_node(id: u64, options: &ReshapeArgs) -> Result<()> {
-    if options.no_wait {
-        bail!(
-            "remove-node must wait until the node is drained\nhint: run `kontiki cluster drain \
-             --no-wait` now, and remove-node later"
-        );
-    }
-    run(Change::Drain(DrainNode { node: id }), options)?;
-    let client = connect(&options.address)?;
-    client.reshape(Change::Forget(ForgetNode { node: id })).map_err(client_error)?;
-    if !options.json {
-        println!("node {id} is removed");
-    }
-    Ok(())
 }
 
 fn outcome_text(

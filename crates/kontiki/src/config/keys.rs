@@ -176,7 +176,7 @@ sections! {
         /// initial members. Otherwise they are hints for finding the nodes.
         peer: Vec<Peer> = Vec::new(), "[\"2=10.0.0.2:7101\", \"3=10.0.0.3:7101\"]";
         /// Bootstrap a new cluster with the nodes in `peer`. Has no effect once the data directory
-        /// belongs to a cluster.
+        /// belongs to a cluster, or with `join`.
         bootstrap: bool = false, "true";
         /// In a new cluster: the number of data groups to shard the slots over. Must be the same on
         /// all initial members. With 1, the store is unsharded, and sharding can be enabled later.

@@ -183,9 +183,6 @@ impl Config {
         if self.redis_mode == RedisMode::Standalone && self.redirect == Redirect::Always {
             return reject("redirect", "cannot be \"always\" with redis-mode = \"standalone\"");
         }
-        if self.bootstrap && self.join.is_some() {
-            return reject("bootstrap", "cannot be combined with join");
-        }
         if self.cluster_size.is_some() && self.join.is_some() {
             return reject("cluster-size", "cannot be combined with join");
         }

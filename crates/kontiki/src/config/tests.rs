@@ -108,7 +108,6 @@ fn rejects_conflicting_settings() {
         ("tls-key = \"k\"", "tls-certificate"),
         ("tls-peer-certificates = true", "tls-peer-certificates"),
         ("requirepass = \"a\"\nrequirepass-file = \"b\"", "requirepass"),
-        ("bootstrap = true\njoin = \"a:1\"", "bootstrap"),
         ("peer = [\"2=a:1\", \"2=b:1\"]", "peer"),
         ("segment-bytes = \"1MiB\"", "segment-bytes"),
     ] {

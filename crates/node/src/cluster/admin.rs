@@ -12,6 +12,7 @@ use kontiki_net::{
     caller_address, proto,
 };
 use kontiki_raft::PeerState;
+use kontiki_replica::membership::NodeState;
 use kontiki_replica::{ChangeFailure, ChangeKind, GroupStatus, NodeInfo};
 use kontiki_types::{GroupId, NodeId};
 use tokio::sync::oneshot;
@@ -129,7 +130,10 @@ impl Admin for AdminService {
         &self,
         _request: Request<proto::ClusterStatusRequest>,
     ) -> RpcResult<proto::ClusterStatusResponse> {
-        Ok(Response::new(cluster_status(&self.node, self.status_report().await?)))
+        Ok(Response::new(cluster_status(
+            (self.node.cluster, self.node.id),
+            self.status_report().await?,
+        )))
     }
 
     async fn transfer(
@@ -214,7 +218,12 @@ impl Admin for AdminService {
             let message = "the request specifies no change";
             return Err(Failure::not_applied(FailureCode::Invalid, message).into());
         };
-        self.node.audit.record(actor, &describe_change(&change));
+        // The command repeats its call while it waits for a removal.
+        let planner = self.status_report().await?.planner;
+        let state = |node| planner.roster().state(NodeId(node));
+        if !matches!(&change, Change::Forget(it) if state(it.node) == Some(NodeState::Leaving)) {
+            self.node.audit.record(actor, &describe_change(&change));
+        }
         reshard::reshape(&self.node, change).await.map(Response::new)
     }
 
@@ -264,7 +273,10 @@ fn describe_change(change: &Change) -> Vec<String> {
 }
 
 /// Converts the node's status report to its `ClusterStatus` response.
-pub(crate) fn cluster_status(node: &Shared, report: StatusReport) -> proto::ClusterStatusResponse {
+pub(crate) fn cluster_status(
+    (cluster_id, node): (u64, NodeId),
+    report: StatusReport,
+) -> proto::ClusterStatusResponse {
     let nodes = report.nodes.into_iter().map(|(info, alive)| proto::NodeStatus {
         id: info.id.0,
         incarnation: info.incarnation.0,
@@ -277,8 +289,8 @@ pub(crate) fn cluster_status(node: &Shared, report: StatusReport) -> proto::Clus
         version: env!("CARGO_PKG_VERSION").to_owned(),
     });
     proto::ClusterStatusResponse {
-        cluster_id: node.cluster,
-        node: node.id.0,
+        cluster_id,
+        node: node.0,
         nodes: nodes.collect(),
         groups: report.groups.iter().map(group_status).collect(),
         without_state: report.without_state.iter().map(|group| group.0).collect(),

@@ -9,11 +9,12 @@
 mod plan;
 mod poll;
 mod service;
+mod stale;
 
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use kontiki_apply::notes;
+use kontiki_apply::{membership, notes};
 use kontiki_net::{ClusterId, Limits, Local, PeerConfig, PeerTransport, proto, serve_node};
 use kontiki_replica::discovery::{Discovery, DiscoveryStep, InitialLayout};
 use kontiki_replica::{NodeInfo, Readiness};
@@ -32,8 +33,9 @@ use crate::config::settings::{Membership, Settings};
 use crate::error::StartError;
 use crate::runtime::backoff::retry_while_in_use;
 use plan::FormatPlan;
-use poll::Poller;
+use poll::{Hints, Poller};
 use service::BootstrapService;
+pub use stale::is_stale;
 
 /// The interval between rounds of polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -54,20 +56,27 @@ pub(crate) async fn open_directory(
     on_wait: impl Fn(String),
 ) -> Result<Directory<RealDisk>, StartError> {
     let dir = &settings.dir;
+    let discover = |former| discover((settings, management), listener, addresses, former, &on_wait);
     if !Directory::is_formatted(&RealDisk, dir)? {
+        // The node may have crashed just after setting its directory aside.
+        let former = stale::was_set_aside(dir).then(|| peers_file::read(dir)).transpose()?;
         let plan = match (&settings.membership, management.cluster_size) {
+            _ if former.as_ref().is_some_and(|peers| !peers.is_empty()) => discover(former).await?,
             (Membership::Formatted, None) => return Err(StartError::NotFormatted(dir.clone())),
             (Membership::Join(address), None) => join(settings, address, addresses).await?,
-            _ => discover((settings, management), listener, addresses, on_wait).await?,
+            _ => discover(None).await?,
         };
         format(settings, plan)?;
     }
-    let expected = Expected { node: Some(settings.id), cluster: None };
-    let resource = format!("the directory {}", dir.display());
-    let is_locked = |error: &DirectoryError| matches!(error, DirectoryError::Locked(_));
-    let opened =
-        retry_while_in_use(&resource, is_locked, || Directory::open(RealDisk, dir, expected)).await;
-    let mut directory = opened?;
+    let mut directory = open(settings).await?;
+    if let Some(proof) = membership::staleness(&directory).map(str::to_owned) {
+        let plan = discover(Some(peers_file::read(dir)?)).await?;
+        let moved = stale::set_aside(dir).map_err(StartError::Listener)?;
+        warn!(proof, path = %moved.display(), "stale data directory set aside");
+        drop(directory);
+        format(settings, plan)?;
+        directory = open(settings).await?;
+    }
     // If the file outlived the rest of the directory, an incarnation that has voted would return.
     if dir.join(BOOTSTRAP_FILE).exists() {
         std::fs::remove_file(dir.join(BOOTSTRAP_FILE)).map_err(StartError::Listener)?;
@@ -78,6 +87,13 @@ pub(crate) async fn open_directory(
         directory.raise_cluster_version(settings.level_max)?;
     }
     Ok(directory)
+}
+
+async fn open(Settings { dir, id, .. }: &Settings) -> Result<Directory<RealDisk>, DirectoryError> {
+    let expected = Expected { node: Some(*id), cluster: None };
+    let resource = format!("the directory {}", dir.display());
+    let is_locked = |error: &DirectoryError| matches!(error, DirectoryError::Locked(_));
+    retry_while_in_use(&resource, is_locked, || Directory::open(RealDisk, dir, expected)).await
 }
 
 fn local_node_info(
@@ -109,7 +125,7 @@ async fn join(
     addresses: &Addresses,
 ) -> Result<FormatPlan, StartError> {
     let me = local_node_info(settings, addresses, (Incarnation(random()?), settings.level_max));
-    let response = hello(settings, address, &me).await.map_err(|status| {
+    let response = hello(settings, address, (&me, 0)).await.map_err(|status| {
         StartError::Refused(format!(
             "cannot join the cluster at {address}: {}\nhint: --join takes the gRPC address of a \
              running node",
@@ -125,13 +141,16 @@ async fn join(
 }
 
 /// Polls the configured nodes until the node can bootstrap or join. A temporary server answers
-/// their polls meanwhile.
+/// their polls meanwhile. `former` has the peers of a stale directory that is to be replaced.
 async fn discover(
     (settings, management): (&Settings, &Management),
     listener: &std::net::TcpListener,
     addresses: &Addresses,
+    former: Option<Vec<NodeInfo>>,
     on_wait: impl Fn(String),
 ) -> Result<FormatPlan, StartError> {
+    let hints = Hints::default();
+    former.iter().flatten().for_each(|peer| hints.add(peer.id, &peer.grpc));
     let me = local_node_info(settings, addresses, load_or_create_incarnation(settings)?);
     let layout = InitialLayout {
         nodes: match management.cluster_size {
@@ -144,7 +163,8 @@ async fn discover(
     let description = proto::DescribeResponse {
         node: Some(to_proto(&me)),
         zone: management.zone.clone(),
-        initial_nodes: layout.nodes.iter().map(|id| id.0).collect(),
+        // No empty node may bootstrap a cluster together with a stale one.
+        initial_nodes: layout.nodes.iter().map(|id| id.0).filter(|_| former.is_none()).collect(),
         groups: layout.groups as u32,
         replicas: layout.replicas.unwrap_or(0) as u32,
         ..proto::DescribeResponse::default()
@@ -155,15 +175,16 @@ async fn discover(
         let (runtime, config) = (tokio::runtime::Handle::current(), PeerConfig::default());
         let peers = PeerTransport::new(local, settings.live(), config, runtime, |_, _| {}, |_| {})?;
         let listener = listener.try_clone().map_err(StartError::Listener)?;
-        let (security, service) = (settings.live(), BootstrapService(description.clone()));
+        let (security, service) =
+            (settings.live(), BootstrapService(description.clone(), hints.clone()));
         let services = (service.clone(), service.clone(), service.clone(), service);
         tokio::spawn(async move {
             let stop = async { drop(stop.await) };
             serve_node(listener, services, &peers, &security, &Limits::default(), stop).await
         })
     };
-    let poller = Poller { settings: settings.clone(), me, layout };
-    let outcome = decide(&poller, description, management, on_wait).await;
+    let poller = Poller { settings: settings.clone(), me, layout, hints };
+    let outcome = decide(&poller, description, (management, former.is_some()), on_wait).await;
     let _ = done.send(());
     let _ = server.await;
     outcome
@@ -172,17 +193,23 @@ async fn discover(
 async fn decide(
     poller: &Poller,
     description: proto::DescribeResponse,
-    management: &Management,
+    (management, is_stale): (&Management, bool),
     on_wait: impl Fn(String),
 ) -> Result<FormatPlan, StartError> {
     let Poller { me, layout, .. } = poller;
     let mut discovery = Discovery::new(me.id, me.incarnation, layout.clone());
+    if is_stale {
+        discovery.set_stale();
+    }
+    let listen_until = Instant::now() + listen_time(management, layout);
     let mut log_at = Instant::now() + FIRST_WARNING_DELAY;
     loop {
         let (round, mut answers) = poller.poll().await?;
-        // Without automatic membership, only an operator replaces a member.
-        let has_cluster = answers.values().any(|answer| answer.cluster_id != 0);
+        let member = answers.iter().find(|(_, answer)| answer.cluster_id != 0).map(|(id, _)| *id);
         let reason = match discovery.step(round) {
+            DiscoveryStep::Bootstrap if Instant::now() < listen_until => {
+                "waiting to bootstrap: listening for the members of an existing cluster".to_owned()
+            }
             DiscoveryStep::Bootstrap => {
                 answers.insert(me.id, description);
                 return Ok(FormatPlan::bootstrap(
@@ -197,7 +224,8 @@ async fn decide(
                     answers.remove(&from).unwrap_or_default(),
                 ));
             }
-            _ if has_cluster && management.cluster_size.is_none() => {
+            // Without automatic membership, only an operator replaces a member.
+            _ if member.is_some() && management.cluster_size.is_none() && !is_stale => {
                 return Err(StartError::Refused(format!(
                     "the cluster already exists, and node {} is registered with a different data \
                      directory\n\
@@ -219,6 +247,20 @@ async fn decide(
         }
         on_wait(reason);
         tokio::time::sleep(POLL_INTERVAL).await;
+        discovery.set_available(match member {
+            Some(member) => poller.is_available(member).await,
+            None => false,
+        });
+    }
+}
+
+/// Returns how long to listen before bootstrapping. The cluster may have outgrown this node's
+/// settings, and its members then call: at once, or after a connection attempt has timed out.
+fn listen_time(management: &Management, layout: &InitialLayout) -> Duration {
+    match (management.cluster_size, layout.nodes.len()) {
+        (Some(_), _) => Duration::from_millis(1500),
+        (None, 1) => Duration::from_millis(400),
+        (None, _) => Duration::ZERO,
     }
 }
 

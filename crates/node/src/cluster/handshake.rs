@@ -23,16 +23,17 @@ pub(crate) fn channel(
     connect_lazy(address, token, security.tls.as_ref(), connect_timeout)
 }
 
+/// Introduces this node, whose cluster id is 0 if it has none yet.
 pub(crate) async fn hello(
     settings: &Settings,
     address: &str,
-    me: &NodeInfo,
+    (me, cluster_id): (&NodeInfo, u64),
 ) -> Result<proto::HelloResponse, Status> {
     let channel = channel(&settings.live(), address, Duration::from_secs(1))
         .map_err(|error| Status::unavailable(error.to_string()))?;
     let request = proto::HelloRequest {
         protocol_version: PROTOCOL_VERSION,
-        cluster_id: 0,
+        cluster_id,
         caller: Some(to_proto(me)),
     };
     Ok(AdminClient::new(channel).hello(request).await?.into_inner())

@@ -94,9 +94,7 @@ pub(crate) async fn run(node: Arc<Shared>) {
                 delivered.insert(peer.id, current(peer));
             }
         }
-        if timeout(CHECK_INTERVAL, changes.changed()).await.is_ok() {
-            node.placement_waker.wake();
-        }
+        let _ = timeout(CHECK_INTERVAL, changes.changed()).await;
     }
 }
 

@@ -2,14 +2,15 @@
 
 pub(crate) mod admin;
 pub(crate) mod bootstrap;
+mod decommission;
+pub(crate) mod group_lifecycle;
 pub(crate) mod handshake;
+pub(crate) mod introduction;
+pub(crate) mod membership;
 pub(crate) mod metadata_exchange;
 pub(crate) mod metadata_notes;
 pub(crate) mod migration;
 pub(crate) mod peers_file;
-pub(crate) mod placement;
-pub(crate) mod policy;
-pub(crate) mod rejoin;
 pub(crate) mod reshard;
 pub(crate) mod state_recovery;
 pub(crate) mod topology;

@@ -11,10 +11,10 @@ use kontiki_kv::{Proposal, Reply as KvReply, WriteRequest};
 use kontiki_net::proto::reshape_request::Change;
 use kontiki_net::{Failure, FailureCode, Outcome, proto};
 use kontiki_replica::host::{Clock, Topology};
+use kontiki_replica::membership::SHARDED_REPLICAS;
 use kontiki_replica::ownership::{self, CONTROLLER, OwnershipError};
 use kontiki_replica::{
-    Answer as CoreAnswer, Ask, Caller, FIRST_GROUP, RETENTION_MILLIS, RoutingTable, SessionWrite,
-    Target,
+    Answer as CoreAnswer, Ask, Caller, RETENTION_MILLIS, RoutingTable, SessionWrite, Target,
 };
 use kontiki_shard::balance::{self, BatchLimits, Loads, PlacementPolicy, Placements};
 use kontiki_shard::{
@@ -25,7 +25,7 @@ use kontiki_types::{Epoch, GroupId, LogTime, NodeId, Seq, Slot};
 use tokio::sync::oneshot;
 use tonic::Status;
 
-use crate::cluster::policy::{self, SHARDED_REPLICAS};
+use crate::cluster::decommission::{decommission, planner, recommission};
 use crate::grpc::service::to_net_failure;
 use crate::input::Input;
 use crate::shared::Shared;
@@ -263,25 +263,33 @@ pub(crate) async fn reshape(
         Change::Cancel(cancel) => cancel_migrations(node, &cancel.ids).await,
         Change::Forget(forgotten) => remove_node(node, NodeId(forgotten.node)).await,
         Change::AddNode(add) => {
+            if recommission(node, NodeId(add.node)).await? {
+                return Ok(reshape_response(node.routing_table().epoch(), [], []));
+            }
             wait_until_live(node, &[add.node]).await?;
-            let policy = policy::current(node, &node.routing_table());
+            let policy = planner(node).await?.policy().clone();
             let plan = |state: &Overview, nodes: &[NodeId]| {
                 Ok(match policy.is_active() {
                     true => PlacementPolicy { balances: true, ..policy.clone() }
-                        .plan(&policy::placements(&state.configuration)),
+                        .plan(&placements(&state.configuration)),
                     false => balance::spread(&state.configuration, nodes),
                 })
             };
             set_placement(node, plan).await
         }
         Change::Drain(drain) => {
-            let policy = policy::current(node, &node.routing_table());
+            let policy = planner(node).await?.policy().clone();
             let plan = |state: &Overview, nodes: &[NodeId]| {
                 plan_drain(&state.configuration, NodeId(drain.node), nodes, &policy)
             };
             set_placement(node, plan).await
         }
     }
+}
+
+/// Returns the desired placements of all data groups.
+fn placements(configuration: &Configuration) -> Placements {
+    configuration.groups().map(|(id, group)| (id, group.nodes.clone())).collect()
 }
 
 /// Returns placements that move all replicas off a node.
@@ -302,15 +310,15 @@ fn plan_drain(
     }
     let mut without = policy.clone();
     without.retired.insert(drained);
-    let planned = without.plan(&policy::placements(configuration));
-    let mut after: BTreeMap<_, _> = policy::placements(configuration).into_iter().collect();
+    let planned = without.plan(&placements(configuration));
+    let mut after: BTreeMap<_, _> = placements(configuration).into_iter().collect();
     after.extend(planned.clone());
     let next = policy.plan(&after.into_iter().collect());
     match next.iter().find(|(_, nodes)| nodes.contains(&drained)) {
         None => Ok(planned),
         Some((group, _)) => Err(conflict(format!(
             "`zone` or `cluster-size` would move a replica of group {group} back to node \
-             {drained}\nhint: stop the node first; a node that is down gets no replicas"
+             {drained}\nhint: use `remove-node`, or stop the node first"
         ))),
     }
 }
@@ -323,23 +331,16 @@ pub(crate) async fn set_replica(
     group: GroupId,
     (target, is_wanted): (NodeId, bool),
 ) -> Result<Option<Vec<NodeId>>, Status> {
-    let routing = node.routing_table();
-    let policy = policy::current(node, &routing);
-    let voters = routing.groups.get(&group).map(|it| it.nodes.clone()).unwrap_or_default();
-    let Some(mut nodes) = policy::desired_nodes(&routing, &policy, (group, &voters)) else {
-        return Ok(None);
-    };
-    let is_unmanaged = !routing.is_sharded() && group == FIRST_GROUP && policy.replicas.is_none();
-    if is_unmanaged || nodes.contains(&target) == is_wanted {
-        return Ok(None);
-    }
+    let planner = planner(node).await?;
+    let desired = planner.desired(group).filter(|nodes| nodes.contains(&target) != is_wanted);
+    let Some(mut nodes) = desired else { return Ok(None) };
     if group == CONTROLLER {
         return Err(conflict(
             "the controller's replicas follow those of the data groups\n\
              hint: use `kontiki cluster add-node` or `drain`",
         ));
     }
-    if policy.replicas.is_some() {
+    if planner.policy().replicas.is_some() {
         return Err(conflict(format!(
             "`replicas` or `cluster-size` fixes the number of replicas of group {group}\n\
              hint: change it with `CONFIG SET replicas N`"
@@ -365,17 +366,25 @@ pub(crate) async fn set_replica(
     Err(Failure::unknown(FailureCode::Timeout, message).into())
 }
 
-/// Removes a drained node from the cluster.
+/// Removes a node from the cluster. Without a roster, it must have been drained.
 async fn remove_node(node: &Shared, id: NodeId) -> Result<proto::ReshapeResponse, Status> {
     let routing = node.routing_table();
+    let is_listed = planner(node).await?.roster().state(id).is_some();
+    if is_listed || routing.laggard.is_none() && routing.nodes.contains_key(&id) {
+        decommission(node, id).await?;
+        let groups = routing.data_groups().filter(|(_, group)| group.nodes.contains(&id));
+        return Ok(reshape_response(node.routing_table().epoch(), [], groups.map(|(id, _)| id)));
+    }
     let Some((info, _)) = routing.nodes.get(&id) else {
-        let state = read_overview(node).await?.configuration;
-        if state.gone().iter().any(|(gone, _)| *gone == id) {
-            return Ok(reshape_response(state.epoch(), [], []));
+        if routing.configuration.iter().flat_map(|it| it.gone()).any(|(gone, _)| *gone == id) {
+            return Ok(reshape_response(routing.epoch(), [], []));
         }
         let message = format!("there is no node {id}");
         return Err(Failure::not_applied(FailureCode::NotFound, message).into());
     };
+    if !routing.is_sharded() {
+        return Err(not_sharded());
+    }
     if routing.groups.get(&CONTROLLER).is_some_and(|placement| placement.nodes.contains(&id)) {
         let message = format!("node {id} has a replica of the controller: drain it first");
         return Err(Failure::may_retry(FailureCode::Conflict, message).into());
@@ -568,7 +577,7 @@ async fn cancel_migrations(node: &Shared, ids: &[u64]) -> Result<proto::ReshapeR
 }
 
 /// Sets the groups' desired placements to those returned by `plan`.
-pub(crate) async fn set_placement(
+async fn set_placement(
     node: &Shared,
     plan: impl Fn(&Overview, &[NodeId]) -> Result<Placements, Status>,
 ) -> Result<proto::ReshapeResponse, Status> {

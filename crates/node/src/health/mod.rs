@@ -6,8 +6,9 @@
 mod backups;
 pub(crate) mod monitor;
 pub(crate) mod render;
+mod survey;
 mod text;
-mod verdict;
+pub(crate) mod verdict;
 
 #[cfg(test)]
 mod tests;

@@ -1,6 +1,5 @@
 //! The health monitor, which polls the cluster on demand and shares the verdict among callers.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -10,21 +9,19 @@ use kontiki_net::proto::monitor_client::MonitorClient;
 use kontiki_net::proto::monitor_server::Monitor;
 use kontiki_net::proto::{
     ClusterStatusRequest, Condition, GroupHealth, HealthRequest, HealthResponse, InspectRequest,
-    InspectResponse, MembershipEntry, ReportRequest, ReportResponse,
+    InspectResponse, ReportRequest, ReportResponse,
 };
+use kontiki_replica::NodeInfo;
 use kontiki_replica::host::Topology;
-use kontiki_replica::ownership::CONTROLLER;
-use kontiki_replica::{NodeInfo, Readiness, RoutingTable};
 use kontiki_types::{GroupId, NodeId};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Request, Response, Status};
 
 use super::render;
-use super::verdict::{NodeReport, Survey};
-use crate::cluster::admin::cluster_status;
+use super::survey::inspect;
+use super::verdict::Survey;
 use crate::cluster::handshake::channel;
-use crate::cluster::policy;
 use crate::shared::Shared;
 
 /// The time after which a node that has not responded counts as down.
@@ -87,12 +84,18 @@ impl HealthMonitor {
         }
         // An emptied node is no voter at all while it is readmitted, and must hold up a rolling
         // restart. A node that gains a replica later keeps serving.
-        let routing = node.routing_table();
-        let policy = policy::current(node, &routing);
+        let planner = node.status_report().await?.planner;
+        if !planner.policy().nodes.contains_key(&node.id) {
+            return Some("the node is starting".to_owned());
+        }
+        // While the controller is down, plans for the data groups cannot take effect.
+        let planned = (health.failures_tolerated >= 0).then(|| planner.planned());
         let missing = health.groups.iter().find(|group| {
             let voters = group.replicas.iter().filter(|it| it.voter).map(|it| NodeId(it.node));
             let voters: Vec<NodeId> = voters.collect();
-            let desired = policy::desired_nodes(&routing, &policy, (GroupId(group.id), &voters));
+            let id = GroupId(group.id);
+            let desired =
+                planned.as_ref().map_or_else(|| planner.desired(id), |it| it.get(&id).cloned());
             let is_expected = desired.is_some_and(|nodes| nodes.contains(&node.id))
                 || group.replicas.iter().any(|replica| replica.node == node.id.0);
             is_expected && !voters.contains(&node.id)
@@ -140,32 +143,16 @@ impl HealthMonitor {
                 calls.spawn(timeout(POLL_TIMEOUT, fetch_status(Arc::clone(node), peer.clone())));
             }
         }
-        let own = inspect(node).await;
+        let own = node.status_report().await;
         let peers = calls.join_all().await.into_iter().filter_map(|status| status.ok().flatten());
-        // Only gossip carries a node's readiness.
-        let routing = node.routing_table();
-        let readiness: BTreeMap<u64, Readiness> =
-            routing.nodes.values().map(|(info, _)| (info.id.0, info.readiness)).collect();
-        let report = |response: InspectResponse| {
-            let id = response.status.as_ref().map_or(0, |status| status.node);
-            (id, NodeReport::new(response, readiness.get(&id).copied().unwrap_or_default()))
-        };
+        let planner = own.as_ref().map(|report| report.planner.clone()).unwrap_or_default();
+        let own = own.map(|report| inspect((node.cluster, node.id), report));
+        let survey = Survey::new(&node.routing_table(), &planner, peers.chain(own));
         let metadata = node.metadata.view();
-        let zone = |id: &NodeId| Some((id.0, metadata.profile(*id)?.zone.clone()));
-        let reports: BTreeMap<u64, NodeReport> = peers.chain(own).map(report).collect();
-        let mut groups = groups(&routing);
-        if !routing.is_sharded() {
-            // A node that has just joined may not know yet that the store has more groups.
-            for &group in reports.values().flat_map(|report| report.replicas.keys()) {
-                groups.entry(group).or_default();
-            }
-        }
-        Survey {
-            zones: routing.nodes.keys().filter_map(zone).collect(),
-            nodes: readiness.keys().copied().collect(),
-            groups,
-            reports,
-        }
+        let profiles = || survey.nodes.iter().filter_map(|id| metadata.profile(NodeId(*id)));
+        let zones = profiles().map(|it| (it.node, it.zone.clone())).collect();
+        let cluster_sizes = profiles().map(|it| (it.node, it.cluster_size)).collect();
+        Survey { zones, cluster_sizes, ..survey }
     }
 }
 
@@ -189,7 +176,8 @@ impl Monitor for HealthMonitor {
         if self.node.is_isolated() {
             return Err(Status::unavailable("the node is isolated"));
         }
-        let response = inspect(&self.node).await;
+        let report = self.node.status_report().await;
+        let response = report.map(|report| inspect((self.node.cluster, self.node.id), report));
         response.map(Response::new).ok_or_else(|| Status::unavailable("the node is shutting down"))
     }
 }
@@ -198,18 +186,6 @@ impl Monitor for HealthMonitor {
 fn is_in_transition(group: &GroupHealth) -> bool {
     let mut voters = group.replicas.iter().filter(|replica| replica.voter);
     group.reconfiguring || voters.any(|voter| voter.condition() == Condition::CatchingUp)
-}
-
-/// Returns this node's own state, or `None` if it is shutting down.
-async fn inspect(node: &Shared) -> Option<InspectResponse> {
-    let report = node.status_report().await?;
-    let memberships = report.groups.iter().map(|replica| MembershipEntry {
-        group: replica.group.0,
-        index: replica.raft.membership_id.index.0,
-        joint: replica.raft.membership.is_joint(),
-    });
-    let memberships = memberships.collect();
-    Some(InspectResponse { status: Some(cluster_status(node, report)), memberships })
 }
 
 /// Fetches a peer's status. Returns `None` if it is unreachable, or another node has its address.
@@ -224,15 +200,6 @@ async fn fetch_status(node: Arc<Shared>, peer: NodeInfo) -> Option<InspectRespon
         response => response.ok()?.into_inner(),
     };
     let status = response.status.as_ref()?;
-    ((status.cluster_id, status.node) == (node.cluster, peer.id.0)).then_some(response)
-}
-
-/// Returns the groups that the store depends on, with their last known voters.
-fn groups(routing: &RoutingTable) -> BTreeMap<u32, Vec<u64>> {
-    let mut ids = routing.owners();
-    if let Some(configuration) = &routing.configuration {
-        ids.extend(configuration.groups().map(|(id, _)| id).chain([CONTROLLER]));
-    }
-    let voters = |id| routing.groups.get(&id).into_iter().flat_map(|group| &group.nodes);
-    ids.into_iter().map(|id| (id.0, voters(id).map(|node| node.0).collect())).collect()
+    // A node without a usable directory has no cluster id.
+    (status.node == peer.id.0 && [0, node.cluster].contains(&status.cluster_id)).then_some(response)
 }

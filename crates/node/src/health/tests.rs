@@ -36,6 +36,7 @@ fn healthy(voters: u64) -> Survey {
         nodes: ids.iter().copied().collect(),
         reports: ids.iter().map(|&id| (id, report(id))).collect(),
         groups: [(1, ids)].into(),
+        slots: [(1, 16384)].into(),
         ..Survey::default()
     }
 }
@@ -86,7 +87,8 @@ fn advises_on_zones() {
 #[test]
 fn each_fault_leaves_only_the_faulty_node_safe_to_stop() {
     type Fault = fn(&mut Survey);
-    let faults: [(Fault, Condition); 8] = [
+    let faults: [(Fault, Condition); 9] = [
+        (|it| replica(it, 3).last_index -= 1, Condition::CatchingUp),
         (|it| drop(it.reports.remove(&3)), Condition::Down),
         (|it| report(it, 3).readiness = Readiness::Stopping, Condition::Stopping),
         (|it| report(it, 3).incarnation = 33, Condition::Empty),
@@ -142,8 +144,34 @@ fn voter_without_the_membership_entry_is_behind() {
     let index = COMMIT + 1;
     report(&mut survey, 1).memberships.insert(1, MembershipEntry { group: 1, index, joint: false });
     replica(&mut survey, 1).commit = index;
+    (1..=2).for_each(|node| replica(&mut survey, node).last_index = index);
     replica(&mut survey, 1).replicas[0].matched = index;
     assert_eq!(safe_nodes(&survey.verdict(&targets)), [3]);
+}
+
+#[test]
+fn node_that_a_pending_change_will_need_must_not_stop() {
+    for (desired, safe) in
+        [(vec![1, 2], vec![3]), (vec![1], vec![]), (vec![1, 2, 4], vec![1, 2, 3])]
+    {
+        let survey = Survey { desired: [(1, desired)].into(), ..healthy(3) };
+        assert_eq!(safe_nodes(&verdict(&survey)), safe, "{:?}", survey.desired);
+    }
+}
+
+#[test]
+fn lost_majority_advises_recovery_instead_of_readmission() {
+    let mut survey = healthy(3);
+    (2..=3).for_each(|node| report(&mut survey, node).incarnation = 0);
+    let advice = verdict(&survey).advice;
+    assert!(matches!(&advice[..], [only] if only.contains("recover-with-loss")), "{advice:?}");
+}
+
+#[test]
+fn warns_of_a_size_that_is_no_majority() {
+    let advice = |size| verdict(&Survey { cluster_sizes: [(1, size)].into(), ..healthy(3) }).advice;
+    assert!(advice(1)[0].starts_with("Set `cluster-size = 3` on node 1."));
+    assert!(advice(0).is_empty() && advice(2).is_empty());
 }
 
 #[test]
@@ -152,7 +180,7 @@ fn deposed_leader_is_ignored() {
     replica(&mut survey, 2).term += 1;
     replica(&mut survey, 2).leader = 0;
     let health = verdict(&survey);
-    assert_eq!(health.summary, "Group 1 is unavailable: it has no leader");
+    assert_eq!(health.summary, "No key is served. Group 1 is unavailable: it has no leader");
     assert!(safe_nodes(&health).is_empty());
 }
 
@@ -161,10 +189,16 @@ fn group_without_any_report_is_unavailable() {
     let mut survey = healthy(5);
     survey.groups.insert(2, vec![5, 6, 7]);
     survey.reports.remove(&5);
+    survey.groups.insert(0, vec![5, 6, 7]);
+    survey.slots = [(1, 12288), (2, 4096)].into();
     let health = verdict(&survey);
-    let summary = "Group 2 is unavailable: node 5 is down, node 6 is down, node 7 is down";
+    assert!(health.advice.last().unwrap().contains("recover-with-loss"));
+    let summary = "About 25% of the keys are not served. Group 2 is unavailable: node 5 is down, \
+                   node 6 is down, node 7 is down";
     assert_eq!((&*health.summary, safe_nodes(&health)), (summary, vec![1, 2, 3, 4]));
     survey.groups.remove(&2);
+    assert!(verdict(&survey).summary.starts_with("All keys are still served. Group 0 is"));
+    survey.groups.remove(&0);
     assert_eq!(
         verdict(&survey).summary,
         "Degraded, but any one more node can fail: node 5 is down"

@@ -1,14 +1,31 @@
 //! The sentences of the health verdict.
 
 use kontiki_net::proto::{Condition, GroupHealth, NodeHealth};
+use kontiki_types::SLOTS;
 
-/// Returns the verdict, given the group that tolerates the fewest failures.
+pub(super) const POSSIBLY_LOST_QUORUM: &str = "If the data directories of the nodes that are down \
+    are lost for good, recover with `kontiki recover-with-loss`.";
+
+/// Returns the verdict while this many slots are unavailable, given one of the groups that are.
+pub(super) fn outage(slots: u32, group: &GroupHealth) -> String {
+    let all = u32::from(SLOTS);
+    let extent = match slots {
+        0 => "All keys are still served.".to_owned(),
+        _ if slots == all => "No key is served.".to_owned(),
+        _ => {
+            let percent = ((100 * slots + all / 2) / all).clamp(1, 99);
+            format!("About {percent}% of the keys are not served.")
+        }
+    };
+    format!("{extent} Group {} is unavailable: {}", group.id, cause(group))
+}
+
+/// Returns the verdict without an outage, given the group that tolerates the fewest failures.
 pub(super) fn summary(weakest: Option<&GroupHealth>, nodes: &[NodeHealth]) -> String {
     let Some(group) = weakest else { return "Unavailable: no group is known".to_owned() };
     let faults = list_faults(nodes.iter().map(|node| (node.id, node.condition())));
     match (group.failures_tolerated, faults) {
-        (..0, _) => format!("Group {} is unavailable: {}", group.id, cause(group)),
-        (0, _) => format!("One more failure stops group {}: {}", group.id, cause(group)),
+        (..=0, _) => format!("One more failure stops group {}: {}", group.id, cause(group)),
         (1, None) => "Healthy: any one node can fail".to_owned(),
         (count, None) => format!("Healthy: any {count} nodes can fail"),
         (1, Some(faults)) => format!("Degraded, but any one more node can fail: {faults}"),
@@ -41,6 +58,20 @@ pub(super) fn advice(node: &NodeHealth) -> Option<String> {
     })
 }
 
+pub(super) fn lost_quorum(group: u32) -> String {
+    format!(
+        "Group {group} has lost a majority of its data directories. Start the nodes on the \
+         directories that they last used, or recover with `kontiki recover-with-loss`."
+    )
+}
+
+pub(super) fn outgrown_size(node: u64, size: u64) -> String {
+    format!(
+        "Set `cluster-size = {size}` on node {node}. With its current value, it could bootstrap a \
+         second store after losing its disk."
+    )
+}
+
 pub(super) fn missing_zone(node: u64) -> String {
     format!("Set `zone` on node {node}. Placement ignores zones until every node has one.")
 }
@@ -58,7 +89,7 @@ pub(super) fn predicate(condition: Condition) -> &'static str {
         Condition::CatchingUp => "is catching up",
         Condition::ReceivingSnapshot => "is receiving a snapshot",
         Condition::WithoutState => "has lost its state",
-        Condition::Empty => "has an empty data directory",
+        Condition::Empty => "has an empty or stale data directory",
         Condition::Stopping => "is shutting down",
         Condition::Down => "is down",
     }
@@ -72,7 +103,8 @@ fn cause(group: &GroupHealth) -> String {
         (0, _) => "it has no leader".to_owned(),
         _ if group.reconfiguring => "its membership is changing".to_owned(),
         (_, 1) => "it has only one voter".to_owned(),
-        (_, count) => format!("it has only {count} voters"),
+        (_, 2) => "it has only 2 voters".to_owned(),
+        _ => "it is about to have fewer voters".to_owned(),
     })
 }
 

@@ -18,6 +18,7 @@ use super::text;
 #[derive(Clone, Debug)]
 pub(super) struct NodeReport {
     pub(super) version: String,
+    /// 0 for a node that has no usable directory.
     pub(super) incarnation: u64,
     pub(super) readiness: Readiness,
     pub(super) replicas: BTreeMap<u32, GroupStatus>,
@@ -43,13 +44,19 @@ impl NodeReport {
 
 /// The result of polling a cluster.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Survey {
+pub struct Survey {
     /// All known nodes.
     pub(super) nodes: BTreeSet<u64>,
     /// The zones of the nodes, as far as they are known.
     pub(super) zones: BTreeMap<u64, String>,
     /// All groups, with their voters according to the routing table.
     pub(super) groups: BTreeMap<u32, Vec<u64>>,
+    /// The desired placements, of the groups that have one.
+    pub(super) desired: BTreeMap<u32, Vec<u64>>,
+    /// The number of slots of each group.
+    pub(super) slots: BTreeMap<u32, u32>,
+    /// Each node's `cluster-size`, or 0.
+    pub(super) cluster_sizes: BTreeMap<u64, u64>,
     /// The reports of the nodes that responded.
     pub(super) reports: BTreeMap<u64, NodeReport>,
 }
@@ -59,29 +66,67 @@ pub(super) type Targets = BTreeMap<u32, u64>;
 
 impl Survey {
     /// Returns each group's highest reported commit index.
-    pub(super) fn commit_indexes(&self) -> Targets {
+    pub fn commit_indexes(&self) -> Targets {
         let commit = |group| self.replicas_of(group).map(|(_, replica)| replica.commit).max();
         self.groups.keys().filter_map(|&group| Some((group, commit(group)?))).collect()
     }
 
-    pub(super) fn verdict(&self, targets: &Targets) -> HealthResponse {
+    /// Returns the verdict, in which a replica is caught up if it has reached `targets`.
+    pub fn verdict(&self, targets: &Targets) -> HealthResponse {
         let groups: Vec<GroupHealth> =
             self.groups.keys().map(|&group| self.group_health(group, targets)).collect();
         let mut ids = self.nodes.clone();
         ids.extend(groups.iter().flat_map(|group| &group.replicas).map(|replica| replica.node));
         let nodes: Vec<NodeHealth> = ids.iter().map(|&id| self.node_health(id, &groups)).collect();
         let weakest = groups.iter().min_by_key(|group| group.failures_tolerated);
+        let unavailable = groups.iter().filter(|group| group.failures_tolerated < 0);
+        let slots = |group: &GroupHealth| self.slots.get(&group.id).copied().unwrap_or(0);
+        let worst = unavailable.clone().min_by_key(|it| (slots(it) == 0, it.failures_tolerated));
+        let summary = match worst {
+            Some(group) => text::outage(unavailable.clone().map(slots).sum(), group),
+            None => text::summary(weakest, &nodes),
+        };
+        // Readmission needs the majority that an outage lacks.
+        let actionable =
+            nodes.iter().filter(|it| worst.is_none() || it.condition() != Condition::Empty);
+        let advice = actionable
+            .filter_map(text::advice)
+            .chain(recovery_advice(&groups))
+            .chain(zone_advice(&nodes, &groups))
+            .chain(self.size_advice());
         HealthResponse {
-            summary: text::summary(weakest, &nodes),
+            summary,
             failures_tolerated: weakest.map_or(-1, |group| group.failures_tolerated),
-            advice: nodes
-                .iter()
-                .filter_map(text::advice)
-                .chain(zone_advice(&nodes, &groups))
-                .collect(),
+            advice: advice.collect(),
             nodes,
             groups,
         }
+    }
+
+    /// Warns of a node whose settings list no majority of the nodes. Were those emptied while the
+    /// others are out of reach, they would bootstrap a second store.
+    fn size_advice(&self) -> Option<String> {
+        let is_outgrown = |size: u64| size > 0 && 2 * size <= self.nodes.len() as u64;
+        let (node, _) = self.cluster_sizes.iter().find(|(_, size)| is_outgrown(**size))?;
+        Some(text::outgrown_size(*node, *self.nodes.last()?))
+    }
+
+    /// Returns whether a group needs a node at some point on the way to its desired placement. A
+    /// new voter counts as healthy, because it is promoted only if it is.
+    fn will_need(&self, group: &GroupHealth, node: u64) -> bool {
+        let voters = || group.replicas.iter().filter(|replica| replica.voter);
+        let current: BTreeSet<u64> = voters().map(|voter| voter.node).collect();
+        let Some(desired) = self.desired.get(&group.id) else { return false };
+        let desired: BTreeSet<u64> = desired.iter().copied().collect();
+        let works =
+            |id: &&u64| **id != node && voters().all(|it| it.node != **id || is_healthy(it));
+        let needs = |others: &BTreeSet<u64>| {
+            2 * others.iter().filter(works).count()
+                <= others.len() + usize::from(!others.contains(&node))
+        };
+        current != desired
+            && (desired.contains(&node) || current.contains(&node))
+            && (needs(&current) || needs(&desired))
     }
 
     fn replicas_of(&self, group: u32) -> impl Iterator<Item = (u64, &GroupStatus)> {
@@ -140,10 +185,11 @@ impl Survey {
     ) -> ReplicaHealth {
         let condition = match self.reports.get(&node) {
             None => Condition::Down,
-            Some(report) if report.readiness == Readiness::Stopping => Condition::Stopping,
+            Some(report) if report.incarnation == 0 => Condition::Empty,
             Some(report) if incarnation.is_some_and(|known| known != report.incarnation) => {
                 Condition::Empty
             }
+            Some(report) if report.readiness == Readiness::Stopping => Condition::Stopping,
             Some(report) => view.condition(node, report),
         };
         let lag = view.leader.map(|leader| match condition {
@@ -157,12 +203,15 @@ impl Survey {
         let report = self.reports.get(&id);
         let mut condition = match report.map(|report| report.readiness) {
             None => Condition::Down,
+            Some(_) if report.is_some_and(|it| it.incarnation == 0) => Condition::Empty,
             Some(Readiness::Stopping) => Condition::Stopping,
             Some(Readiness::Starting | Readiness::Ready) => Condition::Healthy,
         };
         let mut blocker = None;
         for group in groups {
-            if group.reconfiguring && report.is_some_and(|it| it.replicas.contains_key(&group.id)) {
+            if group.reconfiguring && report.is_some_and(|it| it.replicas.contains_key(&group.id))
+                || report.is_some() && self.will_need(group, id)
+            {
                 blocker.get_or_insert(group);
             }
             let mut voters = group.replicas.iter().filter(|replica| replica.voter);
@@ -203,13 +252,28 @@ impl GroupView<'_> {
         }
         let is_caught_up = report.replicas.get(&self.group).is_some_and(|own| match self.leader {
             Some(leader) => {
-                report.readiness == Readiness::Ready && matched(leader, node) >= self.target
+                report.readiness == Readiness::Ready
+                    && matched(leader, node).min(own.last_index) >= self.target
             }
             // A node reports that it is starting for as long as it has no leader.
             None => own.last_index >= self.target,
         });
         if is_caught_up { Condition::Healthy } else { Condition::CatchingUp }
     }
+}
+
+/// Returns the way out for a group that has no majority, or none without its nodes that are down.
+fn recovery_advice(groups: &[GroupHealth]) -> Option<String> {
+    let lacks_majority = |lost: &[Condition]| {
+        groups.iter().find(|group| {
+            let voters = || group.replicas.iter().filter(|replica| replica.voter);
+            let missing = voters().filter(|voter| lost.contains(&voter.condition())).count();
+            missing > 0 && 2 * missing >= voters().count()
+        })
+    };
+    let certain = lacks_majority(&[Condition::Empty]).map(|group| text::lost_quorum(group.id));
+    let possible = || lacks_majority(&[Condition::Empty, Condition::Down]);
+    certain.or_else(|| possible().map(|_| text::POSSIBLY_LOST_QUORUM.to_owned()))
 }
 
 /// Returns the recommended action if the zone labels are incomplete, or one zone holds half of a

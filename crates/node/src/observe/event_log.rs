@@ -309,10 +309,11 @@ impl EventLog {
 /// Returns a callback that logs peer connection events and forwards them to the event loop.
 pub(crate) fn report_peer_events(node: Arc<Shared>) -> impl Fn(PeerEvent) + Send + Sync {
     move |event| {
-        let disconnected = &node.disconnected_peers;
+        let (disconnected, rejecting) = (&node.disconnected_peers, &node.rejecting_peers);
         match &event {
             PeerEvent::Connected(node) => {
                 disconnected.send_if_modified(|peers| peers.remove(node));
+                rejecting.send_if_modified(|peers| peers.remove(node));
                 info!(%node, "connected to peer");
             }
             PeerEvent::Accepted(node) => info!(%node, "peer connected"),
@@ -320,7 +321,10 @@ pub(crate) fn report_peer_events(node: Arc<Shared>) -> impl Fn(PeerEvent) + Send
                 disconnected.send_if_modified(|peers| peers.insert(*node));
                 info!(%node, reason, "no connection to peer");
             }
-            PeerEvent::RefusedBy(node, reason) => info!(%node, reason, "rejected by peer"),
+            PeerEvent::RefusedBy(node, reason) => {
+                rejecting.send_if_modified(|peers| peers.insert(*node));
+                info!(%node, reason, "rejected by peer");
+            }
             PeerEvent::RemovedBy(peer, reason) => {
                 warn!(%peer, reason, "this node was removed from the cluster");
                 node.signal_removed();

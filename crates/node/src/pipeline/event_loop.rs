@@ -2,6 +2,7 @@
 //! and dispatches its effects.
 
 mod change;
+mod membership;
 mod throttle;
 
 use std::sync::Arc;
@@ -64,6 +65,8 @@ pub(crate) enum LoopExit {
     Damaged(GroupId, String),
     /// A group's state has diverged from its leader's.
     Diverged(GroupId, String),
+    /// The data directory is a stale copy.
+    Stale(String),
 }
 
 /// The event loop and its handles to the other stages.
@@ -91,6 +94,8 @@ pub(crate) struct EventLoop {
     governor: Option<Governor>,
     /// The `notify-keyspace-events` setting, for the task that persists it.
     pub(crate) event_setting: watch::Sender<EventSetting>,
+    /// The roster and the evidence about the peers, for the task that persists them.
+    pub(crate) membership_state: watch::Sender<Vec<u8>>,
     /// The startup milestones, until all are reached.
     milestones: Option<StartupMilestones>,
     iteration_start: kontiki_types::Instant,
@@ -137,6 +142,7 @@ impl EventLoop {
             transfer_waiter: None,
             governor: None,
             event_setting: watch::Sender::default(),
+            membership_state: watch::Sender::default(),
             milestones: None,
             iteration_start: kontiki_types::Instant(0),
             replicating: StageTimer::default(),
@@ -335,14 +341,9 @@ impl EventLoop {
                 let describe = |raft| kontiki_console::raft::replica(raft, traffic, now);
                 let _ = reply.send(core.replica(group).map(describe));
             }
-            Input::Status(sender) => {
-                let report = StatusReport {
-                    nodes: core.nodes(),
-                    groups: core.statuses(),
-                    without_state: core.withheld().collect(),
-                };
-                let _ = sender.send(report);
-            }
+            Input::Status(sender) => drop(sender.send(StatusReport::of(core))),
+            Input::ChangeRoster(node, change) => core.change_roster(node, change),
+            Input::ClusterSettings(settings) => core.set_cluster_settings(settings),
             Input::TransferLeaderships(done) => {
                 core.retire();
                 self.transfer_waiter = Some(done);
@@ -402,6 +403,9 @@ impl EventLoop {
         let mut effects = std::mem::take(&mut self.effects);
         self.core.set_reads_slow(self.node.engine.waits_for_disk());
         self.core.flush(&mut effects);
+        if let Some(exit) = self.dispatch_membership_events() {
+            return Some(exit);
+        }
         self.time_stages(&effects);
         for &(group, event) in self.core.election_events() {
             elections::record(&self.node, group, event);
@@ -610,13 +614,10 @@ impl EventLoop {
         let now = clock::now();
         let version = Some(self.core.routing_table_version());
         if self.routing_version != version {
-            let is_first = std::mem::replace(&mut self.routing_version, version).is_none();
-            let (routing, before) = (self.core.routing_table(), self.node.routing_table());
-            if let Some(configuration) = &routing.configuration
-                && (is_first || before.epoch() != routing.epoch())
-            {
-                self.peers.refuse(configuration.gone().iter().copied());
-            }
+            self.routing_version = version;
+            let routing = self.core.routing_table();
+            let removed = routing.configuration.iter().flat_map(|it| it.gone().iter().copied());
+            self.peers.refuse(removed.chain(self.core.roster().removed()));
             let voters = routing.data_groups().map(|(_, placement)| placement.nodes.len()).min();
             let view = &self.node.published;
             view.voters.store(voters.unwrap_or(0), Ordering::Relaxed);

@@ -1,4 +1,4 @@
-//! Wake-up channels for the migration driver and the placement reconciler.
+//! Wake-up channels for the migration driver and the group lifecycle task.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
@@ -42,7 +42,7 @@ impl MigrationWakeups {
     }
 }
 
-/// The placement reconciler's wake-up signal.
+/// The group lifecycle task's wake-up signal.
 #[derive(Debug, Default)]
 pub(crate) struct PlacementWaker {
     arrived: Notify,
@@ -65,7 +65,7 @@ impl PlacementWaker {
         self.sharding_requested.load(Ordering::Acquire)
     }
 
-    /// Requests sharding: the reconciler bootstraps a controller and enables slot ownership in the
+    /// Requests sharding: the task bootstraps a controller and enables slot ownership in the
     /// existing group. The process resumes after a restart;
     /// [`kontiki_replica::RoutingTable::is_sharded`] reports its completion.
     pub(crate) fn enable_sharding(&self) {

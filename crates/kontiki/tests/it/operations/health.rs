@@ -48,11 +48,11 @@ fn emptied_node_blocks_a_rolling_restart_until_it_votes() {
     await_probe(http(1), "/safe-to-stop", 200, "safe to stop");
 
     let _replacement = replace_disk(&cluster, 2, &dir);
-    await_probe(http(2), "/readyz", 503, "has an empty data directory");
+    await_probe(http(2), "/readyz", 503, "has an empty or stale data directory");
     for node in 0..3 {
         await_probe(http(node), "/health", 200, "kontiki cluster readmit --node 3");
     }
-    await_probe(http(0), "/safe-to-stop", 503, "node 3 has an empty data directory");
+    await_probe(http(0), "/safe-to-stop", 503, "node 3 has an empty or stale data directory");
     await_probe(http(0), "/readyz", 200, "ready");
     await_probe(http(0), "/metrics", 200, "kontiki_failures_tolerated 0\n");
     let refused = safe_to_stop(&cluster, 0, &["--node", "2", "--wait", "0"]);
@@ -84,7 +84,7 @@ fn verdict_needs_no_majority() {
     await_probe(http, "/health", 200, "One more failure stops group 1: node 3 is down");
     // A frozen node accepts connections, but never responds.
     cluster.nodes[1].signal("STOP");
-    let summary = "Group 1 is unavailable: node 2 is down, node 3 is down";
+    let summary = "No key is served. Group 1 is unavailable: node 2 is down, node 3 is down";
     await_probe(http, "/health", 503, summary);
     await_probe(http, "/metrics", 200, "kontiki_peers_unreachable 2\n");
     await_probe(http, "/serving", 503, "serving 0 of 1 groups");

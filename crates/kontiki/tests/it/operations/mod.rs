@@ -21,6 +21,7 @@ mod import;
 mod membership;
 mod monitoring;
 mod name_lookups;
+mod procedures;
 mod recovery;
 mod restarts;
 mod restore_from;

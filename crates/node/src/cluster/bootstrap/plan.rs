@@ -7,10 +7,10 @@ use kontiki_apply::notes::{self, INITIAL_REPLICA};
 use kontiki_net::proto::{self, DescribeResponse};
 use kontiki_replica::NodeInfo;
 use kontiki_replica::discovery::InitialLayout;
+use kontiki_replica::membership::SHARDED_REPLICAS;
 use kontiki_types::{ClusterVersion, GroupId, Incarnation, Member, NodeId, ReplicaId};
 
 use crate::cluster::handshake::from_proto;
-use crate::cluster::policy::SHARDED_REPLICAS;
 
 /// The result of discovery.
 pub(super) struct FormatPlan {

@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::error::Error as _;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kontiki_net::proto::metadata_client::MetadataClient;
+use kontiki_net::proto::monitor_client::MonitorClient;
 use kontiki_net::proto::{self, DescribeRequest, DescribeResponse, InitialGroup, StateMember};
 use kontiki_replica::NodeInfo;
 use kontiki_replica::discovery::{InitialLayout, PeerStatus, Registration, Round};
@@ -21,12 +23,34 @@ use crate::error::StartError;
 /// The timeout of a call, which includes resolving the host name.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// The most hints that are kept.
+const HINTS_MAX: usize = 1024;
+
+/// The addresses of nodes that may belong to this node's cluster, although its settings omit them.
+/// Clones share them.
+#[derive(Clone, Default)]
+pub(super) struct Hints(Arc<Mutex<BTreeMap<NodeId, String>>>);
+
+impl Hints {
+    pub(super) fn add(&self, node: NodeId, address: &str) {
+        let mut hints = self.lock();
+        if hints.len() < HINTS_MAX {
+            hints.insert(node, address.to_owned());
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, String>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
 /// The identity and settings of the polling node.
 #[derive(Clone)]
 pub(super) struct Poller {
     pub(super) settings: Settings,
     pub(super) me: NodeInfo,
     pub(super) layout: InitialLayout,
+    pub(super) hints: Hints,
 }
 
 impl Poller {
@@ -35,7 +59,7 @@ impl Poller {
         &self,
     ) -> Result<(Round, BTreeMap<NodeId, DescribeResponse>), StartError> {
         let mut calls = JoinSet::new();
-        for (id, address) in self.settings.peers.clone() {
+        for (id, address) in self.addresses() {
             let poller = self.clone();
             calls.spawn(async move {
                 let answer = timeout(CALL_TIMEOUT, poller.describe(&address)).await;
@@ -44,6 +68,14 @@ impl Poller {
         }
         let (mut round, mut answers) = (Round::new(), BTreeMap::new());
         for (id, address, answer) in calls.join_all().await {
+            // A hint counts only if it leads to a member that knows this node's id.
+            let is_member = answer.as_ref().is_ok_and(|it| {
+                it.node.as_ref().is_some_and(|node| node.id == id.0)
+                    && it.members.iter().any(|node| node.id == self.me.id.0)
+            });
+            if !is_member && self.settings.peers.iter().all(|(peer, _)| *peer != id) {
+                continue;
+            }
             let status = match answer {
                 Err(status) => {
                     PeerStatus::Unreachable(format!("{address} ({})", root_cause(&status)))
@@ -57,7 +89,26 @@ impl Poller {
             };
             round.insert(id, status);
         }
+        for member in answers.values().flat_map(|answer| &answer.members) {
+            self.hints.add(NodeId(member.id), &member.grpc);
+        }
         Ok((round, answers))
+    }
+
+    /// Returns whether a member reports that every group is available.
+    pub(super) async fn is_available(&self, member: NodeId) -> bool {
+        let health = async {
+            let address = self.addresses().remove(&member)?;
+            let channel = channel(&self.settings.live(), &address, CALL_TIMEOUT).ok()?;
+            MonitorClient::new(channel).health(proto::HealthRequest {}).await.ok()
+        };
+        let health = timeout(CALL_TIMEOUT, health).await.ok().flatten();
+        health.is_some_and(|health| health.get_ref().failures_tolerated >= 0)
+    }
+
+    fn addresses(&self) -> BTreeMap<NodeId, String> {
+        let hints = self.hints.lock().clone().into_iter().filter(|(id, _)| *id != self.me.id);
+        hints.chain(self.settings.peers.iter().cloned()).collect()
     }
 
     async fn describe(&self, address: &str) -> Result<DescribeResponse, Status> {
@@ -65,7 +116,8 @@ impl Poller {
             .map_err(|error| Status::unavailable(error.to_string()))?;
         match MetadataClient::new(channel).describe(DescribeRequest {}).await {
             Err(status) if status.code() == Code::Unimplemented => {
-                Ok(self.describe_older_release(hello(&self.settings, address, &self.me).await?))
+                Ok(self
+                    .describe_older_release(hello(&self.settings, address, (&self.me, 0)).await?))
             }
             answer => Ok(answer?.into_inner()),
         }

@@ -1,20 +1,23 @@
-//! The gRPC services of a node with an empty data directory. Only `Describe` and `Hello` succeed.
+//! The gRPC services of a node with an empty or stale data directory. They only describe the node.
 
 use kontiki_net::proto::admin_server::Admin;
 use kontiki_net::proto::kv_server::Kv;
 use kontiki_net::proto::metadata_server::Metadata;
 use kontiki_net::proto::monitor_server::Monitor;
 use kontiki_net::{Failure, FailureCode, PROTOCOL_VERSION, proto};
+use kontiki_types::NodeId;
 use tonic::{Request, Response, Status};
 
+use super::poll::Hints;
 use crate::cluster::handshake::check_hello;
 
-/// The services, with the node's description.
+/// The services, with the node's description and the members that have called.
 #[derive(Clone)]
-pub(super) struct BootstrapService(pub(super) proto::DescribeResponse);
+pub(super) struct BootstrapService(pub(super) proto::DescribeResponse, pub(super) Hints);
 
 fn bootstrapping_error() -> Status {
-    let message = "the cluster is bootstrapping: not all initial members have responded";
+    let message =
+        "the cluster is bootstrapping, or the node is waiting to rejoin it; its log has the reason";
     Failure::may_retry(FailureCode::NoLeader, message).into()
 }
 
@@ -42,6 +45,9 @@ impl Admin for BootstrapService {
     ) -> Result<Response<proto::HelloResponse>, Status> {
         let caller = request.into_inner();
         check_hello(&caller, 0)?;
+        if let Some(member) = caller.caller.filter(|_| caller.cluster_id != 0) {
+            self.1.add(NodeId(member.id), &member.grpc);
+        }
         Ok(Response::new(proto::HelloResponse {
             protocol_version: PROTOCOL_VERSION,
             cluster_id: 0,
@@ -158,6 +164,8 @@ impl Monitor for BootstrapService {
         &self,
         _request: Request<proto::InspectRequest>,
     ) -> Result<Response<proto::InspectResponse>, Status> {
-        Err(bootstrapping_error())
+        let node = self.0.node.as_ref().map_or(0, |node| node.id);
+        let status = Some(proto::ClusterStatusResponse { node, ..Default::default() });
+        Ok(Response::new(proto::InspectResponse { status, memberships: Vec::new() }))
     }
 }

@@ -16,17 +16,19 @@ pub(super) struct PendingChange {
 impl PendingChange {
     /// Reports the result to the caller, and a changed membership to the journal.
     pub(super) fn complete(self, result: Result<(), ChangeFailure>, node: &Shared) {
-        let Self { group, kind, done } = self;
-        let journal = |text| node.recorder.journal().record(EventKind::Membership, text);
-        match (&result, kind) {
-            (Ok(()), ChangeKind::Add(id, _)) => {
-                journal(format!("Node {id} became a voter of group {group}."))
-            }
-            (Ok(()), ChangeKind::Remove(id)) => {
-                journal(format!("Node {id} was removed from group {group}."))
-            }
-            _ => {}
+        if result.is_ok() {
+            journal(node, self.group, self.kind);
         }
-        let _ = done.send(result);
+        let _ = self.done.send(result);
     }
+}
+
+/// Records a completed membership change for the console.
+pub(super) fn journal(node: &Shared, group: GroupId, kind: ChangeKind) {
+    let text = match kind {
+        ChangeKind::Add(id, _) => format!("Node {id} became a voter of group {group}."),
+        ChangeKind::Remove(id) => format!("Node {id} was removed from group {group}."),
+        ChangeKind::Transfer(_) => return,
+    };
+    node.recorder.journal().record(EventKind::Membership, text);
 }
