@@ -222,7 +222,10 @@ fn run_scenarios(args: &SimArgs) -> Result<u64> {
 
 /// Returns all scenarios except the swarms.
 fn scenarios() -> impl Iterator<Item = &'static Lab> {
-    LABS.iter().chain(mapreduce_cluster::SCENARIOS).chain(oracle::SCENARIOS)
+    LABS.iter()
+        .chain(mapreduce_cluster::SCENARIOS)
+        .chain(oracle::SCENARIOS)
+        .chain(kontiki_sim::operations::SCENARIOS)
 }
 
 fn run_cores(seed: u64) -> Result<()> {

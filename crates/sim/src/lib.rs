@@ -10,6 +10,7 @@
 //! - [`mapreduce_cluster`]: a MapReduce coordinator and its workers.
 //! - [`swarm`]: swarm testing of complete nodes, with a random mix of faults for each seed.
 //! - [`oracle`]: generated concurrent programs, checked against one unsharded state machine.
+//! - [`operations`]: generated operator actions on nodes with automatic membership.
 //! - [`list_append`]: a transactional workload whose check scales to long runs.
 //! - [`history`], [`linearizability`]: client histories, and the linearizability checker for
 //!   strings.
@@ -31,6 +32,7 @@ pub mod linearizability;
 pub mod list_append;
 pub mod mapreduce_cluster;
 pub mod network;
+pub mod operations;
 pub mod oracle;
 pub mod raft_cluster;
 pub mod random;

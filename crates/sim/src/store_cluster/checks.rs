@@ -85,6 +85,12 @@ impl Checks {
         Err(Violation::new("Synced data survives a restart", message))
     }
 
+    /// Returns whether a recovered log lacks something that its member had on stable storage.
+    pub(super) fn is_outdated(&self, log: &ShadowLog) -> bool {
+        let known = shadow_log_of(&self.shadow_logs, &self.log_indexes, log.member);
+        known.is_some_and(|it| it.lost_entry(log).is_some() || it.lost_hard_state(log).is_some())
+    }
+
     /// Records that `node` stopped. Its durable log still counts towards quorums.
     pub(super) fn on_stop(&mut self, node: NodeId) {
         if let Some(OpenReplica { member, .. }) = self.open_replicas.remove(&node) {

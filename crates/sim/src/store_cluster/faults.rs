@@ -164,7 +164,9 @@ impl StoreCluster {
         let info = |(&id, node): (&NodeId, &Node)| {
             startup::info(id, node.incarnation, node.cluster_version())
         };
-        let peers = peers.map(info).collect();
+        let managed = self.managed.get(&id);
+        let peers = managed.map_or_else(|| peers.map(info).collect(), |it| it.peers.clone());
+        let peers = (peers, managed.is_some());
         let (now, wall) = self.clocks(id);
         let Some(node) = self.nodes.get_mut(&id) else { return Err(format!("there is no {id}")) };
         if node.running.is_some() {

@@ -16,6 +16,7 @@ mod groups;
 mod host;
 mod joining;
 mod log_stage;
+pub(crate) mod management;
 mod migration;
 mod migration_steps;
 mod node;
@@ -194,6 +195,10 @@ pub struct StoreCluster {
     network: Network,
     random: Random,
     nodes: BTreeMap<NodeId, Node>,
+    /// Empty without automatic membership.
+    managed: BTreeMap<NodeId, management::Managed>,
+    /// The replication factor of a cluster with automatic membership.
+    replicas: Option<usize>,
     clients: BTreeMap<ClientId, Client>,
     /// The client behind each node connection.
     connections: BTreeMap<(NodeId, u64), ClientId>,
@@ -265,6 +270,8 @@ impl StoreCluster {
             network,
             random,
             nodes,
+            managed: BTreeMap::new(),
+            replicas: None,
             clients: BTreeMap::new(),
             connections: BTreeMap::new(),
             completed_calls: Vec::new(),
@@ -590,6 +597,8 @@ impl StoreCluster {
                     let at = self.now + clock.true_wait(wait);
                     self.schedule.add(at, Event::Step { node: id, generation, step });
                 }
+                NodeOutput::Membership(event) => self.on_membership_event(id, event),
+                NodeOutput::Frame { to, .. } if !self.is_connected(id, to) => {}
                 NodeOutput::Frame { to, frame } => self.send(id, to, frame),
                 NodeOutput::Reply { connection, reply } => {
                     if let Some(&client) = self.connections.get(&(id, connection)) {
@@ -635,6 +644,10 @@ impl StoreCluster {
                 NodeOutput::OwnershipChanged(group) => self.check_ownership(id, group),
                 NodeOutput::Elections(events) => self.record(id, &events),
                 NodeOutput::StateLost => self.restore_lost_states(id),
+                // The checks keep the true log, so they fail if the old copy takes part.
+                NodeOutput::Opened(group, shadow)
+                    if self.managed.get(&id).is_some_and(|managed| managed.is_old_copy)
+                        && self.checks.get(&group).is_some_and(|it| it.is_outdated(&shadow)) => {}
                 NodeOutput::Opened(group, shadow) => {
                     if let Some(node) = self.nodes.get_mut(&id) {
                         node.lost_states.remove(&group);

@@ -13,6 +13,7 @@ use bytes::{Bytes, BytesMut};
 use kontiki_apply::{Event, FetchedSnapshot, LogRequest, LostReplica, Task};
 use kontiki_kv::{Execution, Fetch, decode_field, encode_field};
 use kontiki_raft::{ElectionEvent, Role, SnapshotMeta};
+use kontiki_replica::membership::MembershipEvent;
 use kontiki_replica::ownership::InitialOwnership;
 use kontiki_replica::{
     Answer, Ask, Caller, ChangeFailure, ChangeKind, Connection, ConnectionLimits, Core, Effect,
@@ -59,6 +60,8 @@ pub(super) enum Input {
         /// Whether the frame arrived uncorrupted.
         intact: bool,
     },
+    /// A call by one of the management tasks.
+    Call(Box<dyn FnOnce(&mut Core) + Send>),
     /// Bootstraps a joined group or the controller on this node.
     Bootstrap {
         group: GroupId,
@@ -120,6 +123,7 @@ pub(super) enum NodeOutput {
     Schedule(Duration, Step),
     /// Sets a timer for this time on the node's own clock.
     Timer(Instant, Step),
+    Membership(MembershipEvent),
     /// A report from the migrator.
     MigrationReport(Report),
     Frame {
@@ -216,7 +220,7 @@ pub(super) struct Running {
     /// The time last passed to the core.
     core_time: Instant,
     /// The routing table that connections use.
-    routing_table: Arc<RoutingTable>,
+    pub(super) routing_table: Arc<RoutingTable>,
     routing_table_version: u64,
     migration: MigrationTask,
     outputs: Vec<NodeOutput>,
@@ -483,6 +487,8 @@ impl Running {
             self.timer = deadline;
             self.outputs.push(NodeOutput::Timer(deadline, Step::Timer(deadline)));
         }
+        self.outputs
+            .extend(self.core.take_membership_events().into_iter().map(NodeOutput::Membership));
         Ok(())
     }
 
@@ -538,6 +544,7 @@ impl Running {
                     self.work.push(Work::Task(task));
                 }
             }
+            Input::Call(call) => call(core),
             Input::Remove { group, member } => core.remove(group, member),
         }
         Ok(())

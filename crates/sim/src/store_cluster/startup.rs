@@ -26,7 +26,7 @@ use super::shadow_log::ShadowLog;
 use crate::random::Random;
 
 /// The path of a node's data directory.
-const DIRECTORY: &str = "data";
+pub(super) const DIRECTORY: &str = "data";
 
 /// A startup error message.
 pub(super) type StartFailure = String;
@@ -46,6 +46,11 @@ pub(super) fn info(
         level_max: cluster_version,
         ..NodeInfo::default()
     }
+}
+
+/// Adds the address without which nodes ignore an introduction.
+pub(super) fn with_address(info: NodeInfo) -> NodeInfo {
+    NodeInfo { grpc: format!("node{}", info.id), ..info }
 }
 
 /// Formats a disk, and records each group's initial members. `initial_members` is empty for a node
@@ -98,7 +103,7 @@ pub(super) fn open(
     config: &StoreConfig,
     (node, max_version): (NodeId, ClusterVersion),
     (disk, engine, lost_states): (SimDisk, MemoryEngine, &BTreeSet<GroupId>),
-    peers: Vec<NodeInfo>,
+    (peers, is_managed): (Vec<NodeInfo>, bool),
     (now, wall): (Instant, LogTime),
     random: &mut Random,
 ) -> Result<Running, StartFailure> {
@@ -112,11 +117,13 @@ pub(super) fn open(
     let log_config = log_config(config, directory.identity().incarnation, random.number());
     let opened = open_log(disk.clone(), &mut directory, log_config, &engine.applied());
     let log::Opened { mut log, groups, .. } = opened.map_err(to_failure)?;
-    let snapshots = Snapshots::open(disk, &directory.snapshot_path()).map_err(to_failure)?;
+    let snapshots =
+        Snapshots::open(disk.clone(), &directory.snapshot_path()).map_err(to_failure)?;
     let recovered = bootstrap_groups(&mut log, groups, &mut directory).map_err(to_failure)?;
     let identity = directory.identity().clone();
     let me = info(identity.node, identity.incarnation, directory.cluster_version());
     let me = NodeInfo { boot: directory.boots(), level_max: max_version, ..me };
+    let me = if is_managed { with_address(me) } else { me };
     let mut core = Core::new(me.clone(), config.group.clone(), peers, directory.removed());
     core.set_time(now, wall);
     core.set_reads_slow(config.reads_are_slow);
@@ -163,6 +170,11 @@ pub(super) fn open(
         .or(initial_configuration);
     if let Some(configuration) = configuration {
         core.set_configuration(configuration);
+    }
+    if is_managed {
+        let storage = (&disk, &mut *stage.directory());
+        kontiki_apply::membership::enable(&mut core, storage, random.number())
+            .map_err(to_failure)?;
     }
     let log = LogStage::new(log, snapshots, config.disk.clone(), random.fork());
     let migration = MigrationTask::new(config, &me, has_controller);

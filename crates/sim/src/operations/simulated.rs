@@ -1,0 +1,196 @@
+//! The simulated fleet, under the list-append workload.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kontiki_net::proto::HealthResponse;
+use kontiki_replica::GroupConfig;
+use kontiki_resp::Reply;
+use kontiki_types::{Instant, NodeId};
+
+use super::{Fleet, Operator};
+use crate::history::{Outcome, Request};
+use crate::invariants::{Checked, Violation};
+use crate::list_append::{Invocation, ListAppend};
+use crate::random::Random;
+use crate::store_cluster::management::DiskImage;
+use crate::store_cluster::{Call, ClientId, StoreCluster, StoreConfig};
+
+const NODES_MAX: u64 = 6;
+const ACTIONS: usize = 12;
+const CLIENTS: usize = 4;
+/// The interval between transactions, and between rounds of discovery.
+const TICK: Duration = Duration::from_millis(50);
+/// The time that a poll gives the followers to reach the commit index that it first found.
+const CATCH_UP_TIME: Duration = Duration::from_millis(5);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
+
+struct SimulatedFleet {
+    cluster: StoreCluster,
+    workload: ListAppend,
+    clients: Vec<ClientId>,
+    in_flight: BTreeMap<ClientId, Invocation>,
+    /// The operator's client, and its last reply.
+    probe: (ClientId, Option<Reply>),
+    tick_at: Instant,
+}
+
+/// Runs one seed on `shards` data groups, or on an unsharded store if that is 0.
+pub(super) fn run(seed: u64, shards: u32) -> Checked {
+    let mut random = Random::new(seed);
+    let voters = if random.chance(250) { 1 } else { 3 };
+    let group = GroupConfig { log_keep_bytes: 16 << 10, ..GroupConfig::default() };
+    let mut config =
+        StoreConfig { voters, spares: NODES_MAX - voters, shards, group, ..Default::default() };
+    config.raft.quiesce_after = random.chance(800).then_some(config.raft.heartbeat);
+    config.raft.commits_can_wait = true;
+    let mut cluster = StoreCluster::managed(config, random.number())?;
+    let mut fleet = SimulatedFleet {
+        workload: ListAppend::new(random.fork()),
+        clients: (0..CLIENTS).map(|_| cluster.client(NodeId(1))).collect(),
+        in_flight: BTreeMap::new(),
+        probe: (cluster.client(NodeId(1)), None),
+        tick_at: cluster.now(),
+        cluster,
+    };
+    let replicas = if shards == 0 { usize::MAX } else { 3 };
+    let mut operator = Operator::new(voters, NODES_MAX, replicas, random);
+    operate(&mut operator, &mut fleet).map_err(|Violation { property, seen }| {
+        Violation::new(property, format!("{seen}\n  {}", operator.log().join("\n  ")))
+    })
+}
+
+fn operate(operator: &mut Operator<SimulatedFleet>, fleet: &mut SimulatedFleet) -> Checked {
+    operator.await_convergence(fleet)?;
+    (0..ACTIONS).try_for_each(|_| operator.act(fleet))?;
+    operator.await_convergence(fleet)?;
+    fleet.run(Duration::from_secs(2))?;
+    fleet.clients.clear();
+    for &node in operator.members().iter().cycle().take(2) {
+        fleet.read_all(node)?;
+    }
+    fleet.workload.check()?;
+    fleet.cluster.check_no_replica_is_left_behind()?;
+    fleet.cluster.check_states_agree()
+}
+
+impl SimulatedFleet {
+    fn now(&self) -> u64 {
+        self.cluster.now().0 * 1000
+    }
+
+    fn send_transaction(&mut self) {
+        let serving = self.cluster.serving_nodes();
+        let node = self.cluster.random().pick(&serving).copied();
+        let client = self.clients.iter().find(|client| !self.in_flight.contains_key(client));
+        if let Some((&client, node)) = client.zip(node) {
+            let (invocation, request) = self.workload.invoke(self.now());
+            self.cluster.reconnect(client, node);
+            self.cluster.call(client, &to_call(request));
+            self.in_flight.insert(client, invocation);
+        }
+    }
+
+    /// Sends a request as the operator, and waits for the reply.
+    fn call(&mut self, node: NodeId, request: Request) -> Result<Option<Reply>, Violation> {
+        let (client, deadline) = (self.probe.0, self.cluster.now() + REPLY_TIMEOUT);
+        self.cluster.reconnect(client, node);
+        self.cluster.call(client, &to_call(request));
+        while !self.cluster.is_idle(client) {
+            if self.cluster.now() >= deadline {
+                return Err(Violation::new("Requests are answered", format!("node {node} hangs")));
+            }
+            self.run(Duration::from_millis(5))?;
+        }
+        Ok(self.probe.1.take().filter(|reply| !matches!(reply, Reply::Error(_))))
+    }
+
+    fn read_all(&mut self, node: NodeId) -> Checked {
+        for part in 0.. {
+            let next = self.workload.invoke_final_read(part, self.now());
+            let Some((invocation, request)) = next else { break };
+            let failed =
+                || Violation::new("All keys are served", format!("a read fails at {node}"));
+            let reply = self.call(node, request)?.ok_or_else(failed)?;
+            self.workload.complete(invocation, Outcome::of(Some(reply), self.now()))?;
+        }
+        Ok(())
+    }
+}
+
+fn to_call(request: Request) -> Call {
+    let word = |name: &'static str| vec![vec![Bytes::from(name)]];
+    Call::of(match request {
+        Request::Command(words) => vec![words],
+        Request::Transaction(commands) => [word("MULTI"), commands, word("EXEC")].concat(),
+    })
+}
+
+impl Fleet for SimulatedFleet {
+    type Image = DiskImage;
+
+    fn start(&mut self, node: NodeId, cluster_size: u64) -> Checked {
+        self.cluster.start_managed(node, cluster_size)
+    }
+
+    fn kill(&mut self, node: NodeId) {
+        self.cluster.kill_managed(node);
+    }
+
+    fn copy_disk(&mut self, node: NodeId) -> Result<DiskImage, Violation> {
+        Ok(self.cluster.copy_disk(node))
+    }
+
+    fn replace_disk(&mut self, node: NodeId, image: Option<DiskImage>) -> Checked {
+        self.cluster.replace_disk(node, image);
+        Ok(())
+    }
+
+    fn decommission(&mut self, via: NodeId, node: NodeId) -> bool {
+        self.cluster.decommission(via, node)
+    }
+
+    fn set_replicas(&mut self, _: NodeId, replicas: usize) -> bool {
+        self.cluster.set_replicas(replicas);
+        true
+    }
+
+    fn verdict(&mut self, via: NodeId) -> Result<Option<HealthResponse>, Violation> {
+        let Some(first) = self.cluster.survey(via) else { return Ok(None) };
+        self.run(CATCH_UP_TIME)?;
+        Ok(self.cluster.survey(via).map(|survey| survey.verdict(&first.commit_indexes())))
+    }
+
+    fn serves_all_keys(&mut self, via: NodeId) -> Result<bool, Violation> {
+        // One key in each third of the slots.
+        let write = Request::command(&["MSET", "a", "1", "b", "1", "c", "1"]);
+        Ok(self.cluster.serving_nodes().contains(&via) && self.call(via, write)?.is_some())
+    }
+
+    fn run(&mut self, time: Duration) -> Checked {
+        let end = self.cluster.now() + time;
+        while self.cluster.now() < end {
+            if self.tick_at <= self.cluster.now() {
+                self.tick_at = self.cluster.now() + TICK;
+                self.cluster.run_management_tasks()?;
+                self.send_transaction();
+            }
+            self.cluster.run_until(end.min(self.tick_at), |_| false)?;
+            for call in self.cluster.take_completed() {
+                let reply = call.reply().cloned();
+                match self.in_flight.remove(&call.client) {
+                    Some(sent) => {
+                        self.workload.complete(sent, Outcome::of(reply, call.at.0 * 1000))?
+                    }
+                    None => self.probe.1 = reply,
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn elapsed(&self) -> Duration {
+        self.cluster.now().since(Instant(0))
+    }
+}
