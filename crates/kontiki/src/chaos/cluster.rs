@@ -5,6 +5,7 @@
 //! advertised address, so all traffic passes through the proxies.
 
 use std::collections::BTreeMap;
+use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
@@ -15,8 +16,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use kontiki_sim::random::Random;
-use kontiki_types::NodeId;
-use rustix::process::{Pid, Signal, kill_process};
+use kontiki_types::{ClusterVersion, NodeId};
+use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 
 use crate::free_ports::FreePorts;
 
@@ -26,7 +27,10 @@ use super::proxy::Callers;
 #[derive(Clone)]
 pub(super) struct Shape {
     pub(super) binary: PathBuf,
+    pub(super) version: ClusterVersion,
     pub(super) nodes: u64,
+    /// The number of nodes that may join later. With any, membership is automatic.
+    pub(super) spares: u64,
     pub(super) groups: u64,
     pub(super) replicas: u64,
 }
@@ -34,7 +38,7 @@ pub(super) struct Shape {
 /// A node and its process, if it is running.
 pub(super) struct Node {
     pub(super) id: u64,
-    dir: PathBuf,
+    pub(super) dir: PathBuf,
     log: PathBuf,
     resp: u16,
     grpc: u16,
@@ -45,6 +49,11 @@ pub(super) struct Node {
     seed: u64,
     /// The highest resident size that was sampled.
     pub(super) peak_mib: u64,
+    pub(super) cluster_size: Option<u64>,
+    /// Whether the node is being removed, and will then exit.
+    pub(super) is_leaving: bool,
+    /// Whether the node may be started on a stale directory.
+    pub(super) has_old_copy: bool,
     child: Option<Child>,
 }
 
@@ -91,6 +100,15 @@ impl Node {
         self.signal(Signal::STOP);
     }
 
+    /// Like [`Node::freeze`], and waits until all threads have stopped.
+    pub(super) fn suspend(&self) -> Result<()> {
+        if let Some(child) = &self.child {
+            self.freeze();
+            waitpid(Some(Pid::from_child(child)), WaitOptions::UNTRACED)?;
+        }
+        Ok(())
+    }
+
     /// Resumes the process with SIGCONT.
     pub(super) fn thaw(&self) {
         self.signal(Signal::CONT);
@@ -132,6 +150,10 @@ impl Node {
     fn check(&mut self) -> Result<()> {
         let Some(child) = &mut self.child else { return Ok(()) };
         if let Some(status) = child.try_wait()? {
+            if self.is_leaving && last_lines(&self.log).contains("was removed from the cluster") {
+                self.child = None;
+                return Ok(());
+            }
             let signal = status.signal().map_or(String::new(), |signal| format!(" ({signal})"));
             bail!(
                 "node {} exited unexpectedly with {status}{signal}:\n{}",
@@ -151,9 +173,13 @@ impl Node {
     /// Fails if the node has logged an error, which no injected fault should cause. A node that finds
     /// its state corrupt or diverged restarts itself, so its exit status does not tell.
     pub(super) fn check_log(&self) -> Result<()> {
+        if !self.log.exists() {
+            return Ok(());
+        }
         let log =
             File::open(&self.log).with_context(|| format!("cannot read {}", self.log.display()))?;
-        let mut lines = BufReader::new(log).lines().map_while(Result::ok);
+        let lines = BufReader::new(log).lines().map_while(Result::ok);
+        let mut lines = lines.filter(|line| !(self.has_old_copy && line.contains("stale copy")));
         match lines.find(|line| line.contains(" ERROR ") || line.contains("panicked at")) {
             Some(line) => bail!("node {} logged an error\n  {line}", self.id),
             None => Ok(()),
@@ -164,7 +190,7 @@ impl Node {
 impl Cluster {
     /// Formats data directories under `dir`, and draws each node's settings.
     pub(super) fn format(dir: &Path, shape: Shape, random: &mut Random) -> Result<Self> {
-        let count = shape.nodes;
+        let count = shape.nodes + shape.spares;
         (1..=count).map(advertised_host).try_for_each(kontiki_platform::socket::check_loopback)?;
         let mut free = FreePorts::default();
         let mut port = |id: u64| -> Result<u16> {
@@ -184,6 +210,9 @@ impl Cluster {
                 io_threads: [1, 1, 2, 4][random.below(4) as usize],
                 seed: random.number(),
                 peak_mib: 0,
+                cluster_size: (shape.spares > 0).then_some(shape.nodes),
+                is_leaving: false,
+                has_old_copy: false,
                 child: None,
             });
         }
@@ -191,8 +220,9 @@ impl Cluster {
         fs::create_dir_all(dir).with_context(|| format!("cannot use {}", dir.display()))?;
         let initial_members: Vec<_> =
             nodes.iter().map(|node| (NodeId(node.id), node.dir.as_path())).collect();
-        kontiki_node::format_cluster(
-            &initial_members,
+        kontiki_node::format_cluster_at(
+            shape.version,
+            &initial_members[..shape.nodes as usize],
             shape.replicas as usize,
             shape.groups as usize,
         )?;
@@ -210,14 +240,19 @@ impl Cluster {
 
     /// Runs an operator's command on `file` against the first node.
     pub(super) fn operate(&self, arguments: &[&str], file: &Path) -> Result<()> {
-        let mut command = Command::new(&self.shape.binary);
-        let output =
-            command.args(arguments).arg(file).args(["--addr", &self.nodes[0].grpc()]).output()?;
-        let stderr = String::from_utf8_lossy(&output.stderr);
+        let address = self.nodes[0].grpc();
+        let words = arguments.iter().copied().chain(["--addr", &address]).map(OsStr::new);
+        self.run_command(&words.chain([file.as_os_str()]).collect::<Vec<_>>())
+    }
+
+    /// Runs the nodes' executable with these arguments.
+    pub(super) fn run_command(&self, arguments: &[impl AsRef<OsStr>]) -> Result<()> {
+        let output = Command::new(&self.shape.binary).args(arguments).output()?;
+        let (name, stderr) = (arguments[0].as_ref(), String::from_utf8_lossy(&output.stderr));
         ensure!(
             output.status.success(),
             "`kontiki {}` failed\n{}",
-            arguments[0],
+            name.display(),
             stderr.trim_end()
         );
         Ok(())
@@ -239,10 +274,10 @@ impl Cluster {
         let peers: Vec<String> = self
             .nodes
             .iter()
-            .filter(|peer| peer.id != id)
+            .filter(|peer| peer.id != id || peer.cluster_size.is_some())
             .map(|peer| format!("{}={}", peer.id, advertised_address(peer.id, peer.grpc)))
             .collect();
-        let binary = self.shape.binary.clone();
+        let Shape { binary, replicas, .. } = self.shape.clone();
         let node = self.node(id);
         if node.child.is_some() {
             return Ok(());
@@ -267,6 +302,14 @@ impl Cluster {
             .args(["--parent", &std::process::id().to_string()]);
         for peer in peers {
             command.args(["--peer", &peer]);
+        }
+        if let Some(size) = node.cluster_size {
+            command.args([
+                "--cluster-size",
+                &size.to_string(),
+                "--replicas",
+                &replicas.to_string(),
+            ]);
         }
         // A separate process group keeps Ctrl-C from reaching the nodes, so the harness decides
         // when they stop.

@@ -12,7 +12,6 @@ use kontiki_kv::hash64;
 use kontiki_resp::Reply;
 use kontiki_sim::history::Request;
 
-use super::cluster::Shape;
 use super::connection::Connection;
 use super::testbed::Testbed;
 use super::traffic::QUEUES;
@@ -81,10 +80,7 @@ fn check_backup(testbed: &mut Testbed<'_>, dir: &Path) -> Result<usize> {
             break;
         }
     }
-    let shape = Shape { nodes: 1, replicas: 1, groups: 1, ..testbed.cluster.shape.clone() };
-    let copy =
-        Testbed::start(testbed.runtime, &dir.join("restored"), shape, testbed.random.fork())?;
-    copy.cluster.operate(&["restore"], &file)?;
+    let copy = testbed.restore_elsewhere(&file, dir)?;
     let restored = copy.runtime.block_on(dump(copy.addresses()[0]))?;
     let mut keys = original.keys().chain(restored.keys());
     match keys.find(|key| original.get(*key) != restored.get(*key)) {

@@ -1,5 +1,6 @@
 //! The clients of the [list-append workload](kontiki_sim::list_append).
 
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use anyhow::{Context, Result};
@@ -60,9 +61,17 @@ impl Lists {
         Ok(true)
     }
 
-    /// Reads every list through every node, once the cluster has recovered.
-    pub(super) async fn read_all(&self) -> Result<()> {
-        for address in self.context.addresses.iter() {
+    /// Checks the complete history.
+    pub(super) fn check(&self) -> Result<()> {
+        let workload = self.workload();
+        workload.check()?;
+        println!("strictly serializable: {} list-append transactions", workload.committed());
+        Ok(())
+    }
+
+    /// Reads every list through each address, once the cluster has recovered.
+    pub(super) async fn read_all(&self, addresses: &[SocketAddr]) -> Result<()> {
+        for address in addresses {
             let mut connection = Connection::open_unchecked(*address).await?;
             for part in 0.. {
                 let next = self.workload().invoke_final_read(part, self.context.now());

@@ -56,7 +56,7 @@ pub(super) fn run(
         runtime.block_on(list_clients.join_all()).into_iter().collect::<Result<()>>()?;
         testbed.await_recovery()?;
         read_all_keys(runtime, &context, args, &mut random, &mut history)?;
-        runtime.block_on(lists.read_all())
+        runtime.block_on(lists.read_all(&context.addresses))
     });
 
     // The history is written and checked even after a failure, which it may explain.
@@ -67,10 +67,7 @@ pub(super) fn run(
     print_summary(&history, under_faults);
     result.and(check_history(args, &history, dir))?;
     ensure!(under_faults > 0, "the clients have sent no request");
-    let workload = lists.workload();
-    workload.check()?;
-    println!("strictly serializable: {} list-append transactions", workload.committed());
-    Ok(())
+    lists.check()
 }
 
 /// Injects faults and migrates slots, until the period ends or a node or client fails.

@@ -6,6 +6,8 @@
 //! 1. [`programs`]: the oracle's generated programs, in short episodes.
 //! 2. [`mixed`]: [`registers`], [`lists`] and background [`traffic`] at a high rate.
 //! 3. [`final_checks`] of the recovered cluster.
+//!
+//! With `--operations`, it instead consists of [`operations`] and a final [`recovery`].
 
 mod cluster;
 mod connection;
@@ -15,8 +17,10 @@ mod lists;
 mod load;
 mod migrations;
 mod mixed;
+mod operations;
 mod programs;
 mod proxy;
+mod recovery;
 mod registers;
 mod testbed;
 mod traffic;
@@ -29,6 +33,7 @@ use std::{fmt, fs};
 
 use anyhow::{Context, Result, bail, ensure};
 use kontiki_sim::random::Random;
+use kontiki_types::ClusterVersion;
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -37,6 +42,9 @@ use crate::progress::ProgressLine;
 use cluster::{Node, Shape};
 use faults::FaultKind;
 use testbed::Testbed;
+
+/// The number of nodes that generated operator actions may add.
+const SPARE_NODES: u64 = 2;
 
 pub(crate) fn run(args: &ChaosArgs) -> Result<()> {
     let shape = shape(args)?;
@@ -81,6 +89,9 @@ fn shape(args: &ChaosArgs) -> Result<Shape> {
     let binary = args.binary.clone().map_or_else(std::env::current_exe, Ok);
     Ok(Shape {
         binary: binary.context("cannot locate the kontiki executable")?,
+        // Another build may not support the newest version. The nodes raise it if they do.
+        version: if args.binary.is_some() { ClusterVersion::THIRD } else { ClusterVersion::NEWEST },
+        spares: if args.operations { SPARE_NODES } else { 0 },
         nodes,
         groups,
         replicas,
@@ -95,6 +106,11 @@ fn run_test(args: &ChaosArgs, shape: Shape, seed: u64, dir: &Path) -> Result<()>
         .context("cannot start the client threads")?;
     let interrupted = watch_signals(&runtime)?;
     let mut testbed = Testbed::start(&runtime, dir, shape, Random::new(seed))?;
+    if args.operations {
+        let period = Period::new(Duration::from_secs(args.seconds), &interrupted);
+        operations::run(&mut testbed, period, args, dir)?;
+        return testbed.cluster.nodes.iter().try_for_each(Node::check_log);
+    }
     let quarter = Duration::from_secs(args.seconds) / 4;
     let result = programs::run(&mut testbed, Period::new(quarter, &interrupted))
         .and_then(|()| mixed::run(&mut testbed, Period::new(3 * quarter, &interrupted), args, dir))

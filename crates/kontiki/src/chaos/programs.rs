@@ -14,7 +14,7 @@ use tokio::task::JoinHandle;
 
 use super::Period;
 use super::connection::{ClientContext, Connection};
-use super::testbed::Testbed;
+use super::testbed::{Testbed, violation};
 use super::traffic::Traffic;
 
 /// How often, per mille, an episode has faults. Such an episode takes as long as dozens of others.
@@ -54,10 +54,6 @@ struct RealStore<'a, 'b> {
     /// The calls in flight. Each returns its connection if that can be reused.
     in_flight: Vec<JoinHandle<(CompletedCall, Option<Connection>)>>,
     idle: Vec<(NodeId, Connection)>,
-}
-
-fn violation(error: anyhow::Error) -> Violation {
-    Violation::new("The cluster stays healthy", format!("{error:#}"))
 }
 
 impl Backend for RealStore<'_, '_> {

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use kontiki_sim::invariants::Violation;
 use kontiki_sim::random::Random;
 use tokio::runtime::Runtime;
 
@@ -16,6 +17,10 @@ use super::proxy::Links;
 
 /// Time that the nodes get to recover after the last fault: elections, snapshots and reconnects.
 pub(super) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub(super) fn violation(error: anyhow::Error) -> Violation {
+    Violation::new("The cluster stays healthy", format!("{error:#}"))
+}
 
 pub(super) struct Testbed<'a> {
     pub(super) runtime: &'a Runtime,
@@ -36,7 +41,7 @@ impl<'a> Testbed<'a> {
     ) -> Result<Self> {
         let (nodes, groups) = (shape.nodes, shape.groups);
         let mut cluster = Cluster::format(dir, shape, &mut random)?;
-        let links = Links::new(nodes);
+        let links = Links::new(cluster.nodes.len() as u64);
         for node in &cluster.nodes {
             for (callers, link) in node.links() {
                 runtime.block_on(links.serve(node.id, callers, link))?;
@@ -52,6 +57,15 @@ impl<'a> Testbed<'a> {
         Ok(testbed)
     }
 
+    /// Restores a backup into a new cluster of one node, under `dir`.
+    pub(super) fn restore_elsewhere(&mut self, file: &Path, dir: &Path) -> Result<Self> {
+        let shape =
+            Shape { nodes: 1, spares: 0, replicas: 1, groups: 1, ..self.cluster.shape.clone() };
+        let copy = Self::start(self.runtime, &dir.join("restored"), shape, self.random.fork())?;
+        copy.cluster.operate(&["restore"], file)?;
+        Ok(copy)
+    }
+
     /// Returns the addresses for Redis clients.
     pub(super) fn addresses(&self) -> Vec<SocketAddr> {
         self.cluster.nodes.iter().map(Node::resp).collect()
@@ -63,7 +77,7 @@ impl<'a> Testbed<'a> {
 
     /// Waits until every node can read from every group.
     pub(super) fn await_recovery(&mut self) -> Result<()> {
-        for (address, id) in self.addresses().into_iter().zip(1..) {
+        for (address, id) in self.addresses().into_iter().zip(1..=self.cluster.shape.nodes) {
             let read = async || Connection::open(address).await?.command(&["DBSIZE"]).await;
             self.eventually(read).with_context(|| format!("node {id} does not serve"))?;
         }

@@ -22,6 +22,20 @@ fn one_group_passes() {
     crate::acceptance::check(|context| run(context, "1", context.scaled(150, 25)));
 }
 
+#[test]
+#[ignore = "slow"]
+fn operator_actions_and_recovery_pass() {
+    crate::acceptance::check(|context| {
+        let seconds = context.scaled(300, 20);
+        let output = Program::new(&context.binary)
+            .args(["chaos", "--operations", "--seconds", &seconds.to_string(), "--dir", "nodes"])
+            .current_dir(&context.scratch)
+            .output_with_timeout(Duration::from_secs(seconds) + OVERHEAD)?;
+        ensure!(output.contains("\nrecovered from") && output.contains("\npassed: "), "{output}");
+        Ok(Measurements::from_iter([("seconds".to_owned(), seconds.into())]))
+    });
+}
+
 fn run(context: &Context, groups: &str, seconds: u64) -> Result<Measurements> {
     // Keep the history outside the scratch directory, which is deleted on success.
     let history = install_dir("chaos").join(format!("history-{groups}.jsonl"));
