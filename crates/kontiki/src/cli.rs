@@ -195,9 +195,10 @@ pub(crate) struct VerifyArgs {
 #[command(after_help = "The last line is the verdict. Exits with 1 if a history is not strictly \
                   serializable, a request hangs, a node exits, exceeds its memory or does not \
                   recover, the replicas differ, or a backup does not restore to the same \
-                  data.\n\nExample:\n  kontiki chaos --seconds 60 --history history.jsonl")]
+                  data. So does a run that is interrupted or cannot start.\n\n\
+                  Example:\n  kontiki chaos --seconds 60 --history history.jsonl")]
 pub(crate) struct ChaosArgs {
-    /// Number of nodes.
+    /// Number of nodes, from 3 to 9.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(3..=9))]
     pub(crate) nodes: u64,
     /// Number of data groups. 1 is an unsharded store.

@@ -37,7 +37,9 @@ const TRANSACTIONS: &str = "transactions";
 #[derive(Args, Debug)]
 #[command(
     after_help = "The default scenario is `swarm`: whole clusters under all kinds of faults at \
-                  once.\n\nExample:\n  kontiki sim --seeds 100\n  kontiki sim --scenario \
+                  once. The last line is the verdict, and the exit code is 1 after a violation. \
+                  The simulated nodes log only with an explicit --log-level.\n\n\
+                  Example:\n  kontiki sim --seeds 100\n  kontiki sim --scenario \
                   lab-raft-figure8-unreliable"
 )]
 pub(crate) struct SimArgs {
@@ -107,7 +109,7 @@ impl SimArgs {
     fn seed_range(&self, default_count: u64) -> Result<(u64, u64)> {
         let range = (self.from, self.seeds.unwrap_or(default_count));
         let (first, count) = self.seed.map_or(range, |seed| (seed, 1));
-        ensure!(count > 0, "no seed has run\nhint: --seeds must be at least 1");
+        ensure!(count > 0, "--seeds must be at least 1");
         ensure!(first.checked_add(count).is_some(), "seeds must be below {}", u64::MAX);
         Ok((first, count))
     }
@@ -190,8 +192,19 @@ pub(crate) fn run(args: &SimArgs) -> Result<()> {
     if args.cores {
         return run_cores(args.from);
     }
+    check_outputs(&[&args.history, &args.html, &args.timeline])?;
     let seeds = run_scenarios(args)?;
     println!("passed: no violation in {seeds} {}", if seeds == 1 { "seed" } else { "seeds" });
+    Ok(())
+}
+
+/// Fails if an output file lies in no directory, before a run whose result that would cost.
+pub(crate) fn check_outputs(files: &[&Option<PathBuf>]) -> Result<()> {
+    for file in files.iter().filter_map(|file| file.as_deref()) {
+        let has_parent = file.parent().is_some_and(|dir| Path::new(".").join(dir).is_dir());
+        ensure!(has_parent, "cannot write {}: its directory does not exist", file.display());
+        ensure!(!file.is_dir(), "cannot write {}: it is a directory", file.display());
+    }
     Ok(())
 }
 
@@ -399,7 +412,8 @@ fn run_one_seed(seed: u64, config: &SwarmConfig, args: &SimArgs) -> Result<()> {
         writeln!(out, "{line}")?;
     }
     drop(out);
-    for (number, at, kind) in &report.plan {
+    let is_injected = |number| args.faults.as_ref().is_none_or(|only| only.contains(number));
+    for (number, at, kind) in report.plan.iter().filter(|(number, ..)| is_injected(number)) {
         println!("fault {number} at {:.3} s: {}", at.as_secs_f64(), kind.name());
     }
     if let Some(path) = &args.history {
@@ -408,6 +422,10 @@ fn run_one_seed(seed: u64, config: &SwarmConfig, args: &SimArgs) -> Result<()> {
     }
     if report.violation.is_some() {
         return report_violation(&report, config, args);
+    }
+    for wanted in args.faults.iter().flatten() {
+        let exists = report.plan.iter().any(|(number, ..)| number == wanted);
+        ensure!(exists, "seed {seed} has no fault {wanted}\nhint: omit --faults to list them");
     }
     let mut summary = Summary::default();
     summary.add(&report);

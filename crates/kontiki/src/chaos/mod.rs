@@ -46,6 +46,8 @@ use testbed::Testbed;
 /// The number of nodes that generated operator actions may add.
 const SPARE_NODES: u64 = 2;
 
+const INTERRUPTED: &str = "interrupted, so there is no verdict";
+
 pub(crate) fn run(args: &ChaosArgs) -> Result<()> {
     let shape = shape(args)?;
     let dir = match &args.dir {
@@ -55,6 +57,10 @@ pub(crate) fn run(args: &ChaosArgs) -> Result<()> {
     if dir.exists() {
         bail!("{} exists\nhint: chaos needs a directory that does not exist yet", dir.display());
     }
+    // The output files may be in the directory.
+    fs::create_dir_all(&dir).with_context(|| format!("cannot use {}", dir.display()))?;
+    crate::sim::check_outputs(&[&args.history, &args.timeline])
+        .inspect_err(|_| drop(fs::remove_dir(&dir)))?;
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let seed = args.seed.unwrap_or(u64::from(now.subsec_nanos()));
     println!("seed {seed}, {} nodes, {} clients, {} s", args.nodes, args.clients, args.seconds);
@@ -68,6 +74,7 @@ pub(crate) fn run(args: &ChaosArgs) -> Result<()> {
         println!("passed: no violation with seed {seed}");
         return Ok(());
     };
+    ensure!(error.to_string() != INTERRUPTED, "{INTERRUPTED}");
     // The details come first, so that the last line is the verdict.
     let details = format!("{error:#}");
     let summary = details.lines().next().unwrap_or_default();
@@ -87,8 +94,12 @@ fn shape(args: &ChaosArgs) -> Result<Shape> {
     );
     ensure!(args.seconds > 0 && args.clients > 0, "--seconds and --clients must be at least 1");
     let binary = args.binary.clone().map_or_else(std::env::current_exe, Ok);
+    let binary = binary.context("cannot locate the kontiki executable")?;
+    let probe = std::process::Command::new(&binary).arg("--version").output();
+    let probe = probe.with_context(|| format!("cannot run {}", binary.display()))?;
+    ensure!(probe.stdout.starts_with(b"kontiki"), "{} is no kontiki executable", binary.display());
     Ok(Shape {
-        binary: binary.context("cannot locate the kontiki executable")?,
+        binary,
         // Another build may not support the newest version. The nodes raise it if they do.
         version: if args.binary.is_some() { ClusterVersion::THIRD } else { ClusterVersion::NEWEST },
         spares: if args.operations { SPARE_NODES } else { 0 },
@@ -122,9 +133,9 @@ fn run_test(args: &ChaosArgs, shape: Shape, seed: u64, dir: &Path) -> Result<()>
 
 fn print_conditions(Testbed { cluster, faults, migrations, .. }: &Testbed<'_>) {
     let count =
-        |kind: FaultKind| format!("{} {}", kind.name(), faults.counts.get(&kind).unwrap_or(&0));
+        |kind: FaultKind| format!("{} ({})", kind.name(), faults.counts.get(&kind).unwrap_or(&0));
     let counts = FaultKind::ALL.map(count).join(", ");
-    println!("faults: {counts}, slot migration {}", migrations.accepted());
+    println!("faults: {counts}, slot migration ({})", migrations.accepted());
     for Node { id, io_threads, memory_mib, peak_mib, .. } in &cluster.nodes {
         println!(
             "node {id}: io-threads {io_threads}, memory {memory_mib} MiB, peak {peak_mib} MiB"
@@ -149,7 +160,7 @@ impl<'a> Period<'a> {
     fn continues(&mut self, done: fmt::Arguments<'_>) -> bool {
         let (elapsed, length) = (self.start.elapsed(), self.length);
         self.progress.update(format_args!(
-            "{} of {} s: {done}",
+            "{} of {} s in this part: {done}",
             elapsed.as_secs(),
             length.as_secs()
         ));
@@ -158,7 +169,7 @@ impl<'a> Period<'a> {
 
     /// Erases the progress line. Fails if the run was interrupted.
     fn finish(self) -> Result<()> {
-        ensure!(!self.interrupted.load(Ordering::Relaxed), "interrupted before the end of the run");
+        ensure!(!self.interrupted.load(Ordering::Relaxed), "{INTERRUPTED}");
         Ok(())
     }
 }
