@@ -88,7 +88,7 @@ fn version_error_names_both_versions() {
     assert_eq!(bad[offset], kontiki_values::layout::FORMAT);
     bad[offset] = 7;
     let error = import(&bad).unwrap_err().to_string();
-    assert!(error.contains("version 7") && error.contains("knows 3"), "{error}");
+    assert!(error.contains("version 7") && error.contains("knows 4"), "{error}");
 }
 
 #[test]

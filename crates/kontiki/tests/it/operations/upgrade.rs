@@ -341,9 +341,6 @@ fn check_rolling_upgrade(release: Release, groups: u32) {
     let ttl: u64 = client.text(&["TTL", "lasting"]).parse().expect("a number");
     assert!((90_000..=100_000).contains(&ttl), "{ttl}");
 
-    if release == Release::Third {
-        return;
-    }
     // The format has changed, so a downgrade is no longer possible.
     nodes[0].stop();
     let output = nodes[0].command(&program).stdout(Stdio::piped()).stderr(Stdio::piped()).output();
