@@ -353,6 +353,13 @@ impl<P: Payload> Raft<P> {
         peers.filter(|peer| peer.has_lost_storage()).map(|peer| peer.member)
     }
 
+    /// Returns whether this leader has received a reply from `member` later than `time`, which must
+    /// not precede the election or the addition of the member.
+    pub fn has_reply_since(&self, member: Member, time: Instant) -> bool {
+        let mut peers = self.lead.iter().flat_map(|lead| &lead.peers);
+        peers.any(|peer| peer.member == member && peer.acked_at > time)
+    }
+
     pub(crate) fn peer_status(&self) -> Vec<PeerStatus> {
         let Some(lead) = &self.lead else { return Vec::new() };
         let now = lead.heartbeat_at;

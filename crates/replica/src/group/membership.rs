@@ -275,15 +275,17 @@ impl Group {
         let status = self.raft.status();
         let outgoing = status.membership.voters.clone();
         let joint = Membership { voters: voters.clone(), outgoing, learners: Vec::new() };
+        // A peer remains active for an election timeout after it fails, and a new leader presumes
+        // that all are. Only a reply that is newer than this step shows that the peer is up.
+        let since = *self.change_blocked_at.get_or_insert(now);
+        let is_active = |voter| status.peers.iter().any(|peer| peer.member == voter && peer.active);
         let responds = |voter: Member| {
-            voter == status.me
-                || status.peers.iter().any(|peer| peer.member == voter && peer.active)
+            voter == status.me || is_active(voter) && self.raft.has_reply_since(voter, since)
         };
         if joint.voters != joint.outgoing && !joint.majority(responds) {
-            let blocked = now.since(*self.change_blocked_at.get_or_insert(now));
             let reason =
                 "the group would lose its majority, because too many voters do not respond";
-            return match blocked < self.config.request_timeout {
+            return match now.since(since) < self.config.request_timeout {
                 true => Ok(false),
                 false => Err(ChangeFailure::Refused(reason.to_owned())),
             };

@@ -216,7 +216,7 @@ pub(crate) struct Group {
     outbox: Outbox,
     reads: Reads,
     change: Option<Change>,
-    /// The time since which the change has lacked a responsive majority.
+    /// The time since which the change has been waiting for a majority to respond.
     change_blocked_at: Option<Instant>,
     /// The local result of the last consistency check.
     checked: Option<Checked>,

@@ -1,6 +1,11 @@
 //! Clusters that bootstrap, grow and replace lost disks without an operator.
 
+use std::time::Duration;
+
+use kontiki_replica::{ChangeFailure, ChangeKind};
 use kontiki_sim::scenarios::{AutomaticMembership, Bootstrap};
+use kontiki_sim::store_cluster::{StoreCluster, StoreConfig};
+use kontiki_storage::disk::Crash;
 
 use crate::each_seed;
 
@@ -26,4 +31,22 @@ fn generated_operator_actions_lose_nothing() {
         let scenario = &kontiki_sim::operations::SCENARIOS[seed as usize % 2];
         (scenario.run)(seed).unwrap_or_else(|violation| panic!("{violation}"));
     });
+}
+
+/// A quiescent leader has not noticed that a follower is down, and the change could never commit.
+#[test]
+fn voter_that_the_majority_needs_is_not_removed() {
+    let mut config = StoreConfig::default();
+    config.raft.quiesce_after = Some(config.raft.heartbeat);
+    let mut cluster = StoreCluster::new(config, 1);
+    cluster.run(Duration::from_secs(2)).unwrap();
+    let leader = cluster.leader().unwrap();
+    let followers: Vec<_> = cluster.node_ids().into_iter().filter(|id| *id != leader).collect();
+    cluster.crash(followers[0], Crash::KeepAll);
+    cluster.run(Duration::from_secs(1)).unwrap();
+    let ticket = cluster.change(leader, ChangeKind::Remove(followers[1]));
+    cluster.run(Duration::from_secs(6)).unwrap();
+    assert!(matches!(cluster.changed(ticket), Some(Err(ChangeFailure::Refused(_)))));
+    assert_eq!(cluster.leader(), Some(leader));
+    assert_eq!(cluster.membership(leader).unwrap().voters.len(), 3);
 }
