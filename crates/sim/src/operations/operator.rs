@@ -135,10 +135,13 @@ impl<F: Fleet> Operator<F> {
             return Ok(());
         }
         // A node that has yet to join, or to rejoin, would come back as a new one.
-        self.retry(fleet, "A node joins", |fleet, via| {
-            let nodes = fleet.verdict(via)?.unwrap_or_default().nodes;
-            Ok(nodes.iter().any(|it| it.id == node.0 && it.condition() == Condition::Healthy))
-        })?;
+        // Any member may receive the command, so each must know that the node has joined.
+        for via in self.members() {
+            self.retry(fleet, "A node joins", |fleet, _| {
+                let nodes = fleet.verdict(via)?.unwrap_or_default().nodes;
+                Ok(nodes.iter().any(|it| it.id == node.0 && it.condition() == Condition::Healthy))
+            })?;
+        }
         if self.random.chance(300) {
             self.stop_if_safe(fleet, node)?;
         }
