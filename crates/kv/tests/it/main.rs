@@ -11,6 +11,7 @@ mod migration;
 mod order;
 mod ownership;
 mod participant;
+mod register;
 mod replay;
 mod speculation;
 mod storage;
