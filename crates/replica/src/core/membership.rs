@@ -9,9 +9,9 @@ use kontiki_shard::wire;
 use kontiki_types::{ClusterVersion, GroupId, Instant, NodeId, Term};
 
 use super::Core;
+use super::fence::Fence;
 use crate::effect::Effect;
 use crate::membership::evidence::{Attestation, Evidence};
-use crate::membership::fence::Fence;
 use crate::membership::message::{MemberSummary, MembershipMessage};
 use crate::membership::{
     BootTokens, ClusterSettings, MembershipEvent, Planner, Roster, RosterChange, RosterEntry,

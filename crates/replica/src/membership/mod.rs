@@ -11,7 +11,6 @@
 //! Below cluster version 4 there is no roster and no evidence, and the planner works from gossip.
 
 pub(crate) mod evidence;
-pub(crate) mod fence;
 pub(crate) mod message;
 mod planner;
 mod roster;

@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use kontiki_types::{ClusterVersion, GroupId, Incarnation, Instant, Member, NodeId};
 
-use super::evidence::{Attestation, BootTokens, DurablePosition};
 use crate::cluster::Nodes;
+use crate::membership::evidence::{Attestation, BootTokens, DurablePosition};
 use crate::replicas::Replicas;
 
 /// The minimum interval between requests for a peer's evidence.
