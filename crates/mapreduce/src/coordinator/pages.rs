@@ -237,8 +237,9 @@ mod tests {
             assert!(!page.contains("<script") && page.contains("&lt;script&gt;"), "{page}");
             assert!(!page.contains("alert(\""), "{page}");
         }
-        assert!(pages[0].contains("left:50.00%;width:50.00%") && !pages[0].contains("refresh"));
+        let refresh = "http-equiv=\"refresh\"";
+        assert!(pages[0].contains("left:50.00%;width:50.00%") && !pages[0].contains(refresh));
         status["state"] = "running".into();
-        assert!(render_job(&status).contains("refresh"));
+        assert!(render_job(&status).contains(refresh));
     }
 }
