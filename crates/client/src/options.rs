@@ -22,7 +22,8 @@ pub struct Options {
     /// Total timeout of a call, including retries. Default 10 s.
     pub timeout: Duration,
     /// Timeout of the first attempt, after which the call is retried on the next node. Doubles with
-    /// each attempt, so that large values succeed over slow links. Default 1 s.
+    /// each attempt, so that large values succeed over slow links. Default 1 s. It does not apply
+    /// to membership and slot changes, which cannot be retried.
     pub attempt_timeout: Duration,
     /// Timeout for establishing a connection. Default 1 s.
     pub connect_timeout: Duration,

@@ -59,7 +59,9 @@ where
     F: Future<Output = Result<Response<T>, Status>>,
 {
     let start = Instant::now();
-    let mut attempt_timeout = options.attempt_timeout;
+    // Nothing is gained by abandoning an attempt that cannot be retried.
+    let mut attempt_timeout =
+        if kind == Kind::AtMostOnce { options.timeout } else { options.attempt_timeout };
     let mut backoff = BACKOFF_MIN;
     let (mut maybe_applied, mut is_first) = (false, true);
     loop {
@@ -172,4 +174,20 @@ fn with_causes(mut text: String, status: &Status) -> String {
         cause = error.source();
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn call_that_cannot_be_retried_outlasts_the_attempt_timeout() {
+        let options = Options { attempt_timeout: Duration::from_millis(1), ..Options::default() };
+        let nodes = Nodes::new(["127.0.0.1:1"], &options).unwrap();
+        let slow = |_, ()| async {
+            sleep(Duration::from_millis(50)).await;
+            Ok(Response::new(7))
+        };
+        assert_eq!(retry(&nodes, &options, Kind::AtMostOnce, None, (), slow).await.unwrap(), 7);
+    }
 }
