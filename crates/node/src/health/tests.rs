@@ -111,6 +111,14 @@ fn each_fault_leaves_only_the_faulty_node_safe_to_stop() {
 }
 
 #[test]
+fn unreachable_node_is_not_safe_to_stop_while_a_group_is_missing() {
+    let mut survey = healthy(3);
+    survey.reports.remove(&3);
+    survey.groups.insert(2, Vec::new());
+    assert!(safe_nodes(&verdict(&survey)).is_empty());
+}
+
+#[test]
 fn replaced_disk_lags_by_the_whole_log() {
     let mut survey = healthy(3);
     report(&mut survey, 3).incarnation = 33;

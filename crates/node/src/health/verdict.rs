@@ -209,9 +209,15 @@ impl Survey {
         };
         let mut blocker = None;
         for group in groups {
-            if group.reconfiguring && report.is_some_and(|it| it.replicas.contains_key(&group.id))
-                || report.is_some() && self.will_need(group, id)
-            {
+            let may_need = match report {
+                Some(report) => {
+                    group.reconfiguring && report.replicas.contains_key(&group.id)
+                        || self.will_need(group, id)
+                }
+                // Without a leader the voters are uncertain, and the node may only be out of reach.
+                None => group.leader == 0,
+            };
+            if may_need {
                 blocker.get_or_insert(group);
             }
             let mut voters = group.replicas.iter().filter(|replica| replica.voter);
