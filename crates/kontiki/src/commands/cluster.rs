@@ -125,8 +125,14 @@ fn confirm_sharding(confirmed: bool, is_json: bool) -> Result<bool> {
 fn await_incarnation(node: u64, connector: &Connector) -> Result<(ClusterStatus, u64)> {
     let deadline = Instant::now() + INCARNATION_TIMEOUT;
     loop {
-        let status = connector.cluster_status()?;
+        let mut status = connector.cluster_status()?;
         let fetch_status = |info: &NodeStatus| connector.at(&info.grpc).cluster_status();
+        // The node itself has just started, and may not know yet which of its peers are up.
+        if status.node == node {
+            let mut peers = status.nodes.iter().filter(|info| info.alive && info.id != node);
+            status = peers.find_map(|info| fetch_status(info).ok()).unwrap_or(status);
+        }
+        let is_sole_voter = status.groups.iter().any(|group| group.voters == [node]);
         let incarnation_in = |status: &ClusterStatus| {
             let info = status.nodes.iter().find(|info| info.id == node && info.alive);
             info.map(|info| info.incarnation)
@@ -141,6 +147,7 @@ fn await_incarnation(node: u64, connector: &Connector) -> Result<(ClusterStatus,
         let mut reported =
             others.map(|info| fetch_status(info).ok().as_ref().and_then(incarnation_in));
         if let Some(incarnation) = own_incarnation
+            && (status.node != node || is_sole_voter)
             && reported.all(|reported| reported == Some(incarnation))
         {
             return Ok((status, incarnation));
