@@ -53,7 +53,9 @@ pub(crate) fn run(change: Change, options: &ReshapeArgs) -> Result<()> {
     let response = client.reshape(change).map_err(client_error)?;
     let ids: BTreeSet<u64> = response.moves.iter().copied().collect();
     let groups: BTreeSet<u32> = response.groups.iter().copied().collect();
-    let outcome = match options.no_wait {
+    // Waiting needs a controller, which an unsharded store lacks.
+    let is_complete = ids.is_empty() && groups.is_empty() && drained.is_none();
+    let outcome = match options.no_wait || is_complete {
         true => Outcome::default(),
         false => wait(&client, &Goal { ids: ids.clone(), groups: groups.clone(), drained })?,
     };
@@ -83,6 +85,9 @@ fn outcome_text(
     groups: &BTreeSet<u32>,
     is_pending: bool,
 ) -> String {
+    if epoch == 0 {
+        return "done".to_owned();
+    }
     let mut text = format!("configuration {epoch}");
     if !ids.is_empty() {
         let _ = write!(text, ", {} moves", ids.len());
