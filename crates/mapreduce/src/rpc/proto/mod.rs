@@ -18,5 +18,6 @@ mod generated {
 /// The message size limit, which fits a job description with a million splits.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 256 << 20;
 
-/// The protocol version, which must match between a coordinator and its workers.
-pub const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), "+mapreduce.1");
+/// The protocol version, which must match between a coordinator and its workers. It does not
+/// follow the crate's version, so that releases with the same protocol work together.
+pub const VERSION: &str = "0.1.0+mapreduce.1";
