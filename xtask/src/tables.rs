@@ -10,7 +10,7 @@ use anyhow::{Context, Result, bail};
 use std::path::Path;
 
 /// The document that holds the tables.
-const DOCUMENT: &str = "docs/benchmarks.md";
+const DOCUMENT: &str = "docs/reference/benchmarks.md";
 
 /// The chart, and the results that it shows.
 const CHART: (&str, &str) = ("docs/ratio-to-redis.svg", "bench/results/ratio-to-redis.json");

@@ -1,4 +1,4 @@
-// The JSON of /api, which docs/console-api.md explains, and of a simulation's recording.
+// The JSON of /api, which docs/reference/metrics-and-api.md explains, and of a simulation's recording.
 // Times are Unix milliseconds, except in a recording, where they count from the start of the run.
 
 /** The nodes whose data is missing, each with the reason. */

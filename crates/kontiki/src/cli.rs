@@ -226,7 +226,8 @@ pub(crate) struct ChaosArgs {
     /// Number of concurrent clients on strings, and again on lists.
     #[arg(long, default_value_t = 12)]
     pub(crate) clients: u64,
-    /// Write the history of the strings to this file, as JSON lines (see docs/formats/history.md).
+    /// Write the history of the strings to this file, as JSON lines (see
+    /// docs/internals/formats.md).
     #[arg(long, value_name = "FILE")]
     pub(crate) history: Option<PathBuf>,
     /// Write the HTML timeline of a violation to this file [default: a file in --dir].

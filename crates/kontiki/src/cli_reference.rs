@@ -1,4 +1,4 @@
-//! The generator of `docs/cli.md`, and the test that keeps that page current.
+//! The generator of `docs/reference/cli.md`, and the test that keeps that page current.
 
 use std::fmt::Write;
 use std::fs;
@@ -12,7 +12,7 @@ const INTRODUCTION: &str = "\
 # Command line
 
 This page is generated from `kontiki --help`, which also shows examples. Commands print data to stdout and logs to stderr.
-`kontiki node` and `kontiki config` also accept every [setting](configuration.md) as a flag.
+`kontiki node` and `kontiki config` also accept every [setting](settings.md) as a flag.
 ";
 
 /// Appends a section for `command`, and one for each of its subcommands.
@@ -52,12 +52,12 @@ fn row(argument: &Arg) -> String {
 fn cli_is_documented() {
     let mut page = INTRODUCTION.to_owned();
     describe(&Cli::command(), "kontiki", &mut page);
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/cli.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/cli.md");
     if std::env::var_os("KONTIKI_REWRITE").is_some() {
         fs::write(&path, &page).expect("writable");
     }
     assert!(
         fs::read_to_string(&path).unwrap_or_default() == page,
-        "docs/cli.md is out of date\nhint: KONTIKI_REWRITE=1 cargo test -p kontiki documented"
+        "cli.md is out of date\nhint: KONTIKI_REWRITE=1 cargo test -p kontiki documented"
     );
 }

@@ -28,7 +28,7 @@
 //! - Untrusted bytes (proposals, snapshots) never cause a panic, or an allocation sized by a length
 //!   that they claim.
 //!
-//! See `docs/design/state-machine.md` for rows, formats and limits.
+//! See `docs/internals/state-machine.md` for the design.
 
 mod batch;
 mod changed_keys;

@@ -24,7 +24,7 @@ fn after(file: &'static str, old: &'static str, code: &str) -> Patch {
     Patch { file, old, new: format!("{old} {code}") }
 }
 
-/// Fixes the known memory safety flaws (`docs/security.md`).
+/// Fixes the known memory safety flaws (`docs/operate/security.md`).
 fn security() -> Vec<Patch> {
     vec![
         // Bytecode is trusted by the VM. Every way to load a chunk passes here.

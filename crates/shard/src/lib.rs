@@ -23,8 +23,8 @@
 //! The `model` module explores every interleaving of a small system built from these state
 //! machines: a controller, two groups, one slot and a retrying client, with lost, duplicated and
 //! delayed messages, leader changes and aborts. It detects the removal of any part of the rules
-//! "exactly once", "slot incarnations", "one owner" and "resent changes". `docs/design/slots.md`
-//! has a diagram of a migration.
+//! "exactly once", "slot incarnations", "one owner" and "resent changes".
+//! `docs/internals/sharding.md` has a diagram of a migration.
 
 pub mod balance;
 #[doc(hidden)]

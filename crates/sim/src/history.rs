@@ -9,7 +9,7 @@
 //! - *Unknown*: no reply arrived, or the reply says that the outcome is unknown. The command may
 //!   take effect at any later time, or never.
 //!
-//! The file format has one JSON line per operation: see `docs/formats/history.md`.
+//! The file format has one JSON line per operation: see `docs/internals/formats.md`.
 
 mod json;
 

@@ -1,6 +1,6 @@
 //! The hash function for digests, state hashes and snapshot frames.
 //!
-//! It is part of the storage and wire formats (docs/design/state-machine.md, "Hashes"), so it must
+//! It is part of the storage and wire formats (docs/internals/formats.md, "Hashes"), so it must
 //! never change. It is not cryptographic: it detects accidental corruption, but an attacker can
 //! construct collisions.
 

@@ -1,7 +1,7 @@
 //! The storage layout: row keys, and the format of data rows.
 //!
 //! The first byte of a row key identifies its table. Numbers in keys are big-endian, so they sort
-//! numerically. See docs/design/state-machine.md for the byte-level specification.
+//! numerically. See docs/internals/formats.md for the byte-level specification.
 
 use bytes::Bytes;
 use kontiki_types::{ClientId, ClusterVersion, LogTime, Seq, Slot};

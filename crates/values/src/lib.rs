@@ -22,7 +22,7 @@
 //! - Decoding arbitrary bytes returns an error instead of panicking, and never trusts a claimed
 //!   length for a large allocation.
 //!
-//! See `docs/design/state-machine.md` and `docs/design/large-collections.md` for the byte formats.
+//! See `docs/internals/formats.md` for the byte formats.
 
 pub mod checksum;
 pub mod codec;

@@ -9,7 +9,7 @@
 //! reach. A release that does not know that version refuses to open it.
 //!
 //! The metadata is in the small text file `node`, which is replaced atomically. See
-//! `docs/formats/directory.md` for its format.
+//! `docs/internals/formats.md` for its format.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

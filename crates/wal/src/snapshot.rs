@@ -5,7 +5,7 @@
 //! against its hash, and synced. A file with a final name is therefore intact unless it was
 //! corrupted later. The content is stored in blocks whose CRCs are verified on every read, and a
 //! hash of the whole content accompanies the snapshot between nodes. A partially received file
-//! survives a restart, so that its transfer can resume. See `docs/formats/directory.md` for the
+//! survives a restart, so that its transfer can resume. See `docs/internals/formats.md` for the
 //! layout.
 
 use std::io;

@@ -49,7 +49,7 @@ ports:
   # A dedicated Sentinel port, without a password. 0 disables it. The Redis ports answer SENTINEL too.
   sentinel: 0
 
-# Any other node settings, by their names in docs/configuration.md.
+# Any other node settings, by their names in docs/reference/settings.md.
 settings:
   memory: 512MiB
   # backup-to: s3://my-bucket/kontiki

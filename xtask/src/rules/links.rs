@@ -4,10 +4,10 @@ use super::Finding;
 use crate::tree::Tree;
 
 /// The page whose level-3 headings name the protocol rules.
-const PROTOCOL: &str = "docs/design/protocol.md";
+const PROTOCOL: &str = "docs/internals/protocol.md";
 
 const LINK_HINT: &str = "name a file and a heading that exist, relative to this document";
-const RULE_HINT: &str = "the rules and their names are in docs/design/protocol.md";
+const RULE_HINT: &str = "the rules and their names are in docs/internals/protocol.md";
 
 pub fn inspect(tree: &Tree) -> Vec<Finding> {
     let documents = tree.iter().filter(|(path, _)| path.ends_with(".md"));

@@ -93,7 +93,7 @@ impl Proposal {
         Self { stamp, body: Body::Write(request) }
     }
 
-    /// Appends the encoding (docs/design/state-machine.md, "Log entries").
+    /// Appends the encoding (docs/internals/formats.md, "Log entries").
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.push(VERSION);
         out.push(match self.body {

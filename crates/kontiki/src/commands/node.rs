@@ -209,7 +209,7 @@ pub(super) fn settings(config: &Config) -> Result<Settings> {
     settings.scrub_interval = config.scrub_interval.0;
     settings.snapshot_rate = config.snapshot_rate.0.0;
     settings.io_threads = config.io_threads;
-    // Migration failpoints for tests, deliberately not a setting. See docs/design/slots.md.
+    // Migration failpoints for tests, deliberately not a setting. See docs/internals/sharding.md.
     settings.move_stops = std::env::var_os("KONTIKI_MOVE_STOPS").map(PathBuf::from);
     Ok(settings)
 }

@@ -1,7 +1,7 @@
 //! The configuration keys, with their types, defaults and descriptions.
 //!
 //! A key's doc comment is user-facing: it becomes the flag's help text, the comment in
-//! `kontiki config --defaults`, and its row in `docs/configuration.md`.
+//! `kontiki config --defaults`, and its row in `docs/reference/settings.md`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -137,15 +137,15 @@ sections! {
         tls_listen: Option<String> = None, "\"127.0.0.1:7401\"";
         /// The cluster port: a second listen address for Redis clients, which the slot map
         /// advertises instead of `listen`. Its connections are treated as cluster clients
-        /// ([redis-compatibility.md](redis-compatibility.md#standalone-or-cluster)). Opened only if
+        /// ([redis-compatibility.md](../guide/redis.md#standalone-or-cluster)). Opened only if
         /// `redis-mode` is `auto` and `redirect` is not `always`. Default: disabled, but
         /// `kontiki up` sets one.
         listen_cluster: Option<String> = None, "\"127.0.0.1:7161\"";
         /// The cluster port for clients of `tls-listen`. Default: disabled.
         tls_listen_cluster: Option<String> = None, "\"127.0.0.1:7461\"";
-        /// Listen address of a dedicated [Sentinel](sentinel.md) port, without TLS and without a
-        /// password. Most clients do not need it, since the Redis ports answer `SENTINEL` too.
-        /// Default: disabled.
+        /// Listen address of a dedicated [Sentinel](../guide/redis.md#sentinel) port, without TLS
+        /// and without a password. Most clients do not need it, since the Redis ports answer
+        /// `SENTINEL` too. Default: disabled.
         listen_sentinel: Option<String> = None, "\"127.0.0.1:26379\"";
         /// Listen address for peers and native clients. Default: the port of `listen` + 100, or of
         /// `tls-listen` + 100 if `listen` is off.
@@ -165,9 +165,9 @@ sections! {
     }
     "Cluster" {
         /// Number of nodes, with ids from 1. Enables [automatic
-        /// membership](membership.md#automatic-membership): with the same settings everywhere, an
-        /// empty node bootstraps, joins or replaces its lost disk by itself. Needs `peer-template`,
-        /// or a `peer` for each node.
+        /// membership](../operate/deploy.md#automatic-membership): with the same settings
+        /// everywhere, an empty node bootstraps, joins or replaces its lost disk by itself. Needs
+        /// `peer-template`, or a `peer` for each node.
         cluster_size: Option<u64> = None, "3";
         /// With `cluster-size`: the gRPC address of each node. `{id}` stands for its id, and
         /// `{ordinal}` for its id minus one. Also provides the default of `advertise`.
@@ -181,16 +181,17 @@ sections! {
         /// In a new cluster: the number of data groups to shard the slots over. Must be the same on
         /// all initial members. With 1, the store is unsharded, and sharding can be enabled later.
         groups: usize = 1, "3";
-        /// [Replicas per group](membership.md#replication-factor), at most one per node. The setting
-        /// is cluster-wide. The latest change wins, whether it comes from `CONFIG SET`, SIGHUP or a
-        /// restart. Default: a new store gets 3 if it is sharded, and otherwise one on each node.
+        /// [Replicas per group](../operate/deploy.md#replication-factor), at most one per node. The
+        /// setting is cluster-wide. The latest change wins, whether it comes from `CONFIG SET`,
+        /// SIGHUP or a restart. Default: a new store gets 3 if it is sharded, and otherwise one on
+        /// each node.
         replicas: Option<usize> = None, "5";
         /// Join an existing cluster through the node at this gRPC address. Has no effect once the
         /// node has joined.
         join: Option<String> = None, "\"10.0.0.2:7101\"";
         /// Highest cluster version that the cluster may upgrade to once all nodes support
         /// it. Keep it at the current version to allow a downgrade to the older release
-        /// ([hosts.md](hosts.md#upgrade)). `level-max` is an alias.
+        /// ([hosts.md](../operate/upgrade.md#upgrade)). `level-max` is an alias.
         cluster_version_max: ClusterVersion = ClusterVersion::NEWEST, "1";
     }
     "Security" {
@@ -227,8 +228,8 @@ sections! {
         tls_client_certificates: ClientCertificates = ClientCertificates::Off, "\"off\"";
         /// Allow non-loopback listen addresses without a password and a cluster secret.
         insecure: bool = false, "true";
-        /// File of the [audit log](security.md#audit-log), or `off`. Default: `audit.log` in the
-        /// data directory.
+        /// File of the [audit log](../operate/security.md#audit-log), or `off`. Default:
+        /// `audit.log` in the data directory.
         audit_log: Option<PathBuf> = None, "\"/var/log/kontiki/audit.log\"";
     }
     "Clients" {
@@ -253,7 +254,7 @@ sections! {
         /// rejects `CLUSTER`. `cluster` is a Redis Cluster node. `auto` is standalone for plain
         /// clients, and a cluster node for cluster clients.
         redis_mode: RedisMode = RedisMode::Auto, "\"auto\"";
-        /// Name by which [Sentinel clients](sentinel.md) ask for the master.
+        /// Name by which [Sentinel clients](../guide/redis.md#sentinel) ask for the master.
         sentinel_name: String = "mymaster".to_owned(), "\"mymaster\"";
         /// Which clients get `MOVED` when another node leads a slot. `auto` redirects connections
         /// that have fetched the slot map, or all connections if `redis-mode` is `cluster`.
@@ -344,20 +345,22 @@ sections! {
         scrub_interval: OrZero<Duration> = OrZero(Duration::from_secs(6 * 3600)), "\"6h\"";
     }
     "Backups" {
-        /// Directory or `s3://BUCKET/PREFIX` for [scheduled backups](backup.md#scheduled-backups).
-        /// One of the nodes with this setting takes each backup. Default: no scheduled backups.
+        /// Directory or `s3://BUCKET/PREFIX` for [scheduled
+        /// backups](../operate/backup-and-recovery.md#scheduled-backups). One of the nodes with
+        /// this setting takes each backup. Default: no scheduled backups.
         backup_to: Option<PathBuf> = None, "\"s3://my-bucket/kontiki\"";
         /// Time between the starts of two scheduled backups.
         backup_interval: Duration = Duration::from_secs(24 * 3600), "\"24h\"";
         /// Number of scheduled backups to keep. Older ones are deleted after each successful backup.
         backup_keep: usize = 7, "7";
-        /// Backup that a new cluster [restores at bootstrap](backup.md#restoring-at-bootstrap): a file
-        /// or S3 object, or a directory or S3 prefix for its newest backup. Set it on all nodes. It
-        /// has no effect on an existing cluster.
+        /// Backup that a new cluster [restores at
+        /// bootstrap](../operate/backup-and-recovery.md#restoring-at-bootstrap): a file or S3
+        /// object, or a directory or S3 prefix for its newest backup. Set it on all nodes. It has
+        /// no effect on an existing cluster.
         restore_from: Option<PathBuf> = None, "\"s3://my-bucket/kontiki\"";
     }
     "Console" {
-        /// Serve the [web console](console.md) and `/api` on `listen-http`.
+        /// Serve the [web console](../operate/monitor.md) and `/api` on `listen-http`.
         console: bool = true, "false";
         /// Comma-separated host names under which the console may be opened. IP addresses,
         /// `localhost` and the advertised host always work.

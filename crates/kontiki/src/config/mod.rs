@@ -1,7 +1,7 @@
 //! Node configuration.
 //!
 //! A single list of keys defines the TOML file, the environment variables, the flags, the commented
-//! default file and `docs/configuration.md`.
+//! default file and `docs/reference/settings.md`.
 //!
 //! Later sources override earlier ones: defaults, file, environment (`KONTIKI_` plus the upper-case
 //! key), flags. Each value is validated as it is read, so that errors can name its location.

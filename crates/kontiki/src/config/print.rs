@@ -46,7 +46,7 @@ fn default_or_example(key: &Key, defaults: &Config) -> (String, bool) {
     }
 }
 
-/// Returns the contents of `docs/configuration.md`.
+/// Returns the contents of `docs/reference/settings.md`.
 #[cfg(test)]
 pub(crate) fn reference_markdown() -> String {
     let defaults = Config::default();

@@ -266,7 +266,7 @@ fn keys_are_documented() {
     let names =
         keys().map(|key| key.name).chain(crate::compat::RENAMED_SETTINGS.map(|(old, _)| old));
     for (file, expected) in [
-        ("docs/configuration.md", reference_markdown()),
+        ("docs/reference/settings.md", reference_markdown()),
         ("dist/helm/kontiki/settings.txt", names.flat_map(|name| [name, "\n"]).collect()),
     ] {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(file);
@@ -290,13 +290,13 @@ fn tempfile(text: &str) -> PathBuf {
     path
 }
 
-/// The example configuration in docs/hosts.md must parse.
+/// The example configuration in docs/operate/deploy.md must parse.
 #[test]
 fn hosts_example_parses() {
-    let page = include_str!("../../../../docs/hosts.md");
+    let page = include_str!("../../../../docs/operate/deploy.md");
     let file = page.split("```toml\n").nth(1).and_then(|rest| rest.split("```").next());
     let mut config = Config::default();
-    file::apply(&mut config, "docs/hosts.md", file.expect("a file")).expect("known keys");
+    file::apply(&mut config, "docs/operate/deploy.md", file.expect("a file")).expect("known keys");
     config.check().expect("consistent settings");
     assert_eq!(config.members().expect("a valid template").len(), 3);
 }

@@ -1,6 +1,6 @@
 //! A participant's side of two-phase commit, and the lock checks of other commands.
 //!
-//! See `docs/design/transactions.md` for the protocol.
+//! See `docs/internals/transactions.md` for the protocol.
 
 use bytes::Bytes;
 use kontiki_commands::Access as _;

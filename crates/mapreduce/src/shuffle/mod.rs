@@ -1,8 +1,8 @@
 //! The shuffle: one output file per map attempt, and its transfer to the reducers.
 //!
-//! `docs/formats/shuffle.md` specifies the format. A file consists of sorted *runs* of blocks, each
-//! for one reduce task (its *bucket*), followed by an index. The bucket of map X for reduce Y is
-//! named `mr-X-Y`. It occupies one file range per run, and usually has a single run.
+//! `docs/internals/formats.md` specifies the format. A file consists of sorted *runs* of blocks,
+//! each for one reduce task (its *bucket*), followed by an index. The bucket of map X for reduce Y
+//! is named `mr-X-Y`. It occupies one file range per run, and usually has a single run.
 //!
 //! Every byte that a reader uses is covered by a CRC32C that is seeded with the block's identity. A
 //! flipped, missing, zeroed or misplaced byte therefore causes a [`ShuffleError`], never wrong

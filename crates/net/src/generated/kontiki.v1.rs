@@ -474,7 +474,7 @@ pub struct Failure {
     #[prost(uint64, tag = "5")]
     pub log_time_ms: u64,
 }
-/// A value's type. Values other than strings use Kontiki's own encoding (docs/formats), and must be
+/// A value's type. Values other than strings use Kontiki's own encoding, and must be
 /// passed back unchanged. With 128 added, the pair continues the collection of the preceding pair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]

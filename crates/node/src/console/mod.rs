@@ -1,4 +1,4 @@
-//! The console's API, which docs/console-api.md specifies.
+//! The console's API, which docs/reference/metrics-and-api.md specifies.
 //!
 //! A page is one snapshot of the cluster, or a stream of them. The serving node authenticates the
 //! viewer ([`viewer`]), and merges the reports of the nodes that respond ([`gather`]). Only keys and

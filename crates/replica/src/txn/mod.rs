@@ -1,5 +1,6 @@
-//! The leader's soft state for transactions (docs/design/transactions.md). None of it outlives the
-//! term: gateways resend their writes to the next leader, and the log holds all that safety needs.
+//! The leader's soft state for transactions (docs/internals/transactions.md). None of it outlives
+//! the term: gateways resend their writes to the next leader, and the log holds all that safety
+//! needs.
 
 pub(crate) mod locks;
 pub(crate) mod messages;

@@ -1,5 +1,6 @@
 //! The MIT 6.5840 and 6.824 course suites, as named scenarios in virtual time. Thresholds are at
-//! least as strict as the originals. `docs/course-suites.md` maps the course's terms to Kontiki's.
+//! least as strict as the originals. `docs/internals/testing.md` maps the course's terms to
+//! Kontiki's.
 //!
 //! The scenarios were reimplemented from descriptions. Indexes count client commands, not log
 //! entries. Sizes are those of the encoded live state: the retained log and the snapshot. To add a

@@ -13,7 +13,7 @@
 //!   its slot and the *edition* in its [`PageLocation`] prove. Otherwise it is rewritten under a new
 //!   generation.
 //!
-//! See `docs/design/large-collections.md` for the row format.
+//! See `docs/internals/formats.md` for the row format.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;

@@ -1,5 +1,5 @@
-//! Log frames. A frame holds the records of one group commit. See `docs/formats/log.md` for the
-//! layout.
+//! Log frames. A frame holds the records of one group commit. See `docs/internals/formats.md` for
+//! the layout.
 
 /// The size of a frame header.
 pub(super) const HEADER: usize = 56;

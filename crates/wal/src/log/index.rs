@@ -7,7 +7,7 @@
 //!
 //! Entries needed from an indexed segment are read frame by frame, with CRC verification.
 //! Corruption elsewhere in it is detected when that part is read, and by
-//! [`verify_log`](super::verify_log). See `docs/formats/log.md` for the layout.
+//! [`verify_log`](super::verify_log). See `docs/internals/formats.md` for the layout.
 
 use bytes::Bytes;
 use kontiki_types::{ByteReader, GroupId, Index, LogId, Term, put_varint};

@@ -1,4 +1,4 @@
-//! Encoding of the records in a frame's body. See `docs/formats/log.md` for the layout.
+//! Encoding of the records in a frame's body. See `docs/internals/formats.md` for the layout.
 //!
 //! The layout is deliberately separate from the peer protocol's, so that each can change
 //! independently.

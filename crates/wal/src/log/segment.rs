@@ -1,4 +1,4 @@
-//! Segment headers, sync marks and file names. See `docs/formats/log.md` for the layout.
+//! Segment headers, sync marks and file names. See `docs/internals/formats.md` for the layout.
 //!
 //! The first page holds two *sync marks*, which are written alternately and record the watermark at
 //! the start of each sync. The second page holds the header, and the frames follow. With this

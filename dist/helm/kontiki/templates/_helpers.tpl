@@ -32,7 +32,7 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- $known := .Files.Lines "settings.txt" -}}
 {{- range $key, $_ := .Values.settings -}}
 {{- if not (has ($key | lower | replace "_" "-") $known) -}}
-{{- fail (printf "settings.%s is not a node setting: see docs/configuration.md" $key) -}}
+{{- fail (printf "settings.%s is not a node setting: see docs/reference/settings.md" $key) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}

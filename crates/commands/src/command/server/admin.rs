@@ -102,7 +102,7 @@ const CONFIG: Entry = Entry::new("config", -2, Group::Server, "2.0.0")
             .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
             .syntax("(parameter_value:parameter value)...")
             .doc("O(N) in the number of settings given", "Changes settings at runtime.")
-            .differs("Only [some settings](redis-compatibility.md#config-set) can be changed."),
+            .differs("Only [some settings](../guide/redis.md#config-set) can be changed."),
     ]);
 
 const INFO: Entry = Entry::new("info", -1, Group::Server, "1.0.0")
@@ -213,7 +213,10 @@ const SAVE: Entry = Entry::new("save", 1, Group::Server, "1.0.0")
     .doc("O(1)", "No-op: acknowledged writes are already on disk.");
 
 const SENTINEL: Entry = Entry::new("sentinel", -2, Group::Server, "2.8.4")
-    .doc("by subcommand", "Names the node that [Sentinel clients](sentinel.md) should use.")
+    .doc(
+        "by subcommand",
+        "Names the node that [Sentinel clients](../guide/redis.md#sentinel) should use.",
+    )
     .subcommands(&[
         sentinel_query("sentinel|get-master-addr-by-name", "Returns the master's host and port."),
         Entry::new("sentinel|help", 2, Group::Server, "6.2.0")

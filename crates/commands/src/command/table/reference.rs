@@ -1,4 +1,4 @@
-//! The generator of the command reference, docs/commands.md.
+//! The generator of the command reference, docs/reference/commands.md.
 
 use std::fmt::Write;
 
@@ -8,7 +8,7 @@ const PREAMBLE: &str = "\
 # Commands
 
 Kontiki implements the Redis commands below. Their arguments, replies and error messages match Redis 7.0, except as
-noted in the last column. See [Redis compatibility](redis-compatibility.md#commands-on-several-keys) for multi-key
+noted in the last column. See [Redis compatibility](../guide/redis.md#commands-on-several-keys) for multi-key
 commands in a sharded cluster.
 
 This page is generated from the command table. To update it, run

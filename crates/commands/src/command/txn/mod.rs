@@ -1,4 +1,4 @@
-//! The log entries and queries of cross-group transactions (docs/design/transactions.md).
+//! The log entries and queries of cross-group transactions (docs/internals/transactions.md).
 
 pub mod fetch;
 pub mod locks;

@@ -1,4 +1,4 @@
-//! The backup file format (docs/formats/backup.md): a writer and a validating reader.
+//! The backup file format (docs/internals/formats.md): a writer and a validating reader.
 //!
 //! Invariants
 //! - Each frame's checksum covers its sequence number, so missing, duplicated and reordered frames

@@ -109,7 +109,7 @@ fn backup_and_restore() {
     }
     let (_root, dir) = temp_dir();
     let operator = Operator::new(dir, 1);
-    operator.follow(&page("backup.md"));
+    operator.follow(&page("operate/backup-and-recovery.md"));
     // The page's example names a prefix, and its text also promises an object.
     operator.start_node(&format!("restore-from = \"s3://{BUCKET}/store.backup\""));
 }
@@ -123,7 +123,7 @@ fn recovering_from_quorum_loss() {
     let (_root, dir) = temp_dir();
     let operator = Operator::new(dir, 3);
     operator.store.kill_all();
-    let page = page("faults.md");
+    let page = page("operate/backup-and-recovery.md");
     let section = page.split("\n## ").find(|it| it.starts_with("Recovering from quorum loss"));
     operator.follow(section.expect("the section"));
 }

@@ -366,11 +366,11 @@ fn check_rotation(release: &mut Release) {
     }
 }
 
-/// Runs the recovery commands of docs/install.md, with a stand-in for `kubectl exec`.
+/// Runs the recovery commands of docs/operate/deploy.md, with a stand-in for `kubectl exec`.
 fn check_recovery(release: &mut Release) {
     const KUBECTL: &str = r#"kontiki() { "$0" "$@"; }
         kubectl() ( shift; [ "$1" != -i ] || shift; cd "volume-${1##*-}"; shift 2; "$@" )"#;
-    let page = fs::read_to_string(project("docs/install.md")).expect("the page");
+    let page = fs::read_to_string(project("docs/operate/deploy.md")).expect("the page");
     let (_, section) = page.split_once("### Recovering").expect("the section");
     let blocks = section.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next());
     let [stop, recover, distribute, start] = blocks.collect::<Vec<_>>()[..] else {

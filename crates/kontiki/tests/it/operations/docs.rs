@@ -25,7 +25,7 @@ fn readme() {
 
 #[test]
 fn tutorial() {
-    run_page("docs/tutorial.md");
+    run_page("docs/guide/getting-started.md");
 }
 
 /// Runs every command of a page, in order.

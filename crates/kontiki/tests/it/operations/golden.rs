@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use crate::support::{Client, Cluster, Release, golden, kontiki, temp_dir, until};
 
-/// The offset at which a segment's header records the file's length (docs/formats/log.md).
+/// The offset at which a segment's header records the file's length (docs/internals/formats.md).
 const LENGTH_OFFSET: u64 = 4096 + 64;
 /// 1 January 2100.
 const YEAR_2100_MS: &str = "4102444800000";

@@ -1,4 +1,5 @@
-//! A three-host deployment with TLS, set up with the commands and settings in `docs/security.md`.
+//! A three-host deployment with TLS, set up with the commands and settings in
+//! `docs/operate/security.md`.
 //!
 //! The full form gives each host its own network namespace, which requires root and iproute2. The
 //! small form uses 127.0.0.1, 127.0.0.2 and 127.0.0.3.
@@ -17,7 +18,7 @@ use crate::support::{Release, TIMEOUT, await_probe, is_full, kontiki, until};
 
 /// Returns the page's code blocks in the given language, in order.
 fn blocks(kind: &str) -> Vec<String> {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/security.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/operate/security.md");
     let page = fs::read_to_string(path).expect("the page");
     let prefix = format!("```{kind}\n");
     page.split(&prefix)

@@ -86,7 +86,7 @@ fn page_is_well_formed_and_has_every_metric_that_is_named() {
     exported.extend(["kontiki_certificate_expiry_seconds", "kontiki_certificate_renewal_seconds"]);
     let users = read("dist/prometheus/alerts.yaml") + &read("dist/grafana/kontiki.json");
     assert_eq!(metric_names(&users).difference(&exported).next(), None, "not exported");
-    let reference = read("docs/metrics.md");
+    let reference = read("docs/reference/metrics-and-api.md");
     let declared = page.lines().filter(|line| line.starts_with("# TYPE ")).flat_map(metric_names);
     let undocumented: Vec<&str> =
         declared.filter(|name| !reference.contains(&format!("`{name}`"))).collect();

@@ -1,4 +1,4 @@
-//! The procedures of `docs/membership.md` and `docs/hosts.md`, with the pages' own commands.
+//! The procedures of `docs/operate`, with the pages' own commands.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -50,7 +50,7 @@ fn start_with(nodes: &mut Nodes, id: u64, settings: &str) {
 
 /// Starts a node with the settings for automatic membership.
 fn start(nodes: &mut Nodes, id: u64, size: u64, groups: u64) {
-    let page = page("membership.md");
+    let page = page("operate/deploy.md");
     let settings = page.split("```").find_map(|block| block.strip_prefix("toml\n"));
     let template = nodes.grpc(1).replace(".21:", ".2{id}:");
     let settings = settings.expect("settings").replace("node{id}.example.org:7101", &template);
@@ -103,14 +103,14 @@ fn grow_shrink_and_restart(groups: u64) {
     let Some(mut nodes) = cluster(3, groups) else { return };
     (4..=5).for_each(|id| start(&mut nodes, id, 5, groups));
     nodes.await_ready();
-    succeed(&nodes, 5, &documented("membership.md", "kontiki cluster remove-node --id 5"));
+    succeed(&nodes, 5, &documented("operate/deploy.md", "kontiki cluster remove-node --id 5"));
     await_removal(&mut nodes, 5);
-    succeed(&nodes, 1, &documented("membership.md", "kontiki cluster resize"));
+    succeed(&nodes, 1, &documented("operate/deploy.md", "kontiki cluster resize"));
     await_removal(&mut nodes, 4);
     assert!(await_healthy(&nodes, 2).contains("any one node"));
 
     for id in 1..=3 {
-        succeed(&nodes, id, &documented("hosts.md", "kontiki cluster safe-to-stop"));
+        succeed(&nodes, id, &documented("operate/upgrade.md", "kontiki cluster safe-to-stop"));
         nodes.kill(id);
         let other = id % 3 + 1;
         write(&nodes, other, "second");
@@ -126,7 +126,7 @@ fn grow_shrink_and_restart(groups: u64) {
 
     start(&mut nodes, 5, 5, groups);
     await_removal(&mut nodes, 5);
-    succeed(&nodes, 1, &documented("membership.md", "kontiki cluster add-node --id 5"));
+    succeed(&nodes, 1, &documented("operate/deploy.md", "kontiki cluster add-node --id 5"));
     start(&mut nodes, 5, 5, groups);
     nodes.await_voters(1, |groups| groups.iter().any(|voters| voters.contains(&5)));
     assert_value(&nodes, 5, "second");
@@ -240,9 +240,9 @@ fn manual_membership_follows_the_page_and_the_help() {
     let settings = format!("{}join = \"{}\"", identity(&nodes, 4), nodes.grpc(2));
     start_with(&mut nodes, 4, &settings);
     nodes.await_ready();
-    let add = documented("membership.md", "add-replica --node N").replace('N', "4");
+    let add = documented("operate/deploy.md", "add-replica --node N").replace('N', "4");
     succeed(&nodes, 1, &format!("kontiki cluster {add}"));
-    let remove = documented("membership.md", "kontiki cluster remove-node --id N");
+    let remove = documented("operate/deploy.md", "kontiki cluster remove-node --id N");
     succeed(&nodes, 1, &remove.replace('N', "1"));
     await_removal(&mut nodes, 1);
     nodes.await_voters(4, |groups| groups == [[2, 3, 4]]);

@@ -136,7 +136,8 @@ fn partitioned_master_disconnects_its_clients() {
 }
 
 /// The programs in `tests/clients/sentinel`. Each prints the Unix time in milliseconds after every
-/// success, and finishes once its input ends. The counters have the timeouts of docs/sentinel.md.
+/// success, and finishes once its input ends. The counters have the timeouts of
+/// docs/guide/redis.md.
 const PROGRAMS: [&str; 8] = [
     "redis_py.py",
     "ioredis.js",

@@ -1,5 +1,5 @@
 //! The coordinator: speculative execution of scripts and cross-group writes on the leader, and their
-//! two-phase commit (docs/design/transactions.md).
+//! two-phase commit (docs/internals/transactions.md).
 //!
 //! Requests run in batches ([`crate::txn::queue`]). A batch passes through these phases, and skips
 //! those that it does not need:

@@ -1,5 +1,5 @@
 //! The gateway's side of two-phase commit in cluster version 2. From version 3 on, a group's leader
-//! coordinates instead (docs/design/transactions.md).
+//! coordinates instead (docs/internals/transactions.md).
 //!
 //! The gateway prepares the participants in ascending group order: each locks its keys and returns
 //! their values. The highest group is the coordinator, whose log records the commit. A waiting

@@ -50,7 +50,7 @@ fn nonzero_offset(disk: &SimDisk, path: &Path, random: &mut Random) -> Option<us
 }
 
 /// Picks a random offset in the term and vote of a segment's last hard state record. The record's
-/// header is its kind, group and length (`docs/formats/log.md`).
+/// header is its kind, group and length (`docs/internals/formats.md`).
 fn hard_state_offset(disk: &SimDisk, path: &Path, random: &mut Random) -> Option<usize> {
     const HEADER: usize = 9;
     const BODY_MIN: u8 = 9;

@@ -34,7 +34,7 @@ struct LogSizes {
 }
 
 impl LogSizes {
-    /// Returns the workload-independent bound on log size from `docs/limits.md`.
+    /// Returns the workload-independent bound on log size from `docs/reference/limits.md`.
     fn fixed(&self) -> u64 {
         2 * self.keep + 8 * self.segment
     }

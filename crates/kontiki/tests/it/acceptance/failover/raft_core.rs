@@ -1,5 +1,5 @@
 //! Benchmark of the Raft core against the `raft` crate in one harness (`kontiki-raft-comparison`).
-//! A full run saves its results for the table in `docs/benchmarks.md`.
+//! A full run saves its results for the table in `docs/reference/benchmarks.md`.
 
 use anyhow::{Context as _, Result, ensure};
 use serde::{Deserialize, Serialize};

@@ -4,8 +4,8 @@
 //! leader, the controller leader or all nodes. Migrations must resume or abort on their own, no
 //! write may be lost or duplicated, and every slot must end up served.
 //!
-//! `KONTIKI_MOVE_STOPS` (docs/design/slots.md) names a directory of failpoints. A file there names
-//! a stage to pause at, and a node that reaches the stage creates a marker file next to it.
+//! `KONTIKI_MOVE_STOPS` (docs/internals/sharding.md) names a directory of failpoints. A file there
+//! names a stage to pause at, and a node that reaches the stage creates a marker file next to it.
 
 use anyhow::{Context as _, Result, ensure};
 use std::collections::{BTreeMap, BTreeSet};
