@@ -4,12 +4,13 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use bytes::Bytes;
-use kontiki_kv::command::parse_in;
-use kontiki_kv::command::users::{Denied, User};
-use kontiki_kv::table::{Entry, Flag, help, lookup};
-use kontiki_kv::{Access as _, Emitted, Reply, Speculation};
+use kontiki_commands::command::parse_in;
+use kontiki_commands::command::users::{Denied, User};
+use kontiki_commands::table::{Entry, Flag, help, lookup};
+use kontiki_commands::{Access as _, Emitted, Speculation};
 use kontiki_types::DATABASES;
 use kontiki_types::SplitMix64;
+use kontiki_values::Reply;
 use mlua::{Function, Lua, MultiValue, Result, Value};
 
 use crate::convert::{Protocol, error, to_lua};
@@ -140,7 +141,7 @@ impl CallContext {
         argv: &[Bytes],
         speculation: &mut Speculation<'_>,
     ) -> Reply {
-        if let Err(refusal) = kontiki_kv::table::check_local_limits(entry, argv) {
+        if let Err(refusal) = kontiki_commands::table::check_local_limits(entry, argv) {
             return refusal;
         }
         match (entry.name, &argv[1..]) {
@@ -162,7 +163,7 @@ impl CallContext {
                 speculation.publish(message);
                 Reply::Integer(receivers as i64)
             }
-            ("command|count", _) => Reply::Integer(kontiki_kv::table::all().count() as i64),
+            ("command|count", _) => Reply::Integer(kontiki_commands::table::all().count() as i64),
             (name, _) if name.ends_with("|help") => lookup(&argv[0]).map_or(Reply::Nil, help),
             _ => error(b"ERR This Redis command is not allowed from script"),
         }

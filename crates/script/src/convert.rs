@@ -1,7 +1,7 @@
 //! Conversion between Redis replies and Lua values.
 
 use bytes::Bytes;
-use kontiki_kv::Reply;
+use kontiki_values::Reply;
 use mlua::{Lua, LuaString, Result, Table, Value};
 
 use crate::failure::{reply_error, truncate_message};
@@ -77,7 +77,7 @@ pub(crate) fn to_lua(
         }
         Reply::Decimal(digits) => string(digits),
         Reply::Double(number) if is_resp3 => tagged("double", Value::Number(*number)),
-        Reply::Double(number) => string(kontiki_kv::command::format_f64(*number).as_ref()),
+        Reply::Double(number) => string(kontiki_commands::command::format_f64(*number).as_ref()),
         Reply::Array(items) => list(&mut items.iter()),
         Reply::Set(items) if is_resp3 => {
             let set = lua.create_table()?;

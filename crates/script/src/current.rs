@@ -9,7 +9,7 @@
 use std::cell::Cell;
 use std::ptr::NonNull;
 
-use kontiki_kv::Speculation;
+use kontiki_commands::Speculation;
 
 /// A cell that holds a mutable borrow of a [`Speculation`] while a script runs.
 #[derive(Default)]

@@ -4,8 +4,11 @@ use std::collections::HashMap;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use kontiki_kv::command::functions::{BAD_NAME, FLAGS, Fcall, Function, Library, header, is_name};
-use kontiki_kv::{Reply, Speculation};
+use kontiki_commands::Speculation;
+use kontiki_commands::command::functions::{
+    BAD_NAME, FLAGS, Fcall, Function, Library, header, is_name,
+};
+use kontiki_values::Reply;
 use mlua::{Lua, LuaString, Result, Table, Value};
 
 use crate::failure::SANDBOX;

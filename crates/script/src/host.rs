@@ -2,8 +2,8 @@
 
 use std::rc::Rc;
 
-use kontiki_kv::sha1_hex;
-use kontiki_kv::table::CommandId;
+use kontiki_commands::sha1_hex;
+use kontiki_commands::table::CommandId;
 use mlua::{Lua, LuaString, MultiValue, Result, Table, Value};
 
 use crate::Watchdog;

@@ -1,6 +1,6 @@
 //! A Redis-compatible Lua scripting engine.
 //!
-//! A group's leader executes scripts speculatively ([`kontiki_kv::Speculation`]), and then
+//! A group's leader executes scripts speculatively ([`kontiki_commands::Speculation`]), and then
 //! replicates their read set and effects. [`Engine`] is the interpreter for that execution. Scripts
 //! get the environment of Redis 7.0: a sandboxed Lua 5.1, plus `redis.call` and the rest of the
 //! `redis` API.
@@ -30,10 +30,11 @@ use std::collections::HashMap;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use kontiki_kv::command::functions::{Fcall, Function as LibraryFunction, Library, Running};
-use kontiki_kv::command::scripts::{Eval, NO_SCRIPT, Source};
-use kontiki_kv::command::users;
-use kontiki_kv::{Access as _, Interpreter, Reply, Speculation, sha1_hex};
+use kontiki_commands::command::functions::{Fcall, Function as LibraryFunction, Library, Running};
+use kontiki_commands::command::scripts::{Eval, NO_SCRIPT, Source};
+use kontiki_commands::command::users;
+use kontiki_commands::{Access as _, Interpreter, Speculation, sha1_hex};
+use kontiki_values::Reply;
 use mlua::chunk::Chunk;
 use mlua::{Error, Function, Lua, LuaOptions, StdLib, Table, Value};
 

@@ -1,6 +1,6 @@
 //! Parsing of a script's shebang line, such as `#!lua flags=no-writes`.
 
-use kontiki_kv::Reply;
+use kontiki_values::Reply;
 
 use crate::convert::error;
 

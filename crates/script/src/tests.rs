@@ -1,9 +1,11 @@
 //! Script tests against an in-memory state.
 
-use kontiki_kv::command::scripts::ExecScripts;
-use kontiki_kv::command::{Parsed, parse};
-use kontiki_kv::{Access, Base, Machine, MemStore, SpeculationFailure};
+use kontiki_commands::command::scripts::ExecScripts;
+use kontiki_commands::command::{Parsed, parse};
+use kontiki_commands::{Access, Base, SpeculationFailure};
+use kontiki_kv::Machine;
 use kontiki_types::{Index, LogTime};
+use kontiki_values::MemStore;
 
 use super::*;
 
@@ -97,8 +99,8 @@ fn recursion_is_bounded() {
     }
 }
 
-fn request() -> kontiki_kv::WriteRequest {
-    kontiki_kv::WriteRequest {
+fn request() -> kontiki_commands::WriteRequest {
+    kontiki_commands::WriteRequest {
         client: Default::default(),
         seq: kontiki_types::Seq(1),
         low: kontiki_types::Seq(1),

@@ -3,8 +3,8 @@
 use std::cell::{Cell, RefCell};
 
 use bytes::Bytes;
-use kontiki_kv::Emitted;
-use kontiki_kv::command::functions::{Fcall, Running};
+use kontiki_commands::Emitted;
+use kontiki_commands::command::functions::{Fcall, Running};
 use mlua::{Error, Lua, Result};
 use tracing::{debug, info, warn};
 
@@ -55,7 +55,7 @@ pub trait Control {
         write_log(level, &text);
     }
 
-    /// Ends one write of a batch: see [`kontiki_kv::Interpreter::end_write`].
+    /// Ends one write of a batch: see [`kontiki_commands::Interpreter::end_write`].
     fn end_write(&mut self, is_final: bool) {
         let _ = is_final;
     }

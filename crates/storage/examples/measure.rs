@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use kontiki_kv::{Store, WriteSet};
 use kontiki_raft::{Entry, EntryData};
 use kontiki_storage::disk::RealDisk;
 use kontiki_storage::engine::{Engine, FjallConfig, FjallEngine, GroupStore, Persist};
 use kontiki_storage::log::{Log, LogConfig, Update};
 use kontiki_types::{GroupId, Incarnation, Index, LogId, Term};
+use kontiki_values::{Store, WriteSet};
 
 type BoxError = Box<dyn std::error::Error>;
 

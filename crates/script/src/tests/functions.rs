@@ -1,6 +1,6 @@
 //! Function library tests against an in-memory state.
 
-use kontiki_kv::command::parse;
+use kontiki_commands::command::parse;
 
 use super::*;
 

@@ -1,10 +1,12 @@
 //! An in-memory state for running scripts.
 
 use bytes::Bytes;
-use kontiki_kv::command::scripts::{Eval, Source};
-use kontiki_kv::{Access, Base, Machine, MemStore, Reply, Speculation};
+use kontiki_commands::command::scripts::{Eval, Source};
+use kontiki_commands::{Access, Base, Speculation};
+use kontiki_kv::Machine;
 use kontiki_script::{Engine, STACK_BYTES};
 use kontiki_types::{Index, LogTime};
+use kontiki_values::{MemStore, Reply};
 
 /// An arbitrary fixed time, in January 2027.
 const NOW: LogTime = LogTime(1_800_000_000_000);

@@ -25,8 +25,8 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use kontiki_kv::{PageRows, Row, Store, StoreError, StoreView, WriteSet};
 use kontiki_types::{GroupId, LogId};
+use kontiki_values::{PageRows, Row, Store, StoreError, StoreView, WriteSet};
 use kontiki_wal::disk::{Disk, RealDisk, RealLock};
 use lsm_tree::SeqNo;
 

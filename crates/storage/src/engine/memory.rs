@@ -11,8 +11,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use bytes::Bytes;
-use kontiki_kv::{PageRows, Row, Store, StoreError, StoreView, WriteSet};
 use kontiki_types::{GroupId, LogId};
+use kontiki_values::{PageRows, Row, Store, StoreError, StoreView, WriteSet};
 
 use super::{
     Compacted, Effort, Engine, EngineError, GroupStore, Persist, Presence, RestoreOutcome,

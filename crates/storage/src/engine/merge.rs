@@ -1,7 +1,7 @@
 //! A merging iterator over sorted row sources. For each key, the newest source wins.
 
 use bytes::Bytes;
-use kontiki_kv::{Row as Stored, StoreError};
+use kontiki_values::{Row as Stored, StoreError};
 
 /// A key and its row, or `None` for a tombstone.
 pub(super) type Row = (Bytes, Option<Stored>);

@@ -1,6 +1,6 @@
 //! State engines, which store each group's applied state.
 //!
-//! The Raft log is the write-ahead log of every engine. A [commit](kontiki_kv::Store::commit) is
+//! The Raft log is the write-ahead log of every engine. A [commit](kontiki_values::Store::commit) is
 //! visible immediately and becomes durable later. After a crash, the state and its applied index
 //! are those of some commit at or after the last *persisted* one. The log may be compacted only up
 //! to a persisted index, and a restart replays the rest.
@@ -24,8 +24,8 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use kontiki_kv::Store;
 use kontiki_types::{GroupId, LogId};
+use kontiki_values::Store;
 use kontiki_wal::disk::{hint, is_full};
 
 pub use lsm::{

@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 
 use super::*;
 use bytes::Bytes;
-use kontiki_kv::{Row, StoreError, StoreView, WriteSet};
 use kontiki_types::{Index, Term};
+use kontiki_values::{Row, StoreError, StoreView, WriteSet};
 
 type Rows = BTreeMap<Bytes, Bytes>;
 

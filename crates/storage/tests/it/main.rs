@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use kontiki_kv::Store;
 use kontiki_raft::{
     Base, Config, EntryData, Membership, Output, Raft, Receipt, Recovered, WriteBatch, persist,
 };
@@ -17,6 +16,7 @@ use kontiki_storage::disk::{Crash, SimDisk};
 use kontiki_storage::engine::{Engine, GroupStore, MemoryEngine, Persist, fits};
 use kontiki_storage::log::{Log, LogConfig};
 use kontiki_types::{GroupId, Incarnation, Index, Instant, LogId, Member, NodeId, ReplicaId};
+use kontiki_values::Store;
 
 const GROUP: GroupId = GroupId(1);
 

@@ -72,7 +72,7 @@ impl EngineMeter {
     }
 
     /// Returns whether many recent reads missed the page cache, which makes
-    /// [`Store::prefetch`](kontiki_kv::Store::prefetch) worthwhile for reads known in advance. A
+    /// [`Store::prefetch`](kontiki_values::Store::prefetch) worthwhile for reads known in advance. A
     /// positive result expires after a fixed number of calls.
     pub fn waits_for_disk(&self) -> bool {
         self.trees.row_indexes.sampler.is_disk_bound()

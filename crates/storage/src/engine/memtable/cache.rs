@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
 
 use bytes::Bytes;
-use kontiki_kv::Row;
+use kontiki_values::Row;
 
 use super::deferred_drop;
 

@@ -5,7 +5,7 @@
 
 use std::thread;
 
-use kontiki_kv::Row;
+use kontiki_values::Row;
 
 /// Rows smaller than this are freed inline.
 const LARGE_ROW_BYTES: usize = 1 << 20;

@@ -10,7 +10,7 @@ use std::sync::OnceLock;
 
 use bytes::Bytes;
 use hashbrown::HashTable;
-use kontiki_kv::Row as Stored;
+use kontiki_values::Row as Stored;
 
 use super::cache::cost;
 use super::deferred_drop;

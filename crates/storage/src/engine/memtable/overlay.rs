@@ -11,8 +11,8 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use kontiki_kv::{Row, StoreError, WriteSet};
 use kontiki_types::LogId;
+use kontiki_values::{Row, StoreError, WriteSet};
 
 use super::cache::Cache;
 use super::layer::Layer;

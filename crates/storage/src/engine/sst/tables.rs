@@ -7,8 +7,8 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use bytes::Bytes;
-use kontiki_kv::StoreError;
 use kontiki_types::{Index, LogId, Term};
+use kontiki_values::StoreError;
 use kontiki_wal::disk::{Disk, RealDisk};
 use lsm_tree::config::{BlockSizePolicy, PartitioningPolicy, PinningPolicy};
 use lsm_tree::{
