@@ -14,6 +14,7 @@
 //! | 128 + N | signal N interrupted `mr run` |
 
 mod bench;
+mod calendar;
 mod chaos;
 mod cli;
 #[cfg(test)]

@@ -13,6 +13,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::file::{Header, Reader, SPLIT_WARNING, Totals};
 use super::location::{Location, sync_parent, with_suffix};
+use crate::calendar::format_utc;
 use crate::cli::{RestoreArgs, print_stderr};
 use crate::commands::bulk::{BulkLoader, runtime, show_progress};
 use crate::connect::{Connector, NODE_VARIABLES};
@@ -30,13 +31,13 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<()> {
     let source = Source::new(Location::parse(&args.file)?, args.check)?;
     let (header, totals) = source.verify()?;
     let Totals { keys, bytes } = totals;
-    let taken_at = header.taken_at_ms / 1000;
+    let taken_at = format_utc(header.taken_at_ms);
     if header.may_split {
         print_stderr(format_args!("warning: the backup {SPLIT_WARNING}"));
     }
     if args.check {
         println!(
-            "sound: {keys} keys, {bytes} bytes, of {} group{}, taken {taken_at} s after 1970-01-01 from \
+            "sound: {keys} keys, {bytes} bytes, of {} group{}, taken {taken_at} from \
              cluster {:016x}",
             header.groups.len(),
             if header.groups.len() == 1 { "" } else { "s" },

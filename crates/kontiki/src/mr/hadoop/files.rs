@@ -11,7 +11,7 @@ use anyhow::{Context, Result, bail};
 use super::AlreadyReported;
 use super::paths::{Paths, ResolvedPath};
 use super::report::print_stderr;
-use super::report::to_utc_date;
+use crate::calendar::to_utc_date;
 
 pub(super) const USAGE: &str = "\
 -mkdir [-p] | -put [-f] | -get | -ls [-R] | -cat | -rm [-r] [-f] | -mv | -touchz | -du [-s] | -test -[edfz]";

@@ -6,23 +6,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use kontiki_mapreduce::local::Summary;
 use kontiki_mapreduce::rpc::proto::JobStatus;
 
+use crate::calendar::to_utc_date;
 use crate::mr::report::user_counters;
-
-/// Converts a Unix time to the year, month, day, hour, minute and second in UTC.
-pub(super) fn to_utc_date(seconds: i64) -> [i64; 6] {
-    let (days, second) = (seconds.div_euclid(86_400), seconds.rem_euclid(86_400));
-    // Count years from March, so that a leap day is the last day of its year.
-    let days = days + 719_468;
-    let era = days.div_euclid(146_097);
-    let day = days.rem_euclid(146_097);
-    let year = (day - day / 1460 + day / 36_524 - day / 146_096) / 365;
-    let day = day - (365 * year + year / 4 - year / 100);
-    let month = (5 * day + 2) / 153;
-    let day = day - (153 * month + 2) / 5 + 1;
-    let (month, next) = if month < 10 { (month + 3, 0) } else { (month - 9, 1) };
-    let year = era * 400 + year + next;
-    [year, month, day, second / 3600, second / 60 % 60, second % 60]
-}
 
 /// Prints a line to stderr, ignoring errors.
 pub(super) fn print_stderr(line: std::fmt::Arguments<'_>) {
@@ -118,16 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn formats_dates_and_counters_like_hadoop() {
-        for (seconds, expected) in [
-            (0, [1970, 1, 1, 0, 0, 0]),
-            (951_782_399, [2000, 2, 28, 23, 59, 59]),
-            (951_782_400, [2000, 2, 29, 0, 0, 0]),
-            (1_798_761_599, [2026, 12, 31, 23, 59, 59]),
-            (-1, [1969, 12, 31, 23, 59, 59]),
-        ] {
-            assert_eq!(to_utc_date(seconds), expected);
-        }
+    fn formats_counters_like_hadoop() {
         let framework = [("Map input records", 1); 8];
         let text =
             format_counters(&framework, [("g", "a", 2), ("g", "b", -3), ("h", "a", 4)].into_iter());
