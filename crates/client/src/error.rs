@@ -13,7 +13,7 @@ pub use kontiki_net::{FailureCode as Reason, Outcome};
 #[non_exhaustive]
 pub enum Error {
     /// A transient failure. The write was not and will not be applied, and a retry may succeed.
-    #[error("not applied, may be tried again: {message}")]
+    #[error("not applied, safe to retry: {message}")]
     MayRetry {
         /// Machine-readable error code.
         reason: Reason,

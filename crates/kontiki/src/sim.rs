@@ -164,7 +164,7 @@ fn inject_bug(bug: Bug) -> Result<()> {
     match bug {
         Bug::Protocol(bug) => {
             kontiki_types::injection::plant(Some(bug));
-            println!("planted: {bug}: {}", bug.about());
+            println!("injected bug: {bug}: {}", bug.about());
         }
         Bug::Handover(bug) => HandoverBug::inject(Some(bug)),
     }
@@ -182,7 +182,7 @@ pub(crate) fn run(args: &SimArgs) -> Result<()> {
     if args.list {
         println!("{SWARM:<48} all kinds of faults at once, on whole nodes");
         println!("{TYPES:<48} the same with a steady load on all data types in every seed");
-        println!("{SHARDS:<48} the swarm with several groups, whose slots move all the while");
+        println!("{SHARDS:<48} the swarm with several groups, and continuous slot migration");
         println!("{TRANSACTIONS:<48} the same with transactions over these groups in every seed");
         for lab in scenarios() {
             println!("{:<48} {}", lab.name, lab.about);

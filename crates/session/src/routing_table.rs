@@ -108,7 +108,8 @@ impl Laggard {
             ),
         };
         Some(format!(
-            "ERR the command needs level {needed}, and the store has level {level}: {reason}"
+            "ERR the command needs cluster version {needed}, but the cluster is at version {level}: \
+             {reason}"
         ))
     }
 }

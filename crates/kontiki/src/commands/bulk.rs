@@ -92,7 +92,7 @@ impl BulkLoader {
             let existing = count_keys(&client).await?;
             if existing > 0 {
                 bail!(
-                    "the store has {existing} keys already\nhint: --replace overwrites keys of the same \
+                    "the store already has {existing} keys\nhint: --replace overwrites keys of the same \
                      name, and --mirror also deletes all others"
                 );
             }
@@ -148,7 +148,7 @@ impl BulkLoader {
                  deleted\nhint: check the source, or run FLUSHALL or FLUSHDB if that is intended"
             );
         }
-        println!("{deleted} keys that did not come from the source are deleted");
+        println!("{deleted} keys deleted, because the source does not have them");
         Ok(self.written)
     }
 

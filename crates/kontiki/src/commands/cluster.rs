@@ -186,7 +186,7 @@ fn readmit(node: u64, json: bool, address: &Connector) -> Result<()> {
         let connector = address.at(addr).with_min_timeout(CHANGE_TIME_MIN);
         let voters = admit(*group, (node, incarnation), &connector)?;
         if !json {
-            println!("group {group}: node {node} is a voter again, of {voters:?}");
+            println!("group {group}: node {node} is a voter again; voters {voters:?}");
         }
     }
     if json {
@@ -196,7 +196,7 @@ fn readmit(node: u64, json: bool, address: &Connector) -> Result<()> {
             json!({ "node": node, "incarnation": format!("{incarnation:016x}"), "groups": groups })
         );
     } else if groups.is_empty() {
-        println!("no group counts an earlier directory of node {node}");
+        println!("nothing to readmit: no group lists an old data directory of node {node}");
     }
     Ok(())
 }
@@ -387,7 +387,7 @@ fn status_table(status: &ClusterStatus, health: Option<&Health>) -> String {
     for group in &status.without_state {
         let _ = writeln!(
             text,
-            "group {group}  node {} has lost its state, and waits for a peer that has it",
+            "group {group}  node {} has lost its state, and waits for a snapshot from a peer",
             status.node
         );
     }
@@ -412,7 +412,7 @@ fn status_table(status: &ClusterStatus, health: Option<&Health>) -> String {
             // The leader's match index describes the lost directory of an empty node.
             let matched = if is_empty(replica.node) { 0 } else { replica.matched };
             let behind = group.last_index.saturating_sub(matched);
-            let note = if replica.snapshot { "  gets a snapshot" } else { "" };
+            let note = if replica.snapshot { "  receiving a snapshot" } else { "" };
             let _ =
                 writeln!(text, "  node {}  matched {matched}  behind {behind}{note}", replica.node);
         }

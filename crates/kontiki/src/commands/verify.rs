@@ -63,7 +63,7 @@ fn report_text(report: &Report) -> String {
     if let Some(log) = &report.log {
         let _ = writeln!(
             text,
-            "log: {} segments, frames to {} and {} more, {} groups, {} entries",
+            "log: {} segments, synced up to frame {}, {} later frames, {} groups, {} entries",
             log.segments, log.durable, log.tail, log.groups, log.entries
         );
     }
@@ -85,11 +85,11 @@ fn report_text(report: &Report) -> String {
 
 fn group_line(group: GroupId, group_report: &GroupReport) -> String {
     let log = match group_report.base {
-        Some(base) => format!("log after {base} to {}", group_report.last),
+        Some(base) => format!("log after index {base} up to {}", group_report.last),
         None => "no log".to_owned(),
     };
     let state = match group_report.applied {
-        Some(applied) => format!("state to {applied}"),
+        Some(applied) => format!("applied index {applied}"),
         None => "no state on disk".to_owned(),
     };
     format!(

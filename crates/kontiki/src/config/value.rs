@@ -138,7 +138,7 @@ impl Setting for ClusterVersion {
         let number = value.unsigned().and_then(|number| u8::try_from(number).ok());
         let error = || {
             type_error(
-                &format!("a cluster version (level) from {} to {}", Self::FIRST, Self::NEWEST),
+                &format!("a cluster version from {} to {}", Self::FIRST, Self::NEWEST),
                 value,
             )
         };

@@ -29,7 +29,7 @@ impl Settings {
             && self.security.password.is_none()
         {
             return Some(format!(
-                "{open} is beyond loopback and no client password is set\n\
+                "{open} is not a loopback address, and no client password is set\n\
                  hint: set requirepass (KONTIKI_REQUIREPASS or a file), or --insecure"
             ));
         }
@@ -37,7 +37,7 @@ impl Settings {
             || self.security.tls.as_ref().is_some_and(|tls| tls.peer_certificates);
         if is_exposed(&self.grpc) && !(secured && self.security.password.is_some()) {
             return Some(format!(
-                "{} is beyond loopback and {}\n\
+                "{} is not a loopback address, and {}\n\
                  hint: set both requirepass and cluster-secret (or mutual TLS), or --insecure",
                 self.grpc,
                 if secured { "no client password is set" } else { "no cluster secret is set" }

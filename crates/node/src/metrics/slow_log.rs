@@ -249,21 +249,19 @@ impl SlowEvents {
 
     fn doctor(&self) -> String {
         if self.threshold() == 0 {
-            return "Slow events are not kept. CONFIG SET latency-monitor-threshold MILLISECONDS \
-                    says from when on they are.\n"
+            return "Latency monitoring is off. Enable it with CONFIG SET \
+                    latency-monitor-threshold MILLISECONDS.\n"
                 .to_owned();
         }
         let kinds = lock(&self.events);
         if kinds.is_empty() {
-            return "No event was slow.\n".to_owned();
+            return "No latency spikes were recorded.\n".to_owned();
         }
         let mut text = String::new();
         for (kind, samples) in &*kinds {
             let (count, sum) = (samples.latest.len() as u64, samples.sum());
             let advice = match *kind {
-                FSYNC_EVENT => {
-                    "The disk takes long to write the log: see log_fdatasyncs in /metrics."
-                }
+                FSYNC_EVENT => "Log syncs are slow: see kontiki_stage_seconds in /metrics.",
                 _ => "SLOWLOG GET names the commands. A write waits for the disks of a majority.",
             };
             let _ = writeln!(

@@ -65,7 +65,7 @@ impl<'a> VersionView<'a> {
             return Ok(());
         }
         Err(ChangeFailure::Refused(format!(
-            "the group needs cluster version (level) {needed}, which node {node} does not support: \
+            "the group needs cluster version {needed}, which node {node} does not support: \
              upgrade that node"
         )))
     }

@@ -112,7 +112,7 @@ fn restart_with_version(
 /// Checks that `node` rejects hash commands and names the reason, since an old node remains.
 fn check_hash_rejected(cluster: &mut StoreCluster, load: &mut Load, node: NodeId) -> Checked {
     match write_hash(cluster, load, node)? {
-        Some(error) if error.contains("level") => Ok(()),
+        Some(error) if error.contains("cluster version") => Ok(()),
         other => fails(format!(
             "{node} answers {other:?} to a hash command, although an old node remains"
         )),

@@ -55,7 +55,7 @@ fn choose(name: &Path) -> Result<String> {
             result => return result,
         }
     }
-    bail!("{location} has no sound backup")
+    bail!("{location} has no intact backup")
 }
 
 fn verify(location: &Location) -> Result<String> {

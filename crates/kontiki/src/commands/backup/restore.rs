@@ -53,7 +53,7 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<()> {
             (&source, totals),
         ))?,
     }
-    println!("{keys} keys, {bytes} bytes are restored");
+    println!("{keys} keys, {bytes} bytes restored");
     if let Some(dir) = &args.dir {
         println!("hint: kontiki up --nodes {} --dir {}", args.nodes, dir.display());
     }

@@ -36,8 +36,8 @@ pub(crate) fn run(args: &SalvageArgs) -> Result<()> {
     let Totals { keys, bytes } = result?;
     println!("{keys} keys, {bytes} bytes: {}", args.file.display());
     println!(
-        "hint: `kontiki restore {}` fills a new store; never start the old directories again, lost ones \
-         that turn up among them",
+        "hint: `kontiki restore {}` loads it into a new store; never start an old directory again, \
+         even if a lost one turns up",
         args.file.display()
     );
     Ok(())
@@ -51,7 +51,7 @@ fn recover(args: &SalvageArgs, scratch: &Path) -> Result<Totals> {
     }
     for group in &groups {
         println!(
-            "group {}: {} slots, with its entries to {}, from {}",
+            "group {}: {} slots, log up to index {}, from {}",
             group.group,
             group.slots.len(),
             group.last,
@@ -60,10 +60,7 @@ fn recover(args: &SalvageArgs, scratch: &Path) -> Result<Totals> {
     }
     let missing = salvage.missing();
     if !missing.is_empty() {
-        println!(
-            "lost as a whole, since no directory has them: {} slots: {missing}",
-            missing.len()
-        );
+        println!("lost, because no directory has them: {} slots: {missing}", missing.len());
     }
     for doubt in salvage.in_doubt() {
         println!("in doubt: {doubt}");

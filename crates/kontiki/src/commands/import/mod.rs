@@ -50,7 +50,7 @@ pub(crate) fn run(args: &ImportArgs) -> Result<()> {
         }
         loader.finish(server.as_ref().and_then(live::Server::database)).await
     })?;
-    summary.report(&format!("{keys} keys are imported"), args.allow_partial)
+    summary.report(&format!("{keys} keys imported"), args.allow_partial)
 }
 
 /// Counts of imported keys, and the list of skipped items.

@@ -134,7 +134,7 @@ fn backup_under_load_restores_acknowledged_writes() {
     let checked = expect_success(&run(&["restore", "--check"], &[&backup]));
     assert!(checked.starts_with("sound: "), "{checked}");
     let not_empty = run(&["restore", "--addr", &address], &[&backup]);
-    assert_fails(&not_empty, "keys already");
+    assert_fails(&not_empty, "store already has");
     drop(source);
     check_recovery(&dir);
 
@@ -231,10 +231,10 @@ fn restore_replaces_or_mirrors_keys_and_users() {
     client.text(&["RPUSH", "key", "another type"]);
     client.text(&["SET", "later", "v"]);
     other.text(&["HSET", "key", "field", "v"]);
-    assert_fails(&restore(&[]), "has 4 keys already");
+    assert_fails(&restore(&[]), "already has 4 keys");
     expect_success(&restore(&["--replace"]));
     assert_eq!(client.text(&["MGET", "key", "later"]), "saved\nv");
-    assert!(expect_success(&restore(&["--mirror"])).starts_with("2 keys that did not come from"));
+    assert!(expect_success(&restore(&["--mirror"])).starts_with("2 keys deleted"));
     assert_eq!((client.text(&["DBSIZE"]), other.text(&["DBSIZE"])), ("1".into(), "1".into()));
     assert_eq!(client.text(&["FCALL", "f", "0"]), "1", "the backup has no functions");
 }

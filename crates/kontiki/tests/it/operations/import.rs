@@ -115,7 +115,7 @@ fn imports_from_rdb_file_and_live_server() {
         assert!(!rejected.status.success(), "{}", path.display());
     }
 
-    let keys = format!("{} keys are imported, 0 left out", 6 * count + 1);
+    let keys = format!("{} keys imported, 0 left out", 6 * count + 1);
     let output = expect_imported(&import(&dump.display().to_string(), &cluster, &[]));
     assert!(output.contains(&keys), "{output}");
     compare(&redis, &cluster, count);
@@ -181,10 +181,7 @@ fn imports_newer_rdb_versions_and_lists_skipped_keys() {
             assert_eq!(client.text(&read.split(' ').collect::<Vec<_>>()), reply, "{name}: {read}");
         }
         let stdout = expect_imported(&import(&file, &store, &["--replace", "--allow-partial"]));
-        assert!(
-            stdout.contains(&expected[0]) && stdout.contains("10 keys are imported"),
-            "{stdout}"
-        );
+        assert!(stdout.contains(&expected[0]) && stdout.contains("10 keys imported"), "{stdout}");
         client.text(&["FLUSHALL"]);
     }
 

@@ -303,7 +303,7 @@ fn check_rolling_upgrade(release: Release, groups: u32) {
             // A node that has just started considers its peers down until their gossip arrives.
             until("the rejection that names older nodes", || {
                 let error = write_hash(&cluster, at).expect_err("there are older nodes");
-                assert!(error.contains("needs level 2"), "{error}");
+                assert!(error.contains("needs cluster version 2"), "{error}");
                 error.contains("older version").then_some(())
             });
             assert!(cluster.client(at).run(&["SCAN", "0", "TYPE", "hash"]).is_ok());

@@ -175,7 +175,7 @@ fn slots(routing: &RoutingTable, port: Port) -> Reply {
     heads.append(&mut rest);
     if heads.is_empty() {
         // Some libraries (ioredis) close all their connections when they get an empty map.
-        return Reply::Error("CLUSTERDOWN No slot has an owner that is known".into());
+        return Reply::Error("CLUSTERDOWN the slot map is not known yet".into());
     }
     Reply::Array(heads)
 }

@@ -20,6 +20,6 @@ pub fn reply_bytes(reply: &Reply) -> usize {
 pub fn reply_too_large(bytes: usize, bytes_max: usize) -> Reply {
     error(&format!(
         "ERR the reply has {bytes} bytes, and output-bytes-max allows {bytes_max} for all replies that \
-         wait; the command was carried out, ask for less at once"
+         wait; the command was executed, request less data at a time"
     ))
 }

@@ -25,7 +25,7 @@ impl Connection {
             // Each node is reported as its own shard, whichever groups it replicates.
             ("myid" | "myshardid", []) => match host.routing_table().nodes.get(&me) {
                 Some((info, _)) => Reply::Bulk(slot_map::node_name(info).into()),
-                None => error("CLUSTERDOWN this node does not know itself yet"),
+                None => error("CLUSTERDOWN this node is not in the node list yet"),
             },
             ("keyslot", [key]) => Reply::Integer(i64::from(Slot::of(key).get())),
             ("countkeysinslot", [slot]) => match parse_slot(slot) {
@@ -58,7 +58,7 @@ impl Connection {
             ) => wrong_arity(&format!("cluster|{sub}")),
             (sub, _) => match kontiki_equivalent(sub) {
                 Some(equivalent) => error(&format!(
-                    "ERR CLUSTER {} is not how this cluster is changed: use `{equivalent}`",
+                    "ERR CLUSTER {} is not supported: use `{equivalent}`",
                     sub.to_ascii_uppercase()
                 )),
                 None => unknown_subcommand(&args[1], "CLUSTER"),

@@ -172,7 +172,7 @@ fn memory(subcommand: &[u8]) -> Reply {
 }
 
 const MEMORY_DOCTOR: &str =
-    "The metrics of this node say which part of it takes how much memory.\n";
+    "See kontiki_memory_bytes in /metrics for the memory use of each component.\n";
 
 /// Rejects `SHUTDOWN`. A node is stopped only by a signal.
 fn shutdown(options: &[Bytes]) -> Reply {
@@ -182,7 +182,7 @@ fn shutdown(options: &[Bytes]) -> Reply {
     match options.as_slice() {
         [abort] if abort == "abort" => error("ERR No shutdown in progress."),
         options if options.iter().all(is_known) => {
-            error("ERR a node does not end by a command: send SIGTERM to its process")
+            error("ERR SHUTDOWN is not supported: send SIGTERM to the node's process")
         }
         _ => error("ERR syntax error"),
     }

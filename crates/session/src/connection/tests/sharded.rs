@@ -635,10 +635,7 @@ fn unowned_slots_wait_for_an_owner() {
     assert_eq!(client.single_request().1, Target::Slot(slot(0)), "it waits for an owner");
     client.fail(0, Failure::Unavailable);
     client.output();
-    assert_eq!(
-        client.reply("CLUSTER SLOTS"),
-        "-CLUSTERDOWN No slot has an owner that is known\r\n"
-    );
+    assert_eq!(client.reply("CLUSTER SLOTS"), "-CLUSTERDOWN the slot map is not known yet\r\n");
     client.send("GET a");
     assert_eq!(
         client.single_request().1,
