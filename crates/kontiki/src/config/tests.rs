@@ -290,13 +290,19 @@ fn tempfile(text: &str) -> PathBuf {
     path
 }
 
-/// The example configuration in docs/operate/deploy.md must parse.
+/// The example configuration in docs/operate/deploy.md must parse, with the credentials that it
+/// takes from security.md.
 #[test]
 fn hosts_example_parses() {
-    let page = include_str!("../../../../docs/operate/deploy.md");
-    let file = page.split("```toml\n").nth(1).and_then(|rest| rest.split("```").next());
+    let pages = [
+        include_str!("../../../../docs/operate/deploy.md"),
+        include_str!("../../../../docs/operate/security.md"),
+    ];
+    let blocks = pages.map(|page| {
+        page.split("```").find_map(|block| block.strip_prefix("toml\n")).expect("settings")
+    });
     let mut config = Config::default();
-    file::apply(&mut config, "docs/operate/deploy.md", file.expect("a file")).expect("known keys");
+    file::apply(&mut config, "docs/operate/deploy.md", &blocks.concat()).expect("known keys");
     config.check().expect("consistent settings");
     assert_eq!(config.members().expect("a valid template").len(), 3);
 }

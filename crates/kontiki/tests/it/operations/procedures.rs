@@ -53,7 +53,9 @@ fn start(nodes: &mut Nodes, id: u64, size: u64, groups: u64) {
     let page = page("operate/deploy.md");
     let settings = page.split("```").find_map(|block| block.strip_prefix("toml\n"));
     let template = nodes.grpc(1).replace(".21:", ".2{id}:");
-    let settings = settings.expect("settings").replace("node{id}.example.org:7101", &template);
+    let settings = settings.expect("settings").replace("node{id}:7101", &template);
+    // `start_with` gives each node its own directory.
+    let settings = settings.replace("dir = \"/var/lib/kontiki\"\n", "");
     let settings = settings.replace("0.0.0.0:7001", &nodes.resp(id));
     let settings = settings.replace("cluster-size = 3", &format!("cluster-size = {size}"));
     start_with(nodes, id, &format!("{settings}groups = {groups}\n"));
