@@ -50,7 +50,7 @@ const SORT: Entry = Entry::new("sort", -2, Group::Generic, "1.0.0")
         },
     ])
     .syntax(
-        "key [BY pattern] [offset_count:LIMIT offset# count#] [GET pattern...] [order:ASC|DESC] [ALPHA] \
+        "key [BY pattern] [offset_count:LIMIT offset# count#] [GET pattern]... [order:ASC|DESC] [ALPHA] \
          [STORE destination]",
     )
     .parses_to::<Sort>(|args| parse_sort(args, true))
@@ -66,7 +66,7 @@ const SORT_RO: Entry = Entry::new("sort_ro", -2, Group::Generic, "7.0.0")
     .categories(CATEGORIES)
     .keys(&[KeySpec::new("RO access", 1, 0, 1), BY_AND_GET])
     .syntax(
-        "key [BY pattern] [offset_count:LIMIT offset# count#] [GET pattern...] [order:ASC|DESC] [ALPHA]",
+        "key [BY pattern] [offset_count:LIMIT offset# count#] [GET pattern]... [order:ASC|DESC] [ALPHA]",
     )
     .parses_to::<Sort>(|args| parse_sort(args, false))
     .doc("O(N+M*log(M)) for N elements, of which M are answered", "Read-only variant of SORT.")

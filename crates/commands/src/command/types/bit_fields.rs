@@ -20,7 +20,7 @@ const BITFIELD: Entry = Entry::new("bitfield", -2, Group::Bitmap, "3.2.0")
     .flags(&[Flag::Write, Flag::Denyoom])
     .categories(&[Category::Bitmap])
     .keys(&[KeySpec::new("RW access update variable_flags", 1, 0, 1)])
-    .syntax("key [operation:GET encoding offset|[OVERFLOW overflow] SET encoding offset value|[OVERFLOW overflow] INCRBY encoding offset increment]...")
+    .syntax("key [operation:GET encoding offset|[OVERFLOW (overflow:WRAP|SAT|FAIL)] SET encoding offset value|[OVERFLOW (overflow:WRAP|SAT|FAIL)] INCRBY encoding offset increment]...")
     .parses_to::<BitField>(|args| {
         let (key, ops) = (args.at(1), parse_ops(&args[2..])?);
         Ok(if only_reads(&ops) { BitFieldRo { key, ops }.into() } else { BitField { key, ops }.into() })

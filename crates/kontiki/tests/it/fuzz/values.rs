@@ -174,7 +174,6 @@ fn ordinary(name: &str, kind: &str, is_id: bool, context: Context, random: &mut 
         ("group" | "groupname", _) => &["group", "group", "other"],
         ("operation", _) => &["AND", "OR", "XOR", "NOT"],
         ("encoding", _) => &["u8", "i1", "u63", "i64"],
-        ("overflow", _) => &["WRAP", "SAT", "FAIL"],
         ("type", _) => &KINDS,
         ("subcommand", _) => &["GETREG", "DECODE", "ENCODING", "TODENSE"],
         ("timeout", _) if command != "client|pause" && command != "wait" => &["0.001"],

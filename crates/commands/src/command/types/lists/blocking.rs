@@ -15,7 +15,7 @@ const BLPOP: Entry = Entry::new("blpop", -3, Group::List, "2.0.0")
     .flags(&[Flag::Write, Flag::Noscript, Flag::Blocking])
     .categories(&[Category::List, Category::Blocking])
     .keys(&[KeySpec::new("RW access delete", 1, -2, 1)])
-    .syntax("key... timeout:double")
+    .syntax("key... timeout%")
     .parser(|args| parse_pop(args, End::Left))
     .blocks(|args| parse_blocking_pop(args, End::Left))
     .doc(
@@ -27,7 +27,7 @@ const BRPOP: Entry = Entry::new("brpop", -3, Group::List, "2.0.0")
     .flags(&[Flag::Write, Flag::Noscript, Flag::Blocking])
     .categories(&[Category::List, Category::Blocking])
     .keys(&[KeySpec::new("RW access delete", 1, -2, 1)])
-    .syntax("key... timeout:double")
+    .syntax("key... timeout%")
     .parser(|args| parse_pop(args, End::Right))
     .blocks(|args| parse_blocking_pop(args, End::Right))
     .doc(
@@ -61,7 +61,7 @@ const BLMPOP: Entry = Entry::new("blmpop", -5, Group::List, "7.0.0")
         begin: Begin::Index(2),
         find: Find::Count { at: 0, first: 1, step: 1 },
     }])
-    .syntax("timeout:double numkeys:integer key... (where:LEFT|RIGHT) [COUNT count]")
+    .syntax("timeout% numkeys# key... (where:LEFT|RIGHT) [COUNT count]")
     .parser(|args| {
         let (keys, end, count, _) = parse_mpop_args(args)?;
         Ok(PopFirst { keys, end, count: Some(count) }.into())
@@ -82,7 +82,7 @@ const BLMOVE: Entry = Entry::new("blmove", 6, Group::List, "6.2.0")
     .flags(&[Flag::Write, Flag::Denyoom, Flag::Noscript, Flag::Blocking])
     .categories(&[Category::List, Category::Blocking])
     .keys(&[KeySpec::new("RW access delete", 1, 0, 1), KeySpec::new("RW insert", 2, 0, 1)])
-    .syntax("source:key destination:key (wherefrom:LEFT|RIGHT) (whereto:LEFT|RIGHT) timeout:double")
+    .syntax("source destination (wherefrom:LEFT|RIGHT) (whereto:LEFT|RIGHT) timeout%")
     .parser(|args| {
         let command = LMove {
             from: args.at(1),
@@ -100,7 +100,7 @@ const BRPOPLPUSH: Entry = Entry::new("brpoplpush", 4, Group::List, "2.2.0")
     .flags(&[Flag::Write, Flag::Denyoom, Flag::Noscript, Flag::Blocking])
     .categories(&[Category::List, Category::Blocking])
     .keys(&[KeySpec::new("RW access delete", 1, 0, 1), KeySpec::new("RW insert", 2, 0, 1)])
-    .syntax("source:key destination:key timeout:double")
+    .syntax("source destination timeout%")
     .parser(|args| {
         parse_timeout(args.last())?;
         let (from, to, pop, push) = (args.at(1), args.at(2), End::Right, End::Left);

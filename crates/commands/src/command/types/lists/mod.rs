@@ -224,7 +224,7 @@ const LRANGE: Entry = Entry::new("lrange", 4, Group::List, "1.0.0")
     .flags(&[Flag::Readonly])
     .categories(&[Category::List])
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
-    .syntax("key start:integer stop:integer")
+    .syntax("key start stop#")
     .parses_to::<LRange>(|args| {
         Ok(LRange { key: args.at(1), start: args.integer(2)?, stop: args.integer(3)? }.into())
     })
@@ -276,7 +276,7 @@ const LINDEX: Entry = Entry::new("lindex", 3, Group::List, "1.0.0")
     .flags(&[Flag::Readonly])
     .categories(&[Category::List])
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
-    .syntax("key index:integer")
+    .syntax("key index")
     .parses_to::<LIndex>(|args| {
         Ok(match args.integer(2) {
             Ok(index) => LIndex { key: args.at(1), index }.into(),
@@ -311,7 +311,7 @@ const LSET: Entry = Entry::new("lset", 4, Group::List, "1.0.0")
     .flags(&[Flag::Write, Flag::Denyoom])
     .categories(&[Category::List])
     .keys(&[KeySpec::new("RW update", 1, 0, 1)])
-    .syntax("key index:integer element")
+    .syntax("key index element")
     .parses_to::<LSet>(|args| {
         Ok(match args.integer(2) {
             Ok(index) => LSet { key: args.at(1), index, element: args.at(3) }.into(),
@@ -391,7 +391,7 @@ const LREM: Entry = Entry::new("lrem", 4, Group::List, "1.0.0")
     .flags(&[Flag::Write])
     .categories(&[Category::List])
     .keys(&[KeySpec::new("RW delete", 1, 0, 1)])
-    .syntax("key count:integer element")
+    .syntax("key count element")
     .parses_to::<LRem>(|args| {
         Ok(LRem { key: args.at(1), count: args.integer(2)?, element: args.at(3) }.into())
     })
@@ -449,7 +449,7 @@ const LTRIM: Entry = Entry::new("ltrim", 4, Group::List, "1.0.0")
     .flags(&[Flag::Write])
     .categories(&[Category::List])
     .keys(&[KeySpec::new("RW delete", 1, 0, 1)])
-    .syntax("key start:integer stop:integer")
+    .syntax("key start stop#")
     .parses_to::<LTrim>(|args| {
         Ok(LTrim { key: args.at(1), start: args.integer(2)?, stop: args.integer(3)? }.into())
     })
@@ -590,7 +590,7 @@ const LMOVE: Entry = Entry::new("lmove", 5, Group::List, "6.2.0")
     .flags(&[Flag::Write, Flag::Denyoom])
     .categories(&[Category::List])
     .keys(&[KeySpec::new("RW access delete", 1, 0, 1), KeySpec::new("RW insert", 2, 0, 1)])
-    .syntax("source:key destination:key (wherefrom:LEFT|RIGHT) (whereto:LEFT|RIGHT)")
+    .syntax("source destination (wherefrom:LEFT|RIGHT) (whereto:LEFT|RIGHT)")
     .parses_to::<LMove>(|args| {
         let (pop, push) = (parse_end(args.get(3))?, parse_end(args.get(4))?);
         Ok(LMove { from: args.at(1), to: args.at(2), pop, push }.into())
@@ -601,7 +601,7 @@ const RPOPLPUSH: Entry = Entry::new("rpoplpush", 3, Group::List, "1.2.0")
     .flags(&[Flag::Write, Flag::Denyoom])
     .categories(&[Category::List])
     .keys(&[KeySpec::new("RW access delete", 1, 0, 1), KeySpec::new("RW insert", 2, 0, 1)])
-    .syntax("source:key destination:key")
+    .syntax("source destination")
     .parses_to::<LMove>(|args| {
         let (pop, push) = (End::Right, End::Left);
         Ok(LMove { from: args.at(1), to: args.at(2), pop, push }.into())
@@ -674,7 +674,7 @@ const LMPOP: Entry = Entry::new("lmpop", -4, Group::List, "7.0.0")
         begin: Begin::Index(1),
         find: Find::Count { at: 0, first: 1, step: 1 },
     }])
-    .syntax("numkeys:integer key... (where:LEFT|RIGHT) [COUNT count]")
+    .syntax("numkeys# key... (where:LEFT|RIGHT) [COUNT count]")
     .parses_to::<PopFirst>(|args| {
         let (keys, rest) = split_numkeys(args, 1)?;
         let (end, count) = (parse_end(rest.first())?, parse_pop_count(&rest[1..])?);

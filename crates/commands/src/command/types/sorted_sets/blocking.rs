@@ -22,7 +22,7 @@ const BZPOPMIN: Entry = Entry::new("bzpopmin", -3, Group::SortedSet, "5.0.0")
     .flags(&[Flag::Write, Flag::Noscript, Flag::Blocking, Flag::Fast])
     .categories(&[Category::SortedSet, Category::Blocking])
     .keys(&[KeySpec::new("RW access delete", 1, -2, 1)])
-    .syntax("key... timeout:double")
+    .syntax("key... timeout%")
     .parses_to::<BZPop>(|args| parse_pop(args, End::Min))
     .blocks(|args| parse_blocking_pop(args, End::Min))
     .doc(
@@ -35,7 +35,7 @@ const BZPOPMAX: Entry = Entry::new("bzpopmax", -3, Group::SortedSet, "5.0.0")
     .flags(&[Flag::Write, Flag::Noscript, Flag::Blocking, Flag::Fast])
     .categories(&[Category::SortedSet, Category::Blocking])
     .keys(&[KeySpec::new("RW access delete", 1, -2, 1)])
-    .syntax("key... timeout:double")
+    .syntax("key... timeout%")
     .parses_to::<BZPop>(|args| parse_pop(args, End::Max))
     .blocks(|args| parse_blocking_pop(args, End::Max))
     .doc(
@@ -97,7 +97,7 @@ const BZMPOP: Entry = Entry::new("bzmpop", -5, Group::SortedSet, "7.0.0")
         begin: Begin::Index(2),
         find: Find::Count { at: 0, first: 1, step: 1 },
     }])
-    .syntax("timeout:double numkeys# key... (where:MIN|MAX) [COUNT count]")
+    .syntax("timeout% numkeys# key... (where:MIN|MAX) [COUNT count]")
     .parser(|args| {
         let (keys, end, count, _) = parse_mpop_args(args)?;
         Ok(ZMPop { keys, end, count }.into())

@@ -40,7 +40,7 @@ const ZUNION: Entry = Entry::new("zunion", -3, Group::SortedSet, "6.2.0")
     .flags(&[Flag::Readonly, Flag::MovableKeys])
     .categories(&[Category::SortedSet])
     .keys(&[NUMKEYS])
-    .syntax("numkeys# key... [WEIGHTS weight#...] [aggregate:AGGREGATE SUM|MIN|MAX] [WITHSCORES]")
+    .syntax("numkeys# key... [WEIGHTS weight#...] [AGGREGATE (aggregate:SUM|MIN|MAX)] [WITHSCORES]")
     .parses_to::<ZCombine>(|args| parse_combine(args, Combination::Union, "zunion"))
     .also::<ZRefused>()
     .doc("O(N*log(N)) in the number of all members", "Returns the union of sorted sets.");
@@ -49,7 +49,7 @@ const ZINTER: Entry = Entry::new("zinter", -3, Group::SortedSet, "6.2.0")
     .flags(&[Flag::Readonly, Flag::MovableKeys])
     .categories(&[Category::SortedSet])
     .keys(&[NUMKEYS])
-    .syntax("numkeys# key... [WEIGHTS weight#...] [aggregate:AGGREGATE SUM|MIN|MAX] [WITHSCORES]")
+    .syntax("numkeys# key... [WEIGHTS weight#...] [AGGREGATE (aggregate:SUM|MIN|MAX)] [WITHSCORES]")
     .parses_to::<ZCombine>(|args| parse_combine(args, Combination::Intersection, "zinter"))
     .doc(
         "O(N*M) for M sets, the smallest with N members",
@@ -152,7 +152,7 @@ const ZUNIONSTORE: Entry = Entry::new("zunionstore", -4, Group::SortedSet, "2.0.
     .flags(&[Flag::Write, Flag::Denyoom, Flag::MovableKeys])
     .categories(&[Category::SortedSet])
     .keys(&[KeySpec::new("OW update", 1, 0, 1), NUMKEYS_SOURCES])
-    .syntax("destination numkeys# key... [WEIGHTS weight#...] [aggregate:AGGREGATE SUM|MIN|MAX]")
+    .syntax("destination numkeys# key... [WEIGHTS weight#...] [AGGREGATE (aggregate:SUM|MIN|MAX)]")
     .parses_to::<ZCombineStore>(|args| parse_store(args, Combination::Union, "zunionstore"))
     .doc("O(N*log(N)) in the number of all members", "Stores the result of ZUNION in a key.");
 
@@ -160,7 +160,7 @@ const ZINTERSTORE: Entry = Entry::new("zinterstore", -4, Group::SortedSet, "2.0.
     .flags(&[Flag::Write, Flag::Denyoom, Flag::MovableKeys])
     .categories(&[Category::SortedSet])
     .keys(&[KeySpec::new("OW update", 1, 0, 1), NUMKEYS_SOURCES])
-    .syntax("destination numkeys# key... [WEIGHTS weight#...] [aggregate:AGGREGATE SUM|MIN|MAX]")
+    .syntax("destination numkeys# key... [WEIGHTS weight#...] [AGGREGATE (aggregate:SUM|MIN|MAX)]")
     .parses_to::<ZCombineStore>(|args| parse_store(args, Combination::Intersection, "zinterstore"))
     .doc("O(N*M) for M sets, the smallest with N members", "Stores the result of ZINTER in a key.");
 
