@@ -315,7 +315,8 @@ const OBJECT: Entry = Entry::new("object", -2, Group::Generic, "2.2.3")
                 "O(1)",
                 "Returns a key's idle time in seconds under an LRU `maxmemory-policy`, and 0 \
                  under one that tracks no accesses.",
-            ),
+            )
+            .differs("0 unless `maxmemory-policy` tracks accesses."),
         Entry::new("object|refcount", 3, Group::Generic, "2.2.3")
             .flags(&[Flag::Readonly])
             .categories(&[Category::Keyspace])
@@ -323,7 +324,8 @@ const OBJECT: Entry = Entry::new("object", -2, Group::Generic, "2.2.3")
             .tips(&["nondeterministic_output"])
             .syntax("key")
             .parser(|args| reply_if_live(args, Reply::Integer(1)))
-            .doc("O(1)", "Returns 1, because values are not shared."),
+            .doc("O(1)", "Returns 1, because values are not shared.")
+            .differs("Always 1."),
     ]);
 
 /// The longest string that Redis encodes as `embstr`.
@@ -441,7 +443,8 @@ const MEMORY: Entry = Entry::new("memory", -2, Group::Server, "4.0.0")
             .doc("O(1)", "Lists the subcommands of MEMORY."),
         Entry::new("memory|purge", 2, Group::Server, "4.0.0")
             .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
-            .doc("O(1)", "No-op: free memory is released automatically."),
+            .doc("O(1)", "No-op: free memory is released automatically.")
+            .differs("No-op."),
         Entry::new("memory|usage", -3, Group::Server, "4.0.0")
             .flags(&[Flag::Readonly])
             .keys(&[KeySpec::new("RO", 2, 0, 1)])

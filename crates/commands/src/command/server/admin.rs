@@ -24,12 +24,14 @@ pub(crate) const COMMANDS: &[&Entry] = &[
 
 const BGREWRITEAOF: Entry = Entry::new("bgrewriteaof", 1, Group::Server, "1.0.0")
     .flags(&[Flag::Admin, Flag::Noscript, Flag::NoAsyncLoading])
-    .doc("O(1)", "No-op: nodes compact their logs automatically.");
+    .doc("O(1)", "No-op: nodes compact their logs automatically.")
+    .differs("No-op.");
 
 const BGSAVE: Entry = Entry::new("bgsave", -1, Group::Server, "1.0.0")
     .flags(&[Flag::Admin, Flag::Noscript, Flag::NoAsyncLoading])
     .syntax("[SCHEDULE]")
-    .doc("O(1)", "No-op: acknowledged writes are already on disk.");
+    .doc("O(1)", "No-op: acknowledged writes are already on disk.")
+    .differs("No-op.");
 
 const COMMAND: Entry = Entry::new("command", -1, Group::Server, "2.8.13")
     .flags(&[Flag::Loading, Flag::Stale])
@@ -74,7 +76,7 @@ const COMMAND: Entry = Entry::new("command", -1, Group::Server, "2.8.13")
             .flags(&[Flag::Loading, Flag::Stale])
             .categories(&[Category::Connection])
             .tips(&["nondeterministic_output_order"])
-            .syntax("[FILTERBY filterby:MODULE module-name|ACLCAT category|PATTERN pattern]")
+            .syntax("[FILTERBY (filterby:MODULE module-name|ACLCAT category|PATTERN pattern)]")
             .doc("O(N) in the number of commands", "Lists command names."),
     ]);
 
@@ -96,7 +98,8 @@ const CONFIG: Entry = Entry::new("config", -2, Group::Server, "2.0.0")
             .doc("O(1)", "Resets the node's statistics."),
         Entry::new("config|rewrite", 2, Group::Server, "2.8.0")
             .flags(&[Flag::Admin, Flag::Noscript, Flag::Loading, Flag::Stale])
-            .doc("O(1)", "Rejected: the configuration file is never rewritten."),
+            .doc("O(1)", "Rejected: the configuration file is never rewritten.")
+            .differs("Rejected."),
         Entry::new("config|set", -4, Group::Server, "2.0.0")
             .flags(&[Flag::Admin, Flag::Noscript, Flag::Loading, Flag::Stale])
             .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
@@ -116,7 +119,8 @@ const LASTSAVE: Entry = Entry::new("lastsave", 1, Group::Server, "1.0.0")
     .flags(&[Flag::Loading, Flag::Stale, Flag::Fast])
     .categories(&[Category::Admin, Category::Dangerous])
     .tips(&["nondeterministic_output"])
-    .doc("O(1)", "Returns the current time, because acknowledged writes are already on disk.");
+    .doc("O(1)", "Returns the current time, because acknowledged writes are already on disk.")
+    .differs("Returns the current time.");
 
 const LATENCY: Entry = Entry::new("latency", -2, Group::Server, "2.8.13")
     .doc("by subcommand", "Reports latency spikes and command latencies.")
@@ -189,7 +193,8 @@ const MODULE: Entry = Entry::new("module", -2, Group::Server, "4.0.0")
         Entry::new("module|list", 2, Group::Server, "4.0.0")
             .flags(&[Flag::Admin, Flag::Noscript])
             .tips(&["nondeterministic_output_order"])
-            .doc("O(1)", "Returns an empty list: modules are not supported."),
+            .doc("O(1)", "Returns an empty list: modules are not supported.")
+            .differs("Always empty."),
     ]);
 
 const MONITOR: Entry = Entry::new("monitor", 1, Group::Server, "1.0.0")
@@ -206,11 +211,13 @@ const REPLCONF: Entry = Entry::new("replconf", -1, Group::Server, "3.0.0")
 const ROLE: Entry = Entry::new("role", 1, Group::Server, "2.8.12")
     .flags(&[Flag::Noscript, Flag::Loading, Flag::Stale, Flag::Fast])
     .categories(&[Category::Admin, Category::Dangerous])
-    .doc("O(1)", "Returns `master`, because every node accepts reads and writes.");
+    .doc("O(1)", "Returns `master`, because every node accepts reads and writes.")
+    .differs("Always `master`.");
 
 const SAVE: Entry = Entry::new("save", 1, Group::Server, "1.0.0")
     .flags(&[Flag::Admin, Flag::Noscript, Flag::NoAsyncLoading, Flag::NoMulti])
-    .doc("O(1)", "No-op: acknowledged writes are already on disk.");
+    .doc("O(1)", "No-op: acknowledged writes are already on disk.")
+    .differs("No-op.");
 
 const SENTINEL: Entry = Entry::new("sentinel", -2, Group::Server, "2.8.4")
     .doc(
@@ -227,9 +234,11 @@ const SENTINEL: Entry = Entry::new("sentinel", -2, Group::Server, "2.8.4")
             .flags(&[Flag::Noscript, Flag::Loading, Flag::Stale])
             .categories(&[Category::Connection])
             .doc("O(1)", "Returns a list with the description of the master."),
-        sentinel_query("sentinel|replicas", "Returns an empty list: every node accepts writes."),
+        sentinel_query("sentinel|replicas", "Returns an empty list: every node accepts writes.")
+            .differs("Always empty."),
         sentinel_query("sentinel|sentinels", "Describes the other nodes."),
-        sentinel_query("sentinel|slaves", "An alias for SENTINEL REPLICAS."),
+        sentinel_query("sentinel|slaves", "An alias for SENTINEL REPLICAS.")
+            .differs("Always empty."),
     ]);
 
 /// Returns the entry of a `SENTINEL` subcommand that takes the master's name. Applications send
@@ -252,7 +261,8 @@ const SHUTDOWN: Entry = Entry::new("shutdown", -1, Group::Server, "1.0.0")
         Flag::AllowBusy,
     ])
     .syntax("[NOSAVE|SAVE] [NOW] [FORCE] [ABORT]")
-    .doc("O(1)", "Rejected: send the process a signal instead.");
+    .doc("O(1)", "Rejected: send the process a signal instead.")
+    .differs("Rejected.");
 
 const SLOWLOG: Entry = Entry::new("slowlog", -2, Group::Server, "2.2.12")
     .doc("by subcommand", "Reads and resets the slow log.")

@@ -79,7 +79,8 @@ const CLUSTER: Entry = Entry::new("cluster", -2, Group::Cluster, "3.0.0")
 const READONLY: Entry = Entry::new("readonly", 1, Group::Cluster, "3.0.0")
     .flags(&[Flag::Loading, Flag::Stale, Flag::Fast])
     .categories(&[Category::Connection])
-    .doc("O(1)", "Enables follower reads on this connection. They are still linearizable.");
+    .doc("O(1)", "Enables follower reads on this connection. They are still linearizable.")
+    .differs("Follower reads stay linearizable.");
 
 const READWRITE: Entry = Entry::new("readwrite", 1, Group::Cluster, "3.0.0")
     .flags(&[Flag::Loading, Flag::Stale, Flag::Fast])

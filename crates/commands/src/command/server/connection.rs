@@ -71,7 +71,8 @@ const CLIENT: Entry = Entry::new("client", -2, Group::Connection, "2.4.0")
                 "O(1)",
                 "Sets this connection's no-evict flag. It has no effect, since clients are never \
                  evicted.",
-            ),
+            )
+            .differs("No-op."),
         Entry::new("client|pause", -3, Group::Connection, "2.9.50")
             .flags(&[Flag::Admin, Flag::Noscript, Flag::Loading, Flag::Stale])
             .categories(&[Category::Connection])
@@ -100,7 +101,7 @@ const CLIENT: Entry = Entry::new("client", -2, Group::Connection, "2.4.0")
             .flags(&[Flag::Noscript, Flag::Loading, Flag::Stale])
             .categories(&[Category::Connection])
             .syntax(
-                "(status:ON|OFF) [REDIRECT client-id] [PREFIX prefix...] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]",
+                "(status:ON|OFF) [REDIRECT client-id] [PREFIX prefix]... [BCAST] [OPTIN] [OPTOUT] [NOLOOP]",
             )
             .doc("O(1)", "Enables or disables invalidations for client-side caching."),
         Entry::new("client|trackinginfo", 2, Group::Connection, "6.2.0")

@@ -97,7 +97,8 @@ const ACL: Entry = Entry::new("acl", -2, Group::Server, "6.0.0")
             .differs(DIFFERS),
         Entry::new("acl|load", 2, Group::Server, "6.0.0")
             .flags(ACL_ADMIN_FLAGS)
-            .doc("O(1)", "No-op: users are replicated to every node."),
+            .doc("O(1)", "No-op: users are replicated to every node.")
+            .differs("No-op."),
         Entry::new("acl|log", -2, Group::Server, "6.0.0")
             .flags(ACL_ADMIN_FLAGS)
             .syntax("[count|RESET]")
@@ -105,7 +106,8 @@ const ACL: Entry = Entry::new("acl", -2, Group::Server, "6.0.0")
             .differs("Denials inside scripts are not logged."),
         Entry::new("acl|save", 2, Group::Server, "6.0.0")
             .flags(ACL_ADMIN_FLAGS)
-            .doc("O(1)", "No-op: users are already on disk."),
+            .doc("O(1)", "No-op: users are already on disk.")
+            .differs("No-op."),
         Entry::new("acl|setuser", -3, Group::Server, "6.0.0")
             .flags(ACL_ADMIN_FLAGS)
             .syntax("username [rule...]")
