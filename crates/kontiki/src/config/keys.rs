@@ -137,7 +137,7 @@ sections! {
         tls_listen: Option<String> = None, "\"127.0.0.1:7401\"";
         /// The cluster port: a second listen address for Redis clients, which the slot map
         /// advertises instead of `listen`. Its connections are treated as cluster clients
-        /// ([redis-compatibility.md](../guide/redis.md#standalone-or-cluster)). Opened only if
+        /// ([details](../guide/redis.md#standalone-or-cluster)). Opened only if
         /// `redis-mode` is `auto` and `redirect` is not `always`. Default: disabled, but
         /// `kontiki up` sets one.
         listen_cluster: Option<String> = None, "\"127.0.0.1:7161\"";
@@ -191,7 +191,7 @@ sections! {
         join: Option<String> = None, "\"10.0.0.2:7101\"";
         /// Highest cluster version that the cluster may upgrade to once all nodes support
         /// it. Keep it at the current version to allow a downgrade to the older release
-        /// ([hosts.md](../operate/upgrade.md#upgrade)). `level-max` is an alias.
+        /// ([upgrades](../operate/upgrade.md)). `level-max` is an alias.
         cluster_version_max: ClusterVersion = ClusterVersion::NEWEST, "1";
     }
     "Security" {
@@ -245,7 +245,7 @@ sections! {
         /// node that restarts with a different value.
         notify_keyspace_events: EventFlags = EventFlags::NONE, "\"Ex\"";
         /// Maximum size of one reply, and of a connection's unread replies
-        /// ([limits.md](limits.md#clients-that-write-first)). A small `memory` lowers it.
+        /// ([details](limits.md#clients-that-write-first)). A small `memory` lowers it.
         output_bytes_max: Size = mib(128), "\"128MiB\"";
         /// Maximum number of pending commands per connection. At the limit, the node stops reading
         /// from the connection.
