@@ -23,7 +23,7 @@ pub(super) async fn session(View { node, viewer, .. }: View) -> Result<Value, Ap
     }))
 }
 
-/// Returns the health verdict, with each node's resources and the snapshot transfers.
+/// Returns the health verdict, with the store's totals, each node's resources and the snapshot transfers.
 pub(super) async fn overview(view: View) -> Result<Value, ApiError> {
     let (health, resources) =
         tokio::join!(view.health.recent(), view.gather::<Value>(Query::Resources));
@@ -40,6 +40,9 @@ pub(super) async fn overview(view: View) -> Result<Value, ApiError> {
             json!(info.map(|it| if it.resp.is_empty() { &it.resp_tls } else { &it.resp }));
         node["resources"] = json!(part.map(|part| part.report.take()));
     }
+    let last_backup = view.node.metadata.own().backup.map(|register| register.value);
+    overview["keys"] = view.node.store_keys().keys.into();
+    overview["last_backup"] = last_backup.filter(|time| *time > 0).into();
     overview["snapshots"] = snapshots.into();
     overview["missing"] = json!(missing);
     Ok(overview)

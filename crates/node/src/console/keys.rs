@@ -1,6 +1,8 @@
 //! The read-only key browser. It runs ordinary read commands, each checked against the viewer's ACL
 //! rules.
 
+use std::sync::Arc;
+
 use axum::http::StatusCode;
 use bytes::Bytes;
 use kontiki_console::ApiError;
@@ -11,6 +13,7 @@ use kontiki_replica::host::Topology;
 use kontiki_replica::{Answer, Target};
 use kontiki_types::{DATABASES, Slot};
 use serde_json::{Value, json};
+use tokio::task::JoinSet;
 
 use super::viewer::{READ_TIMEOUT, View};
 use crate::report::escape::{escape, unescape};
@@ -21,24 +24,53 @@ const PAGE_SIZE: usize = 50;
 /// The maximum number of `SCAN` calls for a page. A rare pattern may thus give an empty one.
 const SCANS_MAX: u32 = 32;
 
+/// The number of keys that are described concurrently, so that their reads share ReadIndex rounds.
+const DESCRIBE_BATCH: usize = 8;
+
 /// The lengths to which a string and an element of a collection are truncated.
 const STRING_BYTES_MAX: usize = 16 << 10;
 const ELEMENT_BYTES_MAX: usize = 1 << 10;
 
-/// Returns a page of the keys that match a pattern and the viewer's key patterns.
+/// Returns a page of the keys that match a pattern and the viewer's key patterns. A pattern without
+/// wildcards needs no scan.
 pub(super) async fn list(view: View) -> Result<Value, ApiError> {
     if view.viewer.check(&["TYPE".into(), Bytes::new()]) == Err(Denied::Command) {
         return Err(ApiError::forbidden("This user may not run TYPE."));
     }
-    let pattern = view.params.pattern.as_deref().filter(|it| !it.is_empty()).unwrap_or("*");
-    let pattern = Bytes::from(unescape(pattern));
+    let pattern = view.params.pattern.as_deref().filter(|it| !it.is_empty());
+    let pattern = pattern.map(|it| Bytes::from(unescape(it)));
+    let is_first_page = view.params.cursor.unwrap_or(0) == 0;
+    let name = pattern.as_ref().filter(|it| is_first_page && view.viewer.may_see(it));
+    let exact = match name {
+        Some(name) => describe(&view, name).await,
+        None => Ok(None),
+    };
+    let pattern = pattern.unwrap_or_else(|| "*".into());
+    let (exact, details, cursor) = if pattern.iter().any(|byte| b"*?[\\".contains(byte)) {
+        // A name may contain wildcards too, but a failure to look it up must not fail the scan.
+        let (keys, cursor) = scan_page(&view, pattern).await?;
+        (exact.unwrap_or_default(), describe_all(view, &keys).await?, cursor)
+    } else {
+        let exact = exact?;
+        (exact.clone(), Vec::from_iter(exact), 0)
+    };
+    Ok(json!({
+        "keys": details.iter().map(|key| &key["name"]).collect::<Vec<_>>(),
+        "details": details,
+        "exact": exact,
+        "cursor": (cursor != 0).then(|| cursor.to_string()),
+    }))
+}
+
+/// Returns the next matching keys, and the cursor after them.
+async fn scan_page(view: &View, pattern: Bytes) -> Result<(Vec<Bytes>, u64), ApiError> {
     let (mut cursor, mut keys) = (view.params.cursor.unwrap_or(0), Vec::new());
     for scan in 0..SCANS_MAX {
         // Look further ahead as long as nothing matches.
         let count = if keys.is_empty() { PAGE_SIZE << scan.min(4) } else { PAGE_SIZE };
         let [from, count] = [cursor, count as u64].map(|it| Bytes::from(it.to_string()));
         let args = ["SCAN".into(), from, "MATCH".into(), pattern.clone(), "COUNT".into(), count];
-        let reply = execute(&view, &args, ScanPosition::from_cursor(cursor).slot()).await?;
+        let reply = execute(view, &args, ScanPosition::from_cursor(cursor).slot()).await?;
         let mut found = flatten(reply).into_iter();
         cursor = found.next().as_deref().and_then(parse_number).unwrap_or(0);
         keys.extend(found.filter(|key| view.viewer.may_see(key)));
@@ -46,11 +78,53 @@ pub(super) async fn list(view: View) -> Result<Value, ApiError> {
             break;
         }
     }
-    keys.sort();
-    Ok(json!({
-        "keys": keys.iter().map(|key| escape(key)).collect::<Vec<_>>(),
-        "cursor": (cursor != 0).then(|| cursor.to_string()),
-    }))
+    Ok((keys, cursor))
+}
+
+/// Describes the keys that still exist, sorted by name.
+async fn describe_all(view: View, keys: &[Bytes]) -> Result<Vec<Value>, ApiError> {
+    let (view, mut results) = (Arc::new(view), Vec::new());
+    for batch in keys.chunks(DESCRIBE_BATCH) {
+        let reads = batch.iter().map(|key| {
+            let (view, key) = (Arc::clone(&view), key.clone());
+            async move { (describe(&view, &key).await, key) }
+        });
+        for (details, key) in reads.collect::<JoinSet<_>>().join_all().await {
+            results.extend(details?.map(|details| (key, details)));
+        }
+    }
+    results.sort_by(|left, right| left.0.cmp(&right.0));
+    Ok(results.into_iter().map(|(_, details)| details).collect())
+}
+
+/// Returns a key's name, type, length and expiry, or `None` if it does not exist. Omits a field
+/// that the viewer may not read.
+async fn describe(view: &View, key: &Bytes) -> Result<Option<Value>, ApiError> {
+    let kind = read_scalar(view, "TYPE", key).await?;
+    let length = match &kind[..] {
+        b"string" => "STRLEN",
+        b"list" => "LLEN",
+        b"set" => "SCARD",
+        b"hash" => "HLEN",
+        b"zset" => "ZCARD",
+        b"stream" => "XLEN",
+        _ => return Ok(None),
+    };
+    let mut details = json!({ "name": escape(key), "type": escape(&kind) });
+    for (field, command) in [("length", length), ("ttl_ms", "PTTL")] {
+        match read_scalar(view, command, key).await {
+            Ok(number) => details[field] = parse_number(&number).into(),
+            Err(error @ ApiError(StatusCode::SERVICE_UNAVAILABLE, _)) => return Err(error),
+            // Access is denied, or the key has just changed its type.
+            Err(_) => {}
+        }
+    }
+    Ok(Some(details))
+}
+
+async fn read_scalar(view: &View, command: &'static str, key: &Bytes) -> Result<Bytes, ApiError> {
+    let reply = execute(view, &[command.into(), key.clone()], Slot::of(key)).await?;
+    Ok(flatten(reply).into_iter().next().unwrap_or_default())
 }
 
 /// Returns a key's type, expiry and size, and the beginning of its value.
@@ -58,13 +132,7 @@ pub(super) async fn read(view: View) -> Result<Value, ApiError> {
     let name = view.params.name.as_deref().ok_or_else(|| ApiError::invalid("name is missing."))?;
     let key = Bytes::from(unescape(name));
     let slot = Slot::of(&key);
-    let run = async |line: &str| {
-        let mut args: Vec<Bytes> = line.split(' ').map(|word| word.to_owned().into()).collect();
-        args.insert(1, key.clone());
-        execute(&view, &args, slot).await
-    };
-    let first = |reply| flatten(reply).into_iter().next().unwrap_or_default();
-    let kind = first(run("TYPE").await?);
+    let kind = read_scalar(&view, "TYPE", &key).await?;
     let last = PAGE_SIZE - 1;
     let (length, contents, columns): (_, _, &[&str]) = match &kind[..] {
         b"string" => ("STRLEN", format!("GETRANGE 0 {}", STRING_BYTES_MAX - 1), &["value"]),
@@ -82,8 +150,10 @@ pub(super) async fn read(view: View) -> Result<Value, ApiError> {
         }
         _ => escape(&cell),
     };
+    let mut args: Vec<Bytes> = contents.split(' ').map(|word| word.to_owned().into()).collect();
+    args.insert(1, key.clone());
     // Truncate at once, so that the full elements are freed before the next read.
-    let cells: Vec<String> = match (&kind[..], run(&contents).await?) {
+    let cells: Vec<String> = match (&kind[..], execute(&view, &args, slot).await?) {
         (b"stream", Reply::Array(entries)) => {
             entries.into_iter().flat_map(stream_entry).map(show).collect()
         }
@@ -96,8 +166,8 @@ pub(super) async fn read(view: View) -> Result<Value, ApiError> {
         "type": escape(&kind),
         "slot": slot.get(),
         "group": view.node.routing_table().owner(slot).map(|group| group.0),
-        "ttl_ms": parse_number(&first(run("PTTL").await?)),
-        "length": parse_number(&first(run(length).await?)),
+        "ttl_ms": parse_number(&read_scalar(&view, "PTTL", &key).await?),
+        "length": parse_number(&read_scalar(&view, length, &key).await?),
         "columns": columns,
         "rows": rows.collect::<Vec<_>>(),
     }))

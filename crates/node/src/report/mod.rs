@@ -145,7 +145,10 @@ async fn resources(node: &Shared) -> Option<Value> {
     });
     let disk = rustix::fs::statvfs(&node.settings.dir).ok();
     let disk = disk.map(|it| [it.f_bavail, it.f_blocks].map(|n| n.saturating_mul(it.f_frsize)));
+    let usage = node.engine.usage();
     Some(json!({
+        "data_bytes": usage.disk + usage.overlay,
+        "request_rate": node.metrics.statistics.rates().commands,
         "uptime_seconds": clock::now().since(node.started).as_secs(),
         "memory_bytes": resident_bytes(),
         "memory_limit_bytes": node.budgets.memory,
