@@ -53,7 +53,7 @@ impl std::fmt::Display for Unserved {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::NoOwner => write!(f, "some slots belong to no group"),
-            Self::NoLeader(group) => write!(f, "no leader is known of group {group}"),
+            Self::NoLeader(group) => write!(f, "no leader is known for group {group}"),
             Self::SilentLeader { group, leader } => {
                 write!(f, "node {leader}, the leader of group {group}, is unreachable")
             }

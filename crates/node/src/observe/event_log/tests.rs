@@ -54,7 +54,7 @@ fn normal_operation_logs_nothing() {
 fn logs_cluster_that_does_not_form() {
     let mut log = EventLog::default();
     let lines = poll_seconds(&mut log, 0..100, &routing_table(&[0]), None);
-    let line = "some keys are unavailable through this node: no leader is known of group 1";
+    let line = "some keys are unavailable through this node: no leader is known for group 1";
     assert_eq!(lines, [(15, line.to_owned())]);
 }
 
