@@ -13,8 +13,13 @@ pub fn table(root: &Path, name: &str) -> Result<String> {
     };
     let results: Value = serde_json::from_str(&text).with_context(|| format!("{name}.json"))?;
     match name {
-        "kv-side-by-side" => Ok(side_by_side(&results)),
-        "kv-sharded" => Ok(sharded(&results)),
+        "kv-side-by-side" => {
+            Ok(relative_to(&results, "etcd", "etcd") + &format_run(&results, "side-by-side.py"))
+        }
+        "kv-sharded" => {
+            Ok(relative_to(&results, "redis-cluster-wait-1", "Redis Cluster with `WAIT 1`")
+                + &format_run(&results, "sharded-side-by-side.py"))
+        }
         "collections-side-by-side" => Ok(collections(&results)),
         "mr" => Ok(map_reduce(&results)),
         "raft" => Ok(raft(&results)),
@@ -138,55 +143,40 @@ fn format_origin(results: &Value) -> String {
     )
 }
 
-/// Labels for the workloads of the side-by-side benchmark.
-const WORKLOADS: [(&str, &str); 7] = [
-    ("put-64", "writes, 64 clients"),
-    ("get-64", "linearizable reads, 64 clients"),
+/// Labels for the workloads of the side-by-side benchmarks.
+const WORKLOADS: [(&str, &str); 4] = [
     ("put-1", "writes, 1 client"),
+    ("put-64", "writes, 64 clients"),
     ("put-256", "writes, 256 clients"),
-    ("get-1", "linearizable reads, 1 client"),
-    ("get-256", "linearizable reads, 256 clients"),
-    ("mixed-64", "half reads, half writes, 64 clients"),
+    ("get-64", "reads, 64 clients"),
 ];
 
-const SYSTEMS: [(&str, &str); 4] = [
-    ("kontiki", "Kontiki, 3 nodes"),
-    ("kontiki-lease", "Kontiki, 3 nodes, leader leases"),
-    ("etcd", "etcd, 3 nodes"),
-    ("redis", "Redis, 1 node, `appendfsync always`"),
-];
-
-/// Renders a block of rows per workload, covering all systems.
-fn side_by_side(results: &Value) -> String {
-    let mut out = String::from(
-        "| load | system | clients at | ops/s | p50 ms | p99 ms | ops per server CPU s | fdatasync/s |\n\
-         |---|---|---|---:|---:|---:|---:|---:|\n",
+/// Renders Kontiki's figures as ratios to those of the system `other`. Absolute rates stand only in
+/// `ratio_to_redis`, since those of different machines and load generators are not comparable.
+fn relative_to(results: &Value, other: &str, title: &str) -> String {
+    let mut out = format!(
+        "| ratio to {title} | throughput | per server CPU second | p99 latency |\n|---|---:|---:|---:|\n"
     );
     for (workload, label) in WORKLOADS {
-        for (system, title) in SYSTEMS {
-            for placement in ["leader", "spread", "single"] {
-                let figures = &results["results"][system][format!("{workload}-{placement}")];
-                if figures.is_null() {
-                    continue;
-                }
-                let at = match placement {
-                    "leader" => "the leader",
-                    "spread" => "all nodes",
-                    _ => "the node",
-                };
-                let _ = writeln!(
-                    out,
-                    "| {label} | {title} | {at} | {} | {} | {} | {} | {} |",
-                    format_number(&figures["ops_per_second"], 1.0, 0),
-                    format_number(&figures["p50_us"], 1e-3, 2),
-                    format_number(&figures["p99_us"], 1e-3, 2),
-                    format_number(&figures["ops_per_server_cpu_second"], 1.0, 0),
-                    format_number(&figures["fdatasyncs_per_second"], 1.0, 0),
-                );
+        for (suffix, at) in [("", ""), ("-leader", " at the leader"), ("-spread", " at all nodes")]
+        {
+            let cell = format!("{workload}{suffix}");
+            let [ours, theirs] =
+                ["kontiki", other].map(|system| &results["results"][system][&cell]);
+            if !theirs.is_null() {
+                let ratios =
+                    ["ops_per_second", "ops_per_server_cpu_second", "p99_us"].map(|figure| {
+                        format_number(&ratio(&ours[figure], &theirs[figure]).into(), 1.0, 2)
+                    });
+                let _ = writeln!(out, "| {label}{at} | {} |", ratios.join(" | "));
             }
         }
     }
-    out + &format_run(results, "side-by-side.py")
+    out
+}
+
+fn ratio(measured: &Value, baseline: &Value) -> Option<f64> {
+    Some(measured.as_f64()? / baseline.as_f64()?)
 }
 
 /// Formats the command and parameters of a store benchmark.
@@ -222,74 +212,30 @@ fn format_servers(results: &Value) -> String {
     )
 }
 
-const SHARDED: [(&str, &str); 4] = [
-    ("kontiki", "Kontiki, 3 nodes, 3 groups of 3 replicas"),
-    ("redis-cluster-wait-1", "Redis Cluster, 3 masters and 3 replicas, `WAIT 1`"),
-    ("redis-cluster", "Redis Cluster, 3 masters and 3 replicas, no `WAIT`"),
-    ("etcd", "etcd, 3 nodes"),
-];
-
-/// Renders a block of rows per workload for the sharded stores.
-fn sharded(results: &Value) -> String {
-    let mut out = String::from(
-        "| load | system | ops/s | p50 ms | p99 ms | ops per server CPU s |\n\
-         |---|---|---:|---:|---:|---:|\n",
-    );
-    for (workload, label) in WORKLOADS {
-        // Redis Cluster reads are not linearizable: a deposed master serves them until it notices.
-        let label = label.trim_start_matches("linearizable ");
-        for (system, title) in SHARDED {
-            let figures = &results["results"][system][workload];
-            if figures.is_null() {
-                continue;
-            }
-            let _ = writeln!(
-                out,
-                "| {label} | {title} | {} | {} | {} | {} |",
-                format_number(&figures["ops_per_second"], 1.0, 0),
-                format_number(&figures["p50_us"], 1e-3, 2),
-                format_number(&figures["p99_us"], 1e-3, 2),
-                format_number(&figures["ops_per_server_cpu_second"], 1.0, 0),
-            );
-        }
-    }
-    out + &format_run(results, "sharded-side-by-side.py")
-}
-
 /// Renders throughput versus Redis, then the latency of large versus small collections.
 fn collections(results: &Value) -> String {
     let rows = |table: &Value| table.as_object().cloned().unwrap_or_default();
-    let ratio = |row: &Value, measured: &str, baseline: &str| {
-        let ratio = row[measured]
-            .as_f64()
-            .zip(row[baseline].as_f64())
-            .map(|(row, denominator)| row / denominator);
-        format_number(&ratio.into(), 1.0, 2)
-    };
     let (setting, sizes) = (&results["setting"], &results["sizes"]);
-    let mut out = String::from(
-        "| 64 clients | Kontiki, a second | Redis, a second | ratio |\n|---|---:|---:|---:|\n",
-    );
+    let mut out = String::from("| 64 clients | throughput, ratio to Redis |\n|---|---:|\n");
     for (name, row) in rows(&results["rates"]) {
-        let [kontiki, redis] =
-            ["kontiki", "redis"].map(|system| format_number(&row[system], 1.0, 0));
-        let _ =
-            writeln!(out, "| {name} | {kontiki} | {redis} | {} |", ratio(&row, "kontiki", "redis"));
+        // `ratio_to_redis` has these two.
+        if !["ZADD", "a rate limiter's script"].contains(&name.as_str()) {
+            let ratio = format_number(&ratio(&row["kontiki"], &row["redis"]).into(), 1.0, 2);
+            let _ = writeln!(out, "| {name} | {ratio} |");
+        }
     }
     let elements = format_number(&setting["elements"], 1.0, 0);
     let _ = write!(
         out,
-        "\n| one client | of a | {elements} elements, ms | 10 elements, ms | ratio |\n|---|---|---:|---:|---:|\n",
+        "\n| {elements} elements | worst latency ratio to 10 elements | `DEL`, ms | longest wait in a migration, ms |\n\
+         |---|---:|---:|---:|\n",
     );
-    for (name, row) in rows(&sizes["commands"]) {
-        let [large, small] = ["large", "small"].map(|size| format_number(&row[size], 1.0, 2));
-        let times = ratio(&row, "large", "small");
-        let _ = writeln!(out, "| {name} | {} | {large} | {small} | {times} |", text(&row["of"]));
-    }
-    out += "\n| large | DEL, ms | longest wait while it moves, ms |\n|---|---:|---:|\n";
     for (kind, delete) in rows(&sizes["delete_ms"]) {
+        let commands = rows(&sizes["commands"]).into_values().filter(|row| row["of"] == kind);
+        let worst = commands.filter_map(|row| ratio(&row["large"], &row["small"])).reduce(f64::max);
+        let worst = format_number(&worst.into(), 1.0, 2);
         let wait = format_number(&sizes["longest_wait_ms"][&kind], 1.0, 0);
-        let _ = writeln!(out, "| {kind} | {} | {wait} |", format_number(&delete, 1.0, 1));
+        let _ = writeln!(out, "| {kind} | {worst} | {} | {wait} |", format_number(&delete, 1.0, 1));
     }
     let _ = writeln!(
         out,
@@ -315,42 +261,42 @@ const TASKS: [(&str, &str); 7] = [
     ("small", "word count of the books alone, 3.3 MB"),
 ];
 
-const PROGRAMS: [(&str, &str); 7] = [
-    ("kontiki", "`kontiki mr run --processes`, 2 workers"),
-    ("threads", "`kontiki mr run`, 2 threads"),
-    ("small-memory", "the same with `--memory 32MiB`"),
-    ("yardstick", "a program for this task alone"),
-    ("avx512", "the same with AVX-512 and inline keys"),
-    ("duckdb", "DuckDB, 2 threads"),
-    ("spark", "Spark, `local[2]`"),
+/// The programs with a column of their own.
+const PROGRAMS: [&str; 3] = ["threads", "kontiki", "yardstick"];
+
+/// Labels for the programs that run only some tasks.
+const OTHER_PROGRAMS: [(&str, &str); 4] = [
+    ("small-memory", "`--memory 32MiB`"),
+    ("avx512", "hand-written with AVX-512"),
+    ("duckdb", "DuckDB"),
+    ("spark", "PySpark"),
 ];
 
-/// Renders a block of rows per task.
+/// Renders a row per task.
 fn map_reduce(results: &Value) -> String {
     let mut out = String::from(
-        "| task | program | seconds | CPU seconds | peak MiB | runs |\n|---|---|---:|---:|---:|---:|\n",
+        "| seconds (peak MiB) | 2 threads | 2 processes | hand-written | others |\n|---|---:|---:|---:|---|\n",
     );
     for (task, label) in TASKS {
-        for (program, title) in PROGRAMS {
-            let figures = &results["results"][task][program];
-            if figures.is_null() {
-                continue;
-            }
-            let _ = writeln!(
-                out,
-                "| {label} | {title} | {} | {} | {} | {} |",
-                format_number(&figures["seconds"], 1.0, 2),
-                format_number(&figures["cpu_seconds"], 1.0, 2),
-                format_number(&figures["peak_mib"], 1.0, 0),
-                figures["runs"],
-            );
-        }
+        let cell = |program: &str| {
+            let figures = results["results"][task].get(program)?;
+            let seconds = format_number(&figures["seconds"], 1.0, 2);
+            let runs = if figures["runs"] == 1 { ", one run" } else { "" };
+            Some(format!("{seconds} ({}){runs}", format_number(&figures["peak_mib"], 1.0, 0)))
+        };
+        let cells = PROGRAMS.map(|program| cell(program).unwrap_or_else(|| "–".to_owned()));
+        let others: Vec<String> = OTHER_PROGRAMS
+            .iter()
+            .filter_map(|(program, title)| Some(format!("{title}: {}", cell(program)?)))
+            .collect();
+        let _ = writeln!(out, "| {label} | {} | {} |", cells.join(" | "), others.join("; "));
     }
     let (machine, setting) = (&results["machine"], &results["setting"]);
     let _ = writeln!(
         out,
-        "\n`python3 bench/mr/side-by-side.py`: medians of interleaved rounds, whole processes, input in \
+        "\n`python3 bench/mr/side-by-side.py`: medians of {} interleaved rounds, whole processes, input in \
          the page cache; {} of text or CSV, {} records or distinct words; {}, {} cores, Linux {}; {}; commit {}.",
+        setting["rounds"],
         text(&setting["text"]),
         format_number(&setting["records"], 1.0, 0),
         text(&machine["cpu"]),
@@ -394,12 +340,12 @@ mod tests {
     }
 
     #[test]
-    fn renders_baseline_rows() {
-        let figures = json!({"ops_per_second": 53000.0, "p50_us": 100.0, "p99_us": 2600.0});
-        let results =
-            json!({"results": {"redis": {"put-64-single": figures}}, "commit": "0123456789abcdef"});
-        let table = side_by_side(&results);
-        assert!(table.contains("| writes, 64 clients | Redis, 1 node, `appendfsync always` | the node | 53,000 | 0.10 | 2.60 | – | – |"), "{table}");
+    fn renders_ratios_to_another_system() {
+        let cell = |rate: u64| json!({"put-64-leader": {"ops_per_second": rate}});
+        let results = json!({"results": {"kontiki": cell(300), "etcd": cell(200)}});
+        let table = relative_to(&results, "etcd", "etcd");
+        let rows: Vec<&str> = table.lines().skip(2).collect();
+        assert_eq!(rows, ["| writes, 64 clients at the leader | 1.50 | – | – |"]);
     }
 
     #[test]
@@ -410,7 +356,7 @@ mod tests {
             "setting": {"text": "1GiB", "records": 10_000_000},
         });
         let table = map_reduce(&results);
-        let row = "| word count | a program for this task alone | 1.23 | 2.00 | 10 | 3 |";
+        let row = "| word count | – | – | 1.23 (10) |  |";
         assert!(table.contains(row), "{table}");
         assert!(!table.contains("Spark"));
         assert!(table.contains("1GiB of text or CSV, 10,000,000 records"), "{table}");
