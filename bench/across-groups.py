@@ -6,20 +6,13 @@ Kontiki has three nodes and three groups. The tags {a} and {b} hash to different
 Needs: cargo build --release; redis-benchmark, redis-cli, node and npm in PATH.
 """
 
-import argparse
-import importlib.util
-import os
-import shutil
-import signal
 import statistics
-import subprocess
-import sys
 from collections.abc import Callable
-from pathlib import Path
-from types import ModuleType
 
-ROOT = Path(__file__).resolve().parent.parent
-sys.dont_write_bytecode = True
+import runner
+from runner import output
+from runner.load import Queues, redis_benchmark
+from runner.systems import Kontiki
 
 INCREMENT_BOTH = "redis.call('incr', KEYS[1]) return redis.call('incr', KEYS[2])"
 PUSH_MANY = "for n = 1, ARGV[1] do redis.call('rpush', KEYS[1], n) end"
@@ -27,38 +20,15 @@ PUSH_MANY = "for n = 1, ARGV[1] do redis.call('rpush', KEYS[1], n) end"
 TURNS = 300
 
 
-def load(name: str, path: Path) -> ModuleType:
-    sys.path.insert(0, str(path.parent))
-    spec = importlib.util.spec_from_file_location(name, path)
-    assert spec and spec.loader
-    module = importlib.util.module_from_spec(spec)
-    spec.loader.exec_module(module)
-    return module
-
-
-base = load("side_by_side", ROOT / "bench/side-by-side.py")
-apps = load("run", ROOT / "tests/clients/apps/run.py")
-
-
-def output(*command: str, env: dict[str, str] | None = None) -> str:
-    done = subprocess.run(command, env=env, capture_output=True, text=True, timeout=600)
-    if done.returncode != 0:
-        raise SystemExit(f"error: {command[0]}: {done.stdout} {done.stderr}")
-    return done.stdout
-
-
 class Workloads:
     """Each method returns a rate per second."""
 
-    def __init__(self, port: str, home: Path) -> None:
+    def __init__(self, port: int, queues: Queues) -> None:
         self.port = port
-        self.home = home
+        self.queues = queues
 
     def benchmark(self, clients: int, *command: str) -> float:
-        requests = TURNS if clients == 1 else 15_000
-        table = output("redis-benchmark", "-p", self.port, "-c", str(clients), "-n", str(requests),
-                       "-r", "100000", "--csv", *command)
-        return float(table.splitlines()[-1].split('","')[1])
+        return redis_benchmark(self.port, clients, TURNS if clients == 1 else 15_000, *command)
 
     def mset(self, clients: int, tag: str) -> float:
         return self.benchmark(clients, "MSET", "{a}x__rand_int__", "v", f"{tag}y__rand_int__", "v")
@@ -74,51 +44,41 @@ class Workloads:
         return self.benchmark(1, "LMOVE", key, "{b}moved", "LEFT", "LEFT")
 
     def bullmq(self, tag: str) -> float:
-        environment = {**os.environ, "NODE_PATH": str(self.home / "node/node_modules")}
-        program, url = str(ROOT / "bench/queues/bullmq.js"), f"redis://127.0.0.1:{self.port}"
-        return float(output("node", program, url, "1500", tag, env=environment).split()[-1])
+        return self.queues.rate("bullmq.js", self.port, 1500, tag)
 
 
 def comparisons(work: Workloads) -> dict[str, tuple[Callable[[], float], Callable[[], float]]]:
     return {
-        "`MSET` of two keys, 64 clients: two groups and one":
-            (lambda: work.mset(64, "{b}"), lambda: work.mset(64, "{a}")),
+        "`MSET` of two keys, 64 clients: two groups and one": (
+            lambda: work.mset(64, "{b}"),
+            lambda: work.mset(64, "{a}"),
+        ),
         "the same with one client": (lambda: work.mset(1, "{b}"), lambda: work.mset(1, "{a}")),
-        "a script that increments a hot key and another, 50 clients: two groups and one":
-            (lambda: work.hot_key("{b}"), lambda: work.hot_key("{a}")),
-        "BullMQ jobs: without and with a hash tag":
-            (lambda: work.bullmq(""), lambda: work.bullmq("{a}")),
-        f"`LMOVE` across groups, one client: from a million elements and from {TURNS}":
-            (lambda: work.lmove(1_000_000), lambda: work.lmove(TURNS)),
+        "a script that increments a hot key and another, 50 clients: two groups and one": (
+            lambda: work.hot_key("{b}"),
+            lambda: work.hot_key("{a}"),
+        ),
+        "BullMQ jobs: without and with a hash tag": (
+            lambda: work.bullmq(""),
+            lambda: work.bullmq("{a}"),
+        ),
+        f"`LMOVE` across groups, one client: from a million elements and from {TURNS}": (
+            lambda: work.lmove(1_000_000),
+            lambda: work.lmove(TURNS),
+        ),
     }
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--kontiki", default=str(ROOT / "target/release/kontiki"),
-                        help="the binary (default: target/release/kontiki)")
-    parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--home", type=Path, default=ROOT / "target/tmp/client-apps",
-                        help="where the libraries are")
-    parser.add_argument("--dir", type=Path, default=ROOT / "target/across-groups",
-                        help="for the store's data: on the disk to be measured; emptied")
-    arguments = parser.parse_args()
-    # Turn SIGTERM into an exception, so that cleanup stops the store.
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
-    shutil.rmtree(arguments.dir, ignore_errors=True)
-    apps.install(arguments.home.resolve(), apps.programs())
-    store = base.Kontiki("kontiki", arguments.dir, arguments.kontiki, ["--groups", "3"])
-    try:
-        store.start()
-        work = Workloads(store.addresses("leader")[0].rsplit(":", 1)[1], arguments.home.resolve())
+    parser = runner.parser(__doc__)
+    Queues.add_flag(parser)
+    with runner.start(parser, "redis-benchmark", "redis-cli", "node", "npm") as run:
+        work = Workloads(Kontiki(run, "kontiki", "--groups", "3").leader(), Queues(run))
         print("| per second | first | second | ratio |\n|---|---:|---:|---:|")
         for title, (one, other) in comparisons(work).items():
-            rounds = [(one(), other()) for _ in range(arguments.rounds)]
+            rounds = [(one(), other()) for _ in range(run.rounds)]
             first, second = (statistics.median(rates) for rates in zip(*rounds, strict=True))
             print(f"| {title} | {first:,.0f} | {second:,.0f} | {first / second:.2f} |", flush=True)
-    finally:
-        store.stop()
-        shutil.rmtree(arguments.dir, ignore_errors=True)
 
 
 if __name__ == "__main__":

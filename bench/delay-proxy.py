@@ -76,7 +76,8 @@ class Accepted(Side):
 async def listen(delay: float, route: str) -> None:
     port, target = map(int, route.split("="))
     await asyncio.get_running_loop().create_server(
-        lambda: Accepted(delay, target), "127.0.0.1", port)
+        lambda: Accepted(delay, target), "127.0.0.1", port
+    )
 
 
 def main() -> None:

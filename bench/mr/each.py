@@ -7,15 +7,16 @@ Kontiki runs ten times as many items, to show that time is linear and memory is 
 Needs: cargo build --release; GNU parallel.
 """
 
-import argparse
 import os
 import statistics
 import subprocess
+import sys
 import tempfile
 import time
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[2]
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+import runner
 
 
 def measure(command: list[str], items: int) -> tuple[float, float]:
@@ -32,13 +33,11 @@ def measure(command: list[str], items: int) -> tuple[float, float]:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--kontiki", type=Path, default=ROOT / "target/release/kontiki")
+    parser = runner.parser(__doc__, servers=False)
     parser.add_argument("--items", type=int, default=10_000)
-    parser.add_argument("--rounds", type=int, default=3)
     arguments = parser.parse_args()
     commands = {
-        "kontiki": [str(arguments.kontiki.resolve()), "mr", "each", "--quiet", "--jobs", "2",
+        "kontiki": [os.path.abspath(arguments.kontiki), "mr", "each", "--quiet", "--jobs", "2",
                     "--items", "list", "--output", "out", "--", "/bin/echo"],
         "parallel": ["parallel", "--jobs", "2", "--joblog", "log", "--arg-file", "list",
                      "/bin/echo"],

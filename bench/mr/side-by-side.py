@@ -12,22 +12,20 @@ DuckDB and Spark are measured where their Python packages are installed (`--pyth
 """
 
 import argparse
-import datetime
 import hashlib
-import json
-import os
 import random
 import shutil
 import statistics
 import subprocess
 import sys
 import tempfile
-import time
 from collections.abc import Callable
 from pathlib import Path
 
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+import runner
+
 HERE = Path(__file__).resolve().parent
-ROOT = HERE.parent.parent
 
 DUCKDB = r"""
 import duckdb, sys
@@ -71,17 +69,6 @@ spark.stop()
 """
 
 
-def measure(command):
-    """Measures wall time, CPU time and peak MiB of a process and its children."""
-    start = time.monotonic()
-    process = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE)
-    _, said = process.communicate()
-    seconds = time.monotonic() - start
-    if process.returncode != 0:
-        raise SystemExit(f"{command[0]} failed: {said.decode(errors='replace')[-2000:]}")
-    return seconds
-
-
 def usage_of(command):
     """Runs a command under a small parent process, to isolate its resource usage."""
     code = ("import os, resource, subprocess, sys, time\n"
@@ -90,11 +77,8 @@ def usage_of(command):
             "used = resource.getrusage(resource.RUSAGE_CHILDREN)\n"
             "print(time.monotonic() - start, used.ru_utime + used.ru_stime, used.ru_maxrss)\n"
             "sys.exit(done.returncode)\n")
-    done = subprocess.run([sys.executable, "-c", code, *map(str, command)], capture_output=True,
-                          text=True)
-    if done.returncode != 0:
-        raise SystemExit(f"{command[0]} failed: {done.stderr[-2000:]}")
-    seconds, cpu, peak = done.stdout.split()[-3:]
+    reply = runner.output(sys.executable, "-c", code, *command, timeout=None)
+    seconds, cpu, peak = reply.split()[-3:]
     return {"seconds": float(seconds), "cpu_seconds": float(cpu), "peak_mib": float(peak) / 1024}
 
 
@@ -185,22 +169,6 @@ def run_once(arguments, make, task, files, folder):
     return figures, digest(parts, task in ("grep", "sort"))
 
 
-def machine():
-    cpus = Path("/proc/cpuinfo").read_text().splitlines()
-    model = [line.split(":", 1)[1].strip() for line in cpus if line.startswith("model name")]
-    memory = int(Path("/proc/meminfo").read_text().split()[1])
-    return {"cpu": model[0] if model else "unknown", "cpus": os.cpu_count(),
-            "memory_gib": round(memory / (1 << 20), 1), "kernel": os.uname().release}
-
-
-def commit():
-    def git(*arguments):
-        return subprocess.run(["git", "-C", str(ROOT), *arguments], capture_output=True,
-                              text=True).stdout.strip()
-    changed = git("status", "--porcelain", "--untracked-files=no")
-    return git("rev-parse", "HEAD") + ("-dirty" if changed else "")
-
-
 def comparisons(results):
     """Returns ratios to the other systems, and the absolute times that have thresholds."""
     def seconds(cell, name):
@@ -224,18 +192,16 @@ def comparisons(results):
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--kontiki", default=str(ROOT / "target/release/kontiki"))
+    parser = runner.parser(__doc__, servers=False)
     parser.add_argument("--yardstick", default=str(HERE / "yardstick/target/release/yardstick"))
     parser.add_argument("--books", required=True, help="a folder with text files (ASCII)")
     parser.add_argument("--text", default="1GiB", help="size of the text")
     parser.add_argument("--records", type=int, default=10_000_000, help="records to sort")
     parser.add_argument("--pattern", default="Abolitionist")
-    parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--tasks", default="wc,indexer,grep,sort,sum,keys,small")
     parser.add_argument("--python", help="a Python that has DuckDB or Spark")
-    parser.add_argument("--directory", help="where the data go [default: a temporary folder]")
-    parser.add_argument("--results", default=str(ROOT / "bench/results/mr.json"))
+    parser.add_argument("--directory", help="where the data go, instead of a temporary directory")
+    parser.add_argument("--results", type=Path, default=runner.ROOT / "bench/results/mr.json")
     arguments = parser.parse_args()
     folder = Path(arguments.directory or tempfile.mkdtemp(prefix="kontiki-mr-"))
     folder.mkdir(parents=True, exist_ok=True)
@@ -244,11 +210,11 @@ def main():
     generate = [arguments.kontiki, "mr", "gen"]
     if not text.is_dir():
         origin = [word for book in books for word in ("--from", book)]
-        measure([*generate, "text", "--size", arguments.text, "--files", "8", "--output", str(text),
-                 *origin])
+        flags = runner.options(size=arguments.text, files=8, output=text)
+        runner.output(*generate, "text", *flags, *origin, timeout=None)
     if not records.is_dir():
         size = str(arguments.records * 100)
-        measure([*generate, "sort", "--size", size, "--output", str(records)])
+        runner.output(*generate, "sort", "--size", size, "--output", records, timeout=None)
     table, keys = folder / "sales.csv", folder / "keys.txt"
     if not table.exists():
         write_table(table, sum(part.stat().st_size for part in text.iterdir()))
@@ -266,9 +232,7 @@ def main():
     for turn in range(arguments.rounds):
         for cell in arguments.tasks.split(","):
             task = "wc" if cell in ("small", "keys") else cell
-            found = list(systems(arguments, cell).items())
-            found = found[turn % len(found):] + found[:turn % len(found)]
-            for name, make in found:
+            for name, make in runner.rotated([*systems(arguments, cell).items()], turn):
                 # Run the slow systems only once.
                 if name in ("duckdb", "spark") and cell == "wc" and turn > 0:
                     continue
@@ -282,10 +246,7 @@ def main():
                 results.setdefault(cell, {}).setdefault(name, []).append(figures)
                 print(f"round {turn + 1}: {cell:8} {name:10} {figures['seconds']:7.2f} s",
                       file=sys.stderr)
-    report = {
-        "commit": commit(),
-        "date": datetime.datetime.now(datetime.timezone.utc).isoformat(timespec="seconds"),
-        "machine": machine(),
+    report = runner.header() | {
         "setting": {"rounds": arguments.rounds, "text": arguments.text,
                     "records": arguments.records, "workers": 2},
         "results": {cell: {name: {
@@ -295,7 +256,7 @@ def main():
         "digests": digests,
     }
     report["comparisons"] = comparisons(report["results"])
-    Path(arguments.results).write_text(json.dumps(report, indent=2) + "\n")
+    runner.write_json(arguments.results, report)
     for cell, found in report["results"].items():
         for name, figures in found.items():
             cpu, peak = (figures.get(key, float("nan")) for key in ("cpu_seconds", "peak_mib"))

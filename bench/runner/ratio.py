@@ -1,0 +1,78 @@
+"""Throughput as a ratio to one Redis that syncs every write."""
+
+import statistics
+import sys
+from functools import partial
+from typing import NamedTuple
+
+from . import Json, Run, interleave
+from .load import bench_kv, redis_benchmark
+from .systems import Redis, System
+
+SET = ("SET", "k:__rand_int__", "x" * 128)
+GET = ("GET", "k:__rand_int__")
+LIMITER = (
+    "local n = redis.call('incr', KEYS[1]) "
+    "if n == 1 then redis.call('expire', KEYS[1], 60) end return n"
+)
+
+
+class Workload(NamedTuple):
+    name: str
+    clients: int
+    depth: int
+    requests: int
+    command: tuple[str, ...]
+
+
+WORKLOADS = [
+    Workload("`SET`", 64, 1, 40_000, SET),
+    Workload("`SET`, pipelines of 16", 64, 16, 160_000, SET),
+    Workload("`GET`", 64, 1, 80_000, GET),
+    Workload("`GET`, pipelines of 16", 64, 16, 400_000, GET),
+    Workload(
+        "`ZADD` on one large key", 64, 1, 25_000, ("ZADD", "z", "__rand_int__", "m__rand_int__")
+    ),
+    Workload("a rate limiter's script", 64, 1, 20_000, ("EVAL", LIMITER, "1", "r:__rand_int__")),
+    Workload("`SET`, one client", 1, 1, 1_500, SET),
+    Workload("`GET`, one client", 1, 1, 6_000, GET),
+]
+
+
+def baselines(run: Run) -> list[System]:
+    """Starts Redis and, if given, Valkey."""
+    valkey = run.arguments.valkey
+    return [Redis(run), Redis(run, "valkey", valkey)] if valkey else [Redis(run)]
+
+
+def plain_load(run: Run, system: System, reads: bool, seconds: float, **flags: object) -> Json:
+    """Runs `kontiki bench kv` against the leader, and fails on any error."""
+    flags |= {"read_share": int(reads), "keys": 2000, "warm_up": 0.3}
+    report = bench_kv(run, system.target, [system.leader()], seconds, **flags)
+    if report["errors"]:
+        raise SystemExit(f"error: {system.name}: {report['first_error']}")
+    return report
+
+
+def throughput(run: Run, workload: Workload, system: System) -> float | None:
+    """Returns requests per second, or None if the system cannot run the workload."""
+    _, clients, depth, requests, command = workload
+    if system.target == "etcd":
+        if command not in (SET, GET):
+            return None
+        report = plain_load(run, system, command == GET, 2, clients=clients, pipeline=depth)
+        return float(report["ops_per_second"])
+    if system.target == "redis-cluster":
+        # redis-benchmark gives each client one master, and replaces the tag with one of its slots.
+        key = 3 if command[0] == "EVAL" else 1
+        command = ("--cluster", *command[:key], "{tag}" + command[key], *command[key + 1 :])
+    return redis_benchmark(system.leader(), clients, requests, "-P", depth, *command, keys=50_000)
+
+
+def compare(run: Run, systems: list[System], load: Workload) -> Json:
+    runs = interleave(run.rounds, [load], systems, partial(throughput, run))[load]
+    rates = {system.name: statistics.median(rates) for system, rates in runs.items()}
+    baseline = max(rates["redis"], rates.get("valkey", 0.0))
+    ratios = {name: round(rate / baseline, 3) for name, rate in rates.items()}
+    print(load.name, round(baseline), ratios, file=sys.stderr)
+    return {"name": load.name, "baseline": round(baseline), "ratios": ratios}
