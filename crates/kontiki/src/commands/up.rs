@@ -3,6 +3,7 @@
 mod children;
 mod console;
 mod counter;
+mod direct_write;
 mod playground;
 mod topology;
 

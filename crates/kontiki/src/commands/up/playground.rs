@@ -14,7 +14,8 @@ use serde_json::{Value, json};
 use tokio::sync::{oneshot, watch};
 
 use super::children::{Action, Children, Event, NodeState};
-use super::counter::{self, Counter};
+use super::counter::{self, Counter, Pace};
+use super::direct_write;
 use crate::commands::reload::security;
 use crate::config::Config;
 
@@ -77,6 +78,18 @@ impl Playground {
         Ok(Options { token, tls, attempt_timeout: ATTEMPT_TIMEOUT, ..Options::default() })
     }
 
+    /// Sends one write to the counter's group through a node, and describes the outcome.
+    async fn write(&self, node: Option<u64>, options: &Options) -> Result<String, ApiError> {
+        let target = (1..).zip(&self.addresses).find(|(id, _)| Some(*id) == node);
+        let (id, address) =
+            target.ok_or_else(|| ApiError::invalid("The request needs an existing node."))?;
+        match direct_write::increment(address, counter::MANUAL_KEY, options).await {
+            Ok(true) => Ok(format!("Node {id} acknowledged the write.")),
+            Ok(false) => Ok(format!("Node {id} did not acknowledge the write.")),
+            Err(error) => Err(ApiError::unavailable(error.to_string())),
+        }
+    }
+
     /// Migrates the slots around the counter's to the next group.
     async fn migrate(&self, options: Options) -> Result<String, kontiki_client::Error> {
         let client = Client::connect(
@@ -128,6 +141,16 @@ async fn act(
         let message =
             playground.migrate(options).await.map_err(|error| conflict(error.to_string()))?;
         return Ok(Json(json!({ "message": message })));
+    }
+    if request["action"] == "write" {
+        let message = playground.write(request["node"].as_u64(), &options).await?;
+        return Ok(Json(json!({ "message": message })));
+    }
+    if request["action"] == "pace" {
+        let pace = Pace::ALL.into_iter().find(|pace| request["pace"] == pace.name());
+        let pace = pace.ok_or_else(|| ApiError::invalid("pace must be fast, slow or stopped."))?;
+        playground.counter.set_pace(pace);
+        return Ok(Json(json!({ "message": null })));
     }
     let action = ACTIONS.iter().find(|(name, _)| request["action"] == *name);
     let (Some(&(_, action)), Some(id)) = (action, request["node"].as_u64()) else {
