@@ -16,7 +16,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Args;
 use kontiki_platform::clock::thread_cpu_time;
-use kontiki_sim::labs::{LABS, Lab};
+use kontiki_sim::labs::{FIGURES, LABS, Lab};
+use kontiki_sim::observe::Observation;
 use kontiki_sim::raft_cluster::speed;
 use kontiki_sim::swarm::{self, Report, Summary, SwarmConfig};
 use kontiki_sim::timeline;
@@ -75,7 +76,7 @@ pub(crate) struct SimArgs {
     #[arg(long, value_name = "FILE", requires = "seed")]
     history: Option<PathBuf>,
     /// Write a web page to this file, which replays the run in the console's Raft view. Requires
-    /// --seed, and one of the swarm's scenarios.
+    /// --seed.
     #[arg(long, value_name = "FILE", requires = "seed", conflicts_with = "all")]
     html: Option<PathBuf>,
     /// Write an HTML timeline to this file if the swarm finds a linearizability violation.
@@ -85,7 +86,8 @@ pub(crate) struct SimArgs {
     /// the bugs. Requires a build with the feature `plants`.
     #[arg(long = "inject", alias = "plant", value_name = "NAME", value_parser = parse_bug, conflicts_with_all = ["all", "scenario"])]
     injected: Option<Bug>,
-    /// Print a trace of all events. Requires --seed.
+    /// Print the messages and state changes of the run, except heartbeats and gossip.
+    /// Requires --seed.
     #[arg(long, requires = "seed")]
     trace: bool,
     /// Inject only the faults with these numbers. Requires --seed.
@@ -235,7 +237,9 @@ fn run_scenarios(args: &SimArgs) -> Result<u64> {
 
 /// Returns all scenarios except the swarms.
 fn scenarios() -> impl Iterator<Item = &'static Lab> {
-    LABS.iter()
+    FIGURES
+        .iter()
+        .chain(LABS)
         .chain(mapreduce_cluster::SCENARIOS)
         .chain(oracle::SCENARIOS)
         .chain(kontiki_sim::operations::SCENARIOS)
@@ -254,16 +258,24 @@ fn run_cores(seed: u64) -> Result<()> {
 }
 
 fn run_lab(lab: &Lab, args: &SimArgs) -> Result<u64> {
-    ensure!(
-        args.html.is_none(),
-        "--html cannot replay {}\nhint: it works with {SWARM}, {TYPES}, {SHARDS} and {TRANSACTIONS}",
-        lab.name
-    );
     let (first, count) = args.seed_range(if args.injected.is_some() { 1000 } else { 1 })?;
     for seed in first..first + count {
         println!("{}: seed {seed}", lab.name);
         let start = Instant::now();
-        if let Err(violation) = guarded(seed, lab.run)? {
+        let mut observation =
+            Observation::default().with_trace(args.trace).with_replay(args.html.is_some());
+        let outcome = observation.run(|| guarded(seed, lab.run));
+        print_trace(observation.trace())?;
+        let violation = outcome?.err();
+        if let Some(path) = &args.html {
+            let page = observation.into_page(lab.name, seed, violation.as_ref());
+            let page = page.with_context(|| {
+                format!("--html cannot replay {}: it has no Raft group", lab.name)
+            })?;
+            std::fs::write(path, page)
+                .with_context(|| format!("cannot write {}", path.display()))?;
+        }
+        if let Some(violation) = violation {
             println!("violation: {violation}");
             let scenario = format!("--scenario {}", lab.name);
             let choice = args.injected.map_or(scenario, |bug| format!("--inject {bug}"));
@@ -273,6 +285,11 @@ fn run_lab(lab: &Lab, args: &SimArgs) -> Result<u64> {
         eprintln!("{}: seed {seed} took {:.2?}", lab.name, start.elapsed());
     }
     Ok(count)
+}
+
+fn print_trace(lines: &[String]) -> std::io::Result<()> {
+    let mut out = stdout().lock();
+    lines.iter().try_for_each(|line| writeln!(out, "{line}"))
 }
 
 /// Returns the scenario name for a swarm configuration.
@@ -407,11 +424,7 @@ fn run_one_seed(seed: u64, config: &SwarmConfig, args: &SimArgs) -> Result<()> {
         }
     };
     let cpu = thread_cpu_time().saturating_sub(start);
-    let mut out = stdout().lock();
-    for line in &report.trace {
-        writeln!(out, "{line}")?;
-    }
-    drop(out);
+    print_trace(&report.trace)?;
     let is_injected = |number| args.faults.as_ref().is_none_or(|only| only.contains(number));
     for (number, at, kind) in report.plan.iter().filter(|(number, ..)| is_injected(number)) {
         println!("fault {number} at {:.3} s: {}", at.as_secs_f64(), kind.name());

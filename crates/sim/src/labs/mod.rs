@@ -30,6 +30,7 @@ mod diskv;
 mod kvraft;
 mod kvsrv;
 mod lock;
+mod paper;
 mod raft;
 #[cfg(test)]
 mod readme;
@@ -38,6 +39,7 @@ mod shards;
 mod store;
 
 use crate::invariants::Violation;
+pub use paper::FIGURES;
 
 /// A named scenario.
 #[derive(Clone, Copy, Debug)]

@@ -8,6 +8,8 @@ mod disk;
 mod links;
 mod machine;
 mod nodes;
+mod recording;
+mod script;
 mod shadow_log;
 pub mod speed;
 
@@ -26,6 +28,8 @@ use crate::invariants::{
     LogMatching, ReadIndex, StateMachineSafety, Violation, Votes,
 };
 use crate::network::{Network, Quality, Traffic};
+use crate::observe::recording::Recording;
+use crate::observe::{self, trace};
 use crate::random::Random;
 use crate::schedule::Schedule;
 use command::Command;
@@ -97,6 +101,8 @@ struct Node {
     timer: Instant,
     draining: bool,
     snapshots_installed: u64,
+    /// The messages delivered to each peer, counted only under observation.
+    sent: BTreeMap<NodeId, kontiki_raft::Traffic>,
     /// The role, term, commit index and last entry at the last check.
     last_checked: Cell<Option<(Role, Term, Index, LogId)>>,
 }
@@ -106,6 +112,14 @@ enum Event {
     Written { node: NodeId, generation: u64 },
     Timer { node: NodeId, generation: u64 },
     Drain { node: NodeId, generation: u64 },
+}
+
+/// The nodes whose timers fire. A script holds timers back, to choose each candidate.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Timers {
+    All,
+    Only(NodeId),
+    Held,
 }
 
 #[derive(Default)]
@@ -133,6 +147,8 @@ pub struct RaftCluster {
     reads: BTreeMap<u64, Option<Index>>,
     next_read: u64,
     trace: Option<Vec<String>>,
+    recording: Option<Recording>,
+    timers: Timers,
     receipts: Vec<(GroupId, Receipt)>,
 }
 
@@ -158,10 +174,11 @@ impl RaftCluster {
             timer: Instant::MAX,
             draining: false,
             snapshots_installed: 0,
+            sent: BTreeMap::new(),
             last_checked: Cell::new(None),
         });
         let mut cluster = Self {
-            now: Instant(1_000_000),
+            now: observe::START,
             schedule: Schedule::default(),
             links: Links::new(network, config.count_bytes),
             random,
@@ -170,17 +187,20 @@ impl RaftCluster {
             violation: None,
             reads: BTreeMap::new(),
             next_read: 1,
-            trace: None,
+            trace: observe::requested_trace(),
+            recording: None,
+            timers: Timers::All,
             receipts: Vec::new(),
             config,
         };
         for id in ids {
             cluster.restart(id);
         }
+        cluster.recording = observe::requested_recording();
         cluster
     }
 
-    /// Starts recording a trace of all events.
+    /// Starts recording a trace of messages and state changes.
     pub fn keep_trace(&mut self) {
         self.trace = Some(Vec::new());
     }
@@ -237,12 +257,16 @@ impl RaftCluster {
 
     /// Drops all messages to and from a node.
     pub fn disconnect(&mut self, node: NodeId) {
-        self.links.disconnected.insert(node);
+        if self.links.disconnected.insert(node) {
+            self.log_trace(|| format!("n{node} disconnected"));
+        }
     }
 
     /// Reconnects a node.
     pub fn connect(&mut self, node: NodeId) {
-        self.links.disconnected.remove(&node);
+        if self.links.disconnected.remove(&node) {
+            self.log_trace(|| format!("n{node} reconnected"));
+        }
     }
 
     /// Returns whether a node is connected.
@@ -260,7 +284,7 @@ impl RaftCluster {
     /// Crashes a node. A random prefix of its in-flight writes becomes durable, and the rest is
     /// lost.
     pub fn crash(&mut self, id: NodeId) {
-        self.log_trace(|| format!("{id} crashes"));
+        self.log_trace(|| format!("n{id} crashed"));
         let Some(node) = self.nodes.get_mut(&id) else { return };
         node.generation += 1;
         node.raft = None;
@@ -285,7 +309,7 @@ impl RaftCluster {
         if self.is_running(id) {
             self.crash(id);
         }
-        self.log_trace(|| format!("{id} starts"));
+        self.log_trace(|| format!("n{id} started"));
         let Some(node) = self.nodes.get_mut(&id) else { return };
         let recovered = node.disk.recovered(node.machine.flushed.index);
         node.shadow_log = ShadowLog::from_recovered(&recovered);
@@ -371,14 +395,17 @@ impl RaftCluster {
             let Some((at, event)) = self.schedule.pop(end) else { break };
             self.now = self.now.max(at);
             self.handle_event(event);
+            if self.recording.is_some() {
+                self.record();
+            }
         }
         self.now = end;
         Ok(false)
     }
 
     fn log_trace(&mut self, line: impl FnOnce() -> String) {
-        if let Some(trace) = &mut self.trace {
-            trace.push(format!("{} {}", self.now.0, line()));
+        if let Some(lines) = &mut self.trace {
+            lines.push(trace::line(self.now, &line()));
         }
     }
 
@@ -390,7 +417,9 @@ impl RaftCluster {
                 if !self.links.can_deliver(&message) {
                     return;
                 }
-                self.log_trace(|| format!("{message:?}"));
+                if self.trace.is_some() || self.recording.is_some() {
+                    self.observe_delivery(&message);
+                }
                 let to = message.to.node;
                 if let Some(raft) = self.nodes.get_mut(&to).and_then(|node| node.raft.as_mut()) {
                     raft.receive(now, message);
@@ -413,7 +442,9 @@ impl RaftCluster {
                     return;
                 }
                 node.timer = Instant::MAX;
-                if let Some(raft) = &mut node.raft {
+                if let Some(raft) = &mut node.raft
+                    && (self.timers == Timers::All || self.timers == Timers::Only(id))
+                {
                     raft.tick(now);
                     self.drain(id);
                 }
@@ -450,7 +481,6 @@ impl RaftCluster {
             }
         }
         self.receipts.clear();
-        self.log_trace(|| format!("{id} has written"));
     }
 
     /// Starts writing the queued batches. Returns whether the write completed synchronously.
@@ -504,6 +534,11 @@ impl RaftCluster {
                         self.links.send(now, message, &mut self.schedule);
                     }
                     Some(Output::Write(batch)) => {
+                        if let Some(lines) = &mut self.trace
+                            && let Some(from) = batch.truncate_from()
+                        {
+                            lines.push(trace::line(now, &trace::truncation(id, from)));
+                        }
                         node.shadow_log.write(&batch, &mut self.invariants.log_matching)?;
                         node.waiting.push((GROUP, batch));
                     }
@@ -535,9 +570,9 @@ impl RaftCluster {
                 self.reads.insert(token, None);
                 self.invariants.read_index.failed(token);
             }
-            Output::Role { role, term, .. } => {
+            Output::Role { role, term, leader } => {
                 let me = node.me;
-                self.log_trace(|| format!("{id} is {role:?} in {term}"));
+                self.log_trace(|| trace::role(id, role, term, leader));
                 if role == Role::Leader {
                     self.invariants.election_safety.leads(me, term)?;
                     if let Some(raft) = self.nodes.get(&id).and_then(|node| node.raft.as_ref()) {
@@ -578,7 +613,7 @@ impl RaftCluster {
                 node.machine.install(state);
                 node.snapshots_installed += 1;
                 raft.snapshot_installed(now, &meta, true);
-                self.log_trace(|| format!("{id} installs snapshot {}", meta.id));
+                self.log_trace(|| format!("n{id} installed snapshot {}", meta.id));
             }
             Output::Removed | Output::Faulted | Output::Mismatch { .. } => {}
             Output::Send(_) | Output::Write(_) | Output::Apply(_) => unreachable!("done above"),
@@ -652,6 +687,9 @@ impl RaftCluster {
                     .leader_completeness
                     .commits(LogId::new(entry_term, Index(index)), term)?;
             }
+        }
+        if commit > highest {
+            self.log_trace(|| trace::commit(id, commit));
         }
         Ok(())
     }

@@ -11,7 +11,7 @@ use kontiki_types::{GroupId, Instant, LogTime, NodeId};
 
 use kontiki_replica::{Answer, Ask, Target};
 
-use super::{Delivery, Event, GROUP, StoreCluster};
+use super::{Delivery, Event, GROUP, StoreCluster, describe};
 
 /// A simulated client's id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -251,6 +251,11 @@ impl StoreCluster {
                 }
                 let segment = state.in_flight.as_mut().and_then(|call| call.segments.pop_front());
                 let Some(commands) = segment else { return };
+                for args in &commands {
+                    self.log_trace(|| {
+                        format!("c{}->n{node} {}", client.0, describe::command(args))
+                    });
+                }
                 self.with_node(node, |node| {
                     for args in commands {
                         node.command(connection, args);
@@ -269,6 +274,7 @@ impl StoreCluster {
     }
 
     pub(super) fn send_reply(&mut self, node: NodeId, client: ClientId, reply: Reply) {
+        self.log_trace(|| format!("n{node}->c{} {}", client.0, describe::reply(&reply)));
         let reachable_at = self.client_reachable_at(node);
         let Some(state) = self.clients.get_mut(&client) else { return };
         let (generation, arrives) = (state.generation, Delivery::Reply(reply));

@@ -115,7 +115,11 @@ impl StoreCluster {
     /// Cuts a node's power, or with [`Crash::Kill`] kills its process. The node stays down, and its
     /// clients lose their connections.
     pub fn crash(&mut self, id: NodeId, crash: Crash) {
-        self.log_trace(|| format!("{id} crashes {crash:?}"));
+        self.log_trace(|| match crash {
+            Crash::KeepAll => format!("n{id} shut down"),
+            Crash::Kill(_) => format!("n{id} was killed"),
+            Crash::LoseAll | Crash::Seed(_) => format!("n{id} lost power"),
+        });
         let Some(node) = self.nodes.get_mut(&id) else { return };
         node.generation += 1;
         node.cluster_version = node.cluster_version();
@@ -142,7 +146,7 @@ impl StoreCluster {
 
     /// Handles a node's fatal error, which is a violation unless the node is excused.
     pub(super) fn on_exit(&mut self, id: NodeId, error: String) {
-        self.log_trace(|| format!("{id} ends: {error}"));
+        self.log_trace(|| format!("n{id} exited: {error}"));
         let Some(node) = self.nodes.get_mut(&id).filter(|node| node.running.is_some()) else {
             return;
         };
@@ -193,7 +197,7 @@ impl StoreCluster {
         let Some(node) = self.nodes.get_mut(&id) else { return Ok(()) };
         node.engine = None;
         node.running = Some(running);
-        self.log_trace(|| format!("{id} starts"));
+        self.log_trace(|| format!("n{id} started"));
         self.process_outputs(id);
         Ok(())
     }

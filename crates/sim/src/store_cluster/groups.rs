@@ -236,7 +236,7 @@ impl StoreCluster {
             && let Some((step, tag)) = payload.and_then(MoveStep::from_payload)
         {
             self.log_trace(|| {
-                format!("{node} is the first to apply {step:?} of {group} at {index}")
+                format!("g{group} n{node} applied migration step {step:?} at index {index}")
             });
             self.applied_steps.push(AppliedStep { step, group, node, tag });
         }

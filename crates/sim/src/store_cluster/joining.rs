@@ -85,7 +85,7 @@ impl StoreCluster {
             self.ownership.forgets(group);
         }
         let member = Member::new(node, self.incarnation(node), replica);
-        self.log_trace(|| format!("{group} is bootstrapped at {node}"));
+        self.log_trace(|| format!("g{group} n{node} bootstrapped its replica"));
         self.with_node(node, |node| node.input(Input::Bootstrap { group, member, beginning }));
     }
 
@@ -94,7 +94,9 @@ impl StoreCluster {
         let Some(configuration) = self.ownership.configuration().cloned() else { return };
         for node in self.node_ids() {
             for (group, member) in self.departed_replicas(node, &configuration) {
-                self.log_trace(|| format!("{group} has left; removing its replica at {node}"));
+                self.log_trace(|| {
+                    format!("g{group} n{node} removed its replica of a departed group")
+                });
                 self.with_node(node, |node| node.input(Input::Remove { group, member }));
             }
         }

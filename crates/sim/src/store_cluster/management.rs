@@ -199,7 +199,7 @@ impl StoreCluster {
                 let started = self.start_managed(id, self.managed[&id].cluster_size);
                 self.check(started);
             }
-            event => self.log_trace(|| format!("{id}: {event:?}")),
+            event => self.log_trace(|| format!("n{id} membership: {event:?}")),
         }
     }
 

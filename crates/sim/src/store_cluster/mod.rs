@@ -10,6 +10,7 @@ mod apply_stage;
 mod checks;
 mod client;
 mod clock;
+mod describe;
 mod execution;
 mod faults;
 mod groups;
@@ -53,6 +54,8 @@ pub use crate::compat::renamed::store_cluster::*;
 
 use crate::invariants::{Checked, SlotOwnership, Violation};
 use crate::network::{Kind, Network, Quality};
+use crate::observe::recording::Recording;
+use crate::observe::{self, trace};
 use crate::random::{Random, mix};
 use crate::schedule::Schedule;
 use checks::Checks;
@@ -224,9 +227,10 @@ pub struct StoreCluster {
     skips_internal_checks: bool,
     leaders: u64,
     installs_in_move: u64,
+    events_handled: u64,
     trace_hash: u64,
     trace: Option<Vec<String>>,
-    recording: Option<recording::Recording>,
+    recording: Option<Recording>,
     outputs: Vec<NodeOutput>,
 }
 
@@ -265,7 +269,7 @@ impl StoreCluster {
         }
         let mut cluster = Self {
             config,
-            now: Instant(1_000_000),
+            now: observe::START,
             schedule: Schedule::default(),
             network,
             random,
@@ -294,9 +298,10 @@ impl StoreCluster {
             skips_internal_checks: false,
             leaders: 0,
             installs_in_move: 0,
+            events_handled: 0,
             trace_hash: 0,
-            trace: None,
-            recording: None,
+            trace: observe::requested_trace(),
+            recording: observe::requested_recording(),
             outputs: Vec::new(),
         };
         for id in ids {
@@ -305,7 +310,7 @@ impl StoreCluster {
         cluster
     }
 
-    /// Starts recording a trace of all events.
+    /// Starts recording a trace of messages and state changes.
     pub fn keep_trace(&mut self) {
         self.trace = Some(Vec::new());
     }
@@ -483,6 +488,11 @@ impl StoreCluster {
         self.trace_hash
     }
 
+    /// Returns the number of node steps and deliveries so far, for detecting busy loops.
+    pub fn events_handled(&self) -> u64 {
+        self.events_handled
+    }
+
     /// Returns the number of leader elections won.
     pub fn leaders_elected(&self) -> u64 {
         self.leaders
@@ -503,10 +513,9 @@ impl StoreCluster {
         (clock.monotonic(self.now), clock.wall(self.now))
     }
 
-    fn log_trace(&mut self, line: impl FnOnce() -> String) {
-        let now = self.now;
-        if let Some(trace) = &mut self.trace {
-            trace.push(format!("{} {}", now.0, line()));
+    pub(crate) fn log_trace(&mut self, line: impl FnOnce() -> String) {
+        if let Some(lines) = &mut self.trace {
+            lines.push(trace::line(self.now, &line()));
         }
     }
 
@@ -525,7 +534,6 @@ impl StoreCluster {
                     return;
                 }
                 self.hash_event(1, id, step.number());
-                self.log_trace(|| format!("{id} {step:?}"));
                 self.with_node(id, |node| {
                     if let Err(error) = node.step(step) {
                         node.fail(error);
@@ -534,7 +542,11 @@ impl StoreCluster {
             }
             Event::Frame { from, to, frame, intact } => {
                 self.hash_event(2, to, frame.len() as u64);
-                self.log_trace(|| format!("{to} receives from {from}: {} bytes", frame.len()));
+                if self.trace.is_some() && self.is_running(to) {
+                    for line in describe::frame(from, to, frame.clone()) {
+                        self.log_trace(|| line);
+                    }
+                }
                 self.with_node(to, |node| node.input(Input::Frame { from, frame, intact }));
             }
             Event::Client { client, generation, delivery: arrives } => {
@@ -561,6 +573,7 @@ impl StoreCluster {
     }
 
     fn hash_event(&mut self, kind: u64, node: NodeId, detail: u64) {
+        self.events_handled += 1;
         let code = kind << 60 ^ node.0 << 48 ^ detail;
         self.trace_hash = mix(mix(self.trace_hash, self.now.0), code);
     }
@@ -611,14 +624,7 @@ impl StoreCluster {
                     self.completed_changes.push(ticket);
                 }
                 NodeOutput::Role { group, role, term, leader } => {
-                    let suffix = if self.config.is_sharded() {
-                        format!(" of {group}")
-                    } else {
-                        String::new()
-                    };
-                    self.log_trace(|| {
-                        format!("{id} is {role:?}{suffix} in {term}, led by {leader:?}")
-                    });
+                    self.log_trace(|| format!("g{group} {}", trace::role(id, role, term, leader)));
                     let elected = leader.filter(|leader| {
                         role == Role::Leader
                             && leader.node == id
@@ -630,6 +636,9 @@ impl StoreCluster {
                     }
                 }
                 NodeOutput::WriteSubmitted(group, change) => {
+                    if let Some(from) = change.truncate_from {
+                        self.log_trace(|| format!("g{group} {}", trace::truncation(id, from)));
+                    }
                     self.check_group(group, |checks| checks.on_write(id, change));
                 }
                 NodeOutput::WritesDurable(groups) => {
@@ -638,7 +647,7 @@ impl StoreCluster {
                     }
                 }
                 NodeOutput::MigrationReport(report) => {
-                    self.log_trace(|| format!("{id} moves: {report:?}"));
+                    self.log_trace(|| format!("n{id} {}", describe::migration(&report)));
                     self.check(check_migration_report(id, &report));
                 }
                 NodeOutput::OwnershipChanged(group) => self.check_ownership(id, group),
@@ -667,7 +676,7 @@ impl StoreCluster {
                     });
                 }
                 NodeOutput::BadFrame { from, error, intact } => {
-                    self.log_trace(|| format!("{id} rejects a frame from {from}: {error}"));
+                    self.log_trace(|| format!("n{id} rejected a frame from n{from}: {error}"));
                     if intact {
                         let message = format!("{id} rejects a frame from {from}: {error}");
                         self.check(Err(Violation::new("Intact frames are accepted", message)));
@@ -694,6 +703,12 @@ impl StoreCluster {
         let mut verdict = Ok(());
         for (&group, checks) in &mut self.checks {
             if let Some(raft) = running.and_then(|running| running.core.replica(group)) {
+                if let Some(lines) = &mut self.trace
+                    && raft.commit() > checks.committed()
+                {
+                    let text = format!("g{group} {}", trace::commit(id, raft.commit()));
+                    lines.push(trace::line(self.now, &text));
+                }
                 let checked = checks.check_replica(id, raft);
                 verdict = verdict.and(checked.and_then(|()| checks.check_lease(raft, now)));
             }

@@ -1,57 +1,45 @@
-//! A recording of the Raft replicas and their elections, which the console's Raft view replays.
-//!
-//! Recording only observes. It changes neither the schedule nor the random numbers of a run.
-
-use std::time::Duration;
+//! The frames of a store cluster's replay.
 
 use kontiki_console::raft;
 use kontiki_raft::ElectionEvent;
-use kontiki_types::{GroupId, Instant, NodeId};
+use kontiki_types::{GroupId, NodeId};
 use serde_json::{Map, Value, json};
 
 use super::StoreCluster;
+use crate::observe;
+use crate::observe::recording::{Recording, cuts};
 
-/// The virtual time between two frames.
-const FRAME_INTERVAL: Duration = Duration::from_millis(100);
-
-#[derive(Default)]
-pub(super) struct Recording {
-    start: Instant,
-    next_frame_at: Instant,
-    frames: Vec<Value>,
-    events: Vec<Value>,
+impl Drop for StoreCluster {
+    fn drop(&mut self) {
+        observe::submit(self.trace.take(), self.finish_recording());
+    }
 }
 
 impl StoreCluster {
     pub(crate) fn start_recording(&mut self) {
-        self.recording = Some(Recording { start: self.now, ..Recording::default() });
+        self.recording = Some(Recording::default());
     }
 
-    /// Returns the frames and the election events, in the form of the console's `Recording`.
-    pub(crate) fn take_recording(&mut self) -> Value {
-        let Recording { frames, events, .. } = self.recording.take().unwrap_or_default();
-        let mut recording = Value::Null;
-        (recording["frames"], recording["events"]) = (frames.into(), events.into());
-        recording
+    /// Returns the recording, with a frame of the final state.
+    pub(crate) fn finish_recording(&mut self) -> Option<Recording> {
+        let mut recording = self.recording.take()?;
+        recording.add_frame(self.now, self.frame());
+        Some(recording)
     }
 
     /// Records the election events of a node's event loop iteration, and a frame if one is due.
     pub(super) fn record(&mut self, node: NodeId, events: &[(GroupId, ElectionEvent)]) {
         let Some(mut recording) = self.recording.take() else { return };
-        let time = self.now.since(recording.start);
         for (group, event) in events {
-            let mut event = raft::election_event(node, time, event);
-            event["group"] = group.0.into();
-            recording.events.push(event);
+            recording.add_event(self.now, node, *group, event);
         }
-        if recording.next_frame_at <= self.now {
-            recording.next_frame_at = self.now + FRAME_INTERVAL;
-            recording.frames.push(self.frame(time));
+        if recording.is_frame_due(self.now) {
+            recording.add_frame(self.now, self.frame());
         }
         self.recording = Some(recording);
     }
 
-    fn frame(&self, time: Duration) -> Value {
+    fn frame(&self) -> Value {
         let mut missing = Map::new();
         let mut live = Vec::new();
         for (id, node) in &self.nodes {
@@ -69,6 +57,7 @@ impl StoreCluster {
             });
             (group.to_string(), replicas.collect::<Value>())
         });
-        json!({ "time": time.as_millis() as u64, "groups": groups.collect::<Map<_, _>>(), "missing": missing })
+        let cuts = cuts(&self.node_ids(), |from, to| self.network.passes(from, to));
+        json!({ "cuts": cuts, "groups": groups.collect::<Map<_, _>>(), "missing": missing })
     }
 }

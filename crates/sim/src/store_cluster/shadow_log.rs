@@ -14,7 +14,7 @@ use crate::random::mix;
 pub(super) struct Change {
     hard_state: Option<HardState>,
     base: Option<LogId>,
-    truncate_from: Option<Index>,
+    pub(super) truncate_from: Option<Index>,
     /// The appended entries, with their content hashes.
     entries: Vec<(LogId, u64)>,
 }

@@ -50,7 +50,7 @@ impl StoreCluster {
             match self.fetch(to, peer, group) {
                 Some(meta) => {
                     self.log_trace(|| {
-                        format!("{peer} sends {to} the state of {group} at {}", meta.id)
+                        format!("g{group} n{to} fetched the state at {} from n{peer}", meta.id)
                     });
                     self.with_node(to, |node| node.adopt(group, meta));
                 }

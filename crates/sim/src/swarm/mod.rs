@@ -75,7 +75,7 @@ pub struct SwarmConfig {
     pub clients: Option<(usize, usize)>,
     /// The time at which the faults stop.
     pub faults_until: Option<Duration>,
-    /// Whether to record a trace of all events.
+    /// Whether to record a trace of messages and state changes.
     pub keep_trace: bool,
 }
 
@@ -206,13 +206,12 @@ pub fn run_with_replay(seed: u64, config: &SwarmConfig) -> (Report, String) {
     let mut swarm = prepare(seed, config);
     swarm.cluster.start_recording();
     let report = report(seed, &mut swarm);
-    let mut recording = swarm.cluster.take_recording();
+    let recording = swarm.cluster.finish_recording().unwrap_or_default();
+    let mut recording = recording.into_json(seed, report.violation.as_ref());
     let faults = report.plan.iter().filter(|(index, at, _)| swarm.is_injected(*index, *at));
     let faults =
         faults.map(|(_, at, kind)| json!({ "time": at.as_millis() as u64, "name": kind.name() }));
-    recording["seed"] = seed.to_string().into();
     recording["faults"] = faults.collect();
-    recording["violation"] = report.violation.as_ref().map(ToString::to_string).into();
     (report, kontiki_console::replay_page(&recording))
 }
 

@@ -353,12 +353,12 @@ fn full_disk_does_not_spin_on_expiry() {
         let used: u64 = cluster.disk(leader).files().iter().map(|(_, bytes)| bytes).sum();
         cluster.disk(leader).set_capacity(used);
         cluster.run(SECOND)?;
-        cluster.keep_trace();
+        let before = cluster.events_handled();
         cluster.run(4 * SECOND)?;
         assert_eq!(cluster.leader(), Some(leader));
         let refused = call(&mut cluster, leader, &["SET", "other", "value"]);
         assert!(refused.error().is_some(), "the disk is not full: {refused:?}");
-        let steps = cluster.trace().len();
+        let steps = cluster.events_handled() - before;
         assert!(steps < 20_000, "{steps} steps in four seconds without a client");
         Ok(())
     });

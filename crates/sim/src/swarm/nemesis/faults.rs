@@ -273,6 +273,10 @@ impl Swarm {
         }
         if injected {
             self.counts[fault.kind.number()] += 1;
+            self.cluster.log_trace(|| {
+                let cuts = active.cuts.iter().map(|(from, to)| format!(", cut n{from}->n{to}"));
+                format!("fault {index} began: {}{}", fault.kind.name(), cuts.collect::<String>())
+            });
         }
         self.active_faults[index] = active;
         self.update_network();
@@ -287,6 +291,7 @@ impl Swarm {
         if !active.is_active {
             return;
         }
+        self.cluster.log_trace(|| format!("fault {index} ended"));
         self.update_network();
         match self.plan.faults[index].kind {
             FaultKind::WallClockJump => {

@@ -1,0 +1,99 @@
+//! The trace lines of a store cluster: peer frames, client traffic and slot migrations.
+
+use bytes::Bytes;
+use kontiki_replica::{ForwardedRequest, Frame, LockMessageKind, PeerMessage, Report};
+use kontiki_resp::Reply;
+use kontiki_types::NodeId;
+
+use crate::observe::trace;
+
+/// The lengths to which a string and a list are abbreviated.
+const BYTES_MAX: usize = 32;
+const ELEMENTS_MAX: usize = 8;
+
+/// Describes the messages of a frame, except for heartbeats and gossip.
+pub(super) fn frame(from: NodeId, to: NodeId, bytes: Bytes) -> Vec<String> {
+    let Ok((_, mut frame)) = Frame::open(bytes) else { return Vec::new() };
+    let messages = std::iter::from_fn(|| frame.next_message().ok().flatten());
+    messages.filter_map(|message| peer_message(from, to, &message)).collect()
+}
+
+fn peer_message(from: NodeId, to: NodeId, message: &PeerMessage) -> Option<String> {
+    let (group, text) = match message {
+        PeerMessage::Raft(group, message) => {
+            return Some(format!("g{group} {}", trace::message(message)?));
+        }
+        PeerMessage::Forward(group, _, seq, _) => (group, format!("Forward seq={}", seq.0)),
+        PeerMessage::Refused(group, _, seq, reason) => {
+            (group, format!("ForwardReply seq={} rejected reason={reason:?}", seq.0))
+        }
+        PeerMessage::Ask(request) => {
+            let kind = match request.what {
+                ForwardedRequest::Read(_) => "read",
+                ForwardedRequest::Write(_) => "write",
+            };
+            (&request.group, format!("Request id={} {kind}", request.asker.number))
+        }
+        PeerMessage::Answer(asker, _) => {
+            return Some(format!("n{from}->n{to} Response id={}", asker.number));
+        }
+        PeerMessage::Lock(lock) => {
+            let name = match lock.kind {
+                LockMessageKind::Acquire(_) => "Lock",
+                LockMessageKind::Release => "Unlock",
+                LockMessageKind::Waiting => "LockReply queued",
+                LockMessageKind::Granted(_) => "LockReply granted",
+            };
+            (&lock.group, format!("{name} coordinator=g{}", lock.coordinator))
+        }
+        _ => return None,
+    };
+    Some(format!("g{group} n{from}->n{to} {text}"))
+}
+
+pub(super) fn command(args: &[Bytes]) -> String {
+    list(args.iter().map(|arg| string(arg)))
+}
+
+pub(super) fn reply(value: &Reply) -> String {
+    match value {
+        Reply::Simple(text) | Reply::BigNumber(text) => string(text),
+        Reply::Error(text) => format!("(error) {}", text.escape_ascii()),
+        Reply::Bulk(text) | Reply::Verbatim { text, .. } => format!("\"{}\"", string(text)),
+        Reply::Integer(number) => number.to_string(),
+        Reply::Double(number) => number.to_string(),
+        Reply::Boolean(flag) => flag.to_string(),
+        Reply::Null => "(nil)".to_owned(),
+        Reply::Array(elements) | Reply::Set(elements) | Reply::Push(elements) => {
+            format!("[{}]", list(elements.iter().map(reply)))
+        }
+        Reply::Map(pairs) => {
+            let pairs = pairs.iter().map(|(key, value)| format!("{}={}", reply(key), reply(value)));
+            format!("[{}]", list(pairs))
+        }
+    }
+}
+
+pub(super) fn migration(report: &Report) -> String {
+    let (id, text) = match report {
+        Report::Began { id, attempt } => (id, format!("started attempt {attempt}")),
+        Report::Stage { id, side, stage, .. } => (id, format!("{side:?} reached stage {stage:?}")),
+        Report::Left { id, side } => (id, format!("{side:?} stopped")),
+        Report::Sent { id, bytes } => (id, format!("sent {bytes} bytes")),
+        Report::Freezing { id } => (id, "started the cutover".to_owned()),
+        Report::Committed { id } => (id, "committed".to_owned()),
+        Report::Done { id, .. } => (id, "completed".to_owned()),
+        Report::GivenUp { id, why } => (id, format!("aborted, reason={why:?}")),
+    };
+    format!("migration {}: {text}", id.0)
+}
+
+fn string(bytes: &[u8]) -> String {
+    let ellipsis = if bytes.len() > BYTES_MAX { "..." } else { "" };
+    format!("{}{ellipsis}", bytes[..bytes.len().min(BYTES_MAX)].escape_ascii())
+}
+
+fn list(elements: impl ExactSizeIterator<Item = String>) -> String {
+    let ellipsis = (elements.len() > ELEMENTS_MAX).then(|| "...".to_owned());
+    elements.take(ELEMENTS_MAX).chain(ellipsis).collect::<Vec<_>>().join(" ")
+}
