@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
 import { assertUsable } from "./checks.js";
-import { cardOf, openPage, shownLeader, startBrowser, startCluster, until } from "./support.js";
+import { cardOf, divergeLeader, openPage, shownLeader, startBrowser, startCluster, until } from "./support.js";
 
 let browser, cluster, page, errors;
 before(async () => {
@@ -74,6 +74,36 @@ for (const [fault, undo, label] of [
     await verdict("Healthy: any one node can fail");
   });
 }
+
+test("an isolated leader's tail stays in view until it is overwritten, and afterwards", async () => {
+  const { group } = await status();
+  await until("the preferred leader", async () => (await shownLeader(page)) === group);
+  const leader = await divergeLeader(page);
+  const log = page.locator(`.log[data-node="${leader}"]`);
+  const { acknowledged } = await status();
+  assert.equal(await page.locator(".cut").count(), 2);
+  await page.getByText(`Node ${leader} did not acknowledge the write.`).waitFor();
+  const other = (leader % 3) + 1;
+  await press(`Write through node ${other}`);
+  await page.getByText(`Node ${other} acknowledged the write.`).waitFor();
+  const divergent = log.locator(".divergent.uncommitted").first();
+  const [index, term] = (await divergent.getAttribute("title")).match(/\d+/g).map(Number);
+  assert.equal((await status()).acknowledged, acknowledged, "the counter is stopped");
+
+  // The majority moves on by more entries than the view has room for.
+  await page.getByLabel("Pace").selectOption("fast");
+  await log.getByText("…").waitFor();
+  assert.equal(await divergent.getAttribute("title"), `Entry ${index}, term ${term}`);
+
+  await press(`Reconnect node ${leader}`);
+  await log.getByTitle(`Entry ${index} had term ${term}`).waitFor();
+  const terms = await page.getByTitle(`Entry ${index}, term`).allInnerTexts();
+  assert.deepEqual(terms, Array(3).fill(terms[0]));
+  assert.ok(Number(terms[0]) > term);
+  assert.equal(await page.locator(".cut, .cell.divergent").count(), 0);
+  await verdict("Healthy: any one node can fail");
+  await assertCounting();
+});
 
 test("the counter survives the migration of its slot", async () => {
   const { group } = await status();

@@ -7,7 +7,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { pathToFileURL } from "node:url";
 import gifenc from "gifenc";
 import { PNG } from "pngjs";
-import { KONTIKI, openPage, ROOT, run, shownLeader, startBrowser, startCluster } from "./support.js";
+import { divergeLeader, KONTIKI, openPage, ROOT, run, shownLeader, startBrowser, startCluster } from "./support.js";
 
 /** The palette index that keeps a pixel of the previous frame. */
 const UNCHANGED = 255;
@@ -37,7 +37,7 @@ function encodeGif(frames) {
 }
 
 const [browser, cluster] = await Promise.all([startBrowser(), startCluster()]);
-const { page } = await openPage(browser, `${cluster.url}/#playground`, { viewport: { width: 1000, height: 636 } });
+const { page } = await openPage(browser, `${cluster.url}/#playground`, { viewport: { width: 1000, height: 660 } });
 
 /** @type {(name: string, height?: number) => Promise<void>} */
 async function takePicture(name, height) {
@@ -70,13 +70,22 @@ for (const [action, millis] of /** @type {const} */ ([
 }
 writeFileSync(pathOf("playground.gif"), encodeGif(frames));
 
+// An isolated leader accepts writes, which its successor overwrites.
+await sleep(11_000);
+const deposed = await divergeLeader(page);
+await page.getByLabel("Pace").selectOption("fast");
+await page.getByText("did not acknowledge").waitFor();
+await page.locator(".cell", { hasText: "…" }).first().waitFor();
+await takePicture("divergence", 960);
+await page.getByRole("button", { name: `Reconnect node ${deposed}` }).click();
+
 // A small shop's data and traffic, through the last node. Node 1 is paused along the way.
 await cluster.redis("HSET", "user:1042", "plan", "team", "region", "eu-west", "seats", "12", "trial", "no");
 await cluster.redis("ZADD", "leaderboard", "310", "user:1042", "275", "user:7");
 await cluster.redis("ACL", "SETUSER", "shop", "on", ">example", "~cart:*", "+@read");
 await cluster.redis("CONFIG", "SET", "maxmemory", "4gb");
 const workloads = [
-  ["5000", "SET", "cart:__rand_int__", "3 items"],
+  ["5000", "SET", "cart:__rand_int__", "3 items", "EX", "1800"],
   ["5000", "GET", "cart:__rand_int__"],
   ["4", "INCR", "stock:__rand_int__"],
   ["1", "HGETALL", "user:1042"],
@@ -123,4 +132,9 @@ await run(KONTIKI, "sim", "--seed", "7", "--nodes", "5", "--html", replay);
 await page.goto(pathToFileURL(replay).href);
 for (let elections = 0; elections < 2; elections++) await page.getByRole("button", { name: "Next election" }).click();
 await takePicture("simulation", 1120);
+
+await run(KONTIKI, "sim", "--scenario", "figure8", "--seed", "1", "--html", replay);
+await page.reload();
+await page.getByRole("button", { name: "Next overwrite" }).click();
+await takePicture("figure8");
 await browser.close();

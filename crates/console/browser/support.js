@@ -112,3 +112,14 @@ export const cardOf = (page, title) =>
 /** Returns the leader that the ring shows. @type {(page: import("playwright-core").Page) => Promise<number>} */
 export const shownLeader = async (page) =>
   Number(await page.locator(".ring-node.leader").first().getAttribute("data-node"));
+
+/**
+ * Stops the playground's counter, and gives the leader a divergent tail. Returns that node.
+ * @param {import("playwright-core").Page} page
+ */
+export async function divergeLeader(page) {
+  await page.getByLabel("Pace").selectOption("stopped");
+  await page.getByText("An idle group sends no heartbeats").waitFor();
+  await page.getByRole("button", { name: "Isolate the leader and write" }).click();
+  return Number(await page.locator(".log:has(.divergent)").getAttribute("data-node"));
+}

@@ -16,8 +16,16 @@ macro_rules! scripts {
 }
 
 /// The modules of the Raft view, each after those that it imports. A replay joins them into one.
-const SHARED_SCRIPTS: [(&str, &str); 6] =
-    scripts!("dom.js", "format.js", "widgets.js", "election.js", "ring.js", "raft-view.js");
+const SHARED_SCRIPTS: [(&str, &str); 8] = scripts!(
+    "dom.js",
+    "format.js",
+    "widgets.js",
+    "election.js",
+    "ring.js",
+    "divergence.js",
+    "logs.js",
+    "raft-view.js"
+);
 
 const CONSOLE_SCRIPTS: [(&str, &str); 10] = scripts!(
     "api.js",

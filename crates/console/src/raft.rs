@@ -6,8 +6,8 @@ use kontiki_raft::{ElectionEvent, ElectionStep, Objection, Payload, Raft, Role, 
 use kontiki_types::{Index, Instant, Member, NodeId};
 use serde_json::{Value, json};
 
-/// The number of entries at the end of a log whose terms are reported.
-const TAIL_ENTRIES: u64 = 64;
+/// The number of terms at the end of a log that are reported.
+const TERMS_MAX: usize = 64;
 
 /// Describes a replica at time `now`. `traffic` has the messages that it has sent.
 pub fn replica<P: Payload>(raft: &Raft<P>, traffic: &[(NodeId, Traffic)], now: Instant) -> Value {
@@ -21,10 +21,7 @@ pub fn replica<P: Payload>(raft: &Raft<P>, traffic: &[(NodeId, Traffic)], now: I
         Role::Removed | Role::Faulted => "stopped",
     };
     let last = status.last.index.0;
-    let mut terms: Vec<(u64, u64)> = (last.saturating_sub(TAIL_ENTRIES) + 1..=last)
-        .filter_map(|index| Some((index, raft.term_at(Index(index))?.0)))
-        .collect();
-    terms.dedup_by_key(|(_, term)| *term);
+    let terms = term_runs(last, |index| raft.term_at(Index(index)).map(|term| term.0));
     let millis = |time: Duration| time.as_millis() as u64;
     let timer = raft.election_timer(now);
     let sent = traffic.iter().map(|(to, sent)| {
@@ -45,6 +42,31 @@ pub fn replica<P: Payload>(raft: &Raft<P>, traffic: &[(NodeId, Traffic)], now: I
         "terms": terms,
         "sent": sent.collect::<Vec<_>>(),
     })
+}
+
+/// Returns the first index and the term of the last runs of a log, however long they are. Two logs
+/// may diverge far from the end of one of them.
+fn term_runs(last: u64, term_at: impl Fn(u64) -> Option<u64>) -> Vec<(u64, u64)> {
+    let (mut runs, mut end) = (Vec::new(), last);
+    while end > 0
+        && runs.len() < TERMS_MAX
+        && let Some(term) = term_at(end)
+    {
+        // Terms never decrease along a log, so a binary search finds the start of the run.
+        let (mut low, mut first) = (1_u64, end);
+        while low < first {
+            let middle = low.midpoint(first);
+            if term_at(middle) == Some(term) {
+                first = middle;
+            } else {
+                low = middle + 1;
+            }
+        }
+        runs.push((first, term));
+        end = first - 1;
+    }
+    runs.reverse();
+    runs
 }
 
 /// Describes an election event of `node`, which occurred at `time`.
@@ -85,5 +107,19 @@ pub fn objection_name(objection: Objection) -> &'static str {
         Objection::AlreadyVoted(_) => "already-voted",
         Objection::NewerLog => "newer-log",
         Objection::LongerLog => "longer-log",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn term_runs_reach_back_to_the_compacted_prefix() {
+        let runs = [(40, 1), (100, 3), (101, 4)];
+        let term_at = |index| runs.iter().rfind(|run| run.0 <= index).map(|run| run.1);
+        assert_eq!(term_runs(1_000_000, term_at), runs);
+        assert_eq!(term_runs(2, Some), [(1, 1), (2, 2)]);
+        assert_eq!(term_runs(1000, Some).len(), TERMS_MAX);
     }
 }

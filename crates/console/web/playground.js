@@ -5,7 +5,7 @@ import { h } from "./dom.js";
 import { capitalize, count, duration, groupName } from "./format.js";
 import { verdict } from "./overview.js";
 import { liveGroup } from "./raft.js";
-import { badge, button, card, empty, figure, heading, loaded, note } from "./widgets.js";
+import { badge, button, card, empty, figure, heading, loaded, note, select } from "./widgets.js";
 
 /** Each fault, with the state that it causes and the action that ends it. */
 const FAULTS = [
@@ -16,27 +16,45 @@ const FAULTS = [
 
 /** The number of updates in the strip of acknowledgements. */
 const PULSES = 90;
+/** The wait from which an increment counts as stalled. */
+const STALL_MS = 100;
+
+const PACES = Object.entries({ fast: "Fast", slow: "Slow", stopped: "Stopped" });
+const HINT = "Kill the leader and watch the counter, or isolate it and watch the logs.";
+/** The number of writes to a just isolated leader. Each holds one of the browser's six connections. */
+const DIVERGENT_WRITES = 2;
 
 /** @type {Page} */
 export function playgroundPage(context) {
-  /** Whether any write was acknowledged, for each recent update. @type {boolean[]} */
+  /** The counter's progress in each recent update. @type {("on" | "off" | "idle")[]} */
   const pulses = [];
   /** @type {Feed<PlaygroundSnapshot>} */
   const playground = subscribe(context, "playground", ({ counter }, before) => {
-    if (before?.counter.acknowledged) pulses.push(counter.acknowledged > before.counter.acknowledged);
+    if (!before) return;
+    if (counter.acknowledged > before.counter.acknowledged) pulses.push("on");
+    else pulses.push(counter.gap_ms >= STALL_MS ? "off" : "idle");
     pulses.splice(0, pulses.length - PULSES);
   });
   /** @type {Feed<Overview>} */
   const overview = subscribe(context, "overview");
   const renderGroup = liveGroup(context);
-  let message = "";
+  /** The outcome of the latest action. A late response changes only its own object. */
+  let latest = { message: "" };
 
-  /** @type {(action: string, node?: number) => Promise<void>} */
-  async function act(action, node) {
+  /** @type {(action: string, fields?: { node?: number, pace?: string }) => Promise<void>} */
+  async function act(action, fields) {
+    const outcome = { message: action === "write" ? `Writing through node ${fields?.node}…` : "" };
+    latest = outcome;
     /** @type {Promise<{ message: string | null }>} */
-    const response = request("playground", { action, node });
-    message = await response.then((it) => it.message ?? "", messageOf);
+    const response = request("playground", { action, ...fields });
+    outcome.message = await response.then((it) => it.message ?? "", messageOf);
     context.redraw();
+  }
+
+  /** An isolated leader soon steps down, which leaves little time for a second click. @param {number} [node] */
+  async function isolateAndWrite(node) {
+    await act("isolate", { node });
+    for (let write = 0; write < DIVERGENT_WRITES; write++) act("write", { node });
   }
 
   /** @type {(node: PlaygroundSnapshot["nodes"][0], leader?: number) => VNode} */
@@ -46,21 +64,25 @@ export function playgroundPage(context) {
       const action = isActive ? fault.undo : fault.action;
       const isPossible = isActive || state === "running" || fault.action === "kill";
       const attributes = { "aria-label": `${capitalize(action)} node ${id}`, class: isActive && "primary" };
-      return button(capitalize(action), () => act(action, id), { ...attributes, disabled: !isPossible });
+      return button(capitalize(action), () => act(action, { node: id }), { ...attributes, disabled: !isPossible });
+    });
+    const write = button("Write", () => act("write", { node: id }), {
+      "aria-label": `Write through node ${id}`,
+      disabled: state !== "running" && state !== "isolated",
     });
     const status =
       state === "running"
         ? badge(id === leader ? "accent" : "plain", id === leader ? "Leader" : "Running")
         : badge(state === "stopped" ? "bad" : "warn", capitalize(state));
-    return h("div.node-controls", null, h("span.strong", null, `Node ${id}`), h("span", null, status), buttons);
+    return h("div.node-controls", null, h("span.strong", null, `Node ${id}`), h("span", null, status), buttons, write);
   }
 
   /** @type {(counter: PlaygroundSnapshot["counter"]) => VNode} */
-  function tally({ key, group, acknowledged, lost, longest_gap_ms }) {
+  function tally({ key, group, pace, acknowledged, lost, longest_gap_ms }) {
     const bars = Array.from({ length: PULSES }, (_, index) => pulses[index - PULSES + pulses.length]);
     return card(
       "Counter",
-      note(h("code", null, `INCR ${key}`), group !== null && ` in ${groupName(group).toLowerCase()}`),
+      select("Pace", PACES, pace, (pace) => act("pace", { pace })),
       h(
         "dl.figures",
         null,
@@ -71,8 +93,9 @@ export function playgroundPage(context) {
       h(
         "div.pulses",
         { "aria-hidden": "true" },
-        bars.map((isAcknowledged) => h("span", { class: isAcknowledged ? "on" : isAcknowledged === false && "off" })),
+        bars.map((progress) => h("span", { class: progress })),
       ),
+      note(h("code", null, `INCR ${key}`), group !== null && ` in ${groupName(group).toLowerCase()}`),
     );
   }
 
@@ -84,14 +107,21 @@ export function playgroundPage(context) {
       const leader = leaders?.toSorted((left, right) => right.term - left.term)[0]?.node;
       const faults = card(
         "Faults",
-        button("Migrate slots", () => act("migrate"), { disabled: counter.group === null }),
+        h(
+          "div.controls",
+          null,
+          button("Isolate the leader and write", () => isolateAndWrite(leader), {
+            disabled: nodes.find(({ id }) => id === leader)?.state !== "running",
+          }),
+          button("Migrate slots", () => act("migrate"), { disabled: counter.group === null }),
+        ),
         nodes.map((node) => controls(node, leader)),
-        h("p.note", { role: "status" }, message || "Kill the leader, and watch the counter."),
+        h("p.note", { role: "status" }, latest.message || HINT),
       );
       const ring = group && !failure ? group.ring : card("Replicas", null, empty(failure ?? "Loading…"));
       return [
         h("div.columns", null, ring, h("div.stack", null, tally(counter), faults)),
-        group && [group.election, group.logs],
+        group && [group.logs, group.election],
       ];
     }),
   ];

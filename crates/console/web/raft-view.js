@@ -2,7 +2,8 @@
 
 import { h, withValue } from "./dom.js";
 import { lastElection, sentence, stateAfter } from "./election.js";
-import { capitalize, count, duration } from "./format.js";
+import { capitalize, duration } from "./format.js";
+import { logsCard } from "./logs.js";
 import { ring } from "./ring.js";
 import { badge, button, card, empty, legend, note } from "./widgets.js";
 
@@ -61,11 +62,13 @@ function liveRing(snapshot, previous) {
     ({ time, step }) => time > snapshot.time - VOTE_VISIBLE_MS && step !== "won" && step !== "follow",
   );
   flows.push(...votes.flatMap((event) => flowsOf(event, members)));
-  const isConnected = (/** @type {number} */ node) => !snapshot.isolated.includes(node);
-  return ring(
-    nodes,
-    flows.filter(({ from, to }) => isConnected(from) && isConnected(to)),
+  const isolations = snapshot.isolated.flatMap((node) =>
+    members.flatMap((peer) => [
+      [node, peer],
+      [peer, node],
+    ]),
   );
+  return ring(nodes, flows, snapshot.cuts ?? isolations);
 }
 
 /** @type {(members: number[], steps: ElectionEvent[], index: number) => VNode} */
@@ -78,46 +81,12 @@ function replayRing(members, steps, index) {
   return ring(nodes, flowsOf(steps[index], members));
 }
 
-/** @type {(snapshot: RaftSnapshot) => VNode} */
-function logs(snapshot) {
-  const end = Math.max(LOG_CELLS, ...snapshot.replicas.map(({ last }) => last));
-  const indexes = Array.from({ length: LOG_CELLS }, (_, offset) => end - LOG_CELLS + 1 + offset);
-  const rows = membersOf(snapshot).map((node) => {
-    const replica = snapshot.replicas.find((it) => it.node === node);
-    const name = h("span.log-name", null, `Node ${node}`);
-    if (!replica) return h("div.log", null, name, h("span.log-absent", null, absence(snapshot, node)));
-    if (replica.last < indexes[0]) {
-      const lag = `${count(end - replica.last)} entries behind: its log ends at ${count(replica.last)}`;
-      return h("div.log", null, name, h("span.log-absent", null, lag));
-    }
-    const cells = indexes.map((index) => {
-      const term = index <= replica.last ? replica.terms.findLast(([first]) => first <= index)?.[1] : undefined;
-      if (term === undefined) return h("span.cell", { class: index <= replica.last && "compacted" });
-      const tone = `tone-${term % 8} ${index > replica.commit ? "uncommitted" : ""}`;
-      return h("span.cell.entry", { class: tone, title: `Entry ${index}, term ${term}` }, term);
-    });
-    const marks = /** @type {const} */ (["durable", "commit", "applied"]).map((mark) => {
-      const share = Math.max(0, replica[mark] - indexes[0] + 1) / LOG_CELLS;
-      return h("span.mark", { class: mark, style: `width:${100 * share}%` });
-    });
-    const [durable, committed, applied] = [replica.durable, replica.commit, replica.applied].map(count);
-    return h(
-      "div.log",
-      null,
-      name,
-      h("div", { "aria-hidden": "true" }, h("div.cells", null, cells), marks),
-      h("span.log-indexes", null, `durable ${durable}\ncommitted ${committed}\napplied ${applied}`),
-    );
-  });
-  const marks = legend(Object.entries({ durable: "Durable", commit: "Committed", applied: "Applied" }));
-  return card("Logs", note(`Entries ${count(indexes[0])} to ${count(end)}, each with its term`), rows, marks);
-}
-
 /**
  * Creates a view, which keeps the position of its replay between renderings.
  * @param {() => void} redraw
+ * @param {number} [logCells]
  */
-export function raftView(redraw) {
+export function raftView(redraw, logCells = LOG_CELLS) {
   /** The replay, which holds on to its election. @type {{ steps: ElectionEvent[], index: number } | undefined} */
   let replay;
   /** @type {ReturnType<typeof setTimeout> | undefined} */
@@ -173,21 +142,26 @@ export function raftView(redraw) {
     /** Leaves the replay. */
     reset: () => replay && seek(undefined),
 
-    /** @type {(snapshot: RaftSnapshot, previous?: RaftSnapshot) => Record<"ring" | "election" | "logs", VNode>} */
-    render(snapshot, previous) {
+    /** @type {(snapshot: RaftSnapshot, history: LogHistory, previous?: RaftSnapshot) => Record<"ring" | "election" | "logs", VNode>} */
+    render(snapshot, history, previous) {
+      const members = membersOf(snapshot).map((node) => ({
+        node,
+        absence: snapshot.replicas.some((it) => it.node === node) ? undefined : absence(snapshot, node),
+      }));
       const hasLeader = snapshot.replicas.some(({ role }) => role === "leader");
       const isIdle = snapshot.replicas.length > 0 && snapshot.replicas.every(({ quiescent }) => quiescent);
       const keys = { append: "Appends", heartbeat: "Heartbeats", request: "Requests", grant: "Votes" };
-      const hint = isIdle ? "An idle group sends no heartbeats" : "Arcs are election timers";
+      const hasTimers = snapshot.replicas.some(({ timer }) => timer);
+      const hint = isIdle ? "An idle group sends no heartbeats" : hasTimers && "Arcs are election timers";
       return {
         ring: card(
           replay ? `Step ${replay.index + 1} of ${replay.steps.length}` : "Replicas",
           replay ? button("Leave the replay", () => seek(undefined)) : note(hint),
           replay ? replayRing(membersOf(snapshot), replay.steps, replay.index) : liveRing(snapshot, previous),
-          legend(Object.entries({ ...keys, refusal: "Refusals" })),
+          legend(Object.entries({ ...keys, refusal: "Refusals", severed: "Cut link" })),
         ),
         election: election(replay?.steps ?? lastElection(snapshot.events, hasLeader)),
-        logs: logs(snapshot),
+        logs: logsCard(history, members, logCells),
       };
     },
   };

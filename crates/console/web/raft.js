@@ -1,6 +1,7 @@
 // The live Raft page.
 
 import { pathOf, switchable } from "./api.js";
+import { NO_HISTORY, trackLogs } from "./divergence.js";
 import { h } from "./dom.js";
 import { raftView } from "./raft-view.js";
 import { groupSelect, heading, loaded } from "./widgets.js";
@@ -13,16 +14,18 @@ export function liveGroup(context) {
   const view = raftView(context.redraw);
   /** @type {RaftSnapshot | undefined} */
   let previous;
+  let logs = NO_HISTORY;
   /** @type {(path: string) => Feed<RaftSnapshot>} */
   const stream = switchable(context, (snapshot, before) => {
     previous = before;
+    logs = trackLogs(before ? logs : NO_HISTORY, snapshot.replicas, snapshot.missing);
     if (!before) view.reset();
     // A node takes its events with it when it dies.
     snapshot.events.push(...(before?.events.filter(({ node }) => node in snapshot.missing) ?? []));
   });
   return (/** @type {number | string | null} */ group) => {
     const { data, failure } = stream(pathOf("raft", { group }));
-    return { failure, data: data && { snapshot: data, ...view.render(data, previous) } };
+    return { failure, data: data && { snapshot: data, ...view.render(data, logs, previous) } };
   };
 }
 

@@ -21,8 +21,14 @@ import { h } from "./dom.js";
 /** The rate from which single messages merge into a band. */
 const BAND_RATE = 100;
 
-/** @type {(nodes: RingNode[], flows: Flow[]) => VNode} */
-export function ring(nodes, flows) {
+/**
+ * @param {RingNode[]} nodes
+ * @param {Flow[]} flows
+ * @param {number[][]} [cuts] The links that drop all messages, each as sender and receiver.
+ */
+export function ring(nodes, flows, cuts = []) {
+  /** @type {(from: number, to: number) => boolean} */
+  const isCut = (from, to) => from !== to && cuts.some((cut) => cut[0] === from && cut[1] === to);
   const radius = nodes.length > 6 ? 28 : 38;
   const angles = nodes.map((_, index) => (2 * Math.PI * index) / nodes.length);
   // An odd ring has no node at the bottom, so it is centred by its extent.
@@ -36,23 +42,38 @@ export function ring(nodes, flows) {
     ]),
   );
 
-  /** Each direction has a lane of its own. @type {(from: number, to: number, shift: number) => object} */
+  /** Each direction has a lane of its own. @type {(from: number, to: number, shift: number) => Record<string, number>} */
   const lane = (from, to, shift) => {
     const [a, b] = [centres.get(from), centres.get(to)];
-    if (!a || !b) return {};
+    if (!a || !b) throw new Error(`no lane from node ${from} to node ${to}`);
     const length = Math.hypot(b.x - a.x, b.y - a.y);
     const [x, y, gap] = [(b.x - a.x) / length, (b.y - a.y) / length, radius + 14];
     const [x1, y1] = [a.x + x * gap - y * shift, a.y + y * gap + x * shift];
     return { x1, y1, x2: x1 + x * (length - 2 * gap), y2: y1 + y * (length - 2 * gap), pathLength: 100 };
   };
+  /** Draws a cut on the link, or on one lane if the other direction works. @type {(from: number, to: number) => Content} */
+  const cut = (from, to) => {
+    const isMutual = isCut(to, from);
+    if (!isCut(from, to) || (isMutual && from > to)) return null;
+    const { x1, y1, x2, y2 } = lane(from, to, isMutual ? 0 : 7);
+    return h(
+      "g.cut",
+      null,
+      h("title", null, isMutual ? `Cut between nodes ${from} and ${to}` : `Cut from node ${from} to node ${to}`),
+      h("line", { x1, y1, x2, y2 }),
+      h("path", { d: `M${(x1 + x2) / 2 - 6} ${(y1 + y2) / 2 - 6}l12 12m0 -12l-12 12` }),
+    );
+  };
+  const delivered = flows.filter(({ from, to }) => !isCut(from, to));
   // Every lane is always drawn, so that an update does not restart the animation of the others.
   const lanes = nodes.flatMap(({ id: from }) =>
     nodes.map(({ id: to }) => {
-      const { kind, rate = 0 } = flows.findLast((flow) => flow.from === from && flow.to === to) ?? {};
+      const { kind, rate = 0 } = delivered.findLast((flow) => flow.from === from && flow.to === to) ?? {};
       const density = rate >= BAND_RATE ? "band" : rate > 10 && kind !== "heartbeat" ? "dense" : "";
       const width = rate >= BAND_RATE ? `stroke-width:${Math.min(2 * Math.log10(rate) + 1, 10).toFixed(1)}` : "";
       return [
-        from < to && h("line.edge", { ...lane(from, to, 0) }),
+        from < to && !(isCut(from, to) && isCut(to, from)) && h("line.edge", { ...lane(from, to, 0) }),
+        cut(from, to),
         from !== to && h("line.flow", { ...lane(from, to, 7), class: `${kind ?? "idle"} ${density}`, style: width }),
       ];
     }),

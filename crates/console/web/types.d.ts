@@ -15,6 +15,9 @@ interface Overview {
   summary: string;
   failures_tolerated: number;
   advice: string[];
+  keys: number;
+  /** The start of the last successful scheduled backup. */
+  last_backup: number | null;
   nodes: NodeHealth[];
   groups: GroupHealth[];
   snapshots: { group: number; node: number; sent_bytes: number; bytes: number }[];
@@ -30,6 +33,8 @@ interface NodeHealth {
   safe_to_stop: boolean;
   stop_blocker: string | null;
   resources: {
+    data_bytes?: number;
+    request_rate?: number;
     uptime_seconds: number;
     memory_bytes: number;
     memory_limit_bytes: number;
@@ -84,6 +89,8 @@ interface RaftSnapshot {
   replicas: Replica[];
   events: ElectionEvent[];
   isolated: number[];
+  /** Only in a recording: the links that drop all messages, each as sender and receiver. */
+  cuts?: number[][];
   missing: Missing;
 }
 
@@ -152,8 +159,19 @@ interface HotKeys {
   missing: Missing;
 }
 
+/** A field is absent if the user may not read it. */
+interface KeyDetails {
+  name: string;
+  type: string;
+  length?: number;
+  ttl_ms?: number | null;
+}
+
 interface KeyPage {
   keys: string[];
+  details: KeyDetails[];
+  /** The key whose name is the pattern itself, on the first page. */
+  exact: KeyDetails | null;
   cursor: string | null;
 }
 
@@ -183,6 +201,7 @@ interface PlaygroundSnapshot {
   counter: {
     key: string;
     group: number | null;
+    pace: "fast" | "slow" | "stopped";
     acknowledged: number;
     lost: number;
     gap_ms: number;
@@ -191,14 +210,45 @@ interface PlaygroundSnapshot {
 }
 
 interface Recording {
+  scenario?: string;
   seed: string;
   violation: string | null;
   faults: { time: number; name: string }[];
-  frames: { time: number; groups: Record<string, Replica[]>; missing: Missing }[];
+  frames: {
+    time: number;
+    groups: Record<string, Replica[]>;
+    missing: Missing;
+    cuts: number[][];
+    caption?: string | null;
+  }[];
   events: (ElectionEvent & { group: number })[];
 }
 
 // The front end's own types.
+
+/** The logs of a group, as far as its snapshots have revealed them. Each map is keyed by node. */
+interface LogHistory {
+  /** The last known state of each replica. */
+  replicas: Map<number, Replica>;
+  /** The first index at which a log conflicts with the most up-to-date one. */
+  divergent: Map<number, number>;
+  overwritten: Map<number, Overwrite>;
+  /** The latest point of divergence, which stays in view until it is compacted. */
+  focus?: number;
+  hasNewOverwrite?: boolean;
+}
+
+/** The replacement of a log's tail. */
+interface Overwrite {
+  from: number;
+  before: Replica;
+}
+
+/** A row of the logs, with the reason if its node reports no replica. */
+interface LogMember {
+  node: number;
+  absence?: string;
+}
 
 /** An element to render. Attributes named `on…` are event handlers, and `after` receives the element. */
 interface VNode {
