@@ -86,11 +86,15 @@ test("a restricted user sees only their keys, until they are deleted", async () 
 
   await page.getByRole("button", { name: "shop:1" }).click();
   await cardOf(page, "Value").getByText("mine").waitFor();
-  assert.deepEqual(await page.locator(".key-list li").allInnerTexts(), ["inbox:1", "shop:1"]);
+  assert.deepEqual(await page.locator(".key-list button").allInnerTexts(), ["inbox:1", "shop:1"]);
   await page.getByRole("button", { name: "inbox:1" }).click();
   await page.getByText("This user may not read this key.").waitFor();
   await cardOf(page, "Hot keys").getByText("@admin").waitFor();
   assert.equal(await page.getByRole("link", { name: "Playground" }).count(), 0);
+  for (const pattern of ["bank:1", "bank:*"]) {
+    const { text } = await send(`${node}/api/keys?pattern=${pattern}`, { auth: "shop:pw" });
+    assert.deepEqual(JSON.parse(text), { keys: [], details: [], exact: null, cursor: null });
+  }
   for (const path of ["key?name=bank:1", "key?name=bank:missing", "keys?database=1", "playground"]) {
     assert.equal(await statusOf(`${cluster.url}/api/${path}`, { auth: "shop:pw" }), 403, path);
   }

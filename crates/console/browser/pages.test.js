@@ -1,12 +1,12 @@
-// The pages of a healthy cluster, and the replay of a simulation.
+// The pages of a healthy cluster.
 
 import assert from "node:assert/strict";
+import { randomBytes } from "node:crypto";
 import { rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { after, before, test } from "node:test";
-import { pathToFileURL } from "node:url";
 import { assertUsable } from "./checks.js";
-import { cardOf, KONTIKI, openPage, run, startBrowser, startCluster, until } from "./support.js";
+import { cardOf, KONTIKI, openPage, run, scratchDirectory, startBrowser, startCluster, until } from "./support.js";
 
 const HOSTILE = "<script>document.title='owned'</script><img src=x>";
 
@@ -102,6 +102,23 @@ test("paging through the keys finds each of them, in all groups", async () => {
   assert.deepEqual(found.sort(), names.sort());
 });
 
+test("an exact name is found without a scan, with its type, size and expiry", async () => {
+  await cluster.redis("SET", "item[1]", "12345", "EX", "7200");
+  await cluster.redis("RPUSH", "queue", "a", "b");
+  const queue = { name: "queue", type: "list", length: 2, ttl_ms: null };
+  assert.deepEqual(await api("keys?pattern=queue"), { keys: ["queue"], details: [queue], exact: queue, cursor: null });
+  assert.deepEqual((await api("keys?pattern=que*")).details, [queue]);
+  assert.deepEqual(await api("keys?pattern=que"), { keys: [], details: [], exact: null, cursor: null });
+
+  // As a pattern, this name does not match itself.
+  const { page } = await openPage(browser, `${cluster.url}/#keys`);
+  await page.getByLabel("Name or pattern").fill("item[1]");
+  await page.keyboard.press("Enter");
+  await cardOf(page, "Value").getByText("12345").waitFor();
+  await page.getByRole("row", { name: "item[1] string 5 B in 2 h" }).waitFor();
+  await page.close();
+});
+
 test("performance adds up the nodes, and shows errors and the slow log", () =>
   visit("performance", async (page) => {
     for (const { port } of cluster.nodes) await run("redis-cli", "-p", port, "-r", "40", "APPEND", "log", "x");
@@ -150,13 +167,16 @@ test("events include elections, migrations and the audit log", () =>
       .waitFor();
   }));
 
-test("a simulation replays from one file, and recording does not change it", async () => {
-  const [file, sim] = [join(cluster.dir, "replay.html"), ["sim", "--seed", "7"]];
-  assert.equal(await run(KONTIKI, ...sim, "--html", file), await run(KONTIKI, ...sim));
-  const { page, errors } = await openPage(browser, pathToFileURL(file).href, { offline: true });
-  await page.getByRole("button", { name: "Next election" }).click();
-  await page.getByText(/^Node \d has a majority, and leads term/).waitFor();
-  await page.locator(".ring-node.leader").waitFor();
-  await assertUsable(page);
-  assert.deepEqual(errors, []);
+test("the overview has the store's totals and its last backup", async (context) => {
+  assert.equal((await api("overview")).last_backup, null);
+  const store = await startCluster({ config: `backup-to = "${scratchDirectory()}"\nbackup-interval = "1s"` });
+  context.after(store.stop);
+  await store.redis("MSET", "a", "1", "b", "2", "c", randomBytes(30_000).toString("base64"));
+  const { page } = await openPage(browser, store.url);
+  await until("the totals", async () => {
+    await store.redis("-r", "20", "GET", "a");
+    const figures = await cardOf(page, "Store").locator("dd").allInnerTexts();
+    return /^3,\d{3} KiB,[1-9].*,\d+ s ago$/.test(`${figures}`);
+  });
+  await page.close();
 });

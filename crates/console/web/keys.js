@@ -10,12 +10,15 @@ const DATABASES = 16;
 /** The number of bytes of a string that the node returns. */
 const STRING_BYTES_MAX = 16_384;
 
+/** @type {(type: string, length: number) => string} */
+const sizeOf = (type, length) => (type === "string" ? bytes(length) : plural(length, "element"));
+
 /** @type {(key: KeyValue) => Content} */
 function valueOfKey({ name, type, slot, group, ttl_ms, length, columns, rows }) {
   const isString = type === "string";
   const isCut = isString ? length > STRING_BYTES_MAX : length > rows.length;
   const facts = [
-    isString ? bytes(length) : plural(length, "element"),
+    sizeOf(type, length),
     ttl_ms === null ? "no expiry" : `expires in ${duration(1000 * ttl_ms)}`,
     `slot ${slot} in ${groupName(group).toLowerCase()}`,
   ];
@@ -53,11 +56,13 @@ export function keysPage(context) {
   function scan(before) {
     /** @type {Promise<KeyPage>} */
     const page = request(pathOf("keys", { ...search, cursor: before?.cursor }));
-    list = { data: before };
-    const append = (/** @type {KeyPage} */ it) => ({
-      ...it,
-      keys: [...new Set([...(before?.keys ?? []), ...it.keys])],
-    });
+    const feed = { data: before };
+    list = feed;
+    const append = (/** @type {KeyPage} */ it) => {
+      if (it.exact && list === feed) open(it.exact.name, search.database);
+      const all = [before?.details ?? [], it.exact ?? [], it.details].flat();
+      return { ...it, details: [...new Map(all.map((key) => [key.name, key])).values()] };
+    };
     fill(list, page.then(append));
     context.redraw();
   }
@@ -79,12 +84,19 @@ export function keysPage(context) {
 
   /** @type {(page: KeyPage) => Content} */
   function keyList(page) {
-    const { keys, cursor } = page;
-    const items = keys.map((name) => h("li", null, keyButton(name, search.database)));
+    const { details: keys, cursor } = page;
+    const rows = keys.map(({ name, type, length, ttl_ms }) => [
+      keyButton(name, search.database),
+      type,
+      length === undefined ? "–" : sizeOf(type, length),
+      ttl_ms === undefined ? "–" : ttl_ms === null ? ui.note("Never") : `in ${duration(1000 * ttl_ms)}`,
+    ]);
     const nothing = cursor ? "No match in the keys scanned so far." : search.pattern ? "No key matches." : "No keys.";
     const more = cursor !== null && ui.button("Scan further", () => scan(page));
     return [
-      keys.length ? h("ul.key-list", { "aria-label": "Keys" }, items) : ui.empty(nothing),
+      keys.length
+        ? h("div.key-list", null, ui.table("Keys", ["Key", "Type", ">Size", ">Expires"], rows))
+        : ui.empty(nothing),
       h("div.controls", null, more, keys.length > 0 && ui.note(plural(keys.length, "key"))),
     ];
   }
@@ -116,7 +128,11 @@ export function keysPage(context) {
   scan();
 
   return () => {
-    const input = h("input", { name: "pattern", "aria-label": "Pattern", placeholder: "Pattern, such as user:*" });
+    const input = h("input", {
+      name: "pattern",
+      "aria-label": "Name or pattern",
+      placeholder: "Name, or a pattern such as user:*",
+    });
     const form = h("form.player", { role: "search", onsubmit }, input, h("button", null, "Search"));
     const value = selected ? ui.loaded(selected, valueOfKey) : ui.empty("Choose a key to see its value.");
     const hotList = hot ? ui.loaded(hot, hotKeys) : ui.empty("These need a user with the @admin category.");

@@ -2,8 +2,8 @@
 
 import { subscribe } from "./api.js";
 import { h } from "./dom.js";
-import { age, bytes, capitalize, count, groupName, plural } from "./format.js";
-import { badge, button, card, heading, legend, loaded, meter, note, table } from "./widgets.js";
+import { age, bytes, capitalize, compact, count, groupName, plural } from "./format.js";
+import { badge, button, card, figure, heading, legend, loaded, meter, note, table } from "./widgets.js";
 
 const GROUPS_PER_PAGE = 12;
 
@@ -34,6 +34,28 @@ export function verdict({ summary, failures_tolerated, advice }) {
 
 /** Replaces a verdict that cannot be refreshed. */
 const unknownVerdict = () => h("section.verdict.plain", null, h("h1", { "aria-live": "polite" }, "Health unknown"));
+
+/** @type {(overview: Overview) => VNode} */
+function totals({ keys, last_backup, nodes }) {
+  const reports = nodes.flatMap(({ resources }) => (resources?.data_bytes === undefined ? [] : [resources]));
+  /** @type {(field: "data_bytes" | "request_rate") => number} */
+  const sum = (field) => reports.reduce((total, report) => total + (report[field] ?? 0), 0);
+  return card(
+    "Store",
+    reports.length < nodes.length && note(`Size and rate of ${reports.length} of ${plural(nodes.length, "node")}`),
+    h(
+      "dl.figures",
+      null,
+      figure("Keys", count(keys)),
+      figure("Data size, all replicas", bytes(sum("data_bytes"))),
+      figure("Redis requests per second", compact(sum("request_rate"))),
+      figure(
+        "Last scheduled backup",
+        last_backup ? `${age(Math.round((Date.now() - last_backup) / 1000))} ago` : "None",
+      ),
+    ),
+  );
+}
 
 /** @type {(overview: Overview, group: GroupHealth, node: number) => Content} */
 function replicaCell({ snapshots }, group, node) {
@@ -136,6 +158,7 @@ export function overviewPage(context) {
     !feed.data && heading("Overview"),
     loaded(feed, (overview) => [
       feed.failure === undefined ? verdict(overview) : unknownVerdict(),
+      totals(overview),
       replicaGrid(overview, page, turnTo),
       h(
         "div.cards",
