@@ -85,7 +85,7 @@ pub fn table(rows: &[Row]) -> String {
 
 /// Returns the ratio of Kontiki's best time at `depth` to the others' best time, or `None` if there
 /// are no others.
-fn share_of_best(rows: &[Row], depth: u64) -> Option<f64> {
+pub fn share_of_best(rows: &[Row], depth: u64) -> Option<f64> {
     let best = |ours: bool| {
         rows.iter()
             .filter(|row| row.depth == depth && (row.name == OURS) == ours)

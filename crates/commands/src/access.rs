@@ -70,7 +70,11 @@ pub trait Access {
     /// scopes [`AccessMut::clear`] and [`AccessMut::clear_in`], which default to all databases.
     /// Single-key methods ignore it, because they take keys in their stored form
     /// ([`key_in`](kontiki_types::key_in)).
-    fn choose(&self, database: Option<u8>) -> Option<u8>;
+    ///
+    /// The default suits a state with only database 0.
+    fn choose(&self, _database: Option<u8>) -> Option<u8> {
+        None
+    }
 
     /// Returns up to `limit` live keys at or after `from`, ordered by [`ScanPosition::of`] and then
     /// by key. A shorter result means that the scan is complete.
@@ -80,7 +84,9 @@ pub trait Access {
     fn scan(&self, from: ScanPosition, limit: usize) -> Vec<Bytes>;
 
     /// Reports a corrupt stored value. The running command's reply is then discarded.
-    fn is_damaged(&self, error: BadBytes);
+    ///
+    /// The default suits a state with only strings, which need no decoding.
+    fn is_damaged(&self, _error: BadBytes) {}
 
     /// Returns the number of live keys.
     fn len(&self) -> u64;

@@ -18,6 +18,19 @@ impl Speculation<'_> {
 
 /// Renamed items of public modules. Each module re-exports its own.
 pub(crate) mod renamed {
+    pub mod command {
+        #[deprecated(note = "use `u64`")]
+        pub type BitOffset = u64;
+        #[deprecated(note = "moved to the module of its command")]
+        pub use crate::command::{
+            bit_fields::{BitFieldAction, BitFieldOp, IntegerType, Overflow},
+            bits::{BitOperation, BitRange, BitUnit},
+            expiry::{ExpireCondition, TimeUnit},
+            lcs::LcsOutput,
+            strings::Condition,
+        };
+    }
+
     pub mod command_scripting_functions {
         #[deprecated(note = "renamed to `accesses_system_key`")]
         pub use crate::command::scripting::functions::accesses_system_key as is_of_system;

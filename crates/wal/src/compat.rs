@@ -1,5 +1,12 @@
 //! Aliases that keep the names of released versions working.
 
+/// Former items of `directory`, which re-exports them.
+pub(crate) mod directory {
+    /// The newest version of the directory format.
+    #[deprecated(note = "use `ClusterVersion::NEWEST`")]
+    pub const DIRECTORY_VERSION: u32 = kontiki_types::ClusterVersion::NEWEST.get() as u32;
+}
+
 /// Renamed methods.
 mod methods {
     use std::path::Path;

@@ -21,6 +21,9 @@ use kontiki_types::{ClusterVersion, GroupId, Incarnation, Member, NodeId, Replic
 use crate::disk::{Disk, File as _, ReadOnlyDisk, hint, is_full};
 use crate::small_file::{self, BadFile};
 
+#[doc(hidden)]
+pub use crate::compat::directory::*;
+
 const NAME: &str = "node";
 const LOCK: &str = "lock";
 /// A ballast file, deleted when `node` must be rewritten on a full disk, so that the node can still

@@ -1130,7 +1130,9 @@ pub mod kv_server {
         async fn command(
             &self,
             request: tonic::Request<super::CommandRequest>,
-        ) -> std::result::Result<tonic::Response<super::CommandResponse>, tonic::Status>;
+        ) -> std::result::Result<tonic::Response<super::CommandResponse>, tonic::Status> {
+            Err(tonic::Status::unimplemented("command"))
+        }
         /// Returns the responding node's status, the other nodes' addresses and the slot routes.
         async fn status(
             &self,
@@ -1152,12 +1154,16 @@ pub mod kv_server {
         async fn rest(
             &self,
             request: tonic::Request<super::RestRequest>,
-        ) -> std::result::Result<tonic::Response<super::Resting>, tonic::Status>;
+        ) -> std::result::Result<tonic::Response<super::Resting>, tonic::Status> {
+            Err(tonic::Status::unimplemented("rest"))
+        }
         /// Releases a snapshot barrier, and reports whether it held until now.
         async fn end_rest(
             &self,
             request: tonic::Request<super::Resting>,
-        ) -> std::result::Result<tonic::Response<super::EndRestResponse>, tonic::Status>;
+        ) -> std::result::Result<tonic::Response<super::EndRestResponse>, tonic::Status> {
+            Err(tonic::Status::unimplemented("end_rest"))
+        }
         /// Reads a page of a view. Fails with NOT_FOUND if the view is gone.
         async fn read_view(
             &self,
