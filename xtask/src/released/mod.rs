@@ -1,6 +1,6 @@
 //! Builds of past releases from git history, the starting points of the upgrade tests.
 
-mod examples;
+mod source_compatibility;
 
 use anyhow::{Context, Result, bail};
 use std::fs;
@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use toml::Table;
 
 use kontiki_testkit::program::Program;
+use source_compatibility::Scope;
 
 /// A released commit.
 struct Release {
@@ -17,48 +18,25 @@ struct Release {
     /// The version assigned to its packages, so that builds sharing a target directory do not
     /// collide.
     version: &'static str,
-    /// The source changes that CHANGELOG.md requires of its users, as replacements in its examples.
-    upgrades: &'static [(&'static str, &'static str)],
     /// Patches the unpacked sources to reuse the current compiled dependencies.
     adapt: fn(&Path) -> Result<()>,
 }
 
 const RELEASES: [Release; 3] = [
-    Release {
-        commit: "ea28346",
-        binary: "kontiki",
-        version: "0.0.0",
-        // A `WriteSet` has `Row`s instead of `Bytes`.
-        upgrades: &[
-            ("Some(Bytes::copy_from_slice(&VALUE))", "Some(Bytes::copy_from_slice(&VALUE).into())"),
-            ("Some(Bytes::from(vec![b'v'; 128]))", "Some(Bytes::from(vec![b'v'; 128]).into())"),
-        ],
-        adapt: adapt_ea28346,
-    },
-    Release {
-        commit: "3559ac7",
-        binary: "kontiki-3559ac7",
-        version: "0.0.1",
-        upgrades: &[],
-        adapt: |_| Ok(()),
-    },
-    Release {
-        commit: "97f334e2",
-        binary: "kontiki-97f334e2",
-        version: "0.0.2",
-        upgrades: &[],
-        adapt: |_| Ok(()),
-    },
+    Release { commit: "ea28346", binary: "kontiki", version: "0.0.0", adapt: adapt_ea28346 },
+    Release { commit: "3559ac7", binary: "kontiki-3559ac7", version: "0.0.1", adapt: |_| Ok(()) },
+    Release { commit: "97f334e2", binary: "kontiki-97f334e2", version: "0.0.2", adapt: |_| Ok(()) },
 ];
 
-/// Runs `cargo xtask released [--newest]`: builds each missing release into `released/` in the
-/// target directory, and compiles the examples of all releases against the current crates.
+/// Runs `cargo xtask released`: builds each missing release into `released/` in the target
+/// directory, and type-checks the programs of all releases against the current crates.
 pub fn build(root: &Path, arguments: &[String]) -> Result<bool> {
     let target = crate::target_directory(root);
-    let releases = match arguments {
-        [] => &RELEASES[..],
-        [flag] if flag == "--newest" => &RELEASES[RELEASES.len() - 1..],
-        _ => bail!("unknown arguments {arguments:?}\nhint: the only flag is --newest"),
+    let (releases, scope) = match arguments {
+        [] => (&RELEASES[..], Scope::All),
+        [flag] if flag == "--newest" => (&RELEASES[RELEASES.len() - 1..], Scope::Examples),
+        [flag] if flag == "--check" => (&[][..], Scope::All),
+        _ => bail!("unknown arguments {arguments:?}\nhint: give either --newest or --check"),
     };
     for release in releases {
         let binary = target.join("released").join(release.binary);
@@ -77,13 +55,11 @@ pub fn build(root: &Path, arguments: &[String]) -> Result<bool> {
         }
         println!("{}", binary.display());
     }
-    examples::check(root, &target)
+    source_compatibility::check(root, &target, scope)
 }
 
-/// Unpacks the files of a release, and changes the manifests so that its build shares the target
-/// directory and the compiled dependencies of `cargo test --workspace`.
-fn source(root: &Path, target: &Path, release: &Release) -> Result<PathBuf> {
-    let Release { commit, version, .. } = *release;
+/// Unpacks the files of a commit, and returns their directory.
+fn unpack(root: &Path, target: &Path, commit: &str) -> Result<PathBuf> {
     let source = target.join("released/source");
     if source.exists() {
         fs::remove_dir_all(&source)?;
@@ -103,6 +79,14 @@ fn source(root: &Path, target: &Path, release: &Release) -> Result<PathBuf> {
         .current_dir(&source)
         .output()?;
     fs::remove_file(&archive)?;
+    Ok(source)
+}
+
+/// Unpacks the files of a release, and changes the manifests so that its build shares the target
+/// directory and the compiled dependencies of `cargo test --workspace`.
+fn source(root: &Path, target: &Path, release: &Release) -> Result<PathBuf> {
+    let Release { commit, version, .. } = *release;
+    let source = unpack(root, target, commit)?;
     (release.adapt)(&source)?;
     edit(&source.join("Cargo.lock"), |text| set_own_version(text, version))?;
 
