@@ -22,6 +22,13 @@ jobs:
           # Ubuntu packages Chromium only as a snap.
           CHROMIUM: /usr/bin/google-chrome
 
+  licences:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v4
+      - run: cargo install --locked cargo-deny && cargo xtask deps
+
   minimum-rust:
     runs-on: ubuntu-24.04
     timeout-minutes: 30

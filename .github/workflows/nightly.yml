@@ -41,4 +41,4 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - run: cargo install --locked cargo-deny
-      - run: cargo deny check
+      - run: cargo deny --exclude-dev --exclude kontiki-raft-comparison check

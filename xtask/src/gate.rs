@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use crate::tree::Tree;
-use crate::{dependencies, python, rules, tables};
-use kontiki_testkit::program::Program;
+use crate::{python, rules, tables};
+use kontiki_testkit::program::{Program, is_installed};
 
 /// One check of the gate.
 struct Step {
@@ -25,11 +25,7 @@ const STEPS: [Step; 9] = [
     Step { name: "format", run: format, hint: "cargo xtask fix" },
     Step { name: "rules", run: check_rules, hint: "each finding has its hint above" },
     Step { name: "tables", run: |root| tables::run(root, true), hint: "cargo xtask tables" },
-    Step {
-        name: "dependencies",
-        run: |root| dependencies::run(root, true),
-        hint: "cargo xtask deps",
-    },
+    Step { name: "dependencies", run: dependencies, hint: "deny.toml lists what is allowed" },
     Step { name: "python", run: python::check, hint: "fix what ruff and mypy report above" },
     Step {
         name: "lints",
@@ -68,9 +64,8 @@ pub fn fix(root: &Path) -> Result<bool> {
         ["clippy", "--workspace", "--all-targets", "--fix", "--allow-dirty", "--allow-staged"];
     let fixed = cargo(root).args(clippy).succeeds()?;
     let formatted = cargo(root).args(["fmt", "--all"]).succeeds()?;
-    let listed = dependencies::run(root, false)?;
     let rendered = tables::run(root, false)?;
-    Ok(generated && fixed && formatted && listed && rendered)
+    Ok(generated && fixed && formatted && rendered)
 }
 
 fn select_steps(arguments: &[String]) -> Result<Vec<&'static Step>> {
@@ -168,12 +163,29 @@ fn list_dir(dir: &Path) -> Vec<PathBuf> {
     read.flatten().map(|entry| entry.path()).collect()
 }
 
+/// Checks the licences and sources of all dependencies. Advisories need a database from the network,
+/// so the nightly workflow checks those.
+pub fn dependencies(root: &Path) -> Result<bool> {
+    if !is_installed("cargo-deny") {
+        println!("SKIPPED: the licence check needs `cargo install --locked cargo-deny`");
+        return Ok(true);
+    }
+    Ok(cargo(root).args(["deny", "--locked", "check", "licenses", "sources"]).succeeds()?)
+}
+
+/// Runs the project's lints, and checks the Markdown links to local files and headings.
 fn check_rules(root: &Path) -> Result<bool> {
-    let findings = rules::inspect(&Tree::read(root)?);
+    let tree = Tree::read(root)?;
+    let findings = rules::inspect(&tree);
     for finding in &findings {
         println!("{finding}");
     }
-    Ok(findings.is_empty())
+    let links_resolve = Program::new(python::install(root)?.join("lychee"))
+        .args(["--offline", "--include-fragments", "--no-progress", "--"])
+        .args(tree.iter().map(|(path, _)| path).filter(|path| path.ends_with(".md")))
+        .current_dir(root)
+        .succeeds()?;
+    Ok(findings.is_empty() && links_resolve)
 }
 
 #[cfg(test)]

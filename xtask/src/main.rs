@@ -8,7 +8,6 @@
 //! - `cargo xtask tables` renders the tables in the docs from the results in `bench/results/`.
 
 mod acceptance;
-mod dependencies;
 mod dist;
 mod gate;
 mod python;
@@ -30,21 +29,21 @@ Usage: cargo xtask COMMAND
   check [--only STEP[,STEP]] [--skip STEP[,STEP]]
         the read-only gate; steps: format, rules, tables, dependencies, python, lints, docs,
         package, tests
-  fix   rewrites: rustfmt, clippy's suggestions, docs/dependencies.md, the tables of the docs
+  fix   rewrites: rustfmt, clippy's suggestions, the tables of the docs
   acceptance SUITE [--item ITEM]... [--small]
         tests target/release/kontiki and writes bench/results/SUITE.json (with --small:
         target/acceptance/SUITE-small.json); suites: failover, simulation, mapreduce, moves,
         disks, operation
-  released [--newest]
-        builds the released commits, or only the newest, into target/released, for the upgrade
-        tests, and compiles their examples against the current crates
+  released [--newest | --check]
+        builds the releases into target/released, for the upgrade tests, and type-checks their
+        examples and library tests against the current crates; --newest builds only the newest and
+        checks only the examples; --check builds no release
   dist [--binary FILE]
         builds the tarball, the Debian package and the Helm chart into target/packages, and runs the
         first two; --binary packages an existing binary instead of building one
   tables [--check]
         renders the tables of the docs from bench/results/*.json, or checks that they are current
-  deps [--check]
-        writes docs/dependencies.md, or checks that it is current; rejects disallowed licences
+  deps  checks the licences and sources of the dependencies with cargo-deny
 
 Example: cargo xtask acceptance failover --item leader-killed --small
 ";
@@ -75,7 +74,7 @@ fn run(arguments: &[String]) -> Result<bool> {
         "released" => released::build(&root, rest),
         "dist" => dist::run(&root, rest),
         "tables" => tables::run(&root, check_only(rest)?),
-        "deps" => dependencies::run(&root, check_only(rest)?),
+        "deps" => check_only(rest).and_then(|_| gate::dependencies(&root)),
         "help" | "--help" | "-h" => {
             print!("{HELP}");
             Ok(true)

@@ -5,10 +5,10 @@ use kontiki_testkit::program::Program;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-/// The last commit without these checks. Its files are exempt.
+/// The last commit without these checks. Its files are exempt, except those directly in `bench/`.
 const BASELINE: &str = "97f334e2";
 
-/// Returns whether all new files pass. Installs the tools only if there is such a file.
+/// Returns whether all new files pass.
 pub fn check(root: &Path) -> Result<bool> {
     let git = |arguments: &[&str]| Program::new("git").args(arguments).current_dir(root).output();
     let current = git(&["ls-files", "-z", "--cached", "--others", "--exclude-standard"])?;
@@ -16,9 +16,6 @@ pub fn check(root: &Path) -> Result<bool> {
         .with_context(|| format!("commit {BASELINE} not found; use a clone with full history"))?;
     let mut files = new_files(&current, &baseline);
     files.retain(|file| root.join(file).exists());
-    if files.is_empty() {
-        return Ok(true);
-    }
     let tools = install(root)?;
     let cache = tools.with_file_name("cache");
     let run = |tool: &str, arguments: &[&str], files: &[&str]| {
@@ -27,17 +24,24 @@ pub fn check(root: &Path) -> Result<bool> {
     };
     let mut passed = run("ruff", &["check"], &files)?;
     passed &= run("ruff", &["format", "--check"], &files)?;
-    // One at a time, since scripts in different directories may have the same name.
-    for file in files.iter().filter(|file| !is_test(file)) {
-        passed &= run("mypy", &["--strict", "--follow-imports=silent"], &[file])?;
+    // One directory at a time, since scripts in different directories may have the same name.
+    files.retain(|file| !is_test(file));
+    files.sort_by_key(|file| directory(file));
+    for siblings in files.chunk_by(|a, b| directory(a) == directory(b)) {
+        passed &= run("mypy", &["--strict", "--follow-imports=silent"], siblings)?;
     }
     Ok(passed)
 }
 
-/// Returns the Python files of `current` that `baseline` lacks. Both are NUL-separated.
+/// Returns the Python files of `current` that `baseline` does not exempt. Both are NUL-separated.
 fn new_files<'a>(current: &'a str, baseline: &str) -> Vec<&'a str> {
-    let baseline: BTreeSet<&str> = baseline.split('\0').collect();
+    let baseline: BTreeSet<&str> =
+        baseline.split('\0').filter(|file| directory(file) != "bench").collect();
     current.split('\0').filter(|file| file.ends_with(".py") && !baseline.contains(file)).collect()
+}
+
+fn directory(file: &str) -> &str {
+    file.rsplit_once('/').map_or("", |(directory, _)| directory)
 }
 
 fn is_test(file: &str) -> bool {
@@ -45,15 +49,18 @@ fn is_test(file: &str) -> bool {
 }
 
 /// Installs the pinned tools into the target directory, and returns the directory of their programs.
-fn install(root: &Path) -> Result<PathBuf> {
+pub fn install(root: &Path) -> Result<PathBuf> {
     let home = crate::target_directory(root).join("tools/python");
     let python = home.join("bin/python");
     if !python.exists() {
         Program::new("python3").args(["-m", "venv"]).args([&home]).output()?;
     }
     let pip = ["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--requirement"];
-    let pip = Program::new(&python).args(pip).args([root.join("xtask/requirements.txt")]);
-    ensure!(pip.succeeds()?, "ruff and mypy cannot be installed");
+    let pip = Program::new(&python)
+        .args(pip)
+        .args([root.join("xtask/requirements.txt")])
+        .args(["--no-compile"]);
+    ensure!(pip.succeeds()?, "cannot install xtask/requirements.txt");
     Ok(home.join("bin"))
 }
 

@@ -44,7 +44,7 @@ impl Tree {
                 continue;
             }
             let bytes = std::fs::read(&full).with_context(|| format!("cannot read {path}"))?;
-            // A binary file counts as empty, so that a link to a picture is still checked.
+            // A binary file counts as empty.
             files.insert(path.to_string(), File::new(String::from_utf8(bytes).unwrap_or_default()));
         }
         Ok(Tree { files })

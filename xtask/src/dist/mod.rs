@@ -2,6 +2,7 @@
 
 mod build;
 mod debian;
+mod dependencies;
 mod smoke;
 mod staging;
 

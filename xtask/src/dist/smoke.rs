@@ -22,6 +22,8 @@ pub(super) fn run_tarball(package: &Path) -> Result<()> {
             .current_dir(dir)
             .output()?;
         ensure!(dir.join("share/man/man1/kontiki-cluster-status.1").exists(), "no manual pages");
+        let crates = fs::read_to_string(dir.join("share/doc/kontiki/docs/dependencies.md"))?;
+        ensure!(crates.contains("| tokio v"), "the list of dependencies is incomplete");
         run_example(&dir.join("bin/kontiki"), dir)
     })
 }

@@ -38,6 +38,7 @@ pub(super) fn stage(build: &Build<'_>, prefix: &Path, zsh_dir: &str) -> Result<(
     }
     Program::new(&build.binary).args(["manuals"]).args([prefix.join("share/man/man1")]).output()?;
     let docs = prefix.join("share/doc/kontiki");
+    write(&docs.join("docs/dependencies.md"), &super::dependencies::page(build.root)?)?;
     DOCUMENTATION.iter().try_for_each(|path| copy(&build.root.join(path), &docs.join(path)))
 }
 

@@ -4,19 +4,17 @@
 //! inject violations. One more test runs all lints on the real tree.
 
 mod architecture;
+mod citations;
 mod cycles;
 mod determinism;
 mod doc_commands;
 mod file_size;
 mod layers;
-mod links;
 mod machine_paths;
 mod modules;
 mod placeholders;
 mod unreachable_files;
 mod unused_dependencies;
-
-pub use architecture::BINARY;
 
 use crate::tree::Tree;
 use std::fmt;
@@ -57,7 +55,7 @@ pub fn inspect(tree: &Tree) -> Vec<Finding> {
         unreachable_files::inspect,
         file_size::inspect,
         doc_commands::inspect,
-        links::inspect,
+        citations::inspect,
         cycles::inspect,
     ];
     rules.iter().flat_map(|rule| rule(tree)).collect()

@@ -2,6 +2,7 @@
 //!
 //! rustc's `unused_crate_dependencies` does not fit: it judges each target separately, so every
 //! test and example reports the package's other dependencies. It also ignores the workspace table.
+//! So does cargo-machete, which either skips dev-dependencies or misreports build dependencies.
 
 use super::{Finding, modules};
 use crate::tree::Tree;
