@@ -2,10 +2,15 @@
 //!
 //! Matches keep the pattern's spelling, so `./a*` yields `./ab`. A leading dot only matches a
 //! literal dot in the pattern.
+//!
+//! The `glob` crate matches single names. Its directory walk does not fit: it skips names that are
+//! not UTF-8, drops a leading `./`, and follows symbolic links under `**`.
 
 use std::fs;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
+
+use glob::Pattern;
 
 use super::path_of;
 
@@ -106,73 +111,18 @@ fn matches(pattern: &[u8], name: &[u8]) -> bool {
     if name.starts_with(b".") && !pattern.starts_with(b".") {
         return false;
     }
-    // On a mismatch, backtrack to the last star and let it consume one more byte. Earlier stars
-    // never need to be revisited.
-    let (mut pattern_pos, mut name_pos) = (0, 0);
-    let mut last_star: Option<(usize, usize)> = None;
-    loop {
-        let rest = pattern.get(pattern_pos..).unwrap_or_default();
-        let next = name.get(name_pos).copied();
-        if let Some(b'*') = rest.first() {
-            last_star = Some((pattern_pos + 1, name_pos));
-            pattern_pos += 1;
-            continue;
-        }
-        if let Some(length) = next.and_then(|byte| match_element(rest, byte)) {
-            pattern_pos += length;
-            name_pos += 1;
-            continue;
-        }
-        if rest.is_empty() && next.is_none() {
-            return true;
-        }
-        match last_star {
-            Some((after_star, consumed)) if consumed < name.len() => {
-                last_star = Some((after_star, consumed + 1));
-                (pattern_pos, name_pos) = (after_star, consumed + 1);
-            }
-            _ => return false,
-        }
-    }
-}
-
-/// Returns the length of the pattern's first element if it matches `byte`. Does not handle stars.
-fn match_element(pattern: &[u8], byte: u8) -> Option<usize> {
-    match pattern.first()? {
-        b'?' => Some(1),
-        b'[' => match parse_set(pattern) {
-            Some((inner, length)) => in_set(inner, byte).then_some(length),
-            // An unclosed bracket is a literal.
-            None => (byte == b'[').then_some(1),
-        },
-        first => (*first == byte).then_some(1),
-    }
-}
-
-/// Parses a bracket expression into its content and its length including the brackets. The content
-/// may start with `]`.
-fn parse_set(pattern: &[u8]) -> Option<(&[u8], usize)> {
-    let skip = if pattern.get(1) == Some(&b'!') { 3 } else { 2 };
-    let end = skip + pattern.get(skip..)?.iter().position(|byte| *byte == b']')?;
-    Some((pattern.get(1..end)?, end + 1))
-}
-
-fn in_set(inner: &[u8], byte: u8) -> bool {
-    let (negated, mut rest) = match inner {
-        [b'!', rest @ ..] => (true, rest),
-        _ => (false, inner),
-    };
-    let mut is_match = false;
-    while let [first, after @ ..] = rest {
-        if let [b'-', last, after @ ..] = after {
-            is_match |= (*first..=*last).contains(&byte);
-            rest = after;
-        } else {
-            is_match |= *first == byte;
-            rest = after;
-        }
-    }
-    is_match != negated
+    // One character per byte, since the crate takes only text.
+    let latin1 = |bytes: &[u8]| bytes.iter().copied().map(char::from).collect::<Vec<char>>();
+    let mut pattern = latin1(pattern);
+    // The crate rejects two things that a shell accepts: repeated stars, and an unclosed bracket,
+    // which is a literal.
+    pattern.dedup_by(|a, b| *a == '*' && *b == '*');
+    let compiled = Pattern::new(&String::from_iter(&pattern)).or_else(|unclosed| {
+        let (valid, rest) = pattern.split_at(unclosed.pos);
+        let text = String::from_iter(valid) + &String::from_iter(rest).replace('[', "[[]");
+        Pattern::new(&text)
+    });
+    compiled.is_ok_and(|pattern| pattern.matches(&String::from_iter(latin1(name))))
 }
 
 #[cfg(test)]
@@ -191,6 +141,8 @@ mod tests {
             ("[!a-c]x", "dx"),
             ("[]]", "]"),
             ("[x", "[x"),
+            ("[ab][*[", "a[x["),
+            ("a**b", "axb"),
             (".*", ".hidden"),
             ("**", "a"),
             ("*", "\u{e4}"),
@@ -198,6 +150,7 @@ mod tests {
         for (pattern, name) in matching {
             assert!(matches(pattern.as_bytes(), name.as_bytes()), "{pattern} {name}");
         }
+        assert!(matches(b"\xff?", b"\xff\xfe"));
         let non_matching = [
             ("*", ".hidden"),
             ("?", ""),
