@@ -335,7 +335,7 @@ pub(crate) struct OverwriteArgs {
     after_help = "Examples:\n  kontiki import dump.rdb\n  kontiki import redis://:password@localhost:6379"
 )]
 pub(crate) struct ImportArgs {
-    /// A Redis or Valkey RDB file, or a server URL: redis://USER:PASSWORD@HOST:PORT/DATABASE. Only
+    /// A Redis or Valkey RDB file, or a server URL: `redis://USER:PASSWORD@HOST:PORT/DATABASE`. Only
     /// the host is required.
     #[arg(value_name = "FILE|URL")]
     pub(crate) from: String,

@@ -296,7 +296,7 @@ struct CoordinatorArgs {
     /// Directory for the journal and the job history. With --journal, it holds only the history.
     #[arg(long, value_name = "DIR", required_unless_present = "journal")]
     dir: Option<PathBuf>,
-    /// Keep the journal in a Kontiki store, under this prefix: kontiki://HOST:PORT/PREFIX.
+    /// Keep the journal in a Kontiki store, under this prefix: `kontiki://HOST:PORT/PREFIX`.
     /// Coordinators with the same URL elect a leader, and the others stand by.
     #[arg(long, value_name = "URL")]
     journal: Option<std::ffi::OsString>,
