@@ -242,7 +242,7 @@ mod tests {
                 "kontiki-raft",
                 "[dependencies]\nkontiki-storage = { path = \"../storage\" }",
             )],
-            &["raft (layer 1) depends on storage (layer 4)"],
+            &["raft (layer 1) depends on storage (layer 3)"],
         );
     }
 
