@@ -17,10 +17,10 @@ const FAULTS = [
 /** The number of updates in the strip of acknowledgements. */
 const PULSES = 90;
 /** The wait from which an increment counts as stalled. */
-const STALL_MS = 100;
+const STALL_MS = 50;
 
 const PACES = Object.entries({ fast: "Fast", slow: "Slow", stopped: "Stopped" });
-const HINT = "Kill the leader and watch the counter, or isolate it and watch the logs.";
+const HINT = "Kill or isolate the leader, and watch the counter and the logs.";
 /** The number of writes to a just isolated leader. Each holds one of the browser's six connections. */
 const DIVERGENT_WRITES = 2;
 
