@@ -3,6 +3,28 @@
 use crate::command::Write;
 use crate::{Speculation, SpeculationFailure, WriteRequest};
 
+/// Former items of the crate root.
+pub(crate) mod root {
+    pub use crate::legacy_v2::{
+        self as txn_view, Change, Decided, Decision, Held as HeldKeys, RequestId, TxnStep,
+        Unresolved, group_lock_key, is_missing_slots_error,
+    };
+}
+
+/// The former `command::txn::steps`.
+pub mod steps {
+    pub use crate::command::txn::encoding::{decode_field, encode_field};
+    pub use crate::legacy_v2::{Change, Decided, Decision, Held, RequestId, TxnStep, Unresolved};
+    pub use crate::{TransferredValue, TxnId, Values, WITHDRAWN};
+}
+
+/// Former items of `command::txn::swap_db`.
+pub(crate) mod swap_db {
+    pub use crate::legacy_v2::{
+        GROUP_LOCK_PREFIX, group_lock_key, is_missing_slots_error, swapped_databases,
+    };
+}
+
 impl Speculation<'_> {
     #[doc(hidden)]
     #[deprecated(note = "renamed to `speculate`")]

@@ -9,21 +9,20 @@ pub mod effects;
 pub mod key_row;
 pub mod key_rules;
 pub mod key_usage;
+pub mod legacy_v2;
 pub mod notifications;
 pub mod proposal;
 pub mod sha1;
 pub mod speculation;
-pub mod txn_view;
 pub mod write_request;
 
 pub use access::{Access, AccessMut, Record};
 pub use budget::Meter;
 pub use command::table;
-pub use command::txn::steps::{
-    Change, Decided, Decision, Held as HeldKeys, RequestId, TransferredValue, TxnId, TxnStep,
-    Unresolved, Values, WITHDRAWN,
-};
-pub use command::txn::swap_db::{group_lock_key, is_missing_slots_error};
+pub use command::txn::protocol::{TxnId, WITHDRAWN};
+pub use command::txn::values::{TransferredValue, Values};
+#[doc(hidden)]
+pub use compat::root::*;
 pub use effects::{Run, ScriptEffects};
 pub use key_row::KeyRow;
 pub use key_rules::{KEY_BYTES_MAX, STORED_KEY_BYTES_MAX, check_client_key, check_existing_key};

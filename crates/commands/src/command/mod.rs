@@ -56,9 +56,9 @@ use bytes::Bytes;
 use kontiki_types::{ClientId, Index, LogTime};
 use kontiki_values::{Kind, Reply};
 
+use crate::legacy_v2::TxnStep;
 use txn::fetch::Fetch;
 use txn::protocol::Step;
-use txn::steps::TxnStep;
 
 pub use dispatch::execute::not_sharded_error;
 pub use dispatch::log_format::CommandList;
@@ -292,7 +292,7 @@ pub enum Read {
     /// [`Values::PAGED`](crate::Values::PAGED) unless it touches few of their elements.
     WithValues {
         /// The keys of other groups, with their values.
-        values: Vec<(Bytes, Option<txn::steps::TransferredValue>)>,
+        values: Vec<(Bytes, Option<txn::values::TransferredValue>)>,
         /// The read.
         read: Box<Read>,
     },

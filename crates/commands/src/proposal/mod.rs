@@ -12,8 +12,8 @@ use crate::ScriptEffects;
 use crate::budget::Budget;
 use crate::command::scripting::scripts;
 use crate::command::txn::protocol::Commit;
-use crate::command::txn::steps::TxnStep;
 use crate::command::{LARGE, Write};
+use crate::legacy_v2::TxnStep;
 use crate::proposal::consistency_check::Check;
 use crate::write_request::WriteRequest;
 

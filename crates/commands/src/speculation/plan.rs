@@ -11,9 +11,9 @@ use kontiki_values::codec::Field;
 use super::overlay::{Overlay, ReadSet};
 use super::reads::Source;
 use crate::command::Write;
+use crate::command::txn::encoding::encode_field;
 use crate::command::txn::locks::{Footprint, LockSet};
 use crate::command::txn::protocol::{Part, Reads};
-use crate::command::txn::steps::encode_field;
 use crate::command::txn::writes::Assign;
 use crate::{Body, Proposal, Run, ScriptEffects, WriteRequest};
 

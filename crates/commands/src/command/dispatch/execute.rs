@@ -10,8 +10,9 @@ use kontiki_values::{Kind, Reply, Value};
 
 use crate::budget::logical_bytes;
 use crate::command::framework::{blocking, error};
+use crate::command::txn::encoding::encode_field;
 use crate::command::txn::shipped_values;
-use crate::command::txn::steps::{TransferredValue, Values, encode_field};
+use crate::command::txn::values::{TransferredValue, Values};
 use crate::command::{Parsed, Read, Write, slot_ranges};
 use crate::{Access, AccessMut, EventClass, Record};
 

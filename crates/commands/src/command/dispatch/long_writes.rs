@@ -3,14 +3,12 @@
 //! `command!` marks these writes as `long`. The state machine's driver can offload them to a
 //! background thread, where they do not block other groups (`Machine::takes_long` in `kontiki-kv`).
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 
-use crate::TxnStep;
 use crate::command::framework::traits::Cost;
 use crate::command::table::tags;
 use crate::command::{Parsed, Write};
+use crate::legacy_v2::TxnStep;
 
 /// The tags of EXEC and of native transactions.
 const TRANSACTION_TAGS: [u8; 2] = [20, 21];
@@ -61,16 +59,7 @@ impl Write {
                     }
                 }
             }
-            Self::Joint { step } => match &**step {
-                TxnStep::Decide(decision) => return decision.write.effort(weight),
-                // The reply to a prepare contains entire values.
-                TxnStep::Hold { keys, unread, .. } => {
-                    let unread: BTreeSet<_> = unread.iter().collect();
-                    let read = keys.iter().filter(|key| !unread.contains(key));
-                    return read.map(weight).fold(0, usize::saturating_add);
-                }
-                _ => {}
-            },
+            Self::Joint { step } => return step.effort(weight),
             _ => {}
         }
         total

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use kontiki_types::{Index, LogTime, Slot};
 
+use crate::Access;
 use crate::command::framework::traits::{Cost, Spread, WriteCommand};
 use crate::command::generic::keyspace::SwapDb;
 use crate::command::scripting::scripts::{ExecScripts, ScriptFlush};
@@ -12,7 +13,6 @@ use crate::command::table::tags;
 use crate::command::txn::fetch::Fetch;
 use crate::command::txn::protocol::Step;
 use crate::command::{Parsed, Read, Write};
-use crate::{Access, TxnStep};
 
 impl Parsed {
     /// Downcasts to the data command `C`.
@@ -168,18 +168,11 @@ impl Write {
                     Parsed::Write(write) => write.only_frees(now),
                 })
             }
-            Self::Joint { step } => match &**step {
-                TxnStep::Withdraw { .. } | TxnStep::Forget { .. } => true,
-                TxnStep::Hold { frees, .. } => *frees,
-                TxnStep::Decide(decision) => decision.write.only_frees(now),
-                // Locked keys are unreadable until they are unlocked. Few unlocks can be pending,
-                // since a full disk grants no new locks to writes that add data.
-                TxnStep::Release { .. } => true,
-                _ => false,
-            },
+            Self::Joint { step } => step.only_frees(now),
             Self::Txn { step } => match &**step {
                 Step::Stage { frees, .. } | Step::Prepare { frees, .. } => *frees,
-                // As for an unlock.
+                // Locked keys are unreadable until they are unlocked. Few unlocks can be pending,
+                // since a full disk grants no new locks to writes that add data.
                 Step::Resolve { .. } => true,
             },
             Self::PutIfVersion { .. } | Self::PutForm { .. } | Self::Steward { .. } => false,
@@ -199,14 +192,22 @@ impl Write {
                 });
                 writes.any(Self::needs_memory)
             }
-            // The limit is store-wide, so the coordinator can check the whole write. Scripts are
-            // checked as they run.
-            Self::Joint { step } => {
-                matches!(&**step, TxnStep::Decide(decision) if decision.write.needs_memory())
-            }
+            Self::Joint { step } => step.needs_memory(),
             Self::PutIfVersion { .. } | Self::PutForm { .. } => true,
             Self::FlushSlots { .. } | Self::Steward { .. } | Self::Txn { .. } => false,
         }
+    }
+
+    /// Returns whether the write is a protocol step that stays with the group to which it was sent,
+    /// even if its keys have migrated.
+    pub fn is_bound_to_group(&self) -> bool {
+        matches!(self, Self::Joint { .. })
+    }
+
+    /// Returns whether the write unlocks its keys, and so must not wait for them.
+    #[inline]
+    pub fn unlocks_keys(&self) -> bool {
+        matches!(self, Self::Joint { step } if step.is_unlock())
     }
 
     /// Returns whether the write flushes the whole keyspace, by itself or inside a transaction.

@@ -12,7 +12,7 @@ use crate::command::framework::entry::{Category, Entry, Flag, Group};
 use crate::command::framework::error;
 use crate::command::framework::reply::key_name;
 use crate::command::slot_ranges::list_key;
-use crate::command::txn::swap_db::{self, SwapShare, group_lock_key};
+use crate::command::txn::swap_db::{self, SwapShare};
 use crate::command::txn::writes::SwapSlots;
 use crate::command::{Parsed, glob};
 use crate::{Access, AccessMut};
@@ -276,14 +276,6 @@ const SWAPDB: Entry = Entry::new("swapdb", 3, Group::Server, "4.0.0")
 command! {
     /// SWAPDB.
     write 152 since SECOND long: SwapDb [] { one: u8, other: u8 }
-}
-
-impl SwapDb {
-    /// Returns the reserved key with this number, which serves as a group-wide lock
-    /// ([`group_lock_key`]).
-    pub fn key(&self, number: u32) -> Bytes {
-        group_lock_key(number, [self.one, self.other])
-    }
 }
 
 impl WriteCommand for SwapDb {

@@ -1,9 +1,14 @@
 //! The log entries and queries of cross-group transactions (docs/internals/transactions.md).
 
+pub mod barrier;
+pub mod encoding;
 pub mod fetch;
 pub mod locks;
 pub mod protocol;
 pub(crate) mod shipped_values;
-pub mod steps;
 pub mod swap_db;
+pub(crate) mod values;
 pub mod writes;
+
+#[doc(hidden)]
+pub use crate::compat::steps;

@@ -3,14 +3,25 @@
 //! The coordinator's leader executes a batch of requests speculatively, which yields a read set and
 //! writes for each group. Every participant logs its [`Part`] with [`Step::Prepare`]. The
 //! coordinator's [`Commit`] entry decides, and [`Step::Resolve`] delivers the decision.
+//! [`Control`] has the entries of recovery, cleanup and snapshot barriers.
 
 use bytes::Bytes;
-use kontiki_types::{ClientId, GroupId, LogTime, Slot};
+use kontiki_types::{ClientId, GroupId, LogTime, Seq, Slot};
 use kontiki_values::codec::{fields, tagged};
 
 use super::locks::LockSet;
-use super::steps::TxnId;
 use crate::command::Write;
+
+/// The id of a cross-group transaction: the client and sequence number of its commit request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct TxnId {
+    /// The client.
+    pub client: ClientId,
+    /// The commit request's sequence number.
+    pub seq: Seq,
+}
+
+fields!(TxnId { client, seq });
 
 /// An attempt to commit a batch of requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -114,6 +125,30 @@ impl From<Step> for Write {
         Self::Txn { step: Box::new(step) }
     }
 }
+
+/// An entry that changes no key. It converts into a [`Write`], and [`Control::of`] converts back.
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub enum Control {
+    /// Asks the coordinator for its decision. Unless the transaction has committed, this logs an
+    /// abort record and replies [`WITHDRAWN`]. Otherwise the reply is an array that starts with 1
+    /// while the commit record exists.
+    Query(Txn),
+    /// Deletes a commit record, once all participants have resolved the transaction.
+    Forget {
+        /// The transaction.
+        id: TxnId,
+        /// See [`Txn::home`].
+        home: Slot,
+    },
+    /// Acquires a [snapshot barrier](super::barrier) on this key, after any other one has ended.
+    AcquireBarrier(Txn, Bytes),
+    /// Releases the snapshot barrier on this key. Idempotent.
+    ReleaseBarrier(TxnId, Bytes),
+}
+
+/// The reply to a [`Control::Query`] about an aborted transaction.
+pub const WITHDRAWN: i64 = 0;
 
 /// The coordinator's entry, which is the commit point. If the coordinator's own read set is still
 /// valid, the entry applies its writes, and stores the requests' replies and the commit record.

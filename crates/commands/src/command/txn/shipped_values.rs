@@ -7,7 +7,7 @@ use bytes::Bytes;
 use kontiki_types::{ClusterVersion, LogTime};
 use kontiki_values::{BadBytes, Reply};
 
-use super::steps::{TransferredValue, Values};
+use super::values::{TransferredValue, Values};
 use crate::command::framework::error;
 use crate::command::{Read, ScanPosition};
 use crate::{Access, Meter, Record};

@@ -1,29 +1,16 @@
-//! SWAPDB across groups in cluster version 2.
-//!
-//! All groups swap two databases in one cross-group transaction ([`TxnStep`]). The
-//! transaction locks a reserved key in each group, whose name encodes the two databases
-//! ([`group_lock_key`]). This is a group-wide lock, which blocks all other reads and writes in the
-//! group.
-//!
-//! Each group answers the prepare with the slots that it currently serves ([`SwapShare`]). The
-//! coordinator checks that no slot is missing, and sends each group the list of slots to swap. A
-//! slot is thus swapped exactly once, even if it migrates to a group that has not applied the
-//! decision yet.
+//! `SWAPDB` within one group.
 
 use bytes::Bytes;
 use kontiki_types::{ClusterVersion, SLOTS, Slot, is_reserved, key_in, split_key};
+use kontiki_values::Reply;
 use kontiki_values::codec::fields;
-use kontiki_values::{BadBytes, Kind, Reply};
 
-use super::steps::{Decision, TransferredValue, TxnStep, decode_field, encode_field};
 use crate::budget::{ELEMENT_STEPS, logical_bytes};
 use crate::command::framework::error;
 use crate::command::slot_ranges::{SlotRanges, for_each_key, split_served, to_ranges};
+#[doc(hidden)]
+pub use crate::compat::swap_db::*;
 use crate::{Access, AccessMut, Record};
-
-/// The prefix of the group-wide lock keys. A number follows, which is the hash tag and determines
-/// the slot.
-pub const GROUP_LOCK_PREFIX: &[u8] = b"\xffdb\xfe\xfd\x10still{";
 
 /// The maximum number of keys that SWAPDB accepts. It rewrites each of them while other commands
 /// wait.
@@ -32,28 +19,7 @@ const KEYS_MAX: u64 = 1 << 17;
 /// The pair of databases to swap.
 pub(crate) type Databases = [u8; 2];
 
-/// Returns the group-wide lock key with this number, for swapping two databases.
-pub fn group_lock_key(number: u32, [first_db, second_db]: Databases) -> Bytes {
-    [GROUP_LOCK_PREFIX, number.to_string().as_bytes(), b"}", &[first_db, second_db]].concat().into()
-}
-
-/// Returns the databases encoded in a group-wide lock key, or `None` for any other key.
-pub fn swapped_databases(key: &[u8]) -> Option<Databases> {
-    key.strip_prefix(GROUP_LOCK_PREFIX)?.last_chunk().copied()
-}
-
-impl TxnStep {
-    /// Returns whether the step needs the group-wide lock of SWAPDB ([`group_lock_key`]).
-    pub fn needs_group_lock(&self) -> bool {
-        let keys = match self {
-            Self::Hold { keys, .. } | Self::Decide(Decision { own: keys, .. }) => keys,
-            _ => return false,
-        };
-        keys.first().is_some_and(|key| swapped_databases(key).is_some())
-    }
-}
-
-/// One group's share of a swap: its served slots and key count, taken under the group-wide lock.
+/// One group's share of a swap: its served slots and key count.
 #[derive(Debug)]
 pub struct SwapShare {
     slots: SlotRanges,
@@ -80,16 +46,6 @@ impl SwapShare {
     /// Returns a share that can only [swap](SwapShare::swap) these slots.
     pub(crate) fn of_slots(slots: SlotRanges) -> Self {
         Self { slots, keys: 0 }
-    }
-
-    /// Encodes the share as the value of the lock key.
-    pub fn to_value(&self) -> TransferredValue {
-        TransferredValue { kind: Kind::String, form: encode_field(self), expires: None, version: 0 }
-    }
-
-    /// Decodes a share from the value that carries it.
-    pub fn from_value(value: &TransferredValue) -> Result<Self, BadBytes> {
-        decode_field(&value.form)
     }
 
     /// Charges the memory that [`SwapShare::swap`] needs: it holds every value of both databases.
@@ -167,11 +123,6 @@ pub fn validation_error<'a>(shares: impl IntoIterator<Item = &'a SwapShare>) -> 
         return Some(error::fixed(error::SLOTS_MISSING));
     }
     (keys > KEYS_MAX).then(|| error::fixed(error::TOO_MANY_SWAPPED))
-}
-
-/// Returns whether a SWAPDB failed only because slots were migrating, and can be retried.
-pub fn is_missing_slots_error(reply: &Reply) -> bool {
-    matches!(reply, Reply::Error(text) if *text == error::SLOTS_MISSING)
 }
 
 fn with_database<T>(state: &dyn Access, database: u8, read: impl FnOnce(&dyn Access) -> T) -> T {

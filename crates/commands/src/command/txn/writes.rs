@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use kontiki_values::Reply;
 
-use super::steps::TransferredValue;
 use super::swap_db::SwapShare;
+use super::values::TransferredValue;
 use crate::command::framework::declare::{WriteCommand, command};
 use crate::command::framework::error;
 use crate::command::slot_ranges::SlotRanges;

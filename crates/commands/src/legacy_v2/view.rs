@@ -7,10 +7,10 @@ use bytes::Bytes;
 use kontiki_types::{ClusterVersion, LogTime, Slot};
 use kontiki_values::{BadBytes, Value};
 
+use super::steps::{Change, Decision};
 use crate::budget::logical_bytes;
 use crate::command::ScanPosition;
-use crate::command::txn::steps::{Change, Decision, TransferredValue};
-use crate::{Access, AccessMut, EventClass, Meter, Record};
+use crate::{Access, AccessMut, EventClass, Meter, Record, TransferredValue};
 
 /// A participant's key.
 #[derive(Debug)]

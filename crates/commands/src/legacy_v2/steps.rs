@@ -1,48 +1,21 @@
-//! The replicated steps of two-phase commit (2PC) in cluster version 2. [`super::protocol`] has the
-//! current ones; these remain for old logs and rolling upgrades.
+//! The replicated steps, locks and commit records.
 //!
 //! One group is the coordinator, and its log records the commit decision. The other groups are
 //! participants, which lock their keys against all other reads and writes. The coordinator receives
 //! their values, executes the write, and keeps a commit record with the participants' writes until
-//! they have applied them. The snapshot barrier of backups still uses these locks.
+//! they have applied them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use kontiki_types::{ClientId, LogTime, Seq, Slot};
 use kontiki_values::checksum::hash64;
-use kontiki_values::codec::{Field, Reader, fields, tagged};
-use kontiki_values::{BadBytes, Kind, Reply, Value};
+use kontiki_values::codec::{fields, tagged};
+use kontiki_values::{BadBytes, Reply};
 
+use crate::command::txn::encoding::{decode_reply, encode_reply};
 use crate::command::{Parsed, Write};
-use crate::{Record, WriteRequest};
-
-/// The id of a cross-group transaction: the client and sequence number of its commit request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct TxnId {
-    /// The client.
-    pub client: ClientId,
-    /// The commit request's sequence number.
-    pub seq: Seq,
-}
-
-fields!(TxnId { client, seq });
-
-/// A key's record, serialised for transfer between groups.
-#[derive(Clone, Debug, PartialEq)]
-pub struct TransferredValue {
-    /// The value's type.
-    pub kind: Kind,
-    /// The value in its row encoding.
-    pub form: Bytes,
-    /// The expiry, in log time.
-    pub expires: Option<LogTime>,
-    /// The key's version. 0 once the transaction has modified the value, since the owning group
-    /// assigns the next version.
-    pub version: u64,
-}
-
-fields!(TransferredValue { kind, form, expires, version });
+use crate::{Record, TransferredValue, TxnId, WriteRequest};
 
 /// The request id of a client that may retry its write at another node. Whichever group coordinates
 /// the write, its completion record is stored in the slot of its first key.
@@ -69,28 +42,6 @@ impl RequestId {
     pub fn of(request: &WriteRequest) -> Self {
         let &WriteRequest { client, seq, low, deadline, slot, ref command, .. } = request;
         Self { client, seq, low, deadline, slot, digest: hash64(0, command) }
-    }
-}
-
-impl TransferredValue {
-    /// Serialises a record for transfer to another group.
-    pub fn of(record: &Record) -> Self {
-        let Record { value, expires, version } = record;
-        Self { kind: value.kind(), form: value.to_bytes(), expires: *expires, version: *version }
-    }
-
-    /// Returns a placeholder with only the metadata, for a value that the transaction never reads.
-    pub fn unread(record: &Record) -> Self {
-        let Record { expires, version, .. } = *record;
-        Self { kind: Kind::String, form: Bytes::new(), expires, version }
-    }
-
-    /// Decodes the value.
-    pub fn value(&self) -> Result<Value, BadBytes> {
-        match self.kind {
-            Kind::String => Ok(Value::String(self.form.clone())),
-            kind => Value::read(kind, &self.form),
-        }
     }
 }
 
@@ -145,8 +96,7 @@ impl Decision {
         }
         let commands = commands.into_iter().map(Parsed::Write).collect();
         let write = Box::new(Write::Exec { watched: Vec::new(), commands });
-        let step = Box::new(TxnStep::Decide(Self { id, home, own, held, write, stamp }));
-        Write::Joint { step }
+        TxnStep::Decide(Self { id, home, own, held, write, stamp }).into()
     }
 
     /// Returns the commit step for a rejected write. It has no effects, so the participants only
@@ -160,7 +110,7 @@ impl Decision {
 /// A two-phase commit step in one group's log.
 #[derive(Clone, Debug, PartialEq)]
 pub enum TxnStep {
-    /// Prepare: the participant locks `keys`, and replies with their [`Values`]. If a watched key
+    /// Prepare: the participant locks `keys`, and replies with their [`crate::Values`]. If a watched key
     /// has changed, the step has no effect and replies [`Reply::NilArray`].
     Hold {
         /// The transaction id.
@@ -199,7 +149,7 @@ pub enum TxnStep {
     },
     /// Resolve: asks the coordinator whether a request was executed, and aborts it if not.
     ///
-    /// An aborted request is fenced forever, and the reply is [`WITHDRAWN`]. Otherwise the reply
+    /// An aborted request is fenced forever, and the reply is [`crate::WITHDRAWN`]. Otherwise the reply
     /// is an array of a flag (1 if participants have yet to learn a commit decision, else 0) and
     /// the request's reply, if it is still recorded.
     Withdraw {
@@ -227,6 +177,12 @@ tagged!(TxnStep, "two-phase commit step", {
     5 => Forget { id, home }
     6 => Rehearse { 0: decision }
 });
+
+impl From<TxnStep> for Write {
+    fn from(step: TxnStep) -> Self {
+        Self::Joint { step: Box::new(step) }
+    }
+}
 
 impl TxnStep {
     /// Returns whether an encoded write is a [`TxnStep::Rehearse`].
@@ -284,6 +240,40 @@ impl TxnStep {
         }
     }
 
+    /// See [`Write::only_frees`].
+    pub(crate) fn only_frees(&self, now: LogTime) -> bool {
+        match self {
+            Self::Withdraw { .. } | Self::Forget { .. } | Self::Release { .. } => true,
+            Self::Hold { frees, .. } => *frees,
+            Self::Decide(decision) => decision.write.only_frees(now),
+            Self::Rehearse(_) => false,
+        }
+    }
+
+    /// See [`Write::needs_memory`]. The limit is store-wide, so the coordinator can check the whole
+    /// write. Scripts are checked as they run.
+    pub(crate) fn needs_memory(&self) -> bool {
+        matches!(self, Self::Decide(decision) if decision.write.needs_memory())
+    }
+
+    /// See [`Write::effort`].
+    pub(crate) fn effort(&self, weight: &mut dyn FnMut(&Bytes) -> usize) -> usize {
+        match self {
+            Self::Decide(decision) => decision.write.effort(weight),
+            // The reply to a prepare contains entire values.
+            Self::Hold { keys, unread, .. } => {
+                let unread: BTreeSet<_> = unread.iter().collect();
+                let read = keys.iter().filter(|key| !unread.contains(key));
+                read.map(weight).fold(0, usize::saturating_add)
+            }
+            _ => 0,
+        }
+    }
+
+    pub(crate) fn is_unlock(&self) -> bool {
+        matches!(self, Self::Release { .. })
+    }
+
     /// Returns whether this is a commit step, in which the coordinator executes the write.
     pub fn is_decision(&self) -> bool {
         matches!(self, Self::Decide(_) | Self::Rehearse(_))
@@ -295,13 +285,6 @@ impl TxnStep {
     }
 }
 
-/// The reply to a [`TxnStep::Withdraw`] whose request is aborted.
-pub const WITHDRAWN: i64 = 0;
-
-/// The values of locked keys, as returned by a prepare.
-#[derive(Debug, PartialEq)]
-pub struct Values(pub Vec<Option<TransferredValue>>);
-
 /// A group's unresolved transactions, which its leader must recover.
 #[derive(Debug, Default, PartialEq)]
 pub struct Unresolved {
@@ -312,25 +295,6 @@ pub struct Unresolved {
 }
 
 fields!(Unresolved { decided, held });
-
-impl Values {
-    /// The reply if a key holds a paged collection. The gateway then has a coordinator execute the
-    /// read.
-    pub const PAGED: Reply = Reply::Error(Bytes::from_static(b"TRYAGAIN the value is paged"));
-
-    /// Decodes the values from a reply.
-    ///
-    /// # Errors
-    /// [`BadBytes`] for any other reply.
-    pub fn read(reply: &Reply) -> Result<Self, BadBytes> {
-        decode_reply(reply).map(Self)
-    }
-
-    /// Encodes the values as a reply.
-    pub fn reply(&self) -> Reply {
-        encode_reply(&self.0)
-    }
-}
 
 impl Unresolved {
     /// Encodes `self` as a reply.
@@ -344,36 +308,6 @@ impl Unresolved {
     /// [`BadBytes`] for any other reply.
     pub fn read(reply: &Reply) -> Result<Self, BadBytes> {
         decode_reply(reply)
-    }
-}
-
-fn encode_reply(field: &impl Field) -> Reply {
-    Reply::Bulk(encode_field(field))
-}
-
-/// Encodes a field. [`decode_field`] decodes it.
-pub fn encode_field(field: &impl Field) -> Bytes {
-    let mut bytes = Vec::new();
-    field.put(&mut bytes);
-    bytes.into()
-}
-
-fn decode_reply<T: Field>(reply: &Reply) -> Result<T, BadBytes> {
-    match reply {
-        Reply::Bulk(bytes) => decode_field(bytes),
-        _ => Err(BadBytes::new("cross-group transaction: unexpected reply")),
-    }
-}
-
-/// Decodes a field that spans all of `bytes`.
-pub fn decode_field<T: Field>(bytes: &Bytes) -> Result<T, BadBytes> {
-    let mut reader = Reader::new(bytes);
-    let value = T::take(&mut reader)
-        .map_err(|error| BadBytes::new(format!("cross-group transaction: {error}")))?;
-    if reader.is_empty() {
-        Ok(value)
-    } else {
-        Err(BadBytes::new("cross-group transaction: trailing bytes"))
     }
 }
 

@@ -1,0 +1,47 @@
+//! The snapshot barrier: a lock on a reserved key that keeps transactions from preparing in a group.
+
+use bytes::Bytes;
+use kontiki_types::LogTime;
+
+use super::protocol::Txn;
+
+pub(crate) const BARRIER_PREFIX: &[u8] = b"\xffdb\xfe\xfd\x10rest{";
+
+/// Returns a snapshot barrier key, whose slot is determined by `number`. It never has a value.
+pub fn barrier_key(number: u32) -> Bytes {
+    [BARRIER_PREFIX, number.to_string().as_bytes(), b"}"].concat().into()
+}
+
+/// A barrier that a group holds.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Barrier {
+    /// The owner, a transaction that never commits.
+    pub txn: Txn,
+    /// The [`barrier_key`].
+    pub key: Bytes,
+    /// The log time at which the barrier was acquired.
+    pub since: LogTime,
+}
+
+/// The reply to [`Read::Unsettled`](crate::command::Read::Unsettled).
+#[derive(Debug, Default)]
+pub struct BarrierStatus {
+    /// The group's barriers.
+    pub barriers: Vec<Barrier>,
+    /// Whether a transaction of an older cluster version holds locks, which
+    /// [`InDoubt`](super::protocol::InDoubt) does not list.
+    pub has_older_locks: bool,
+}
+
+#[cfg(test)]
+mod tests {
+    use kontiki_types::{SYSTEM_DATABASE, Slot, key_in};
+
+    use super::*;
+
+    #[test]
+    fn barrier_keys_are_system_keys() {
+        assert_eq!(barrier_key(7), key_in(SYSTEM_DATABASE, b"rest{7}"));
+        assert_ne!(Slot::of(&barrier_key(7)), Slot::of(&barrier_key(8)));
+    }
+}
