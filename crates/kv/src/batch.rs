@@ -16,8 +16,8 @@ use kontiki_types::{ClusterVersion, Index, LogTime, SLOTS, Slot};
 
 pub(crate) use self::pages::PageGcCursor;
 
+use crate::locks::Locks;
 use crate::ownership::first_unserved;
-use crate::prepared::PreparedTable;
 use crate::state::delta_log::{DeltaLog, Tables};
 use crate::state::expiry_cursor::ExpiryCursor;
 use crate::state::expiry_stats::Expiring;
@@ -27,7 +27,6 @@ use crate::state::overlay::{Merged, Overlay};
 use crate::state::pages::materialize;
 use crate::state::scan::KeyScanner;
 use crate::state::slots::Slots;
-use crate::txn::TxnTable;
 use crate::watched_keys::WatchedKeys;
 use crate::{Gate, MachineError, SlotOwnership};
 use kontiki_commands::budget::SLOT_TABLE_STEPS;
@@ -66,8 +65,7 @@ pub(crate) struct Batch<'a, S> {
     /// it.
     pub(crate) last_read: &'a RefCell<LastRead>,
     pub(crate) export_cache: &'a mut ExportCache,
-    pub(crate) prepared: &'a PreparedTable,
-    pub(crate) txns: &'a TxnTable,
+    pub(crate) locks: &'a Locks,
     pub(crate) lookups: &'a Lookups,
     pub(crate) key_usage: Option<&'a AccessTable>,
     pub(crate) watched_keys: &'a mut WatchedKeys,

@@ -34,6 +34,10 @@ pub use crate::TxnStep as JointStep;
 pub use crate::Unresolved as Unsettled;
 #[deprecated(note = "renamed to `barrier_key`")]
 pub use crate::barrier_key as rest_key;
+pub use crate::legacy_v2::{
+    Change, Decided, Decision, Held as HeldKeys, RequestId, TxnStep, Unresolved, group_lock_key,
+    is_missing_slots_error,
+};
 #[deprecated(note = "renamed to `speculate`")]
 pub use crate::speculate as rehearse;
 

@@ -61,10 +61,10 @@ impl<S: Store> Batch<'_, S> {
                 let previous = std::mem::replace(&mut self.expiry_cursor.deleted, cursor);
                 let live = self.tables.slots.get(due.slot).incarnation;
                 let is_locked = live == due.incarnation
-                    && self.prepared.holder(&due.key).is_some()
+                    && self.locks.prepared.holder(&due.key).is_some()
                     && !injected(InjectedBug::LockedKeyExpires);
                 if is_locked {
-                    self.prepared.has_skipped_expiry.set(true);
+                    self.locks.prepared.has_skipped_expiry.set(true);
                 }
                 if is_locked || self.is_frozen(due.slot) || due.incarnation > live {
                     // The key is locked, or the slot is frozen or still staged. The row is revisited

@@ -37,16 +37,16 @@ mod compat;
 mod eviction;
 mod expiry;
 mod gc;
+pub mod legacy_v2;
+mod locks;
 mod machine;
 mod migration;
 mod outcome;
 mod ownership;
-mod prepared;
 mod query;
 mod sessions;
 mod snapshot;
 mod state;
-mod txn;
 mod watched_keys;
 
 pub use changed_keys::ChangedKeys;
@@ -55,17 +55,13 @@ pub use kontiki_commands::access::{Access, AccessMut, Record};
 pub use kontiki_commands::budget::Meter;
 pub use kontiki_commands::command;
 pub use kontiki_commands::command::table;
+pub use kontiki_commands::command::txn::barrier::{Barrier, BarrierStatus, barrier_key};
+pub use kontiki_commands::command::txn::encoding::{decode_field, encode_field};
 pub use kontiki_commands::command::txn::fetch::{Fetch, Fetched};
 pub use kontiki_commands::command::txn::locks::{Footprint, LockSet};
 pub use kontiki_commands::command::txn::protocol::{
-    Commit, CommitRecord, InDoubt, Payload, Step, Txn,
+    Commit, CommitRecord, Control, InDoubt, Payload, Step, Txn, TxnId, WITHDRAWN,
 };
-pub use kontiki_commands::command::txn::steps::{
-    Change, Decided, Decision, Held as HeldKeys, RequestId, TransferredValue, TxnId, TxnStep,
-    Unresolved, Values, WITHDRAWN,
-};
-pub use kontiki_commands::command::txn::steps::{decode_field, encode_field};
-pub use kontiki_commands::command::txn::swap_db::{group_lock_key, is_missing_slots_error};
 pub use kontiki_commands::effects::{Run, ScriptEffects};
 pub use kontiki_commands::key_row::{KeyRow, RdbExport};
 pub use kontiki_commands::key_rules::{
@@ -81,6 +77,7 @@ pub use kontiki_commands::speculation::{
     SpeculationFailure, execute_batch, speculate,
 };
 pub use kontiki_commands::write_request::WriteRequest;
+pub use kontiki_commands::{TransferredValue, Values};
 pub use kontiki_values::checksum::hash64;
 pub use kontiki_values::collection::{Collection, FormLimits};
 pub use kontiki_values::encoding::BadBytes;
@@ -90,6 +87,7 @@ pub use kontiki_values::rdb;
 pub use kontiki_values::reply::Reply;
 pub use kontiki_values::store::{PageRows, Store, StoreError, StoreView, WriteSet};
 pub use kontiki_values::value::{Held, Row, Value};
+pub use locks::TxnCounts;
 pub use machine::{Asked, Machine, OffloadedRead, Register};
 pub use migration::{SizeEstimate, SizeEstimator, SlotChanges, SlotPiece};
 pub use outcome::{MachineError, Outcome, QueryAnswer, Verdict};
@@ -100,7 +98,6 @@ pub use snapshot::{Export, Import, SnapshotError};
 pub use state::database_keys::{DatabaseKeys, EachDatabase};
 pub use state::expiry_stats::{Expiring, KeyCounts};
 pub use state::lookup_stats::LookupCounts;
-pub use txn::{TxnCounts, barrier_key};
 
 #[doc(hidden)]
 pub use compat::*;

@@ -4,27 +4,27 @@ mod checkpoint;
 mod commit;
 mod consistency_check;
 mod contradictions;
+mod control;
 mod counts;
 mod effects;
 mod evict;
-mod legacy;
 mod offload;
 mod participant;
 mod register;
 mod savepoint;
-mod two_phase_commit;
 mod write;
 
 use checkpoint::EntryProgress;
 use evict::EvictionState;
 pub use offload::{Asked, OffloadedRead};
 pub use register::Register;
+pub(crate) use write::Completed;
 
 use std::cell::{Cell, RefCell};
 
 use bytes::Bytes;
 use kontiki_commands::budget::{BATCH_EFFORT_MAX, Budget, Scope, Usage};
-use kontiki_commands::command::txn::steps::encode_field;
+use kontiki_commands::command::txn::encoding::encode_field;
 use kontiki_commands::command::{Read, Write, not_sharded_error};
 use kontiki_commands::notifications::Events;
 use kontiki_commands::proposal::consistency_check::ChecksumHistory;
@@ -39,8 +39,8 @@ use smallvec::SmallVec;
 use crate::batch::{Batch, LastRead, PageGcCursor};
 use crate::expiry::{self, first_expiry};
 use crate::gc::{self, GarbageCollector};
+use crate::locks::Locks;
 use crate::ownership::{Closed, first_closed};
-use crate::prepared::PreparedTable;
 use crate::query::QueryView;
 use crate::state::databases;
 use crate::state::delta_log::{DeltaLog, Tables};
@@ -48,7 +48,6 @@ use crate::state::expiry_cursor::ExpiryCursor;
 use crate::state::export_cache::ExportCache;
 use crate::state::lookup_stats::Lookups;
 use crate::state::overlay::{Merged, Overlay, Stored};
-use crate::txn::TxnTable;
 use crate::watched_keys::WatchedKeys;
 use crate::{
     ChangedKeys, Gate, LookupCounts, MachineError, Outcome, OwnershipFactory, QueryAnswer,
@@ -59,8 +58,8 @@ use crate::{
 #[derive(Debug)]
 pub struct Machine<S> {
     store: S,
-    cluster_version: ClusterVersion,
-    tables: Tables,
+    pub(crate) cluster_version: ClusterVersion,
+    pub(crate) tables: Tables,
     delta_log: DeltaLog,
     garbage: GarbageCollector,
     /// The resume position for collecting the pages of a deleted collection.
@@ -74,7 +73,7 @@ pub struct Machine<S> {
     /// A restarted replica has not passed it, and both must count keys alike.
     first_skipped: u64,
     /// The uncommitted row changes. Empty between calls, as is `changes`.
-    overlay: Overlay,
+    pub(crate) overlay: Overlay,
     changes: WriteSet,
     last_read: RefCell<LastRead>,
     scratch: Vec<u8>,
@@ -86,9 +85,7 @@ pub struct Machine<S> {
     ownership_index: Index,
     /// Cached checksums and dirty keys of migrating slots.
     export_cache: ExportCache,
-    prepared: PreparedTable,
-    /// The locks of cluster version 2 and of snapshot barriers, and the statistics of all.
-    txns: TxnTable,
+    pub(crate) locks: Locks,
     /// See [`Machine::take_contradictions`].
     contradictions: Vec<String>,
     eviction: EvictionState,
@@ -124,7 +121,7 @@ impl<S: Store> Machine<S> {
         let (delta_log, mut tables) = DeltaLog::open(&rows)?;
         let garbage = GarbageCollector::new(&tables);
         let next_due = first_expiry(&rows, tables.generation, 0)?;
-        let (prepared, txns) = (PreparedTable::open(&rows)?, TxnTable::open(&rows)?);
+        let locks = Locks::open(&rows)?;
         let progress = EntryProgress::open(&store)?;
         tables.slots.has_databases = databases::has_counters(&rows)?;
         if next_due == u64::MAX {
@@ -149,8 +146,7 @@ impl<S: Store> Machine<S> {
             factory: None,
             ownership_index: Index(0),
             export_cache: ExportCache::default(),
-            prepared,
-            txns,
+            locks,
             contradictions: Vec::new(),
             eviction: EvictionState::default(),
             defers_gc: false,
@@ -358,10 +354,12 @@ impl<S: Store> Machine<S> {
             return Ok(QueryAnswer::Reply(answer.map_or_else(not_sharded_error, Reply::Bulk)));
         }
         if let Read::Unsettled {} = read {
-            return Ok(QueryAnswer::Reply(self.txns.unresolved()));
+            return Ok(QueryAnswer::Reply(self.locks.barrier_status()));
         }
         if let Read::InDoubt {} = read {
-            return Ok(QueryAnswer::Reply(Reply::Bulk(encode_field(&self.prepared.in_doubt()))));
+            return Ok(QueryAnswer::Reply(Reply::Bulk(encode_field(
+                &self.locks.prepared.in_doubt(),
+            ))));
         }
         if let Read::Fetch { now, .. } = read {
             let mut reply = Reply::Nil;
@@ -402,20 +400,24 @@ impl<S: Store> Machine<S> {
             Read::Waiting { since, read } => (*since, &**read),
             read => (Index(u64::MAX), read),
         };
+        let is_expired = |key: &Bytes| {
+            let view = self.view(clock);
+            view.expiry(key).is_some_and(|at| at <= view.now())
+        };
         let locked = || {
-            let slot = self.read_conflict(read, since, clock)?;
+            let slot = self.locks.read_conflict(read, since, is_expired)?;
             Some(QueryAnswer::Closed { slot, gate: Gate::Frozen })
         };
         self.reject_if_closed(read).or_else(locked).map_or(Ok(read), Err)
     }
 
-    /// Returns the rejection for a read that touches an unserved slot or a lock of cluster version 2.
+    /// Returns the rejection for a read that touches an unserved slot.
     fn reject_if_closed(&self, read: &Read) -> Option<QueryAnswer> {
         let ownership = self.ownership.as_ref()?;
         let mut slots = SmallVec::<[Slot; 8]>::new();
         read.each_key(&mut |key| slots.push(Slot::of(key)));
         slots.extend(read.start_slot());
-        let closed = first_closed(&**ownership, slots).or_else(|| self.read_lock_conflict(read));
+        let closed = first_closed(&**ownership, slots);
         closed.map(|Closed { slot, gate }| QueryAnswer::Closed { slot, gate })
     }
 
@@ -715,7 +717,7 @@ impl<S: Store> Machine<S> {
         Ok(result)
     }
 
-    fn batch(&mut self) -> Batch<'_, S> {
+    pub(crate) fn batch(&mut self) -> Batch<'_, S> {
         let now = self.tables.log_time;
         Batch {
             store: &self.store,
@@ -731,8 +733,7 @@ impl<S: Store> Machine<S> {
             now,
             last_read: &self.last_read,
             export_cache: &mut self.export_cache,
-            prepared: &self.prepared,
-            txns: &self.txns,
+            locks: &self.locks,
             lookups: &self.applied_lookups,
             key_usage: self.eviction.key_usage.as_ref(),
             watched_keys: &mut self.watched_keys,

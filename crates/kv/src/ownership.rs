@@ -145,6 +145,13 @@ pub(crate) struct Closed {
     pub(crate) gate: Gate,
 }
 
+impl Closed {
+    /// Reports a lock conflict. To other commands, the slot looks like a frozen one.
+    pub(crate) fn locked(slot: Slot) -> Self {
+        Self { slot, gate: Gate::Frozen }
+    }
+}
+
 /// Returns the first unserved slot of a command. Prefers a slot that is not owned, since waiting
 /// for a frozen one would then be pointless.
 pub(crate) fn first_closed(

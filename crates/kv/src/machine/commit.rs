@@ -1,7 +1,6 @@
 //! The coordinator's side of two-phase commit: the entry that decides a batch of
 //! [speculatively executed](kontiki_commands::Speculation) requests.
 
-use bytes::Bytes;
 use kontiki_commands::command::txn::locks::LockSet;
 use kontiki_commands::command::txn::protocol::{Commit, Reads, Txn};
 use kontiki_commands::{Run, ScriptEffects};
@@ -37,7 +36,7 @@ impl<S: Store> Machine<S> {
         if let Some(completed) = self.progress.completed_commands(index) {
             self.resume_effects(index, effects, completed, outcomes)?;
         } else {
-            if self.prepared.is_committed(txn.id) {
+            if self.locks.prepared.is_committed(txn.id) {
                 self.report_contradiction(txn.id, "second commit");
             }
             let own_slot =
@@ -49,13 +48,13 @@ impl<S: Store> Machine<S> {
                 && self.is_before(valid_until)
                 && self.may_commit(&mut effects, keyspace)?;
             if is_valid && is_distributed && !injected(InjectedBug::DecisionUnkept) {
-                self.txns.changes += 1;
-                self.txns.counts.decided += 1;
-                self.prepared.commit(record, &mut self.overlay);
+                self.locks.changes += 1;
+                self.locks.counts.decided += 1;
+                self.locks.prepared.commit(record, &mut self.overlay);
             }
             self.finish_runs(index, effects, rejections, is_valid, outcomes)?;
         }
-        self.prepared.release(txn.id, &mut self.overlay);
+        self.locks.prepared.release(txn.id, &mut self.overlay);
         self.batch().expire(expiry::PER_WRITE)
     }
 
@@ -84,16 +83,12 @@ impl<S: Store> Machine<S> {
         let (keys, versions) = (take(&mut effects.keys), take(&mut effects.versions));
         let reads = Reads { keys, versions, scripts: take(&mut effects.scripts), keyspace };
         let writes = || effects.runs.iter().flat_map(|run| &run.commands);
-        let is_held = |key: &Bytes| {
-            self.prepared.holder(key).is_some() || self.first_locked([key].into_iter()).is_some()
-        };
-        let is_keyspace_held = keyspace.is_some()
-            && (self.prepared.conflicts(&LockSet::Group) || self.txns.conflicts(&LockSet::Group));
-        let is_locked = is_keyspace_held
-            || reads.keys.iter().any(|(key, _)| is_held(key))
-            || writes().any(|write| self.lock_conflict(write).is_some());
+        let (locks, version) = (&self.locks, self.cluster_version);
+        let is_locked = keyspace.is_some() && locks.conflicts(&LockSet::Group)
+            || reads.keys.iter().any(|(key, _)| locks.is_locked(key))
+            || writes().any(|write| locks.write_conflict(write, version).is_some());
         if is_locked || !self.serves_all(&reads, writes()) {
-            self.txns.counts.conflicts += u64::from(is_locked);
+            self.locks.counts.conflicts += u64::from(is_locked);
             return Ok(false);
         }
         Ok(self.validate(&reads, effects.now)? || injected(InjectedBug::ScriptOverOldState))

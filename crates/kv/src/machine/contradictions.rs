@@ -4,7 +4,7 @@
 //! So the entry has a deterministic result, and the driver logs the report. Reports are local to the
 //! replica, and never affect its state.
 
-use kontiki_commands::command::txn::steps::TxnId;
+use kontiki_commands::TxnId;
 use kontiki_values::Store;
 
 use super::Machine;
@@ -21,7 +21,7 @@ impl<S: Store> Machine<S> {
 
     /// Reports a contradiction that the current entry has revealed in a transaction.
     #[cold]
-    pub(super) fn report_contradiction(&mut self, id: TxnId, what: &str) {
+    pub(crate) fn report_contradiction(&mut self, id: TxnId, what: &str) {
         if self.contradictions.len() < CONTRADICTIONS_MAX {
             self.contradictions.push(format!("entry {}: {what} ({id:?})", self.current_index));
         }

@@ -3,11 +3,9 @@
 
 use bytes::Bytes;
 use kontiki_commands::command::Write;
-use kontiki_commands::key_rules::VERSION_2_ROW_KEY_BYTES_MAX;
-use kontiki_commands::txn_view::TxnView;
-use kontiki_commands::{Access as _, KEY_BYTES_MAX, Run, ScriptEffects, TxnStep, WriteRequest};
+use kontiki_commands::{Access as _, Run, ScriptEffects, WriteRequest};
 use kontiki_types::injection::{InjectedBug, injected};
-use kontiki_types::{ClientId, ClusterVersion, Index, Seq, Slot};
+use kontiki_types::{ClientId, Index, Seq, Slot};
 use kontiki_values::Store;
 
 use super::Machine;
@@ -148,7 +146,10 @@ impl<S: Store> Machine<S> {
         slots.extend(effects.keys.iter().map(|(key, _)| Slot::of(key)));
         first_closed(ownership, slots)
             .or_else(|| run.commands.iter().find_map(|command| self.lock_conflict(command)))
-            .or_else(|| self.first_locked(effects.keys.iter().map(|(key, _)| key)))
+            .or_else(|| {
+                let keys = effects.keys.iter().map(|(key, _)| key);
+                self.locks.legacy_v2.first_locked(keys).map(Closed::locked)
+            })
     }
 
     /// Returns whether the read set is still valid.
@@ -173,38 +174,6 @@ impl<S: Store> Machine<S> {
         batch.error.take().map_or(Ok(is_valid), Err)
     }
 
-    /// Returns whether the entry writes a row whose key stopped every replica of cluster version 2.
-    /// Those releases let scripts create keys of any length. No replica has applied such an entry,
-    /// so it can be skipped; any other entry with a long key must keep its effects, hence the trial
-    /// run.
-    fn writes_oversized_key(&mut self, effects: &ScriptEffects) -> Result<bool, MachineError> {
-        let commands = effects.runs.iter().flat_map(|run| &run.commands);
-        let mut longest = 0;
-        commands
-            .clone()
-            .for_each(|write| write.each_key(&mut |key| longest = longest.max(key.len())));
-        // Leaders of later versions check every key that a script names.
-        if longest <= KEY_BYTES_MAX || self.cluster_version >= ClusterVersion::THIRD {
-            return Ok(false);
-        }
-        let savepoint = self.savepoint(true);
-        let mut batch = self.batch();
-        batch.now = effects.now;
-        for write in commands {
-            if let Write::Joint { step } = write
-                && let TxnStep::Decide(decision) = &**step
-            {
-                decision.write.execute(&mut TxnView::new(&mut batch, decision)?);
-            } else {
-                write.execute(&mut batch);
-            }
-        }
-        batch.error.take().map_or(Ok(()), Err)?;
-        let is_oversized = self.overlay.longest_key_changed() > VERSION_2_ROW_KEY_BYTES_MAX;
-        self.roll_back(savepoint);
-        Ok(is_oversized)
-    }
-
     /// Executes a write's commands at the time of their speculative execution, which reproduces
     /// their effects. `first` commands of the entry precede them, and the entry's first `done`
     /// commands are skipped.
@@ -220,7 +189,7 @@ impl<S: Store> Machine<S> {
             (first + 1..).zip(&run.commands).filter(|(number, _)| *number > done)
         {
             if let Write::Joint { step } = command {
-                self.txn_step((**step).clone(), now, None)?;
+                self.apply_legacy_v2_step((**step).clone(), now, None)?;
                 continue;
             }
             let mut batch = self.batch();

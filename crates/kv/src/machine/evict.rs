@@ -223,8 +223,7 @@ impl<S: Store> Machine<S> {
             || header.is_expired(self.tables.log_time)
             || PageKey::is_page_key(&key)
             || SYSTEM_KEYS.iter().any(|system_key| **system_key == key)
-            || self.prepared.holder(&key).is_some()
-            || self.txns.has_locks_in(position.slot())
+            || !self.locks.may_evict(&key, position.slot())
         {
             return Ok(None);
         }
@@ -246,7 +245,7 @@ impl<S: Store> Machine<S> {
             let slot = Slot::of(key);
             let is_open =
                 self.ownership.as_ref().is_none_or(|ownership| ownership.gate(slot) == Gate::Open);
-            is_open && self.prepared.holder(key).is_none() && !self.txns.has_locks_in(slot)
+            is_open && self.locks.may_evict(key, slot)
         };
         let eligible: Vec<_> = victims.iter().filter(|(key, _)| open(key)).collect();
         let mut batch = self.batch();

@@ -14,7 +14,7 @@ use kontiki_types::LogTime;
 use super::Machine;
 use crate::query::QueryView;
 use crate::{MachineError, QueryAnswer};
-pub(crate) use kontiki_commands::command::txn::steps::TransferredValue;
+use kontiki_commands::TransferredValue;
 use kontiki_commands::command::{LARGE, Read, ScanPosition, Write};
 use kontiki_commands::{Access, Meter, Proposal, Record};
 use kontiki_values::layout;
@@ -73,7 +73,7 @@ impl<S: Store> Machine<S> {
     /// Returns whether an entry will be slow to apply, because it processes large values or many
     /// keys.
     pub fn takes_long(&self, payload: &Bytes) -> bool {
-        if self.txns.group_lock_slot(None).is_some() || Proposal::is_large(payload) {
+        if self.locks.may_unlock_slowly() || Proposal::is_large(payload) {
             return true;
         }
         let Some(mut writes) = Proposal::long_writes(payload) else {

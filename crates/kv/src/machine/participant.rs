@@ -1,23 +1,23 @@
-//! A participant's side of two-phase commit, and the lock checks of other commands.
+//! A participant's side of two-phase commit.
 //!
 //! See `docs/internals/transactions.md` for the protocol.
 
 use bytes::Bytes;
 use kontiki_commands::Access as _;
+use kontiki_commands::command::Write;
+use kontiki_commands::command::txn::encoding::decode_field;
 use kontiki_commands::command::txn::locks::LockSet;
-use kontiki_commands::command::txn::protocol::{Part, Payload, Reads, Step, Txn};
-use kontiki_commands::command::txn::steps::{TxnId, decode_field};
-use kontiki_commands::command::{Read, Write};
+use kontiki_commands::command::txn::protocol::{Part, Payload, Reads, Step, Txn, TxnId};
 use kontiki_types::injection::{InjectedBug, injected};
-use kontiki_types::{Index, LogTime, Slot};
+use kontiki_types::{LogTime, Slot};
 use kontiki_values::position::ScanPosition;
 use kontiki_values::{Reply, Store, layout};
 
 use super::Machine;
 use crate::MachineError;
 use crate::expiry::first_expiry;
+use crate::locks::prepared::Prepared;
 use crate::ownership::first_closed;
-use crate::prepared::Prepared;
 use crate::state::expiry_cursor::ExpiryCursor;
 
 impl<S: Store> Machine<S> {
@@ -25,15 +25,15 @@ impl<S: Store> Machine<S> {
     pub(super) fn participate(&mut self, step: Step) -> Result<Reply, MachineError> {
         match step {
             Step::Stage { txn, number, chunk, .. } => {
-                if self.prepared.get(txn.id).is_some_and(|held| number >= held.part.staged) {
+                if self.locks.prepared.get(txn.id).is_some_and(|held| number >= held.part.staged) {
                     self.report_contradiction(txn.id, "new chunk for a prepared transaction");
                 }
-                self.txns.changes += 1;
-                self.prepared.stage(txn, number, chunk, &mut self.overlay);
+                self.locks.changes += 1;
+                self.locks.prepared.stage(txn, number, chunk, &mut self.overlay);
             }
             Step::Prepare { txn, locks, part, .. } => {
                 if !self.prepare(txn, locks, part)? {
-                    self.txns.counts.conflicts += 1;
+                    self.locks.counts.conflicts += 1;
                     return Ok(Reply::Nil);
                 }
             }
@@ -44,11 +44,15 @@ impl<S: Store> Machine<S> {
 
     /// Validates a part and takes its locks. Returns whether the group can commit it.
     fn prepare(&mut self, txn: Txn, locks: LockSet, part: Payload) -> Result<bool, MachineError> {
-        if self.prepared.get(txn.id).is_some_and(|held| held.locks != locks || held.part != part) {
+        if self
+            .locks
+            .prepared
+            .get(txn.id)
+            .is_some_and(|held| held.locks != locks || held.part != part)
+        {
             self.report_contradiction(txn.id, "second, different prepare");
         }
-        let is_locked = self.prepared.conflicts(&locks) || self.txns.conflicts(&locks);
-        if is_locked || self.txns.barrier_slot(txn.id).is_some() {
+        if !self.locks.may_prepare(&locks) {
             return Ok(false);
         }
         // An abort may have overtaken the prepare, and deleted its chunks.
@@ -61,21 +65,25 @@ impl<S: Store> Machine<S> {
             && self.is_before(valid_until)
             && (self.validate(&reads, now)? || injected(InjectedBug::PrepareUnvalidated));
         if is_valid {
-            self.txns.changes += 1;
+            self.locks.changes += 1;
             let (index, since) = (self.current_index, self.tables.log_time);
-            self.prepared.prepare(txn, Prepared { index, since, locks, part }, &mut self.overlay);
+            self.locks.prepared.prepare(
+                txn,
+                Prepared { index, since, locks, part },
+                &mut self.overlay,
+            );
         }
         Ok(is_valid)
     }
 
     /// Applies or drops a transaction's prepared writes, and releases its locks.
     fn resolve(&mut self, id: TxnId, is_committed: bool) -> Result<(), MachineError> {
-        if !is_committed && self.prepared.is_committed(id) {
+        if !is_committed && self.locks.prepared.is_committed(id) {
             self.report_contradiction(id, "abort of a committed transaction");
         }
-        if let Some(prepared) = self.prepared.get(id) {
+        if let Some(prepared) = self.locks.prepared.get(id) {
             let held_ms = self.tables.log_time.0.saturating_sub(prepared.since.0);
-            self.txns.counts.longest_ms = self.txns.counts.longest_ms.max(held_ms);
+            self.locks.counts.longest_ms = self.locks.counts.longest_ms.max(held_ms);
             if (is_committed || injected(InjectedBug::AbortApplies))
                 && let Some(part) = self.load_part(id, &prepared.part)?
             {
@@ -83,12 +91,12 @@ impl<S: Store> Machine<S> {
             } else if is_committed {
                 self.report_contradiction(id, "committed part is missing or undecodable");
             }
-        } else if is_committed && self.prepared.chunks(id) > 0 {
+        } else if is_committed && self.locks.prepared.chunks(id) > 0 {
             // A repeated decision would find no chunks either.
             self.report_contradiction(id, "commit without this participant's vote");
         }
-        self.txns.changes += u64::from(self.prepared.release(id, &mut self.overlay));
-        if self.prepared.has_skipped_expiry.take() {
+        self.locks.changes += u64::from(self.locks.prepared.release(id, &mut self.overlay));
+        if self.locks.prepared.has_skipped_expiry.take() {
             (self.next_due, self.first_skipped) = (0, u64::MAX);
             self.expiry_cursor = ExpiryCursor::default();
         }
@@ -137,7 +145,7 @@ impl<S: Store> Machine<S> {
             if number == 0 {
                 // Chunks are equally long. Growing the buffer would briefly hold it twice.
                 // The entry's count is not trusted with an allocation.
-                let chunks = self.prepared.chunks(id).min(*staged);
+                let chunks = self.locks.prepared.chunks(id).min(*staged);
                 bytes.reserve(chunk.len() * chunks as usize + tail.len());
             }
             bytes.extend_from_slice(&chunk);
@@ -191,49 +199,11 @@ impl<S: Store> Machine<S> {
         batch.error.take().map_or(Ok(is_valid), Err)
     }
 
-    /// Returns the slot of a prepared transaction's lock that `write` must wait for, if any.
-    pub(super) fn prepared_conflict(&self, write: &Write) -> Option<Slot> {
-        if self.prepared.has_no_participations() {
-            return None;
-        }
-        if write.covers_keyspace() {
-            return self.prepared.conflicts(&LockSet::Group).then(|| write.home_slot());
-        }
-        let mut locked = None;
-        write.each_key(&mut |key| {
-            locked = locked.or_else(|| self.prepared.holder(key).map(|_| Slot::of(key)));
-        });
-        locked
-    }
-
-    /// Returns the slot of a lock that a read must wait for, if it was taken at or before `since`.
-    ///
-    /// A later transaction cannot have been acknowledged when the read arrived, so the read may
-    /// precede it. But then it must not find a key expired that the transaction has seen alive.
-    pub(super) fn read_conflict(&self, read: &Read, since: Index, clock: LogTime) -> Option<Slot> {
-        if self.prepared.has_no_participations() || injected(InjectedBug::HeldKeysRead) {
-            return None;
-        }
-        // A read of all keys could miss those of an acknowledged transaction.
-        if let Some(slot) = read.start_slot() {
-            let mut earlier = self.prepared.all().filter(|held| held.index <= since);
-            return earlier.any(|held| !held.locks.is_empty()).then_some(slot);
-        }
-        let (view, mut locked) = (self.view(clock), None);
-        read.each_key(&mut |key| {
-            let is_expired = || view.expiry(key).is_some_and(|at| at <= view.now());
-            if self.prepared.holder(key).is_some_and(|held| held.index <= since || is_expired()) {
-                locked.get_or_insert_with(|| Slot::of(key));
-            }
-        });
-        locked
-    }
-
     /// Returns the writes that a step executes, or `None` if they are certain to take long.
     pub(super) fn writes_of_step(&self, step: &Step) -> Option<Vec<Write>> {
         let (id, payload) = match step {
             Step::Prepare { part, .. } if part.staged > 0 => return None,
-            Step::Resolve { id, is_committed: true } => match self.prepared.get(*id) {
+            Step::Resolve { id, is_committed: true } => match self.locks.prepared.get(*id) {
                 Some(held) => (*id, &held.part),
                 None => return Some(Vec::new()),
             },

@@ -17,7 +17,7 @@ use crate::state::expiry_cursor::ExpiryCursor;
 use crate::state::export_cache::ExportCache;
 
 /// The state that has no undo log of its own.
-pub(super) struct Savepoint {
+pub(crate) struct Savepoint {
     generation: u64,
     next_due: u64,
     events: usize,
@@ -26,7 +26,7 @@ pub(super) struct Savepoint {
 impl<S: Store> Machine<S> {
     /// Runs `execute` for `write` within the budget of its entry. Returns the result, or the error
     /// reply if the budget was exceeded and everything was rolled back.
-    pub(super) fn within_budget<T>(
+    pub(crate) fn within_budget<T>(
         &mut self,
         budget: Option<Budget>,
         write: &Write,
@@ -59,7 +59,7 @@ impl<S: Store> Machine<S> {
 
     /// Sets a savepoint. A single in-place update always fits its budget, so only a write of
     /// several commands has to keep a copy of the collection.
-    pub(super) fn savepoint(&mut self, has_several_commands: bool) -> Savepoint {
+    pub(crate) fn savepoint(&mut self, has_several_commands: bool) -> Savepoint {
         self.overlay.begin(has_several_commands);
         self.tables.slots.begin();
         Savepoint {
@@ -69,7 +69,7 @@ impl<S: Store> Machine<S> {
         }
     }
 
-    pub(super) fn roll_back(&mut self, savepoint: Savepoint) {
+    pub(crate) fn roll_back(&mut self, savepoint: Savepoint) {
         self.overlay.roll_back();
         self.tables.slots.roll_back();
         self.tables.generation = savepoint.generation;

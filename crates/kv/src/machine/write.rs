@@ -4,7 +4,7 @@ use bytes::Bytes;
 use kontiki_commands::WriteRequest;
 use kontiki_commands::budget::{Budget, reply_weight};
 use kontiki_commands::command::Write;
-use kontiki_commands::command::txn::protocol::Step;
+use kontiki_commands::command::txn::protocol::{Control, Step};
 use kontiki_commands::key_rules::{KEY_BYTES_MAX, RESERVED, STORED_KEY_BYTES_MAX};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClientId, ClusterVersion, Index, LogTime, Seq, Slot, split_key};
@@ -21,12 +21,12 @@ use crate::state::overlay::Merged;
 use crate::{Gate, MachineError, Verdict};
 
 /// An executed write, from which its completion record is built.
-pub(super) struct Completed<'a> {
-    pub(super) seq: Seq,
-    pub(super) slot: Slot,
-    pub(super) deadline: LogTime,
-    pub(super) digest: u64,
-    pub(super) reply: &'a Reply,
+pub(crate) struct Completed<'a> {
+    pub(crate) seq: Seq,
+    pub(crate) slot: Slot,
+    pub(crate) deadline: LogTime,
+    pub(crate) digest: u64,
+    pub(crate) reply: &'a Reply,
 }
 
 impl<S: Store> Machine<S> {
@@ -49,6 +49,10 @@ impl<S: Store> Machine<S> {
         closed.or_else(|| self.lock_conflict(write))
     }
 
+    pub(super) fn lock_conflict(&self, write: &Write) -> Option<Closed> {
+        self.locks.write_conflict(write, self.cluster_version).map(Closed::locked)
+    }
+
     /// Applies a client's write (rules "exactly once" and "connection order").
     pub(super) fn write(
         &mut self,
@@ -66,9 +70,7 @@ impl<S: Store> Machine<S> {
         // Check ownership before deduplication: the completion record may have migrated with its
         // slot.
         if let Some(Closed { slot, gate }) = self.blocking_slot_of_write(request.slot, &write) {
-            let is_locked =
-                self.prepared_conflict(&write).is_some() || self.txns.has_locks_in(slot);
-            self.txns.counts.conflicts += u64::from(is_locked);
+            self.locks.counts.conflicts += u64::from(self.lock_conflict(&write).is_some());
             return Ok(Verdict::Closed { slot, gate });
         }
         let mut now = self.tables.log_time;
@@ -160,7 +162,7 @@ impl<S: Store> Machine<S> {
     }
 
     /// Stores the completion record of an executed write.
-    pub(super) fn complete(
+    pub(crate) fn complete(
         &mut self,
         id: ClientId,
         raised_low: Option<Seq>,
@@ -198,8 +200,11 @@ impl<S: Store> Machine<S> {
         if let Write::Txn { step } = write {
             return self.participate(*step);
         }
+        if let Some(control) = Control::of(&write) {
+            return self.apply_control(control);
+        }
         if let Write::Joint { step } = write {
-            return self.txn_step(*step, self.tables.log_time, budget);
+            return self.apply_legacy_v2_step(*step, self.tables.log_time, budget);
         }
         let creates_garbage = write.leaves_garbage();
         let reply = match (write, budget) {
@@ -218,7 +223,7 @@ impl<S: Store> Machine<S> {
     }
 
     /// Loads the reply of a completion record.
-    pub(super) fn load_reply(
+    pub(crate) fn load_reply(
         &self,
         recorded: &RecordedReply,
         (client, seq, slot): (ClientId, Seq, Slot),
@@ -258,7 +263,7 @@ fn validate_keys(write: &Write, cluster_version: ClusterVersion) -> Option<Reply
     let is_legacy = cluster_version < ClusterVersion::THIRD;
     let bytes_max = if is_legacy { KEY_BYTES_MAX } else { STORED_KEY_BYTES_MAX };
     let (mut longest, mut is_page_key) = (0, false);
-    super::legacy::each_checked_key(write, cluster_version, &mut |key| {
+    crate::legacy_v2::each_checked_key(write, cluster_version, &mut |key| {
         longest = longest.max(if is_legacy { key.len() } else { split_key(key).1.len() });
         is_page_key |= PageKey::is_page_key(key);
     });

@@ -307,8 +307,7 @@ impl<S: Store> Batch<'_, S> {
 impl<S: Store> SlotRows for Batch<'_, S> {
     fn are_kept(&self, slots: &[Slot]) -> bool {
         let is_listed = |slot| slots.binary_search(&slot).is_ok();
-        (self.prepared.pins(is_listed) || self.txns.pinned_slot(is_listed).is_some())
-            && !injected(InjectedBug::FrozenWhileHeld)
+        self.locks.pins(is_listed) && !injected(InjectedBug::FrozenWhileHeld)
     }
 
     fn open(&mut self, slots: &[Slot], incarnation: u32) {

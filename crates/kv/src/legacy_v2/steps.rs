@@ -1,134 +1,38 @@
-//! The replicated steps of two-phase commit in cluster version 2 ([`TxnStep`]), and the checks of
-//! their locks for other commands.
+//! The execution of [`TxnStep`]s.
 
 use std::collections::BTreeSet;
 use std::convert::identity;
 
 use bytes::Bytes;
 use kontiki_commands::budget::{Budget, Scope, Usage, logical_bytes, reply_weight};
+use kontiki_commands::command::generic::keyspace::SwapDb;
+use kontiki_commands::command::scripting::scripts;
+use kontiki_commands::command::txn::swap_db::{self, SwapShare};
+use kontiki_commands::legacy_v2::{TxnView, swapped_databases};
+use kontiki_commands::{Access as _, AccessMut as _, Meter, TransferredValue, Values};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{LogTime, Slot};
-
-use super::write::Completed;
-use super::{Machine, legacy};
-use crate::ownership::Closed;
-use crate::state::delta_log::free_reply;
-use crate::txn::TxnCounts;
-use crate::{Gate, MachineError};
-pub(crate) use kontiki_commands::command::generic::keyspace::SwapDb;
-pub(crate) use kontiki_commands::command::scripting::scripts;
-pub(crate) use kontiki_commands::command::txn::steps::{
-    Decided, Decision, Held, RequestId, TransferredValue, TxnId, TxnStep, Values, WITHDRAWN,
-};
-pub(crate) use kontiki_commands::command::txn::swap_db::{self, SwapShare, swapped_databases};
-use kontiki_commands::command::{Read, Write};
-use kontiki_commands::txn_view::TxnView;
-use kontiki_commands::{Access as _, AccessMut as _, Meter};
 use kontiki_values::{BadBytes, Reply, Store};
+
+use super::{Decided, Decision, Held, RequestId, TxnStep};
+use crate::machine::Completed;
+use crate::state::delta_log::free_reply;
+use crate::{Control, Machine, MachineError, Txn};
 
 /// The maximum size of the values that a participant returns for one transaction.
 const TRANSFER_BYTES_MAX: usize = 4 << 20;
 
 impl<S: Store> Machine<S> {
-    /// Returns the number of changes to the lock table and commit records since the machine was
-    /// opened.
-    pub fn txn_changes(&self) -> u64 {
-        self.txns.changes
-    }
-
-    /// Returns the statistics of cross-group transactions since the machine was opened.
-    pub fn txn_counts(&self) -> TxnCounts {
-        self.txns.counts
-    }
-
-    /// Returns the slot of a lock that `write` must wait for, if any.
-    pub(super) fn lock_conflict(&self, write: &Write) -> Option<Closed> {
-        let waits = !matches!(write, Write::Joint { step } if !step.waits());
-        if waits && let Some(slot) = self.prepared_conflict(write) {
-            return Some(lock_wait(slot));
-        }
-        if self.txns.is_empty() {
-            return None;
-        }
-        // `own_txn` is the step's own transaction, whose locks are not conflicts.
-        let own_txn = match write {
-            Write::Joint { step } if !step.waits() => return None,
-            Write::Txn { .. } => return None,
-            Write::Joint { step } => {
-                if let TxnStep::Hold { id, .. } = &**step
-                    && let Some(slot) = self.txns.barrier_slot(*id)
-                {
-                    return Some(lock_wait(slot));
-                }
-                if step.needs_group_lock()
-                    && let Some(slot) = self.txns.other_lock_slot(step.id())
-                {
-                    return Some(lock_wait(slot));
-                }
-                if step.is_decision() && injected(InjectedBug::HeldKeysDecided) {
-                    return None;
-                }
-                Some(step.id())
-            }
-            _ if injected(InjectedBug::HeldKeysWritten) => return None,
-            _ => None,
-        };
-        if let Some(slot) = self.txns.group_lock_slot(own_txn) {
-            return Some(lock_wait(slot));
-        }
-        // Flushes and `SWAPDB` affect all keys, so they wait for every unresolved transaction.
-        if write.leaves_garbage() || write.data::<SwapDb>().is_some() {
-            return self.txns.unresolved_slot().map(lock_wait);
-        }
-        let mut locked = None;
-        legacy::each_checked_key(write, self.cluster_version, &mut |key| {
-            if locked.is_none() && self.txns.is_locked(key, own_txn) {
-                locked = Some(Slot::of(key));
-            }
-        });
-        locked.map(lock_wait)
-    }
-
-    /// Returns the slot of the group-wide lock, or of the first locked key among `keys`.
-    pub(super) fn first_locked<'a>(
-        &self,
-        mut keys: impl Iterator<Item = &'a Bytes>,
-    ) -> Option<Closed> {
-        if self.txns.is_empty() {
-            return None;
-        }
-        let group_lock = self.txns.group_lock_slot(None);
-        let key_lock = || keys.find(|key| self.txns.is_locked(key, None)).map(|key| Slot::of(key));
-        group_lock.or_else(key_lock).map(lock_wait)
-    }
-
-    /// Returns the slot of a lock that `read` must wait for, if any.
-    pub(super) fn read_lock_conflict(&self, read: &Read) -> Option<Closed> {
-        if self.txns.is_empty() || injected(InjectedBug::HeldKeysRead) {
-            return None;
-        }
-        if let Some(slot) = self.txns.group_lock_slot(None) {
-            return Some(lock_wait(slot));
-        }
-        if read.start_slot().is_some() {
-            // A whole-keyspace read could miss keys of an acknowledged transaction.
-            return self.txns.unresolved_slot().map(lock_wait);
-        }
-        let mut keys = Vec::new();
-        read.each_key(&mut |key| keys.push(key));
-        self.first_locked(keys.into_iter())
-    }
-
     /// Executes a two-phase commit step. A commit's command observes `time`. The caller has checked
     /// ownership and locks.
-    pub(super) fn txn_step(
+    pub(crate) fn apply_legacy_v2_step(
         &mut self,
         step: TxnStep,
         time: LogTime,
         budget: Option<Budget>,
     ) -> Result<Reply, MachineError> {
         let now = self.tables.log_time;
-        if matches!(step, TxnStep::Decide(_)) && self.txns.is_committed(step.id()) {
+        if matches!(step, TxnStep::Decide(_)) && self.locks.legacy_v2.is_committed(step.id()) {
             self.report_contradiction(step.id(), "second commit");
         }
         match step {
@@ -179,7 +83,7 @@ impl<S: Store> Machine<S> {
                     return Ok(too_large(bytes as u64));
                 }
                 let held = Held { home: coordinator, deadline, since: now, keys };
-                self.txns.lock(id, held, &mut self.overlay);
+                self.locks.legacy_v2.lock(id, held, &mut self.overlay);
                 Ok(values.reply())
             }
             TxnStep::Rehearse(_) => Ok(scripts::not_speculated_error().unwrap_or_else(identity)),
@@ -196,7 +100,7 @@ impl<S: Store> Machine<S> {
                 {
                     let keys = decision.held.into_iter().map(|(key, _)| (key, None)).collect();
                     let decided = Decided { home: decision.home, keys, record: None };
-                    self.txns.commit(decision.id, decided, &mut self.overlay);
+                    self.locks.legacy_v2.commit(decision.id, decided, &mut self.overlay);
                     return Ok(reply);
                 }
                 // The commit point: execute the command over the local keys and the participants'
@@ -227,7 +131,7 @@ impl<S: Store> Machine<S> {
                 if let Some((request_id, reply)) = record.take_if(|_| is_local) {
                     self.store_completion_record(&request_id, &reply);
                 }
-                self.txns.commit(
+                self.locks.legacy_v2.commit(
                     id,
                     Decided { home: coordinator, keys, record },
                     &mut self.overlay,
@@ -237,7 +141,7 @@ impl<S: Store> Machine<S> {
             TxnStep::Release { id, keys, record } => {
                 // Unlock. Only keys still locked by this transaction are written, so a duplicate
                 // has no effect.
-                let released = self.txns.unlock(id, &keys, now, &mut self.overlay);
+                let released = self.locks.legacy_v2.unlock(id, &keys, now, &mut self.overlay);
                 let record = record.filter(|_| !released.is_empty());
                 let mut batch = self.batch();
                 for (key, change) in released {
@@ -259,14 +163,10 @@ impl<S: Store> Machine<S> {
                 }
                 Ok(Reply::Ok)
             }
-            TxnStep::Withdraw { id, home: coordinator, deadline } => {
-                self.abort_txn(id, coordinator, deadline)
+            TxnStep::Withdraw { id, home, deadline } => {
+                self.apply_control(Control::Query(Txn { id, home, deadline }))
             }
-            TxnStep::Forget { id, .. } => {
-                self.prepared.forget(id, &mut self.overlay);
-                self.txns.forget(id, &mut self.overlay);
-                Ok(Reply::Ok)
-            }
+            TxnStep::Forget { id, home } => self.apply_control(Control::Forget { id, home }),
         }
     }
 
@@ -326,7 +226,11 @@ impl<S: Store> Machine<S> {
         let is_committed = reply == Reply::Ok;
         let keys =
             held.into_iter().map(|(key, share)| (key, is_committed.then_some(share))).collect();
-        self.txns.commit(id, Decided { home: coordinator, keys, record: None }, &mut self.overlay);
+        self.locks.legacy_v2.commit(
+            id,
+            Decided { home: coordinator, keys, record: None },
+            &mut self.overlay,
+        );
         Ok(reply)
     }
 
@@ -363,41 +267,6 @@ impl<S: Store> Machine<S> {
             now,
         );
     }
-
-    /// Aborts a transaction unless it has committed. The abort record is a completion record under
-    /// the transaction id, which fences a late commit.
-    fn abort_txn(
-        &mut self,
-        id: TxnId,
-        slot: Slot,
-        deadline: LogTime,
-    ) -> Result<Reply, MachineError> {
-        let (now, TxnId { client, seq }) = (self.tables.log_time, id);
-        let session = self.tables.clients.get_or_create(client);
-        let may_commit = seq >= session.low(now) && now <= deadline;
-        let is_committed = self.prepared.is_committed(id) || self.txns.is_committed(id);
-        let has_commit_record = Reply::Integer(is_committed.into());
-        match session.record(seq, slot, now).map(|record| (record.digest, record.reply.clone())) {
-            Some((ABORT_DIGEST, _)) if is_committed => {
-                self.report_contradiction(id, "both a commit record and an abort record");
-            }
-            Some((ABORT_DIGEST, _)) => {}
-            Some((_, recorded)) => {
-                return Ok(Reply::Array(vec![
-                    has_commit_record,
-                    self.load_reply(&recorded, (client, seq, slot))?,
-                ]));
-            }
-            None if is_committed => return Ok(Reply::Array(vec![has_commit_record])),
-            None if may_commit && !injected(InjectedBug::WithdrawnWithoutTrace) => {
-                let digest = ABORT_DIGEST;
-                let completed = Completed { seq, slot, deadline, digest, reply: &Reply::Nil };
-                self.complete(client, None, completed, now);
-            }
-            None => {}
-        }
-        Ok(Reply::Integer(WITHDRAWN))
-    }
 }
 
 fn too_large(bytes: u64) -> Reply {
@@ -413,11 +282,3 @@ const NUMBER_REUSED: &[u8] =
 
 const REQUEST_EXPIRED: &[u8] =
     b"UNKNOWN the write came too late; an earlier copy of it may have been applied";
-
-/// The digest of an abort record, which has no command.
-const ABORT_DIGEST: u64 = 0;
-
-/// Reports a lock conflict. To other commands, the slot looks like a frozen one.
-fn lock_wait(slot: Slot) -> Closed {
-    Closed { slot, gate: Gate::Frozen }
-}

@@ -14,12 +14,12 @@ use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::hash::{Hash, Hasher};
 
 use bytes::Bytes;
-use kontiki_commands::command::txn::steps::{Change, Decided, Held, TransferredValue, TxnId};
+use kontiki_commands::{TransferredValue, TxnId};
 use kontiki_testkit::form::scaled;
 use kontiki_types::{ClientId, LogTime, Seq, Slot};
 use kontiki_values::Kind;
 
-use super::TxnTable;
+use super::{Change, Decided, Held, TxnTable};
 use crate::state::overlay::Overlay;
 
 const KEYS: [&[u8]; 2] = [b"a", b"b"];
@@ -259,7 +259,7 @@ impl World {
         }
         for key in 0..2 {
             let owner = self.keys[key].owner;
-            let is_pinned = self.groups[owner].pinned_slot(|other| other == slot(key)).is_some();
+            let is_pinned = self.groups[owner].pins(|other| other == slot(key));
             if self.budget[2] > 0 && (!is_pinned || !self.has(Rule::LockedSlotsDoNotMigrate)) {
                 for to in (0..GROUPS).filter(|to| *to != owner) {
                     let mut next = self.clone();

@@ -1,4 +1,4 @@
-//! The replicated steps of two-phase commit, at the coordinator and the participants.
+//! The replicated steps of version 2's two-phase commit, at the coordinator and the participants.
 
 use bytes::Bytes;
 use kontiki_kv::command::{Parsed, Read, Write as Command};
@@ -219,6 +219,8 @@ fn barrier_blocks_only_new_transactions() {
     let is_locked = |verdict| matches!(verdict, Verdict::Done(Reply::Bulk(_)));
     assert!(is_locked(group.write(prepare(1, "first".into()))));
     assert!(is_locked(group.write(prepare(2, barrier_key(0)))));
+    // Both kinds of lock share a table in the store.
+    group.machine = ImportingOwnership::open_machine(group.machine.into_store());
     let (slot, gate) = (Slot::of(&barrier_key(0)), Gate::Frozen);
     for key in ["second".into(), barrier_key(1)] {
         assert_eq!(group.write(prepare(3, key)), Verdict::Closed { slot, gate });

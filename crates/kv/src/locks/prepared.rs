@@ -13,10 +13,10 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use kontiki_commands::command::txn::encoding::{decode_field, encode_field};
 use kontiki_commands::command::txn::locks::LockSet;
-use kontiki_commands::command::txn::protocol::{CommitRecord, InDoubt, Payload, Txn};
-use kontiki_commands::command::txn::steps::{TxnId, decode_field, encode_field};
-use kontiki_types::injection::{InjectedBug, injected};
+use kontiki_commands::command::txn::protocol::{CommitRecord, InDoubt, Payload, Txn, TxnId};
+use kontiki_commands::command::{Read, Write};
 use kontiki_types::{Index, LogTime, Slot};
 use kontiki_values::codec::fields;
 use kontiki_values::layout;
@@ -59,9 +59,6 @@ pub(crate) struct PreparedTable {
 impl PreparedTable {
     pub(crate) fn open(rows: &impl Rows) -> Result<Self, MachineError> {
         let mut table = Self::default();
-        if injected(InjectedBug::HoldsForgottenAtStart) {
-            return Ok(table);
-        }
         let (from, to) = layout::all_txn_prepared();
         for (_, row) in rows.range(&from, &to, usize::MAX)? {
             let participation: Participation = decode_field(&row.into_bytes())?;
@@ -89,9 +86,46 @@ impl PreparedTable {
         self.participations.get(&id).map_or(0, |participation| participation.chunks)
     }
 
-    /// Returns whether no transaction is prepared or has staged chunks.
-    pub(crate) fn has_no_participations(&self) -> bool {
-        self.participations.is_empty()
+    /// Returns the slot of a prepared transaction's lock that `write` must wait for, if any.
+    pub(super) fn write_conflict(&self, write: &Write) -> Option<Slot> {
+        if self.participations.is_empty() {
+            return None;
+        }
+        if write.covers_keyspace() {
+            return self.conflicts(&LockSet::Group).then(|| write.home_slot());
+        }
+        let mut locked = None;
+        write.each_key(&mut |key| {
+            locked = locked.or_else(|| self.holder(key).map(|_| Slot::of(key)));
+        });
+        locked
+    }
+
+    /// Returns the slot of a lock that a read must wait for, if it was taken at or before `since`.
+    ///
+    /// A later transaction cannot have been acknowledged when the read arrived, so the read may
+    /// precede it. But then it must not find a key expired that the transaction has seen alive.
+    pub(super) fn read_conflict(
+        &self,
+        read: &Read,
+        since: Index,
+        is_expired: impl Fn(&Bytes) -> bool,
+    ) -> Option<Slot> {
+        if self.participations.is_empty() {
+            return None;
+        }
+        // A read of all keys could miss those of an acknowledged transaction.
+        if let Some(slot) = read.start_slot() {
+            let mut earlier = self.all().filter(|held| held.index <= since);
+            return earlier.any(|held| !held.locks.is_empty()).then_some(slot);
+        }
+        let mut locked = None;
+        read.each_key(&mut |key| {
+            if self.holder(key).is_some_and(|held| held.index <= since || is_expired(key)) {
+                locked.get_or_insert_with(|| Slot::of(key));
+            }
+        });
+        locked
     }
 
     /// Returns the transaction that has locked `key`, if any.
@@ -100,13 +134,13 @@ impl PreparedTable {
     }
 
     /// Returns whether any of `locks` is held.
-    pub(crate) fn conflicts(&self, locks: &LockSet) -> bool {
+    pub(super) fn conflicts(&self, locks: &LockSet) -> bool {
         self.all().any(|prepared| prepared.locks.overlaps(locks))
     }
 
     /// Returns whether a slot matching `predicate` has a lock or a commit record, and thus cannot
     /// migrate.
-    pub(crate) fn pins(&self, predicate: impl Fn(Slot) -> bool) -> bool {
+    pub(super) fn pins(&self, predicate: impl Fn(Slot) -> bool) -> bool {
         let is_locked = |prepared: &Prepared| match &prepared.locks {
             LockSet::Keys(keys) => keys.iter().any(|key| predicate(Slot::of(key))),
             LockSet::Group => true,
@@ -155,7 +189,7 @@ impl PreparedTable {
         self.commit_records.insert(id, record);
     }
 
-    pub(crate) fn forget(&mut self, id: TxnId, overlay: &mut Overlay) {
+    pub(super) fn forget(&mut self, id: TxnId, overlay: &mut Overlay) {
         if self.commit_records.remove(&id).is_some() {
             overlay.delete(layout::txn_decision(id.client, id.seq));
         }

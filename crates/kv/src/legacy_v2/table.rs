@@ -1,5 +1,4 @@
-//! The lock table and commit records of the transactions of cluster version 2 (see
-//! [`TxnStep`](kontiki_commands::TxnStep)). The module `prepared` has those of the current protocol.
+//! The lock table and the commit records.
 //!
 //! # Invariants
 //!
@@ -13,29 +12,16 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
+use kontiki_commands::command::generic::keyspace::SwapDb;
+use kontiki_commands::command::{Read, Write};
+use kontiki_commands::legacy_v2::GROUP_LOCK_PREFIX;
 use kontiki_types::injection::{InjectedBug, injected};
-use kontiki_types::{LogTime, Slot};
+use kontiki_types::{ClusterVersion, LogTime, Slot};
+use kontiki_values::{Reply, layout};
 
-use crate::MachineError;
+use super::{Change, Decided, Held, TxnStep, Unresolved, each_checked_key};
 use crate::state::overlay::{Overlay, Rows};
-use kontiki_commands::command::txn::locks::LockSet;
-pub(crate) use kontiki_commands::command::txn::steps::{
-    Change, Decided, Held, TxnId, Unresolved, decode_field, encode_field,
-};
-pub(crate) use kontiki_commands::command::txn::swap_db::GROUP_LOCK_PREFIX;
-use kontiki_values::Reply;
-use kontiki_values::layout;
-
-/// The prefix of snapshot barrier keys. See [`barrier_key`].
-const BARRIER_PREFIX: &[u8] = b"\xffdb\xfe\xfd\x10rest{";
-
-/// Returns a snapshot barrier key, whose slot is determined by `number`.
-///
-/// While a transaction locks this key, no other transaction can prepare in the group. The key never
-/// has a value.
-pub fn barrier_key(number: u32) -> Bytes {
-    [BARRIER_PREFIX, number.to_string().as_bytes(), b"}"].concat().into()
-}
+use crate::{Barrier, LockSet, MachineError, TxnCounts, TxnId, decode_field, encode_field};
 
 /// A group's lock table and commit records.
 #[derive(Clone, Debug, Default)]
@@ -48,24 +34,10 @@ pub(crate) struct TxnTable {
     pub(crate) counts: TxnCounts,
 }
 
-/// Statistics of a group's cross-group transactions since its state was opened.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct TxnCounts {
-    /// The number of transactions decided with this group as coordinator.
-    pub decided: u64,
-    /// The number of times that a write had to wait for a locked key.
-    pub conflicts: u64,
-    /// The longest time that a lock was held, in milliseconds of log time.
-    pub longest_ms: u64,
-}
-
 impl TxnTable {
     /// Loads the locks and commit records from the store.
     pub(crate) fn open(rows: &impl Rows) -> Result<Self, MachineError> {
         let mut txns = Self::default();
-        if injected(InjectedBug::HoldsForgottenAtStart) {
-            return Ok(txns);
-        }
         let (from, to) = layout::txn_tables();
         for (key, row) in rows.range(&from, &to, usize::MAX)? {
             let row = row.into_bytes();
@@ -73,7 +45,7 @@ impl TxnTable {
             let id = TxnId { client, seq };
             if is_decided {
                 txns.commit_records.insert(id, decode_field(&row)?);
-            } else {
+            } else if Barrier::from_row(id, &row)?.is_none() {
                 let held: Held = decode_field(&row)?;
                 txns.by_key.extend(held.keys.iter().map(|key| (key.clone(), id)));
                 txns.locks.insert(id, held);
@@ -92,15 +64,12 @@ impl TxnTable {
         self.by_key.get(key).is_some_and(|id| Some(*id) != except)
     }
 
-    /// Returns whether any of `locks` is held. Ignores snapshot barriers.
+    /// Returns whether any of `locks` is held.
     pub(crate) fn conflicts(&self, locks: &LockSet) -> bool {
         match locks {
             _ if self.by_key.is_empty() || locks.is_empty() => false,
-            LockSet::Keys(keys) => {
-                self.group_lock_slot(None).is_some()
-                    || keys.iter().any(|key| self.by_key.contains_key(key))
-            }
-            LockSet::Group => self.by_key.keys().any(|key| !key.starts_with(BARRIER_PREFIX)),
+            LockSet::Keys(keys) => self.first_locked(keys).is_some(),
+            LockSet::Group => true,
         }
     }
 
@@ -109,45 +78,29 @@ impl TxnTable {
         self.by_key.keys().any(|key| Slot::of(key) == slot)
     }
 
-    /// Returns a slot matching `predicate` that has a lock or a commit record, and thus cannot
-    /// migrate. Under a group-wide lock, returns that lock's slot even if it does not match.
-    pub(crate) fn pinned_slot(&self, predicate: impl Fn(Slot) -> bool) -> Option<Slot> {
-        if let Some(slot) = self.group_lock_slot(None) {
-            return Some(slot);
-        }
+    /// Returns whether a slot matching `predicate` has a lock or a commit record, and thus cannot
+    /// migrate.
+    pub(crate) fn pins(&self, predicate: impl Fn(Slot) -> bool) -> bool {
         let coordinators = self.commit_records.values().map(|decided| decided.home);
-        self.by_key
-            .keys()
-            .map(|key| Slot::of(key))
-            .chain(coordinators)
-            .find(|slot| predicate(*slot))
+        self.group_lock_slot(None).is_some()
+            || self.by_key.keys().map(|key| Slot::of(key)).chain(coordinators).any(predicate)
     }
 
-    /// Returns a slot with a locked key or an undelivered commit record. Ignores snapshot barriers.
-    pub(crate) fn unresolved_slot(&self) -> Option<Slot> {
-        let mut held = self.by_key.keys().filter(|key| !key.starts_with(BARRIER_PREFIX));
-        let locked_slot = held.next().map(|key| Slot::of(key));
+    /// Returns a slot with a locked key or an undelivered commit record.
+    fn unresolved_slot(&self) -> Option<Slot> {
+        let locked_slot = self.by_key.keys().next().map(|key| Slot::of(key));
         locked_slot.or_else(|| self.commit_records.values().next().map(|decided| decided.home))
-    }
-
-    /// Returns the slot of a snapshot barrier held by a transaction other than `except`.
-    pub(crate) fn barrier_slot(&self, except: TxnId) -> Option<Slot> {
-        self.lock_with_prefix(BARRIER_PREFIX, Some(except))
     }
 
     /// Returns the slot of a group-wide lock held by a transaction other than `except`.
     pub(crate) fn group_lock_slot(&self, except: Option<TxnId>) -> Option<Slot> {
-        self.lock_with_prefix(GROUP_LOCK_PREFIX, except)
-    }
-
-    fn lock_with_prefix(&self, prefix: &[u8], except: Option<TxnId>) -> Option<Slot> {
-        let from = (Bound::Included(prefix), Bound::Unbounded);
+        let from = (Bound::Included(GROUP_LOCK_PREFIX), Bound::Unbounded);
         let (key, id) = self.by_key.range::<[u8], _>(from).next()?;
-        (key.starts_with(prefix) && Some(*id) != except).then(|| Slot::of(key))
+        (key.starts_with(GROUP_LOCK_PREFIX) && Some(*id) != except).then(|| Slot::of(key))
     }
 
     /// Returns the slot of any key locked by a transaction other than `except`.
-    pub(crate) fn other_lock_slot(&self, except: TxnId) -> Option<Slot> {
+    fn other_lock_slot(&self, except: TxnId) -> Option<Slot> {
         let mut held = self.by_key.iter().filter(|(_, id)| **id != except);
         held.next().map(|(key, _)| Slot::of(key))
     }
@@ -214,24 +167,73 @@ impl TxnTable {
         }
     }
 
-    /// Returns the unresolved locks and commit records as a reply, for recovery.
-    pub(crate) fn unresolved(&self) -> Reply {
-        let decided =
-            self.commit_records.iter().map(|(id, decided)| (*id, decided.clone())).collect();
-        let held = self.locks.iter().map(|(id, held)| (*id, held.clone())).collect();
-        Unresolved { decided, held }.reply()
+    /// Returns the reply to `Read::Unsettled`, which lists the snapshot `barriers` as locks.
+    pub(crate) fn unresolved(&self, barriers: &[Barrier]) -> Reply {
+        let mut held = self.locks.clone();
+        held.extend(barriers.iter().map(|barrier| (barrier.txn.id, barrier.into())));
+        let decided = self.commit_records.clone().into_iter().collect();
+        Unresolved { decided, held: held.into_iter().collect() }.reply()
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use kontiki_types::{SYSTEM_DATABASE, key_in};
+    /// Returns the slot of a lock that `write` must wait for, if any. `barrier` is the slot of
+    /// another transaction's snapshot barrier.
+    pub(crate) fn write_conflict(
+        &self,
+        write: &Write,
+        version: ClusterVersion,
+        barrier: Option<Slot>,
+    ) -> Option<Slot> {
+        // `own_txn` is the step's own transaction, whose locks are not conflicts.
+        let own_txn = match write {
+            Write::Joint { step } if step.waits() => {
+                if barrier.is_some() && matches!(**step, TxnStep::Hold { .. }) {
+                    return barrier;
+                }
+                if step.needs_group_lock()
+                    && let Some(slot) = self.other_lock_slot(step.id()).or(barrier)
+                {
+                    return Some(slot);
+                }
+                if step.is_decision() && injected(InjectedBug::HeldKeysDecided) {
+                    return None;
+                }
+                Some(step.id())
+            }
+            Write::Joint { .. } | Write::Txn { .. } => return None,
+            _ if self.is_empty() || injected(InjectedBug::HeldKeysWritten) => return None,
+            _ => None,
+        };
+        let mut locked = self.group_lock_slot(own_txn);
+        // Flushes and `SWAPDB` affect all keys, so they wait for every unresolved transaction.
+        if write.leaves_garbage() || write.data::<SwapDb>().is_some() {
+            return locked.or_else(|| self.unresolved_slot());
+        }
+        each_checked_key(write, version, &mut |key| {
+            locked = locked.or_else(|| self.is_locked(key, own_txn).then(|| Slot::of(key)));
+        });
+        locked
+    }
 
-    use super::*;
+    /// Returns the slot of the group-wide lock, or of the first locked key among `keys`.
+    pub(crate) fn first_locked<'a>(
+        &self,
+        keys: impl IntoIterator<Item = &'a Bytes>,
+    ) -> Option<Slot> {
+        let key = || keys.into_iter().find(|key| self.is_locked(key, None));
+        self.group_lock_slot(None).or_else(|| key().map(|key| Slot::of(key)))
+    }
 
-    #[test]
-    fn barrier_keys_are_system_keys() {
-        assert_eq!(barrier_key(7), key_in(SYSTEM_DATABASE, b"rest{7}"));
-        assert_ne!(Slot::of(&barrier_key(7)), Slot::of(&barrier_key(8)));
+    /// Returns the slot of a lock that `read` must wait for, if any.
+    pub(crate) fn read_conflict(&self, read: &Read) -> Option<Slot> {
+        if self.is_empty() {
+            return None;
+        }
+        if read.start_slot().is_some() {
+            // A whole-keyspace read could miss keys of an acknowledged transaction.
+            return self.group_lock_slot(None).or_else(|| self.unresolved_slot());
+        }
+        let mut keys = Vec::new();
+        read.each_key(&mut |key| keys.push(key));
+        self.first_locked(keys)
     }
 }
