@@ -35,7 +35,6 @@ mod replicas;
 mod routed_request;
 mod routing;
 mod txn;
-mod txn_recovery;
 
 pub use self::core::{Core, Opened};
 pub use effect::{Effect, Pace, ScriptTrace};

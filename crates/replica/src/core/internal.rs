@@ -7,9 +7,9 @@ use kontiki_session::types::{Caller, ChangeKind, Target};
 use kontiki_shard::Observed;
 use kontiki_types::{GroupId, NodeId, Term};
 
+use super::legacy_v2::RecoveryStep;
 use crate::peer::Asker;
 use crate::txn::messages::StepTicket;
-use crate::txn_recovery::RecoveryStep;
 
 /// The recipient of an answer to an internal request.
 #[derive(Debug)]
@@ -25,7 +25,7 @@ pub(super) enum InternalCaller {
     /// The coordinator of this group.
     Coordinator(GroupId, StepTicket),
     /// A step of 2PC recovery at cluster version 2, with its sequence number if it is a write.
-    TxnRecovery(RecoveryStep, Option<u64>),
+    LegacyV2(RecoveryStep, Option<u64>),
     Reconciler(ReconcilerCall),
 }
 

@@ -11,6 +11,7 @@ mod fence;
 mod forwarding;
 mod gossip;
 mod internal;
+mod legacy_v2;
 mod membership;
 mod pubsub;
 mod reconciler;
@@ -20,7 +21,6 @@ mod routing;
 #[cfg(test)]
 mod tests;
 mod txn;
-mod txn_recovery;
 
 use std::collections::VecDeque;
 #[cfg(feature = "plants")]
@@ -45,9 +45,9 @@ use crate::replicas::{ConsistencyChecks, FailureDetector, Replicas};
 use crate::routed_request::Returned;
 use crate::routing::{Forwarder, Router};
 use crate::txn::messages::TxnOutput;
-use crate::txn_recovery::TxnRecovery;
 use fence::Fence;
 use internal::InternalRequests;
+use legacy_v2::TxnRecovery;
 use membership::MembershipState;
 use reconciler::Reconciler;
 
@@ -112,7 +112,7 @@ pub struct Core {
     internal: InternalRequests,
     blocked_clients: BlockedClients,
     wait_queues: WaitQueues,
-    txn_recovery: TxnRecovery,
+    legacy_v2: TxnRecovery,
     pubsub: PubSub,
 
     // Outputs.
@@ -176,7 +176,7 @@ impl Core {
             internal: InternalRequests::default(),
             blocked_clients: BlockedClients::default(),
             wait_queues: WaitQueues::default(),
-            txn_recovery: TxnRecovery::new(boot_id),
+            legacy_v2: TxnRecovery::new(boot_id),
             pubsub: PubSub::new(boot_id),
             queues: Queues::default(),
             frames: Frames::default(),
@@ -318,7 +318,7 @@ impl Core {
             self.router.deadline(),
             self.blocked_clients.deadline(),
             self.wait_queues.deadline(),
-            self.txn_recovery.deadline(),
+            self.legacy_v2.deadline(),
             self.queues.lagging.front().map_or(Instant::MAX, |(until, _)| *until),
         ];
         let deadline = deadlines.into_iter().fold(Instant::MAX, Instant::min);
@@ -335,7 +335,7 @@ impl Core {
         self.enforce_limit();
         self.drain_returned();
         self.poll_router();
-        self.run_txn_scans();
+        self.run_legacy_v2_scans();
         // Flushing a group can return requests, and rerouting those can dirty other groups.
         while let Some(dirty) = self.replicas.take_dirty() {
             for &group in &dirty {

@@ -200,8 +200,8 @@ impl Core {
                 };
                 self.on_step_result(group, ticket, result);
             }
-            Some(InternalCaller::TxnRecovery(step, seq)) => {
-                self.on_recovery_result(step, seq, Some(answer))
+            Some(InternalCaller::LegacyV2(step, seq)) => {
+                self.on_legacy_v2_result(step, seq, Some(answer))
             }
             Some(InternalCaller::Reconciler(call)) => self.on_reconciler_answer(call, Some(answer)),
         }
@@ -280,8 +280,8 @@ impl Core {
                         self.internal.insert(routed.caller.ticket, recipient);
                     }
                 },
-                Some(InternalCaller::TxnRecovery(step, seq)) => {
-                    return self.on_recovery_result(step, seq, None);
+                Some(InternalCaller::LegacyV2(step, seq)) => {
+                    return self.on_legacy_v2_result(step, seq, None);
                 }
                 Some(InternalCaller::Reconciler(call)) => {
                     return self.on_reconciler_answer(call, None);
@@ -388,7 +388,7 @@ impl Core {
         self.router.reset_backoffs(self.now, |_| true);
         self.reregister_for_owners();
         for group in self.replicas.ids() {
-            self.schedule_txn_scan(group);
+            self.schedule_legacy_v2_scan(group);
         }
         self.drain_returned();
     }
@@ -404,7 +404,7 @@ impl Core {
             if !self.replicas.leads(group) {
                 self.wait_queues.remove(group);
             }
-            self.schedule_txn_scan(group);
+            self.schedule_legacy_v2_scan(group);
         }
         self.reregister_for_leaders(groups);
     }
@@ -468,5 +468,5 @@ fn is_confined_to(slot: Slot, ask: &Ask) -> bool {
     };
     let Ok(Proposal { body: Body::Write(request), .. }) = write else { return false };
     Write::decode(&request.command)
-        .is_ok_and(|write| !matches!(write, Write::Joint { .. }) && write.slot() == Some(slot))
+        .is_ok_and(|write| !write.is_bound_to_group() && write.slot() == Some(slot))
 }

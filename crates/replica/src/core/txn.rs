@@ -13,6 +13,16 @@ use crate::routed_request::Routed;
 use crate::txn::messages::{LockMessage, LockMessageKind, StepResult, StepTicket, TxnOutput};
 
 impl Core {
+    /// Reports that a group's locks or commit records have changed.
+    pub fn txns_changed(&mut self, group: GroupId) {
+        self.ownership_changed(group);
+        self.schedule_legacy_v2_scan(group);
+        self.with_group(group, |group, node| {
+            group.retry_locked_reads(node);
+            group.schedule_recovery(node);
+        });
+    }
+
     /// Completes an [`Effect::Rehearse`](crate::Effect::Rehearse) with the result of
     /// [`kontiki_kv::execute_batch`]. If the batch takes effect, `trace` is emitted as
     /// [`Effect::Traced`](crate::Effect::Traced).

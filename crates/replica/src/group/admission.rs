@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use kontiki_kv::command::Write;
-use kontiki_kv::{Body, Footprint, LockSet, Proposal, Step, TxnStep, WriteRequest};
+use kontiki_kv::{Body, Footprint, LockSet, Proposal, Step, WriteRequest};
 use kontiki_raft::Reason;
 use kontiki_types::{ClusterVersion, LogTime, NodeId, Slot};
 
@@ -114,7 +114,7 @@ impl Group {
             let slot = Slot::of(key);
             spans |= slot != home && configuration.owner(slot) != Some(self.id);
         });
-        spans && configuration.owner(home) == Some(self.id) && !matches!(write, Write::Joint { .. })
+        spans && configuration.owner(home) == Some(self.id) && !write.is_bound_to_group()
     }
 
     /// Returns the keys that a write declares, by group.
@@ -207,7 +207,7 @@ fn lock_set(write: &Write) -> LockSet {
     match write {
         // A freeze fails while its slots have locks, so it would starve without a place in the queue.
         Write::Steward { call } if is_freeze(call) => locks = LockSet::Group,
-        Write::Joint { step } if matches!(**step, TxnStep::Release { .. }) => {}
+        _ if write.unlocks_keys() => {}
         _ if write.covers_keyspace() => locks = LockSet::Group,
         _ => write.each_key(&mut |key| locks.insert(key)),
     }

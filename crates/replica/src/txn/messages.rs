@@ -67,6 +67,8 @@ pub(crate) enum Purpose {
     Forget(TxnId),
     /// A scan for the own group's unfinished transactions.
     Scan,
+    /// A scan for the own group's snapshot barriers.
+    BarrierScan,
     /// A query to the coordinator of a transaction that is in doubt here.
     Query(Txn),
     /// A check whether a suspected group is available again.

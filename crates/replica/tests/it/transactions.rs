@@ -1,11 +1,11 @@
 //! Tests of the coordinator's decision on a cross-group transaction.
 
-use kontiki_kv::Reply;
 use kontiki_kv::command::numbers::IncrBy;
 use kontiki_kv::command::scripts::{Eval, Source};
 use kontiki_kv::command::{Parsed, Write};
+use kontiki_kv::{Control, Reply, Txn, TxnId, barrier_key};
 use kontiki_replica::{Answer, Ask, SessionWrite, Target};
-use kontiki_types::{ClusterVersion, GroupId, LogId, LogTime, Slot};
+use kontiki_types::{ClusterVersion, GroupId, LogId, LogTime, Seq, Slot};
 
 use crate::world::{World, client, get, session};
 
@@ -82,6 +82,25 @@ fn duplicate_unlocks_its_participant_without_waiting_for_recovery() {
         assert_counters(&mut world, "1");
     }
     assert!(world.now.since(start).as_millis() < 500, "{:?}", world.now.since(start));
+}
+
+#[test]
+fn abandoned_barrier_delays_transactions_for_about_a_second() {
+    let mut world = world();
+    let key = world.core(1).routing_table().key_in_each_group(barrier_key)[&GroupId(2)].clone();
+    let id = TxnId { client: client(2), seq: Seq(1) };
+    let txn = Txn { id, home: Slot::of(&key), deadline: LogTime(u64::MAX) };
+    let acquire = Control::AcquireBarrier(txn, key).into();
+    let write = session(id.client, 1, None, KEYS[1], &acquire, &world);
+    let start = world.now;
+    let ticket = world.request(1, Target::Group(GroupId(2)), Ask::Write(write));
+    reply(&mut world, 1, ticket);
+
+    let write = increment_both(1, &world);
+    let ticket = send(&mut world, write);
+    assert_eq!(reply(&mut world, 1, ticket), both(1));
+    let delay = world.now.since(start);
+    assert!((1000..1500).contains(&delay.as_millis()), "{delay:?}");
 }
 
 /// Gateways switch to version 3 before the groups do. Version 2 cannot execute their scripts.

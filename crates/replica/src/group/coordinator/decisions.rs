@@ -3,14 +3,15 @@
 //! The coordinator's leader delivers a commit decision until every participant has acknowledged it,
 //! and then deletes the commit record. A participant whose locks are a second old asks the owner of
 //! the transaction's home slot. Unless that has a commit record, it logs an abort, which fences a
-//! late commit. Any new leader finds both kinds of work by scanning its group's state.
+//! late commit. Any new leader finds both kinds of work by scanning its group's state. The same
+//! scan releases the snapshot barriers that their owners have abandoned.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kontiki_kv::command::{Read, Write};
 use kontiki_kv::{
-    CommitRecord, Footprint, InDoubt, Reply, Step, Txn, TxnId, TxnStep, decode_field,
+    BarrierStatus, CommitRecord, Control, Footprint, InDoubt, Reply, Step, Txn, TxnId, decode_field,
 };
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClusterVersion, GroupId, Instant, Slot};
@@ -59,6 +60,10 @@ impl Decisions {
         self.scan_at.unwrap_or(Instant::MAX)
     }
 
+    fn rescan(&mut self, now: Instant) {
+        self.scan_at = Some(self.scan_at().min(now + SCAN_INTERVAL));
+    }
+
     fn schedule_scan(&mut self, now: Instant) {
         let at = if now < self.eager_until { now } else { now + SCAN_INTERVAL };
         self.scan_at = Some(self.scan_at().min(at));
@@ -74,14 +79,17 @@ impl Group {
 
     /// Schedules a scan for unfinished transactions, if this replica leads.
     pub(crate) fn schedule_recovery(&mut self, node: &Node<'_>) {
-        if self.is_leader() && self.cluster_version >= ClusterVersion::THIRD {
+        if self.is_leader() && self.cluster_version >= ClusterVersion::SECOND {
             self.coordinator.decisions.schedule_scan(node.now);
         }
     }
 
     pub(in crate::group) fn scan_if_due(&mut self, node: &mut Node<'_>) {
         if self.coordinator.decisions.scan_at.take_if(|at| *at <= node.now).is_some() {
-            self.send_read(self.id, Read::InDoubt {}, Purpose::Scan, node);
+            self.send_read(self.id, Read::Unsettled {}, Purpose::BarrierScan, node);
+            if self.cluster_version >= ClusterVersion::THIRD {
+                self.send_read(self.id, Read::InDoubt {}, Purpose::Scan, node);
+            }
         }
     }
 
@@ -116,7 +124,7 @@ impl Group {
         }
         for (id, group, home) in steps {
             if group == self.id {
-                let write = Write::Joint { step: Box::new(TxnStep::Forget { id, home }) };
+                let write = Write::from(Control::Forget { id, home });
                 self.send_write((group, home), &write, Purpose::Forget(id), node);
             } else {
                 let step = Step::Resolve { id, is_committed: true };
@@ -158,6 +166,9 @@ impl Group {
             (Purpose::Scan, StepResult::Reply(Reply::Bulk(bytes))) => {
                 self.recover(decode_field(&bytes).unwrap_or_default(), node);
             }
+            (Purpose::BarrierScan, StepResult::Reply(reply @ Reply::Bulk(_))) => {
+                self.expire_barriers(BarrierStatus::read(&reply).unwrap_or_default(), node);
+            }
             (Purpose::Query(txn), result) => {
                 // Without an answer, the participants' own recovery repeats the query.
                 let groups = decisions.queried.remove(&txn.id).unwrap_or_default();
@@ -167,15 +178,14 @@ impl Group {
                     self.resolve(txn.id, &groups, is_committed, node);
                 }
             }
-            _ => decisions.scan_at = Some(node.now + SCAN_INTERVAL),
+            _ => decisions.rescan(node.now),
         }
     }
 
     /// Takes over the group's commit records, and queries the transactions that are in doubt.
     fn recover(&mut self, in_doubt: InDoubt, node: &mut Node<'_>) {
         if in_doubt != InDoubt::default() {
-            let decisions = &mut self.coordinator.decisions;
-            decisions.scan_at = Some(decisions.scan_at().min(node.now + SCAN_INTERVAL));
+            self.coordinator.decisions.rescan(node.now);
         }
         let InDoubt { prepared, staged, committed } = in_doubt;
         let own_term = self.client(super::TXN_CONNECTION);
@@ -199,6 +209,18 @@ impl Group {
         }
     }
 
+    /// Releases old barriers. That needs no query, because a barrier never commits.
+    fn expire_barriers(&mut self, status: BarrierStatus, node: &mut Node<'_>) {
+        for barrier in status.barriers {
+            self.coordinator.decisions.rescan(node.now);
+            let now = self.next_timestamp(node.now, node.wall, node.id, node.clocks);
+            if Duration::from_millis(now.0.saturating_sub(barrier.since.0)) >= DOUBT_AFTER {
+                let write = Write::from(Control::ReleaseBarrier(barrier.txn.id, barrier.key));
+                self.send_write((self.id, barrier.txn.home), &write, Purpose::BestEffort, node);
+            }
+        }
+    }
+
     /// Asks the coordinator's log whether a transaction has committed, and resolves it accordingly
     /// in `groups`.
     pub(super) fn query_coordinator(
@@ -210,14 +232,14 @@ impl Group {
         if injected(InjectedBug::ReleasedByTimer) {
             return self.resolve(txn.id, &groups, false, node);
         }
-        let Txn { id, home, deadline } = txn;
+        let Txn { id, home, .. } = txn;
         let owner = node.configuration.map_or(Some(self.id), |known| known.owner(home));
         let Some(coordinator) = owner.filter(|_| !groups.is_empty()) else { return };
         let waiting = self.coordinator.decisions.queried.entry(id).or_default();
         let is_in_flight = !waiting.is_empty();
         waiting.extend(groups);
         if !is_in_flight {
-            let write = Write::Joint { step: Box::new(TxnStep::Withdraw { id, home, deadline }) };
+            let write = Write::from(Control::Query(txn));
             self.send_write((coordinator, home), &write, Purpose::Query(txn), node);
         }
     }

@@ -1,5 +1,4 @@
-//! Recovery of the transactions of cluster version 2, and of snapshot barriers, for locally led
-//! groups.
+//! The state of recovery for locally led groups.
 //!
 //! The coordinator's leader delivers each commit decision to the participants, and deletes the
 //! commit record once all have acknowledged it. A participant's leader resolves a stale lock by
@@ -12,10 +11,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_kv::command::Write;
-use kontiki_kv::{
-    Change, Decided, Proposal, Reply, RequestId, TxnId, TxnStep, Unresolved, WITHDRAWN,
-    WriteRequest,
-};
+use kontiki_kv::legacy_v2::{Change, Decided, RequestId, TxnStep, Unresolved};
+use kontiki_kv::{Proposal, Reply, TxnId, WITHDRAWN, WriteRequest};
 use kontiki_session::types::{RETENTION_MILLIS, SessionWrite};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClientId, GroupId, Instant, LogTime, Seq, Slot};
@@ -192,7 +189,7 @@ impl TxnRecovery {
 
     /// Encodes a step as an exactly-once write, whose deadline counts from `log_time`.
     pub(crate) fn encode_write(&mut self, step: TxnStep, log_time: LogTime) -> SessionWrite {
-        let write = Write::Joint { step: Box::new(step) };
+        let write = Write::from(step);
         let slot = write.home_slot();
         let mut command = Vec::new();
         write.encode(&mut command);
