@@ -1,8 +1,8 @@
 //! The snapshot barrier, which pauses cross-group transactions while a backup opens views of all
 //! groups.
 //!
-//! A barrier is a cross-group transaction that locks one key in each group and never commits. While
-//! it holds that lock, no other transaction can start locking keys in the group ([`barrier_key`]).
+//! A barrier locks one key in each group. While it holds that lock, no
+//! transaction can start locking keys in the group ([`barrier_key`]).
 //! Groups are locked in order, each after the transactions that held locks in the previous group
 //! have finished. Those transactions need only later groups, so there is no deadlock. If the
 //! barrier's owner disappears, each group releases it after a second.
@@ -12,7 +12,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use kontiki_kv::command::{Read, Write};
 use kontiki_kv::{
-    InDoubt, Proposal, Reply, TxnId, TxnStep, Unresolved, WriteRequest, barrier_key, decode_field,
+    BarrierStatus, Control, InDoubt, Proposal, Reply, Txn, TxnId, WriteRequest, barrier_key,
+    decode_field,
 };
 use kontiki_net::proto::{EndRestResponse, Resting, RestingGroup};
 use kontiki_net::{Failure, FailureCode};
@@ -67,20 +68,11 @@ impl KvService {
         key: Bytes,
     ) -> Result<RestingGroup, Status> {
         let id = barrier_txn_id(client, group);
-        let prepare = TxnStep::Hold {
-            id,
-            home: Slot::of(&key),
-            deadline: self.deadline(),
-            keys: vec![key.clone()],
-            unread: Vec::new(),
-            watched: Vec::new(),
-            frees: true,
-            stamp: None,
-        };
-        self.propose_step(id, group, prepare).await?;
+        let txn = Txn { id, home: Slot::of(&key), deadline: self.deadline() };
+        self.propose_step(id, group, Control::AcquireBarrier(txn, key.clone())).await?;
         for _ in 0..POLLS_MAX {
-            let locks = self.unresolved_txns(group).await?.held;
-            if locks.iter().all(|(other, _)| *other == id) && !self.has_prepared_txns(group).await?
+            if !self.barrier_status(group).await?.has_older_locks
+                && !self.has_prepared_txns(group).await?
             {
                 return Ok(RestingGroup { group: group.0, key });
             }
@@ -99,14 +91,14 @@ impl KvService {
         let client = client.map_err(|_| invalid("client_id must have 20 bytes"))?;
         let mut lasted = true;
         for RestingGroup { group, .. } in &groups {
-            let (group, locks) =
-                (GroupId(*group), self.unresolved_txns(GroupId(*group)).await?.held);
-            lasted &= locks.iter().any(|(id, _)| *id == barrier_txn_id(client, group));
+            let id = barrier_txn_id(client, GroupId(*group));
+            let barriers = self.barrier_status(GroupId(*group)).await?.barriers;
+            lasted &= barriers.iter().any(|barrier| barrier.txn.id == id);
         }
         let releaser = self.0.client_id(1 << 63 | self.0.registry.next_id());
         for RestingGroup { group, key } in groups {
             let id = barrier_txn_id(client, GroupId(group));
-            let step = TxnStep::Release { id, keys: vec![(key, None)], record: None };
+            let step = Control::ReleaseBarrier(id, key);
             // If this fails, the group releases the lock on its own.
             drop(
                 self.propose_step(barrier_txn_id(releaser, GroupId(group)), GroupId(group), step)
@@ -116,9 +108,9 @@ impl KvService {
         Ok(EndRestResponse { lasted })
     }
 
-    async fn unresolved_txns(&self, group: GroupId) -> Result<Unresolved, Status> {
+    async fn barrier_status(&self, group: GroupId) -> Result<BarrierStatus, Status> {
         let reply = self.ask(Target::Group(group), Ask::Read(Read::Unsettled {})).await?;
-        Unresolved::read(&reply).map_err(|_| unexpected())
+        BarrierStatus::read(&reply).map_err(|_| unexpected())
     }
 
     async fn has_prepared_txns(&self, group: GroupId) -> Result<bool, Status> {
@@ -144,10 +136,10 @@ impl KvService {
         &self,
         request_id: TxnId,
         group: GroupId,
-        step: TxnStep,
+        step: Control,
     ) -> Result<Reply, Status> {
         let TxnId { client, seq } = request_id;
-        let write = Write::Joint { step: Box::new(step) };
+        let write = Write::from(step);
         let mut command = Vec::new();
         write.encode(&mut command);
         let request = WriteRequest {

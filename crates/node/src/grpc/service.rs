@@ -51,7 +51,7 @@ impl KvService {
         })
     }
 
-    /// Drives a cross-group transaction to completion.
+    /// Drives a transaction of cluster version 2 to completion.
     async fn run_cross_group_txn(
         self,
         write: Write,

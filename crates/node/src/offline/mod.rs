@@ -1,6 +1,7 @@
 //! Offline tools for the data directories of stopped nodes.
 
 pub(crate) mod comparison;
+mod legacy_v2;
 mod migrations;
 mod replay;
 pub mod salvage;

@@ -1,4 +1,4 @@
-//! Offline two-phase commit recovery, for both the current protocol and that of cluster version 2.
+//! Offline two-phase commit recovery.
 //!
 //! A coordinator logs a commit only after all prepares are committed, and forgets it only after all
 //! resolutions are. If each group has all its committed entries, a prepared transaction has thus
@@ -13,12 +13,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use kontiki_kv::command::{Read, Write};
 use kontiki_kv::{
-    Body, InDoubt, LockSet, Proposal, QueryAnswer, Reply, Step, Store, TxnId, TxnStep, Unresolved,
-    decode_field,
+    Body, Control, InDoubt, LockSet, Proposal, QueryAnswer, Reply, Step, Store, TxnId, decode_field,
 };
 use kontiki_raft::EntryData;
-use kontiki_types::{GroupId, SYSTEM_DATABASE, Slot, split_key};
+use kontiki_types::{GroupId, Slot, split_key};
 
+use super::legacy_v2;
 use super::replay::ReplayedGroup;
 
 /// The result of the recovery.
@@ -28,12 +28,6 @@ pub(super) struct Resolution {
     pub(super) completed: BTreeSet<TxnId>,
     /// A description of each part of a transaction that may be missing.
     pub(super) in_doubt: Vec<String>,
-}
-
-/// A group's unfinished transactions.
-struct Unfinished {
-    current: InDoubt,
-    version_2: Unresolved,
 }
 
 /// The transaction steps in the logs.
@@ -53,13 +47,16 @@ pub(super) fn resolve<S: Store>(
     owners: &BTreeMap<Slot, GroupId>,
 ) -> Result<Resolution, (GroupId, String)> {
     let (mut unfinished, mut steps) = (BTreeMap::new(), LoggedSteps::default());
+    let mut version_2 = legacy_v2::Unfinished::default();
     for (&id, group) in groups.iter() {
-        unfinished.insert(id, Unfinished::read(group).map_err(|error| (id, error))?);
+        let query = |read| query(group, &read).map_err(|error| (id, error));
+        let in_doubt = decode_field::<InDoubt>(&query(Read::InDoubt {})?);
+        unfinished.insert(id, in_doubt.map_err(|error| (id, error.to_string()))?);
+        version_2.add(id, &query(Read::Unsettled {})?).map_err(|error| (id, error.to_string()))?;
         steps.scan(id, group);
     }
-    let records = || unfinished.values().flat_map(|it| &it.current.committed);
+    let records = || unfinished.values().flat_map(|it| &it.committed);
     steps.committed.extend(records().map(|record| record.txn.id));
-    let decisions = || unfinished.values().flat_map(|it| &it.version_2.decided);
     let complete: BTreeSet<GroupId> =
         groups.iter().filter(|(_, group)| group.has_majority).map(|(id, _)| *id).collect();
     let is_complete = |slot: Slot| owners.get(&slot).is_some_and(|it| complete.contains(it));
@@ -67,8 +64,7 @@ pub(super) fn resolve<S: Store>(
     // Finish each participant's prepared transactions. Their locks are disjoint, so any order works.
     let mut resolution = Resolution::default();
     for (&id, group) in groups.iter_mut() {
-        let Unfinished { current, version_2 } = &unfinished[&id];
-        let prepared = current.prepared.iter().map(|(txn, _)| {
+        let prepared = unfinished[&id].prepared.iter().map(|(txn, _)| {
             let step = Step::Resolve { id: txn.id, is_committed: true };
             let keys = match steps.locks.get(&(id, txn.id)) {
                 Some(LockSet::Keys(keys)) => list_keys(keys),
@@ -76,17 +72,9 @@ pub(super) fn resolve<S: Store>(
             };
             (txn.id, txn.home, keys, steps.committed.contains(&txn.id).then(|| step.into()))
         });
-        let held = version_2.held.iter().filter(|(_, held)| !held.keys.iter().all(is_barrier));
-        let held = held.map(|(txn, held)| {
-            let release = decisions().find(|(other, _)| other == txn).map(|(_, decided)| {
-                let locked: BTreeSet<&Bytes> = held.keys.iter().collect();
-                let keys = decided.keys.iter().filter(|(key, _)| locked.contains(key));
-                let step =
-                    TxnStep::Release { id: *txn, keys: keys.cloned().collect(), record: None };
-                Write::Joint { step: Box::new(step) }
-            });
-            (*txn, held.home, list_keys(&held.keys), release)
-        });
+        let held = version_2
+            .prepared_in(id)
+            .map(|(txn, home, keys, commit)| (txn, home, list_keys(keys), commit));
         for (txn, home, keys, commit) in prepared.chain(held) {
             if let Some(commit) = commit {
                 group.execute(&commit).map_err(|error| (id, error))?;
@@ -110,10 +98,9 @@ pub(super) fn resolve<S: Store>(
             ));
         }
     }
-    for (txn, decided) in decisions() {
-        let written = decided.keys.iter().filter(|(_, change)| change.is_some()).map(|it| &it.0);
+    for (txn, written) in version_2.committed() {
         let is_missing =
-            |key: &&Bytes| owners.get(&Slot::of(key)).is_none_or(|id| may_lack(*id, *txn));
+            |key: &&Bytes| owners.get(&Slot::of(key)).is_none_or(|id| may_lack(*id, txn));
         let keys = list_keys(written.filter(is_missing));
         if !keys.is_empty() {
             resolution
@@ -124,16 +111,11 @@ pub(super) fn resolve<S: Store>(
     Ok(resolution)
 }
 
-impl Unfinished {
-    fn read<S: Store>(group: &ReplayedGroup<S>) -> Result<Self, String> {
-        let query = |read| match group.machine.query(&read, group.machine.log_time()) {
-            Ok(QueryAnswer::Reply(Reply::Bulk(bytes))) => Ok(bytes),
-            other => Err(format!("cannot list the transactions: {other:?}")),
-        };
-        Ok(Self {
-            current: decode_field(&query(Read::InDoubt {})?).map_err(|it| it.to_string())?,
-            version_2: decode_field(&query(Read::Unsettled {})?).map_err(|it| it.to_string())?,
-        })
+/// Returns the encoded reply to a query for unfinished transactions.
+fn query<S: Store>(group: &ReplayedGroup<S>, read: &Read) -> Result<Bytes, String> {
+    match group.machine.query(read, group.machine.log_time()) {
+        Ok(QueryAnswer::Reply(Reply::Bulk(bytes))) => Ok(bytes),
+        other => Err(format!("cannot list the transactions: {other:?}")),
     }
 }
 
@@ -157,20 +139,13 @@ impl LoggedSteps {
                         self.committed.extend(is_committed.then_some(txn));
                     }
                 },
-                Write::Joint { step } => match *step {
-                    TxnStep::Release { id: txn, .. } => self.resolved.extend([(id, txn)]),
-                    TxnStep::Forget { id: txn, .. } => self.committed.extend([txn]),
-                    _ => {}
+                write => match Control::of(&write) {
+                    Some(Control::Forget { id: txn, .. }) => self.committed.extend([txn]),
+                    _ => self.resolved.extend(legacy_v2::resolved_by(&write).map(|txn| (id, txn))),
                 },
-                _ => {}
             }
         }
     }
-}
-
-/// Returns whether a key is the lock of a snapshot barrier, which never commits.
-fn is_barrier(key: &Bytes) -> bool {
-    matches!(split_key(key), (SYSTEM_DATABASE, name) if name.starts_with(b"rest{"))
 }
 
 fn list_keys<'a>(keys: impl IntoIterator<Item = &'a Bytes>) -> String {
