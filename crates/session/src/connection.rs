@@ -15,6 +15,7 @@ mod blocking;
 mod client;
 mod cluster;
 mod dispatch;
+mod legacy_v2;
 mod multi;
 mod pause;
 mod pipeline;
@@ -26,7 +27,7 @@ mod txn;
 
 use bytes::{Bytes, BytesMut};
 use kontiki_kv::Reply;
-use kontiki_kv::command::{Parsed, Read};
+use kontiki_kv::command::{Parsed, Read, Write};
 use kontiki_kv::table::CommandId;
 use kontiki_resp::Protocol;
 use kontiki_types::{ClientId, Instant, Seq};
@@ -52,19 +53,20 @@ use pubsub::subscriber::Subscriber;
 use pubsub::tracking::ClientTracking;
 use redis::acl::{AwaitingUsers, UsersCommand};
 use redis::sync::SyncState;
+use txn::coordinated::CoordinatedTxn;
 use txn::scatter_gather::ScatterGather;
 use txn::script_retry::Script;
 use txn::snapshot_read::SnapshotRead;
-use txn::two_phase_commit::CrossGroupTxn;
 
 pub use client::COMPATIBLE_WITH;
 pub use cluster::slot_map::Port;
+pub use legacy_v2::NativeTxn;
 pub use multi::queue_budget::QueueBudget;
 pub use pipeline::encode::reply as encode_reply;
 pub use pipeline::reply_size::{reply_bytes, reply_too_large};
 pub use redis::audit::audited_args;
 pub use redis::monitor::quoted;
-pub use txn::native::{NativeTxn, native_command};
+pub use txn::native::native_command;
 
 /// Per-connection limits.
 #[derive(Clone, Copy, Debug)]
@@ -101,7 +103,7 @@ pub(crate) enum CommandState {
     /// A scatter-gather command with parts in flight.
     ScatterGather(Box<ScatterGather>),
     /// A cross-group transaction.
-    Txn(Box<CrossGroupTxn>),
+    Txn(Box<CoordinatedTxn>),
     /// A snapshot read across groups.
     SnapshotRead(Box<SnapshotRead>),
     /// A blocking command that is waiting for data.
@@ -172,11 +174,11 @@ pub(crate) enum HeldCommand {
     Watch(Vec<Bytes>, Target),
     /// A command that reads or modifies the ACL users.
     Users(UsersCommand),
-    Exec(Vec<Parsed>, Target),
+    Exec(Write, Target),
     /// A scatter-gather command.
     ScatterGather(Box<ScatterGather>),
     /// An atomic command on several slots.
-    Txn(Box<CrossGroupTxn>),
+    Txn(Box<CoordinatedTxn>),
     /// A snapshot read of several slots.
     SnapshotRead(Box<SnapshotRead>),
     /// A blocking command.

@@ -19,8 +19,8 @@ use kontiki_types::{ClientId, Instant, LogTime, Seq, Slot};
 use super::cluster::CROSS_SLOT;
 use super::pipeline::order::OrderScope;
 use super::pipeline::queue::ReplyQueue;
+use super::txn::coordinated::{CoordinatedTxn, TICKETS_PER_TXN};
 use super::txn::snapshot_read::SnapshotRead;
-use super::txn::two_phase_commit::{CrossGroupTxn, TICKETS_PER_TXN};
 use super::{CommandState, Connection, HeldCommand, QueueItem, Step, error, into_reply};
 use crate::host::{AsHost, CrossSlot, Host};
 use crate::routing_table::RoutingTable;
@@ -666,7 +666,10 @@ impl Connection {
                 self.in_flight.begin_read(OrderScope::Wide);
                 self.start_snapshot_round(Box::new(snapshot), first, requests)
             }
-            None => self.begin_txn(Box::new(CrossGroupTxn::from_command(command)), host, requests),
+            None => {
+                let txn = CoordinatedTxn::from_command(command, &host.routing_table());
+                self.begin_txn(Box::new(txn), (first, 0), host, requests)
+            }
         };
         self.queue.set_next_ticket(first + TICKETS_PER_TXN);
         self.on_txn_attempt_state(blocked, (part, first), state, host, requests)

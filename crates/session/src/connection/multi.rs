@@ -196,10 +196,6 @@ impl MultiState {
         self.watched.versions.len()
     }
 
-    pub(crate) fn watched_keys(&self) -> impl Iterator<Item = &Bytes> {
-        self.watched.versions.keys()
-    }
-
     /// Removes and returns all watched keys, for `EXEC`.
     pub(crate) fn take_watched(&mut self) -> Vec<(Bytes, u64)> {
         std::mem::take(&mut self.watched).versions.into_iter().collect()

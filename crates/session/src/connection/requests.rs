@@ -1,7 +1,7 @@
 //! The life cycle of a request: submission in connection order, its answer, and its reply.
 
 use kontiki_kv::Reply;
-use kontiki_kv::command::{Parsed, Read, Write, scripts};
+use kontiki_kv::command::{Parsed, Read, Write};
 use kontiki_types::Seq;
 
 use super::accounting::CommandRecord;
@@ -10,8 +10,8 @@ use super::pipeline::logged_reads::wrap_in_exec;
 use super::pipeline::order::OrderScope;
 use super::pipeline::read_order::KeyHashes;
 use super::pubsub::tracking::invalidate_if_stale;
+use super::txn::coordinated::TICKETS_PER_TXN;
 use super::txn::script_retry::{Script, without_retry};
-use super::txn::two_phase_commit::{CrossGroupTxn, TICKETS_PER_TXN};
 use super::{CommandState, Connection, HeldCommand, QueueItem, into_reply};
 use crate::host::{Clock, Host, Telemetry};
 use crate::types::{Answer, Ask, Request, SessionWrite, Target};
@@ -41,17 +41,7 @@ impl Connection {
                 Ok(submitted) => submitted,
                 Err(refusal) => return self.enqueue(CommandState::Ready(refusal), silent),
             },
-            HeldCommand::Exec(commands, to) => {
-                let write = scripts::exec(self.multi.take_watched(), commands);
-                if Script::may_need_retry(&write, to) {
-                    let state =
-                        self.begin_txn(Box::new(CrossGroupTxn::from_write(write)), host, requests);
-                    return self.enqueue_weighted(
-                        state,
-                        (TICKETS_PER_TXN, TICKETS_PER_TXN),
-                        silent,
-                    );
-                }
+            HeldCommand::Exec(write, to) => {
                 let scope = match to {
                     Target::Group(_) => OrderScope::Chain,
                     _ => OrderScope::Wide,
@@ -81,7 +71,7 @@ impl Connection {
                 return self.enqueue_weighted(state, (TICKETS_PER_TXN, weight), silent);
             }
             HeldCommand::Txn(txn) => {
-                let state = self.begin_txn(txn, host, requests);
+                let state = self.begin_txn(txn, (self.queue.next_ticket(), 0), host, requests);
                 return self.enqueue_weighted(state, (TICKETS_PER_TXN, TICKETS_PER_TXN), silent);
             }
             HeldCommand::Blocking(blocked) => {

@@ -12,12 +12,13 @@ use crate::routing_table::{GroupPlacement, Laggard};
 use crate::types::{NodeInfo, Readiness};
 
 mod coordinator;
+mod legacy_v2;
 mod mode;
+mod plan;
 mod read_order;
 mod scripts;
 mod snapshot_read;
 mod topology;
-mod two_phase_commit;
 
 /// The slots of the keys `b`, `c` and `a`, owned by groups 1, 2 and 3.
 const B: u16 = 3300;

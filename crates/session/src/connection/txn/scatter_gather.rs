@@ -15,7 +15,7 @@ use kontiki_kv::command::keyspace::{DbSize, Flush, Keys, RandomKey, ScanRequest}
 use kontiki_kv::command::{Gather, Parsed, Read, ScanPosition, SlotRanges, Spread, Write};
 use kontiki_types::{GroupId, NodeId, SLOTS, Seq, Slot};
 
-use super::two_phase_commit::SCRIPT_SEARCH_GROUPS_MAX;
+use super::coordinated::SCRIPT_SEARCH_GROUPS_MAX;
 use crate::connection::pipeline::order::OrderScope;
 use crate::connection::pipeline::read_order::KeyHashes;
 use crate::connection::{CommandState, Connection, error};

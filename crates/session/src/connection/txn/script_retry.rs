@@ -1,12 +1,11 @@
-//! Retry of scripts in cluster version 2, when a script needs a key from another group, or its SHA-1
-//! is missing from the group's script cache.
+//! Retry of a script whose source, or one of whose keys, its group could not obtain.
 
 use kontiki_kv::Reply;
 use kontiki_kv::command::Write;
 use kontiki_kv::command::scripts::{self, Lacked};
 use kontiki_types::Seq;
 
-use super::two_phase_commit::CrossGroupTxn;
+use super::coordinated::{CoordinatedTxn, TICKETS_PER_TXN};
 use crate::connection::pipeline::order::OrderScope;
 use crate::connection::{CommandState, Connection, error};
 use crate::host::Host;
@@ -43,8 +42,10 @@ impl Connection {
         match Lacked::read(&reply) {
             None => CommandState::Ready(reply),
             Some(missing) if is_last && self.in_flight.is_idle() => {
-                let txn = Box::new(CrossGroupTxn::from_write(script.write));
-                self.rerun_script(txn, (ticket, missing), host, requests)
+                let mut txn = CoordinatedTxn::from_write(script.write, &host.routing_table());
+                txn.missing = missing;
+                self.queue.set_next_ticket(ticket + TICKETS_PER_TXN);
+                self.begin_txn(Box::new(txn), (ticket, 0), host, requests)
             }
             Some(missing) if missing.keys.is_empty() => {
                 CommandState::Ready(error(scripts::NO_SCRIPT))

@@ -18,10 +18,10 @@ use kontiki_kv::command::sort::finds_other_slots;
 use kontiki_kv::command::{Gather, Parsed, Read, Spread, scripts};
 use kontiki_kv::{OffloadedRead, Reply, TransferredValue, Values};
 use kontiki_types::injection::{InjectedBug, injected};
-use kontiki_types::{LogTime, Seq, Slot};
+use kontiki_types::{LogTime, Slot};
 
+use super::coordinated::CoordinatedTxn;
 use super::scatter_gather::PARTS_MAX;
-use super::two_phase_commit::CrossGroupTxn;
 use crate::connection::args::is_whole_keyspace;
 use crate::connection::pipeline::order::OrderScope;
 use crate::connection::pipeline::read_order::KeyHashes;
@@ -356,12 +356,12 @@ impl SnapshotRead {
     }
 
     /// Converts the read into a transaction that locks its keys.
-    fn to_txn(&self) -> CrossGroupTxn {
+    fn to_txn(&self, routing: &RoutingTable) -> CoordinatedTxn {
         match (&self.watched, &self.commands[..]) {
-            (None, [command]) => CrossGroupTxn::from_command(command.clone()),
+            (None, [command]) => CoordinatedTxn::from_command(command.clone(), routing),
             (watched, commands) => {
                 let watched = watched.clone().unwrap_or_default();
-                CrossGroupTxn::from_write(scripts::exec(watched, commands.to_vec()))
+                CoordinatedTxn::from_write(scripts::exec(watched, commands.to_vec()), routing)
             }
         }
     }
@@ -500,13 +500,8 @@ impl Connection {
                     None => {
                         self.in_flight.end_read(OrderScope::Wide);
                         // Fall back to locking the keys.
-                        self.in_flight.begin_write(OrderScope::Wide, Seq(0));
-                        self.begin_txn_at(
-                            Box::new(snapshot.to_txn()),
-                            (first, tickets_used),
-                            host,
-                            requests,
-                        )
+                        let txn = Box::new(snapshot.to_txn(&host.routing_table()));
+                        self.begin_txn(txn, (first, tickets_used), host, requests)
                     }
                 }
             }

@@ -1,0 +1,65 @@
+//! The planner's choice for each kind of request, cluster version and setting.
+
+use kontiki_kv::command::{Parsed, parse};
+
+use super::*;
+use crate::connection::txn::plan::{Plan, Planner};
+
+/// Returns the strategy for a command, or for the `EXEC` of commands that each end with `;`.
+fn strategy(request: &str, routing: &RoutingTable, may_span: bool) -> &'static str {
+    let parse = |line: &str| {
+        let args: Vec<Bytes> = line.split_whitespace().map(|arg| arg.to_owned().into()).collect();
+        parse(&args, 0).unwrap()
+    };
+    let commands: Vec<Parsed> = request.split_terminator(';').map(parse).collect();
+    let planner = Planner { routing, may_span, node: None, entry_bytes: 256 };
+    let plan = match request.ends_with(';') {
+        true => planner.exec(Vec::new(), commands).0,
+        false => planner.command(commands[0].clone(), commands[0].slot()),
+    };
+    match plan {
+        Plan::Reply(_) => "refused",
+        Plan::SingleGroup(..) => "single",
+        Plan::SnapshotRead(_) => "snapshot",
+        Plan::Scatter(_) => "scatter",
+        Plan::Coordinated(txn) if txn.is_pipelined => "pipelined",
+        Plan::Coordinated(txn) if txn.legacy_v2.is_some() => "gateway",
+        Plan::Coordinated(_) => "coordinated",
+    }
+}
+
+#[test]
+fn strategy_follows_request_version_and_setting() {
+    // By default, at cluster version 2, and with `cross-slot = "refuse"`.
+    let cases = [
+        ("SET a 1", ["single", "single", "single"]),
+        ("MGET {a}1 {a}2", ["single", "single", "single"]),
+        ("EVAL return 0", ["single", "single", "single"]),
+        ("MGET a b", ["snapshot", "snapshot", "scatter"]),
+        ("SUNION a b", ["snapshot", "snapshot", "refused"]),
+        ("DEL a b", ["pipelined", "gateway", "scatter"]),
+        ("MSET a 1 b 2", ["pipelined", "gateway", "refused"]),
+        // Four keys do not fit into an entry of this planner.
+        ("DEL a b c d", ["scatter", "scatter", "scatter"]),
+        ("SUNION a b c d", ["coordinated", "gateway", "refused"]),
+        ("SORT a BY w*", ["coordinated", "gateway", "single"]),
+        ("FCALL f 1 a", ["coordinated", "gateway", "coordinated"]),
+        ("FCALL f 2 a b", ["coordinated", "gateway", "refused"]),
+        ("DBSIZE", ["scatter", "scatter", "scatter"]),
+        ("FLUSHALL", ["coordinated", "scatter", "scatter"]),
+        ("SCRIPT FLUSH", ["coordinated", "scatter", "scatter"]),
+        ("SWAPDB 0 1", ["coordinated", "gateway", "refused"]),
+        ("INCR a; GET a;", ["single", "single", "single"]),
+        ("GET a; GET b;", ["snapshot", "snapshot", "refused"]),
+        ("INCR a; GET b;", ["pipelined", "gateway", "refused"]),
+        ("EVAL return 1 a;", ["coordinated", "gateway", "coordinated"]),
+        ("DBSIZE;", ["coordinated", "refused", "refused"]),
+    ];
+    let (current, version_2) = (host().routing_table, version_2_host().routing_table);
+    for (request, expected) in cases {
+        let stores = [(&current, true), (&version_2, true), (&current, false)];
+        let found = stores.map(|(routing, may_span)| strategy(request, routing, may_span));
+        assert_eq!(found, expected, "{request}");
+        assert_eq!(strategy(request, &RoutingTable::default(), true), "single", "{request}");
+    }
+}
