@@ -10,6 +10,7 @@ mod determinism;
 mod doc_commands;
 mod file_size;
 mod layers;
+mod legacy;
 mod machine_paths;
 mod modules;
 mod placeholders;
@@ -46,8 +47,9 @@ impl fmt::Display for Finding {
 
 /// Runs all lints on `tree`.
 pub fn inspect(tree: &Tree) -> Vec<Finding> {
-    let rules: [fn(&Tree) -> Vec<Finding>; 10] = [
+    let rules: [fn(&Tree) -> Vec<Finding>; _] = [
         layers::inspect,
+        legacy::inspect,
         determinism::inspect,
         placeholders::inspect,
         machine_paths::inspect,
