@@ -63,7 +63,7 @@ use crate::redis::{acl_refresh, notify_setting};
 use crate::runtime::clock;
 use crate::runtime::mailbox::{inbox, mailbox};
 use crate::runtime::wakeups::Wakeup;
-use crate::shared::Shared;
+use crate::shared::{ControlPlane, LocalNode, Shared};
 use crate::{backup, console, sentinel};
 
 /// Runs a node until `stop` completes or a fatal error occurs.
@@ -272,23 +272,26 @@ impl Node {
         let (events, inputs) = inbox();
         stage.remove_stale_snapshots()?;
         let metrics = Arc::new(Metrics::new());
-        let node = Arc::new(Shared::new(
-            me.id,
-            identity.cluster,
-            me.incarnation,
-            boot,
-            addresses,
+        let local = Arc::new(LocalNode::new(
+            (me.id, me.incarnation, boot),
             LiveSettings::new(&settings, descriptors.resp_max),
-            (&management, profile),
-            settings.live(),
+            &management,
             events.clone(),
             Arc::clone(&metrics),
-            (budgets, meter.clone()),
             seed,
         ));
-        node.backups.send_replace(backups);
+        let control = ControlPlane::new(
+            local,
+            identity.cluster,
+            addresses,
+            settings.live(),
+            &management,
+            profile,
+        );
+        let node = Arc::new(Shared::new(control, budgets, meter.clone()));
+        node.control.backups.send_replace(backups);
         if stage.machines().contains(CONTROLLER) {
-            node.migration_wakeups.push(Wakeup::Controller);
+            node.local.migration_wakeups.push(Wakeup::Controller);
         }
         // Connect to the known peers.
         let local = Local {
@@ -303,7 +306,7 @@ impl Node {
             settings.peer_transport.clone(),
             tokio::runtime::Handle::current(),
             move |from, frame| frames.send(Input::Frame { from, frame }),
-            report_peer_events(Arc::clone(&node)),
+            report_peer_events(Arc::clone(&node.control)),
         )?;
         let known = known_peers(&settings, &directory, &me)?;
         for peer in known.values() {
@@ -335,7 +338,8 @@ impl Node {
         let on_done = move |group| to_stage.job_finished(group);
         let stage = ApplyStage {
             stage,
-            node: Arc::clone(&node),
+            node: Arc::clone(&node.clients),
+            meter: node.engine.clone(),
             log: log_sender.clone(),
             persist: persist_sender,
             installer: JobThread::start(on_done.clone(), events.clone())
@@ -343,7 +347,7 @@ impl Node {
             long_writes: JobThread::start(on_done, events.clone()).map_err(StartError::Listener)?,
             offloaded: BTreeMap::new(),
             returned: Arc::default(),
-            long_reads: LongReads::start(&node).map_err(StartError::Listener)?,
+            long_reads: LongReads::start(&node.local).map_err(StartError::Listener)?,
             peers: Peers::new(settings.dir.clone(), known.clone()),
             published: GroupMap::new(),
             scratch: Vec::new(),
@@ -356,11 +360,12 @@ impl Node {
             interval: settings.scrub_interval,
             events: events.clone(),
             log: log_sender.clone(),
-            metrics: Arc::clone(&node.metrics),
+            metrics: Arc::clone(&node.local.metrics),
         };
         scrubber.start().map_err(StartError::Listener)?;
         let (apply, states) = apply::start(stage, scheduler).map_err(StartError::Listener)?;
-        let scripts = script_threads::start(states, &node).map_err(StartError::Listener)?;
+        let scripts = script_threads::start(states, &node.clients, node.budgets.memory)
+            .map_err(StartError::Listener)?;
         // Quiescent groups detect failures as quickly as active ones.
         let group = GroupConfig {
             alive_interval: settings.raft.election_timeout / 3,
@@ -372,8 +377,8 @@ impl Node {
         core.set_chunk_bytes((settings.entry_bytes_max / 2).min(1 << 20));
         core.init_limit(settings.limit);
         core.init_events(key_events);
-        node.pubsub.set_events(key_events.flags);
-        core.set_messages_before_restart(node.publish_counts.open(&settings.dir, boot));
+        node.clients.pubsub.set_events(key_events.flags);
+        core.set_messages_before_restart(node.clients.publish_counts.open(&settings.dir, boot));
         if let Some(configuration) = configuration {
             core.set_configuration(configuration);
         }
@@ -400,7 +405,8 @@ impl Node {
         );
         let event_loop = event_loop.with_governor(Governor::new(settings.memory_bytes, meter));
         let event_loop = event_loop.with_snapshot_rate(settings.snapshot_rate);
-        let event_loop = event_loop.with_milestones(clock.finish(&node.metrics.start, replay));
+        let event_loop =
+            event_loop.with_milestones(clock.finish(&node.local.metrics.start, replay));
         let (changes, configured) =
             (event_loop.event_setting.subscribe(), settings.notify_keyspace_events);
         tokio::spawn(notify_setting::persist(changes, configured, Arc::clone(&directory)));
@@ -450,17 +456,17 @@ impl Node {
             (cluster_tls, Port::Tls, true),
         ];
         let redis_ports = redis_ports.map(serve_redis);
-        tokio::spawn(topology::discover(Arc::clone(&node), stop_receiver.clone()));
-        tokio::spawn(acl_refresh::run(Arc::clone(&node), stop_receiver.clone()));
+        tokio::spawn(topology::discover(Arc::clone(&node.local), stop_receiver.clone()));
+        tokio::spawn(acl_refresh::run(Arc::clone(&node.clients), stop_receiver.clone()));
         tokio::spawn(certificates::watch(
             settings.live(),
             settings.peer_host(),
-            Arc::clone(&node.metrics),
+            Arc::clone(&node.local.metrics),
             stop_receiver.clone(),
         ));
-        let migrator = tokio::spawn(migration::run(Arc::clone(&node), stop_receiver.clone()));
+        let migrator = tokio::spawn(migration::run(Arc::clone(&node.local), stop_receiver.clone()));
         let lifecycle = tokio::spawn(group_lifecycle::run(
-            Arc::clone(&node),
+            Arc::clone(&node.local),
             Arc::clone(&directory),
             stop_receiver.clone(),
         ));
@@ -471,7 +477,7 @@ impl Node {
             &stop_receiver,
         );
         let fetching = tokio::spawn(state_recovery::run(
-            Arc::clone(&node),
+            Arc::clone(&node.local),
             settings.live(),
             settings.dir.clone(),
             lost,
@@ -479,14 +485,16 @@ impl Node {
         ));
         let grpc = {
             let (node, peers) = (Arc::clone(&node), peers.clone());
-            let metadata =
-                MetadataService { node: Arc::clone(&node), directory: Arc::clone(&directory) };
+            let metadata = MetadataService {
+                node: Arc::clone(&node.control),
+                directory: Arc::clone(&directory),
+            };
             let (security, stop) = (settings.live(), stopped(stop_receiver));
             tokio::spawn(async move {
                 let kv = KvService(Arc::clone(&node));
                 let (dir, snapshot_server) = (settings.dir.clone(), SnapshotServer::default());
                 let admin = AdminService {
-                    node,
+                    node: Arc::clone(&node.control),
                     security: security.clone(),
                     peers: peers.clone(),
                     dir,
@@ -501,7 +509,7 @@ impl Node {
         // Wait for a reason to stop, and drain gracefully unless the event loop has exited.
         let mut shutdown = tokio::select! {
             () = stop => ShutdownReason::Requested,
-            () = node.removed.notified() => ShutdownReason::Removed,
+            () = node.control.removed.notified() => ShutdownReason::Removed,
             ended = &mut ended => ShutdownReason::from_loop_exit(ended),
         };
         if matches!(shutdown, ShutdownReason::Requested | ShutdownReason::Removed) {
@@ -513,8 +521,8 @@ impl Node {
         // Disconnect clients before stopping the loop, so that none observes the shutdown's
         // effects.
         let _ = stop_sender.send(true);
-        node.registry.kill_all();
-        node.events.send(Input::Stop);
+        node.local.registry.kill_all();
+        node.local.events.send(Input::Stop);
         peers.shutdown();
         let (_, _, _) = tokio::join!(migrator, lifecycle, fetching);
         for serving in redis_ports.into_iter().flatten() {
@@ -540,7 +548,7 @@ impl Node {
         }
         match shutdown {
             ShutdownReason::Requested => Ok(()),
-            ShutdownReason::Removed => Err(StartError::Dismissed(node.id)),
+            ShutdownReason::Removed => Err(StartError::Dismissed(node.local.id)),
             ShutdownReason::Stale(proof) => {
                 kontiki_apply::membership::set_stale(&mut directory, &proof)?;
                 Err(StartError::Refused(format!(
@@ -592,20 +600,27 @@ fn spawn_management(
         });
     };
     let replicas = management.replicas.subscribe();
-    spawn(Box::pin(introduction::run(Arc::clone(node), settings.clone())));
-    spawn(Box::pin(membership::feed_settings(Arc::clone(node))));
-    spawn(Box::pin(metadata_exchange::run(Arc::clone(node))));
-    spawn(Box::pin(metadata_notes::run(Arc::clone(node), Arc::clone(directory), replicas)));
-    node.recorder.journal().record(EventKind::Node, format!("Node {} started.", node.id));
-    spawn(Box::pin(sampler::run(Arc::clone(node))));
+    spawn(Box::pin(introduction::run(Arc::clone(&node.control), settings.clone())));
+    spawn(Box::pin(membership::feed_settings(Arc::clone(&node.control))));
+    spawn(Box::pin(metadata_exchange::run(Arc::clone(&node.control))));
+    spawn(Box::pin(metadata_notes::run(
+        Arc::clone(&node.control),
+        Arc::clone(directory),
+        replicas,
+    )));
+    node.local
+        .recorder
+        .journal()
+        .record(EventKind::Node, format!("Node {} started.", node.local.id));
+    spawn(Box::pin(sampler::run(Arc::clone(&node.local))));
     spawn(Box::pin(sentinel::failover::run(Arc::clone(node))));
     if let Some(listener) = sentinel_listener {
-        spawn(Box::pin(sentinel::port::serve(listener, Arc::clone(node))));
+        spawn(Box::pin(sentinel::port::serve(listener, Arc::clone(&node.control))));
     }
     let source = management.restore.clone();
-    spawn(Box::pin(backup::restore::run(Arc::clone(node), Arc::clone(directory), source)));
+    spawn(Box::pin(backup::restore::run(Arc::clone(&node.control), Arc::clone(directory), source)));
     if let Some(schedule) = management.backups.clone() {
-        spawn(Box::pin(backup::schedule::run(Arc::clone(node), schedule)));
+        spawn(Box::pin(backup::schedule::run(Arc::clone(&node.control), schedule)));
     }
 }
 
@@ -650,18 +665,18 @@ const GRPC_EXIT_TIMEOUT: Duration = Duration::from_millis(100);
 /// Shuts down gracefully: transfers leaderships, stops accepting connections, then answers the
 /// accepted requests and closes each connection once it is idle.
 async fn drain(node: &Shared, stop: &watch::Sender<bool>) {
-    node.stopping.store(true, Ordering::Release);
+    node.local.stopping.store(true, Ordering::Release);
     let (done, retired) = oneshot::channel();
-    node.events.send(Input::TransferLeaderships(done));
+    node.local.events.send(Input::TransferLeaderships(done));
     if timeout(TRANSFER_TIMEOUT, retired).await.is_err() {
         warn!("leadership transfer incomplete at shutdown");
     }
     let _ = stop.send(true);
-    node.registry.close_idle();
-    if timeout(DRAIN_TIMEOUT, node.registry.wait_drained()).await.is_err() {
+    node.local.registry.close_idle();
+    if timeout(DRAIN_TIMEOUT, node.local.registry.wait_drained()).await.is_err() {
         info!("connection drain timed out; closing the remaining connections");
     }
-    if node.publish_counts.has_published() {
+    if node.clients.publish_counts.has_published() {
         tokio::time::sleep(PUBLISH_DRAIN).await;
     }
 }

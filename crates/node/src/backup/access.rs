@@ -4,21 +4,20 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use kontiki_client::Options;
-use kontiki_replica::host::Topology;
 use tokio::sync::oneshot;
 
-use crate::shared::Shared;
+use crate::shared::ControlPlane;
 
 /// The timeout of one attempt, which may read a page of a large collection from disk.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns the seed addresses and the credentials for a client.
-pub(crate) fn client_settings(node: &Shared) -> (Vec<String>, Options) {
+pub(crate) fn client_settings(node: &ControlPlane) -> (Vec<String>, Options) {
     let security = node.security.now();
     // The advertised address may not be reachable from inside a container, but it is the one that
     // the certificate names.
     let local = security.tls.is_none().then(|| reachable(node.addresses.grpc).to_string());
-    let routing = node.routing_table();
+    let routing = node.local.routing_table();
     let alive = routing.nodes.values().filter(|(_, is_alive)| *is_alive);
     let options = Options {
         token: security.secret.clone().or_else(|| security.password.clone()),
@@ -30,9 +29,9 @@ pub(crate) fn client_settings(node: &Shared) -> (Vec<String>, Options) {
 }
 
 /// Like [`client_settings`], for a client that uses only this node.
-pub(super) fn local_client_settings(node: &Shared) -> (Vec<String>, Options) {
+pub(super) fn local_client_settings(node: &ControlPlane) -> (Vec<String>, Options) {
     let (_, options) = client_settings(node);
-    let address = match node.routing_table().nodes.get(&node.id) {
+    let address = match node.local.routing_table().nodes.get(&node.local.id) {
         Some((info, _)) if options.tls.is_some() => info.grpc.clone(),
         _ => reachable(node.addresses.grpc).to_string(),
     };

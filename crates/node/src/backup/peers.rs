@@ -7,7 +7,6 @@ use std::time::Duration;
 use kontiki_net::proto::ReportRequest;
 use kontiki_net::proto::monitor_client::MonitorClient;
 use kontiki_replica::NodeInfo;
-use kontiki_replica::host::Topology;
 use kontiki_types::NodeId;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -16,17 +15,17 @@ use tonic::Code;
 use crate::backup_status::BackupStatus;
 use crate::cluster::handshake::channel;
 use crate::report::Query;
-use crate::shared::Shared;
+use crate::shared::ControlPlane;
 
 /// Starts a call to each selected peer. A call yields `None` unless the peer responds in time.
 pub(super) fn call(
-    node: &Arc<Shared>,
+    node: &Arc<ControlPlane>,
     limit: Duration,
     is_selected: impl Fn(NodeId) -> bool,
 ) -> JoinSet<Option<(NodeId, BackupStatus)>> {
     let mut calls = JoinSet::new();
-    for (peer, _) in node.routing_table().nodes.values() {
-        if peer.id != node.id && is_selected(peer.id) {
+    for (peer, _) in node.local.routing_table().nodes.values() {
+        if peer.id != node.local.id && is_selected(peer.id) {
             let (node, peer) = (Arc::clone(node), peer.clone());
             calls.spawn(async move {
                 Some((peer.id, timeout(limit, fetch(&node, &peer, limit)).await.ok()??))
@@ -38,14 +37,14 @@ pub(super) fn call(
 
 /// Returns the status of this node, and of the selected peers that respond within a second.
 pub(crate) async fn poll(
-    node: &Arc<Shared>,
+    node: &Arc<ControlPlane>,
     is_selected: impl Fn(NodeId) -> bool,
 ) -> BTreeMap<NodeId, BackupStatus> {
     let peers = call(node, Duration::from_secs(1), is_selected).join_all().await;
-    peers.into_iter().flatten().chain([(node.id, node.backups.borrow().clone())]).collect()
+    peers.into_iter().flatten().chain([(node.local.id, node.backups.borrow().clone())]).collect()
 }
 
-async fn fetch(node: &Shared, peer: &NodeInfo, limit: Duration) -> Option<BackupStatus> {
+async fn fetch(node: &ControlPlane, peer: &NodeInfo, limit: Duration) -> Option<BackupStatus> {
     let mut client = MonitorClient::new(channel(&node.security, &peer.grpc, limit).ok()?);
     let query = serde_json::to_string(&Query::Backups).ok()?;
     let response = match client.report(ReportRequest { query }).await {

@@ -17,7 +17,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use kontiki_apply::notes;
-use kontiki_replica::host::Topology;
 use kontiki_storage::directory::{Directory, DirectoryError};
 use kontiki_storage::disk::RealDisk;
 use kontiki_types::NodeId;
@@ -30,7 +29,7 @@ use crate::audit::Actor;
 use crate::backup_status::BackupStatus;
 use crate::config::management::{Management, RestoreSource};
 use crate::recorder::journal::EventKind;
-use crate::shared::Shared;
+use crate::shared::ControlPlane;
 
 /// The directory note with the state of the restore, and its values.
 const STATE_NOTE: &str = "restore";
@@ -71,7 +70,7 @@ pub(crate) fn initial_status(
 
 /// Restores the backup or waits for another node to do so, and then admits clients.
 pub(crate) async fn run(
-    node: Arc<Shared>,
+    node: Arc<ControlPlane>,
     directory: SharedDirectory,
     source: Option<Arc<dyn RestoreSource>>,
 ) {
@@ -86,7 +85,7 @@ pub(crate) async fn run(
             error!("restore-from failed, and will be retried: {reason}");
             restore.set_reason(format!(
                 "restore-from failed; see the log of node {}",
-                restore.node.id
+                restore.node.local.id
             ));
             failures += 1;
             sleep(RETRY_DELAY * failures.min(60)).await;
@@ -96,7 +95,7 @@ pub(crate) async fn run(
 }
 
 struct BootstrapRestore {
-    node: Arc<Shared>,
+    node: Arc<ControlPlane>,
     directory: SharedDirectory,
     source: Option<Arc<dyn RestoreSource>>,
     /// Empty on a node that has joined.
@@ -108,8 +107,8 @@ impl BootstrapRestore {
     async fn advance(&self) -> Result<(), String> {
         let Self { node, initial_nodes, .. } = self;
         let mut silent = initial_nodes.clone();
-        silent.extend(node.routing_table().nodes.keys());
-        silent.remove(&node.id);
+        silent.extend(node.local.routing_table().nodes.keys());
+        silent.remove(&node.local.id);
         let mut calls = peers::call(node, POLL_TIMEOUT, |_| true);
         while let Some(call) = calls.join_next().await {
             let Ok(Some((peer, status))) = call else { continue };
@@ -126,9 +125,13 @@ impl BootstrapRestore {
         }
         self.set_reason(match (initial_nodes.first(), silent.first()) {
             (None, _) => "no reachable peer serves clients yet".to_owned(),
-            (Some(id), _) if *id != node.id => format!("waiting for node {id} to restore a backup"),
+            (Some(id), _) if *id != node.local.id => {
+                format!("waiting for node {id} to restore a backup")
+            }
             (_, Some(id)) => format!("waiting for node {id} before restoring a backup"),
-            _ if !node.knows_topology() || node.routing_table().unserved().is_some() => {
+            _ if !node.local.knows_topology()
+                || node.local.routing_table().unserved().is_some() =>
+            {
                 "waiting for leaders before restoring a backup".to_owned()
             }
             _ => return self.restore().await,
@@ -154,10 +157,11 @@ impl BootstrapRestore {
             source.restore(&backup, &addresses, options).map(|()| backup)
         });
         let backup = backup.await?;
-        self.node.audit.record(Actor::Node, &["restore", &backup]);
+        self.node.local.audit.record(Actor::Node, &["restore", &backup]);
         self.finish(true).await?;
         info!(backup, "backup restored");
         self.node
+            .local
             .recorder
             .journal()
             .record(EventKind::Backup, format!("Backup restored: {backup}"));

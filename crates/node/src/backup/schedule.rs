@@ -9,7 +9,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kontiki_replica::host::Topology;
 use tokio::time::sleep;
 use tracing::{error, info, warn};
 
@@ -20,7 +19,7 @@ use crate::config::management::BackupSchedule;
 use crate::metadata::{successor, value};
 use crate::recorder::journal::EventKind;
 use crate::runtime::clock;
-use crate::shared::Shared;
+use crate::shared::ControlPlane;
 
 /// The interval between checks whether a backup is due.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -29,11 +28,11 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// Takes the backups that fall to this node.
-pub(crate) async fn run(node: Arc<Shared>, schedule: BackupSchedule) {
+pub(crate) async fn run(node: Arc<ControlPlane>, schedule: BackupSchedule) {
     let mut is_destination_checked = false;
     loop {
         sleep(CHECK_INTERVAL).await;
-        if node.loading().is_some() || node.routing_table().unserved().is_some() {
+        if node.loading().is_some() || node.local.routing_table().unserved().is_some() {
             continue;
         }
         if is_due(&node, &schedule) {
@@ -41,7 +40,7 @@ pub(crate) async fn run(node: Arc<Shared>, schedule: BackupSchedule) {
             let peers = exchange_with(&node, |_| true).await;
             let yields = peers
                 .iter()
-                .any(|it| it.is_backing_up || it.has_backup_schedule && it.node < node.id.0);
+                .any(|it| it.is_backing_up || it.has_backup_schedule && it.node < node.local.id.0);
             if yields || !is_due(&node, &schedule) {
                 continue;
             }
@@ -49,7 +48,8 @@ pub(crate) async fn run(node: Arc<Shared>, schedule: BackupSchedule) {
             continue;
         } else {
             // Nodes that restart together take turns, so that only the first finds no backup.
-            let rank = node.routing_table().nodes.keys().filter(|id| **id < node.id).count();
+            let rank =
+                node.local.routing_table().nodes.keys().filter(|id| **id < node.local.id).count();
             sleep(CHECK_INTERVAL * rank as u32).await;
             if exchange_with(&node, |_| true).await.iter().any(|it| it.is_backing_up) {
                 continue;
@@ -71,14 +71,14 @@ pub(crate) async fn run(node: Arc<Shared>, schedule: BackupSchedule) {
 
 /// Returns whether the last backup is an interval old, or as far in the future because of a wrong
 /// clock.
-fn is_due(node: &Shared, schedule: &BackupSchedule) -> bool {
+fn is_due(node: &ControlPlane, schedule: &BackupSchedule) -> bool {
     let last = value(node.metadata.own().backup);
     Duration::from_millis(clock::wall_time().0.abs_diff(last)) >= schedule.interval
 }
 
 /// Returns whether the destination has the cluster's last backup, or one that is under an interval
 /// old.
-async fn has_current_backup(node: &Shared, schedule: &BackupSchedule) -> bool {
+async fn has_current_backup(node: &ControlPlane, schedule: &BackupSchedule) -> bool {
     let oldest = clock::wall_time().0.saturating_sub(schedule.interval.as_millis() as u64);
     let (prefix, since) = name(node, oldest.min(value(node.metadata.own().backup)));
     let destination = Arc::clone(&schedule.destination);
@@ -86,7 +86,7 @@ async fn has_current_backup(node: &Shared, schedule: &BackupSchedule) -> bool {
 }
 
 /// Takes a backup, and publishes the outcome. Returns whether it succeeded.
-async fn back_up(node: &Shared, schedule: &BackupSchedule) -> bool {
+async fn back_up(node: &ControlPlane, schedule: &BackupSchedule) -> bool {
     let started = clock::wall_time().0;
     node.metadata.update(|own| own.is_backing_up = true);
     let (addresses, options) = client_settings(node);
@@ -113,21 +113,21 @@ async fn back_up(node: &Shared, schedule: &BackupSchedule) -> bool {
     let text = match &result {
         Ok(location) => {
             info!(location, "scheduled backup completed");
-            node.audit.record(Actor::Node, &["backup", location]);
+            node.local.audit.record(Actor::Node, &["backup", location]);
             format!("Scheduled backup completed: {location}")
         }
         Err(reason) => {
             error!("scheduled backup failed: {reason}");
-            node.metrics.backup_failures.inc();
+            node.local.metrics.backup_failures.inc();
             format!("Scheduled backup failed: {reason}")
         }
     };
-    node.recorder.journal().record(EventKind::Backup, text);
+    node.local.recorder.journal().record(EventKind::Backup, text);
     result.is_ok()
 }
 
 /// Returns the prefix and the timestamp in the name of a backup that starts at `time`.
-fn name(node: &Shared, time: u64) -> (String, String) {
+fn name(node: &ControlPlane, time: u64) -> (String, String) {
     // With the cluster id in the name, a new cluster never deletes the backups of a lost one.
     (format!("kontiki-{:016x}-", node.cluster), clock::rfc3339(time).replace(['-', ':'], ""))
 }

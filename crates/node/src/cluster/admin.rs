@@ -23,14 +23,14 @@ use crate::cluster::handshake::{channel, check_hello, from_proto, to_proto};
 use crate::cluster::reshard;
 use crate::cluster::state_recovery::SnapshotServer;
 use crate::input::{Input, StatusReport};
-use crate::shared::Shared;
+use crate::shared::ControlPlane;
 
 /// The metadata key that marks a forwarded call, which must not be forwarded again.
 const FORWARDED_KEY: &str = "kontiki-passed-on";
 
 /// The `Admin` service of a running node.
 pub(crate) struct AdminService {
-    pub(crate) node: Arc<Shared>,
+    pub(crate) node: Arc<ControlPlane>,
     pub(crate) security: LiveSecurity,
     pub(crate) peers: PeerTransport,
     /// The data directory.
@@ -42,7 +42,11 @@ type RpcResult<T> = Result<Response<T>, Status>;
 
 impl AdminService {
     async fn status_report(&self) -> Result<StatusReport, Status> {
-        self.node.status_report().await.ok_or_else(|| Status::unavailable("the node is stopping"))
+        self.node
+            .local
+            .status_report()
+            .await
+            .ok_or_else(|| Status::unavailable("the node is stopping"))
     }
 
     /// Submits a membership change or leadership transfer to the core. Returns `Ok(Some(leader))`
@@ -63,12 +67,12 @@ impl AdminService {
             let leader = report.nodes.iter().find(|(info, _)| info.id == leader);
             leader.map(|(info, _)| info.clone())
         };
-        let me = self.node.id;
+        let me = self.node.local.id;
         if let Some(leader) = status.raft.leader.filter(|leader| leader.node != me) {
             return Ok(leader_info(leader.node));
         }
         let (done, result) = oneshot::channel();
-        self.node.events.send(Input::Change { group, kind, done });
+        self.node.local.events.send(Input::Change { group, kind, done });
         match result.await.map_err(|_| Status::unavailable("the node is stopping"))? {
             Ok(()) => Ok(None),
             Err(ChangeFailure::NotLeader(Some(leader))) if leader != me => Ok(leader_info(leader)),
@@ -89,7 +93,7 @@ impl AdminService {
         }
         let action = if is_wanted { "add-replica" } else { "remove-replica" };
         let details = format!("group {group}, node {node}");
-        self.node.audit.record(Actor::Grpc(caller_address(request)), &[action, &details]);
+        self.node.local.audit.record(Actor::Grpc(caller_address(request)), &[action, &details]);
         let voters = reshard::set_replica(&self.node, GroupId(group), (NodeId(node), is_wanted));
         Ok(voters.await?.map(|voters| {
             let voters = voters.iter().map(|voter| voter.0).collect();
@@ -131,7 +135,7 @@ impl Admin for AdminService {
         _request: Request<proto::ClusterStatusRequest>,
     ) -> RpcResult<proto::ClusterStatusResponse> {
         Ok(Response::new(cluster_status(
-            (self.node.cluster, self.node.id),
+            (self.node.cluster, self.node.local.id),
             self.status_report().await?,
         )))
     }
@@ -165,7 +169,7 @@ impl Admin for AdminService {
             let known = report.nodes.iter().find(|(info, _)| info.id.0 == node);
             match known {
                 Some((info, true)) => Ok(ChangeKind::Add(info.id, info.incarnation)),
-                Some((info, false)) if info.id == self.node.id => {
+                Some((info, false)) if info.id == self.node.local.id => {
                     Ok(ChangeKind::Add(info.id, info.incarnation))
                 }
                 _ => {
@@ -222,7 +226,7 @@ impl Admin for AdminService {
         let planner = self.status_report().await?.planner;
         let state = |node| planner.roster().state(NodeId(node));
         if !matches!(&change, Change::Forget(it) if state(it.node) == Some(NodeState::Leaving)) {
-            self.node.audit.record(actor, &describe_change(&change));
+            self.node.local.audit.record(actor, &describe_change(&change));
         }
         reshard::reshape(&self.node, change).await.map(Response::new)
     }
@@ -231,7 +235,8 @@ impl Admin for AdminService {
         &self,
         request: Request<proto::ReadStateRequest>,
     ) -> RpcResult<proto::ReadStateResponse> {
-        let chunk = self.snapshot_server.read(&self.node, &self.dir, request.into_inner()).await?;
+        let chunk =
+            self.snapshot_server.read(&self.node.local, &self.dir, request.into_inner()).await?;
         Ok(Response::new(chunk))
     }
 
@@ -242,10 +247,10 @@ impl Admin for AdminService {
         check_hello(request.get_ref(), self.node.cluster)?;
         self.peers.introduce(&request)?;
         if let Some(caller) = &request.get_ref().caller {
-            self.node.events.send(Input::PeerHello(from_proto(caller)));
+            self.node.local.events.send(Input::PeerHello(from_proto(caller)));
         }
         let report = self.status_report().await?;
-        let me = report.nodes.iter().find(|(info, _)| info.id == self.node.id);
+        let me = report.nodes.iter().find(|(info, _)| info.id == self.node.local.id);
         Ok(Response::new(proto::HelloResponse {
             protocol_version: PROTOCOL_VERSION,
             cluster_id: self.node.cluster,

@@ -3,28 +3,27 @@
 use std::time::Duration;
 
 use kontiki_net::{Failure, FailureCode};
-use kontiki_replica::host::Topology;
 use kontiki_replica::membership::{NodeState, Planner, RosterChange};
 use kontiki_types::NodeId;
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 
 use crate::input::Input;
-use crate::shared::Shared;
+use crate::shared::LocalNode;
 
 /// The time for which a call waits, and the interval at which it repeats its request.
 const WAIT_MAX: Duration = Duration::from_secs(3);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Returns the planner on the node's current view.
-pub(super) async fn planner(node: &Shared) -> Result<Planner, Status> {
+pub(super) async fn planner(node: &LocalNode) -> Result<Planner, Status> {
     let report = node.status_report().await;
     Ok(report.ok_or_else(|| Status::unavailable("the node is stopping"))?.planner)
 }
 
 /// Decommissions a node. If its replicas are still moving after [`WAIT_MAX`], the call fails with an
 /// unknown outcome, and the removal continues.
-pub(super) async fn decommission(node: &Shared, id: NodeId) -> Result<(), Status> {
+pub(super) async fn decommission(node: &LocalNode, id: NodeId) -> Result<(), Status> {
     let deadline = Instant::now() + WAIT_MAX;
     loop {
         let (planner, routing) = (planner(node).await?, node.routing_table());
@@ -52,7 +51,7 @@ pub(super) async fn decommission(node: &Shared, id: NodeId) -> Result<(), Status
 }
 
 /// Cancels or lifts a node's removal. Returns whether there was one.
-pub(super) async fn recommission(node: &Shared, id: NodeId) -> Result<bool, Status> {
+pub(super) async fn recommission(node: &LocalNode, id: NodeId) -> Result<bool, Status> {
     let (deadline, mut was_removed) = (Instant::now() + WAIT_MAX, false);
     while let Some(NodeState::Leaving | NodeState::Removed) =
         planner(node).await?.roster().state(id)
@@ -65,7 +64,7 @@ pub(super) async fn recommission(node: &Shared, id: NodeId) -> Result<bool, Stat
 }
 
 fn request(
-    node: &Shared,
+    node: &LocalNode,
     (id, change): (NodeId, RosterChange),
     deadline: Instant,
 ) -> Result<(), Failure> {

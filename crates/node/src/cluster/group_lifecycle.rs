@@ -17,7 +17,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use kontiki_apply::notes::INITIAL_REPLICA;
-use kontiki_replica::host::Topology;
 use kontiki_replica::ownership::{BEGINS_AFTER, CONTROLLER, InitialOwnership};
 use kontiki_replica::placement::{first_replica, generation_of};
 use kontiki_replica::{FIRST_GROUP, GroupStatus};
@@ -30,7 +29,7 @@ use tracing::{info, warn};
 
 use crate::cluster::reshard;
 use crate::input::Input;
-use crate::shared::Shared;
+use crate::shared::LocalNode;
 
 /// The initial retry interval while work remains. It doubles up to `RETRY_MAX`.
 const RETRY_MIN: Duration = Duration::from_millis(200);
@@ -43,13 +42,13 @@ const DEBOUNCE: Duration = Duration::from_millis(20);
 const IDLE_INTERVAL: Duration = Duration::from_secs(30);
 
 struct GroupLifecycle {
-    node: Arc<Shared>,
+    node: Arc<LocalNode>,
     directory: Arc<Mutex<Directory<RealDisk>>>,
 }
 
 /// Runs until the node stops.
 pub(crate) async fn run(
-    node: Arc<Shared>,
+    node: Arc<LocalNode>,
     directory: Arc<Mutex<Directory<RealDisk>>>,
     mut stop: watch::Receiver<bool>,
 ) {

@@ -8,14 +8,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kontiki_replica::host::Topology;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::handshake::{from_proto, hello};
 use crate::config::settings::Settings;
 use crate::input::Input;
-use crate::shared::Shared;
+use crate::shared::ControlPlane;
 
 /// The interval between rounds of calls.
 const ROUND_INTERVAL: Duration = Duration::from_millis(200);
@@ -23,11 +22,11 @@ const ROUND_INTERVAL: Duration = Duration::from_millis(200);
 const ROUNDS_PER_SEARCH: u64 = 10;
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(crate) async fn run(node: Arc<Shared>, settings: Settings) {
+pub(crate) async fn run(node: Arc<ControlPlane>, settings: Settings) {
     let (settings, mut calls) = (Arc::new(settings), JoinSet::new());
     for round in 0.. {
-        let routing = node.routing_table();
-        let Some((me, _)) = routing.nodes.get(&node.id) else { return };
+        let routing = node.local.routing_table();
+        let Some((me, _)) = routing.nodes.get(&node.local.id) else { return };
         let rejecting = node.rejecting_peers.borrow().clone();
         let rejecting = rejecting.iter().filter_map(|id| Some(&routing.nodes.get(id)?.0.grpc));
         let unknown = settings.peers.iter().filter_map(|(id, address)| {
@@ -39,7 +38,7 @@ pub(crate) async fn run(node: Arc<Shared>, settings: Settings) {
                 let response = hello(&settings, &address, (&me, node.cluster)).await.ok();
                 let member = response.filter(|it| it.cluster_id == node.cluster);
                 if let Some(peer) = member.and_then(|it| it.node) {
-                    node.events.send(Input::PeerHello(from_proto(&peer)));
+                    node.local.events.send(Input::PeerHello(from_proto(&peer)));
                 }
             }));
         }

@@ -10,11 +10,11 @@ use tokio::sync::watch;
 use tracing::warn;
 
 use crate::input::Input;
-use crate::shared::Shared;
+use crate::shared::ControlPlane;
 
 /// Passes the nodes' settings to the planner whenever they change.
-pub(crate) async fn feed_settings(node: Arc<Shared>) {
-    node.topology_known().await;
+pub(crate) async fn feed_settings(node: Arc<ControlPlane>) {
+    node.local.topology_known().await;
     let mut changes = node.metadata.changes();
     loop {
         let view = changes.borrow_and_update().clone();
@@ -24,7 +24,7 @@ pub(crate) async fn feed_settings(node: Arc<Shared>) {
             (NodeId(it.node), NodeSettings { incarnation, zone: it.zone, cluster_size })
         });
         let settings = ClusterSettings { nodes: nodes.collect(), replicas };
-        node.events.send(Input::ClusterSettings(settings));
+        node.local.events.send(Input::ClusterSettings(settings));
         if changes.changed().await.is_err() {
             return;
         }

@@ -16,7 +16,6 @@ use kontiki_net::proto::{
     DescribeRequest, DescribeResponse, InitialGroup, NodeProfile, StateMember,
 };
 use kontiki_replica::NodeInfo;
-use kontiki_replica::host::Topology;
 use kontiki_storage::directory::Directory;
 use kontiki_storage::disk::RealDisk;
 use kontiki_types::{Incarnation, Member, NodeId};
@@ -25,7 +24,7 @@ use tokio::time::timeout;
 use tonic::{Code, Request, Response, Status};
 
 use crate::cluster::handshake::{channel, to_proto};
-use crate::shared::Shared;
+use crate::shared::ControlPlane;
 
 /// The time after which a peer that has not responded counts as unreachable.
 pub(crate) const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -40,13 +39,13 @@ pub(crate) struct MetadataLink {
 }
 
 impl MetadataLink {
-    pub(crate) fn new(node: &Shared, peer: NodeInfo) -> Self {
+    pub(crate) fn new(node: &ControlPlane, peer: NodeInfo) -> Self {
         let client = channel(&node.security, &peer.grpc, EXCHANGE_TIMEOUT).ok();
         Self { peer, client: client.map(MetadataClient::new) }
     }
 
     /// Exchanges profiles. Returns the peer's, or `None` if it is unreachable or shutting down.
-    pub(crate) async fn exchange(&mut self, node: &Shared) -> Option<NodeProfile> {
+    pub(crate) async fn exchange(&mut self, node: &ControlPlane) -> Option<NodeProfile> {
         let call =
             self.client.as_mut().filter(|_| !node.is_isolated())?.exchange(node.metadata.own());
         let profile = match timeout(EXCHANGE_TIMEOUT, call).await.ok()? {
@@ -67,12 +66,12 @@ impl MetadataLink {
 /// Exchanges profiles with the selected peers concurrently. Returns the profiles of those that
 /// responded.
 pub(crate) async fn exchange_with(
-    node: &Arc<Shared>,
+    node: &Arc<ControlPlane>,
     is_selected: impl Fn(&NodeInfo) -> bool,
 ) -> Vec<NodeProfile> {
     let mut calls = JoinSet::new();
-    for (peer, _) in node.routing_table().nodes.values() {
-        if peer.id != node.id && is_selected(peer) {
+    for (peer, _) in node.local.routing_table().nodes.values() {
+        if peer.id != node.local.id && is_selected(peer) {
             let (mut link, node) = (MetadataLink::new(node, peer.clone()), Arc::clone(node));
             calls.spawn(async move { link.exchange(&node).await });
         }
@@ -81,12 +80,12 @@ pub(crate) async fn exchange_with(
 }
 
 /// Keeps the peers up to date with this node's profile.
-pub(crate) async fn run(node: Arc<Shared>) {
+pub(crate) async fn run(node: Arc<ControlPlane>) {
     let mut changes = node.metadata.changes();
     // The profile that each peer last received, and the peer's boot at that time.
     let mut delivered: BTreeMap<NodeId, (NodeProfile, Incarnation, u32)> = BTreeMap::new();
     loop {
-        let (own, routing) = (changes.borrow_and_update().own.clone(), node.routing_table());
+        let (own, routing) = (changes.borrow_and_update().own.clone(), node.local.routing_table());
         let current = |peer: &NodeInfo| (own.clone(), peer.incarnation, peer.boot);
         let is_due = |peer: &NodeInfo| delivered.get(&peer.id) != Some(&current(peer));
         for profile in exchange_with(&node, is_due).await {
@@ -100,7 +99,7 @@ pub(crate) async fn run(node: Arc<Shared>) {
 
 /// The `Metadata` service of a running node.
 pub(crate) struct MetadataService {
-    pub(crate) node: Arc<Shared>,
+    pub(crate) node: Arc<ControlPlane>,
     pub(crate) directory: Arc<Mutex<Directory<RealDisk>>>,
 }
 
@@ -114,8 +113,8 @@ impl Metadata for MetadataService {
         &self,
         _: Request<DescribeRequest>,
     ) -> Result<Response<DescribeResponse>, Status> {
-        let nodes = self.node.status_report().await.ok_or_else(stopping)?.nodes;
-        let me = nodes.iter().find(|(info, _)| info.id == self.node.id);
+        let nodes = self.node.local.status_report().await.ok_or_else(stopping)?.nodes;
+        let me = nodes.iter().find(|(info, _)| info.id == self.node.local.id);
         let directory = self.directory.lock().unwrap_or_else(PoisonError::into_inner);
         let member = |member: &Member| StateMember {
             node: member.node.0,
@@ -146,7 +145,7 @@ impl Metadata for MetadataService {
         if peer.cluster_id != self.node.cluster {
             return Err(Status::failed_precondition("the caller belongs to another cluster"));
         }
-        if self.node.stopping.load(Ordering::Acquire) || self.node.is_isolated() {
+        if self.node.local.stopping.load(Ordering::Acquire) || self.node.is_isolated() {
             return Err(stopping());
         }
         self.node.metadata.merge(peer);

@@ -13,7 +13,7 @@ use tracing::warn;
 
 use crate::audit::Actor;
 use crate::metadata::successor;
-use crate::shared::Shared;
+use crate::shared::ControlPlane;
 
 /// The note's name. It holds the configured `replicas`, then version and value of both registers.
 const NOTE: &str = "registers";
@@ -47,7 +47,7 @@ fn note(configured: u64, registers: [Option<Register>; 2]) -> String {
 
 /// Stores every change of the registers, and applies reloads of the `replicas` setting.
 pub(crate) async fn run(
-    node: Arc<Shared>,
+    node: Arc<ControlPlane>,
     directory: Arc<Mutex<Directory<RealDisk>>>,
     mut setting: watch::Receiver<Option<usize>>,
 ) {
@@ -72,7 +72,7 @@ pub(crate) async fn run(
             _ = changes.changed() => {}
             Ok(()) = setting.changed() => {
                 configured = setting.borrow_and_update().unwrap_or(0) as u64;
-                node.audit.record(Actor::Node, &["reload", "replicas", &configured.to_string()]);
+                node.local.audit.record(Actor::Node, &["reload", "replicas", &configured.to_string()]);
                 node.metadata.set_replicas(configured);
             }
         }

@@ -9,7 +9,6 @@ mod failpoints;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kontiki_replica::host::Clock;
 use kontiki_replica::{
     Answer, Caller, Failure, InspectionResult, Migrator, MigratorLimits, MigratorOutput, Report,
     Target,
@@ -24,7 +23,7 @@ use crate::metrics::side_name;
 use crate::recorder::journal::EventKind;
 use crate::runtime::clock;
 use crate::runtime::wakeups::Wakeup;
-use crate::shared::Shared;
+use crate::shared::LocalNode;
 use failpoints::Failpoints;
 
 /// The migrator's connection number in its client id. Real connections count up from 1.
@@ -40,7 +39,7 @@ enum Completion {
 }
 
 /// Drives the migrator until the node stops.
-pub(crate) async fn run(node: Arc<Shared>, mut stop: watch::Receiver<bool>) {
+pub(crate) async fn run(node: Arc<LocalNode>, mut stop: watch::Receiver<bool>) {
     let mut migrator = Migrator::new(node.client_id(CONNECTION_ID), MigratorLimits::default());
     let failpoints = Failpoints::new(node.settings.failpoint_dir.clone(), node.id);
     let mut pending = JoinSet::new();
@@ -94,7 +93,7 @@ fn complete(migrator: &mut Migrator, completion: Completion) {
     }
 }
 
-fn dispatch(node: &Arc<Shared>, output: MigratorOutput, pending: &mut JoinSet<Completion>) {
+fn dispatch(node: &Arc<LocalNode>, output: MigratorOutput, pending: &mut JoinSet<Completion>) {
     match output {
         MigratorOutput::Ask { ticket, to, ask } => {
             let (sender, answer) = oneshot::channel();
@@ -121,7 +120,7 @@ fn dispatch(node: &Arc<Shared>, output: MigratorOutput, pending: &mut JoinSet<Co
     }
 }
 
-fn record_report(node: &Shared, report: Report) {
+fn record_report(node: &LocalNode, report: Report) {
     let metrics = &node.metrics.migrations;
     let journal = |text| node.recorder.journal().record(EventKind::Migration, text);
     match report {

@@ -10,7 +10,6 @@ use std::time::Duration;
 use kontiki_kv::{Proposal, Reply as KvReply, WriteRequest};
 use kontiki_net::proto::reshape_request::Change;
 use kontiki_net::{Failure, FailureCode, Outcome, proto};
-use kontiki_replica::host::{Clock, Topology};
 use kontiki_replica::membership::SHARDED_REPLICAS;
 use kontiki_replica::ownership::{self, CONTROLLER, OwnershipError};
 use kontiki_replica::{
@@ -28,7 +27,7 @@ use tonic::Status;
 use crate::cluster::decommission::{decommission, planner, recommission};
 use crate::grpc::service::to_net_failure;
 use crate::input::Input;
-use crate::shared::Shared;
+use crate::shared::{ControlPlane, LocalNode};
 
 /// The timeout for a group to reach a placement that an operator has set, and the polling interval.
 const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(600);
@@ -72,7 +71,7 @@ fn not_sharded() -> Status {
     )
 }
 
-async fn request(node: &Shared, to: GroupId, ask: Ask) -> Result<KvReply, Status> {
+async fn request(node: &LocalNode, to: GroupId, ask: Ask) -> Result<KvReply, Status> {
     let (sender, receiver) = oneshot::channel();
     let caller = Caller { connection: 0, ticket: node.registry.register_call(sender) };
     node.events.send(Input::Ask { to: Target::Group(to), caller, ask });
@@ -95,13 +94,13 @@ fn ownership_error_status(error: &OwnershipError) -> Status {
     }
 }
 
-async fn query_controller(node: &Shared, query: &Query) -> Result<Answer, Status> {
+async fn query_controller(node: &LocalNode, query: &Query) -> Result<Answer, Status> {
     let reply = request(node, CONTROLLER, Ask::Read(ownership::encode_query(query))).await?;
     ownership::decode_query_reply(&reply).map_err(|error| ownership_error_status(&error))
 }
 
 /// Submits an operation to the controller.
-pub(crate) async fn submit_op(node: &Shared, op: Op) -> Result<Reply, Status> {
+pub(crate) async fn submit_op(node: &LocalNode, op: Op) -> Result<Reply, Status> {
     match submit_call(node, CONTROLLER, &Call::Decide { op }).await? {
         Told::Decided { reply, .. } => Ok(reply),
         _ => Err(unexpected()),
@@ -109,7 +108,11 @@ pub(crate) async fn submit_op(node: &Shared, op: Op) -> Result<Reply, Status> {
 }
 
 /// Submits a slot ownership command to a group, as an exactly-once write.
-pub(crate) async fn submit_call(node: &Shared, to: GroupId, call: &Call) -> Result<Told, Status> {
+pub(crate) async fn submit_call(
+    node: &LocalNode,
+    to: GroupId,
+    call: &Call,
+) -> Result<Told, Status> {
     let mut command = Vec::new();
     ownership::encode_command(call).encode(&mut command);
     // Use a one-shot session.
@@ -128,7 +131,7 @@ pub(crate) async fn submit_call(node: &Shared, to: GroupId, call: &Call) -> Resu
     ownership::decode_command_reply(&reply).map_err(|error| ownership_error_status(&error))
 }
 
-pub(crate) async fn read_overview(node: &Shared) -> Result<Overview, Status> {
+pub(crate) async fn read_overview(node: &LocalNode) -> Result<Overview, Status> {
     node.await_topology().await.map_err(to_net_failure)?;
     if !node.routing_table().is_sharded() {
         return Err(not_sharded());
@@ -143,13 +146,13 @@ pub(crate) async fn read_overview(node: &Shared) -> Result<Overview, Status> {
 
 /// Returns the requested configuration and the migrations in progress.
 pub(crate) async fn slots(
-    node: &Shared,
+    node: &ControlPlane,
     request: &proto::SlotsRequest,
 ) -> Result<proto::SlotsResponse, Status> {
-    let state = read_overview(node).await?;
+    let state = read_overview(&node.local).await?;
     let at = request.epoch.map(Epoch);
     let Answer::Configuration { found, oldest } =
-        query_controller(node, &Query::Configuration { at }).await?
+        query_controller(&node.local, &Query::Configuration { at }).await?
     else {
         return Err(unexpected());
     };
@@ -190,8 +193,8 @@ pub(crate) async fn slots(
 }
 
 /// Returns the nodes of the controller's voters.
-fn controller_nodes(node: &Shared) -> Vec<u64> {
-    let routing = node.routing_table();
+fn controller_nodes(node: &ControlPlane) -> Vec<u64> {
+    let routing = node.local.routing_table();
     let placement = routing.groups.get(&CONTROLLER);
     placement.into_iter().flat_map(|placement| &placement.nodes).map(|node| node.0).collect()
 }
@@ -234,27 +237,27 @@ pub(super) fn cancel_reason(why: Why) -> String {
 
 /// Executes an operator's change to the cluster's groups, slots or nodes.
 pub(crate) async fn reshape(
-    node: &Shared,
+    node: &ControlPlane,
     change: Change,
 ) -> Result<proto::ReshapeResponse, Status> {
     match change {
         Change::Join(join) => {
-            let state = read_overview(node).await?;
+            let state = read_overview(&node.local).await?;
             let nodes = match join.nodes.is_empty() {
                 true => balance::choose(
                     &state.configuration,
-                    &live_nodes(&node.routing_table()),
+                    &live_nodes(&node.local.routing_table()),
                     node.metadata.view().replicas().unwrap_or(SHARDED_REPLICAS),
                 ),
                 false => wait_until_live(node, &join.nodes).await?,
             };
             let op = Op::Join { groups: vec![(GroupId(join.group), nodes)] };
-            let epoch = epoch_or_error(submit_op(node, op).await?)?;
+            let epoch = epoch_or_error(submit_op(&node.local, op).await?)?;
             Ok(reshape_response(epoch, [], [GroupId(join.group)]))
         }
         Change::Leave(leave) => {
             let group = GroupId(leave.group);
-            epoch_or_error(submit_op(node, Op::Leave { groups: vec![group] }).await?)?;
+            epoch_or_error(submit_op(&node.local, Op::Leave { groups: vec![group] }).await?)?;
             balance_slots(node, &read_loads(node).await).await
         }
         Change::Move(target) => move_slots(node, &target).await,
@@ -263,11 +266,11 @@ pub(crate) async fn reshape(
         Change::Cancel(cancel) => cancel_migrations(node, &cancel.ids).await,
         Change::Forget(forgotten) => remove_node(node, NodeId(forgotten.node)).await,
         Change::AddNode(add) => {
-            if recommission(node, NodeId(add.node)).await? {
-                return Ok(reshape_response(node.routing_table().epoch(), [], []));
+            if recommission(&node.local, NodeId(add.node)).await? {
+                return Ok(reshape_response(node.local.routing_table().epoch(), [], []));
             }
             wait_until_live(node, &[add.node]).await?;
-            let policy = planner(node).await?.policy().clone();
+            let policy = planner(&node.local).await?.policy().clone();
             let plan = |state: &Overview, nodes: &[NodeId]| {
                 Ok(match policy.is_active() {
                     true => PlacementPolicy { balances: true, ..policy.clone() }
@@ -278,7 +281,7 @@ pub(crate) async fn reshape(
             set_placement(node, plan).await
         }
         Change::Drain(drain) => {
-            let policy = planner(node).await?.policy().clone();
+            let policy = planner(&node.local).await?.policy().clone();
             let plan = |state: &Overview, nodes: &[NodeId]| {
                 plan_drain(&state.configuration, NodeId(drain.node), nodes, &policy)
             };
@@ -327,11 +330,11 @@ fn plan_drain(
 /// an operator's change. Returns the group's voters once they match, or `None` if the desired
 /// placement need not change.
 pub(crate) async fn set_replica(
-    node: &Shared,
+    node: &ControlPlane,
     group: GroupId,
     (target, is_wanted): (NodeId, bool),
 ) -> Result<Option<Vec<NodeId>>, Status> {
-    let planner = planner(node).await?;
+    let planner = planner(&node.local).await?;
     let desired = planner.desired(group).filter(|nodes| nodes.contains(&target) != is_wanted);
     let Some(mut nodes) = desired else { return Ok(None) };
     if group == CONTROLLER {
@@ -356,7 +359,8 @@ pub(crate) async fn set_replica(
     set_placement(node, |_, _| Ok(vec![(group, nodes.clone())])).await?;
     let deadline = tokio::time::Instant::now() + PLACEMENT_TIMEOUT;
     while tokio::time::Instant::now() < deadline {
-        let observed = read_overview(node).await.ok().and_then(|mut it| it.observed.remove(&group));
+        let observed =
+            read_overview(&node.local).await.ok().and_then(|mut it| it.observed.remove(&group));
         if let Some(observed) = observed.filter(|it| it.nodes.contains(&target) == is_wanted) {
             return Ok(Some(observed.nodes));
         }
@@ -367,13 +371,17 @@ pub(crate) async fn set_replica(
 }
 
 /// Removes a node from the cluster. Without a roster, it must have been drained.
-async fn remove_node(node: &Shared, id: NodeId) -> Result<proto::ReshapeResponse, Status> {
-    let routing = node.routing_table();
-    let is_listed = planner(node).await?.roster().state(id).is_some();
+async fn remove_node(node: &ControlPlane, id: NodeId) -> Result<proto::ReshapeResponse, Status> {
+    let routing = node.local.routing_table();
+    let is_listed = planner(&node.local).await?.roster().state(id).is_some();
     if is_listed || routing.laggard.is_none() && routing.nodes.contains_key(&id) {
-        decommission(node, id).await?;
+        decommission(&node.local, id).await?;
         let groups = routing.data_groups().filter(|(_, group)| group.nodes.contains(&id));
-        return Ok(reshape_response(node.routing_table().epoch(), [], groups.map(|(id, _)| id)));
+        return Ok(reshape_response(
+            node.local.routing_table().epoch(),
+            [],
+            groups.map(|(id, _)| id),
+        ));
     }
     let Some((info, _)) = routing.nodes.get(&id) else {
         if routing.configuration.iter().flat_map(|it| it.gone()).any(|(gone, _)| *gone == id) {
@@ -390,22 +398,22 @@ async fn remove_node(node: &Shared, id: NodeId) -> Result<proto::ReshapeResponse
         return Err(Failure::may_retry(FailureCode::Conflict, message).into());
     }
     let op = Op::Forget { node: id, incarnation: info.incarnation };
-    Ok(reshape_response(epoch_or_error(submit_op(node, op).await?)?, [], []))
+    Ok(reshape_response(epoch_or_error(submit_op(&node.local, op).await?)?, [], []))
 }
 
 /// Bootstraps a controller on this node unless one exists, and waits for its first configuration.
-async fn enable_sharding(node: &Shared) -> Result<proto::ReshapeResponse, Status> {
-    node.await_topology().await.map_err(to_net_failure)?;
-    node.placement_waker.enable_sharding();
+async fn enable_sharding(node: &ControlPlane) -> Result<proto::ReshapeResponse, Status> {
+    node.local.await_topology().await.map_err(to_net_failure)?;
+    node.local.placement_waker.enable_sharding();
     let deadline = tokio::time::Instant::now() + SHARDING_TIMEOUT;
-    while !node.routing_table().is_sharded() {
+    while !node.local.routing_table().is_sharded() {
         if tokio::time::Instant::now() >= deadline {
             let message = "the controller has not started yet; this node keeps trying";
             return Err(Failure::unknown(FailureCode::Timeout, message).into());
         }
         tokio::time::sleep(SHARDING_POLL).await;
     }
-    Ok(reshape_response(read_overview(node).await?.configuration.epoch(), [], []))
+    Ok(reshape_response(read_overview(&node.local).await?.configuration.epoch(), [], []))
 }
 
 /// Returns the live nodes in id order.
@@ -414,11 +422,11 @@ fn live_nodes(routing: &RoutingTable) -> Vec<NodeId> {
 }
 
 /// Returns the given nodes once all are live, waiting briefly for any that has just started.
-async fn wait_until_live(node: &Shared, requested: &[u64]) -> Result<Vec<NodeId>, Status> {
+async fn wait_until_live(node: &ControlPlane, requested: &[u64]) -> Result<Vec<NodeId>, Status> {
     let deadline = tokio::time::Instant::now() + ALIVE_TIMEOUT;
     let requested: Vec<NodeId> = requested.iter().copied().map(NodeId).collect();
     let missing = || {
-        let alive = live_nodes(&node.routing_table());
+        let alive = live_nodes(&node.local.routing_table());
         requested.iter().copied().find(|node| !alive.contains(node))
     };
     while missing().is_some() && tokio::time::Instant::now() < deadline {
@@ -463,7 +471,7 @@ fn epoch_or_error(reply: Reply) -> Result<Epoch, Status> {
 }
 
 async fn move_slots(
-    node: &Shared,
+    node: &ControlPlane,
     request: &proto::MoveSlots,
 ) -> Result<proto::ReshapeResponse, Status> {
     let (mut slots, to) = (Vec::new(), GroupId(request.to));
@@ -475,7 +483,7 @@ async fn move_slots(
         slots.extend(SlotSet::range(slot(range.first)?, slot(range.last)?).iter());
     }
     let slots: SlotSet = slots.into_iter().collect();
-    let state = read_overview(node).await?;
+    let state = read_overview(&node.local).await?;
     // Skip the slots that the target already owns. The rest need one migration per current owner.
     let configuration = &state.configuration;
     let owners = configuration.groups().map(|(id, _)| Some(id)).chain([None]);
@@ -491,7 +499,7 @@ async fn move_slots(
 
 /// Splits a plan made at epoch `at` into batches, and opens a migration for each.
 async fn start_migrations(
-    node: &Shared,
+    node: &ControlPlane,
     at: Epoch,
     parts: &[(SlotSet, GroupId)],
 ) -> Result<proto::ReshapeResponse, Status> {
@@ -500,7 +508,7 @@ async fn start_migrations(
         return Ok(reshape_response(at, [], []));
     }
     let count = parts.len() as u64;
-    let reply = submit_op(node, Op::Plan { at: Some(at), parts }).await?;
+    let reply = submit_op(&node.local, Op::Plan { at: Some(at), parts }).await?;
     let Reply::Planned { first, epoch } = reply else { return Err(rejection_status(reply)) };
     Ok(reshape_response(epoch, first.0..first.0 + count, []))
 }
@@ -516,7 +524,7 @@ fn rejection_status(reply: Reply) -> Status {
 }
 
 /// Rebalances slots, and then leaders. Both choices take the load into account.
-async fn rebalance(node: &Shared) -> Result<proto::ReshapeResponse, Status> {
+async fn rebalance(node: &ControlPlane) -> Result<proto::ReshapeResponse, Status> {
     let loads = read_loads(node).await;
     let opened = balance_slots(node, &loads).await?;
     set_placement(node, |state, nodes| {
@@ -533,16 +541,19 @@ async fn rebalance(node: &Shared) -> Result<proto::ReshapeResponse, Status> {
 }
 
 /// Returns the known per-slot load, which is empty if the node is stopping.
-async fn read_loads(node: &Shared) -> Loads {
+async fn read_loads(node: &ControlPlane) -> Loads {
     let (sender, loads) = oneshot::channel();
-    node.events.send(Input::Loads(sender));
+    node.local.events.send(Input::Loads(sender));
     loads.await.unwrap_or_default()
 }
 
-async fn balance_slots(node: &Shared, loads: &Loads) -> Result<proto::ReshapeResponse, Status> {
+async fn balance_slots(
+    node: &ControlPlane,
+    loads: &Loads,
+) -> Result<proto::ReshapeResponse, Status> {
     let mut attempts = 0;
     loop {
-        let state = read_overview(node).await?;
+        let state = read_overview(&node.local).await?;
         let plan = balance::plan(&state.configuration, state.migrations.iter(), loads);
         let opened = start_migrations(node, state.configuration.epoch(), &plan).await;
         attempts += 1;
@@ -560,15 +571,20 @@ fn may_retry(status: &Status) -> bool {
 }
 
 /// Cancels the given migrations, except for parts that have already committed.
-async fn cancel_migrations(node: &Shared, ids: &[u64]) -> Result<proto::ReshapeResponse, Status> {
-    let state = read_overview(node).await?;
+async fn cancel_migrations(
+    node: &ControlPlane,
+    ids: &[u64],
+) -> Result<proto::ReshapeResponse, Status> {
+    let state = read_overview(&node.local).await?;
     let open = state.migrations.iter().filter(|migration| ids.contains(&migration.part_of.0));
     let mut cancelled = Vec::new();
     let mut epoch = state.configuration.epoch();
     for migration in open.filter(|migration| migration.phase == Phase::Planned) {
         let (tag, then, why) = (migration.tag, Then::Cancel, Why::Asked);
         // If the move was committed meanwhile, the controller refuses the abort, as it should.
-        if let Reply::Done { epoch: after } = submit_op(node, Op::Abort { tag, then, why }).await? {
+        if let Reply::Done { epoch: after } =
+            submit_op(&node.local, Op::Abort { tag, then, why }).await?
+        {
             epoch = after;
             cancelled.push(tag.id.0);
         }
@@ -578,18 +594,19 @@ async fn cancel_migrations(node: &Shared, ids: &[u64]) -> Result<proto::ReshapeR
 
 /// Sets the groups' desired placements to those returned by `plan`.
 async fn set_placement(
-    node: &Shared,
+    node: &ControlPlane,
     plan: impl Fn(&Overview, &[NodeId]) -> Result<Placements, Status>,
 ) -> Result<proto::ReshapeResponse, Status> {
-    let state = read_overview(node).await?;
-    let placements = plan(&state, &live_nodes(&node.routing_table()))?;
+    let state = read_overview(&node.local).await?;
+    let placements = plan(&state, &live_nodes(&node.local.routing_table()))?;
     let mut epoch = state.configuration.epoch();
     let mut groups = Vec::new();
     for (id, nodes) in placements {
         let Some(entry) = state.configuration.group(id) else { continue };
         let group = GroupRef { id, joined: entry.joined };
         let instead_of = entry.nodes.clone();
-        epoch = epoch_or_error(submit_op(node, Op::Want { group, instead_of, nodes }).await?)?;
+        epoch =
+            epoch_or_error(submit_op(&node.local, Op::Want { group, instead_of, nodes }).await?)?;
         groups.push(id);
     }
     Ok(reshape_response(epoch, [], groups))

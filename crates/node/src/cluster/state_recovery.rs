@@ -29,7 +29,7 @@ use tracing::{error, info, warn};
 
 use crate::cluster::handshake::channel;
 use crate::input::Input;
-use crate::shared::Shared;
+use crate::shared::LocalNode;
 
 /// The interval between rounds of requests to all peers.
 const ROUND_INTERVAL: Duration = Duration::from_millis(500);
@@ -44,7 +44,7 @@ const BUILD_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Fetches the lost states, until all are recovered or the node stops.
 pub(crate) async fn run(
-    node: Arc<Shared>,
+    node: Arc<LocalNode>,
     security: LiveSecurity,
     dir: PathBuf,
     mut lost: Vec<LostReplica>,
@@ -92,7 +92,7 @@ pub(crate) async fn run(
 
 /// Fetches a group's snapshot from the first peer that can provide it.
 async fn fetch(
-    node: &Shared,
+    node: &LocalNode,
     security: &LiveSecurity,
     dir: &Path,
     lost: &LostReplica,
@@ -214,7 +214,7 @@ impl SnapshotServer {
     /// Returns a chunk of a group's snapshot, or requests a build if there is no suitable snapshot.
     pub(crate) async fn read(
         &self,
-        node: &Shared,
+        node: &LocalNode,
         dir: &Path,
         request: ReadStateRequest,
     ) -> Result<ReadStateResponse, Status> {
@@ -236,7 +236,7 @@ impl SnapshotServer {
         }
     }
 
-    fn request_snapshot(&self, node: &Shared, group: GroupId) {
+    fn request_snapshot(&self, node: &LocalNode, group: GroupId) {
         let mut last_build = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
         if last_build.get(&group).is_none_or(|at| now.duration_since(*at) >= BUILD_INTERVAL) {

@@ -14,13 +14,13 @@ use kontiki_replica::{Answer, FIRST_GROUP, Target};
 use kontiki_types::Slot;
 use tokio::sync::watch;
 
-use crate::shared::Shared;
+use crate::shared::LocalNode;
 
 /// The delay after a failed attempt.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Queries the first group until the topology is known or the node stops.
-pub(crate) async fn discover(node: Arc<Shared>, mut stop: watch::Receiver<bool>) {
+pub(crate) async fn discover(node: Arc<LocalNode>, mut stop: watch::Receiver<bool>) {
     let probe = async {
         while !first_group_serves_all(&node).await {
             tokio::time::sleep(RETRY_INTERVAL).await;
@@ -36,7 +36,7 @@ pub(crate) async fn discover(node: Arc<Shared>, mut stop: watch::Receiver<bool>)
     }
 }
 
-async fn first_group_serves_all(node: &Shared) -> bool {
+async fn first_group_serves_all(node: &LocalNode) -> bool {
     let count = Read::CountSlots { slots: vec![(Slot::default(), Slot::LAST)] };
     let Some(Answer::Reply(Reply::Array(reply))) =
         node.read(Target::Group(FIRST_GROUP), count).await

@@ -3,7 +3,6 @@
 use axum::http::StatusCode;
 use kontiki_console::ApiError;
 use kontiki_replica::FIRST_GROUP;
-use kontiki_replica::host::Topology;
 use kontiki_types::GroupId;
 use serde_json::{Value, json};
 
@@ -16,7 +15,7 @@ use crate::runtime::clock;
 
 pub(super) async fn session(View { node, viewer, .. }: View) -> Result<Value, ApiError> {
     Ok(json!({
-        "node": node.id.0,
+        "node": node.local.id.0,
         "version": env!("CARGO_PKG_VERSION"),
         "user": escape(viewer.name()),
         "admin": viewer.is_admin(),
@@ -31,7 +30,7 @@ pub(super) async fn overview(view: View) -> Result<Value, ApiError> {
     let snapshots: Vec<Value> =
         parts.iter_mut().flat_map(|part| part.take_list("snapshots")).collect();
     let mut overview = health_json(&health);
-    let routing = view.node.routing_table();
+    let routing = view.node.local.routing_table();
     for node in overview["nodes"].as_array_mut().into_iter().flatten() {
         let part = parts.iter_mut().find(|part| node["id"] == part.node);
         let info =
@@ -40,8 +39,8 @@ pub(super) async fn overview(view: View) -> Result<Value, ApiError> {
             json!(info.map(|it| if it.resp.is_empty() { &it.resp_tls } else { &it.resp }));
         node["resources"] = json!(part.map(|part| part.report.take()));
     }
-    let last_backup = view.node.metadata.own().backup.map(|register| register.value);
-    overview["keys"] = view.node.store_keys().keys.into();
+    let last_backup = view.node.control.metadata.own().backup.map(|register| register.value);
+    overview["keys"] = view.node.local.store_keys().keys.into();
     overview["last_backup"] = last_backup.filter(|time| *time > 0).into();
     overview["snapshots"] = snapshots.into();
     overview["missing"] = json!(missing);
@@ -50,7 +49,7 @@ pub(super) async fn overview(view: View) -> Result<Value, ApiError> {
 
 /// Returns a group's replicas and their election events.
 pub(super) async fn raft(view: View) -> Result<Value, ApiError> {
-    let routing = view.node.routing_table();
+    let routing = view.node.local.routing_table();
     let first = routing.owners().first().copied().unwrap_or(FIRST_GROUP);
     let group = view.params.group.map_or(first, GroupId);
     let Gathered { mut parts, missing } =

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::audit::Actor;
-use crate::shared::Shared;
+use crate::shared::LocalNode;
 
 /// The number of failures per window that get a record of their own.
 const RECORDS_MAX: u64 = 10;
@@ -22,7 +22,7 @@ pub(super) struct FailedLogins(Arc<AtomicU64>);
 
 impl FailedLogins {
     /// Records a failure, or counts it towards one record at the end of the window.
-    pub(super) fn record(&self, node: &Arc<Shared>, client: Option<SocketAddr>, user: &[u8]) {
+    pub(super) fn record(&self, node: &Arc<LocalNode>, client: Option<SocketAddr>, user: &[u8]) {
         let weak = Arc::downgrade(node);
         let summarize = move |omitted: u64| {
             if let Some(node) = weak.upgrade() {

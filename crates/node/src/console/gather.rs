@@ -8,7 +8,6 @@ use kontiki_net::Authenticated;
 use kontiki_net::proto::ReportRequest;
 use kontiki_net::proto::monitor_client::MonitorClient;
 use kontiki_replica::NodeInfo;
-use kontiki_replica::host::Topology;
 use kontiki_types::NodeId;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -99,11 +98,11 @@ impl Peers {
         query: Query,
     ) -> Gathered<String> {
         let mut calls = JoinSet::new();
-        for (peer, _) in node.routing_table().nodes.values() {
+        for (peer, _) in node.local.routing_table().nodes.values() {
             let (peers, node, peer, query) =
                 (Arc::clone(self), Arc::clone(node), peer.clone(), query.clone());
             calls.spawn(async move {
-                let result = match peer.id == node.id {
+                let result = match peer.id == node.local.id {
                     true => report::build(&node, query)
                         .await
                         .map(|it| (0.0, it))
@@ -153,7 +152,7 @@ impl Peers {
                 return Err(Absence::Unreachable);
             }
         };
-        if (response.cluster_id, response.node) != (node.cluster, id.0) {
+        if (response.cluster_id, response.node) != (node.control.cluster, id.0) {
             return Err(Absence::Unreachable);
         }
         // The peer read its clock during the call. Only a reading outside it proves a skew.
@@ -172,7 +171,7 @@ impl Peers {
             }
             _ => {
                 let client = MonitorClient::new(
-                    channel(&node.security, &peer.grpc, LATE_CALL_TIMEOUT).ok()?,
+                    channel(&node.control.security, &peer.grpc, LATE_CALL_TIMEOUT).ok()?,
                 );
                 links.insert(
                     peer.id,

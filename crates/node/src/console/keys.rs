@@ -9,7 +9,6 @@ use kontiki_console::ApiError;
 use kontiki_kv::Reply;
 use kontiki_kv::command::users::Denied;
 use kontiki_kv::command::{Parsed, ScanPosition, parse_in};
-use kontiki_replica::host::Topology;
 use kontiki_replica::{Answer, Target};
 use kontiki_types::{DATABASES, Slot};
 use serde_json::{Value, json};
@@ -165,7 +164,7 @@ pub(super) async fn read(view: View) -> Result<Value, ApiError> {
         "name": escape(&key),
         "type": escape(&kind),
         "slot": slot.get(),
-        "group": view.node.routing_table().owner(slot).map(|group| group.0),
+        "group": view.node.local.routing_table().owner(slot).map(|group| group.0),
         "ttl_ms": parse_number(&read_scalar(&view, "PTTL", &key).await?),
         "length": parse_number(&read_scalar(&view, length, &key).await?),
         "columns": columns,
@@ -194,15 +193,15 @@ async fn execute(view: &View, args: &[Bytes], slot: Slot) -> Result<Reply, ApiEr
             _ => ApiError::forbidden("This user may not read this key."),
         })?;
     }
-    node.loading().map(ApiError::unavailable).map_or(Ok(()), Err)?;
+    node.control.loading().map(ApiError::unavailable).map_or(Ok(()), Err)?;
     let to_error = |reply| ApiError::invalid(escape(&flatten(reply).concat()));
     let command = parse_in(params.database, args, 0).map_err(to_error)?;
     let Parsed::Read(read) =
-        node.routing_table().adapt_to_cluster_version(command).map_err(to_error)?
+        node.local.routing_table().adapt_to_cluster_version(command).map_err(to_error)?
     else {
         unreachable!("the key browser runs only reads")
     };
-    match tokio::time::timeout(READ_TIMEOUT, node.read(Target::Slot(slot), read)).await {
+    match tokio::time::timeout(READ_TIMEOUT, node.local.read(Target::Slot(slot), read)).await {
         Ok(Some(Answer::Reply(error @ Reply::Error(_)))) => Err(to_error(error)),
         Ok(Some(Answer::Reply(reply))) => Ok(reply),
         _ => Err(ApiError::unavailable(

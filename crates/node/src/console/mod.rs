@@ -27,7 +27,6 @@ use axum::response::IntoResponse;
 use axum::routing::{MethodRouter, get};
 use kontiki_console::{ApiError, Credentials, guard, pages, respond, wants_stream};
 use kontiki_net::ClientCertificates;
-use kontiki_replica::host::Topology;
 use serde_json::Value;
 use tokio::sync::watch;
 
@@ -138,7 +137,7 @@ impl Api {
                 Err(error) => return ApiError::invalid(error.body_text()).into_response(),
             };
             let groups = match &*api.phase.borrow() {
-                Phase::Running(node, _) => node.routing_table().groups.len(),
+                Phase::Running(node, _) => node.local.routing_table().groups.len(),
                 Phase::Starting(_) => 0,
             };
             let client = request.extensions().get::<ConnectInfo<SocketAddr>>().map(|it| it.0);
@@ -174,11 +173,11 @@ impl Api {
             Phase::Starting(reason) => {
                 Err(ApiError::unavailable(format!("Not running yet: {reason}.")))
             }
-            Phase::Running(node, _) if node.stopping.load(Ordering::Relaxed) => {
+            Phase::Running(node, _) if node.local.stopping.load(Ordering::Relaxed) => {
                 Err(ApiError::unavailable("The node is shutting down."))
             }
             Phase::Running(node, _)
-                if self.needs_password && node.security.now().password.is_none() =>
+                if self.needs_password && node.control.security.now().password.is_none() =>
             {
                 Err(ApiError::forbidden(
                     "The console needs a password at this address. Set requirepass.",
@@ -189,7 +188,7 @@ impl Api {
                 let viewer =
                     Viewer::authenticate(&node, credentials).await.inspect_err(|error| {
                         if let (StatusCode::UNAUTHORIZED, Some(user)) = (error.0, &user) {
-                            self.failed_logins.record(&node, client, user);
+                            self.failed_logins.record(&node.local, client, user);
                         }
                     })?;
                 Ok(View { node, health, peers: Arc::clone(&self.peers), viewer, params })

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use kontiki_console::ApiError;
 use kontiki_replica::FIRST_GROUP;
-use kontiki_replica::host::Topology;
 use kontiki_shard::{Move, Phase};
 use kontiki_types::{SLOTS, Slot};
 use serde_json::{Value, json};
@@ -22,8 +21,9 @@ const CONTROLLER_TIMEOUT: Duration = Duration::from_millis(750);
 const HOT_KEYS_MAX: usize = 20;
 
 pub(super) async fn slots(view: View) -> Result<Value, ApiError> {
-    let routing = view.node.routing_table();
-    let controller = tokio::time::timeout(CONTROLLER_TIMEOUT, reshard::read_overview(&view.node));
+    let routing = view.node.local.routing_table();
+    let controller =
+        tokio::time::timeout(CONTROLLER_TIMEOUT, reshard::read_overview(&view.node.local));
     let (controller, reports) = tokio::join!(controller, view.gather::<SlotsReport>(Query::Slots));
     let (controller, Gathered { parts, missing }) = (controller.ok().and_then(Result::ok), reports);
 
@@ -80,7 +80,7 @@ pub(super) async fn hot_keys(view: View) -> Result<Value, ApiError> {
     let mut rates: Vec<_> = rates.into_iter().collect();
     rates.retain(|((.., name), _)| view.viewer.may_see(&unescape(name).into()));
     rates.sort_by(|left, right| right.1.total_cmp(&left.1));
-    let routing = view.node.routing_table();
+    let routing = view.node.local.routing_table();
     let keys = rates.into_iter().take(HOT_KEYS_MAX).map(|((database, slot, name), rate)| {
         let group = Slot::new(slot).and_then(|slot| routing.owner(slot)).map(|group| group.0);
         json!({ "database": database, "name": name, "slot": slot, "group": group, "rate": rate })

@@ -114,7 +114,7 @@ async fn current_users(node: &Shared) -> Result<Arc<users::Users>, ApiError> {
     let (version, cached) = (node.users_version(), node.users());
     let to = Target::Slot(read.slot().unwrap_or_default());
     let Ok(Some(Answer::Reply(reply))) =
-        tokio::time::timeout(READ_TIMEOUT, node.read(to, read)).await
+        tokio::time::timeout(READ_TIMEOUT, node.local.read(to, read)).await
     else {
         return Err(ApiError::unavailable(
             "Without a majority, only the user default can log in, with the configured password.",

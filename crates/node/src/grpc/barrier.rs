@@ -17,7 +17,6 @@ use kontiki_kv::{
 };
 use kontiki_net::proto::{EndRestResponse, Resting, RestingGroup};
 use kontiki_net::{Failure, FailureCode};
-use kontiki_replica::host::{Clock, Topology};
 use kontiki_replica::{Ask, RETENTION_MILLIS, SessionWrite, Target};
 use kontiki_types::{ClientId, ClusterVersion, GroupId, LogTime, Seq, Slot};
 use tonic::Status;
@@ -37,7 +36,7 @@ const GROUPS_MAX: usize = 128;
 impl KvService {
     /// Establishes the barrier in all groups.
     pub(crate) async fn acquire_barrier(&self) -> Result<Resting, Status> {
-        let routing = self.0.routing_table();
+        let routing = self.0.local.routing_table();
         let groups = routing.data_groups().count();
         if !routing.is_sharded() || groups < 2 {
             return Ok(Resting::default());
@@ -45,7 +44,7 @@ impl KvService {
         if groups > GROUPS_MAX {
             return Err(invalid("too many groups for a snapshot barrier"));
         }
-        let client = self.0.client_id(1 << 63 | self.0.registry.next_id());
+        let client = self.0.local.client_id(1 << 63 | self.0.local.registry.next_id());
         let client_id = client.to_bytes().to_vec().into();
         let mut barrier = Resting { client_id, groups: Vec::new(), epoch: routing.epoch().0 };
         for (group, key) in routing.key_in_each_group(barrier_key) {
@@ -95,7 +94,7 @@ impl KvService {
             let barriers = self.barrier_status(GroupId(*group)).await?.barriers;
             lasted &= barriers.iter().any(|barrier| barrier.txn.id == id);
         }
-        let releaser = self.0.client_id(1 << 63 | self.0.registry.next_id());
+        let releaser = self.0.local.client_id(1 << 63 | self.0.local.registry.next_id());
         for RestingGroup { group, key } in groups {
             let id = barrier_txn_id(client, GroupId(group));
             let step = Control::ReleaseBarrier(id, key);
@@ -116,6 +115,7 @@ impl KvService {
     async fn has_prepared_txns(&self, group: GroupId) -> Result<bool, Status> {
         if self
             .0
+            .local
             .routing_table()
             .laggard
             .is_some_and(|laggard| laggard.level < ClusterVersion::THIRD)
@@ -128,7 +128,7 @@ impl KvService {
     }
 
     fn deadline(&self) -> LogTime {
-        LogTime(self.0.log_time().0.saturating_add(RETENTION_MILLIS))
+        LogTime(self.0.local.log_time().0.saturating_add(RETENTION_MILLIS))
     }
 
     /// Proposes a transaction step to a group, under a one-time request id.

@@ -8,7 +8,6 @@ use kontiki_net::proto::{
     CommandReplies, CommandReply, CommandRequest, CommandResponse, command_reply,
 };
 use kontiki_net::{Failure, FailureCode};
-use kontiki_replica::host::Clock;
 use kontiki_replica::{audited_args, native_command, reply_bytes};
 use tonic::Status;
 
@@ -33,7 +32,7 @@ impl KvService {
         let command = native_command(seed, &args, &*self.0).map_err(error_reply_status)?;
         if let Some(args) = table::resolve(&args).ok().and_then(|entry| audited_args(entry, &args))
         {
-            self.0.audit.record(Actor::Grpc(caller), &args);
+            self.0.local.audit.record(Actor::Grpc(caller), &args);
         }
         let is_read = matches!(command, Parsed::Read(_));
         let reply = match command {
@@ -63,7 +62,10 @@ impl KvService {
             }
             .into());
         }
-        Ok(CommandResponse { reply: Some(reply_to_proto(reply)), log_time_ms: self.0.log_time().0 })
+        Ok(CommandResponse {
+            reply: Some(reply_to_proto(reply)),
+            log_time_ms: self.0.local.log_time().0,
+        })
     }
 }
 

@@ -12,7 +12,6 @@ use kontiki_kv::{
 use kontiki_net::proto::kv_server::Kv;
 use kontiki_net::proto::{self, op};
 use kontiki_net::{Failure as NetFailure, FailureCode, KeyForm};
-use kontiki_replica::host::{Clock, Topology};
 use kontiki_replica::{
     Answer, Ask, Caller, CrossSlot, FIRST_GROUP, Failure, NativeTxn, RETENTION_MILLIS, Request,
     RoutingTable, SessionWrite, Target,
@@ -36,15 +35,15 @@ type RpcResult<T> = Result<Response<T>, Status>;
 
 impl KvService {
     pub(crate) async fn ask(&self, to: Target, ask: Ask) -> Result<Reply, Status> {
-        let log_time = self.0.log_time().0;
+        let log_time = self.0.local.log_time().0;
         answer_to_reply(self.submit(to, ask).await?.with_logged_failure(), log_time)
     }
 
     async fn submit(&self, to: Target, ask: Ask) -> Result<Answer, Status> {
         let (sender, receiver) = oneshot::channel();
-        let ticket = self.0.registry.register_call(sender);
+        let ticket = self.0.local.registry.register_call(sender);
         let caller = Caller { connection: 0, ticket };
-        self.0.events.send(Input::Ask { to, caller, ask });
+        self.0.local.events.send(Input::Ask { to, caller, ask });
         receiver.await.map_err(|_| {
             let message = "the node is shutting down";
             NetFailure::unknown(FailureCode::ShuttingDown, message).into()
@@ -57,9 +56,9 @@ impl KvService {
         write: Write,
         request_id: RequestId,
     ) -> Result<Reply, Status> {
-        let log_time = self.0.log_time().0;
-        let session = self.0.client_id(1 << 63 | self.0.registry.next_id());
-        let limits = self.0.settings.connection_limits();
+        let log_time = self.0.local.log_time().0;
+        let session = self.0.local.client_id(1 << 63 | self.0.local.registry.next_id());
+        let limits = self.0.local.settings.connection_limits();
         let mut requests = Vec::new();
         let write = (write, request_id);
         let mut txn = NativeTxn::begin(session, write, limits, &*self.0, &mut requests);
@@ -76,7 +75,7 @@ impl KvService {
     }
 
     pub(crate) async fn read(&self, read: Read) -> Result<Reply, Status> {
-        self.0.await_topology().await.map_err(to_net_failure)?;
+        self.0.local.await_topology().await.map_err(to_net_failure)?;
         self.ask(self.route_read(&read)?, Ask::Read(read)).await
     }
 
@@ -96,7 +95,7 @@ impl KvService {
 
     /// Routes a command with `keys` keys. `slot` is their common slot, if there is one.
     fn target(&self, slot: Option<Slot>, keys: usize) -> Result<Target, Status> {
-        if !self.0.routing_table().is_sharded() {
+        if !self.0.local.routing_table().is_sharded() {
             return Ok(Target::Group(FIRST_GROUP));
         }
         match slot {
@@ -121,8 +120,8 @@ impl KvService {
         if session.seq == 0 || session.low > session.seq {
             return Err(invalid("seq must be at least 1 and low at most seq"));
         }
-        self.0.await_topology().await.map_err(to_net_failure)?;
-        let laggard = self.0.routing_table().laggard;
+        self.0.local.await_topology().await.map_err(to_net_failure)?;
+        let laggard = self.0.local.routing_table().laggard;
         if let Some(error) =
             laggard.and_then(|laggard| laggard.refusal(write.min_cluster_version()))
         {
@@ -130,7 +129,7 @@ impl KvService {
         }
         let mut command = Vec::new();
         write.encode(&mut command);
-        let max = self.0.settings.entry_bytes_max();
+        let max = self.0.local.settings.entry_bytes_max();
         if command.len() > max {
             let message = format!(
                 "the write has {} bytes, which exceeds entry-bytes-max ({max})",
@@ -138,12 +137,12 @@ impl KvService {
             );
             return Err(NetFailure::not_applied(FailureCode::TooLarge, message).into());
         }
-        let routing = self.0.routing_table();
+        let routing = self.0.local.routing_table();
         let to = NativeTxn::target(&write, &routing);
         let spans_slots = routing.is_sharded()
             && write.slot().is_none()
             && !Parsed::Write(write.clone()).keys().is_empty();
-        if spans_slots && self.0.settings.cross_slot == CrossSlot::Refuse {
+        if spans_slots && self.0.local.settings.cross_slot == CrossSlot::Refuse {
             return Err(invalid(CROSS_SLOT));
         }
         let (client, seq) = (ClientId::from_bytes(&id), Seq(session.seq));
@@ -172,7 +171,7 @@ impl KvService {
     /// Fails during the restore at bootstrap, which itself uses only stored keys.
     fn check_loaded(&self) -> Result<(), Status> {
         let error = |reason: String| NetFailure::may_retry(FailureCode::NoLeader, reason).into();
-        self.0.loading().map(error).map_or(Ok(()), Err)
+        self.0.control.loading().map(error).map_or(Ok(()), Err)
     }
 
     /// Records the bulk operation that a call announces, if any.
@@ -187,12 +186,12 @@ impl KvService {
         let [b"backup" | b"export" | b"restore" | b"import", ..] = action[..] else {
             return Err(invalid("only a backup, export, restore or import can be announced"));
         };
-        self.0.audit.record(Actor::Grpc(kontiki_net::caller_address(request)), &action);
+        self.0.local.audit.record(Actor::Grpc(kontiki_net::caller_address(request)), &action);
         Ok(())
     }
 
     fn now(&self) -> u64 {
-        self.0.log_time().0
+        self.0.local.log_time().0
     }
 }
 
@@ -207,7 +206,7 @@ impl Kv for KvService {
         Ok(Response::new(proto::OpenSessionResponse {
             log_time_ms: self.now(),
             retention_ms: RETENTION_MILLIS,
-            entry_bytes_max: self.0.settings.entry_bytes_max() as u64,
+            entry_bytes_max: self.0.local.settings.entry_bytes_max() as u64,
         }))
     }
 
@@ -336,7 +335,7 @@ impl Kv for KvService {
         request: tonic::Request<proto::CommandRequest>,
     ) -> RpcResult<proto::CommandResponse> {
         self.check_loaded()?;
-        self.0.await_topology().await.map_err(to_net_failure)?;
+        self.0.local.await_topology().await.map_err(to_net_failure)?;
         let caller = kontiki_net::caller_address(&request);
         self.execute_command(request.into_inner(), caller).await.map(Response::new)
     }
@@ -347,17 +346,17 @@ impl Kv for KvService {
     ) -> RpcResult<proto::StatusResponse> {
         self.audit_announcement(&request)?;
         let (sender, receiver) = oneshot::channel();
-        self.0.events.send(Input::Status(sender));
+        self.0.local.events.send(Input::Status(sender));
         let report = receiver.await.map_err(|_| Status::unavailable("the node is stopping"))?;
         let endpoints = report
             .nodes
             .into_iter()
             .map(|(info, _)| proto::Endpoint { node: info.id.0, grpc: info.grpc });
-        let routing = self.0.routing_table();
-        let leader = self.0.published.leader.load(std::sync::atomic::Ordering::Relaxed);
+        let routing = self.0.local.routing_table();
+        let leader = self.0.local.published.leader.load(std::sync::atomic::Ordering::Relaxed);
         Ok(Response::new(proto::StatusResponse {
-            cluster_id: self.0.cluster,
-            node: self.0.id.0,
+            cluster_id: self.0.control.cluster,
+            node: self.0.local.id.0,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             leader,
             log_time_ms: self.now(),
@@ -372,7 +371,7 @@ impl Kv for KvService {
         request: tonic::Request<proto::OpenViewRequest>,
     ) -> RpcResult<proto::OpenViewResponse> {
         self.check_loaded()?;
-        self.0.await_topology().await.map_err(to_net_failure)?;
+        self.0.local.await_topology().await.map_err(to_net_failure)?;
         self.handle_open_view(request.into_inner()).await.map(Response::new)
     }
 
@@ -381,7 +380,7 @@ impl Kv for KvService {
         _request: tonic::Request<proto::RestRequest>,
     ) -> RpcResult<proto::Resting> {
         self.check_loaded()?;
-        self.0.await_topology().await.map_err(to_net_failure)?;
+        self.0.local.await_topology().await.map_err(to_net_failure)?;
         self.acquire_barrier().await.map(Response::new)
     }
 

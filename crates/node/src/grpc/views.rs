@@ -8,7 +8,6 @@ use kontiki_kv::{KeyRow, Kind};
 use kontiki_net::proto::{self, Element, KeyAndValue};
 use kontiki_net::{Failure, FailureCode};
 use kontiki_replica::FIRST_GROUP;
-use kontiki_replica::host::{Entropy, Topology};
 use kontiki_types::{Epoch, GroupId, LogTime, SYSTEM_DATABASE, split_key};
 use tokio::sync::oneshot;
 use tonic::Status;
@@ -33,7 +32,7 @@ impl KvService {
         &self,
         request: proto::OpenViewRequest,
     ) -> Result<proto::OpenViewResponse, Status> {
-        let routing = self.0.routing_table();
+        let routing = self.0.local.routing_table();
         let groups: Vec<u32> = match &routing.configuration {
             None => vec![FIRST_GROUP.0],
             Some(configuration) => configuration.groups().map(|(id, _)| id.0).collect(),
@@ -52,7 +51,7 @@ impl KvService {
         }
         let (pending, epoch) = self.take_view(GroupId(group)).await?;
         let keys = blocking(pending.open).await?;
-        let (view, applied_index, count) = (self.0.random(), keys.applied(), keys.keys());
+        let (view, applied_index, count) = (self.0.local.random(), keys.applied(), keys.keys());
         if !self.0.views.insert(view, keys) {
             return Err(too_many_views());
         }
@@ -74,12 +73,12 @@ impl KvService {
             // The view must include every write acknowledged before this call.
             self.catch_up(group).await?;
             let (sender, pending) = oneshot::channel();
-            self.0.events.send(Input::TakeView { group, reply: sender });
+            self.0.local.events.send(Input::TakeView { group, reply: sender });
             let pending: PendingView = pending.await.map_err(|_| {
                 let message = "the node has no replica of the group, or cannot take a view of it";
                 Status::from(Failure::may_retry(FailureCode::NoLeader, message))
             })?;
-            let routing = self.0.routing_table();
+            let routing = self.0.local.routing_table();
             let matches_configuration = match (&pending.served, &routing.configuration) {
                 (Some(served), Some(configuration)) => {
                     *served == configuration.slots_of(Some(group))

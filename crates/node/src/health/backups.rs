@@ -8,10 +8,10 @@ use kontiki_types::NodeId;
 
 use crate::backup::peers;
 use crate::backup_status::BackupStatus;
-use crate::shared::Shared;
+use crate::shared::ControlPlane;
 
 /// Adds an unfinished restore, failing backups and retention warnings to a verdict.
-pub(super) async fn amend(node: &Arc<Shared>, mut health: HealthResponse) -> HealthResponse {
+pub(super) async fn amend(node: &Arc<ControlPlane>, mut health: HealthResponse) -> HealthResponse {
     if let Some(reason) = node.loading() {
         qualify(&mut health, "Loading", &reason);
     }

@@ -12,7 +12,6 @@ use kontiki_net::proto::{
     InspectResponse, ReportRequest, ReportResponse,
 };
 use kontiki_replica::NodeInfo;
-use kontiki_replica::host::Topology;
 use kontiki_types::{GroupId, NodeId};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -78,14 +77,14 @@ impl HealthMonitor {
     /// Returns why this node is not ready, if it is not.
     pub(crate) async fn own_fault(&self) -> Option<String> {
         let (node, health) = (&self.node, self.recent().await);
-        let fault = render::fault(&health, node.id.0);
+        let fault = render::fault(&health, node.local.id.0);
         if fault.is_some() || self.was_complete.load(Ordering::Relaxed) {
             return fault;
         }
         // An emptied node is no voter at all while it is readmitted, and must hold up a rolling
         // restart. A node that gains a replica later keeps serving.
-        let planner = node.status_report().await?.planner;
-        if !planner.policy().nodes.contains_key(&node.id) {
+        let planner = node.local.status_report().await?.planner;
+        if !planner.policy().nodes.contains_key(&node.local.id) {
             return Some("the node is starting".to_owned());
         }
         // While the controller is down, plans for the data groups cannot take effect.
@@ -96,9 +95,9 @@ impl HealthMonitor {
             let id = GroupId(group.id);
             let desired =
                 planned.as_ref().map_or_else(|| planner.desired(id), |it| it.get(&id).cloned());
-            let is_expected = desired.is_some_and(|nodes| nodes.contains(&node.id))
-                || group.replicas.iter().any(|replica| replica.node == node.id.0);
-            is_expected && !voters.contains(&node.id)
+            let is_expected = desired.is_some_and(|nodes| nodes.contains(&node.local.id))
+                || group.replicas.iter().any(|replica| replica.node == node.local.id.0);
+            is_expected && !voters.contains(&node.local.id)
         });
         self.was_complete.fetch_or(missing.is_none(), Ordering::Relaxed);
         missing.map(|group| format!("the node is not yet a voter of group {}", group.id))
@@ -131,24 +130,24 @@ impl HealthMonitor {
             survey = self.poll(|id| survey.reports.contains_key(&id)).await;
             verdict = survey.verdict(&targets);
         }
-        super::backups::amend(&self.node, verdict).await
+        super::backups::amend(&self.node.control, verdict).await
     }
 
     /// Polls this node, and the peers that `includes` selects.
     async fn poll(&self, includes: impl Fn(u64) -> bool) -> Survey {
-        let (node, routing) = (&self.node, self.node.routing_table());
+        let (node, routing) = (&self.node, self.node.local.routing_table());
         let mut calls = JoinSet::new();
         for (peer, _) in routing.nodes.values() {
-            if peer.id != node.id && includes(peer.id.0) && !node.is_isolated() {
+            if peer.id != node.local.id && includes(peer.id.0) && !node.control.is_isolated() {
                 calls.spawn(timeout(POLL_TIMEOUT, fetch_status(Arc::clone(node), peer.clone())));
             }
         }
-        let own = node.status_report().await;
+        let own = node.local.status_report().await;
         let peers = calls.join_all().await.into_iter().filter_map(|status| status.ok().flatten());
         let planner = own.as_ref().map(|report| report.planner.clone()).unwrap_or_default();
-        let own = own.map(|report| inspect((node.cluster, node.id), report));
-        let survey = Survey::new(&node.routing_table(), &planner, peers.chain(own));
-        let metadata = node.metadata.view();
+        let own = own.map(|report| inspect((node.control.cluster, node.local.id), report));
+        let survey = Survey::new(&node.local.routing_table(), &planner, peers.chain(own));
+        let metadata = node.control.metadata.view();
         let profiles = || survey.nodes.iter().filter_map(|id| metadata.profile(NodeId(*id)));
         let zones = profiles().map(|it| (it.node, it.zone.clone())).collect();
         let cluster_sizes = profiles().map(|it| (it.node, it.cluster_size)).collect();
@@ -173,11 +172,12 @@ impl Monitor for HealthMonitor {
         &self,
         _: Request<InspectRequest>,
     ) -> Result<Response<InspectResponse>, Status> {
-        if self.node.is_isolated() {
+        if self.node.control.is_isolated() {
             return Err(Status::unavailable("the node is isolated"));
         }
-        let report = self.node.status_report().await;
-        let response = report.map(|report| inspect((self.node.cluster, self.node.id), report));
+        let report = self.node.local.status_report().await;
+        let response =
+            report.map(|report| inspect((self.node.control.cluster, self.node.local.id), report));
         response.map(Response::new).ok_or_else(|| Status::unavailable("the node is shutting down"))
     }
 }
@@ -190,7 +190,7 @@ fn is_in_transition(group: &GroupHealth) -> bool {
 
 /// Fetches a peer's status. Returns `None` if it is unreachable, or another node has its address.
 async fn fetch_status(node: Arc<Shared>, peer: NodeInfo) -> Option<InspectResponse> {
-    let channel = channel(&node.security, &peer.grpc, POLL_TIMEOUT).ok()?;
+    let channel = channel(&node.control.security, &peer.grpc, POLL_TIMEOUT).ok()?;
     let response = match MonitorClient::new(channel.clone()).inspect(InspectRequest {}).await {
         // The peer runs an earlier release.
         Err(error) if error.code() == Code::Unimplemented => {
@@ -201,5 +201,6 @@ async fn fetch_status(node: Arc<Shared>, peer: NodeInfo) -> Option<InspectRespon
     };
     let status = response.status.as_ref()?;
     // A node without a usable directory has no cluster id.
-    (status.node == peer.id.0 && [0, node.cluster].contains(&status.cluster_id)).then_some(response)
+    (status.node == peer.id.0 && [0, node.control.cluster].contains(&status.cluster_id))
+        .then_some(response)
 }

@@ -7,9 +7,9 @@ use tracing::info;
 
 use crate::recorder::journal::EventKind;
 use crate::runtime::clock;
-use crate::shared::Shared;
+use crate::shared::LocalNode;
 
-pub(crate) fn record(node: &Shared, group: GroupId, event: ElectionEvent) {
+pub(crate) fn record(node: &LocalNode, group: GroupId, event: ElectionEvent) {
     node.recorder.elections().record(group, clock::wall_clock(), event);
     let (id, term) = (node.id, event.term);
     let journal = |text| node.recorder.journal().record(EventKind::Election, text);

@@ -16,7 +16,7 @@ use kontiki_types::{GroupId, Instant, NodeId};
 use tracing::{info, warn};
 
 use crate::input::Input;
-use crate::shared::Shared;
+use crate::shared::ControlPlane;
 
 /// The grace period for keys without a leader. Elections take less.
 const UNSERVED_GRACE: Duration = Duration::from_secs(3);
@@ -307,7 +307,7 @@ impl EventLog {
 }
 
 /// Returns a callback that logs peer connection events and forwards them to the event loop.
-pub(crate) fn report_peer_events(node: Arc<Shared>) -> impl Fn(PeerEvent) + Send + Sync {
+pub(crate) fn report_peer_events(node: Arc<ControlPlane>) -> impl Fn(PeerEvent) + Send + Sync {
     move |event| {
         let (disconnected, rejecting) = (&node.disconnected_peers, &node.rejecting_peers);
         match &event {
@@ -331,7 +331,7 @@ pub(crate) fn report_peer_events(node: Arc<Shared>) -> impl Fn(PeerEvent) + Send
             }
             PeerEvent::Refused(node, reason) => info!(%node, reason, "peer rejected"),
         }
-        node.events.send(Input::Peer(event));
+        node.local.events.send(Input::Peer(event));
     }
 }
 

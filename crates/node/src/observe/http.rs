@@ -15,7 +15,6 @@ use axum::response::IntoResponse;
 use axum::routing::get;
 use axum::serve::{Listener, ListenerExt};
 use kontiki_net::{Connection, HttpListener};
-use kontiki_replica::host::Topology;
 use tokio::sync::watch;
 use tracing::warn;
 
@@ -102,12 +101,12 @@ pub(crate) async fn serve(listener: HttpListener, routes: Router, stop: watch::R
 
 /// Handles `/metrics`, in OpenMetrics if the client accepts it and in Prometheus' format otherwise.
 async fn metrics(Running(node, health): Running, headers: HeaderMap) -> impl IntoResponse {
-    let health = render::metrics(&*health.recent().await, node.id.0);
-    let (open, ..) = node.registry.counts();
-    node.metrics.connections.set(open as i64);
-    node.metrics.keys.set(node.keys().keys.cast_signed());
-    let computed = [storage_metrics::render(&node), service_metrics::render(&node), health];
-    let page = exposition::with_corrected_names(&node.metrics.render(&computed.concat()));
+    let health = render::metrics(&*health.recent().await, node.local.id.0);
+    let (open, ..) = node.local.registry.counts();
+    node.local.metrics.connections.set(open as i64);
+    node.local.metrics.keys.set(node.local.keys().keys.cast_signed());
+    let computed = [storage_metrics::render(&node), service_metrics::render(&node.control), health];
+    let page = exposition::with_corrected_names(&node.local.metrics.render(&computed.concat()));
     let accept = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok());
     let (content_type, page) = match accept.is_some_and(|it| it.contains("openmetrics-text")) {
         true => ("application/openmetrics-text; version=1.0.0; charset=utf-8", page),
@@ -122,7 +121,7 @@ async fn metrics(Running(node, health): Running, headers: HeaderMap) -> impl Int
 /// majority of every group that owns slots, and its own voters are healthy.
 async fn ready(Running(node, health): Running) -> Result<Probe, Probe> {
     check_running(&node)?;
-    if let Some(reason) = node.routing_table().unserved() {
+    if let Some(reason) = node.local.routing_table().unserved() {
         return Err(failure(reason));
     }
     check_topology(&node)?;
@@ -133,7 +132,7 @@ async fn ready(Running(node, health): Running) -> Result<Probe, Probe> {
 async fn serving(Running(node, _): Running) -> Result<Probe, Probe> {
     check_running(&node)?;
     check_topology(&node)?;
-    let routing = node.routing_table();
+    let routing = node.local.routing_table();
     let owners = routing.owners();
     let served = owners.iter().filter(|group| routing.group_fault(**group).is_none()).count();
     let text = format!("serving {served} of {} groups", owners.len());
@@ -142,7 +141,7 @@ async fn serving(Running(node, _): Running) -> Result<Probe, Probe> {
 
 async fn safe_to_stop(Running(node, health): Running) -> Probe {
     let health = health.current().await;
-    match health.nodes.iter().find(|health| health.id == node.id.0) {
+    match health.nodes.iter().find(|health| health.id == node.local.id.0) {
         Some(own) if own.safe_to_stop => success("safe to stop"),
         Some(own) => failure(&own.stop_blocker),
         None => failure(&health.summary),
@@ -158,14 +157,14 @@ async fn health(Running(_, health): Running) -> impl IntoResponse {
 }
 
 fn check_running(node: &Shared) -> Result<(), Probe> {
-    let is_stopping = node.stopping.load(Ordering::Relaxed);
+    let is_stopping = node.local.stopping.load(Ordering::Relaxed);
     if is_stopping {
         Err(failure("the node is shutting down"))
     } else {
-        node.loading().map(failure).map_or(Ok(()), Err)
+        node.control.loading().map(failure).map_or(Ok(()), Err)
     }
 }
 
 fn check_topology(node: &Shared) -> Result<(), Probe> {
-    if node.knows_topology() { Ok(()) } else { Err(failure("the slot map is not known yet")) }
+    if node.local.knows_topology() { Ok(()) } else { Err(failure("the slot map is not known yet")) }
 }

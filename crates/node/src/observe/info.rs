@@ -7,7 +7,6 @@ use std::fmt::Write;
 use std::sync::atomic::Ordering;
 
 use kontiki_kv::{DatabaseKeys, KeyCounts};
-use kontiki_replica::host::{Clock, Topology};
 use kontiki_replica::{COMPATIBLE_WITH, RedisMode, Topic};
 use kontiki_types::DATABASES;
 
@@ -55,7 +54,7 @@ pub(crate) fn render(node: &Shared, mode: RedisMode, sections: &[String]) -> Str
 
 /// Returns the plaintext Redis port, or the TLS port if plaintext is disabled.
 fn port(node: &Shared) -> u16 {
-    match (node.addresses.resp.port(), node.addresses.resp_tls) {
+    match (node.control.addresses.resp.port(), node.control.addresses.resp_tls) {
         (0, Some(tls)) => tls.port(),
         (plain, _) => plain,
     }
@@ -63,18 +62,18 @@ fn port(node: &Shared) -> u16 {
 
 /// Returns the keys that a client sees in this mode.
 fn visible_keys(node: &Shared, mode: RedisMode) -> KeyCounts {
-    if mode == RedisMode::Cluster { node.keys() } else { node.store_keys() }
+    if mode == RedisMode::Cluster { node.local.keys() } else { node.local.store_keys() }
 }
 
 fn section_lines(node: &Shared, mode: RedisMode, section: &str) -> Vec<String> {
-    let statistics = &node.metrics.statistics;
+    let statistics = &node.local.metrics.statistics;
     match section {
         "server" => server(node, mode),
         "clients" => vec![
-            format!("connected_clients:{}", node.registry.counts().0),
-            format!("maxclients:{}", node.settings.maxclients()),
-            format!("blocked_clients:{}", node.registry.blocked_count()),
-            format!("tracking_clients:{}", node.pubsub.tracking().counts()[0]),
+            format!("connected_clients:{}", node.local.registry.counts().0),
+            format!("maxclients:{}", node.local.settings.maxclients()),
+            format!("blocked_clients:{}", node.local.registry.blocked_count()),
+            format!("tracking_clients:{}", node.clients.pubsub.tracking().counts()[0]),
         ],
         "memory" => memory(node, mode),
         "persistence" => persistence(node),
@@ -101,7 +100,7 @@ fn section_lines(node: &Shared, mode: RedisMode, section: &str) -> Vec<String> {
         }
         "latencystats" => latencies(statistics),
         "cluster" => {
-            vec![format!("cluster_enabled:{}", u8::from(node.is_cluster_enabled()))]
+            vec![format!("cluster_enabled:{}", u8::from(node.local.is_cluster_enabled()))]
         }
         "keyspace" => keyspace(visible_keys(node, mode), node),
         _ => Vec::new(),
@@ -117,7 +116,10 @@ fn server(node: &Shared, mode: RedisMode) -> Vec<String> {
         format!("os:{}", std::env::consts::OS),
         format!("arch_bits:{}", usize::BITS),
         format!("process_id:{}", std::process::id()),
-        format!("run_id:{:016x}{:016x}{:08x}", node.cluster, node.incarnation.0, node.boot),
+        format!(
+            "run_id:{:016x}{:016x}{:08x}",
+            node.control.cluster, node.local.incarnation.0, node.local.boot
+        ),
         format!("tcp_port:{}", port(node)),
         format!("server_time_usec:{}", clock::wall_clock().as_micros()),
         format!("uptime_in_seconds:{uptime}"),
@@ -130,7 +132,7 @@ fn server(node: &Shared, mode: RedisMode) -> Vec<String> {
 }
 
 fn memory(node: &Shared, mode: RedisMode) -> Vec<String> {
-    let (resident, limit) = (metrics::resident_bytes(), node.limit());
+    let (resident, limit) = (metrics::resident_bytes(), node.local.limit());
     // With `maxmemory` set, report the figure that is compared with the limit.
     let used = if limit.bytes > 0 { visible_keys(node, mode).size } else { resident };
     let mut lines = vec![
@@ -157,17 +159,17 @@ fn memory(node: &Shared, mode: RedisMode) -> Vec<String> {
         // Fragmentation is not measured separately from the resident size.
         "mem_fragmentation_ratio:1.00".to_owned(),
         "mem_not_counted_for_evict:0".to_owned(),
-        format!("mem_clients_normal:{}", node.registry.client_bytes()),
+        format!("mem_clients_normal:{}", node.local.registry.client_bytes()),
         "lazyfree_pending_objects:0".to_owned(),
     ]);
-    lines.extend(node.settings.allocator.map(|name| format!("mem_allocator:{name}")));
+    lines.extend(node.local.settings.allocator.map(|name| format!("mem_allocator:{name}")));
     lines
 }
 
 /// Renders the persistence section. Writes are durable before they are acknowledged, so there are
 /// never unsaved changes.
 fn persistence(node: &Shared) -> Vec<String> {
-    let is_full = node.published.storage_full.load(Ordering::Relaxed);
+    let is_full = node.local.published.storage_full.load(Ordering::Relaxed);
     vec![
         "loading:0".to_owned(),
         "rdb_changes_since_last_save:0".to_owned(),
@@ -182,13 +184,14 @@ fn persistence(node: &Shared) -> Vec<String> {
 }
 
 fn stats(node: &Shared) -> Vec<String> {
-    let statistics = &node.metrics.statistics;
-    let (_, accepted, rejected) = node.registry.counts();
+    let statistics = &node.local.metrics.statistics;
+    let (_, accepted, rejected) = node.local.registry.counts();
     let (totals, rates) = (statistics.totals(), statistics.rates());
     let kilobytes = |bytes: u64| bytes as f64 / 1024.0;
     let lookups = statistics.lookups();
-    let subscribed = |topic| node.pubsub.lock().all(topic).count();
-    let [_, tracked_keys, tracked_items, tracked_prefixes] = node.pubsub.tracking().counts();
+    let subscribed = |topic| node.clients.pubsub.lock().all(topic).count();
+    let [_, tracked_keys, tracked_items, tracked_prefixes] =
+        node.clients.pubsub.tracking().counts();
     vec![
         format!("total_connections_received:{accepted}"),
         format!("total_commands_processed:{}", totals.commands),
@@ -217,9 +220,12 @@ fn stats(node: &Shared) -> Vec<String> {
 }
 
 fn replication(node: &Shared) -> Vec<String> {
-    let view = &node.published;
-    let leads =
-        node.routing_table().data_groups().any(|(_, placement)| placement.leader == Some(node.id));
+    let view = &node.local.published;
+    let leads = node
+        .local
+        .routing_table()
+        .data_groups()
+        .any(|(_, placement)| placement.leader == Some(node.local.id));
     vec![
         // Every node accepts reads and writes, so clients see each as a master.
         "role:master".to_owned(),
@@ -253,7 +259,7 @@ fn keyspace(counts: KeyCounts, node: &Shared) -> Vec<String> {
         // The expiring keys are still being counted.
         None => String::new(),
         Some(all) => {
-            let ttl = all.mean_ttl(node.log_time()).unwrap_or(0);
+            let ttl = all.mean_ttl(node.local.log_time()).unwrap_or(0);
             format!(",expires={},avg_ttl={ttl}", all.keys.saturating_sub(other_totals.expiring))
         }
     };

@@ -4,15 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kontiki_replica::host::Topology;
 use kontiki_types::GroupId;
 
 use crate::recorder::history::{Activity, Latencies, SAMPLE_SECONDS};
 use crate::runtime::clock;
-use crate::shared::Shared;
+use crate::shared::LocalNode;
 
 /// Records an interval at every multiple of its length.
-pub(crate) async fn run(node: Arc<Shared>) {
+pub(crate) async fn run(node: Arc<LocalNode>) {
     let mut readings = Readings::default();
     let mut end = 0;
     loop {
@@ -40,7 +39,7 @@ struct Readings {
 
 impl Readings {
     /// Reads the counters, and returns the activity since the last call.
-    fn advance(&mut self, node: &Shared) -> Activity {
+    fn advance(&mut self, node: &LocalNode) -> Activity {
         let (metrics, mut activity) = (&node.metrics, Activity::default());
         for (entry, stats) in metrics.statistics.commands() {
             let (calls, buckets) = self.commands.entry(entry.name).or_default();

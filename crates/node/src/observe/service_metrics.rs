@@ -3,16 +3,16 @@
 use crate::metadata::value;
 use crate::observe::metrics_page::Page;
 use crate::runtime::clock;
-use crate::shared::Shared;
+use crate::shared::ControlPlane;
 
 /// The bounds of the latency buckets, as powers of two of microseconds: 64 µs to 8.4 s.
 const BUCKET_POWERS: std::ops::RangeInclusive<u32> = 6..=23;
 
 /// Renders the metrics in the OpenMetrics text format.
-pub(super) fn render(node: &Shared) -> String {
+pub(super) fn render(node: &ControlPlane) -> String {
     let mut page = Page::default();
     page.metric("build_info", "gauge", "1, with the node's software version and id as labels");
-    let labels = [("version", env!("CARGO_PKG_VERSION")), ("node", &node.id.to_string())];
+    let labels = [("version", env!("CARGO_PKG_VERSION")), ("node", &node.local.id.to_string())];
     page.sample("build_info", &labels, 1);
     render_commands(node, &mut page);
     render_errors(node, &mut page);
@@ -20,10 +20,10 @@ pub(super) fn render(node: &Shared) -> String {
     page.into_text()
 }
 
-fn render_commands(node: &Shared, page: &mut Page) {
+fn render_commands(node: &ControlPlane, page: &mut Page) {
     let help = "Latency of Redis commands, from reading the request until its reply is known";
     page.metric("command_duration_seconds", "histogram", help);
-    for (entry, calls) in node.metrics.statistics.commands() {
+    for (entry, calls) in node.local.metrics.statistics.commands() {
         let command = ("command", entry.name);
         let mut bucket = |bound: &str, micros| {
             let count = calls.latencies().count_below(micros);
@@ -39,9 +39,9 @@ fn render_commands(node: &Shared, page: &mut Page) {
     }
 }
 
-fn render_errors(node: &Shared, page: &mut Page) {
+fn render_errors(node: &ControlPlane, page: &mut Page) {
     page.metric("errors", "counter", "Error replies to Redis clients, by error code");
-    let mut errors = node.metrics.statistics.errors_by_code();
+    let mut errors = node.local.metrics.statistics.errors_by_code();
     // `rate` cannot see the first increment of a series, so those that alerts use start at zero.
     for kind in ["CLUSTERDOWN", "TRYAGAIN", "UNKNOWN", "MISCONF", "OOM"] {
         errors.entry(kind.to_owned()).or_default();
@@ -51,7 +51,7 @@ fn render_errors(node: &Shared, page: &mut Page) {
     }
 }
 
-fn render_backups(node: &Shared, page: &mut Page) {
+fn render_backups(node: &ControlPlane, page: &mut Page) {
     let Some(interval) = node.backup_interval else { return };
     page.gauge("backup_interval_seconds", "The backup-interval setting", interval.as_secs_f64());
     let started = value(node.metadata.own().backup);

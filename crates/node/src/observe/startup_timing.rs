@@ -13,7 +13,7 @@ use kontiki_types::{GroupId, Index};
 use tracing::info;
 
 use crate::metrics::StartMetrics;
-use crate::shared::Shared;
+use crate::shared::LocalNode;
 
 /// A timer for the sequential startup stages.
 pub(crate) struct StartClock {
@@ -87,7 +87,7 @@ pub(crate) struct StartupMilestones {
 
 impl StartupMilestones {
     /// Reports newly reached milestones. Returns whether all have been reached.
-    pub(crate) fn poll(&mut self, core: &Core, node: &Shared) -> bool {
+    pub(crate) fn poll(&mut self, core: &Core, node: &LocalNode) -> bool {
         let metrics = &node.metrics.start;
         let elapsed = self.started_at.elapsed();
         if !self.has_leaders && node.published.serving.load(Ordering::Relaxed) == 1 {

@@ -8,8 +8,9 @@ use crate::shared::Shared;
 /// Renders the metrics in the OpenMetrics text format.
 pub(crate) fn render(node: &Shared) -> String {
     let (usage, counts, budgets) = (node.engine.usage(), node.engine.counts(), &node.budgets);
-    let log = node.metrics.log_cached.load(Ordering::Relaxed);
-    let connections = (node.registry.queued_bytes() + node.transactions.used()) as u64;
+    let log = node.local.metrics.log_cached.load(Ordering::Relaxed);
+    let connections =
+        (node.local.registry.queued_bytes() + node.connections.transactions.used()) as u64;
     let mut page = Page::default();
     page.metric("memory_limit_bytes", "gauge", "Effective memory limit of the process");
     page.sample("memory_limit_bytes", &[], budgets.memory);
@@ -32,7 +33,7 @@ pub(crate) fn render(node: &Shared) -> String {
     page.sample("memory_budget_bytes", &[("part", "snapshots")], budgets.snapshots);
     page.metric("state_disk_bytes", "gauge", "Size of the state engine's LSM tables");
     page.sample("state_disk_bytes", &[], usage.disk);
-    if let Ok(disk) = rustix::fs::statvfs(&node.settings.dir) {
+    if let Ok(disk) = rustix::fs::statvfs(&node.local.settings.dir) {
         let help = "Space that the node can still use on the data directory's file system";
         page.gauge("disk_free_bytes", help, disk.f_bavail.saturating_mul(disk.f_frsize));
         let help = "Size of the data directory's file system";
@@ -56,7 +57,7 @@ pub(crate) fn render(node: &Shared) -> String {
         page.metric(name, "counter", help);
         page.sample(&format!("{name}_total"), &[], value);
     }
-    let metrics = &node.metrics;
+    let metrics = &node.local.metrics;
     let written = metrics.log_bytes_written.get()
         + counts.table_bytes_written
         + metrics.snapshot_bytes_written.get();

@@ -24,7 +24,7 @@ use kontiki_kv::{Access, KeyCounts, LookupCounts, StoreView, TxnCounts};
 use kontiki_raft::{Entries, Entry, EntryData};
 use kontiki_replica::PendingRead;
 use kontiki_storage::disk::RealDisk;
-use kontiki_storage::engine::{Engine, GroupStore, Persist as _};
+use kontiki_storage::engine::{Engine, EngineMeter, GroupStore, Persist as _};
 use kontiki_types::{GroupId, GroupMap, Index, LogId, LogTime};
 use tracing::warn;
 
@@ -37,7 +37,7 @@ use crate::pipeline::offload::JobThread;
 use crate::pipeline::persist::{FlushReason, PersistJob};
 use crate::runtime::mailbox::Sender;
 use crate::runtime::priority::lower_priority;
-use crate::shared::Shared;
+use crate::shared::ClientServices;
 use crate::views;
 pub(crate) use request::{StageRequest, Work};
 use thread::AnyStage;
@@ -54,7 +54,8 @@ const ANSWER_BYTES: usize = 1 << 20;
 /// The apply stage with its helper threads. `E` is the state engine.
 pub(crate) struct ApplyStage<E: Engine> {
     pub(crate) stage: Stage<E, RealDisk>,
-    pub(crate) node: Arc<Shared>,
+    pub(crate) node: Arc<ClientServices>,
+    pub(crate) meter: EngineMeter,
     pub(crate) log: Sender<LogJob>,
     pub(crate) persist: Sender<PersistJob<<E::Store as GroupStore>::Persister>>,
     pub(crate) installer: JobThread<SnapshotImport<E::Store, RealDisk>>,
@@ -130,6 +131,7 @@ impl<E: Engine> StateAccess for Mutex<ApplyStage<E>> {
             Err(error) => {
                 stage
                     .node
+                    .local
                     .events
                     .send(Input::StageFailed(StageError::from_machine_error(group, &error)));
                 false
@@ -159,7 +161,7 @@ where
 
     fn needs_wakeup(&self) -> bool {
         // Applied entries can wait for the next iteration, unless a local client is waiting.
-        let is_awaited = self.node.published.pending.load(Ordering::Acquire) > 0;
+        let is_awaited = self.node.local.published.pending.load(Ordering::Acquire) > 0;
         let is_applied = |input: &Input| matches!(input, Input::Event(Event::Applied { .. }));
         self.pending_inputs.iter().any(|input| is_awaited || !is_applied(input))
     }
@@ -173,7 +175,7 @@ pub(crate) fn start<E: Engine>(
 where
     <E::Store as GroupStore>::Persister: Send,
 {
-    let events = stage.node.events.clone();
+    let events = stage.node.local.events.clone();
     let stage = Arc::new(Mutex::new(stage));
     Ok((ApplyHandle::start(Arc::clone(&stage) as _, scheduler, events)?, stage))
 }
@@ -226,9 +228,9 @@ impl<E: Engine> Executor<StageRequest> for ApplyStage<E> {
         reads: Vec<PendingRead>,
     ) -> Result<Vec<PendingRead>, StageError> {
         if let Some(machine) = self.stage.machines_mut().get_mut(group) {
-            machine.allow_read_replies(self.node.settings.output_bytes_max);
+            machine.allow_read_replies(self.node.local.settings.output_bytes_max);
         }
-        let (registry, deadline) = (&self.node.registry, self.inline_until);
+        let (registry, deadline) = (&self.node.local.registry, self.inline_until);
         let mut answers = Vec::with_capacity(reads.len());
         let mut bytes = 0;
         let (count, mut rest) = (reads.len(), reads.into_iter());
@@ -252,9 +254,9 @@ impl<E: Engine> Executor<StageRequest> for ApplyStage<E> {
             let (lookups, _) = machine.lookups();
             let before =
                 std::mem::replace(&mut self.published.get_or_default(group).lookups.0, lookups);
-            self.node.metrics.statistics.count_lookups(before, lookups);
+            self.node.local.metrics.statistics.count_lookups(before, lookups);
         }
-        self.node.metrics.queries.inc_by((count - rest.len()) as u64);
+        self.node.local.metrics.queries.inc_by((count - rest.len()) as u64);
         registry.deliver(answers);
         Ok(rest.collect())
     }
@@ -308,7 +310,7 @@ impl<E: Engine> Executor<StageRequest> for ApplyStage<E> {
     fn run_task(&mut self, task: Task) -> Result<(), StageError> {
         if let Task::Remove { group, .. } = task {
             self.published.remove(group);
-            self.node.set_keys(group, None);
+            self.node.local.set_keys(group, None);
             self.node.invalidate_all();
         }
         let is_limit = matches!(task, Task::Limit(_));
@@ -318,11 +320,11 @@ impl<E: Engine> Executor<StageRequest> for ApplyStage<E> {
                 let keys = machine
                     .key_counts()
                     .map_err(|error| StageError::from_machine_error(group, &error))?;
-                self.node.set_keys(group, Some(keys));
+                self.node.local.set_keys(group, Some(keys));
             }
         }
         let counts = self.stage.transfers_mut().take_counts();
-        let metrics = &self.node.metrics;
+        let metrics = &self.node.local.metrics;
         metrics.snapshot_bytes_sent.inc_by(counts.sent);
         metrics.snapshot_bytes_resumed.inc_by(counts.resumed);
         metrics.snapshot_bytes_received.inc_by(counts.received);
@@ -370,7 +372,7 @@ impl<E: Engine> ApplyStage<E> {
     fn begin_batch(&mut self, group: GroupId, batch: &[(LogId, Option<Bytes>)]) -> BatchStart {
         let at = Instant::now();
         let messages = &self.node.pubsub;
-        self.stage.set_waits_for_disk(self.node.engine.waits_for_disk());
+        self.stage.set_waits_for_disk(self.meter.waits_for_disk());
         self.stage.set_events(messages.events(), messages.events_since);
         let mut garbage = Default::default();
         if let Some(machine) = self.stage.machines_mut().get_mut(group) {
@@ -387,7 +389,7 @@ impl<E: Engine> ApplyStage<E> {
         let Some(machine) = self.stage.machines_mut().get_mut(group) else { return Ok(()) };
         let garbage_before = start.garbage;
         for contradiction in machine.take_contradictions() {
-            self.node.metrics.record_contradiction(group, &contradiction);
+            self.node.local.metrics.record_contradiction(group, &contradiction);
         }
         self.node.invalidate_keys(machine.take_changed_keys());
         let keys =
@@ -396,21 +398,21 @@ impl<E: Engine> ApplyStage<E> {
         let (due, garbage) = (machine.store().persister().is_due(), machine.gc_stats());
         let checks_space = machine.store().persister().claim_space_check();
         let txns = machine.txn_counts();
-        let metrics = &self.node.metrics;
+        let metrics = &self.node.local.metrics;
         metrics.entries_applied.inc_by(start.entries as u64);
         metrics.command_bytes_applied.inc_by(start.bytes as u64);
         metrics.apply_seconds.observe(start.started_at.elapsed().as_secs_f64());
         if group == DATA_GROUP {
-            self.node.published.applied.store(machine.applied().index.0, Ordering::Relaxed);
+            self.node.local.published.applied.store(machine.applied().index.0, Ordering::Relaxed);
         }
         let published = self.published.get_or_default(group);
         if published.keys.replace(keys) != Some(keys) {
-            self.node.set_keys(group, Some(keys));
+            self.node.local.set_keys(group, Some(keys));
         }
         let before = std::mem::replace(&mut published.removed_keys, removed);
         let removed = (removed.0.saturating_sub(before.0), removed.1.saturating_sub(before.1));
         let previous_lookups = std::mem::replace(&mut published.lookups.1, lookups);
-        self.node.count_applied(group, removed, (previous_lookups, lookups));
+        self.node.local.count_applied(group, removed, (previous_lookups, lookups));
         if std::mem::replace(&mut published.txns, txns) != txns {
             metrics.update_transactions(group, txns);
         }
@@ -419,7 +421,7 @@ impl<E: Engine> ApplyStage<E> {
         }
         // Deleted rows occupy disk space until the deletions are flushed.
         let has_cleaned = garbage.0 == 0 && garbage_before.0 > 0;
-        if has_cleaned || self.node.engine.is_space_scarce() {
+        if has_cleaned || self.meter.is_space_scarce() {
             self.request_flush(group, FlushReason::Deleted);
         }
         if checks_space {
@@ -434,7 +436,7 @@ impl<E: Engine> ApplyStage<E> {
     /// Runs one step of idle work: garbage collection after `FLUSHALL` and migrations, and counting
     /// expiring keys after startup. Returns whether more remains.
     fn collect_garbage(&mut self) -> bool {
-        if self.node.engine.is_background_io_paused() {
+        if self.meter.is_background_io_paused() {
             return true;
         }
         let mut has_garbage = false;
@@ -445,7 +447,7 @@ impl<E: Engine> ApplyStage<E> {
                 Ok(more) => {
                     has_garbage |= more;
                     if machine.gc_stats() != before {
-                        self.node.metrics.update_garbage(group, machine.gc_stats());
+                        self.node.local.metrics.update_garbage(group, machine.gc_stats());
                         cleaned.extend((!more).then_some(group));
                     }
                 }
@@ -459,7 +461,7 @@ impl<E: Engine> ApplyStage<E> {
                 Ok((more, keys)) => {
                     has_garbage |= more;
                     published.keys = Some(keys);
-                    self.node.set_keys(group, Some(keys));
+                    self.node.local.set_keys(group, Some(keys));
                     // An idle group would otherwise never count towards `maxmemory`.
                     if let Some(size) = machine.size() {
                         self.pending_inputs.push(Input::Event(Event::Sized { group, size }));
@@ -484,20 +486,20 @@ impl<E: Engine> ApplyStage<E> {
 /// Builds a snapshot on a new thread, and reports the result to the event loop.
 fn spawn_snapshot_build<V: StoreView + 'static>(
     snapshot_build: SnapshotBuild<V, RealDisk>,
-    node: &Arc<Shared>,
+    node: &Arc<ClientServices>,
 ) {
     let (group, thread_node) = (snapshot_build.group(), Arc::clone(node));
     let run = move || {
         lower_priority();
-        let written = &thread_node.metrics.snapshot_bytes_written;
+        let written = &thread_node.local.metrics.snapshot_bytes_written;
         let built = snapshot_build.run(|bytes| {
             written.inc_by(bytes);
         });
-        thread_node.events.send(built.map_or_else(Input::StageFailed, Input::Event));
+        thread_node.local.events.send(built.map_or_else(Input::StageFailed, Input::Event));
     };
     if let Err(error) = std::thread::Builder::new().name("snapshot".into()).spawn(run) {
         warn!(%group, %error, "cannot start a thread to build a snapshot");
-        node.events.send(Input::Event(Event::SnapshotBuilt { group, built: None }));
+        node.local.events.send(Input::Event(Event::SnapshotBuilt { group, built: None }));
     }
 }
 

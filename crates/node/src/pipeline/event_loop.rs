@@ -12,7 +12,7 @@ use std::time::Duration;
 use kontiki_apply::{Event, LogRequest, StageError, StageErrorKind, Task};
 use kontiki_net::PeerTransport;
 use kontiki_raft::{Role, StorageSpace};
-use kontiki_replica::host::{PubSub, Topology};
+use kontiki_replica::host::PubSub;
 use kontiki_replica::ownership::CONTROLLER;
 use kontiki_replica::{Caller, Core, Effect, EventSetting, NodeInfo, Request};
 use kontiki_types::{GroupId, Member};
@@ -194,7 +194,7 @@ impl EventLoop {
             // Take the apply stage's results after the inputs and handle them first, so that no
             // input overtakes a result that preceded it.
             self.apply.take_results(&mut results);
-            self.node.metrics.count_event_batch(results.len() + inputs.len());
+            self.node.local.metrics.count_event_batch(results.len() + inputs.len());
             let mut ticked = false;
             // Process the results of inline apply work in the same iteration.
             loop {
@@ -218,7 +218,7 @@ impl EventLoop {
             }
             self.publish_state();
             let elapsed = clock::now().since(self.iteration_start);
-            self.node.metrics.iteration_seconds.observe(seconds(elapsed));
+            self.node.local.metrics.iteration_seconds.observe(seconds(elapsed));
         }
     }
 
@@ -228,7 +228,7 @@ impl EventLoop {
     async fn gather(&self, inbox: &Inbox<Input>, inputs: &mut Vec<Input>) {
         inbox.take(inputs);
         // Only client requests benefit. Inputs from peers and the log are best handled immediately.
-        let is_busy = self.node.registry.counts().0 > GATHER_CONNECTIONS_MIN
+        let is_busy = self.node.local.registry.counts().0 > GATHER_CONNECTIONS_MIN
             && inputs.iter().any(|input| matches!(input, Input::Requests { .. }));
         if !is_busy {
             return;
@@ -247,8 +247,8 @@ impl EventLoop {
         let core = &mut self.core;
         match input {
             Input::Requests { connection, requests, at } => {
-                self.node.metrics.stages.queue.observe(self.iteration_start.since(at));
-                self.node.metrics.count_commands(requests.len());
+                self.node.local.metrics.stages.queue.observe(self.iteration_start.since(at));
+                self.node.local.metrics.count_commands(requests.len());
                 for Request { ticket, to, ask } in requests {
                     core.request(to, Caller { connection, ticket }, ask);
                 }
@@ -260,7 +260,7 @@ impl EventLoop {
             Input::SetEventFlags(flags) => core.set_events(flags),
             Input::SetLimit(limit) => core.set_limit(limit),
             Input::Ask { to, caller, ask } => {
-                self.node.metrics.count_commands(1);
+                self.node.local.metrics.count_commands(1);
                 core.request(to, caller, ask);
             }
             Input::Change { group, kind, done } => {
@@ -269,7 +269,7 @@ impl EventLoop {
                 let caller = Caller { connection: 0, ticket: self.next_change };
                 core.change(group, caller, kind);
             }
-            Input::Frame { .. } if self.node.is_isolated() => {}
+            Input::Frame { .. } if self.node.control.is_isolated() => {}
             Input::Frame { from, frame } => {
                 if let Err(error) = core.receive(from, frame) {
                     warn!(%from, %error, "malformed frame from peer");
@@ -349,7 +349,10 @@ impl EventLoop {
                 self.transfer_waiter = Some(done);
             }
             Input::Stop => {
-                self.node.publish_counts.save_final(self.sequenced_publishes, core.messages_sent());
+                self.node
+                    .clients
+                    .publish_counts
+                    .save_final(self.sequenced_publishes, core.messages_sent());
                 return Some(LoopExit::Stopped);
             }
         }
@@ -360,7 +363,7 @@ impl EventLoop {
     fn observe_event(&mut self, event: &Event) {
         match event {
             Event::Applied { group, applied, .. } => {
-                let stage = &self.node.metrics.stages.apply;
+                let stage = &self.node.local.metrics.stages.apply;
                 self.applying.end(*group, applied.index, clock::now(), stage);
             }
             Event::DirectoryRaised(version) => {
@@ -373,25 +376,25 @@ impl EventLoop {
                 info!(%group, level = %version, "group raised its cluster version")
             }
             Event::Checked { .. } => {
-                self.node.metrics.checks.inc();
+                self.node.local.metrics.checks.inc();
             }
             Event::StorageSpace(space) => {
                 let is_full = *space != StorageSpace::Enough;
-                self.node.published.storage_full.store(is_full, Ordering::Relaxed);
+                self.node.local.published.storage_full.store(is_full, Ordering::Relaxed);
                 self.node.engine.set_space_scarce(is_full);
             }
             Event::Stewarded { group, configuration } => {
                 if *group == CONTROLLER {
-                    self.node.migration_wakeups.push(Wakeup::Controller);
+                    self.node.local.migration_wakeups.push(Wakeup::Controller);
                 }
                 if let Some(configuration) = configuration {
                     debug!(%group, epoch = %configuration.epoch(), "slot configuration applied");
                 }
             }
             Event::Closed { group, .. } => {
-                self.node.migration_wakeups.push(Wakeup::Role(*group, None));
+                self.node.local.migration_wakeups.push(Wakeup::Role(*group, None));
                 if *group == CONTROLLER {
-                    self.node.migration_wakeups.push(Wakeup::NoController);
+                    self.node.local.migration_wakeups.push(Wakeup::NoController);
                 }
             }
             _ => {}
@@ -408,13 +411,13 @@ impl EventLoop {
         }
         self.time_stages(&effects);
         for &(group, event) in self.core.election_events() {
-            elections::record(&self.node, group, event);
+            elections::record(&self.node.local, group, event);
         }
         // Send to peers first, since replication has the longest latency.
         for (to, frame) in self.core.take_frames() {
-            self.node.metrics.frame_sent(frame.len());
-            if self.node.is_isolated() || self.peers.send(to, frame).is_err() {
-                self.node.metrics.frame_dropped();
+            self.node.local.metrics.frame_sent(frame.len());
+            if self.node.control.is_isolated() || self.peers.send(to, frame).is_err() {
+                self.node.local.metrics.frame_dropped();
             }
         }
         let mut batch = Vec::new();
@@ -450,7 +453,7 @@ impl EventLoop {
                 Effect::Answer { caller, answer } => answers.push((caller, answer)),
                 Effect::Changed { caller, result } => {
                     if let Some(change) = self.changes.remove(&caller.ticket) {
-                        change.complete(result, &self.node);
+                        change.complete(result, &self.node.local);
                     }
                 }
                 Effect::Role { group, role, term, leader } => {
@@ -468,7 +471,7 @@ impl EventLoop {
                     }
                     // Each transfer has only one chunk outstanding, so there are few of these
                     // tasks.
-                    let events = self.node.events.clone();
+                    let events = self.node.local.events.clone();
                     tokio::spawn(async move {
                         tokio::time::sleep(wait).await;
                         events.send(Input::ReadChunk { group, to, meta, offset, max });
@@ -500,21 +503,21 @@ impl EventLoop {
                 }
                 Effect::Hush => self.node.engine.pause_background_io(IO_PAUSE),
                 Effect::Info(peer) => self.on_peer_update(&peer),
-                Effect::Publish(message) => self.node.receive_message(&message),
+                Effect::Publish(message) => self.node.clients.receive_message(&message),
                 Effect::Said(message) => drop(self.node.publish(message)),
                 Effect::Missed => {
-                    self.node.close_subscribers();
-                    self.node.users_are_stale.notify_one();
+                    self.node.clients.close_subscribers();
+                    self.node.clients.users_are_stale.notify_one();
                 }
                 Effect::Events(flags) => {
-                    self.node.pubsub.set_events(flags);
+                    self.node.clients.pubsub.set_events(flags);
                     self.event_setting.send_replace(self.core.event_setting());
                 }
                 Effect::Limit(limit) => {
-                    self.node.set_limit(limit);
+                    self.node.local.set_limit(limit);
                     work.push(Work::Task(Task::Limit(limit)));
                 }
-                Effect::Traced(trace) => script_trace::emit(&trace, &self.node),
+                Effect::Traced(trace) => script_trace::emit(&trace, &self.node.clients),
                 Effect::Full(is_full) => self.is_store_full = is_full,
                 Effect::Quota { group, bytes } => {
                     work.push(Work::Task(Task::Quota { group, bytes }))
@@ -522,7 +525,7 @@ impl EventLoop {
                 Effect::ChooseVictims { group } => {
                     work.push(Work::Task(Task::ChooseVictims { group }));
                 }
-                Effect::Skipped => self.node.on_entries_skipped(),
+                Effect::Skipped => self.node.clients.on_entries_skipped(),
                 Effect::Asked(_) => {}
                 Effect::Forget(peer) => {
                     info!(node = %peer, "forgetting removed node");
@@ -530,7 +533,7 @@ impl EventLoop {
                     self.peers.remove_peer(peer);
                     work.push(StageRequest::ForgetPeer(peer).into());
                 }
-                Effect::Dismissed => self.node.signal_removed(),
+                Effect::Dismissed => self.node.control.signal_removed(),
             }
         }
         self.effects = effects;
@@ -541,7 +544,7 @@ impl EventLoop {
             self.apply.submit(work);
         }
         if !answers.is_empty() {
-            self.node.registry.deliver(answers);
+            self.node.local.registry.deliver(answers);
         }
         None
     }
@@ -549,7 +552,7 @@ impl EventLoop {
     /// Starts and stops the stage timers for these effects.
     fn time_stages(&mut self, effects: &[Effect]) {
         let now = clock::now();
-        let stages = &self.node.metrics.stages;
+        let stages = &self.node.local.metrics.stages;
         if let Some(group) = self.replicating.group() {
             match self.core.replica(group).and_then(kontiki_raft::Raft::replicated) {
                 Some(upto) => self.replicating.end(group, upto, now, &stages.replicate),
@@ -589,21 +592,22 @@ impl EventLoop {
         leader: Option<Member>,
     ) {
         info!(%group, ?role, %term, leader = leader.map(|leader| leader.node.0), "role changed");
-        self.node.metrics.role_changed(self.core.groups_led());
+        self.node.local.metrics.role_changed(self.core.groups_led());
         self.node
+            .local
             .migration_wakeups
             .push(Wakeup::Role(group, (role == Role::Leader).then_some(term)));
         if group == DATA_GROUP {
             let leader = leader.map_or(0, |leader| leader.node.0);
-            self.node.published.leader.store(leader, Ordering::Relaxed);
-            self.node.published.term.store(term.0, Ordering::Relaxed);
+            self.node.local.published.leader.store(leader, Ordering::Relaxed);
+            self.node.local.published.term.store(term.0, Ordering::Relaxed);
         }
     }
 
     fn on_peer_update(&mut self, peer: &NodeInfo) {
         info!(node = %peer.id, grpc = peer.grpc, boot = peer.boot, "peer info updated");
         // It may have crashed between changing a user and broadcasting the change.
-        self.node.users_are_stale.notify_one();
+        self.node.clients.users_are_stale.notify_one();
         self.peers.set_peer(peer.id, peer.incarnation, &peer.grpc);
         self.apply.request(StageRequest::RememberPeer(Box::new(peer.clone())));
     }
@@ -619,22 +623,22 @@ impl EventLoop {
             let removed = routing.configuration.iter().flat_map(|it| it.gone().iter().copied());
             self.peers.refuse(removed.chain(self.core.roster().removed()));
             let voters = routing.data_groups().map(|(_, placement)| placement.nodes.len()).min();
-            let view = &self.node.published;
+            let view = &self.node.local.published;
             view.voters.store(voters.unwrap_or(0), Ordering::Relaxed);
             view.serving.store(u32::from(routing.unserved().is_none()), Ordering::Relaxed);
             self.node.set_routing_table(Arc::new(routing));
         }
-        let view = &self.node.published;
+        let view = &self.node.local.published;
         // Store the timestamp first, or a concurrent reader could extrapolate from the machine's
         // boot.
         view.log_time_at.store(now.0, Ordering::Release);
         view.log_time.store(self.core.latest_log_time().0, Ordering::Release);
         view.pending.store(self.core.pending_writes(), Ordering::Relaxed);
-        self.node.metrics.statistics.sample(now);
+        self.node.local.metrics.statistics.sample(now);
         if self
             .milestones
             .as_mut()
-            .is_some_and(|milestones| milestones.poll(&self.core, &self.node))
+            .is_some_and(|milestones| milestones.poll(&self.core, &self.node.local))
         {
             self.milestones = None;
         }
@@ -645,7 +649,10 @@ impl EventLoop {
         }
         if self.save_counts_at <= now {
             self.save_counts_at = now + ITERATION_INTERVAL_MAX;
-            self.node.publish_counts.save(self.sequenced_publishes, self.core.messages_sent());
+            self.node
+                .clients
+                .publish_counts
+                .save(self.sequenced_publishes, self.core.messages_sent());
         }
         if self.housekeeping_at <= now {
             self.housekeeping_at = now + Duration::from_secs(1);
@@ -655,25 +662,25 @@ impl EventLoop {
             if let Some(governor) = &mut self.governor {
                 governor.adjust(resident_bytes());
             }
-            if !self.node.stopping.load(Ordering::Relaxed) {
+            if !self.node.local.stopping.load(Ordering::Relaxed) {
                 let ahead = self.core.clock_ahead();
-                for line in self.event_log.poll(&self.node.routing_table(), ahead, now) {
+                for line in self.event_log.poll(&self.node.local.routing_table(), ahead, now) {
                     warn!("{line}");
                     // The journal has each election already.
                     if !line.starts_with(LEADER_CHANGED) {
-                        let text = format!("Node {} reports: {line}.", self.node.id);
-                        self.node.recorder.journal().record(EventKind::Node, text);
+                        let text = format!("Node {} reports: {line}.", self.node.local.id);
+                        self.node.local.recorder.journal().record(EventKind::Node, text);
                     }
                 }
             }
-            self.core.share_key_counts(&self.node.key_counts());
-            self.node.set_remote_keys(self.core.remote_key_counts());
-            self.node.metrics.set_quiescent(self.core.quiescent_count());
-            self.node.metrics.replicas_without_state.set(self.core.withheld().count() as i64);
+            self.core.share_key_counts(&self.node.local.key_counts());
+            self.node.local.set_remote_keys(self.core.remote_key_counts());
+            self.node.local.metrics.set_quiescent(self.core.quiescent_count());
+            self.node.local.metrics.replicas_without_state.set(self.core.withheld().count() as i64);
             let statuses = self.core.statuses();
-            self.node.metrics.update_log_memory(&statuses);
+            self.node.local.metrics.update_log_memory(&statuses);
             for status in &statuses {
-                self.node.metrics.update_group(status);
+                self.node.local.metrics.update_group(status);
             }
         }
     }

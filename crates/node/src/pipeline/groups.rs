@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use kontiki_kv::command::Read;
 use kontiki_kv::{Access, Base, Fetch, Fetched, Groups, Reply, decode_field};
-use kontiki_replica::host::Topology;
 use kontiki_replica::{Answer, Ask, Caller, CrossSlot, RoutingTable, Target};
 use kontiki_types::{GroupId, Index, LogTime, Slot};
 use tokio::sync::oneshot;
@@ -14,7 +13,7 @@ use tokio::sync::oneshot;
 use crate::input::Input;
 use crate::pipeline::apply::StateAccess;
 use crate::pipeline::execution_memory::Reservation;
-use crate::shared::Shared;
+use crate::shared::LocalNode;
 
 /// How long an execution waits for memory before it releases its own, and its locks, and restarts.
 const MEMORY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -25,7 +24,7 @@ pub(super) struct NodeGroups {
     pub(super) now: LogTime,
     pub(super) routing: Arc<RoutingTable>,
     pub(super) states: Arc<dyn StateAccess>,
-    pub(super) node: Arc<Shared>,
+    pub(super) node: Arc<LocalNode>,
     pub(super) reservation: Arc<Reservation>,
     /// Whether the thread may block, because it executes only this batch.
     pub(super) may_wait: bool,
@@ -82,8 +81,7 @@ impl Groups for NodeGroups {
     /// A learner's state may be empty or far behind, so only voters are read locally.
     fn is_remote(&self, group: GroupId) -> bool {
         let placement = self.routing.groups.get(&group);
-        group != self.own
-            && placement.is_none_or(|known| !known.nodes.contains(&self.node.node_id()))
+        group != self.own && placement.is_none_or(|known| !known.nodes.contains(&self.node.id))
     }
 
     fn fetch(&self, group: GroupId, fetch: &Fetch) -> Option<Fetched> {

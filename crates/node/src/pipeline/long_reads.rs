@@ -7,7 +7,7 @@ use kontiki_apply::{Event, LongRead};
 
 use crate::input::{FailOnPanic, Input};
 use crate::runtime::priority::lower_priority;
-use crate::shared::Shared;
+use crate::shared::LocalNode;
 
 /// The pool size. A read that takes seconds should not block one that takes milliseconds, but each
 /// thread may hold a large reply in memory.
@@ -17,7 +17,7 @@ const THREADS: usize = 2;
 pub(crate) struct LongReads(mpsc::Sender<LongRead>);
 
 impl LongReads {
-    pub(crate) fn start(node: &Arc<Shared>) -> std::io::Result<Self> {
+    pub(crate) fn start(node: &Arc<LocalNode>) -> std::io::Result<Self> {
         let (sender, reads) = mpsc::channel::<LongRead>();
         let reads = Arc::new(Mutex::new(reads));
         for _ in 0..THREADS {

@@ -13,7 +13,6 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use kontiki_kv::command::functions::{self, Fcall};
 use kontiki_kv::{Emitted, Execution, SpeculationFailure, execute_batch};
-use kontiki_replica::host::{Entropy, Topology};
 use kontiki_replica::{Pace, ScriptTrace};
 use kontiki_script::{Control, Engine, STACK_BYTES, Stop};
 use kontiki_types::{GroupId, LogTime, Term};
@@ -27,7 +26,7 @@ use crate::pipeline::script_memory::{Lease, ResidentSize, ScriptMemory};
 use crate::pipeline::script_trace::Recorder;
 use crate::runtime::mailbox::{Sender, mailbox};
 use crate::runtime::priority::lower_priority;
-use crate::shared::Shared;
+use crate::shared::ClientServices;
 
 /// The total time that the scripts of one transaction may run on the quick thread.
 const QUICK_WRITE_MAX: Duration = Duration::from_millis(250);
@@ -58,7 +57,7 @@ pub(crate) struct ScriptBatch {
 #[derive(Clone)]
 struct Runner {
     states: Arc<dyn StateAccess>,
-    node: Arc<Shared>,
+    node: Arc<ClientServices>,
     slow: Arc<SlowScripts>,
     memory: Arc<ScriptMemory>,
     executions: Arc<ExecutionMemory>,
@@ -158,7 +157,7 @@ impl Limits {
 }
 
 /// The interpreter's callbacks, backed by the thread's per-batch limits and the node.
-struct ScriptControl(Rc<RefCell<Limits>>, Arc<Shared>);
+struct ScriptControl(Rc<RefCell<Limits>>, Arc<ClientServices>);
 
 impl Control for ScriptControl {
     fn begin(&mut self, call: Option<&Fcall>) {
@@ -253,7 +252,7 @@ impl Runner {
         };
         let limits = Rc::new(RefCell::new(limits));
         match Engine::new(
-            self.node.random(),
+            self.node.local.random(),
             ScriptControl(Rc::clone(&limits), Arc::clone(&self.node)),
         ) {
             Ok(engine) => Some((engine, limits)),
@@ -286,16 +285,16 @@ impl Runner {
         let groups = Arc::new(NodeGroups {
             own: group,
             now: log_time,
-            routing: self.node.routing_table(),
+            routing: self.node.local.routing_table(),
             states: Arc::clone(&self.states),
-            node: Arc::clone(&self.node),
+            node: Arc::clone(&self.node.local),
             reservation: Arc::new(self.executions.reservation()),
             may_wait,
             would_block: AtomicBool::new(false),
         });
         limits.borrow_mut().begin_batch(pace, time_left);
         let state = GroupState { groups, is_full, is_quick: pace != Pace::Slow };
-        let bytes_max = self.node.settings.entry_bytes_max();
+        let bytes_max = self.node.local.settings.entry_bytes_max();
         let mut execution =
             engine.batch(|engine| execute_batch(&state, engine, log_time, bytes_max, writes));
         let trace = limits.borrow_mut().trace.take();
@@ -311,14 +310,19 @@ impl Runner {
 
     fn report(&self, work: &ScriptBatch, execution: Execution, trace: ScriptTrace) {
         let (group, id) = (work.group, (work.term, work.batch));
-        self.node.events.send(Input::Executed { group, id, execution: Box::new(execution), trace });
+        self.node.local.events.send(Input::Executed {
+            group,
+            id,
+            execution: Box::new(execution),
+            trace,
+        });
     }
 
     /// Executes a batch on a dedicated thread, where it may take long or wait for other nodes.
     fn spawn(&self, work: ScriptBatch) {
         let (runner, owned) = (self.clone(), work.clone());
         let run = move || {
-            let _guard = FailOnPanic(runner.node.events.clone(), "slow script");
+            let _guard = FailOnPanic(runner.node.local.events.clone(), "slow script");
             if owned.pace == Pace::Slow {
                 lower_priority();
             }
@@ -341,15 +345,16 @@ fn deferred(work: &ScriptBatch) -> Execution {
 /// Starts the quick script thread, and returns its mailbox.
 pub(crate) fn start(
     states: Arc<dyn StateAccess>,
-    node: &Arc<Shared>,
+    node: &Arc<ClientServices>,
+    memory_bytes: u64,
 ) -> std::io::Result<Sender<ScriptBatch>> {
     let (sender, work) = mailbox::<ScriptBatch>();
-    let memory = Arc::new(ScriptMemory::new(node.budgets.memory));
-    let executions = Arc::new(ExecutionMemory::new(node.budgets.memory));
+    let memory = Arc::new(ScriptMemory::new(memory_bytes));
+    let executions = Arc::new(ExecutionMemory::new(memory_bytes));
     let runner =
         Runner { states, node: Arc::clone(node), slow: Arc::default(), memory, executions };
     let run = move || {
-        let _guard = FailOnPanic(runner.node.events.clone(), "scripts");
+        let _guard = FailOnPanic(runner.node.local.events.clone(), "scripts");
         let (mut items, mut engine) = (Vec::new(), None);
         loop {
             work.receive(&mut items, None);

@@ -8,7 +8,7 @@ use tracing::warn;
 
 use crate::audit::Actor;
 use crate::runtime::clock;
-use crate::shared::Shared;
+use crate::shared::ClientServices;
 
 /// The bytes of `MONITOR` and log lines that one batch of scripts may buffer. Further lines are
 /// dropped.
@@ -29,7 +29,7 @@ pub(crate) struct Recorder {
 }
 
 impl Recorder {
-    pub(crate) fn record_call(&mut self, node: &Shared, database: u8, args: &[Bytes]) {
+    pub(crate) fn record_call(&mut self, node: &ClientServices, database: u8, args: &[Bytes]) {
         if let Some(command) = CommandId::of(args) {
             *self.current.calls.entry(command).or_default() += 1;
         }
@@ -72,12 +72,12 @@ impl Recorder {
 }
 
 /// Emits the trace of scripts that have taken effect.
-pub(crate) fn emit(trace: &ScriptTrace, node: &Shared) {
+pub(crate) fn emit(trace: &ScriptTrace, node: &ClientServices) {
     for (&command, &count) in &trace.calls {
-        node.metrics.statistics.count_in_script(command, count);
+        node.local.metrics.statistics.count_in_script(command, count);
         let entry = command.entry();
         if let Some(args) = audited_args(entry, &[entry.name.into()]) {
-            node.audit.record(Actor::Script, &args);
+            node.local.audit.record(Actor::Script, &args);
         }
     }
     for (database, args) in &trace.monitored {

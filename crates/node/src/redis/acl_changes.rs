@@ -8,16 +8,16 @@ use tracing::warn;
 
 use crate::input::Input;
 use crate::redis::control_message::ControlMessage;
-use crate::shared::Shared;
+use crate::shared::ClientServices;
 
-impl Shared {
+impl ClientServices {
     /// Caches the users if they are newer. Closes the connections of deleted users, and of
     /// subscribers who lost channel permissions. See
     /// [`UserCache::update`](crate::clients::users::UserCache::update) for `replaces`.
     pub(crate) fn cache_users(&self, users: Users, replaces: Option<u64>) {
         let users = Arc::new(users);
         let Some(previous) = self.users.update(Arc::clone(&users), replaces) else { return };
-        self.registry.kill_users(|name, is_subscriber| match users.get(name.as_bytes()) {
+        self.local.registry.kill_users(|name, is_subscriber| match users.get(name.as_bytes()) {
             None => true,
             Some(user) => {
                 let lost_channels =
@@ -37,6 +37,6 @@ impl Shared {
 
     /// Broadcasts the users to the other nodes.
     pub(crate) fn broadcast_users(&self, users: &Users) {
-        self.events.send(Input::Publish(ControlMessage::Users(users.to_bytes()).encode()));
+        self.local.events.send(Input::Publish(ControlMessage::Users(users.to_bytes()).encode()));
     }
 }

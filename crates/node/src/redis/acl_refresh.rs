@@ -10,23 +10,22 @@ use std::time::Duration;
 use bytes::Bytes;
 use kontiki_kv::Reply;
 use kontiki_kv::command::{Parsed, users};
-use kontiki_replica::host::AccessControl;
 use kontiki_replica::{Answer, Target};
 use tokio::sync::watch;
 
-use crate::shared::Shared;
+use crate::shared::ClientServices;
 
 /// The delay after a failed attempt.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Reads the users whenever `Shared::users_are_stale` is signalled, until the node stops.
-pub(crate) async fn run(node: Arc<Shared>, mut stop: watch::Receiver<bool>) {
+/// Reads the users whenever `ClientServices::users_are_stale` is signalled, until the node stops.
+pub(crate) async fn run(node: Arc<ClientServices>, mut stop: watch::Receiver<bool>) {
     let refresh_loop = async {
         loop {
             node.users_are_stale.notified().await;
             // Each login reads the users itself. If none are cached, no connection has stale
             // permissions.
-            while node.users_version() > 0 && !refresh(&node).await {
+            while node.users.version() > 0 && !refresh(&node).await {
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
         }
@@ -38,13 +37,13 @@ pub(crate) async fn run(node: Arc<Shared>, mut stop: watch::Receiver<bool>) {
 }
 
 /// Reads and caches the users. Returns whether the read succeeded.
-async fn refresh(node: &Shared) -> bool {
+async fn refresh(node: &ClientServices) -> bool {
     let Ok(Parsed::Read(read)) = users::parse_request(&["ACL", "USERS"].map(Bytes::from)) else {
         unreachable!("ACL USERS is a read")
     };
     let to = Target::Slot(read.slot().unwrap_or_default());
-    let cached = node.users_version();
-    let Some(Answer::Reply(reply)) = node.read(to, read).await else { return false };
+    let cached = node.users.version();
+    let Some(Answer::Reply(reply)) = node.local.read(to, read).await else { return false };
     let stored = match users::split_reply(reply) {
         Ok((_, stored)) => stored,
         // Unreadable users fail closed.

@@ -38,13 +38,13 @@ fn immutable_settings(node: &Shared) -> Vec<Setting> {
         value_type: form,
         effect: Effect::Immutable,
     };
-    let request_bytes_max = node.settings.request_limits().request_bytes_max.to_string();
-    let is_cluster = node.is_cluster_enabled();
-    let tls_port = node.addresses.resp_tls.map_or(0, |tls| tls.port());
+    let request_bytes_max = node.local.settings.request_limits().request_bytes_max.to_string();
+    let is_cluster = node.local.is_cluster_enabled();
+    let tls_port = node.control.addresses.resp_tls.map_or(0, |tls| tls.port());
     vec![
         setting("appendfsync", "always", ValueType::Enum("everysec, always, no")),
         setting("appendonly", "yes", ValueType::Bool),
-        setting("bind", &node.addresses.resp.ip().to_string(), ValueType::Text),
+        setting("bind", &node.control.addresses.resp.ip().to_string(), ValueType::Text),
         Setting {
             effect: Effect::ImmutableExcept("1073741824"),
             ..setting("client-query-buffer-limit", &request_bytes_max, ValueType::Memory)
@@ -54,17 +54,17 @@ fn immutable_settings(node: &Shared) -> Vec<Setting> {
         setting("databases", &DATABASES.to_string(), NUMBER),
         Setting {
             effect: Effect::ImmutableExcept("1"),
-            ..setting("io-threads", &node.settings.io_threads.to_string(), NUMBER)
+            ..setting("io-threads", &node.local.settings.io_threads.to_string(), NUMBER)
         },
         setting("latency-tracking", "yes", ValueType::Bool),
         setting("latency-tracking-info-percentiles", "50 99 99.9", ValueType::Text),
         setting("maxmemory-clients", "0", ValueType::MemoryOrPercent),
         setting("min-replicas-max-lag", "10", NUMBER),
         setting("min-slaves-max-lag", "10", NUMBER),
-        setting("port", &node.addresses.resp.port().to_string(), NUMBER),
+        setting("port", &node.control.addresses.resp.port().to_string(), NUMBER),
         setting(
             "proto-max-bulk-len",
-            &node.settings.entry_bytes_max().to_string(),
+            &node.local.settings.entry_bytes_max().to_string(),
             ValueType::Memory,
         ),
         setting("replicaof", "", ValueType::Text),
@@ -81,62 +81,67 @@ fn mutable_settings(node: &Shared) -> Vec<Setting> {
         value_type: form,
         effect: Effect::Set(set),
     };
-    let slow = &node.metrics.slow;
+    let slow = &node.local.metrics.slow;
     vec![
         setting(
             "client-output-buffer-limit",
-            node.pubsub.limits().to_string(),
+            node.clients.pubsub.limits().to_string(),
             ValueType::Text,
-            |node, text| node.pubsub.update_limits(text),
+            |node, text| node.clients.pubsub.update_limits(text),
         ),
         setting(
             "latency-monitor-threshold",
             slow.threshold().to_string(),
             ValueType::Number(0, i64::MAX),
             |node, millis| {
-                node.metrics.slow.set_threshold(number(millis));
+                node.local.metrics.slow.set_threshold(number(millis));
                 Ok(())
             },
         ),
         setting(
             "maxclients",
-            node.settings.maxclients().to_string(),
+            node.local.settings.maxclients().to_string(),
             ValueType::Number(1, 1_000_000),
             |node, max| {
                 let max = usize::try_from(number(max)).unwrap_or(usize::MAX);
-                node.settings.set_maxclients(max).map_err(|limit| {
+                node.local.settings.set_maxclients(max).map_err(|limit| {
                     let line = "the operating system allows too few open files for that, try with";
                     format!("{line} {limit}")
                 })
             },
         ),
-        setting("maxmemory", node.limit().bytes.to_string(), ValueType::Memory, |node, bytes| {
-            let bytes = bytes.parse().unwrap_or_default();
-            node.change_limit(Limit { bytes, ..node.limit() });
-            Ok(())
-        }),
+        setting(
+            "maxmemory",
+            node.local.limit().bytes.to_string(),
+            ValueType::Memory,
+            |node, bytes| {
+                let bytes = bytes.parse().unwrap_or_default();
+                node.local.change_limit(Limit { bytes, ..node.local.limit() });
+                Ok(())
+            },
+        ),
         setting(
             "maxmemory-policy",
-            node.limit().policy.name().to_owned(),
+            node.local.limit().policy.name().to_owned(),
             ValueType::Enum(Policy::NAMES),
             |node, name| {
                 let policy = Policy::named(name).unwrap_or_default();
-                node.change_limit(Limit { policy, ..node.limit() });
+                node.local.change_limit(Limit { policy, ..node.local.limit() });
                 Ok(())
             },
         ),
         setting(
             "notify-keyspace-events",
-            node.pubsub.events().to_string(),
+            node.clients.pubsub.events().to_string(),
             ValueType::Text,
-            Shared::change_events,
+            |node, text| node.clients.change_events(text),
         ),
         setting(
             "replicas",
-            value(node.metadata.own().replicas).to_string(),
+            value(node.control.metadata.own().replicas).to_string(),
             ValueType::Number(0, NODES_PER_GROUP_MAX as i64),
             |node, replicas| {
-                node.metadata.set_replicas(number(replicas).unsigned_abs());
+                node.control.metadata.set_replicas(number(replicas).unsigned_abs());
                 Ok(())
             },
         ),
@@ -145,7 +150,7 @@ fn mutable_settings(node: &Shared) -> Vec<Setting> {
             slow.slower_than().to_string(),
             ValueType::Number(-1, i64::MAX),
             |node, micros| {
-                node.metrics.slow.set_slower_than(number(micros));
+                node.local.metrics.slow.set_slower_than(number(micros));
                 Ok(())
             },
         ),
@@ -154,33 +159,33 @@ fn mutable_settings(node: &Shared) -> Vec<Setting> {
             slow.log_len_max().to_string(),
             ValueType::Number(0, SLOWLOG_LEN_MAX),
             |node, len| {
-                node.metrics.slow.set_log_len_max(number(len));
+                node.local.metrics.slow.set_log_len_max(number(len));
                 Ok(())
             },
         ),
         setting(
             "tcp-keepalive",
-            node.settings.tcp_keepalive().as_secs().to_string(),
+            node.local.settings.tcp_keepalive().as_secs().to_string(),
             ValueType::Number(0, i32::MAX as i64),
             |node, seconds| {
-                node.settings.set_tcp_keepalive(number(seconds).unsigned_abs());
+                node.local.settings.set_tcp_keepalive(number(seconds).unsigned_abs());
                 Ok(())
             },
         ),
         setting(
             "timeout",
-            node.settings.idle_timeout().as_secs().to_string(),
+            node.local.settings.idle_timeout().as_secs().to_string(),
             ValueType::Number(0, i32::MAX as i64),
             |node, seconds| {
-                node.settings.set_idle_timeout(number(seconds).unsigned_abs());
+                node.local.settings.set_idle_timeout(number(seconds).unsigned_abs());
                 // Idle connections must recompute their deadlines.
-                node.registry.wake_all();
+                node.local.registry.wake_all();
                 Ok(())
             },
         ),
         setting(
             "tracking-table-max-keys",
-            node.pubsub.tracking().keys_max.to_string(),
+            node.clients.pubsub.tracking().keys_max.to_string(),
             ValueType::Number(0, i64::MAX),
             |node, max| {
                 let max = usize::try_from(number(max)).unwrap_or(usize::MAX);

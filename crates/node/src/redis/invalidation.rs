@@ -6,16 +6,15 @@
 
 use kontiki_kv::{ChangedKeys, EventFlags};
 use kontiki_replica::Invalidations;
-use kontiki_replica::host::Topology;
-use kontiki_types::{ClientId, Slot};
+use kontiki_types::ClientId;
 
-use crate::shared::Shared;
+use crate::shared::ClientServices;
 
-impl Shared {
+impl ClientServices {
     /// Delivers invalidations to clients.
     pub(crate) fn send_invalidations(&self, invalidations: Invalidations) {
         if !invalidations.is_empty() {
-            self.registry.deliver_messages(invalidations, self.pubsub.limits().subscribers());
+            self.local.registry.deliver_messages(invalidations, self.pubsub.limits().subscribers());
         }
     }
 
@@ -23,7 +22,7 @@ impl Shared {
     pub(crate) fn invalidate_keys(&self, touched: ChangedKeys) {
         if !touched.is_empty() {
             let connection = |id: ClientId| {
-                let is_local = id == self.client_id(id.connection);
+                let is_local = id == self.local.client_id(id.connection);
                 is_local.then_some(id.connection)
             };
             let invalidations = self.pubsub.tracking().invalidate_changed(touched, connection);
@@ -44,11 +43,5 @@ impl Shared {
         if self.pubsub.events() != EventFlags::NONE {
             self.close_subscribers();
         }
-    }
-
-    /// Returns whether the key's group has a local replica.
-    pub(crate) fn has_replica_of_key(&self, key: &[u8]) -> bool {
-        let owner = self.routing_table().owner(Slot::of(key));
-        owner.is_some_and(|group| self.has_replica(group))
     }
 }

@@ -107,8 +107,10 @@ fn accept(
 ) {
     let node = Arc::clone(node);
     let local = stream.local_addr().unwrap_or(peer);
-    let _ = socket_options::configure(&stream, node.settings.tcp_keepalive());
-    let Some((id, outbox)) = node.registry.open(peer, local, node.settings.maxclients()) else {
+    let _ = socket_options::configure(&stream, node.local.settings.tcp_keepalive());
+    let Some((id, outbox)) =
+        node.local.registry.open(peer, local, node.local.settings.maxclients())
+    else {
         if kind.port == Port::Plain {
             // Best effort: the rejected client may not be reading.
             let _ = stream.try_write(b"-ERR max number of clients reached\r\n");
@@ -123,12 +125,14 @@ fn accept(
             Port::Tls => tls_handshake(stream, &node, stop).await,
         };
         let socket = match socket {
-            Ok(socket) if node.loading().is_some() => Box::pin(loading::admit(socket, &node)).await,
+            Ok(socket) if node.control.loading().is_some() => {
+                Box::pin(loading::admit(socket, &node.control)).await
+            }
             socket => socket,
         };
         let result = match socket {
             Ok(socket) => {
-                let client = node.client_id(id);
+                let client = node.local.client_id(id);
                 Session::new(socket, kind, (id, client), outbox, Arc::clone(&node)).run().await
             }
             Err(error) => Err(error),
@@ -136,9 +140,9 @@ fn accept(
         if let Err(error) = result {
             debug!(id, %peer, %error, "connection ended");
         }
-        node.registry.close(id);
-        node.send_invalidations(node.pubsub.remove_connection(id));
-        node.monitors.set(id, false);
+        node.local.registry.close(id);
+        node.clients.send_invalidations(node.clients.pubsub.remove_connection(id));
+        node.clients.monitors.set(id, false);
     });
 }
 
@@ -148,7 +152,11 @@ async fn tls_handshake(
     node: &Shared,
     mut stop: watch::Receiver<bool>,
 ) -> io::Result<ClientStream> {
-    let tls = node.security.redis(node.settings.client_certificates).map_err(io::Error::other)?;
+    let tls = node
+        .control
+        .security
+        .redis(node.local.settings.client_certificates)
+        .map_err(io::Error::other)?;
     tokio::select! {
         result = tokio::time::timeout(HANDSHAKE_TIMEOUT, ClientStream::accept_tls(stream, tls)) => result?,
         _ = stop.changed() => Err(io::ErrorKind::ConnectionAborted.into()),
@@ -202,13 +210,13 @@ impl Session {
         node: Arc<Shared>,
     ) -> Self {
         let is_authenticated = node.authenticate(b"default", b"").is_none();
-        let mut parser = RequestParser::new(node.settings.request_limits());
+        let mut parser = RequestParser::new(node.local.settings.request_limits());
         parser.set_authenticated(is_authenticated);
-        let limits = node.settings.connection_limits();
+        let limits = node.local.settings.connection_limits();
         let connection = Connection::new(id, client, is_authenticated, limits)
-            .with_budget(node.transactions.clone())
-            .with_subscription_budget(node.subscriptions.clone())
-            .with_reply_max(node.settings.output_bytes_max)
+            .with_budget(node.connections.transactions.clone())
+            .with_subscription_budget(node.connections.subscriptions.clone())
+            .with_reply_max(node.local.settings.output_bytes_max)
             .with_port(kind.port);
         Self {
             socket,
@@ -216,9 +224,9 @@ impl Session {
             parser,
             input: BytesMut::new(),
             input_peak: BufferPeak::default(),
-            request_quota: RequestQuota::new(&node.large_requests),
-            read_ahead: ReadAhead::new(Arc::clone(&node.read_ahead)),
-            output: Output::new(Arc::clone(&node.flow)),
+            request_quota: RequestQuota::new(&node.connections.large_requests),
+            read_ahead: ReadAhead::new(Arc::clone(&node.connections.read_ahead)),
+            output: Output::new(Arc::clone(&node.connections.flow)),
             output_peak: BufferPeak::default(),
             trim_timer: TrimTimer::default(),
             outbox,
@@ -246,7 +254,7 @@ impl Session {
             let reads_ahead = self.read_ahead();
             if let Some(since) = answered_at.take() {
                 let elapsed = clock::now().since(since);
-                self.node.metrics.stages.reply.observe(elapsed);
+                self.node.local.metrics.stages.reply.observe(elapsed);
             }
             let unread = self.unread();
             if self.connection.is_finished() && unread == 0 {
@@ -339,7 +347,7 @@ impl Session {
                         self.connection.client_unblock(with_error, &*self.node, requests);
                     }
                     self.writes.add(&self.requests[before..]);
-                    self.writes.finish_batch(&self.node.flow, clock::now());
+                    self.writes.finish_batch(&self.node.connections.flow, clock::now());
                     self.reset_drain_timer();
                 }
             }
@@ -392,7 +400,7 @@ impl Session {
 
     /// Passes an answer to the connection, or defers it if it does not fit now.
     fn deliver(&mut self, ticket: u64, delivery: Delivery) {
-        let bytes_max = self.node.settings.output_bytes_max;
+        let bytes_max = self.node.local.settings.output_bytes_max;
         let (answer, bytes) = match delivery {
             Delivery::Answer(answer) => {
                 let bytes = answer_bytes(&answer);
@@ -412,7 +420,7 @@ impl Session {
     }
 
     fn free_reply_bytes(&mut self) -> usize {
-        self.node.settings.output_bytes_max.saturating_sub(self.unread())
+        self.node.local.settings.output_bytes_max.saturating_sub(self.unread())
     }
 
     /// Retries the requests whose replies were deferred, once the client has read enough.
@@ -423,7 +431,10 @@ impl Session {
         let free_bytes = self.free_reply_bytes();
         let retries = self.deferred.fetch(free_bytes);
         if !retries.is_empty() {
-            self.node.events.send(Input::Retries { connection: self.connection.id(), retries });
+            self.node
+                .local
+                .events
+                .send(Input::Retries { connection: self.connection.id(), retries });
         }
     }
 
@@ -466,7 +477,7 @@ impl Session {
             self.output_peak.record(self.connection.output());
             self.output.write(&mut self.socket, self.connection.output())?;
             let written = unread - self.unread();
-            self.node.metrics.statistics.count_output(written);
+            self.node.local.metrics.statistics.count_output(written);
             if written > 0 {
                 self.active_at = clock::now();
             }
@@ -495,7 +506,7 @@ impl Session {
     /// Returns when to close the connection for shutdown, or `None` if it is busy or the node is
     /// not shutting down.
     fn close_at(&mut self, unread: usize) -> Option<Instant> {
-        if !self.node.registry.is_closing() {
+        if !self.node.local.registry.is_closing() {
             return None;
         }
         let now = Instant::now();
@@ -509,7 +520,7 @@ impl Session {
     /// Returns when the `timeout` setting closes the connection. As in Redis, subscribers, monitors
     /// and clients waiting for a reply are exempt.
     fn idle_deadline(&self) -> Option<kontiki_types::Instant> {
-        let timeout = self.node.settings.idle_timeout();
+        let timeout = self.node.local.settings.idle_timeout();
         let is_exempt = || {
             let client = self.connection.description();
             client.is_monitor
@@ -532,7 +543,7 @@ impl Session {
         self.input_peak.record(&self.input);
         self.active_at = clock::now();
         self.connection.set_clock(self.active_at);
-        self.node.metrics.statistics.count_input(bytes);
+        self.node.local.metrics.statistics.count_input(bytes);
         self.reset_drain_timer();
     }
 
@@ -589,7 +600,7 @@ impl Session {
             match self.parser.parse(&mut self.input, &mut self.args) {
                 RequestParse::Incomplete => return true,
                 RequestParse::Request => {
-                    let hot_keys = &self.node.recorder.hot_keys;
+                    let hot_keys = &self.node.local.recorder.hot_keys;
                     if hot_keys.is_sampling() && self.connection.is_authenticated() {
                         hot_keys.observe(self.connection.description().database, &self.args);
                     }
@@ -616,7 +627,7 @@ impl Session {
         (self.has_deferred_reads, self.has_messages) = (false, false);
         let reads = self.outbox.report_unread(unread, self.output.allowance());
         if !reads.is_empty() {
-            self.node.events.send(Input::DeferredReads(reads));
+            self.node.local.events.send(Input::DeferredReads(reads));
         }
     }
 
@@ -626,7 +637,7 @@ impl Session {
             return;
         }
         let at = clock::now();
-        if !self.writes.try_submit(&self.node.flow, at) {
+        if !self.writes.try_submit(&self.node.connections.flow, at) {
             return;
         }
         let connection = self.connection.id();
@@ -634,7 +645,7 @@ impl Session {
         // The next batch is likely to be as large as this one.
         let next = Vec::with_capacity(self.requests.len().min(BATCH_CAPACITY_MAX));
         let requests = std::mem::replace(&mut self.requests, next);
-        self.node.events.send(Input::Requests { connection, requests, at });
+        self.node.local.events.send(Input::Requests { connection, requests, at });
     }
 }
 
@@ -644,7 +655,7 @@ impl Drop for Session {
         self.connection.cancel_blocking(&mut requests);
         if !requests.is_empty() {
             let connection = self.connection.id();
-            self.node.events.send(Input::Requests { connection, requests, at: clock::now() });
+            self.node.local.events.send(Input::Requests { connection, requests, at: clock::now() });
         }
     }
 }

@@ -7,14 +7,17 @@ use bytes::BytesMut;
 use tokio::time::timeout;
 
 use crate::redis::stream::ClientStream;
-use crate::shared::Shared;
+use crate::shared::ControlPlane;
 
 /// The time for which a connection is held. A node that joins a running cluster needs only a round
 /// trip to find that nothing is being restored.
 const HOLD_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns the connection if the node serves clients. Otherwise replies `LOADING`, and fails.
-pub(super) async fn admit(mut socket: ClientStream, node: &Shared) -> io::Result<ClientStream> {
+pub(super) async fn admit(
+    mut socket: ClientStream,
+    node: &ControlPlane,
+) -> io::Result<ClientStream> {
     let mut status = node.backups.subscribe();
     drop(timeout(HOLD_TIMEOUT, status.wait_for(|status| status.loading.is_none())).await);
     let Some(reason) = node.loading() else { return Ok(socket) };

@@ -8,6 +8,7 @@ pub(crate) mod host;
 pub(crate) mod invalidation;
 pub(crate) mod listener;
 mod loading;
+mod monitoring;
 pub(crate) mod notify_setting;
 pub(crate) mod output;
 mod rdb_download;

@@ -21,11 +21,11 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Sends the store to a client. If the export fails midway, the final marker is missing, and the
 /// client reports an error.
 pub(crate) async fn send(socket: &mut ClientStream, node: &Shared) -> io::Result<()> {
-    let Ok(_permit) = node.rdb_downloads.try_acquire() else {
+    let Ok(_permit) = node.connections.rdb_downloads.try_acquire() else {
         return write_all(socket, b"-ERR another RDB download is in progress on this node\r\n")
             .await;
     };
-    let random = || node.secure_random().unwrap_or_else(|| node.random());
+    let random = || node.secure_random().unwrap_or_else(|| node.local.random());
     let marker = format!("{:016x}{:016x}{:08x}", random(), random(), random() as u32);
     let mut header = Some(format!("$EOF:{marker}\r\n"));
     let mut chunks = start_export(node)?;
@@ -52,7 +52,7 @@ pub(crate) async fn send(socket: &mut ClientStream, node: &Shared) -> io::Result
 /// Starts the export on a thread, since encoding a large value would stall the event loop. `None`
 /// marks the end of the file.
 fn start_export(node: &Shared) -> io::Result<mpsc::Receiver<io::Result<Option<Vec<u8>>>>> {
-    let (addresses, options) = client_settings(node);
+    let (addresses, options) = client_settings(&node.control);
     let (sender, chunks) = mpsc::channel(1);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let export = move || {

@@ -1,29 +1,22 @@
 //! Pub/sub delivery to local subscribers, and their disconnection on message loss.
 
-use kontiki_kv::{EventFlags, Limit};
+use kontiki_kv::EventFlags;
 use kontiki_replica::Message;
-use kontiki_replica::host::Monitoring;
 use tracing::info;
 
 use crate::input::Input;
 use crate::redis::control_message::ControlMessage;
 use crate::runtime::clock;
-use crate::shared::Shared;
+use crate::shared::ClientServices;
 
-impl Shared {
+impl ClientServices {
     /// Changes `notify-keyspace-events` cluster-wide, with immediate effect on this node.
     pub(crate) fn change_events(&self, text: &str) -> Result<(), String> {
         let flags = EventFlags::parse(text)
             .ok_or("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")?;
         self.pubsub.set_events(flags);
-        self.events.send(Input::SetEventFlags(flags));
+        self.local.events.send(Input::SetEventFlags(flags));
         Ok(())
-    }
-
-    /// Changes `maxmemory` and `maxmemory-policy` cluster-wide, with immediate effect on this node.
-    pub(crate) fn change_limit(&self, limit: Limit) {
-        self.set_limit(limit);
-        self.events.send(Input::SetLimit(limit));
     }
 
     /// Delivers a message to its local subscribers, and returns their number.
@@ -34,7 +27,7 @@ impl Shared {
             .lock()
             .for_each_match(message, |id, delivery| deliveries.push((id, delivery)));
         if !deliveries.is_empty() {
-            self.registry.deliver_messages(deliveries, self.pubsub.limits().subscribers());
+            self.local.registry.deliver_messages(deliveries, self.pubsub.limits().subscribers());
         }
         count
     }
@@ -44,7 +37,7 @@ impl Shared {
         match ControlMessage::decode(message) {
             None => drop(self.deliver_to_subscribers(message)),
             Some(ControlMessage::MonitorSubscribe) => self.monitors.subscribe_peer(clock::now()),
-            Some(ControlMessage::ScriptCommand(database, args)) if self.is_monitored() => {
+            Some(ControlMessage::ScriptCommand(database, args)) if self.monitors.is_active() => {
                 self.send_to_monitors("lua", database, &args);
             }
             Some(ControlMessage::Users(users)) => self.receive_users(&users),
@@ -60,7 +53,7 @@ impl Shared {
                 clients = subscribers.len(),
                 "pub/sub messages may have been lost; disconnecting subscribers"
             );
-            self.registry.kill_ids(&subscribers);
+            self.local.registry.kill_ids(&subscribers);
         }
     }
 }

@@ -72,8 +72,8 @@ pub(crate) async fn serve(
     let query = query.map_err(|error| Status::unimplemented(error.to_string()))?;
     let report = build(node, query).await;
     Ok(ReportResponse {
-        cluster_id: node.cluster,
-        node: node.id.0,
+        cluster_id: node.control.cluster,
+        node: node.local.id.0,
         time_micros: clock::wall_clock().as_micros() as u64,
         report: report.ok_or_else(|| Status::unavailable("the node is shutting down"))?,
     })
@@ -86,34 +86,38 @@ pub(crate) async fn build(node: &Arc<Shared>, query: Query) -> Option<String> {
         Query::Resources => to_text(&resources(node).await?),
         Query::Raft { group } => to_text(&raft(node, GroupId(group)).await?),
         Query::Performance { until, span, command } => {
-            let window = node.recorder.history().window(until, span, command.as_deref());
+            let window = node.local.recorder.history().window(until, span, command.as_deref());
             let is_mark = |entry: &&JournalEntry| {
                 matches!(entry.kind, EventKind::Election | EventKind::Migration)
                     && entry.time / 1000 + span > until
             };
-            let marks = node.recorder.journal().entries().filter(is_mark).cloned().collect();
-            to_text(&PerformanceReport { window, marks, connections: node.registry.counts().0 })
+            let marks = node.local.recorder.journal().entries().filter(is_mark).cloned().collect();
+            to_text(&PerformanceReport {
+                window,
+                marks,
+                connections: node.local.registry.counts().0,
+            })
         }
         Query::Clients => to_text(&clients(node)),
         Query::Slots => {
-            let rates = node.recorder.hot_keys.watch().slots.into_iter();
+            let rates = node.local.recorder.hot_keys.watch().slots.into_iter();
             let heat = rates.map(|(slot, rate)| (slot.get(), rate as f32)).collect();
-            let sources = node.metrics.migrations.sources().into_iter();
+            let sources = node.local.metrics.migrations.sources().into_iter();
             let sources = sources.map(|(id, stage, bytes)| (id, stage.to_owned(), bytes)).collect();
             to_text(&SlotsReport { heat, sources })
         }
         Query::HotKeys => {
-            let rates = node.recorder.hot_keys.watch().keys.into_iter();
+            let rates = node.local.recorder.hot_keys.watch().keys.into_iter();
             let row = |((database, slot, name), rate): (SampledKey, f64)| {
                 (database, slot.get(), escape(&name), rate)
             };
             to_text(&rates.map(row).collect::<HotKeysReport>())
         }
-        Query::Events => to_text(&node.recorder.journal().entries().collect::<Vec<_>>()),
-        Query::Backups => to_text(&*node.backups.borrow()),
+        Query::Events => to_text(&node.local.recorder.journal().entries().collect::<Vec<_>>()),
+        Query::Backups => to_text(&*node.control.backups.borrow()),
         Query::Audit => {
             let node = Arc::clone(node);
-            to_text(&tokio::task::spawn_blocking(move || node.audit.tail()).await.ok()?)
+            to_text(&tokio::task::spawn_blocking(move || node.local.audit.tail()).await.ok()?)
         }
     }
 }
@@ -135,7 +139,7 @@ fn to_text(report: &impl Serialize) -> Option<String> {
 }
 
 async fn resources(node: &Shared) -> Option<Value> {
-    let groups = node.status_report().await?.groups;
+    let groups = node.local.status_report().await?.groups;
     let snapshots = groups.iter().flat_map(|status| {
         status.raft.peers.iter().filter_map(|peer| {
             let PeerState::Snapshot { offset, bytes } = peer.state else { return None };
@@ -143,33 +147,33 @@ async fn resources(node: &Shared) -> Option<Value> {
             Some(json!({ "group": group, "node": node, "sent_bytes": offset, "bytes": bytes }))
         })
     });
-    let disk = rustix::fs::statvfs(&node.settings.dir).ok();
+    let disk = rustix::fs::statvfs(&node.local.settings.dir).ok();
     let disk = disk.map(|it| [it.f_bavail, it.f_blocks].map(|n| n.saturating_mul(it.f_frsize)));
     let usage = node.engine.usage();
     Some(json!({
         "data_bytes": usage.disk + usage.overlay,
-        "request_rate": node.metrics.statistics.rates().commands,
+        "request_rate": node.local.metrics.statistics.rates().commands,
         "uptime_seconds": clock::now().since(node.started).as_secs(),
         "memory_bytes": resident_bytes(),
         "memory_limit_bytes": node.budgets.memory,
         "disk_free_bytes": disk.map(|[free, _]| free),
         "disk_size_bytes": disk.map(|[_, size]| size),
-        "certificate_renewal": node.metrics.certificate_renewal().map(|seconds| 1000 * seconds),
-        "certificate_expiry": node.metrics.certificate_expiry().map(|seconds| 1000 * seconds),
+        "certificate_renewal": node.local.metrics.certificate_renewal().map(|seconds| 1000 * seconds),
+        "certificate_expiry": node.local.metrics.certificate_expiry().map(|seconds| 1000 * seconds),
         "snapshots": snapshots.collect::<Vec<_>>(),
     }))
 }
 
 async fn raft(node: &Shared, group: GroupId) -> Option<Value> {
     let (reply, replica) = oneshot::channel();
-    node.events.send(Input::DescribeReplica { group, reply });
+    node.local.events.send(Input::DescribeReplica { group, reply });
     let replica = replica.await.ok()?;
-    let elections = node.recorder.elections();
+    let elections = node.local.recorder.elections();
     let events = elections.of(group);
-    let events =
-        events.map(|(time, event)| kontiki_console::raft::election_event(node.id, *time, event));
+    let events = events
+        .map(|(time, event)| kontiki_console::raft::election_event(node.local.id, *time, event));
     Some(
-        json!({ "replica": replica, "isolated": node.is_isolated(), "events": events.collect::<Vec<_>>() }),
+        json!({ "replica": replica, "isolated": node.control.is_isolated(), "events": events.collect::<Vec<_>>() }),
     )
 }
 
@@ -177,7 +181,7 @@ fn clients(node: &Shared) -> Value {
     let name = |name: &str| escape(&name.as_bytes()[..name.len().min(NAME_BYTES_MAX)]);
     let slow = |(seconds, address, call): (u64, Option<SocketAddr>, SlowCall)| {
         json!({
-            "node": node.id.0,
+            "node": node.local.id.0,
             "time": 1000 * seconds,
             "micros": call.micros,
             "command": call.args.iter().map(|arg| escape(arg)).collect::<Vec<_>>(),
@@ -188,7 +192,7 @@ fn clients(node: &Shared) -> Value {
     let now = clock::now();
     let client = |client: ClientSummary| {
         json!({
-            "node": node.id.0,
+            "node": node.local.id.0,
             "address": client.peer,
             "name": name(&client.description.name),
             "user": name(client.description.user()),
@@ -199,7 +203,7 @@ fn clients(node: &Shared) -> Value {
         })
     };
     json!({
-        "slow": node.metrics.slow.latest_calls(ROWS_MAX).into_iter().map(slow).collect::<Vec<_>>(),
-        "clients": node.registry.most_active(ROWS_MAX).into_iter().map(client).collect::<Vec<_>>(),
+        "slow": node.local.metrics.slow.latest_calls(ROWS_MAX).into_iter().map(slow).collect::<Vec<_>>(),
+        "clients": node.local.registry.most_active(ROWS_MAX).into_iter().map(client).collect::<Vec<_>>(),
     })
 }

@@ -5,14 +5,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use kontiki_kv::Reply;
 use kontiki_net::proto::Register;
-use kontiki_replica::host::Topology;
 use kontiki_replica::{Message, NodeInfo, Port, RoutingTable, Topic};
 use kontiki_types::NodeId;
 
 use crate::cluster::metadata_exchange::EXCHANGE_TIMEOUT;
 use crate::config::advertise::split_host_port;
 use crate::metadata::{keep_newer, value};
-use crate::shared::Shared;
+use crate::shared::ControlPlane;
 
 /// The port that a client is connected to, which determines the addresses that it is given.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,8 +35,8 @@ fn host_and_port(address: &str) -> (String, String) {
 }
 
 /// Executes `SENTINEL`. The arguments have been checked against the command table.
-pub(crate) fn execute(node: &Shared, args: &[Bytes], port: ClientPort) -> Reply {
-    let routing = node.routing_table();
+pub(crate) fn execute(node: &ControlPlane, args: &[Bytes], port: ClientPort) -> Reply {
+    let routing = node.local.routing_table();
     let subcommand = args[1].to_ascii_lowercase();
     let is_known_name = args.get(2).is_none_or(|name| *name == node.sentinel_name);
     // A node that is cut off from the majority may have missed a failover.
@@ -67,11 +66,11 @@ pub(super) fn reaches_majority(routing: &RoutingTable) -> bool {
 
 /// Returns the master. If there is none yet, it proposes the leader of the first group, which saves
 /// an unsharded store the forwarding.
-pub(crate) fn master<'a>(node: &Shared, routing: &'a RoutingTable) -> Option<&'a NodeInfo> {
+pub(crate) fn master<'a>(node: &ControlPlane, routing: &'a RoutingTable) -> Option<&'a NodeInfo> {
     if value(node.metadata.own().master) == 0 {
         let leader = routing.owners().first().and_then(|group| routing.leader(*group));
         // Version 0 loses against the master that the others may have, if this node just restarted.
-        let proposal = Register { version: 0, value: leader.unwrap_or(node.id).0 };
+        let proposal = Register { version: 0, value: leader.unwrap_or(node.local.id).0 };
         node.metadata.update(|own| keep_newer(&mut own.master, Some(proposal)));
     }
     let id = NodeId(value(node.metadata.own().master));
@@ -84,7 +83,7 @@ pub(crate) fn master<'a>(node: &Shared, routing: &'a RoutingTable) -> Option<&'a
 }
 
 fn describe_master(
-    node: &Shared,
+    node: &ControlPlane,
     routing: &RoutingTable,
     (master, is_up): (&NodeInfo, bool),
     port: ClientPort,
@@ -106,14 +105,14 @@ fn describe_master(
 }
 
 /// Describes the other nodes that have a port of the client's kind.
-fn describe_peers(node: &Shared, routing: &RoutingTable, port: ClientPort) -> Vec<Reply> {
+fn describe_peers(node: &ControlPlane, routing: &RoutingTable, port: ClientPort) -> Vec<Reply> {
     let metadata = node.metadata.view();
     let describe = |(peer, is_alive): &(NodeInfo, bool)| {
         let (host, port) = match port {
             ClientPort::Sentinel => host_and_port(&metadata.profile(peer.id)?.sentinel),
             ClientPort::Redis(_) => port.redis_address(peer),
         };
-        (peer.id != node.id && !port.is_empty()).then(|| {
+        (peer.id != node.local.id && !port.is_empty()).then(|| {
             entry([
                 ("name", run_id(node, peer)),
                 ("ip", host),
@@ -127,7 +126,7 @@ fn describe_peers(node: &Shared, routing: &RoutingTable, port: ClientPort) -> Ve
 }
 
 /// Returns a node's `run_id`, as in its `INFO`.
-fn run_id(node: &Shared, of: &NodeInfo) -> String {
+fn run_id(node: &ControlPlane, of: &NodeInfo) -> String {
     format!("{:016x}{:016x}{:08x}", node.cluster, of.incarnation.0, of.boot)
 }
 
@@ -149,12 +148,12 @@ pub(crate) const REMINDER_DELAY: Duration = Duration::from_secs(1);
 /// Returns the events that announce a failover to the clients of `port`. Most libraries subscribe
 /// to `+switch-master`, but node-redis notices only `+sdown`.
 pub(crate) fn failover_events(
-    node: &Shared,
+    node: &ControlPlane,
     (old, new): (NodeId, NodeId),
     port: ClientPort,
     is_reminder: bool,
 ) -> Vec<Message> {
-    let routing = node.routing_table();
+    let routing = node.local.routing_table();
     let address = |id| {
         let (host, port) =
             routing.nodes.get(&id).map(|(it, _)| port.redis_address(it)).unwrap_or_default();

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use kontiki_net::proto::NodeProfile;
 use kontiki_replica::Port;
-use kontiki_replica::host::Topology;
 use kontiki_types::NodeId;
 use tokio::time::{sleep, timeout};
 use tracing::warn;
@@ -24,12 +23,12 @@ const PING_INTERVAL: Duration = Duration::from_millis(150);
 
 /// Moves Sentinel clients away from a failed master, and from this node while it is cut off.
 pub(crate) async fn run(node: Arc<Shared>) {
-    tokio::join!(follow_master(Arc::clone(&node)), partition::disconnect_clients(&node));
+    tokio::join!(follow_master(Arc::clone(&node)), partition::disconnect_clients(&node.control));
 }
 
 /// Watches the master, and announces each change to the subscribers on the Redis ports.
 async fn follow_master(node: Arc<Shared>) {
-    let mut changes = node.metadata.changes();
+    let mut changes = node.control.metadata.changes();
     let mut master = None;
     loop {
         let watching = watch_master(&node);
@@ -53,38 +52,38 @@ async fn follow_master(node: Arc<Shared>) {
 
 /// Pings the current master, and replaces it once a majority cannot reach it. Never returns.
 async fn watch_master(node: &Arc<Shared>) {
-    let master = node.metadata.own().master;
+    let master = node.control.metadata.own().master;
     let id = NodeId(value(master));
-    node.metadata.update(|own| {
+    node.control.metadata.update(|own| {
         own.unreachable_master = None;
         // The proposed node confirms, so that later proposals lose.
-        if id == node.id && master.is_some_and(|master| master.version == 0) {
+        if id == node.local.id && master.is_some_and(|master| master.version == 0) {
             keep_newer(&mut own.master, successor(master, id.0));
         }
     });
-    if id.0 == 0 || id == node.id {
+    if id.0 == 0 || id == node.local.id {
         return std::future::pending().await;
     }
-    let mut disconnects = node.disconnected_peers.subscribe();
+    let mut disconnects = node.control.disconnected_peers.subscribe();
     loop {
         // Connect again after each failure, since the master's address may have changed.
-        if let Some((peer, _)) = node.routing_table().nodes.get(&id) {
-            let mut link = MetadataLink::new(node, peer.clone());
-            while link.exchange(node).await.is_some() {
-                node.metadata.update(|own| own.unreachable_master = None);
+        if let Some((peer, _)) = node.local.routing_table().nodes.get(&id) {
+            let mut link = MetadataLink::new(&node.control, peer.clone());
+            while link.exchange(&node.control).await.is_some() {
+                node.control.metadata.update(|own| own.unreachable_master = None);
                 // Ping at once after a disconnect. A client that has already reconnected when the
                 // failover is announced would drop that connection too, and resend its commands.
                 let _ = timeout(PING_INTERVAL, disconnects.changed()).await;
             }
         }
-        node.metadata.update(|own| own.unreachable_master = master);
-        let profiles = exchange_with(node, |peer| peer.id != id).await;
+        node.control.metadata.update(|own| own.unreachable_master = master);
+        let profiles = exchange_with(&node.control, |peer| peer.id != id).await;
         let agrees = |profile: &&NodeProfile| profile.unreachable_master == master;
         let voters: Vec<u64> =
-            profiles.iter().filter(agrees).map(|it| it.node).chain([node.id.0]).collect();
-        if 2 * voters.len() > node.routing_table().nodes.len() {
-            let next = successor(master, voters.into_iter().min().unwrap_or(node.id.0));
-            node.metadata.update(|own| keep_newer(&mut own.master, next));
+            profiles.iter().filter(agrees).map(|it| it.node).chain([node.local.id.0]).collect();
+        if 2 * voters.len() > node.local.routing_table().nodes.len() {
+            let next = successor(master, voters.into_iter().min().unwrap_or(node.local.id.0));
+            node.control.metadata.update(|own| keep_newer(&mut own.master, next));
         }
         sleep(PING_INTERVAL).await;
     }
@@ -92,14 +91,20 @@ async fn watch_master(node: &Arc<Shared>) {
 
 /// Delivers the failover events to the local subscribers, with the addresses for their ports.
 fn announce(node: &Shared, change: (NodeId, NodeId), is_reminder: bool) {
-    let tls_port = node.addresses.resp_tls.map(|address| address.port());
+    let tls_port = node.control.addresses.resp_tls.map(|address| address.port());
     for port in [Port::Plain, Port::Tls] {
         let mut deliveries = Vec::new();
-        for event in failover_events(node, change, ClientPort::Redis(port), is_reminder) {
-            node.pubsub.lock().for_each_match(&event, |id, push| deliveries.push((id, push)));
+        for event in failover_events(&node.control, change, ClientPort::Redis(port), is_reminder) {
+            node.clients
+                .pubsub
+                .lock()
+                .for_each_match(&event, |id, push| deliveries.push((id, push)));
         }
-        deliveries
-            .retain(|(id, _)| (node.registry.local_port(*id) == tls_port) == (port == Port::Tls));
-        node.registry.deliver_messages(deliveries, node.pubsub.limits().subscribers());
+        deliveries.retain(|(id, _)| {
+            (node.local.registry.local_port(*id) == tls_port) == (port == Port::Tls)
+        });
+        node.local
+            .registry
+            .deliver_messages(deliveries, node.clients.pubsub.limits().subscribers());
     }
 }

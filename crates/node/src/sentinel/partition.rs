@@ -6,13 +6,12 @@
 
 use std::time::Duration;
 
-use kontiki_replica::host::Topology;
 use tokio::time::sleep;
 use tracing::warn;
 
 use super::command::reaches_majority;
 use crate::metadata::value;
-use crate::shared::Shared;
+use crate::shared::ControlPlane;
 
 /// The interval between checks for a partition.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -26,21 +25,21 @@ const FAILED_CHECKS_MIN: u32 = 3;
 const REPEAT_PAUSE: Duration = Duration::from_secs(10);
 
 /// Closes all Redis connections whenever the node is cut off. Never returns.
-pub(super) async fn disconnect_clients(node: &Shared) {
+pub(super) async fn disconnect_clients(node: &ControlPlane) {
     let _ = node.metadata.changes().wait_for(|it| value(it.own.master) != 0).await;
     let mut failed_checks = 0;
     loop {
         sleep(CHECK_INTERVAL).await;
-        let routing = node.routing_table();
+        let routing = node.local.routing_table();
         let is_cut_off = !reaches_majority(&routing) && routing.unserved().is_some();
         failed_checks = if is_cut_off { FAILED_CHECKS_MIN.min(failed_checks + 1) } else { 0 };
-        let (connections, ..) = node.registry.counts();
+        let (connections, ..) = node.local.registry.counts();
         if failed_checks == FAILED_CHECKS_MIN && connections > 0 {
             warn!(
                 connections,
                 "no majority is reachable: closing connections for Sentinel failover"
             );
-            node.registry.kill_all();
+            node.local.registry.kill_all();
             failed_checks = 0;
             sleep(REPEAT_PAUSE).await;
         }

@@ -11,7 +11,6 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use kontiki_kv::command::{glob, unknown};
 use kontiki_kv::{Reply, table};
-use kontiki_replica::host::Topology;
 use kontiki_replica::{COMPATIBLE_WITH, encode_reply};
 use kontiki_resp::{Encoder, Protocol, RequestLimits, RequestParse, RequestParser};
 use kontiki_types::NodeId;
@@ -24,7 +23,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::command::{self, ClientPort, REMINDER_DELAY, failover_events};
 use crate::clients::socket_options;
 use crate::metadata::value;
-use crate::shared::Shared;
+use crate::shared::ControlPlane;
 
 /// The maximum size of a request, and the maximum number of a client's subscriptions.
 const REQUEST_BYTES_MAX: usize = 4 << 10;
@@ -37,9 +36,9 @@ const SUBSCRIPTION_BYTES_MAX: usize = 2 << 10;
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Accepts connections. Dropping the future closes all of them.
-pub(crate) async fn serve(listener: TcpListener, node: Arc<Shared>) {
+pub(crate) async fn serve(listener: TcpListener, node: Arc<ControlPlane>) {
     // These clients count towards `maxclients`, but must not be able to use it up.
-    let permits = Arc::new(Semaphore::new(node.settings.maxclients().div_ceil(2)));
+    let permits = Arc::new(Semaphore::new(node.local.settings.maxclients().div_ceil(2)));
     let mut sessions = JoinSet::new();
     loop {
         let Ok((stream, peer)) = listener.accept().await else {
@@ -50,7 +49,8 @@ pub(crate) async fn serve(listener: TcpListener, node: Arc<Shared>) {
         while sessions.try_join_next().is_some() {}
         let local = stream.local_addr().unwrap_or(peer);
         let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else { continue };
-        let Some((id, _)) = node.registry.open(peer, local, node.settings.maxclients()) else {
+        let Some((id, _)) = node.local.registry.open(peer, local, node.local.settings.maxclients())
+        else {
             continue;
         };
         let session = SentinelSession {
@@ -66,7 +66,7 @@ pub(crate) async fn serve(listener: TcpListener, node: Arc<Shared>) {
 }
 
 struct SentinelSession {
-    node: Arc<Shared>,
+    node: Arc<ControlPlane>,
     id: u64,
     protocol: Protocol,
     channels: BTreeSet<Bytes>,
@@ -76,13 +76,13 @@ struct SentinelSession {
 
 impl Drop for SentinelSession {
     fn drop(&mut self) {
-        self.node.registry.close(self.id);
+        self.node.local.registry.close(self.id);
     }
 }
 
 impl SentinelSession {
     async fn run(mut self, mut stream: TcpStream) -> io::Result<()> {
-        socket_options::configure(&stream, self.node.settings.tcp_keepalive())?;
+        socket_options::configure(&stream, self.node.local.settings.tcp_keepalive())?;
         let mut parser = RequestParser::new(RequestLimits {
             args_max: 2 * SUBSCRIPTIONS_MAX,
             bulk_bytes_max: REQUEST_BYTES_MAX,
@@ -191,7 +191,7 @@ impl SentinelSession {
     }
 
     fn info(&self) -> String {
-        let (node, routing) = (&self.node, self.node.routing_table());
+        let (node, routing) = (&self.node, self.node.local.routing_table());
         let master = command::master(node, &routing);
         let address = master.map(|it| if it.resp.is_empty() { &it.resp_tls } else { &it.resp });
         format!(

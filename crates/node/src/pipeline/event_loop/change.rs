@@ -5,7 +5,7 @@ use kontiki_types::GroupId;
 use tokio::sync::oneshot;
 
 use crate::recorder::journal::EventKind;
-use crate::shared::Shared;
+use crate::shared::LocalNode;
 
 pub(super) struct PendingChange {
     pub(super) group: GroupId,
@@ -15,7 +15,7 @@ pub(super) struct PendingChange {
 
 impl PendingChange {
     /// Reports the result to the caller, and a changed membership to the journal.
-    pub(super) fn complete(self, result: Result<(), ChangeFailure>, node: &Shared) {
+    pub(super) fn complete(self, result: Result<(), ChangeFailure>, node: &LocalNode) {
         if result.is_ok() {
             journal(node, self.group, self.kind);
         }
@@ -24,7 +24,7 @@ impl PendingChange {
 }
 
 /// Records a completed membership change for the console.
-pub(super) fn journal(node: &Shared, group: GroupId, kind: ChangeKind) {
+pub(super) fn journal(node: &LocalNode, group: GroupId, kind: ChangeKind) {
     let text = match kind {
         ChangeKind::Add(id, _) => format!("Node {id} became a voter of group {group}."),
         ChangeKind::Remove(id) => format!("Node {id} was removed from group {group}."),

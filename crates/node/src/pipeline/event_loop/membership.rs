@@ -24,14 +24,14 @@ impl EventLoop {
                     info!(%group, ?kind, "changing the group to match its desired placement");
                 }
                 MembershipEvent::ChangeCompleted(group, kind) => {
-                    change::journal(&self.node, group, kind);
+                    change::journal(&self.node.local, group, kind);
                     let action = match kind {
                         ChangeKind::Add(..) => "add-replica",
                         ChangeKind::Remove(_) => "remove-replica",
                         ChangeKind::Transfer(_) => continue,
                     };
                     let details = format!("group {group}, node {}", kind.node());
-                    self.node.audit.record(Actor::Node, &[action, &details]);
+                    self.node.local.audit.record(Actor::Node, &[action, &details]);
                 }
                 MembershipEvent::NodeChanged(node, state) => {
                     info!(%node, ?state, "roster changed");
@@ -43,9 +43,9 @@ impl EventLoop {
                     };
                     // The console merges the journals of all nodes.
                     let mut running = self.core.nodes().into_iter().filter(|(_, alive)| *alive);
-                    if running.next().is_some_and(|(first, _)| first.id == self.node.id) {
+                    if running.next().is_some_and(|(first, _)| first.id == self.node.local.id) {
                         let text = format!("Node {node} {predicate} the cluster.");
-                        self.node.recorder.journal().record(EventKind::Membership, text);
+                        self.node.local.recorder.journal().record(EventKind::Membership, text);
                     }
                 }
                 _ => {}

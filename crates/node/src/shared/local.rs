@@ -1,126 +1,52 @@
-//! State shared by a node's tasks and threads.
+//! The state that any task of a node may need.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
 
 use kontiki_kv::command::Read;
 use kontiki_kv::{Expiring, KeyCounts, Limit, LookupCounts};
-use kontiki_net::LiveSecurity;
-use kontiki_net::proto::NodeProfile;
-use kontiki_replica::host::{ServerConfig, Topology};
-use kontiki_replica::{Answer, Ask, Caller, Failure, QueueBudget, RedisMode, RoutingTable, Target};
-use kontiki_storage::engine::EngineMeter;
-use kontiki_types::{ClientId, GroupId, Incarnation, Instant, NodeId};
-use tokio::sync::{Notify, Semaphore, oneshot, watch};
+use kontiki_replica::{Answer, Ask, Caller, Failure, RedisMode, RoutingTable, Target};
+use kontiki_types::{ClientId, GroupId, Incarnation, Instant, LogTime, NodeId, Slot, SplitMix64};
+use tokio::sync::{Notify, oneshot};
 
 use crate::audit::AuditLog;
-use crate::backup_status::BackupStatus;
-use crate::clients::backpressure::FlowControl;
-use crate::clients::large_requests::RequestBudget;
-use crate::clients::monitors::Monitors;
-use crate::clients::pause::Pauses;
-use crate::clients::publish_counts::PublishCounts;
-use crate::clients::pubsub::PubSub;
-use crate::clients::read_ahead::ReadAheadBudget;
 use crate::clients::registry::Registry;
-use crate::clients::users::UserCache;
-use crate::config::listeners::Addresses;
 use crate::config::management::Management;
-use crate::config::memory::Budgets;
 use crate::config::settings::LiveSettings;
 use crate::input::{Input, StatusReport};
-use crate::metadata::ClusterMetadata;
 use crate::metrics::Metrics;
 use crate::recorder::Recorder;
 use crate::runtime::clock;
 use crate::runtime::mailbox::InboxSender;
-use crate::runtime::wakeups::{MigrationWakeups, PlacementWaker, Wakeup};
-use crate::views::Views;
+use crate::runtime::wakeups::{MigrationWakeups, PlacementWaker};
 
-/// The tracking table gets 1/`TRACKING_SHARE` of the connection memory.
-const TRACKING_SHARE: usize = 8;
-
-/// Input behind blocked commands gets 1/`READ_AHEAD_SHARE` of the connection memory.
-const READ_AHEAD_SHARE: usize = 2;
-
-/// Subscriptions may use `SUBSCRIPTION_FACTOR` times as much as transactions. A server that fans out
-/// messages has one or more for each of its users.
-const SUBSCRIPTION_FACTOR: usize = 3;
-
-/// The state shared by a node's tasks and threads.
-pub(crate) struct Shared {
+/// A node's identity and settings, its link to the event loop, and its telemetry.
+pub(crate) struct LocalNode {
     pub(crate) id: NodeId,
-    pub(crate) cluster: u64,
     pub(crate) incarnation: Incarnation,
     pub(crate) boot: u32,
-    pub(crate) started: Instant,
-    pub(crate) addresses: Addresses,
     pub(crate) settings: LiveSettings,
-    /// The values that `CONFIG SET` has assigned to no-op settings.
-    pub(crate) noop_settings: Mutex<BTreeMap<&'static str, String>>,
     /// The store-wide `maxmemory` limit.
     limit: Mutex<Limit>,
-    pub(crate) security: LiveSecurity,
-    pub(crate) metadata: ClusterMetadata,
-    /// The peers to which the transport has lost its connection.
-    pub(crate) disconnected_peers: watch::Sender<BTreeSet<NodeId>>,
-    /// The peers that have rejected the transport since it was last connected to them.
-    pub(crate) rejecting_peers: watch::Sender<BTreeSet<NodeId>>,
     pub(crate) audit: AuditLog,
     pub(crate) recorder: Recorder,
-    /// See [`Management::isolation`].
-    isolation: Arc<AtomicBool>,
-    /// The name by which Sentinel clients ask for the master.
-    pub(crate) sentinel_name: String,
-    /// The interval of scheduled backups, if there are any.
-    pub(crate) backup_interval: Option<Duration>,
-    pub(crate) backups: watch::Sender<BackupStatus>,
-    /// The permit for `SYNC`. Each download holds a whole value in memory.
-    pub(crate) rdb_downloads: Semaphore,
     pub(crate) registry: Registry,
-    /// Pub/sub subscriptions and client tracking.
-    pub(crate) pubsub: PubSub,
-    pub(crate) pauses: Pauses,
-    /// The `MONITOR` clients.
-    pub(crate) monitors: Monitors,
-    pub(crate) users: UserCache,
-    /// Signalled when a change of the users may have been missed.
-    pub(crate) users_are_stale: Notify,
-    pub(crate) publish_counts: PublishCounts,
-    /// Flow control for in-flight writes and unread replies.
-    pub(crate) flow: Arc<FlowControl>,
     pub(crate) events: InboxSender<Input>,
     pub(crate) metrics: Arc<Metrics>,
-    /// The memory shares.
-    pub(crate) budgets: Budgets,
-    /// The memory budget for all connections' queued transactions and watched keys.
-    pub(crate) transactions: QueueBudget,
-    /// The memory budget for all connections' subscriptions and tracking prefixes.
-    pub(crate) subscriptions: QueueBudget,
-    /// The memory budget for incomplete requests.
-    pub(crate) large_requests: RequestBudget,
-    /// The memory budget for input behind blocked commands.
-    pub(crate) read_ahead: Arc<ReadAheadBudget>,
-    /// The state engine's statistics and controls.
-    pub(crate) engine: EngineMeter,
     pub(crate) published: PublishedState,
     /// The routing table used by connections, replaced atomically on each change.
-    pub(crate) routing: Mutex<Arc<RoutingTable>>,
+    routing: Mutex<Arc<RoutingTable>>,
     /// Whether the routing table reliably indicates if the store is sharded. Never reset.
-    pub(crate) has_topology: AtomicBool,
+    has_topology: AtomicBool,
     topology_learned: Notify,
-    pub(crate) views: Arc<Views>,
     /// Notifications for the migration driver.
     pub(crate) migration_wakeups: MigrationWakeups,
     /// Wakes the group lifecycle task.
     pub(crate) placement_waker: PlacementWaker,
     /// Whether the node is shutting down.
     pub(crate) stopping: AtomicBool,
-    /// Notified when the node is removed from the cluster.
-    pub(crate) removed: Notify,
-    pub(crate) random: AtomicU64,
+    random: AtomicU64,
 }
 
 /// State published by the event loop. Each value is atomic, but together they are not a consistent
@@ -149,91 +75,64 @@ pub(crate) struct PublishedState {
     pub(crate) pending: AtomicUsize,
 }
 
-impl Shared {
-    #[expect(clippy::too_many_arguments, reason = "has a single caller")]
+impl LocalNode {
     pub(crate) fn new(
-        id: NodeId,
-        cluster: u64,
-        incarnation: Incarnation,
-        boot: u32,
-        addresses: Addresses,
+        (id, incarnation, boot): (NodeId, Incarnation, u32),
         settings: LiveSettings,
-        (management, profile): (&Management, NodeProfile),
-        security: LiveSecurity,
+        management: &Management,
         events: InboxSender<Input>,
         metrics: Arc<Metrics>,
-        (budgets, engine): (Budgets, EngineMeter),
         seed: u64,
     ) -> Self {
-        let connections = usize::try_from(budgets.connections).unwrap_or(usize::MAX);
-        let transactions = connections.max(2 * settings.entry_bytes_max());
         Self {
             id,
-            cluster,
             incarnation,
             boot,
-            started: clock::now(),
-            addresses,
-            metadata: ClusterMetadata::new(profile),
-            disconnected_peers: watch::Sender::default(),
-            rejecting_peers: watch::Sender::default(),
             audit: AuditLog::new(id, management.audit_log.clone()),
             recorder: Recorder::default(),
-            isolation: Arc::clone(&management.isolation),
-            sentinel_name: management.sentinel_name.clone(),
-            backup_interval: management.backups.as_ref().map(|schedule| schedule.interval),
-            backups: watch::Sender::default(),
-            rdb_downloads: Semaphore::new(1),
             registry: Registry::new(settings.output_bytes_max),
-            pubsub: PubSub::new(clock::wall_time(), connections / TRACKING_SHARE),
-            pauses: Pauses::default(),
-            monitors: Monitors::default(),
-            users: UserCache::default(),
-            users_are_stale: Notify::new(),
-            publish_counts: PublishCounts::default(),
-            flow: Arc::new(FlowControl::new(
-                settings.writes_bytes_max,
-                settings.output_bytes_max,
-                budgets.connections,
-            )),
             settings,
-            noop_settings: Mutex::default(),
             limit: Mutex::default(),
-            security,
             events,
             metrics,
-            budgets,
-            transactions: QueueBudget::new(transactions),
-            subscriptions: QueueBudget::new(transactions.saturating_mul(SUBSCRIPTION_FACTOR)),
-            large_requests: RequestBudget::new(transactions),
-            read_ahead: Arc::new(ReadAheadBudget::new(connections / READ_AHEAD_SHARE)),
-            engine,
             published: PublishedState::default(),
             routing: Mutex::default(),
             has_topology: AtomicBool::new(false),
             topology_learned: Notify::new(),
-            views: Arc::default(),
             migration_wakeups: MigrationWakeups::default(),
             placement_waker: PlacementWaker::default(),
             stopping: AtomicBool::new(false),
-            removed: Notify::new(),
             random: AtomicU64::new(seed),
         }
     }
 
-    /// Returns why the node serves no clients yet, if the cluster may be restoring a backup.
-    pub(crate) fn loading(&self) -> Option<String> {
-        self.backups.borrow().loading.clone()
+    pub(crate) fn routing_table(&self) -> Arc<RoutingTable> {
+        Arc::clone(&self.routing.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Returns whether the node simulates a network partition between itself and all peers.
-    pub(crate) fn is_isolated(&self) -> bool {
-        self.isolation.load(Ordering::Relaxed)
+    pub(crate) fn knows_topology(&self) -> bool {
+        self.has_topology.load(Ordering::Acquire)
     }
 
-    /// Signals that the node was removed from the cluster and must exit.
-    pub(crate) fn signal_removed(&self) {
-        self.removed.notify_one();
+    /// Replaces the routing table, and returns the previous one.
+    pub(super) fn replace_routing_table(&self, routing: Arc<RoutingTable>) -> Arc<RoutingTable> {
+        std::mem::replace(&mut self.routing.lock().unwrap_or_else(PoisonError::into_inner), routing)
+    }
+
+    /// Estimates the current log time.
+    pub(crate) fn log_time(&self) -> LogTime {
+        let base = self.published.log_time.load(Ordering::Acquire);
+        if base == 0 {
+            // No entry has a timestamp yet. The first will be close to the wall clock.
+            return clock::wall_time();
+        }
+        let at = Instant(self.published.log_time_at.load(Ordering::Relaxed));
+        let since = clock::now().since(at).as_millis();
+        LogTime(base.saturating_add(u64::try_from(since).unwrap_or(0)))
+    }
+
+    pub(crate) fn random(&self) -> u64 {
+        SplitMix64::new(self.random.fetch_add(SplitMix64::GAMMA, Ordering::Relaxed)).number()
     }
 
     /// Records a local replica's key counts. `None` means that the replica was removed.
@@ -248,6 +147,12 @@ impl Shared {
     /// Returns whether the group has a local replica.
     pub(crate) fn has_replica(&self, group: GroupId) -> bool {
         self.published.keys.lock().unwrap_or_else(PoisonError::into_inner).contains_key(&group)
+    }
+
+    /// Returns whether the key's group has a local replica.
+    pub(crate) fn has_replica_of_key(&self, key: &[u8]) -> bool {
+        let owner = self.routing_table().owner(Slot::of(key));
+        owner.is_some_and(|group| self.has_replica(group))
     }
 
     /// Returns this node's live keys. In a sharded store, only groups that this node leads count,
@@ -300,8 +205,14 @@ impl Shared {
         *self.limit.lock().unwrap_or_else(PoisonError::into_inner) = limit;
     }
 
+    /// Changes `maxmemory` and `maxmemory-policy` cluster-wide, with immediate effect on this node.
+    pub(crate) fn change_limit(&self, limit: Limit) {
+        self.set_limit(limit);
+        self.events.send(Input::SetLimit(limit));
+    }
+
     /// Counts the expired and evicted keys of applied entries, and their lookups since `before`.
-    /// Keys are attributed as in [`Shared::keys`]. Lookups count only at the leader, so the sum
+    /// Keys are attributed as in [`Self::keys`]. Lookups count only at the leader, so the sum
     /// over all nodes includes each once.
     pub(crate) fn count_applied(
         &self,
@@ -320,25 +231,6 @@ impl Shared {
         if leads {
             self.metrics.statistics.count_lookups(before, lookups);
         }
-    }
-
-    /// Publishes a new routing table to connections and background tasks.
-    pub(crate) fn set_routing_table(&self, routing: Arc<RoutingTable>) {
-        let (epoch, unserved, is_sharded) =
-            (routing.epoch(), routing.unserved(), routing.is_sharded());
-        let mut current = self.routing.lock().unwrap_or_else(PoisonError::into_inner);
-        let before = std::mem::replace(&mut *current, routing);
-        drop(current);
-        if before.epoch() != epoch {
-            self.migration_wakeups.push(Wakeup::Epoch);
-        }
-        if before.epoch() != epoch || unserved.is_some() && before.unserved() != unserved {
-            self.invalidate_all();
-        }
-        if is_sharded {
-            self.mark_topology_known();
-        }
-        self.placement_waker.wake();
     }
 
     /// Records that the routing table can be trusted, and wakes the clients that wait for it.
@@ -362,7 +254,7 @@ impl Shared {
         if self.knows_topology() {
             return Ok(());
         }
-        let known = tokio::time::timeout(self.request_timeout(), self.topology_known());
+        let known = tokio::time::timeout(self.settings.request_timeout, self.topology_known());
         known.await.map_err(|_| Failure::Unavailable)
     }
 

@@ -1,0 +1,93 @@
+//! The state that Redis connections share.
+
+use super::LocalNode;
+use std::sync::Arc;
+
+use kontiki_replica::QueueBudget;
+use tokio::sync::{Notify, Semaphore};
+
+use crate::clients::backpressure::FlowControl;
+use crate::clients::large_requests::RequestBudget;
+use crate::clients::monitors::Monitors;
+use crate::clients::pause::Pauses;
+use crate::clients::publish_counts::PublishCounts;
+use crate::clients::pubsub::PubSub;
+use crate::clients::read_ahead::ReadAheadBudget;
+use crate::clients::users::UserCache;
+use crate::config::memory::Budgets;
+use crate::config::settings::LiveSettings;
+use crate::runtime::clock;
+
+/// The tracking table gets 1/`TRACKING_SHARE` of the connection memory.
+const TRACKING_SHARE: usize = 8;
+
+/// Input behind blocked commands gets 1/`READ_AHEAD_SHARE` of the connection memory.
+const READ_AHEAD_SHARE: usize = 2;
+
+/// Subscriptions may use `SUBSCRIPTION_FACTOR` times as much as transactions. A server that fans out
+/// messages has one or more for each of its users.
+const SUBSCRIPTION_FACTOR: usize = 3;
+
+/// The features through which one client's commands reach other clients.
+pub(crate) struct ClientServices {
+    pub(crate) local: Arc<LocalNode>,
+    /// Pub/sub subscriptions and client tracking.
+    pub(crate) pubsub: PubSub,
+    pub(crate) pauses: Pauses,
+    /// The `MONITOR` clients.
+    pub(crate) monitors: Monitors,
+    pub(crate) users: UserCache,
+    /// Signalled when a change of the users may have been missed.
+    pub(crate) users_are_stale: Notify,
+    pub(crate) publish_counts: PublishCounts,
+}
+
+impl ClientServices {
+    pub(super) fn new(local: Arc<LocalNode>, budgets: &Budgets) -> Self {
+        let connections = usize::try_from(budgets.connections).unwrap_or(usize::MAX);
+        Self {
+            local,
+            pubsub: PubSub::new(clock::wall_time(), connections / TRACKING_SHARE),
+            pauses: Pauses::default(),
+            monitors: Monitors::default(),
+            users: UserCache::default(),
+            users_are_stale: Notify::new(),
+            publish_counts: PublishCounts::default(),
+        }
+    }
+}
+
+/// The limits on the memory of all connections.
+pub(crate) struct ConnectionBudgets {
+    /// The permit for `SYNC`. Each download holds a whole value in memory.
+    pub(crate) rdb_downloads: Semaphore,
+    /// Flow control for in-flight writes and unread replies.
+    pub(crate) flow: Arc<FlowControl>,
+    /// The memory budget for all connections' queued transactions and watched keys.
+    pub(crate) transactions: QueueBudget,
+    /// The memory budget for all connections' subscriptions and tracking prefixes.
+    pub(crate) subscriptions: QueueBudget,
+    /// The memory budget for incomplete requests.
+    pub(crate) large_requests: RequestBudget,
+    /// The memory budget for input behind blocked commands.
+    pub(crate) read_ahead: Arc<ReadAheadBudget>,
+}
+
+impl ConnectionBudgets {
+    pub(super) fn new(settings: &LiveSettings, budgets: &Budgets) -> Self {
+        let connections = usize::try_from(budgets.connections).unwrap_or(usize::MAX);
+        let transactions = connections.max(2 * settings.entry_bytes_max());
+        Self {
+            rdb_downloads: Semaphore::new(1),
+            flow: Arc::new(FlowControl::new(
+                settings.writes_bytes_max,
+                settings.output_bytes_max,
+                budgets.connections,
+            )),
+            transactions: QueueBudget::new(transactions),
+            subscriptions: QueueBudget::new(transactions.saturating_mul(SUBSCRIPTION_FACTOR)),
+            large_requests: RequestBudget::new(transactions),
+            read_ahead: Arc::new(ReadAheadBudget::new(connections / READ_AHEAD_SHARE)),
+        }
+    }
+}

@@ -1,0 +1,80 @@
+//! The state of membership, metadata exchange, Sentinel and backups.
+
+use super::LocalNode;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use kontiki_net::LiveSecurity;
+use kontiki_net::proto::NodeProfile;
+use kontiki_types::NodeId;
+use tokio::sync::{Notify, watch};
+
+use crate::backup_status::BackupStatus;
+use crate::config::listeners::Addresses;
+use crate::config::management::Management;
+use crate::metadata::ClusterMetadata;
+
+/// A node's view of its peers, and the credentials to call them.
+pub(crate) struct ControlPlane {
+    pub(crate) local: Arc<LocalNode>,
+    pub(crate) cluster: u64,
+    pub(crate) addresses: Addresses,
+    pub(crate) security: LiveSecurity,
+    pub(crate) metadata: ClusterMetadata,
+    /// The peers to which the transport has lost its connection.
+    pub(crate) disconnected_peers: watch::Sender<BTreeSet<NodeId>>,
+    /// The peers that have rejected the transport since it was last connected to them.
+    pub(crate) rejecting_peers: watch::Sender<BTreeSet<NodeId>>,
+    /// See [`Management::isolation`].
+    isolation: Arc<AtomicBool>,
+    /// The name by which Sentinel clients ask for the master.
+    pub(crate) sentinel_name: String,
+    /// The interval of scheduled backups, if there are any.
+    pub(crate) backup_interval: Option<Duration>,
+    pub(crate) backups: watch::Sender<BackupStatus>,
+    /// Notified when the node is removed from the cluster.
+    pub(crate) removed: Notify,
+}
+
+impl ControlPlane {
+    pub(crate) fn new(
+        local: Arc<LocalNode>,
+        cluster: u64,
+        addresses: Addresses,
+        security: LiveSecurity,
+        management: &Management,
+        profile: NodeProfile,
+    ) -> Self {
+        Self {
+            local,
+            cluster,
+            addresses,
+            metadata: ClusterMetadata::new(profile),
+            disconnected_peers: watch::Sender::default(),
+            rejecting_peers: watch::Sender::default(),
+            isolation: Arc::clone(&management.isolation),
+            sentinel_name: management.sentinel_name.clone(),
+            backup_interval: management.backups.as_ref().map(|schedule| schedule.interval),
+            backups: watch::Sender::default(),
+            security,
+            removed: Notify::new(),
+        }
+    }
+
+    /// Returns why the node serves no clients yet, if the cluster may be restoring a backup.
+    pub(crate) fn loading(&self) -> Option<String> {
+        self.backups.borrow().loading.clone()
+    }
+
+    /// Returns whether the node simulates a network partition between itself and all peers.
+    pub(crate) fn is_isolated(&self) -> bool {
+        self.isolation.load(Ordering::Relaxed)
+    }
+
+    /// Signals that the node was removed from the cluster and must exit.
+    pub(crate) fn signal_removed(&self) {
+        self.removed.notify_one();
+    }
+}
