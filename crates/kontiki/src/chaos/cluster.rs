@@ -31,6 +31,7 @@ pub(super) struct Shape {
     pub(super) nodes: u64,
     /// The number of nodes that may join later. With any, membership is automatic.
     pub(super) spares: u64,
+    pub(super) has_partitions: bool,
     pub(super) groups: u64,
     pub(super) replicas: u64,
 }

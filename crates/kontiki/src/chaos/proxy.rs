@@ -92,7 +92,7 @@ impl Links {
                     let source = match callers {
                         Callers::Clients => CLIENTS,
                         // Operators use the same port.
-                        Callers::Nodes => links.source(from).unwrap_or(CLIENTS),
+                        Callers::Nodes => links.source(from).await.unwrap_or(CLIENTS),
                     };
                     if let Some(link) = links.links.get(&(source, node)) {
                         // Broken connections are expected here.
@@ -104,11 +104,13 @@ impl Links {
         Ok(())
     }
 
-    /// Returns the node that owns the socket with this local address.
-    fn source(&self, address: SocketAddr) -> Option<Source> {
+    /// Returns the node that owns the socket with this local address. The lookup reads the
+    /// machine's whole socket table, which on a runtime thread would stall all links.
+    async fn source(&self, address: SocketAddr) -> Option<Source> {
         let nodes = self.pids().clone();
         let pids: Vec<u32> = nodes.values().copied().collect();
-        let owner = kontiki_platform::socket::connected_from(address.port(), &pids)?;
+        let look_up = move || kontiki_platform::socket::connected_from(address.port(), &pids);
+        let owner = tokio::task::spawn_blocking(look_up).await.ok()??;
         nodes.into_iter().find(|&(_, pid)| pid == owner).map(|(node, _)| node)
     }
 }

@@ -13,7 +13,7 @@ use super::cluster::{Cluster, Node, Shape};
 use super::connection::Connection;
 use super::faults::Faults;
 use super::migrations::Migrations;
-use super::proxy::Links;
+use super::proxy::{Callers, Links};
 
 /// Time that the nodes get to recover after the last fault: elections, snapshots and reconnects.
 pub(super) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -44,6 +44,8 @@ impl<'a> Testbed<'a> {
         let links = Links::new(cluster.nodes.len() as u64);
         for node in &cluster.nodes {
             for (callers, link) in node.links() {
+                // Identifying a caller is slow, and only partitions need it.
+                let callers = if cluster.shape.has_partitions { callers } else { Callers::Clients };
                 runtime.block_on(links.serve(node.id, callers, link))?;
             }
         }
