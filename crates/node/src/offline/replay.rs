@@ -124,7 +124,10 @@ pub(super) fn open_state(
 ) -> Result<Machine<FjallStore>, String> {
     let mut store = engine.open_group(group).map_err(|error| error.to_string())?;
     if store.applied() == LogId::ZERO {
-        let base = log.and_then(|log| log.base.as_ref()).ok_or("there is no state, and no log")?.id;
+        // A replica that has joined without a snapshot has every entry, but no base.
+        let log = log.filter(|log| log.base.is_some() || log.last() != LogId::ZERO);
+        let log = log.ok_or("there is no state, and no log")?;
+        let base = log.base.as_ref().map_or(LogId::ZERO, |base| base.id);
         match notes::initial_state(directory, group) {
             Some(initial_state) if base == BEGINS_AFTER => {
                 store = Machine::bootstrap(store, BEGINS_AFTER, &*initial_state.build())

@@ -49,6 +49,12 @@ fn recover(args: &SalvageArgs, scratch: &Path) -> Result<Totals> {
     for note in salvage.notes() {
         println!("{note}");
     }
+    if groups.is_empty() {
+        bail!(
+            "no directory has a usable replica of a data group, so no backup was written\n\
+             hint: pass every surviving directory with --from, and check each with `kontiki verify`"
+        );
+    }
     for group in &groups {
         println!(
             "group {}: {} slots, log up to index {}, from {}",

@@ -180,6 +180,26 @@ fn stale_copy_waits_for_a_majority_and_is_set_aside() {
     succeed(&nodes, 3, &format!("kontiki verify {}", nodes.data(3).join("stale-1").display()));
 }
 
+/// A replica that had caught up from the log alone was skipped, and the backup was empty.
+#[test]
+#[ignore = "slow"]
+fn replaced_disk_is_a_source_for_recovery() {
+    for groups in [1, 3] {
+        let Some(mut nodes) = cluster(3, groups) else { return };
+        nodes.kill(1);
+        fs::remove_dir_all(nodes.data(1)).expect("a directory");
+        start(&mut nodes, 1, 3, groups);
+        nodes.await_ready();
+        assert_value(&nodes, 1, "first");
+        nodes.kill(1);
+        let mut recover = Command::new(kontiki());
+        recover.args(["recover-with-loss", "--i-accept-that-acknowledged-writes-may-be-lost"]);
+        recover.arg(nodes.dir.join("left.backup")).arg("--from").arg(nodes.data(1));
+        let (is_done, output) = run(&mut recover).expect("a binary");
+        assert!(is_done && output.contains("\n3 keys"), "{groups} groups: {output}");
+    }
+}
+
 #[test]
 #[ignore = "slow"]
 fn returned_disk_restores_the_majority() {
