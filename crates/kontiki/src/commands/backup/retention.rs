@@ -1,9 +1,12 @@
 //! The retention policy of scheduled backups.
 //!
 //! The policy depends only on the backups that exist, so any node can apply it. Besides the newest
-//! ones, it keeps the last backup before a sharp drop: one with over twice the keys of the next that
-//! is kept. Each of those doubles the count, so there are few. A backup that may split transactions
-//! never displaces the last one that does not.
+//! ones, it keeps the last backup before a sharp drop: one with over twice the keys of the next. That
+//! next one stays too, as the evidence of the drop once the store has grown again. A backup that may
+//! split transactions never displaces the last one that does not.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
 use super::file::Summary;
 
@@ -19,8 +22,8 @@ pub(super) struct Retention {
 /// Applies the policy to backups in chronological order. A corrupt one has no summary.
 pub(super) fn plan(backups: Vec<(String, Option<Summary>)>, keep: usize) -> Retention {
     let mut retention = Retention::default();
-    let (mut kept, mut next_keys, mut needs_atomic) = (0, None::<u64>, true);
-    for (name, summary) in backups.into_iter().rev() {
+    let (drops, mut kept, mut needs_atomic) = (sharp_drops(&backups, keep), 0, true);
+    for (index, (name, summary)) in backups.into_iter().enumerate().rev() {
         let is_recent = kept < keep.max(1);
         let Some(Summary { keys, may_split, .. }) = summary else {
             retention.expired.extend((!is_recent).then_some(name));
@@ -31,20 +34,42 @@ pub(super) fn plan(backups: Vec<(String, Option<Summary>)>, keep: usize) -> Rete
                 "The backup {name} has no snapshot barrier, and may split cross-group transactions."
             ));
         }
-        if let Some(next) = next_keys.filter(|next| keys > next.saturating_mul(2)) {
+        let is_evidence = drops.values().any(|(next, _)| *next == index);
+        if let Some((_, next)) = drops.get(&index) {
             retention.warnings.push(format!(
                 "The store shrank from {keys} to {next} keys after the backup {name}, which is \
                  exempt from `backup-keep`. Delete it if the drop was intended."
             ));
             needs_atomic = true;
-        } else if !is_recent && (may_split || !needs_atomic) {
+        } else if !is_recent && !is_evidence && (may_split || !needs_atomic) {
             retention.expired.push(name);
             continue;
         }
-        (kept, next_keys) = (kept + 1, Some(keys));
+        kept += 1;
         needs_atomic &= may_split;
     }
     retention
+}
+
+/// Maps the position of the backup before each drop to the position and key count of the next. Only
+/// the latest drop and the `keep` largest others count, or a queue would fill the disk with them.
+fn sharp_drops(
+    backups: &[(String, Option<Summary>)],
+    keep: usize,
+) -> BTreeMap<usize, (usize, u64)> {
+    let counts = backups.iter().map(|(_, summary)| summary.as_ref().map(|it| it.keys));
+    let intact = counts.enumerate().filter_map(|(index, keys)| Some((index, keys?)));
+    let pairs = intact.clone().zip(intact.skip(1));
+    let mut drops: Vec<_> =
+        pairs.filter(|((_, keys), (_, next))| *keys > next.saturating_mul(2)).collect();
+    let latest = drops.pop();
+    drops.sort_by_key(|&((index, keys), (_, next))| Reverse((keys - next, index)));
+    drops
+        .into_iter()
+        .take(keep.max(1))
+        .chain(latest)
+        .map(|((index, _), next)| (index, next))
+        .collect()
 }
 
 #[cfg(test)]
@@ -68,12 +93,13 @@ mod tests {
     fn bad_backups_do_not_displace_the_last_good_one() {
         for (history, keep, expected) in [
             ("100 70 50 30 20", 2, "30 20"),
-            ("99 100 0 1 2 3", 2, "100 2 3"),
-            ("100 0 40 1 2", 1, "100 40 2"),
-            ("100 0 60 70", 2, "60 70"),
+            ("99 100 0 1 2 3", 2, "100 0 2 3"),
+            ("100 0 40 1 2", 1, "100 0 40 1 2"),
+            ("100 0 60 700 800", 2, "100 0 700 800"),
+            ("100 0 40 1 30 2 20 3 4", 1, "100 0 20 3 4"),
             ("10 11 12? 13? 14?", 2, "11 13? 14?"),
             ("10 11? 12? 13", 2, "12? 13"),
-            ("98 99 100? 0 1", 1, "99 100? 1"),
+            ("98 99 100? 0 1", 1, "99 100? 0 1"),
             ("10 corrupt 11", 2, "10 corrupt 11"),
             ("10 corrupt 11 12", 2, "11 12"),
         ] {
