@@ -59,7 +59,7 @@ use crate::pipeline::scrub::Scrubber;
 use crate::pipeline::{disk_full, persist, preallocator, script_threads};
 use crate::recorder::journal::EventKind;
 use crate::redis::listener::{self, ListenerKind};
-use crate::redis::{acl_refresh, notify_setting};
+use crate::redis::{acl_refresh, loading, notify_setting};
 use crate::runtime::clock;
 use crate::runtime::mailbox::{inbox, mailbox};
 use crate::runtime::wakeups::Wakeup;
@@ -111,10 +111,14 @@ pub async fn run_managed(
         stop_receiver,
     ));
     let on_wait = |reason| drop(phase.send_replace(Phase::Starting(reason)));
-    let stop = std::pin::pin!(stop);
-    let mut stop = stop;
+    let reason = || match &*phase.borrow() {
+        Phase::Starting(reason) => reason.clone(),
+        Phase::Running(..) => String::new(),
+    };
+    let mut stop = std::pin::pin!(stop);
     let directory = tokio::select! {
         directory = bootstrap::open_directory((&settings, &management), &listeners.grpc, &addresses, on_wait) => directory?,
+        never = loading::reject_all(&listeners, settings.group.request_timeout, reason) => match never {},
         () = &mut stop => return Ok(()),
     };
     clock.end_stage("directory");

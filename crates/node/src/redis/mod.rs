@@ -7,7 +7,7 @@ pub(crate) mod control_message;
 pub(crate) mod host;
 pub(crate) mod invalidation;
 pub(crate) mod listener;
-mod loading;
+pub(crate) mod loading;
 mod monitoring;
 pub(crate) mod notify_setting;
 pub(crate) mod output;

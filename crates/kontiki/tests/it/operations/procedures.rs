@@ -211,6 +211,8 @@ fn returned_disk_restores_the_majority() {
     }
     await_probe(&nodes.http(1), "/health", 503, "has lost a majority of its data directories");
     await_probe(&nodes.http(2), "/readyz", 503, "only 1 of 3 nodes respond with their data");
+    let reply = format!("{:?}", nodes.client(2).run(&["GET", "a"]));
+    assert!(reply.contains("LOADING"), "{reply}");
     nodes.kill(3);
     replace(&nodes.data(3), &nodes.data(8));
     start(&mut nodes, 3, 3, 3);
