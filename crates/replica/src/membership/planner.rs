@@ -140,7 +140,7 @@ impl Planner {
             _ if remaining < needed => Err(format!(
                 "no other node can take the replicas of node {node}: groups have {needed} \
                  replicas, and only {remaining} of the nodes would remain\n\
-                 hint: add a node first, or run `CONFIG SET replicas {remaining}`"
+                 hint: add a node first, or run `CONFIG SET replicas N` with the final number of nodes"
             )),
             _ => Ok(()),
         }
