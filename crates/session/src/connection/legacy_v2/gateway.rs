@@ -409,7 +409,7 @@ impl Driver<'_> {
                     return self.prepare_next(attempt);
                 }
                 _ => AfterUnlock::Answer(error(
-                    "ERR a group gave an answer of no use; nothing was written",
+                    "ERR unexpected reply from a group; nothing was written",
                 )),
             },
             // Nothing has committed. The participant may hold its locks, so it is unlocked along

@@ -27,14 +27,12 @@ pub fn native_command(
     let entry = table::resolve(args)?;
     if entry.is_local() || entry.group == Group::Scripting {
         return Err(error(
-            "ERR only Redis clients can use this command; native clients have those on keys",
+            "ERR only Redis clients can use this command; native clients are limited to commands on keys",
         ));
     }
     let (command, routing) = (parse_with_seed(seed, 0, args, host)?, host.routing_table());
     if routing.is_sharded() && is_whole_keyspace(&command) {
-        return Err(error(
-            "ERR in a store of several groups only Redis clients can use this command",
-        ));
+        return Err(error("ERR in a sharded store, only Redis clients can use this command"));
     }
     routing.adapt_to_cluster_version(command)
 }

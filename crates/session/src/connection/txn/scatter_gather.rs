@@ -320,9 +320,7 @@ impl ScatterGather {
                 self.schedule_follow_up(index, follow_up)
             }
             Ok(Some(_)) => self.failed += 1,
-            Err(Unexpected) => {
-                self.failed(b"ERR a part of the command got an answer of no use", true)
-            }
+            Err(Unexpected) => self.failed(b"ERR unexpected reply from a group", true),
         }
     }
 

@@ -367,7 +367,7 @@ impl SnapshotRead {
     }
 }
 
-const UNEXPECTED_ANSWER: &str = "ERR a group gave an answer of no use";
+const UNEXPECTED_ANSWER: &str = "ERR unexpected reply from a group";
 
 impl ReadPart {
     fn new(to: Target) -> Self {
