@@ -41,6 +41,7 @@ impl Speculation<'_> {
 /// Renamed items of public modules. Each module re-exports its own.
 pub(crate) mod renamed {
     pub mod command {
+        /// A position in a bitmap.
         #[deprecated(note = "use `u64`")]
         pub type BitOffset = u64;
         #[deprecated(note = "moved to the module of its command")]
