@@ -7,7 +7,7 @@ use crate::tree::Tree;
 const HINT: &str = "use the current protocol's types, or move the code into legacy_v2";
 
 /// Parts of the names that lead to the protocol, including its released paths.
-const NAMES: [&str; 5] = ["legacy_v2", "TxnStep", "TxnView", "HeldKeys", "group_lock_key"];
+const NAMES: [&str; 4] = ["legacy_v2", "TxnStep", "TxnView", "group_lock_key"];
 
 /// The files that may hand over to `legacy_v2`.
 const ENTRY_POINTS: &[&str] = &[
