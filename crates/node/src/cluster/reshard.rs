@@ -7,20 +7,18 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kontiki_kv::{Proposal, Reply as KvReply, WriteRequest};
+use kontiki_kv::Reply as KvReply;
 use kontiki_net::proto::reshape_request::Change;
 use kontiki_net::{Failure, FailureCode, Outcome, proto};
 use kontiki_replica::membership::SHARDED_REPLICAS;
 use kontiki_replica::ownership::{self, CONTROLLER, OwnershipError};
-use kontiki_replica::{
-    Answer as CoreAnswer, Ask, Caller, RETENTION_MILLIS, RoutingTable, SessionWrite, Target,
-};
+use kontiki_replica::{Answer as CoreAnswer, Ask, Caller, RoutingTable, SessionWrite, Target};
 use kontiki_shard::balance::{self, BatchLimits, Loads, PlacementPolicy, Placements};
 use kontiki_shard::{
     Answer, Call, Configuration, GroupRef, Move, Observed, Op, Phase, Query, Refusal, Reply,
     SlotSet, Then, Told, Why,
 };
-use kontiki_types::{Epoch, GroupId, LogTime, NodeId, Seq, Slot};
+use kontiki_types::{Epoch, GroupId, NodeId, Seq, Slot};
 use tokio::sync::oneshot;
 use tonic::Status;
 
@@ -113,21 +111,11 @@ pub(crate) async fn submit_call(
     to: GroupId,
     call: &Call,
 ) -> Result<Told, Status> {
-    let mut command = Vec::new();
-    ownership::encode_command(call).encode(&mut command);
+    let write = ownership::encode_command(call);
     // Use a one-shot session.
     let (client, seq) = (node.client_id(node.registry.next_id()), Seq(1));
-    let write = WriteRequest {
-        client,
-        seq,
-        low: seq,
-        deadline: LogTime(node.log_time().0.saturating_add(RETENTION_MILLIS)),
-        after: None,
-        slot: Slot::default(),
-        command: command.into(),
-    };
-    let proposal = Proposal::write(LogTime(0), write).to_bytes();
-    let reply = request(node, to, Ask::Write(SessionWrite { client, seq, proposal })).await?;
+    let write = SessionWrite::new(&write, client, seq, seq, Slot::default(), node.log_time());
+    let reply = request(node, to, Ask::Write(write)).await?;
     ownership::decode_command_reply(&reply).map_err(|error| ownership_error_status(&error))
 }
 

@@ -11,10 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_kv::command::{Read, Write};
-use kontiki_kv::{
-    BarrierStatus, Control, InDoubt, Proposal, Reply, Txn, TxnId, WriteRequest, barrier_key,
-    decode_field,
-};
+use kontiki_kv::{BarrierStatus, Control, InDoubt, Reply, Txn, TxnId, barrier_key, decode_field};
 use kontiki_net::proto::{EndRestResponse, Resting, RestingGroup};
 use kontiki_net::{Failure, FailureCode};
 use kontiki_replica::{Ask, RETENTION_MILLIS, SessionWrite, Target};
@@ -67,7 +64,8 @@ impl KvService {
         key: Bytes,
     ) -> Result<RestingGroup, Status> {
         let id = barrier_txn_id(client, group);
-        let txn = Txn { id, home: Slot::of(&key), deadline: self.deadline() };
+        let deadline = LogTime(self.0.local.log_time().0.saturating_add(RETENTION_MILLIS));
+        let txn = Txn { id, home: Slot::of(&key), deadline };
         self.propose_step(id, group, Control::AcquireBarrier(txn, key.clone())).await?;
         for _ in 0..POLLS_MAX {
             if !self.barrier_status(group).await?.has_older_locks
@@ -96,13 +94,10 @@ impl KvService {
         }
         let releaser = self.0.local.client_id(1 << 63 | self.0.local.registry.next_id());
         for RestingGroup { group, key } in groups {
-            let id = barrier_txn_id(client, GroupId(group));
-            let step = Control::ReleaseBarrier(id, key);
+            let group = GroupId(group);
+            let step = Control::ReleaseBarrier(barrier_txn_id(client, group), key);
             // If this fails, the group releases the lock on its own.
-            drop(
-                self.propose_step(barrier_txn_id(releaser, GroupId(group)), GroupId(group), step)
-                    .await,
-            );
+            drop(self.propose_step(barrier_txn_id(releaser, group), group, step).await);
         }
         Ok(EndRestResponse { lasted })
     }
@@ -127,32 +122,11 @@ impl KvService {
         Ok(!decode_field::<InDoubt>(&bytes).map_err(|_| unexpected())?.prepared.is_empty())
     }
 
-    fn deadline(&self) -> LogTime {
-        LogTime(self.0.local.log_time().0.saturating_add(RETENTION_MILLIS))
-    }
-
     /// Proposes a transaction step to a group, under a one-time request id.
-    async fn propose_step(
-        &self,
-        request_id: TxnId,
-        group: GroupId,
-        step: Control,
-    ) -> Result<Reply, Status> {
-        let TxnId { client, seq } = request_id;
-        let write = Write::from(step);
-        let mut command = Vec::new();
-        write.encode(&mut command);
-        let request = WriteRequest {
-            client,
-            seq,
-            low: Seq(1),
-            deadline: self.deadline(),
-            after: None,
-            slot: write.home_slot(),
-            command: command.into(),
-        };
-        let proposal = Proposal::write(LogTime(0), request).to_bytes();
-        self.ask(Target::Group(group), Ask::Write(SessionWrite { client, seq, proposal })).await
+    async fn propose_step(&self, id: TxnId, to: GroupId, step: Control) -> Result<Reply, Status> {
+        let (write, now) = (Write::from(step), self.0.local.log_time());
+        let write = SessionWrite::new(&write, id.client, id.seq, Seq(1), write.home_slot(), now);
+        self.ask(Target::Group(to), Ask::Write(write)).await
     }
 }
 

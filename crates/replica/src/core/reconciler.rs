@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_kv::command::Write;
-use kontiki_kv::{Proposal, Register, Reply, WriteRequest};
+use kontiki_kv::{Register, Reply};
 use kontiki_raft::Status;
 use kontiki_session::types::{
-    Answer, Ask, CONTROLLER, ChangeKind, RETENTION_MILLIS, Readiness, SessionWrite, Target,
+    Answer, Ask, CONTROLLER, ChangeKind, Readiness, SessionWrite, Target,
 };
 use kontiki_shard::{Call, Observed, Op, Query};
-use kontiki_types::{ClientId, GroupId, Instant, LogTime, NodeId, Seq, Slot, Term};
+use kontiki_types::{ClientId, GroupId, Instant, NodeId, Seq, Slot, Term};
 
 use super::Core;
 use super::internal::{InternalCaller, ReconcilerCall};
@@ -288,16 +288,11 @@ impl Core {
     }
 
     fn encode_write(&mut self, write: &Write, low: Seq) -> SessionWrite {
-        let mut command = Vec::new();
-        write.encode(&mut command);
         self.reconciler.last_seq += 1;
         let (me, seq) = (self.nodes.me(), Seq(self.reconciler.last_seq));
         let client =
             ClientId { incarnation: me.incarnation, boot: me.boot, connection: CONNECTION };
-        let deadline = LogTime(self.latest_log_time().0.saturating_add(RETENTION_MILLIS));
-        let (slot, command) = (Slot::default(), command.into());
-        let request = WriteRequest { client, seq, low, deadline, after: None, slot, command };
-        SessionWrite { client, seq, proposal: Proposal::write(LogTime(0), request).to_bytes() }
+        SessionWrite::new(write, client, seq, low, Slot::default(), self.latest_log_time())
     }
 
     /// Handles the answer to a request. A later pass repeats one that has failed.

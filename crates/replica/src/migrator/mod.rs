@@ -27,11 +27,9 @@ mod task;
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
-use kontiki_kv::command::{Read, Write};
-use kontiki_kv::{
-    Machine, MachineError, Proposal, SizeEstimate, SizeEstimator, Store, WriteRequest,
-};
-use kontiki_session::types::{Answer, Ask, RETENTION_MILLIS, SessionWrite};
+use kontiki_kv::command::Read;
+use kontiki_kv::{Machine, MachineError, SizeEstimate, SizeEstimator, Store};
+use kontiki_session::types::{Answer, Ask, SessionWrite};
 use kontiki_shard::{
     Answer as ShardAnswer, Call, GroupOp, ImportStatus, Limits, Move, MoveId, Op, Phase, Query,
     Side, SlotSet, Source, Stage, Step, Tag, Told, Verdict, source_stage, source_step,
@@ -553,25 +551,10 @@ impl Migrator {
         self.next_seq += 1;
         self.unanswered.insert(seq);
         let low = self.unanswered.first().copied().unwrap_or(seq);
-        let proposal = self.proposal(seq, low, &encode_command(call));
         let ticket = self.ticket(purpose, Some(seq));
-        let write = SessionWrite { client: self.client, seq: Seq(seq), proposal };
+        let (write, slot) = (encode_command(call), Slot::default());
+        let write = SessionWrite::new(&write, self.client, Seq(seq), Seq(low), slot, self.log_time);
         self.outputs.push(MigratorOutput::Ask { ticket, to, ask: Ask::Write(write) });
-    }
-
-    fn proposal(&self, seq: u64, low: u64, write: &Write) -> bytes::Bytes {
-        let mut command = Vec::new();
-        write.encode(&mut command);
-        let request = WriteRequest {
-            client: self.client,
-            seq: Seq(seq),
-            low: Seq(low),
-            deadline: LogTime(self.log_time.0.saturating_add(RETENTION_MILLIS)),
-            after: None,
-            slot: Slot::default(),
-            command: command.into(),
-        };
-        Proposal::write(LogTime(0), request).to_bytes()
     }
 
     /// Sends an ownership query to a group.

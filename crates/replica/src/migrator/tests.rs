@@ -3,8 +3,11 @@
 
 use std::collections::BTreeSet;
 
+use kontiki_kv::command::Write;
 use kontiki_kv::command::strings::{Append, Get};
-use kontiki_kv::{Body, MemStore, Outcome, QueryAnswer, Reply, Verdict as WriteVerdict};
+use kontiki_kv::{
+    Body, MemStore, Outcome, Proposal, QueryAnswer, Reply, Verdict as WriteVerdict, WriteRequest,
+};
 use kontiki_session::types::Failure;
 use kontiki_shard::{GroupOp, Op, Phase, Place, Reply as Decision, SlotSet, Tag, Why};
 use kontiki_types::{Incarnation, Index, LogId, NodeId};
@@ -149,10 +152,10 @@ impl World {
     /// Sends an operator's request to the controller.
     fn decide(&mut self, op: Op) -> Decision {
         self.seq += 1;
-        let mut operator = migrator(7);
-        operator.set_time(Instant(0), LogTime(self.now));
-        let proposal = operator.proposal(self.seq, self.seq, &encode_command(&Call::Decide { op }));
-        let WriteVerdict::Done(reply) = self.write(CONTROLLER, &proposal) else {
+        let (write, seq, now) =
+            (encode_command(&Call::Decide { op }), Seq(self.seq), LogTime(self.now));
+        let write = SessionWrite::new(&write, migrator(7).client, seq, seq, Slot::default(), now);
+        let WriteVerdict::Done(reply) = self.write(CONTROLLER, &write.proposal) else {
             panic!("refused")
         };
         self.migrators.iter_mut().for_each(Migrator::controller_changed);

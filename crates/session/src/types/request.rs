@@ -1,9 +1,9 @@
 //! Requests, with their callers, targets and answers.
 
 use bytes::Bytes;
-use kontiki_kv::Reply;
-use kontiki_kv::command::Read;
-use kontiki_types::{ClientId, GroupId, Instant, Seq, Slot};
+use kontiki_kv::command::{Read, Write};
+use kontiki_kv::{Proposal, Reply, WriteRequest};
+use kontiki_types::{ClientId, GroupId, Instant, LogTime, Seq, Slot};
 
 use super::Failure;
 
@@ -79,8 +79,27 @@ pub struct SessionWrite {
     pub client: ClientId,
     /// The write's sequence number.
     pub seq: Seq,
-    /// The encoded [`Proposal`](kontiki_kv::Proposal), with a zero timestamp.
+    /// The encoded [`Proposal`], with a zero timestamp.
     pub proposal: Bytes,
+}
+
+impl SessionWrite {
+    /// Encodes a write that need not follow any other. `low` is the client's low-water mark, `slot`
+    /// stores the completion record, and the retry window starts at `now`.
+    pub fn new(
+        write: &Write,
+        client: ClientId,
+        seq: Seq,
+        low: Seq,
+        slot: Slot,
+        now: LogTime,
+    ) -> Self {
+        let mut command = Vec::new();
+        write.encode(&mut command);
+        let (deadline, command) = (LogTime(now.0.saturating_add(RETENTION_MILLIS)), command.into());
+        let request = WriteRequest { client, seq, low, deadline, after: None, slot, command };
+        Self { client, seq, proposal: Proposal::write(LogTime(0), request).to_bytes() }
+    }
 }
 
 /// The result of a request.

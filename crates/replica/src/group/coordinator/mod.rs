@@ -24,8 +24,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use kontiki_kv::command::{Read, Write};
 use kontiki_kv::{
-    Emitted, Entry, Execution, Footprint, LockSet, Plan, PlannedPart, Proposal, Reply,
-    SpeculationFailure, Txn, TxnId, WriteRequest,
+    Emitted, Entry, Execution, Footprint, LockSet, Plan, PlannedPart, Reply, SpeculationFailure,
+    Txn, TxnId,
 };
 use kontiki_session::types::{Ask, Failure, RETENTION_MILLIS, SessionWrite};
 use kontiki_types::{
@@ -434,23 +434,20 @@ impl Group {
         purpose: Purpose,
         node: &mut Node<'_>,
     ) {
-        let mut command = Vec::new();
-        write.encode(&mut command);
-        // A participant with a large write to log or to apply is slow, not unavailable.
-        let timeout = match command.len() < node.chunk_bytes / 4 {
-            true => STEP_TIMEOUT,
-            false => self.config.request_timeout,
-        };
         let (client, coordinator) = (self.client(STEP_CONNECTION), &mut self.coordinator);
         coordinator.last_step += 1;
         coordinator.unanswered.insert(coordinator.last_step);
         let seq = Seq(coordinator.last_step);
         let low = coordinator.unanswered.first().map_or(seq, |low| Seq(*low));
-        let (deadline, command) = (self.retry_deadline(node), Bytes::from(command));
-        let request = WriteRequest { client, seq, low, deadline, after: None, slot, command };
-        let proposal = Proposal::write(LogTime(0), request).to_bytes();
+        let now = self.next_timestamp(node.now, node.wall, node.id, node.clocks);
+        let write = SessionWrite::new(write, client, seq, low, slot, now);
+        // A participant with a large write to log or to apply is slow, not unavailable.
+        let timeout = match write.proposal.len() < node.chunk_bytes / 4 {
+            true => STEP_TIMEOUT,
+            false => self.config.request_timeout,
+        };
         let ticket = StepTicket { term: self.term, to, seq: Some(seq.0), purpose };
-        let (from, ask) = (self.id, Ask::Write(SessionWrite { client, seq, proposal }));
+        let (from, ask) = (self.id, Ask::Write(write));
         node.txn_outputs.push_back(TxnOutput::Request { from, ticket, ask, timeout });
     }
 
