@@ -176,7 +176,7 @@ impl Core {
             internal: InternalRequests::default(),
             blocked_clients: BlockedClients::default(),
             wait_queues: WaitQueues::default(),
-            legacy_v2: TxnRecovery::new(boot_id),
+            legacy_v2: TxnRecovery::default(),
             pubsub: PubSub::new(boot_id),
             queues: Queues::default(),
             frames: Frames::default(),
