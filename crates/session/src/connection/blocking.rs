@@ -453,7 +453,7 @@ impl Connection {
                 let tickets = (first, ticket - first);
                 let state = match *state {
                     CommandState::Txn(txn) => {
-                        self.on_txn_answer(txn, tickets, answer, host, requests)
+                        self.on_txn_answer(txn, ticket, answer, host, requests)
                     }
                     CommandState::SnapshotRead(snapshot) => {
                         self.on_snapshot_answer(snapshot, tickets, answer, host, requests)
@@ -668,7 +668,7 @@ impl Connection {
             }
             None => {
                 let txn = CoordinatedTxn::from_command(command, &host.routing_table());
-                self.begin_txn(Box::new(txn), (first, 0), host, requests)
+                self.begin_txn(Box::new(txn), first, host, requests)
             }
         };
         self.queue.set_next_ticket(first + TICKETS_PER_TXN);

@@ -71,7 +71,7 @@ impl Connection {
                 return self.enqueue_weighted(state, (TICKETS_PER_TXN, weight), silent);
             }
             HeldCommand::Txn(txn) => {
-                let state = self.begin_txn(txn, (self.queue.next_ticket(), 0), host, requests);
+                let state = self.begin_txn(txn, self.queue.next_ticket(), host, requests);
                 return self.enqueue_weighted(state, (TICKETS_PER_TXN, TICKETS_PER_TXN), silent);
             }
             HeldCommand::Blocking(blocked) => {
@@ -265,9 +265,7 @@ impl Connection {
             CommandState::Users(awaiting, scope, seq) => {
                 CommandState::Ready(self.on_users_answer(&awaiting, (scope, seq), answer, host))
             }
-            CommandState::Txn(txn) => {
-                self.on_txn_answer(txn, (first, ticket - first), answer, host, requests)
-            }
+            CommandState::Txn(txn) => self.on_txn_answer(txn, ticket, answer, host, requests),
             CommandState::SnapshotRead(snapshot) => {
                 self.on_snapshot_answer(snapshot, (first, ticket - first), answer, host, requests)
             }

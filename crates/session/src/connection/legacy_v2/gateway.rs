@@ -18,11 +18,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use kontiki_kv::command::keyspace::SwapDb;
 use kontiki_kv::command::scripts::{self, ExecScripts};
-use kontiki_kv::command::{Parsed, Read, Write};
+use kontiki_kv::command::{Read, Write};
 use kontiki_kv::legacy_v2::{Decision, RequestId, TxnStep, is_missing_slots_error};
 use kontiki_kv::{Reply, TransferredValue, TxnId, Values, WITHDRAWN};
 use kontiki_types::injection::{InjectedBug, injected};
-use kontiki_types::{GroupId, LogTime, Seq, Slot};
+use kontiki_types::{ClusterVersion, GroupId, LogTime, Seq, Slot};
 
 use crate::connection::pipeline::request_ids::retry_deadline;
 use crate::connection::txn::coordinated::{CoordinatedTxn, TxnAction};
@@ -75,7 +75,6 @@ struct Attempt {
     id: TxnId,
     /// The deadline of the commit.
     deadline: LogTime,
-    record_slot: Slot,
     coordinator: GroupId,
     coordinator_keys: Vec<Bytes>,
     /// The participants not yet prepared, with the next one last.
@@ -281,24 +280,17 @@ impl Driver<'_> {
             let to = if is_single_slot { Target::Slot(record_slot) } else { Target::Group(group) };
             return self.submit_to_one_group(record_slot, to);
         }
-        let id = TxnId {
-            client: self.connection.request_ids.client(),
-            seq: self.connection.request_ids.next_seq(),
-        };
-        let deadline = retry_deadline(self.host);
-        let remaining = groups.into_iter().rev().collect();
-        let (holders, values) = (Vec::new(), Vec::new());
-        let attempt = Attempt {
+        let ids = &mut self.connection.request_ids;
+        let id = TxnId { client: ids.client(), seq: ids.next_seq() };
+        self.prepare_next(Attempt {
             id,
-            deadline,
-            record_slot,
+            deadline: retry_deadline(self.host),
             coordinator: group,
             coordinator_keys: own_keys,
-            unprepared: remaining,
-            prepared: holders,
-            values,
-        };
-        self.prepare_next(attempt)
+            unprepared: groups.into_iter().rev().collect(),
+            prepared: Vec::new(),
+            values: Vec::new(),
+        })
     }
 
     /// Submits the transaction as an ordinary write to the group that owns all its keys.
@@ -316,33 +308,8 @@ impl Driver<'_> {
 
     /// Prepares the next participant, or sends the commit to the coordinator once all are prepared.
     fn prepare_next(&mut self, mut attempt: Attempt) -> TxnAction {
-        let Attempt { id, record_slot, deadline, .. } = attempt;
-        let Some((group, keys)) = attempt.unprepared.pop() else {
-            let write = Box::new(self.for_coordinator(&attempt.coordinator_keys));
-            let (own_keys, held) =
-                (attempt.coordinator_keys.clone(), std::mem::take(&mut attempt.values));
-            let is_speculative = scripts::needs_leader(&write);
-            let request_id = self.state.request_id.clone();
-            let decision =
-                Decision { id, home: record_slot, own: own_keys, held, write, stamp: request_id };
-            let step = match is_speculative {
-                true => TxnStep::Rehearse(decision),
-                false => TxnStep::Decide(decision),
-            };
-            return match self.connection.request_ids.assign_reserved(
-                &step.into(),
-                id.seq,
-                deadline,
-                record_slot,
-            ) {
-                Ok(write) => {
-                    let to = Target::Group(attempt.coordinator);
-                    self.state.stage = Stage::Committing(attempt);
-                    TxnAction::Send(to, Ask::Write(write))
-                }
-                Err(refusal) => self.abort_attempt(attempt, AfterUnlock::Answer(refusal)),
-            };
-        };
+        let Some((group, keys)) = attempt.unprepared.pop() else { return self.commit(attempt) };
+        let (&Attempt { id, deadline, .. }, home) = (&attempt, self.txn.record_slot);
         let watched =
             keys.iter().filter_map(|key| Some((key.clone(), *self.state.watched.get(key)?)));
         let watched = watched.collect();
@@ -351,17 +318,8 @@ impl Driver<'_> {
         let frees = self.txn.write.only_frees(self.host.log_time());
         let has_record =
             |request_id: &RequestId| keys.iter().any(|key| Slot::of(key) == request_id.slot);
-        let (held, request_id) = (keys.clone(), self.state.request_id.clone().filter(has_record));
-        let step = TxnStep::Hold {
-            id,
-            home: record_slot,
-            deadline,
-            keys: held,
-            unread,
-            watched,
-            frees,
-            stamp: request_id,
-        };
+        let (held, stamp) = (keys.clone(), self.state.request_id.clone().filter(has_record));
+        let step = TxnStep::Hold { id, home, deadline, keys: held, unread, watched, frees, stamp };
         let slot = keys.first().map(|key| Slot::of(key)).unwrap_or_default();
         // A transaction without locks may be parked behind other requests for its slot, if it needs
         // only one slot here.
@@ -373,18 +331,30 @@ impl Driver<'_> {
             true => Target::Slot(slot),
             false => Target::Group(group),
         };
-        let step =
-            match self.host.routing_table().adapt_to_cluster_version(Parsed::Write(step.into())) {
-                Ok(Parsed::Write(step)) => step,
-                Ok(Parsed::Read(_)) => return TxnAction::Done(Reply::Nil),
-                Err(refusal) => {
-                    return self.abort_attempt(attempt, AfterUnlock::Answer(refusal));
-                }
-            };
-        match self.connection.request_ids.assign(&step, slot, self.host) {
+        let laggard = self.host.routing_table().laggard;
+        if let Some(refusal) = laggard.and_then(|it| it.refusal(ClusterVersion::SECOND)) {
+            return self.abort_attempt(attempt, AfterUnlock::Answer(error(&refusal)));
+        }
+        match self.connection.request_ids.assign(&step.into(), slot, self.host) {
             Ok(write) => {
                 attempt.prepared.push((group, keys));
                 self.state.stage = Stage::Preparing(attempt);
+                TxnAction::Send(to, Ask::Write(write))
+            }
+            Err(refusal) => self.abort_attempt(attempt, AfterUnlock::Answer(refusal)),
+        }
+    }
+
+    fn commit(&mut self, mut attempt: Attempt) -> TxnAction {
+        let (id, home, stamp) = (attempt.id, self.txn.record_slot, self.state.request_id.clone());
+        let (own, held) = (attempt.coordinator_keys.clone(), std::mem::take(&mut attempt.values));
+        let write = Box::new(self.for_coordinator(&own));
+        let step = if scripts::needs_leader(&write) { TxnStep::Rehearse } else { TxnStep::Decide };
+        let step = step(Decision { id, home, own, held, write, stamp }).into();
+        match self.connection.request_ids.assign_reserved(&step, id.seq, attempt.deadline, home) {
+            Ok(write) => {
+                let to = Target::Group(attempt.coordinator);
+                self.state.stage = Stage::Committing(attempt);
                 TxnAction::Send(to, Ask::Write(write))
             }
             Err(refusal) => self.abort_attempt(attempt, AfterUnlock::Answer(refusal)),

@@ -31,7 +31,7 @@ impl NativeTxn {
         let mut connection = Connection::new(0, session, true, limits);
         let mut txn = CoordinatedTxn::from_write(write, &host.routing_table());
         txn.legacy_v2 = Some(Gateway::new(&txn.write, Some(request_id)));
-        let state = connection.begin_txn(Box::new(txn), (0, 0), host, requests);
+        let state = connection.begin_txn(Box::new(txn), 0, host, requests);
         Self { connection, state }
     }
 
@@ -46,7 +46,7 @@ impl NativeTxn {
         let host = host.as_host();
         self.state = match self.state.take() {
             CommandState::Txn(txn) => {
-                self.connection.on_txn_answer(txn, (0, ticket), answer, host, requests)
+                self.connection.on_txn_answer(txn, ticket, answer, host, requests)
             }
             state => state,
         };

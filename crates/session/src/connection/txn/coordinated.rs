@@ -47,8 +47,8 @@ pub(crate) struct CoordinatedTxn {
     pub(crate) record_slot: Slot,
     /// Deadline for starting another attempt.
     pub(crate) retry_until: Instant,
-    /// Ticket offset of the request in flight, and its sequence number if it is a write.
-    ticket_offset: u64,
+    /// The ticket of the last request, and its sequence number if it is a write.
+    ticket: u64,
     pub(crate) seq: Option<Seq>,
     /// The stand-in for the coordinator in a store that is not fully upgraded.
     pub(crate) legacy_v2: Option<Box<legacy_v2::Gateway>>,
@@ -79,7 +79,7 @@ impl CoordinatedTxn {
             stage: Stage::Executing,
             record_slot: routing.coordinator_slot(&write),
             retry_until: Instant(0),
-            ticket_offset: 0,
+            ticket: 0,
             seq: None,
             // The only place that selects the protocol of cluster version 2.
             legacy_v2: (!routing.has_coordinators()).then(|| legacy_v2::Gateway::new(&write, None)),
@@ -140,31 +140,31 @@ impl CoordinatedTxn {
 }
 
 impl Connection {
-    /// Starts a transaction for a command that has used `tickets_used` tickets from `first` on. The
-    /// connection must have no other write in flight.
+    /// Starts a transaction whose requests use the tickets after `ticket`. The connection must have
+    /// no other write in flight.
     pub(crate) fn begin_txn(
         &mut self,
         mut txn: Box<CoordinatedTxn>,
-        (first, tickets_used): (u64, u64),
+        ticket: u64,
         host: &dyn Host,
         requests: &mut Vec<Request>,
     ) -> CommandState {
         self.in_flight.begin_write(OrderScope::Wide, Seq(0));
-        (txn.ticket_offset, txn.retry_until) = (tickets_used, self.clock() + RETRY_TIMEOUT);
+        (txn.ticket, txn.retry_until) = (ticket, self.clock() + RETRY_TIMEOUT);
         let next = self.next_action(&mut txn, host);
-        self.advance_txn(txn, first, next, requests)
+        self.advance_txn(txn, next, requests)
     }
 
-    /// Handles the answer to the request at ticket offset `offset`.
+    /// Handles the answer to a request, unless it is a late one.
     pub(crate) fn on_txn_answer(
         &mut self,
         mut txn: Box<CoordinatedTxn>,
-        (first, offset): (u64, u64),
+        ticket: u64,
         answer: Answer,
         host: &dyn Host,
         requests: &mut Vec<Request>,
     ) -> CommandState {
-        if offset != txn.ticket_offset {
+        if ticket != txn.ticket {
             return CommandState::Txn(txn);
         }
         let next = match (std::mem::replace(&mut txn.stage, Stage::Executing), answer) {
@@ -182,21 +182,20 @@ impl Connection {
             (Stage::Executing, answer) => self.on_write_answer(&mut txn, answer, host),
             (_, answer) => TxnAction::Done(into_reply(answer)),
         };
-        self.advance_txn(txn, first, next, requests)
+        self.advance_txn(txn, next, requests)
     }
 
     fn advance_txn(
         &mut self,
         mut txn: Box<CoordinatedTxn>,
-        first: u64,
         next: TxnAction,
         requests: &mut Vec<Request>,
     ) -> CommandState {
         match next {
             TxnAction::Send(to, ask) => {
-                txn.ticket_offset += 1;
+                txn.ticket += 1;
                 txn.seq = if let Ask::Write(write) = &ask { Some(write.seq) } else { None };
-                requests.push(Request { ticket: first + txn.ticket_offset, to, ask });
+                requests.push(Request { ticket: txn.ticket, to, ask });
                 CommandState::Txn(txn)
             }
             TxnAction::Done(reply) => {

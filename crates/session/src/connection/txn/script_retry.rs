@@ -45,7 +45,7 @@ impl Connection {
                 let mut txn = CoordinatedTxn::from_write(script.write, &host.routing_table());
                 txn.missing = missing;
                 self.queue.set_next_ticket(ticket + TICKETS_PER_TXN);
-                self.begin_txn(Box::new(txn), (ticket, 0), host, requests)
+                self.begin_txn(Box::new(txn), ticket, host, requests)
             }
             Some(missing) if missing.keys.is_empty() => {
                 CommandState::Ready(error(scripts::NO_SCRIPT))

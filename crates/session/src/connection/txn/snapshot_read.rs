@@ -501,7 +501,7 @@ impl Connection {
                         self.in_flight.end_read(OrderScope::Wide);
                         // Fall back to locking the keys.
                         let txn = Box::new(snapshot.to_txn(&host.routing_table()));
-                        self.begin_txn(txn, (first, tickets_used), host, requests)
+                        self.begin_txn(txn, first + tickets_used, host, requests)
                     }
                 }
             }
