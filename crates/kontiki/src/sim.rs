@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::io::{Write, stdout};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -265,7 +264,7 @@ fn run_lab(lab: &Lab, args: &SimArgs) -> Result<u64> {
         let mut observation =
             Observation::default().with_trace(args.trace).with_replay(args.html.is_some());
         let outcome = observation.run(|| guarded(seed, lab.run));
-        print_trace(observation.trace())?;
+        print_trace(observation.trace());
         let violation = outcome?.err();
         if let Some(path) = &args.html {
             let page = observation.into_page(lab.name, seed, violation.as_ref());
@@ -287,9 +286,8 @@ fn run_lab(lab: &Lab, args: &SimArgs) -> Result<u64> {
     Ok(count)
 }
 
-fn print_trace(lines: &[String]) -> std::io::Result<()> {
-    let mut out = stdout().lock();
-    lines.iter().try_for_each(|line| writeln!(out, "{line}"))
+fn print_trace(lines: &[String]) {
+    lines.iter().for_each(|line| println!("{line}"));
 }
 
 /// Returns the scenario name for a swarm configuration.
@@ -424,7 +422,7 @@ fn run_one_seed(seed: u64, config: &SwarmConfig, args: &SimArgs) -> Result<()> {
         }
     };
     let cpu = thread_cpu_time().saturating_sub(start);
-    print_trace(&report.trace)?;
+    print_trace(&report.trace);
     let is_injected = |number| args.faults.as_ref().is_none_or(|only| only.contains(number));
     for (number, at, kind) in report.plan.iter().filter(|(number, ..)| is_injected(number)) {
         println!("fault {number} at {:.3} s: {}", at.as_secs_f64(), kind.name());
