@@ -1,6 +1,5 @@
 //! The log entries of the transactions of cluster version 2, for old logs and rolling upgrades.
 
-mod shared_encodings;
 mod steps;
 mod swap_db;
 mod view;

@@ -1,6 +1,7 @@
 //! The log entries and queries of cross-group transactions (docs/internals/transactions.md).
 
 pub mod barrier;
+mod control_encoding;
 pub mod encoding;
 pub mod fetch;
 pub mod locks;

@@ -1,13 +1,14 @@
-//! The current records that keep the encodings of version 2, so that older nodes understand them.
+//! The encoding of control entries and barriers. It is that of the equivalent records of cluster
+//! version 2, so that older nodes understand it.
 
 use bytes::Bytes;
 use kontiki_values::{BadBytes, Reply};
 
-use super::steps::{Held, TxnStep, Unresolved};
+use super::barrier::{BARRIER_PREFIX, Barrier, BarrierStatus};
+use super::encoding::{decode_field, encode_field};
+use super::protocol::{Control, Txn, TxnId};
 use crate::command::Write;
-use crate::command::txn::barrier::{BARRIER_PREFIX, Barrier, BarrierStatus};
-use crate::command::txn::encoding::{decode_field, encode_field};
-use crate::command::txn::protocol::{Control, Txn, TxnId};
+use crate::legacy_v2::{Held, TxnStep, Unresolved};
 
 impl From<Control> for Write {
     fn from(control: Control) -> Self {
