@@ -49,7 +49,10 @@ test("a killed leader's election has the term and the votes that the nodes logge
   assert.deepEqual(errors, []);
 
   const second = (killed % 3) + 1;
+  await press("Replay");
+  await page.getByText("Leave the replay").waitFor();
   await press(`Kill node ${second}`);
+  await page.getByText("Leave the replay").waitFor({ state: "detached" });
   const down = [killed, second].sort().map((id) => `node ${id} is down`);
   await verdict(`No key is served. Group 1 is unavailable: ${down.join(", ")}`);
   await page.getByText("No winner yet").waitFor();

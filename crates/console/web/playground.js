@@ -40,11 +40,14 @@ export function playgroundPage(context) {
   const renderGroup = liveGroup(context);
   /** The outcome of the latest action. A late response changes only its own object. */
   let latest = { message: "" };
+  /** A replay would hide the effect of the next action. @type {(() => void) | undefined} */
+  let leaveReplay;
 
   /** @type {(action: string, fields?: { node?: number, pace?: string }) => Promise<void>} */
   async function act(action, fields) {
     const outcome = { message: action === "write" ? `Writing through node ${fields?.node}…` : "" };
     latest = outcome;
+    leaveReplay?.();
     /** @type {Promise<{ message: string | null }>} */
     const response = request("playground", { action, ...fields });
     outcome.message = await response.then((it) => it.message ?? "", messageOf);
@@ -103,6 +106,7 @@ export function playgroundPage(context) {
     overview.data && !overview.failure ? verdict(overview.data) : heading("Playground"),
     loaded(playground, ({ nodes, counter }) => {
       const { data: group, failure } = renderGroup(counter.group);
+      leaveReplay = group?.leaveReplay;
       const leaders = group?.snapshot.replicas.filter(({ role }) => role === "leader");
       const leader = leaders?.toSorted((left, right) => right.term - left.term)[0]?.node;
       const faults = card(

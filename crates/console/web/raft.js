@@ -25,7 +25,7 @@ export function liveGroup(context) {
   });
   return (/** @type {number | string | null} */ group) => {
     const { data, failure } = stream(pathOf("raft", { group }));
-    return { failure, data: data && { snapshot: data, ...view.render(data, logs, previous) } };
+    return { failure, data: data && { snapshot: data, leaveReplay: view.reset, ...view.render(data, logs, previous) } };
   };
 }
 
