@@ -32,7 +32,7 @@ test("a killed leader's election has the term and the votes that the nodes logge
   await until("the preferred leader", async () => (await shownLeader(page)) === group);
   const [killed, logged] = [group, cluster.output().length];
   await press(`Kill node ${killed}`);
-  await verdict(new RegExp(`^One more failure stops group 0: node ${killed} is down$`));
+  await verdict(new RegExp(`^One more failure stops up to 4 groups: node ${killed} is down$`));
 
   await until("the story of the election", async () => {
     const find = (pattern) => [...cluster.output().slice(logged).matchAll(new RegExp(pattern, "g"))];
@@ -70,7 +70,7 @@ for (const [fault, undo, label] of [
 ]) {
   test(`${fault} takes out the node that served the page, and loses no write`, async () => {
     await press(`${fault} node 1`);
-    await verdict("One more failure stops group 0: node 1 is down");
+    await verdict("One more failure stops up to 4 groups: node 1 is down");
     await page.locator('.ring-node[data-node="1"]').getByText(label).waitFor();
     await assertCounting();
     await press(`${undo} node 1`);

@@ -21,10 +21,18 @@ pub(super) fn outage(slots: u32, group: &GroupHealth) -> String {
 }
 
 /// Returns the verdict without an outage, given the group that tolerates the fewest failures.
-pub(super) fn summary(weakest: Option<&GroupHealth>, nodes: &[NodeHealth]) -> String {
+pub(super) fn summary(
+    weakest: Option<&GroupHealth>,
+    groups: &[GroupHealth],
+    nodes: &[NodeHealth],
+) -> String {
     let Some(group) = weakest else { return "Unavailable: no group is known".to_owned() };
     let faults = list_faults(nodes.iter().map(|node| (node.id, node.condition())));
+    let at_risk = groups.iter().filter(|group| group.failures_tolerated <= 0).count();
     match (group.failures_tolerated, faults) {
+        _ if at_risk > 1 => {
+            format!("One more failure stops up to {at_risk} groups: {}", cause(group))
+        }
         (..=0, _) => format!("One more failure stops group {}: {}", group.id, cause(group)),
         (1, None) => "Healthy: any one node can fail".to_owned(),
         (count, None) => format!("Healthy: any {count} nodes can fail"),

@@ -84,7 +84,7 @@ impl Survey {
         let worst = unavailable.clone().min_by_key(|it| (slots(it) == 0, it.failures_tolerated));
         let summary = match worst {
             Some(group) => text::outage(unavailable.clone().map(slots).sum(), group),
-            None => text::summary(weakest, &nodes),
+            None => text::summary(weakest, &groups, &nodes),
         };
         // Readmission needs the majority that an outage lacks.
         let actionable =
