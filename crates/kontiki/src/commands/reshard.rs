@@ -93,7 +93,8 @@ fn outcome_text(
         let _ = write!(text, ", {} moves", ids.len());
     }
     if !groups.is_empty() {
-        let _ = write!(text, ", replicas of {} groups", groups.len());
+        let noun = if groups.len() == 1 { "membership change" } else { "membership changes" };
+        let _ = write!(text, ", {} {noun}", groups.len());
     }
     if is_pending && !(ids.is_empty() && groups.is_empty()) {
         text.push_str(" under way");
