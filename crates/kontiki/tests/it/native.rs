@@ -122,7 +122,7 @@ fn commands_return_typed_replies_and_errors() {
         (&["HSET", "a", "field", "value"][..], "WRONGTYPE"),
         (&["HGET", "h"], "wrong number of arguments"),
         (&["NONE"], "unknown command"),
-        (&["DBSIZE"], "several groups"),
+        (&["DBSIZE"], "sharded store"),
         (&["EVAL", "return 1", "0"], "Redis client"),
         (&["SUBSCRIBE", "news"], "Redis client"),
         (&[], "no name"),
