@@ -87,7 +87,7 @@ fn concurrent_removals_keep_the_replication_factor() {
         view.commit(Some((node, RosterChange::Decommission)), &[1, 2, 3]);
     }
     assert_eq!([view.state(2), view.state(3)], [NodeState::Leaving, NodeState::Active]);
-    assert!(view.planner().check_decommission(NodeId(3)).unwrap_err().contains("replicas 2"));
+    assert!(view.planner().check_decommission(NodeId(3)).unwrap_err().contains("only 2 of"));
 }
 
 #[test]
