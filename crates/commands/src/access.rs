@@ -61,7 +61,7 @@ pub trait Access {
     }
 
     /// Returns the version of `key`. For an absent key, this is its slot's counter at the last
-    /// deletion in that slot.
+    /// deletion in that slot, unless [`AccessMut::watch_absent`] has fixed it.
     fn version(&self, key: &[u8]) -> u64;
 
     /// Selects a database, and returns the previous selection. `None` restores the default.
@@ -207,6 +207,12 @@ pub trait AccessMut: Access {
 
     /// Deletes all live keys, or only those of the selected database.
     fn clear(&mut self);
+
+    /// Fixes the version of each absent key until that key is written, so that it no longer follows
+    /// the deletions in its slot.
+    fn watch_absent(&mut self, keys: &[Bytes]) {
+        let _ = keys;
+    }
 
     /// Adds a script to the script cache. Of the scripts that did not come from SCRIPT LOAD
     /// (`is_loaded`), only the most recent are retained.

@@ -27,9 +27,11 @@ use crate::state::overlay::{Merged, Overlay};
 use crate::state::pages::materialize;
 use crate::state::scan::KeyScanner;
 use crate::state::slots::Slots;
+use crate::state::watch_markers::Marker;
 use crate::watched_keys::WatchedKeys;
 use crate::{Gate, MachineError, SlotOwnership};
 use kontiki_commands::budget::SLOT_TABLE_STEPS;
+use kontiki_commands::command::txn::watch::ABSENT_VERSION;
 use kontiki_commands::key_usage::AccessTable;
 use kontiki_commands::notifications::Events;
 use kontiki_commands::{Access, AccessMut, EventClass, Meter, Record, Used};
@@ -185,6 +187,13 @@ impl<S: Store> Batch<'_, S> {
         self.ownership.is_some_and(|ownership| ownership.gate(slot) == Gate::Frozen)
     }
 
+    /// Enforces the limit on watch markers.
+    pub(crate) fn trim_markers(&mut self) {
+        let ownership = self.ownership;
+        let is_frozen = |slot| ownership.is_some_and(|owned| owned.gate(slot) == Gate::Frozen);
+        self.tables.markers.trim(is_frozen, self.overlay);
+    }
+
     /// Returns whether dirty keys are tracked for `slot`.
     pub(crate) fn is_tracked(&self, slot: Slot) -> bool {
         self.ownership.is_some_and(|ownership| ownership.is_tracked(slot))
@@ -224,6 +233,10 @@ impl<S: Store> Batch<'_, S> {
                 }
                 self.tell(EventClass::New, "new", key);
             }
+        }
+        // A marker dates from log time, which may be ahead of a replayed write's time.
+        if old.is_none_or(|old| old.is_expired(self.tables.log_time)) {
+            self.tables.markers.remove_key(slot, key, self.overlay);
         }
         dirty_keys::mark_dirty(self, slot, key);
         self.watched_keys.record_change(key);
@@ -411,7 +424,7 @@ impl<S: Store> Access for Batch<'_, S> {
     fn version(&self, key: &[u8]) -> u64 {
         let position = ScanPosition::of(key);
         let header = self.header(position, key);
-        version(header, self.tables.slots.get(position.slot()).deleted, self.now)
+        version(self.tables, self.cluster_version, (position.slot(), key), header, self.now)
     }
 
     fn choose(&self, database: Option<u8>) -> Option<u8> {
@@ -549,6 +562,16 @@ impl<S: Store> AccessMut for Batch<'_, S> {
         self.restore_system_keys(system_keys);
     }
 
+    fn watch_absent(&mut self, keys: &[Bytes]) {
+        for key in keys {
+            let version = self.version(key);
+            if version & ABSENT_VERSION != 0 {
+                self.tables.markers.insert(Marker::new(key, version, self.now), self.overlay);
+            }
+        }
+        self.trim_markers();
+    }
+
     fn keep_script(&mut self, text: &Bytes, is_loaded: bool) {
         script_cache::insert(self, text, is_loaded);
     }
@@ -586,13 +609,23 @@ pub(crate) fn record(header: Header, row: &Row, now: LogTime) -> Option<Record> 
 }
 
 /// Returns the key version that clients observe at `now`. An absent key has the version of its
-/// slot's last deletion.
-pub(crate) fn version(header: Option<Header>, deleted: u64, now: LogTime) -> u64 {
-    match header {
+/// watch marker, or else that of its slot's last deletion.
+pub(crate) fn version(
+    tables: &Tables,
+    cluster_version: ClusterVersion,
+    (slot, key): (Slot, &[u8]),
+    header: Option<Header>,
+    now: LogTime,
+) -> u64 {
+    let unmarked = match header {
         Some(header) if header.is_expired(now) => header.version | EXPIRED_VERSION,
-        Some(header) => header.version,
-        None => deleted,
+        Some(header) => return header.version,
+        None => tables.slots.get(slot).deleted,
+    };
+    if cluster_version < ClusterVersion::FOURTH {
+        return unmarked;
     }
+    tables.markers.version(slot, key).unwrap_or(unmarked | ABSENT_VERSION)
 }
 
 /// Returns a digest of the served slots and their counters. Every write, deletion and flush advances

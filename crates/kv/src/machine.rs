@@ -48,6 +48,7 @@ use crate::state::expiry_cursor::ExpiryCursor;
 use crate::state::export_cache::ExportCache;
 use crate::state::lookup_stats::Lookups;
 use crate::state::overlay::{Merged, Overlay, Stored};
+use crate::state::watch_markers::WatchMarkers;
 use crate::watched_keys::WatchedKeys;
 use crate::{
     ChangedKeys, Gate, LookupCounts, MachineError, Outcome, OwnershipFactory, QueryAnswer,
@@ -123,6 +124,7 @@ impl<S: Store> Machine<S> {
         let next_due = first_expiry(&rows, tables.generation, 0)?;
         let locks = Locks::open(&rows)?;
         let progress = EntryProgress::open(&store)?;
+        tables.markers = WatchMarkers::open(&rows)?;
         tables.slots.has_databases = databases::has_counters(&rows)?;
         if next_due == u64::MAX {
             tables.slots.expiry_totals.reset();
@@ -770,6 +772,7 @@ impl<S: Store> Machine<S> {
         }
         self.overlay.write_all_pages()?;
         self.overlay.drain_into(&mut self.changes);
+        self.tables.markers.commit();
         self.last_read.get_mut().clear();
         self.store.commit(&mut self.changes, applied)?;
         self.changes.clear();

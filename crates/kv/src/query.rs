@@ -180,7 +180,7 @@ impl<S: Store> Access for QueryView<'_, S> {
     fn version(&self, key: &[u8]) -> u64 {
         let position = ScanPosition::of(key);
         let header = self.row(position, key).map(|(header, _)| header);
-        version(header, self.tables.slots.get(position.slot()).deleted, self.expired_by)
+        version(self.tables, self.cluster_version, (position.slot(), key), header, self.expired_by)
     }
 
     fn choose(&self, database: Option<u8>) -> Option<u8> {

@@ -96,8 +96,6 @@ pub(crate) enum CommandState {
     Logged(OrderScope, Seq, Box<Read>, Target),
     /// A script in flight in a sharded store.
     Script(Box<Script>),
-    /// A `WATCH` of these keys in flight.
-    Watching(Vec<Bytes>),
     /// A request for the ACL users in flight, with its sequence number if it modifies them.
     Users(AwaitingUsers, OrderScope, Option<Seq>),
     /// A scatter-gather command with parts in flight.
@@ -123,7 +121,7 @@ impl CommandState {
     /// Returns whether no later command may be accepted until this one is answered.
     fn stalls_connection(&self) -> bool {
         match self {
-            Self::Watching(_) | Self::Users(..) | Self::Blocked(_) => true,
+            Self::Users(..) | Self::Blocked(_) => true,
             Self::ScatterGather(parts) => parts.watched().is_some(),
             _ => false,
         }
@@ -171,7 +169,6 @@ pub(crate) struct MonitorLine {
 #[derive(Debug)]
 pub(crate) enum HeldCommand {
     Data(Parsed, OrderScope, Target),
-    Watch(Vec<Bytes>, Target),
     /// A command that reads or modifies the ACL users.
     Users(UsersCommand),
     Exec(Write, Target),

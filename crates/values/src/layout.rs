@@ -39,6 +39,7 @@ const TXN_DECISIONS: u8 = 0x4a;
 const TXN_CHUNKS: u8 = 0x4b;
 /// The key of the group's register, if it has been written.
 pub const REGISTER: [u8; 1] = [0x4c];
+const WATCH_MARKERS: u8 = 0x4d;
 
 /// The format version of row values, independent of the cluster version.
 pub const FORMAT: u8 = 1;
@@ -233,9 +234,19 @@ pub fn migration_tables() -> Bounds {
 }
 
 /// Returns the range of the auxiliary tables, which snapshots copy verbatim: migrations, scripts,
-/// transactions, the checkpoint and the register.
+/// transactions, the checkpoint, the register and watch markers.
 pub fn auxiliary_tables() -> Bounds {
-    (vec![STAGED], vec![REGISTER[0] + 1])
+    (vec![STAGED], vec![WATCH_MARKERS + 1])
+}
+
+/// Returns the key of a watch marker, given the hash of the watched key.
+pub fn watch_marker(slot: Slot, hash: &[u8]) -> Bytes {
+    [&slot_key(WATCH_MARKERS, slot), hash].concat().into()
+}
+
+/// Returns the range of the watch markers of the slots `first..=last`.
+pub fn watch_markers(first: Slot, last: Slot) -> Bounds {
+    (slot_key(WATCH_MARKERS, first).to_vec(), slot_end(WATCH_MARKERS, last))
 }
 
 /// Returns the key of a cross-group transaction's locks.

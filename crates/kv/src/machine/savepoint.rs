@@ -21,6 +21,7 @@ pub(crate) struct Savepoint {
     generation: u64,
     next_due: u64,
     events: usize,
+    markers: usize,
 }
 
 impl<S: Store> Machine<S> {
@@ -66,12 +67,14 @@ impl<S: Store> Machine<S> {
             generation: self.tables.generation,
             next_due: self.next_due,
             events: self.events.queue.len(),
+            markers: self.tables.markers.savepoint(),
         }
     }
 
     pub(crate) fn roll_back(&mut self, savepoint: Savepoint) {
         self.overlay.roll_back();
         self.tables.slots.roll_back();
+        self.tables.markers.roll_back(savepoint.markers);
         self.tables.generation = savepoint.generation;
         self.next_due = savepoint.next_due;
         self.events.queue.truncate(savepoint.events);

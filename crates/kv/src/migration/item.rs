@@ -6,6 +6,7 @@ use kontiki_values::encoding::{BadBytes, Cursor, put_blob, put_varint};
 use kontiki_values::layout::{read_cluster_version, read_header, read_slot};
 
 use crate::sessions::Record;
+use crate::state::watch_markers::Marker;
 
 const ROW: u8 = b'R';
 const DELETED: u8 = b'D';
@@ -13,6 +14,7 @@ const CLEARED: u8 = b'X';
 const SLOT: u8 = b'S';
 const LOW: u8 = b'L';
 const RECORD: u8 = b'C';
+const MARKER: u8 = b'W';
 
 /// An item of a migration chunk.
 #[derive(Debug)]
@@ -29,6 +31,8 @@ pub(super) enum Item<'a> {
     Low { client: ClientId, low: Seq, until: LogTime },
     /// A completion record, with its reply if that has its own row.
     Record { client: ClientId, record: Record, reply: Option<&'a [u8]> },
+    /// A watch marker.
+    Marker(Marker),
 }
 
 impl Item<'_> {
@@ -66,6 +70,10 @@ impl Item<'_> {
                 out.push(RECORD);
                 out.extend_from_slice(&client.to_bytes());
                 put_record(out, record, *reply);
+            }
+            Self::Marker(marker) => {
+                out.push(MARKER);
+                marker.encode(out);
             }
         }
     }
@@ -107,6 +115,7 @@ pub(super) fn for_each_item<'a>(
                 let (record, reply) = read_record(&mut cursor)?;
                 Item::Record { client, record, reply }
             }
+            MARKER => Item::Marker(Marker::decode(&mut cursor)?),
             _ => return Err(BadBytes::new("migration chunk: unknown item tag")),
         })?;
     }

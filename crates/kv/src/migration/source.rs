@@ -15,6 +15,7 @@ use super::{SlotChanges, SlotPiece};
 use crate::state::export_cache::row_checksum;
 use crate::state::overlay::{Rows, Stored};
 use crate::state::scan::LiveRow;
+use crate::state::watch_markers::Marker;
 use crate::{Machine, MachineError, SlotSums};
 
 /// Rows per range read. Kept small, because a row may be megabytes.
@@ -124,8 +125,8 @@ impl<S: Store> Machine<S> {
         Ok(SlotChanges { payload: self.finish_chunk(out), upto, left_keys, bytes_per_key })
     }
 
-    /// Exports the state that is sent only after the freeze: version counters, and the pinned
-    /// low-water marks and completion records. `from` and `bytes_max` are as in
+    /// Exports the state that is sent only after the freeze: version counters, the pinned
+    /// low-water marks and completion records, and watch markers. `from` and `bytes_max` are as in
     /// [`Machine::export_rows`].
     ///
     /// # Errors
@@ -147,8 +148,16 @@ impl<S: Store> Machine<S> {
         let (Some(&first), Some(&last)) = (slots.first(), slots.last()) else {
             return Ok(SlotPiece { payload: self.finish_chunk(out), next: None });
         };
-        let ranges = layout::pinned_ranges(first, last).into_iter();
+        let markers = layout::watch_markers(first, last);
+        let ranges = layout::pinned_ranges(first, last).into_iter().chain([markers.clone()]);
         self.build_chunk(out, ranges, from, bytes_max, |key, row, out| {
+            if *key >= markers.0 {
+                let marker = Marker::decode(&mut Cursor::new(row))?;
+                if slots.binary_search(&marker.slot()).is_ok() {
+                    Item::Marker(marker).encode(out);
+                }
+                return Ok(());
+            }
             let (slot, incarnation) = layout::read_pinned_slot(key)?;
             let is_exported = slots.binary_search(&slot).is_ok()
                 && self.tables().slots.get(slot).incarnation == incarnation;

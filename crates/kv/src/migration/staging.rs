@@ -141,6 +141,7 @@ impl<S: Store> Batch<'_, S> {
             Item::Row { key, .. } | Item::Deleted { key } => Slot::of(key),
             Item::Cleared { slot } | Item::Slot { slot, .. } => *slot,
             Item::Record { record, .. } => record.slot,
+            Item::Marker(marker) => marker.slot(),
             Item::Low { .. } => slots.first().copied().unwrap_or_default(),
         };
         let unexpected_slot = || BadBytes::new("migration chunk: unexpected slot");
@@ -179,7 +180,10 @@ impl<S: Store> Batch<'_, S> {
             }
             Item::Slot { version, deleted, .. } => {
                 staged.state = SlotState { version, deleted, ..staged.state };
+                self.tables.markers.remove_slot(slot, self.overlay);
             }
+            // Markers need no staging, since nothing reads them until the slot is served.
+            Item::Marker(marker) => self.tables.markers.insert(marker, self.overlay),
             Item::Low { client, low, until } => {
                 let mut row = Vec::new();
                 put_low(&mut row, low, until);
@@ -315,6 +319,8 @@ impl<S: Store> SlotRows for Batch<'_, S> {
             let state =
                 SlotState { incarnation: stored_incarnation(incarnation), ..SlotState::default() };
             put_staged(self, *slot, Staged { state, checksum: 0 });
+            // Markers from an earlier stay or import have missed the writes since.
+            self.tables.markers.remove_slot(*slot, self.overlay);
         }
     }
 
@@ -327,7 +333,9 @@ impl<S: Store> SlotRows for Batch<'_, S> {
                 }
             }
             Ok(())
-        })
+        })?;
+        self.trim_markers();
+        Ok(())
     }
 
     fn staged_sums(&self, slots: &[Slot], incarnation: u32) -> SlotSums {

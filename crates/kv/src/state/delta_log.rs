@@ -29,6 +29,7 @@ use crate::MachineError;
 use crate::sessions::{CLIENT_PAGES, Client, Clients, Record};
 use crate::state::overlay::{Overlay, Rows, for_each_row};
 use crate::state::slots::{SLOT_PAGES, SLOTS_PER_PAGE, SlotState, Slots};
+use crate::state::watch_markers::WatchMarkers;
 
 /// The size of the delta log below which no pages are rewritten. Replaying it takes a fraction of a
 /// millisecond, and a thousand groups can each afford it.
@@ -67,12 +68,20 @@ pub(crate) struct Tables {
     pub(crate) log_time: LogTime,
     /// The generation of the expiry index. Each full flush starts a new one.
     pub(crate) generation: u64,
+    /// The watch markers, which have rows of their own instead of deltas.
+    pub(crate) markers: WatchMarkers,
 }
 
 impl Tables {
     pub(crate) fn new() -> Self {
         let (slots, clients) = (Slots::new(), Clients::new());
-        Self { slots, clients, log_time: LogTime(0), generation: 0 }
+        Self {
+            slots,
+            clients,
+            log_time: LogTime(0),
+            generation: 0,
+            markers: WatchMarkers::default(),
+        }
     }
 }
 

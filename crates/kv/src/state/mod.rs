@@ -15,3 +15,4 @@ pub(crate) mod scan;
 pub(crate) mod script_rows;
 pub(crate) mod slots;
 mod undo_log;
+pub(crate) mod watch_markers;

@@ -19,4 +19,5 @@ mod storage;
 mod support;
 mod time;
 mod versions;
+mod watch;
 mod working_set;

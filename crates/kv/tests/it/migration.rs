@@ -3,6 +3,7 @@
 
 mod keyspace;
 mod large;
+mod watch;
 
 use bytes::Bytes;
 use kontiki_kv::{

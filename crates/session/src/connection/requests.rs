@@ -31,12 +31,6 @@ impl Connection {
                     Err(refusal) => return self.enqueue(CommandState::Ready(refusal), silent),
                 }
             }
-            HeldCommand::Watch(keys, to) => {
-                // Not in the read order, because no command is accepted until it is answered.
-                self.in_flight.begin_read(OrderScope::Wide);
-                let read = Read::Versions { keys: keys.clone() };
-                (CommandState::Watching(keys), to, Ask::Read(read))
-            }
             HeldCommand::Users(command) => match self.submit_users(command, host) {
                 Ok(submitted) => submitted,
                 Err(refusal) => return self.enqueue(CommandState::Ready(refusal), silent),
@@ -133,7 +127,6 @@ impl Connection {
             HeldCommand::Data(command @ Parsed::Write(_), scope, to) => {
                 self.in_flight.may_write(self.in_flight.log_scope(command, *scope, *to))
             }
-            HeldCommand::Watch(keys, _) => self.may_read_exclusively(&|| KeyHashes::of_keys(keys)),
             HeldCommand::Users(_) => self.in_flight.is_idle(),
             HeldCommand::Txn(_) => self.in_flight.may_write(OrderScope::Wide),
             HeldCommand::ScatterGather(parts) if parts.is_write() => {
@@ -257,10 +250,6 @@ impl Connection {
                 self.end_request(script.scope, Some(script.seq));
                 let is_last = index + 1 == self.queue.len();
                 self.on_script_reply(*script, is_last, ticket, into_reply(answer), host, requests)
-            }
-            CommandState::Watching(keys) => {
-                self.in_flight.end_read(OrderScope::Wide);
-                CommandState::Ready(self.on_watch_reply(&keys, into_reply(answer)))
             }
             CommandState::Users(awaiting, scope, seq) => {
                 CommandState::Ready(self.on_users_answer(&awaiting, (scope, seq), answer, host))

@@ -63,11 +63,10 @@ impl Connection {
             return moved;
         }
         let planner = self.planner(&routing, host);
-        Step::Hold(match planner.single_group(slot) {
-            Some(to) => HeldCommand::Watch(keys, to),
-            None if !planner.may_span => return Step::Reply(error(CROSS_SLOT)),
-            None => HeldCommand::ScatterGather(Box::new(ScatterGather::watch(keys))),
-        })
+        match planner.single_group(slot) {
+            None if !planner.may_span => Step::Reply(error(CROSS_SLOT)),
+            to => Step::Hold(HeldCommand::ScatterGather(Box::new(ScatterGather::watch(keys, to)))),
+        }
     }
 
     fn planner<'a>(&self, routing: &'a RoutingTable, host: &dyn Host) -> Planner<'a> {

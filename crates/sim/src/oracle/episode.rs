@@ -84,7 +84,7 @@ impl<'a> Oracle<'a> {
         let history = History {
             keyspace: generator.keyspace.clone(),
             deadline: None,
-            allows_spurious_aborts: generator.has(Feature::Expiry),
+            predates_exact_watch: self.store.simulated().is_some_and(|it| !it.is_upgraded()),
             operations: Vec::new(),
         };
         let (in_flight, is_faulty) = (Vec::new(), false);

@@ -86,9 +86,9 @@ impl fmt::Display for Outcome {
 pub(super) struct History {
     pub(super) keyspace: Keyspace,
     pub(super) deadline: Option<LogTime>,
-    /// Whether `EXEC` may abort although no watched key was written. The deletion of an expired key
-    /// changes its version.
-    pub(super) allows_spurious_aborts: bool,
+    /// Whether the store was below cluster version 4 at the start, so that `EXEC` may abort although
+    /// no watched key was written.
+    pub(super) predates_exact_watch: bool,
     pub(super) operations: Vec<Operation>,
 }
 

@@ -11,7 +11,8 @@ use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
 
 use bytes::Bytes;
-use kontiki_kv::command::{self, Parsed, Read};
+use kontiki_kv::command::txn::watch::WatchAbsent;
+use kontiki_kv::command::{self, Parsed, Read, Write};
 use kontiki_kv::{Machine, MemStore, Proposal, QueryAnswer, Verdict, hash64};
 use kontiki_resp::Reply;
 use kontiki_types::{ClientId, ClusterVersion, LogId, LogTime, Seq, Term, key_in};
@@ -43,12 +44,10 @@ impl Hash for Value {
 }
 
 /// The effect on `EXEC` of the writes since `WATCH`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Watch {
     Clean,
-    /// The key was absent, and another key of its slot was deleted. They share a version.
-    MayAbort,
-    MustAbort,
+    Modified,
 }
 
 /// A state of the store.
@@ -67,9 +66,9 @@ impl State {
         self.values == other.values && self.past_deadline == other.past_deadline
     }
 
-    fn notify_watchers(&mut self, row: usize, effect: Watch) {
+    fn notify_watchers(&mut self, row: usize) {
         for (_, watch) in self.watches.values_mut().filter(|(key, _)| *key == row) {
-            *watch = effect.max(*watch);
+            *watch = Watch::Modified;
         }
     }
 }
@@ -118,7 +117,7 @@ impl<'a> Model<'a> {
         state.past_deadline |= keys;
         for row in (0..ROWS).filter(|row| keys & 1 << (row % KEYS) != 0) {
             if state.values[row].take_if(|value| value.expires_at == deadline).is_some() {
-                state.notify_watchers(row, Watch::MustAbort);
+                state.notify_watchers(row);
             }
         }
     }
@@ -127,9 +126,8 @@ impl<'a> Model<'a> {
     /// it follows the observed one.
     fn aborts(&self, state: &mut State, operation: &Operation) -> bool {
         let watches = operation.predecessors.iter().filter_map(|id| state.watches.remove(id));
-        let worst = watches.map(|(_, watch)| watch).max().unwrap_or(Watch::Clean);
-        let may_abort = worst == Watch::MayAbort || self.history.allows_spurious_aborts;
-        worst == Watch::MustAbort || may_abort && operation.outcome == Outcome::Aborted
+        let modified = watches.filter(|(_, watch)| *watch == Watch::Modified).count();
+        modified > 0 || self.history.predates_exact_watch && operation.outcome == Outcome::Aborted
     }
 
     fn run(&mut self, state: &mut State, unit: &Unit, database: u8, is_late: bool) -> Outcome {
@@ -149,9 +147,7 @@ impl<'a> Model<'a> {
             let after = self.versions();
             for row in (0..ROWS).filter(|&row| before[row] != after[row]) {
                 self.loaded[row] = self.dump(row);
-                let existed = state.values[row].is_some() || self.loaded[row].is_some();
-                state
-                    .notify_watchers(row, if existed { Watch::MustAbort } else { Watch::MayAbort });
+                state.notify_watchers(row);
             }
             state.values = self.loaded.clone();
         }
@@ -189,10 +185,12 @@ impl<'a> Model<'a> {
         self.machine.run((row / KEYS) as u8, &args)
     }
 
-    fn versions(&self) -> Vec<kontiki_kv::Reply> {
+    /// Watches all keys, and returns their versions, which also reveal a key that was created and
+    /// deleted again.
+    fn versions(&mut self) -> Vec<kontiki_kv::Reply> {
         let names = self.history.keyspace.names();
         let stored = |row: usize| key_in((row / KEYS) as u8, names[row % KEYS].as_bytes()).into();
-        match self.machine.query(&Read::Versions { keys: (0..ROWS).map(stored).collect() }) {
+        match self.machine.write(&WatchAbsent { keys: (0..ROWS).map(stored).collect() }.into()) {
             kontiki_kv::Reply::Array(versions) => versions,
             other => panic!("the versions are {other:?}"),
         }
@@ -227,15 +225,17 @@ impl SerialMachine {
         replies::to_resp2(match command::parse_in(database, args, 0) {
             Err(error) => error,
             Ok(Parsed::Read(read)) => self.query(&read),
-            Ok(Parsed::Write(write)) => {
-                let seq = Seq(self.machine.applied().index.0);
-                let write = session_write(&write, ClientId::default(), seq, self.now);
-                match self.apply(write.proposal) {
-                    Some(Verdict::Done(reply)) => reply,
-                    other => panic!("the model's write ends as {other:?}"),
-                }
-            }
+            Ok(Parsed::Write(write)) => self.write(&write),
         })
+    }
+
+    fn write(&mut self, write: &Write) -> kontiki_kv::Reply {
+        let seq = Seq(self.machine.applied().index.0);
+        let write = session_write(write, ClientId::default(), seq, self.now);
+        match self.apply(write.proposal) {
+            Some(Verdict::Done(reply)) => reply,
+            other => panic!("the model's write ends as {other:?}"),
+        }
     }
 
     fn query(&self, read: &Read) -> kontiki_kv::Reply {

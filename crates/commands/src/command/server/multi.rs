@@ -1,6 +1,7 @@
 //! Table entries of the transaction commands: MULTI, EXEC, DISCARD, WATCH and UNWATCH.
 
 use crate::command::framework::entry::{Category, Entry, Flag, Group, KeySpec};
+use crate::command::txn::watch::WatchAbsent;
 
 pub(crate) const COMMANDS: &[&Entry] = &[&DISCARD, &EXEC, &MULTI, &UNWATCH, &WATCH];
 
@@ -32,4 +33,5 @@ const WATCH: Entry = Entry::new("watch", -2, Group::Transactions, "2.2.0")
     .categories(&[Category::Transaction])
     .keys(&[KeySpec::new("RO", 1, -1, 1)])
     .syntax("key...")
+    .also::<WatchAbsent>()
     .doc("O(N) in the number of keys", "Watches keys, so that EXEC aborts if any of them changes.");

@@ -9,6 +9,7 @@ pub mod protocol;
 pub(crate) mod shipped_values;
 pub mod swap_db;
 pub(crate) mod values;
+pub mod watch;
 pub mod writes;
 
 #[doc(hidden)]

@@ -6,7 +6,9 @@ use kontiki_kv::{
     Asked, Machine, MachineError, MemStore, Outcome, Proposal, QueryAnswer, Reply, Verdict,
     WriteRequest,
 };
-use kontiki_types::{ClientId, Incarnation, Index, LogId, LogTime, Seq, Slot, Term};
+use kontiki_types::{
+    ClientId, ClusterVersion, Incarnation, Index, LogId, LogTime, Seq, Slot, Term,
+};
 
 /// The retry window in these tests: the distance from a write's send time to its deadline.
 pub const WINDOW: u64 = 10_000;
@@ -20,6 +22,13 @@ pub struct Group {
 impl Group {
     pub fn new() -> Self {
         Self::with_store(MemStore::new())
+    }
+
+    /// Creates a group at the newest cluster version.
+    pub fn upgraded() -> Self {
+        let mut group = Self::new();
+        group.apply(&[Proposal::upgrade(LogTime(0), ClusterVersion::NEWEST)]);
+        group
     }
 
     pub fn with_store(store: MemStore) -> Self {
@@ -57,6 +66,21 @@ impl Group {
         match self.write(Write::new(connection, 1, request).at(now).proposal()) {
             Verdict::Done(reply) => reply,
             other => panic!("{request}: {other:?}"),
+        }
+    }
+
+    /// Runs a parsed write like [`Group::run`], with the standard budget.
+    pub fn execute(&mut self, write: &command::Write) -> Reply {
+        let id = LogId::new(Term(1), self.machine.applied().index.next());
+        let write = Write::from_command(2_000_000 + id.index.0, 1, Slot::default(), write);
+        let proposal = write.at(self.now()).proposal().to_bytes();
+        let entry = (id, Some(Proposal::for_log(&proposal, ClusterVersion::NEWEST).into()));
+        let mut outcomes = Vec::new();
+        self.machine.apply(std::slice::from_ref(&entry), &mut outcomes).unwrap();
+        self.log.push(entry);
+        match outcomes.remove(0).verdict {
+            Verdict::Done(reply) => reply,
+            other => panic!("{other:?}"),
         }
     }
 

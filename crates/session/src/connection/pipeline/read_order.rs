@@ -9,7 +9,6 @@
 //! Such an *exclusive* read waits for earlier reads of its keys, and later ones wait for it. So does
 //! `WATCH`, or `EXEC` could abort because of a write that the client had already seen.
 
-use bytes::Bytes;
 use kontiki_kv::command::{Parsed, Read};
 use kontiki_kv::hash64;
 use kontiki_types::SlidingMap;
@@ -35,12 +34,6 @@ impl KeyHashes {
         others.extend(first);
         others.sort_unstable();
         Self::Many(others)
-    }
-
-    pub(crate) fn of_keys(keys: &[Bytes]) -> Self {
-        let mut hashes: Vec<_> = keys.iter().map(|key| hash64(0, key)).collect();
-        hashes.sort_unstable();
-        Self::Many(hashes)
     }
 
     fn as_slice(&self) -> &[u64] {

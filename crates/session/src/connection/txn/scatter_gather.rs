@@ -6,12 +6,16 @@
 //!
 //! Each part of a write has its own sequence number. The command is linearizable per key, but not
 //! atomic as a whole.
+//!
+//! `WATCH` reads versions the same way. A part with an absent key follows up with a write that sets
+//! watch markers (rule "key versions").
 
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use kontiki_kv::Reply;
 use kontiki_kv::command::keyspace::{DbSize, Flush, Keys, RandomKey, ScanRequest};
+use kontiki_kv::command::txn::watch::{ABSENT_VERSION, WatchAbsent};
 use kontiki_kv::command::{Gather, Parsed, Read, ScanPosition, SlotRanges, Spread, Write};
 use kontiki_types::{GroupId, NodeId, SLOTS, Seq, Slot};
 
@@ -21,7 +25,7 @@ use crate::connection::pipeline::read_order::KeyHashes;
 use crate::connection::{CommandState, Connection, error};
 use crate::host::Host;
 use crate::routing_table::RoutingTable;
-use crate::types::{Answer, Ask, Request, Target};
+use crate::types::{Answer, Ask, Failure, Request, Target};
 
 /// Maximum parts in flight per command.
 pub(crate) const PARTS_MAX: usize = 256;
@@ -36,6 +40,8 @@ enum Merge {
     Sum(i64),
     /// `MGET`: the values in key order.
     Values(Vec<Reply>),
+    /// `WATCH`: the versions in key order.
+    Watch(Watch),
     /// `DBSIZE` and similar: the sum. Answers list the remaining slots.
     Count(i64),
     /// `KEYS` and similar: the concatenation. Answers list the remaining slots.
@@ -49,6 +55,15 @@ enum Merge {
     Random { choice: u64, next: VecDeque<GroupId>, found: Option<Reply> },
     /// `SCAN`, which continues while it has found too few keys.
     Scan(Scan),
+}
+
+#[derive(Debug)]
+struct Watch {
+    keys: Vec<Bytes>,
+    /// The keys' versions, which are nil until they have been read.
+    versions: Vec<Reply>,
+    /// The target of all keys, unless they are split by slot.
+    to: Option<Target>,
 }
 
 #[derive(Debug)]
@@ -84,8 +99,6 @@ pub(crate) struct ScatterGather {
     is_write: bool,
     /// The database, if the command is confined to one.
     database: Option<u8>,
-    /// The keys, if this is a `WATCH`.
-    watched: Option<Vec<Bytes>>,
     /// Whether any part of a write has been, or may have been, applied.
     is_applied: bool,
     failed: usize,
@@ -108,7 +121,6 @@ impl ScatterGather {
             in_flight: 0,
             is_write,
             database: None,
-            watched: None,
             is_applied: false,
             failed: 0,
             first_failure: None,
@@ -126,16 +138,21 @@ impl ScatterGather {
         Some(Self::split_keys(merge, matches!(command, Parsed::Write(_)), keys, part))
     }
 
-    /// Splits a multi-slot `WATCH` by slot.
-    pub(crate) fn watch(keys: Vec<Bytes>) -> Self {
-        let versions = |keys| Parsed::Read(Read::Versions { keys });
-        let merge = Merge::Values(vec![Reply::Nil; keys.len()]);
-        Self { watched: Some(keys.clone()), ..Self::split_keys(merge, false, keys, versions) }
+    /// Builds a `WATCH`, which is split by slot unless all keys go `to` one group.
+    pub(crate) fn watch(keys: Vec<Bytes>, to: Option<Target>) -> Self {
+        let read = |keys| Parsed::Read(Read::Versions { keys });
+        let count = keys.len();
+        let merge =
+            Merge::Watch(Watch { keys: keys.clone(), versions: vec![Reply::Nil; count], to });
+        match to {
+            Some(to) => Self::new(merge, false, vec![(read(keys), to, (0..count).collect())]),
+            None => Self::split_keys(merge, false, keys, read),
+        }
     }
 
     /// Returns the keys, if this is a `WATCH`.
     pub(crate) fn watched(&self) -> Option<&Vec<Bytes>> {
-        self.watched.as_ref()
+        if let Merge::Watch(watch) = &self.merge { Some(&watch.keys) } else { None }
     }
 
     /// Returns the keys of the parts that have not been sent yet.
@@ -387,6 +404,9 @@ impl Merge {
                 }
                 Ok(None)
             }
+            (Self::Watch(watch), Reply::Array(found)) if found.len() == positions.len() => {
+                Ok(watch.merge_reply(found, positions))
+            }
             (Self::Random { found, .. }, reply @ Reply::Bulk(_)) => {
                 *found = Some(reply);
                 Ok(None)
@@ -431,7 +451,9 @@ impl Merge {
     fn finish(self) -> Reply {
         match self {
             Self::Sum(sum) | Self::Count(sum) => Reply::Integer(sum),
-            Self::Values(values) => Reply::Array(values),
+            Self::Values(values) | Self::Watch(Watch { versions: values, .. }) => {
+                Reply::Array(values)
+            }
             Self::Keys { found, .. } => Reply::Array(found),
             Self::Flush => Reply::Ok,
             Self::Random { found, .. } | Self::Scripts { found, .. } => found.unwrap_or(Reply::Nil),
@@ -440,6 +462,24 @@ impl Merge {
                 Reply::Array(scan.found),
             ]),
         }
+    }
+}
+
+impl Watch {
+    /// Records a part's versions. If its read has found an absent key, returns the write that sets
+    /// the markers, whose reply replaces these versions.
+    fn merge_reply(&mut self, found: Vec<Reply>, positions: &[usize]) -> Option<(Parsed, Target)> {
+        let mut needs_markers = false;
+        for (&position, version) in positions.iter().zip(found) {
+            let is_absent = matches!(version, Reply::Integer(bits) if bits.cast_unsigned() & ABSENT_VERSION != 0);
+            let previous = std::mem::replace(&mut self.versions[position], version);
+            needs_markers |= is_absent && previous == Reply::Nil;
+        }
+        needs_markers.then(|| {
+            let keys: Vec<Bytes> = positions.iter().map(|at| self.keys[*at].clone()).collect();
+            let to = self.to.unwrap_or_else(|| Target::Slot(Slot::of(&keys[0])));
+            (WatchAbsent { keys }.into(), to)
+        })
     }
 }
 
@@ -545,8 +585,15 @@ impl Connection {
         if let Some(seq) = seq {
             self.request_ids.complete(seq);
         }
+        let sets_markers = seq.is_some() && parts.watched().is_some();
         match answer {
             Answer::Reply(reply) => parts.on_reply(index, reply, &host.routing_table()),
+            // Transactions that delete must work on a full disk. The versions that were read are safe.
+            Answer::Failed(Failure::StorageFull) if sets_markers => {}
+            // To the client, `WATCH` is a read, which has no unknown outcome.
+            Answer::Failed(Failure::Unknown) if sets_markers => {
+                parts.failed(Failure::Unavailable.line().as_bytes(), false);
+            }
             Answer::Failed(failure) => {
                 parts.failed(failure.line().as_bytes(), !failure.was_not_applied())
             }

@@ -1,0 +1,98 @@
+//! `WATCH` of an absent key: its version changes exactly when that key is written.
+
+use bytes::Bytes;
+use kontiki_kv::Reply;
+use kontiki_kv::command::Write;
+use kontiki_kv::command::txn::watch::WatchAbsent;
+
+use crate::support::group::{Group, parsed};
+
+fn watch(group: &mut Group, key: &'static str) -> u64 {
+    let version = group.version(key);
+    let reply = group.execute(&WatchAbsent { keys: vec![key.into()] }.into());
+    assert_eq!(reply, Reply::Array(vec![Reply::Integer(version.cast_signed())]));
+    version
+}
+
+fn aborts(group: &mut Group, key: &'static str, version: u64) -> bool {
+    let exec = Write::Exec { watched: vec![(key.into(), version)], commands: Vec::new() };
+    group.execute(&exec) == Reply::NilArray
+}
+
+#[test]
+fn only_writes_to_the_key_abort() {
+    for (requests, expected) in [
+        ("DEL {k}other", false),
+        ("PEXPIRE {k}other 1", false),
+        ("DEL k", false),
+        ("SET {k}new 1; FLUSHALL", false),
+        ("SWAPDB 0 1; SET {k}new 1; FLUSHDB", false),
+        ("COPY {k}other k DB 1; FLUSHALL", false),
+        ("SET k 1", true),
+        ("SET k 1; DEL k", true),
+        ("SET k 1 PX 1", true),
+        ("SET k 1; FLUSHALL", true),
+        ("RENAME {k}other k; MOVE k 1", true),
+        ("COPY {k}other k DB 1; SWAPDB 0 1; SWAPDB 0 1", true),
+    ] {
+        let mut group = Group::upgraded();
+        group.run("SET {k}other 1");
+        let version = watch(&mut group, "k");
+        for request in requests.split("; ") {
+            group.run(request);
+            group.machine = group.reopened();
+        }
+        group.tick(10);
+        // Another client's watch neither hides nor causes a change.
+        watch(&mut group, "k");
+        assert_eq!(aborts(&mut group, "k", version), expected, "{requests}");
+    }
+}
+
+#[test]
+fn deleting_an_already_expired_key_does_not_abort() {
+    let mut group = Group::upgraded();
+    // More than one tick deletes, so that the watched key keeps its row.
+    for number in 0..1100 {
+        group.run(&format!("SET {number} 1 PX 1"));
+    }
+    group.run("SET k 1 PX 2");
+    let while_live = watch(&mut group, "k");
+    group.tick(10);
+    let while_expired = watch(&mut group, "k");
+    assert!(group.machine.expired() < 1100);
+    group.tick(11);
+    assert_eq!(group.machine.expired(), 1101);
+    assert!(!aborts(&mut group, "k", while_expired));
+    assert!(aborts(&mut group, "k", while_live));
+}
+
+#[test]
+fn rolled_back_write_does_not_abort() {
+    let mut group = Group::upgraded();
+    group.run("SETRANGE {k}large 4000000 x");
+    let version = watch(&mut group, "k");
+    let mut commands = vec![parsed("SET k 1")];
+    commands.resize(100, parsed("GET {k}large"));
+    let reply = group.execute(&Write::Exec { watched: Vec::new(), commands });
+    assert!(matches!(reply, Reply::Error(_)));
+    group.run("DEL {k}large");
+    assert!(!aborts(&mut group, "k", version));
+}
+
+#[test]
+fn least_recently_watched_marker_is_dropped() {
+    let mut group = Group::upgraded();
+    group.run("SET {k}other 1");
+    let [renewed, oldest] = ["{k}renewed", "{k}oldest"].map(|key| watch(&mut group, key));
+    group.tick(1);
+    watch(&mut group, "{k}renewed");
+    let keys = (2..32_768).map(|number| Bytes::from(number.to_string())).collect();
+    group.execute(&WatchAbsent { keys }.into());
+    group.run("DEL {k}other");
+    assert!(!aborts(&mut group, "{k}oldest", oldest));
+    watch(&mut group, "one more");
+    assert!(aborts(&mut group, "{k}oldest", oldest));
+    assert!(!aborts(&mut group, "{k}renewed", renewed));
+    assert_eq!(group.rows(), 32_768);
+}
