@@ -62,6 +62,7 @@ use txn::protocol::Step;
 
 pub use dispatch::execute::not_sharded_error;
 pub use dispatch::log_format::CommandList;
+pub use dispatch::queue_use::QueueUse;
 pub use framework::blocking::Blocking;
 pub use framework::error::{unknown, wrong_arity, wrong_subcommand};
 pub use framework::system_keys::SYSTEM_KEYS;

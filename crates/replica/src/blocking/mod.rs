@@ -5,5 +5,5 @@ mod wait_queue;
 mod wakeup;
 
 pub(crate) use registration::BlockedClients;
-pub(crate) use wait_queue::{QueryOutcome, Waiter, WakeTarget, Wakeup};
+pub(crate) use wait_queue::{QueryOutcome, WaitQueue, Waiter, WakeTarget, Wakeup};
 pub(crate) use wakeup::WaitQueues;

@@ -102,6 +102,8 @@ struct KeyWaiters {
     newcomers: BTreeSet<QueuePosition>,
     /// Number of woken clients that reserve an element.
     reservations: i64,
+    /// Those of them that were blocked before their element arrived.
+    claimants: BTreeSet<WakeTarget>,
     pending_query: Option<PendingQuery>,
     /// Whether the key has changed since the pending query was issued.
     is_changed: bool,
@@ -139,6 +141,31 @@ impl WaitQueue {
     /// Returns the keys that have blocked clients.
     pub(crate) fn keys(&self) -> impl Iterator<Item = &Bytes> {
         self.keys.keys()
+    }
+
+    /// Returns whether a client waits to take an element from a key, rather than only to read it.
+    pub(crate) fn has_consumers(&self, name: &[u8]) -> bool {
+        let mut attempts = self.keys.get(name).into_iter().flat_map(|key| &key.waiters_by_attempt);
+        attempts.any(|(attempt, _)| matches!(attempt, Parsed::Write(_)))
+    }
+
+    /// Returns the woken clients that reserve an element of a key, and had to wait for it.
+    pub(crate) fn claimants(&self, name: &[u8]) -> impl Iterator<Item = WakeTarget> {
+        self.keys.get(name).into_iter().flat_map(|key| key.claimants.iter().copied())
+    }
+
+    pub(crate) fn is_querying(&self, name: &[u8]) -> bool {
+        self.keys.get(name).is_some_and(|key| key.pending_query.is_some())
+    }
+
+    pub(crate) fn is_woken(&self, client: ClientId) -> bool {
+        self.wakeups_of(client).next().is_some()
+    }
+
+    fn wakeups_of(&self, client: ClientId) -> impl Iterator<Item = WakeTarget> {
+        let lowest = (LogTime(0), ClientId::default(), WakeTarget::Local(0));
+        let woken = self.woken.range((client, lowest)..);
+        woken.map_while(move |(other, (_, _, target))| (*other == client).then_some(*target))
     }
 
     /// Renews a client's lease, and drops the clients whose lease has expired, because their gateway
@@ -223,7 +250,7 @@ impl WaitQueue {
         match woken {
             Some(woken) => {
                 self.woken.remove(&(waiter.client, position));
-                self.release_reservation(&woken);
+                self.release_reservation(target, &woken);
                 Some(woken.key)
             }
             None => {
@@ -233,9 +260,10 @@ impl WaitQueue {
         }
     }
 
-    fn release_reservation(&mut self, woken: &WokenClient) {
+    fn release_reservation(&mut self, target: WakeTarget, woken: &WokenClient) {
         if let Some(key) = self.keys.get_mut(&woken.key) {
             key.reservations -= i64::from(woken.has_reservation);
+            key.claimants.remove(&target);
             self.remove_key_if_unused(&woken.key);
         }
     }
@@ -248,9 +276,7 @@ impl WaitQueue {
     /// Completes a client's wake-ups once one of its commands has been applied. Returns the keys to
     /// query.
     pub(crate) fn complete_wakeups(&mut self, client: ClientId) -> Vec<Bytes> {
-        let lowest = (LogTime(0), ClientId::default(), WakeTarget::Local(0));
-        let woken = self.woken.range((client, lowest)..).take_while(|(other, _)| *other == client);
-        let target: Vec<WakeTarget> = woken.map(|(_, (_, _, target))| *target).collect();
+        let target: Vec<WakeTarget> = self.wakeups_of(client).collect();
         target.into_iter().filter_map(|target| self.remove(target)).collect()
     }
 
@@ -307,7 +333,11 @@ impl WaitQueue {
             else {
                 break;
             };
+            let has_waited = !newcomers.contains(&position) && !key.newcomers.contains(&position);
             wakeups.extend(self.wake(name, position, reserves, now));
+            if let Some(key) = self.keys.get_mut(name).filter(|_| reserves && has_waited) {
+                key.claimants.insert(position.2);
+            }
         }
         let is_changed = self.keys.get(name).is_some_and(|key| key.is_changed);
         self.remove_key_if_unused(name);
@@ -374,6 +404,7 @@ impl WaitQueue {
                 let name = woken.key.clone();
                 if let Some(key) = self.keys.get_mut(&name) {
                     key.reservations -= 1;
+                    key.claimants.remove(&position.2);
                 }
                 keys.push(name);
             }

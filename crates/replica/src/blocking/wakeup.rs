@@ -39,6 +39,10 @@ impl WaitQueues {
         self.poll_at.unwrap_or(Instant::MAX)
     }
 
+    pub(crate) fn get(&self, group: GroupId) -> Option<&WaitQueue> {
+        self.queues.get(&group)
+    }
+
     pub(crate) fn get_mut(&mut self, group: GroupId) -> Option<&mut WaitQueue> {
         self.queues.get_mut(&group)
     }

@@ -13,6 +13,7 @@ use super::Core;
 use super::internal::InternalCaller;
 use crate::blocking::{QueryOutcome, Waiter, WakeTarget, Wakeup};
 use crate::effect::Effect;
+use crate::group::Group;
 use crate::peer::{Asker, Forwarded, ForwardedAnswer};
 use crate::routing::forwarding::encode_read;
 
@@ -171,6 +172,7 @@ impl Core {
 
     /// Queries the state machine for the number of clients that each key can serve.
     fn query_keys(&mut self, group: GroupId, keys: impl IntoIterator<Item = Bytes>) {
+        self.schedule_handoffs(group);
         let Some(queue) = self.wait_queues.get_mut(group) else { return };
         let mut reads = Vec::new();
         for key in keys {
@@ -186,8 +188,16 @@ impl Core {
         }
     }
 
+    /// Includes a group in the next flush if a change to its wait queue may end a hand-off.
+    fn schedule_handoffs(&mut self, group: GroupId) {
+        if self.replicas.get(group).is_some_and(Group::has_handoffs) {
+            self.replicas.mark_dirty(group);
+        }
+    }
+
     /// Handles the result of a key query.
     pub(super) fn on_key_counts(&mut self, group: GroupId, key: &Bytes, answer: Answer) {
+        self.schedule_handoffs(group);
         let Answer::Reply(Reply::Array(counts)) = answer else {
             return self.dismiss_waiters(group, key);
         };

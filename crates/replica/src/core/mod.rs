@@ -223,6 +223,10 @@ impl Core {
                 self.on_membership(from, message);
                 continue;
             }
+            if let Some((group, notice)) = frame.next_notice()? {
+                self.with_group(group, |group, node| group.on_notice(notice, node));
+                continue;
+            }
             let Some(message) = frame.next_message()? else { break };
             match message {
                 PeerMessage::Raft(group, _)
@@ -400,6 +404,7 @@ impl Core {
             configuration: self.gossip.configuration(),
             supported_version: self.nodes.me().level.max(self.next_version),
             chunk_bytes: self.chunk_bytes,
+            wait_queues: &self.wait_queues,
             txn_outputs: &mut self.queues.txn_outputs,
             now: self.now,
             wall: self.wall,

@@ -30,10 +30,14 @@ impl Group {
     pub(super) fn admit(&mut self, queued: QueuedWrite, node: &mut Node<'_>) -> Admission {
         let is_script = Proposal::needs_speculation(&queued.proposal);
         let is_plain = !is_script && node.configuration.is_none() && !self.has_transactions();
-        if is_plain || !self.is_leader() {
+        let has_blocked_clients = self.has_blocked_clients(node);
+        if is_plain && !has_blocked_clients || !self.is_leader() {
             return Admission::Propose(queued.proposal, None);
         }
-        if self.coordinator.queue.contains(queued.id) || self.locks.is_queued(queued.id) {
+        if self.coordinator.queue.contains(queued.id)
+            || self.locks.is_queued(queued.id)
+            || self.handoffs.holds(queued.id)
+        {
             return Admission::StillQueued;
         }
         let Some((request, write)) = decode(&queued.proposal) else {
@@ -42,6 +46,31 @@ impl Group {
         if let Write::Txn { step } = write {
             return self.admit_step(*step, request, queued.proposal, node);
         }
+        if has_blocked_clients && self.hold_for_handoffs(&queued, (&write, request.after), node) {
+            return Admission::Queued;
+        }
+        self.admit_write(queued, &request, write, node)
+    }
+
+    /// Admits a write that was held for a hand-off.
+    pub(super) fn readmit(&mut self, queued: QueuedWrite, node: &mut Node<'_>) {
+        let Some((request, write)) = decode(&queued.proposal) else { return };
+        match self.admit_write(queued.clone(), &request, write, node) {
+            Admission::Propose(..) => self.propose_queued(&queued, node),
+            Admission::Later => self.refuse(&queued, Refusal::Overloaded, node),
+            Admission::Queued | Admission::StillQueued => {}
+        }
+    }
+
+    /// Admits a client's write that is not queued yet.
+    fn admit_write(
+        &mut self,
+        queued: QueuedWrite,
+        request: &WriteRequest,
+        write: Write,
+        node: &Node<'_>,
+    ) -> Admission {
+        let is_script = Proposal::needs_speculation(&queued.proposal);
         let predecessor = request.after.map(|after| (request.client, after));
         let is_coordinated = is_script
             || predecessor.is_some_and(|id| self.coordinator.queue.contains(id))
@@ -78,10 +107,13 @@ impl Group {
         step: Step,
         request: WriteRequest,
         proposal: Bytes,
-        node: &Node<'_>,
+        node: &mut Node<'_>,
     ) -> Admission {
         match step {
-            Step::Prepare { txn, stamp, locks, .. } if self.locks.may_log(txn.id, &locks, true) => {
+            Step::Prepare { txn, stamp, locks, part, .. }
+                if self.locks.may_log(txn.id, &locks, true)
+                    && self.hand_off_prepare(&part, node) =>
+            {
                 self.locks.logged(txn.id, locks, node.now);
                 return Admission::Propose(proposal, Some(stamp));
             }
@@ -163,12 +195,12 @@ impl Group {
         }
         for write in self.locks.wake(self.raft.last().index) {
             self.coordinator.reschedule();
-            match self.propose(&write.proposal, node) {
-                Ok(id) => {
-                    write.from.into_iter().for_each(|to| self.raft.commit_is_awaited(to, id.index))
-                }
-                Err(Reason::StorageFull) => self.refuse(&write, Refusal::StorageFull, node),
-                Err(_) => self.refuse(&write, Refusal::Overloaded, node),
+            let is_held = self.has_blocked_clients(node)
+                && decode(&write.proposal).is_some_and(|(request, decoded)| {
+                    self.hold_for_handoffs(&write, (&decoded, request.after), node)
+                });
+            if !is_held {
+                self.propose_queued(&write, node);
             }
         }
         let time = self.next_timestamp(node.now, node.wall, node.id, node.clocks);
@@ -180,6 +212,16 @@ impl Group {
         }
     }
 
+    fn propose_queued(&mut self, write: &QueuedWrite, node: &mut Node<'_>) {
+        match self.propose(&write.proposal, node) {
+            Ok(id) => {
+                write.from.into_iter().for_each(|to| self.raft.commit_is_awaited(to, id.index))
+            }
+            Err(Reason::StorageFull) => self.refuse(write, Refusal::StorageFull, node),
+            Err(_) => self.refuse(write, Refusal::Overloaded, node),
+        }
+    }
+
     /// Tells a write's gateway why the write is not in the log.
     pub(super) fn refuse(&mut self, write: &QueuedWrite, reason: Refusal, node: &mut Node<'_>) {
         match write.from {
@@ -188,9 +230,9 @@ impl Group {
         }
     }
 
-    /// Returns whether the leader has any locks, batches or queued writes.
+    /// Returns whether the leader has any locks, batches, hand-offs or queued writes.
     pub(super) fn has_transactions(&self) -> bool {
-        !self.locks.is_idle() || !self.coordinator.is_idle()
+        !self.locks.is_idle() || !self.coordinator.is_idle() || self.has_handoffs()
     }
 }
 

@@ -12,6 +12,7 @@ mod admission;
 mod coordinator;
 mod eviction;
 mod expiry;
+mod handoff;
 mod lag;
 mod membership;
 mod outbox;
@@ -33,15 +34,17 @@ use kontiki_types::{
     ClusterVersion, GroupId, Index, Instant, LogId, LogTime, Member, NodeId, Slot, Term,
 };
 
+use crate::blocking::WaitQueues;
 use crate::clock::{GroupClock, WallClocks};
 use crate::effect::Effect;
-use crate::peer::Frames;
+use crate::peer::{Frames, Notice};
 use crate::routed_request::{ReturnReason, Returned, Routed};
 use crate::txn::locks::LockTable;
 use crate::txn::messages::TxnOutput;
 use coordinator::Coordinator;
 use eviction::Eviction;
 use expiry::Ticks;
+use handoff::{Handoffs, HeldReads};
 use lag::Lag;
 use membership::Change;
 use outbox::Outbox;
@@ -142,6 +145,7 @@ pub(crate) struct Node<'a> {
     pub(crate) supported_version: ClusterVersion,
     /// The size of the chunks in which a transaction's payload is staged.
     pub(crate) chunk_bytes: usize,
+    pub(crate) wait_queues: &'a WaitQueues,
     /// The requests and messages of coordinators.
     pub(crate) txn_outputs: &'a mut VecDeque<TxnOutput>,
     /// Whether reads are disk-bound, and worth prefetching.
@@ -213,6 +217,8 @@ pub(crate) struct Group {
     throttle: Throttle,
     locks: LockTable,
     coordinator: Coordinator,
+    handoffs: Handoffs,
+    held_reads: HeldReads,
     outbox: Outbox,
     reads: Reads,
     change: Option<Change>,
@@ -294,6 +300,8 @@ impl Group {
             throttle: Throttle::default(),
             locks: LockTable::default(),
             coordinator: Coordinator::default(),
+            handoffs: Handoffs::default(),
+            held_reads: HeldReads::default(),
             outbox: Outbox::default(),
             reads: Reads::default(),
             change: None,
@@ -378,7 +386,9 @@ impl Group {
     pub(crate) fn submit(&mut self, routed: Routed, node: &mut Node<'_>) {
         let Routed { caller, to, request: ask, deadline: give_up, attempts } = routed;
         match ask {
-            Ask::Read(read) => self.read(PendingRead { caller, read, to, give_up }, node),
+            Ask::Read(read) => {
+                self.read_after_handoffs(PendingRead { caller, read, to, give_up }, node);
+            }
             Ask::Write(write) => {
                 let pending = Pending::new(caller, to, write.proposal, give_up, attempts);
                 self.write((write.client, write.seq), pending, node);
@@ -388,7 +398,7 @@ impl Group {
 
     /// Returns whether any read or write is waiting.
     pub(crate) fn has_requests(&self) -> bool {
-        self.writes.len() > 0 || self.reads.len() > 0
+        self.writes.len() > 0 || self.reads.len() > 0 || !self.held_reads.is_empty()
     }
 
     /// Returns to the router the requests for slots that the group no longer owns.
@@ -397,6 +407,7 @@ impl Group {
         mut owns: impl FnMut(Slot) -> bool,
         node: &mut Node<'_>,
     ) {
+        self.release_held_reads(Instant::MAX, node);
         let mut has_moved = |to| matches!(to, Target::Slot(slot) if !owns(slot));
         self.return_writes(ReturnReason::Moved, &mut has_moved, node);
         self.return_reads(ReturnReason::Moved, &mut has_moved, node);
@@ -612,6 +623,7 @@ impl Group {
         // The group must not quiesce while local requests are waiting.
         self.raft.keep_awake(node.now, self.has_waiting());
         self.flush_lag_if_due(node);
+        self.poll_handoffs(node);
         self.begin_reads(node);
         self.wake_waiters(node);
         self.begin_batches(node);
@@ -624,8 +636,10 @@ impl Group {
         if self.has_waiting() {
             // Writes that a leader already has are resent only after `retry_after`, so check less
             // often.
-            let are_dispatched =
-                self.writes.are_dispatched() && self.reads.len() == 0 && !self.has_transactions();
+            let are_dispatched = self.writes.are_dispatched()
+                && self.reads.len() == 0
+                && self.held_reads.is_empty()
+                && !self.has_transactions();
             let wait = match are_dispatched && self.change.is_none() {
                 true => self.config.retry_after / 4,
                 false => self.config.retry_interval,
@@ -660,6 +674,23 @@ impl Group {
     pub(crate) fn on_leader_down(&mut self, node: &Node<'_>) {
         if let Some(leader) = self.raft.leader() {
             self.raft.peer_down(node.now, leader);
+        }
+    }
+
+    /// Sends a notice to the other replicas, if their releases can decode it.
+    fn notify_replicas(&self, notice: &Notice, node: &mut Node<'_>) {
+        if self.cluster_version >= ClusterVersion::FOURTH {
+            for member in self.raft.membership().members().filter(|it| it.node != self.me.node) {
+                node.frames.to(member.node).notice(self.id, notice);
+            }
+        }
+    }
+
+    pub(crate) fn on_notice(&mut self, notice: Notice, node: &mut Node<'_>) {
+        match notice {
+            Notice::Handoff { key, pushed, served } => {
+                self.on_handoff_progress(key, (pushed, served), node);
+            }
         }
     }
 
@@ -727,6 +758,7 @@ impl Group {
         let has_new_leader = leader != self.leader || term != self.term;
         if has_new_leader {
             self.end_transactions(node);
+            self.handoffs = Handoffs::default();
         }
         (self.role, self.term, self.leader) = (role, term, leader);
         node.leader_changes.push(self.id);
@@ -774,6 +806,7 @@ impl Group {
     }
 
     fn return_all_requests(&mut self, node: &mut Node<'_>) {
+        self.release_held_reads(Instant::MAX, node);
         self.return_writes(ReturnReason::ReplicaUnavailable, &mut |_| true, node);
         self.return_reads(ReturnReason::ReplicaUnavailable, &mut |_| true, node);
     }

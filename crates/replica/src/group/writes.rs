@@ -338,7 +338,7 @@ impl Group {
             }
             proposed => proposed,
         };
-        proposed.map_err(|refused| refused.reason)
+        proposed.inspect(|id| self.handoffs.proposed = id.index).map_err(|refused| refused.reason)
     }
 
     /// Returns whether the group has the cluster version that a write needs. Gateways reject

@@ -12,6 +12,7 @@ mod forwarded;
 mod frames;
 mod gossip;
 mod locks;
+mod notice;
 mod published;
 mod usage;
 
@@ -34,6 +35,7 @@ use crate::txn::messages::LockMessage;
 pub use forwarded::{Asker, Forwarded, ForwardedAnswer, ForwardedRequest};
 pub(crate) use frames::Frames;
 pub use gossip::{BootId, EventSetting, Gossip, Led, LedGroup, LimitSetting};
+pub(crate) use notice::Notice;
 pub use published::Published;
 pub use usage::GroupUsage;
 
@@ -134,6 +136,7 @@ const PUBLISHED: u8 = 13;
 const USAGE: u8 = 14;
 const LOCK: u8 = 15;
 const MEMBERSHIP: u8 = 16;
+const NOTICE: u8 = 17;
 
 /// The version of the encoding of membership messages.
 const MEMBERSHIP_FORMAT: u8 = 1;
@@ -347,12 +350,12 @@ impl Frame {
     }
 
     /// Decodes the next message, or returns `None` at the end of the frame. Skips the messages about
-    /// membership, which are private to the core.
+    /// membership and the notices, which are private to the core.
     ///
     /// # Errors
     /// Fails on a malformed message. The rest of the frame is then unreadable.
     pub fn next_message(&mut self) -> Result<Option<PeerMessage>, FrameError> {
-        while self.next_membership()?.is_some() {}
+        while self.next_membership()?.is_some() || self.next_notice()?.is_some() {}
         if self.offset == self.bytes.len() {
             return Ok(None);
         }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use kontiki_kv::{LockSet, Reply, Txn, TxnId};
 use kontiki_session::types::{Ask, Caller, Failure};
 use kontiki_types::{GroupId, LogTime, NodeId, Term};
@@ -44,6 +45,8 @@ pub(crate) enum TxnOutput {
     ToNode(NodeId, LockMessage),
     /// Tells the node that forwarded this caller's write that the leader has queued it.
     Queued(Caller),
+    /// Queries whether a key of this group can serve its blocked clients.
+    QueryKey(GroupId, Bytes),
 }
 
 /// Identifies a coordinator's request when its result arrives.

@@ -36,7 +36,7 @@ pub(crate) struct Request {
     predecessor: Option<Id>,
     /// The keys that it declares, and those that earlier attempts have used.
     pub(crate) footprint: Footprint,
-    received_at: Instant,
+    pub(crate) received_at: Instant,
     /// The number of attempts that have lost to other writes.
     pub(crate) conflicts: u32,
     /// Whether it is too slow to run while others wait for it.

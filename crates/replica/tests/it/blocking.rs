@@ -1,11 +1,12 @@
-//! Tests of the state machine's watches for blocked clients.
+//! Tests of blocked clients: the state machine's watches, and hand-offs.
 
 use bytes::Bytes;
+use kontiki_kv::Reply;
 use kontiki_kv::command::{Parsed, Read, parse};
-use kontiki_replica::{Ask, Caller, FIRST_GROUP, Target};
-use kontiki_types::LogTime;
+use kontiki_replica::{Answer, Ask, Caller, FIRST_GROUP, Target};
+use kontiki_types::{ClusterVersion, LogTime};
 
-use crate::world::{World, client, set};
+use crate::world::{World, client, session, set};
 
 const TO: Target = Target::Group(FIRST_GROUP);
 
@@ -14,7 +15,7 @@ fn wait(attempts: Vec<Parsed>) -> Ask {
 }
 
 fn block(world: &mut World, key: &str) -> u64 {
-    let pop = parse(&["LPOP".into(), key.to_owned().into()], 0).expect("a command");
+    let pop = parse(&["BLPOP".into(), key.to_owned().into(), "0".into()], 0).expect("a command");
     let ticket = world.request(1, TO, wait(vec![pop]));
     world.answer(1, ticket);
     ticket
@@ -36,4 +37,83 @@ fn only_watches_of_departed_clients_are_dropped() {
     }
     let machine = world.node(1).machines.get_mut(&FIRST_GROUP).expect("a replica");
     assert_eq!(machine.changed(), [Bytes::from("live")]);
+}
+
+fn send(world: &mut World, node: u64, (from, seq): (u64, u64), line: &'static str) -> u64 {
+    let args: Vec<Bytes> = line.split(' ').map(Bytes::from).collect();
+    let ask = match parse(&args, 0).expect("a command") {
+        Parsed::Read(read) => Ask::Read(read),
+        Parsed::Write(write) => {
+            let after = (seq > 1).then(|| seq - 1);
+            Ask::Write(session(client(from), seq, after, "k", &write, world))
+        }
+    };
+    world.request(node, TO, ask)
+}
+
+/// Returns a request's reply, if it has arrived.
+fn reply(world: &mut World, node: u64, ticket: u64) -> Option<Reply> {
+    world.take_answer(node, ticket).map(|answer| match answer {
+        Answer::Reply(reply) => reply,
+        Answer::Failed(failure) => panic!("{failure:?}"),
+    })
+}
+
+/// Returns a cluster in which client 1 is blocked on `k` at node 1.
+fn world_with_waiter() -> World {
+    let mut world = World::with_version(3, &[(1, &[1, 2, 3])], ClusterVersion::NEWEST);
+    world.run(3000);
+    block(&mut world, "k");
+    world
+}
+
+#[test]
+fn later_commands_do_not_overtake_a_blocked_client() {
+    let cases =
+        [("LPOP k", Reply::Nil), ("DEL k", Reply::Integer(0)), ("LLEN k", Reply::Integer(0))];
+    for (line, expected) in cases {
+        for node in 1..=3 {
+            let mut world = world_with_waiter();
+            let push = send(&mut world, 2, (2, 1), "RPUSH k a");
+            world.answer(2, push);
+            let later = send(&mut world, node, (3, 1), line);
+            let unrelated = send(&mut world, node, (4, 1), "SET other 1");
+            world.run(30);
+            assert_eq!(reply(&mut world, node, unrelated), Some(Reply::Ok));
+            let pop = send(&mut world, 1, (1, 1), "LPOP k");
+            world.run(15);
+            assert_eq!(reply(&mut world, 1, pop), Some(Reply::Bulk("a".into())), "{line}");
+            assert_eq!(reply(&mut world, node, later), Some(expected.clone()), "{line} at {node}");
+        }
+    }
+}
+
+#[test]
+fn pipeline_waits_for_a_blocked_client_from_its_first_pop() {
+    let mut world = world_with_waiter();
+    let lines =
+        [(1, "RPUSH k a"), (2, "RPUSH k b"), (3, "LPOP k"), (4, "RPUSH k c"), (5, "LPOP k")];
+    let tickets = lines.map(|(seq, line)| send(&mut world, 2, (2, seq), line));
+    world.run(30);
+    let answered = tickets.map(|ticket| reply(&mut world, 2, ticket).is_some());
+    assert_eq!(answered, [true, true, false, false, false]);
+    send(&mut world, 1, (1, 1), "LPOP k");
+    world.run(20);
+    assert_eq!(reply(&mut world, 2, tickets[2]), Some(Reply::Bulk("b".into())));
+    assert_eq!(reply(&mut world, 2, tickets[4]), Some(Reply::Bulk("c".into())));
+}
+
+#[test]
+fn unresponsive_clients_hold_a_key_for_a_bounded_time() {
+    let mut world = world_with_waiter();
+    for _ in 0..20 {
+        block(&mut world, "k");
+    }
+    let push = send(&mut world, 2, (2, 1), "RPUSH k a");
+    world.answer(2, push);
+    let (pop, read) =
+        (send(&mut world, 2, (2, 2), "LPOP k"), send(&mut world, 3, (3, 1), "LLEN k"));
+    world.run(300);
+    assert_eq!(reply(&mut world, 2, pop), Some(Reply::Bulk("a".into())));
+    assert!(reply(&mut world, 3, read).is_some());
 }

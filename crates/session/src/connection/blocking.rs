@@ -667,7 +667,11 @@ impl Connection {
                 self.start_snapshot_round(Box::new(snapshot), first, requests)
             }
             None => {
-                let txn = CoordinatedTxn::from_command(command, &host.routing_table());
+                let mut txn = CoordinatedTxn::from_command(command, &host.routing_table());
+                // Only the leader that has woken the client lets it go before other writes.
+                if let (Target::Slot(slot), true) = (blocked.parts[part].to, blocked.has_waited) {
+                    txn.home = Some(slot);
+                }
                 self.begin_txn(Box::new(txn), first, host, requests)
             }
         };

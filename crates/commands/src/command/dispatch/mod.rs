@@ -5,3 +5,4 @@ pub(crate) mod execute;
 pub(crate) mod log_format;
 pub(crate) mod long_writes;
 pub(crate) mod properties;
+pub(crate) mod queue_use;

@@ -12,6 +12,7 @@ use kontiki_types::{ClientId, GroupId, Index, Seq};
 
 use super::{Batch, Decision, PESSIMISTIC_FOR, Phase, Planned, Setback};
 use crate::effect::Effect;
+use crate::group::handoff::HOLD_MAX;
 use crate::group::{Group, Node};
 use crate::peer::Refusal;
 use crate::txn::messages::{LockMessageKind, Purpose, StepResult};
@@ -42,6 +43,10 @@ impl Group {
         if plan.needs_memory && batch.was_full {
             return self.refuse_batch(batch, Refusal::OutOfMemory, node);
         }
+        if self.defer_overtaking(&mut batch, &plan, node) {
+            self.release(&batch, node);
+            return self.coordinator.queue.requeue(batch.requests);
+        }
         if batch.lane != Lane::Slow && !plan.participants.is_empty() {
             batch.lane = Lane::Distributed;
         }
@@ -54,6 +59,19 @@ impl Group {
             .extend(groups.into_iter().filter(|it| self.stage_next(&mut planned, *it, node)));
         batch.phase = Phase::Staging(planned);
         self.advance(batch, node);
+    }
+
+    /// Delays the requests that would overtake a blocked client. Returns whether there are any, in
+    /// which case the others must be executed again without them.
+    fn defer_overtaking(&self, batch: &mut Batch, plan: &Plan, node: &Node<'_>) -> bool {
+        let (overtaking, mut has_deferred) = (self.overtaking_requests(plan, node), false);
+        for request in &mut batch.requests {
+            if overtaking.contains(&request.write.id) && node.now < request.received_at + HOLD_MAX {
+                request.back_off(node.now);
+                has_deferred = true;
+            }
+        }
+        has_deferred
     }
 
     /// Sends a group the next chunk of its payload, unless the rest fits into one entry. Returns
@@ -146,6 +164,7 @@ impl Group {
             batch.phase = Phase::Preparing(planned);
             return self.abort(batch, Setback::Conflict, node);
         }
+        self.hand_off_commit(&planned.plan, node);
         let proposed = if planned.plan.is_legacy {
             self.propose(&own.payload, node)
         } else {

@@ -244,7 +244,7 @@ impl Group {
                 active: active.chain(coordinator.decisions.footprints()).collect(),
                 has_room: &|lane| coordinator.has_room(lane),
                 is_held: &|locks| self.locks.is_held(locks),
-                is_queued: &|id| self.locks.is_queued(id),
+                is_queued: &|id| self.locks.is_queued(id) || self.handoffs.holds(id),
             });
             self.coordinator.queue = queue;
             let Some((lane, requests)) = next else { break };

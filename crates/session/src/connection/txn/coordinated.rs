@@ -45,6 +45,8 @@ pub(crate) struct CoordinatedTxn {
     stage: Stage,
     /// The slot that stores the completion record.
     pub(crate) record_slot: Slot,
+    /// The slot whose owner must coordinate, if the choice is not free.
+    pub(crate) home: Option<Slot>,
     /// Deadline for starting another attempt.
     pub(crate) retry_until: Instant,
     /// The ticket of the last request, and its sequence number if it is a write.
@@ -78,6 +80,7 @@ impl CoordinatedTxn {
             missing: Lacked::default(),
             stage: Stage::Executing,
             record_slot: routing.coordinator_slot(&write),
+            home: None,
             retry_until: Instant(0),
             ticket: 0,
             seq: None,
@@ -225,7 +228,7 @@ impl Connection {
             return gateway.step(self, txn, None, host);
         }
         self.cluster.record_groups_of(&txn.write, &routing);
-        txn.record_slot = routing.coordinator_slot(&txn.write);
+        txn.record_slot = txn.home.unwrap_or_else(|| routing.coordinator_slot(&txn.write));
         match self.request_ids.assign(&txn.write, txn.record_slot, host) {
             Ok(write) => TxnAction::Send(Target::Slot(txn.record_slot), Ask::Write(write)),
             Err(refusal) => TxnAction::Done(refusal),

@@ -9,6 +9,8 @@ mod read;
 mod read_group;
 mod request;
 
+pub(crate) use add::XAdd;
+pub(crate) use groups::XAck;
 pub use read::combine_xreads;
 pub use read_group::XReadGroup;
 

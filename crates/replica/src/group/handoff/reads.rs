@@ -1,0 +1,94 @@
+//! The reads that a replica holds during hand-offs.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use kontiki_session::types::PendingRead;
+use kontiki_types::{Index, Instant};
+
+use super::HOLD_MAX;
+use crate::group::{Group, Node};
+
+/// The leader's last [notice](crate::peer::Notice::Handoff) about a key.
+#[derive(Debug)]
+struct Progress {
+    pushed: Index,
+    served: Index,
+    expires: Instant,
+}
+
+#[derive(Debug)]
+struct HeldRead {
+    read: PendingRead,
+    /// The last push before the read. It does not wait for later ones, and so cannot starve.
+    pushed: Index,
+    until: Instant,
+}
+
+#[derive(Debug, Default)]
+pub(in crate::group) struct HeldReads {
+    keys: BTreeMap<Bytes, Progress>,
+    reads: Vec<HeldRead>,
+}
+
+impl HeldReads {
+    pub(in crate::group) fn is_empty(&self) -> bool {
+        self.reads.is_empty()
+    }
+}
+
+impl Group {
+    /// Queues a read for a read index, once the hand-offs of its keys have ended.
+    pub(in crate::group) fn read_after_handoffs(&mut self, read: PendingRead, node: &mut Node<'_>) {
+        let HeldReads { keys, reads } = &mut self.held_reads;
+        let mut pushed = None;
+        if !keys.is_empty() && reads.len() < self.config.waiting_max {
+            read.read.each_key(&mut |key| pushed = pushed.max(keys.get(key).map(|it| it.pushed)));
+        }
+        match pushed {
+            Some(pushed) => reads.push(HeldRead { read, pushed, until: node.now + HOLD_MAX }),
+            None => self.read(read, node),
+        }
+    }
+
+    /// Records the progress of a key's hand-off.
+    pub(in crate::group) fn on_handoff_progress(
+        &mut self,
+        key: Bytes,
+        (pushed, served): (Index, Index),
+        node: &mut Node<'_>,
+    ) {
+        let keys = &mut self.held_reads.keys;
+        if served >= pushed {
+            keys.remove(&key);
+            // At once, since a later read of the key would overtake them.
+            self.release_held_reads(node.now, node);
+        } else if keys.len() < self.config.waiting_max {
+            keys.insert(key, Progress { pushed, served, expires: node.now + HOLD_MAX });
+        }
+    }
+
+    /// Forgets the hand-offs whose final notice was lost, and releases the reads that are due.
+    pub(super) fn poll_held_reads(&mut self, node: &mut Node<'_>) {
+        if !self.held_reads.keys.is_empty() {
+            self.held_reads.keys.retain(|_, progress| progress.expires > node.now);
+            self.release_held_reads(node.now, node);
+        }
+    }
+
+    /// Releases the reads whose hand-offs have ended, or whose hold ends by `now`.
+    pub(in crate::group) fn release_held_reads(&mut self, now: Instant, node: &mut Node<'_>) {
+        let HeldReads { keys, reads } = &mut self.held_reads;
+        let is_due = |held: &mut HeldRead| {
+            let mut is_served = true;
+            held.read.read.each_key(&mut |key| {
+                is_served &= keys.get(key).is_none_or(|progress| progress.served >= held.pushed);
+            });
+            is_served || held.until <= now
+        };
+        let due: Vec<HeldRead> = reads.extract_if(.., is_due).collect();
+        for held in due {
+            self.read(held.read, node);
+        }
+    }
+}
