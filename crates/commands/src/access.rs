@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use kontiki_types::{ClusterVersion, LogTime, Slot};
 use kontiki_values::position::ScanPosition;
-use kontiki_values::{BadBytes, Value};
+use kontiki_values::{BadBytes, PatchedString, Value};
 
 use crate::{EventClass, Meter, Used};
 
@@ -16,6 +16,24 @@ pub struct Record<V = Value> {
     pub expires: Option<LogTime>,
     /// The key's version, taken from a monotonic per-slot counter (rule "key versions").
     pub version: u64,
+}
+
+/// The statistics that a lookup updates.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Lookup {
+    /// Whether it counts as a keyspace hit or miss.
+    pub is_counted: bool,
+    /// Whether it counts as an access for LRU and LFU. Within a write command, every lookup does.
+    pub touches: bool,
+}
+
+impl Lookup {
+    /// The lookup of [`Access::get`].
+    pub const UNCOUNTED: Self = Self { is_counted: false, touches: false };
+    /// The lookup of [`Access::look_up`].
+    pub const READ: Self = Self { is_counted: true, touches: true };
+    /// The lookup of [`Access::look_at`].
+    pub const NO_TOUCH: Self = Self { is_counted: true, touches: false };
 }
 
 /// Read access to the state at one log position. Keys that expire at or before that position's log
@@ -52,6 +70,16 @@ pub trait Access {
     /// Looks up `key` like [`Access::look_up`], but leaves its LRU/LFU statistics untouched.
     fn look_at(&self, key: &[u8]) -> Option<Record> {
         self.look_up(key)
+    }
+
+    /// Looks up `key` for a command that needs only its metadata or part of a string. The value may
+    /// be a [`PatchedString`], which the other lookups assemble.
+    fn get_partial(&self, key: &[u8], lookup: Lookup) -> Option<Record> {
+        match lookup {
+            Lookup::UNCOUNTED => self.get(key),
+            Lookup::NO_TOUCH => self.look_at(key),
+            _ => self.look_up(key),
+        }
     }
 
     /// Returns the key's access statistic, if the eviction policy tracks one.
@@ -169,6 +197,11 @@ pub trait AccessMut: Access {
     /// Sets `key` to a string. See [`AccessMut::put_value`].
     fn put(&mut self, key: &[u8], value: Bytes, expires: Option<LogTime>) {
         self.put_value(key, Value::String(value), expires);
+    }
+
+    /// Sets `key` to a string that was modified in part. See [`AccessMut::put_value`].
+    fn put_patched(&mut self, key: &[u8], value: PatchedString, expires: Option<LogTime>) {
+        self.put(key, value.to_bytes(), expires);
     }
 
     /// Changes only the expiry of a live key, and advances its version.

@@ -20,8 +20,9 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 
+use kontiki_types::ClusterVersion;
 use kontiki_values::checksum::hash64;
-use kontiki_values::{Reply, Value};
+use kontiki_values::{PatchedString, Reply, Value};
 
 /// Steps to visit one element of a collection, for a comparison or a lookup.
 pub(crate) const ELEMENT_STEPS: u64 = 256;
@@ -41,6 +42,9 @@ const BYTES_PER_STEP: u64 = 16;
 /// Beyond this size a copy is several times slower per byte: it misses the caches and faults in
 /// pages.
 const CACHED_BYTES: u64 = 1 << 20;
+
+/// Bytes of a patched string per step of cloning its chunk table.
+const PATCHED_BYTES_PER_STEP: u64 = 512;
 
 /// The step allowance that each command adds. The entry size limit already bounds this much work.
 const COMMAND_STEPS: u64 = 8 << 10;
@@ -138,6 +142,8 @@ struct KeyUsage {
     scanned: u64,
     /// Bytes of the most recently written value.
     written: u64,
+    /// Whether the string was patched since it was last read or written whole.
+    is_patched: bool,
 }
 
 /// The budget usage of one command or transaction.
@@ -261,6 +267,11 @@ impl Usage {
     }
 }
 
+/// Returns the steps to copy a string.
+fn copy_steps(bytes: u64) -> u64 {
+    bytes / BYTES_PER_STEP + bytes.saturating_sub(CACHED_BYTES) / 4
+}
+
 fn add(counter: &Cell<u64>, amount: u64) {
     counter.set(counter.get().saturating_add(amount));
 }
@@ -284,6 +295,16 @@ impl<'a> Meter<'a> {
     /// Returns the usage, unless the running command is exempt from charges.
     fn charged(self) -> Option<&'a Usage> {
         self.0.filter(|usage| !usage.is_exempt())
+    }
+
+    /// Returns the usage of a write of many commands or values.
+    fn transaction(self) -> Option<&'a Usage> {
+        self.0.filter(|usage| usage.scope == Scope::Transaction)
+    }
+
+    /// Returns whether the running command is a write.
+    pub fn is_writing(self) -> bool {
+        self.0.is_some_and(|usage| usage.is_writing.get())
     }
 
     /// Returns whether the running command is charged, so that it can skip an expensive cost
@@ -360,16 +381,61 @@ impl<'a> Meter<'a> {
         match value {
             _ if usage.exceeded.get().is_some() => false,
             Value::String(bytes) if bytes.len() >= AMBIGUOUS_BYTES => {
-                // Rereading the same string is free, e.g. for repeated GETBITs on one bitmap.
-                let hash = Some(hash64(0, key));
-                usage.last_read.replace(hash) == hash
-                    || self.scan(key, bytes.len() as u64 / BYTES_PER_STEP).is_ok()
+                self.assemble(key, bytes.len()) && self.fetch_string(key, bytes.len())
             }
             Value::Form(_, form) if form.len() >= AMBIGUOUS_BYTES => {
                 self.scan(key, form.len() as u64 / 2).is_ok()
             }
             _ => true,
         }
+    }
+
+    /// Charges a lookup like [`Meter::read`], for a command that needs no contiguous string.
+    pub fn read_partial(self, key: &[u8], value: &Value) -> bool {
+        let Some(len) = value.string_len().filter(|len| *len > PatchedString::SMALL_BYTES_MAX)
+        else {
+            return self.read(key, value);
+        };
+        // A string that the transaction has written is in memory.
+        let is_written = |usage: &Usage| usage.with_key_usage(key, |key| key.written > 0);
+        self.work(0).is_ok()
+            && (self.transaction().is_some_and(is_written) || self.fetch_string(key, len))
+    }
+
+    fn fetch_string(self, key: &[u8], len: usize) -> bool {
+        // Rereading the same string is free, e.g. for repeated GETBITs on one bitmap.
+        let hash = Some(hash64(0, key));
+        self.charged().is_none_or(|usage| usage.last_read.replace(hash) == hash)
+            || self.scan(key, len as u64 / BYTES_PER_STEP).is_ok()
+    }
+
+    /// Charges making a string contiguous, if the transaction has patched it. Returns whether the
+    /// command may continue.
+    pub(crate) fn assemble(self, key: &[u8], len: usize) -> bool {
+        let was_patched =
+            |usage: &Usage| usage.with_key_usage(key, |key| std::mem::take(&mut key.is_patched));
+        len <= PatchedString::SMALL_BYTES_MAX
+            || !self.transaction().is_some_and(was_patched)
+            || self.work(copy_steps(len as u64)).is_ok()
+    }
+
+    /// Returns the value to store for a string that was modified in part. From cluster version 4 on,
+    /// a large one stays patched, and its work is that of the modified chunks. Any other is
+    /// contiguous, and charged by [`Meter::write`].
+    pub fn patch(self, version: ClusterVersion, key: &[u8], string: PatchedString) -> Value {
+        if version < ClusterVersion::FOURTH || string.len() <= PatchedString::SMALL_BYTES_MAX {
+            return Value::String(string.to_bytes());
+        }
+        if let Some(usage) = self.transaction() {
+            let (len, copied) = (string.len() as u64, string.copied_bytes() as u64);
+            let before = usage.with_key_usage(key, |key| {
+                key.is_patched |= copied > 0;
+                std::mem::replace(&mut key.written, len)
+            });
+            usage.written.set(usage.written.get().saturating_sub(before).saturating_add(len));
+            drop(self.work(copy_steps(copied) + len / PATCHED_BYTES_PER_STEP));
+        }
+        string.into_value()
     }
 
     /// Charges the row of a written value. Large collections are updated page by page, in
@@ -381,25 +447,26 @@ impl<'a> Meter<'a> {
             Value::Form(_, form) if form.len() >= AMBIGUOUS_BYTES => form.len(),
             _ => return,
         };
-        let Some(usage) = self.charged().filter(|usage| usage.scope == Scope::Transaction) else {
+        let Some(usage) = self.transaction() else {
             return;
         };
         // The row replaces the transaction's previous write to this key, e.g. for repeated SETBITs
         // on one bitmap.
         if bytes >= AMBIGUOUS_BYTES {
-            let before =
-                usage.with_key_usage(key, |key| std::mem::replace(&mut key.written, bytes as u64));
+            let before = usage.with_key_usage(key, |key| {
+                key.is_patched = false;
+                std::mem::replace(&mut key.written, bytes as u64)
+            });
             usage.written.set(usage.written.get().saturating_sub(before));
         }
         add(&usage.written, bytes as u64);
         // The usage retains the error, which aborts the transaction after this command.
-        let bytes = bytes as u64;
-        drop(self.work(bytes / BYTES_PER_STEP + bytes.saturating_sub(CACHED_BYTES) / 4));
+        drop(self.work(copy_steps(bytes as u64)));
     }
 
     /// Charges a collection that is about to be written whole under `key`.
     pub(crate) fn copy(self, key: &[u8], value: &Value) -> Result<(), Reply> {
-        let Some(usage) = self.charged().filter(|usage| usage.scope == Scope::Transaction) else {
+        let Some(usage) = self.transaction() else {
             return Ok(());
         };
         let bytes = match value {

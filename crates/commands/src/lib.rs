@@ -16,7 +16,7 @@ pub mod sha1;
 pub mod speculation;
 pub mod write_request;
 
-pub use access::{Access, AccessMut, Record};
+pub use access::{Access, AccessMut, Lookup, Record};
 pub use budget::Meter;
 pub use command::table;
 pub use command::txn::protocol::{TxnId, WITHDRAWN};

@@ -34,14 +34,14 @@ use kontiki_commands::budget::SLOT_TABLE_STEPS;
 use kontiki_commands::command::txn::watch::ABSENT_VERSION;
 use kontiki_commands::key_usage::AccessTable;
 use kontiki_commands::notifications::Events;
-use kontiki_commands::{Access, AccessMut, EventClass, Meter, Record, Used};
+use kontiki_commands::{Access, AccessMut, EventClass, Lookup, Meter, Record, Used};
 use kontiki_values::checksum::hash64;
 use kontiki_values::collection::pages::PageLocation;
 use kontiki_values::layout::{self, Header};
 use kontiki_values::page_key::PageKey;
 use kontiki_values::position::ScanPosition;
 use kontiki_values::value::PagedValue;
-use kontiki_values::{BadBytes, Kind, PageRows, Row, Store, Value, sizes};
+use kontiki_values::{BadBytes, PageRows, PatchedString, Row, Store, Value, sizes};
 
 /// Flag set in the version of a key that has expired but is not deleted yet. It makes the version
 /// differ from every version that the key had before, whether live or absent.
@@ -122,6 +122,22 @@ impl<S: Store> Batch<'_, S> {
         }?;
         let header = self.check(row.header())?;
         Some((header, row))
+    }
+
+    /// Returns a live key's record, charges it, and updates the statistics.
+    fn find(&self, key: &[u8], lookup: Lookup, extent: Extent) -> Option<Record> {
+        let position = ScanPosition::of(key);
+        let row = self.row(position, key).filter(|(header, _)| !header.is_expired(self.now));
+        // Entries of earlier versions must be charged as they were then.
+        let extent =
+            if self.cluster_version < ClusterVersion::FOURTH { Extent::Whole } else { extent };
+        let found = row.and_then(|(header, row)| {
+            extent.read(key, header, &self.decode_row(position, key, row)?, self.meter)
+        });
+        if found.is_some() && lookup.touches {
+            self.record_access(position);
+        }
+        if lookup.is_counted { self.lookups.count(found) } else { found }
     }
 
     /// Returns the location of the key's pages, if it is a paged collection.
@@ -398,23 +414,19 @@ impl<S: Store> Access for Batch<'_, S> {
     }
 
     fn get(&self, key: &[u8]) -> Option<Record> {
-        let position = ScanPosition::of(key);
-        let (header, row) =
-            self.row(position, key).filter(|(header, _)| !header.is_expired(self.now))?;
-        let record = record(header, &self.decode_row(position, key, row)?, self.now)?;
-        self.meter.read(key, &record.value).then_some(record)
+        self.find(key, Lookup::UNCOUNTED, Extent::Whole)
     }
 
     fn look_up(&self, key: &[u8]) -> Option<Record> {
-        let record = self.look_at(key);
-        if record.is_some() {
-            self.record_access(ScanPosition::of(key));
-        }
-        record
+        self.find(key, Lookup::READ, Extent::Whole)
     }
 
     fn look_at(&self, key: &[u8]) -> Option<Record> {
-        self.lookups.count(self.get(key))
+        self.find(key, Lookup::NO_TOUCH, Extent::Whole)
+    }
+
+    fn get_partial(&self, key: &[u8], lookup: Lookup) -> Option<Record> {
+        self.find(key, lookup, Extent::Partial)
     }
 
     fn used(&self, key: &[u8]) -> Option<Used> {
@@ -478,6 +490,11 @@ impl<S: Store> AccessMut for Batch<'_, S> {
         });
     }
 
+    fn put_patched(&mut self, key: &[u8], value: PatchedString, expires: Option<LogTime>) {
+        let value = self.meter().patch(self.level(), key, value);
+        self.put_value(key, value, expires);
+    }
+
     fn borrow(&mut self, key: &[u8]) -> Option<Record> {
         let record = self.get(key)?;
         if let Value::Held(_) = record.value {
@@ -505,9 +522,8 @@ impl<S: Store> AccessMut for Batch<'_, S> {
         if let Some((header, row)) = self.row(position, key)
             && !header.is_expired(self.now)
         {
-            // The expiry is in the row header, so the whole row is rewritten.
-            if header.kind == Kind::String {
-                self.meter.write(key, &row.value(header.kind));
+            if let Some(string) = PatchedString::of(&row.value(header.kind)) {
+                return self.put_patched(key, string, expires);
             }
             let expires = expires.map(|at| at.max(LogTime(1)));
             self.write(position, key, expires, Some(header), |_, _, version| {
@@ -602,10 +618,31 @@ impl<S: Store> AccessMut for Batch<'_, S> {
     }
 }
 
-/// Converts a row to a record. Returns `None` if it has expired at `now`.
-pub(crate) fn record(header: Header, row: &Row, now: LogTime) -> Option<Record> {
-    let Header { kind, expires, version, .. } = header;
-    (!header.is_expired(now)).then(|| Record { value: row.value(kind), expires, version })
+/// The part of a string that a lookup needs.
+#[derive(Clone, Copy)]
+pub(crate) enum Extent {
+    Whole,
+    /// See [`Access::get_partial`].
+    Partial,
+}
+
+impl Extent {
+    /// Converts a live row to a record. Returns `None` if that exceeds the budget.
+    #[inline]
+    pub(crate) fn read(
+        self,
+        key: &[u8],
+        header: Header,
+        row: &Row,
+        meter: Meter<'_>,
+    ) -> Option<Record> {
+        let Header { kind, expires, version, .. } = header;
+        let value = match self {
+            Self::Whole => Some(row.value(kind).contiguous()).filter(|it| meter.read(key, it)),
+            Self::Partial => Some(row.value(kind)).filter(|it| meter.read_partial(key, it)),
+        };
+        Some(Record { value: value?, expires, version })
+    }
 }
 
 /// Returns the key version that clients observe at `now`. An absent key has the version of its

@@ -4,7 +4,7 @@ use std::cell::Cell;
 
 use bytes::Bytes;
 use kontiki_commands::key_usage::AccessTable;
-use kontiki_commands::{Access, Meter, Record, Used};
+use kontiki_commands::{Access, Lookup, Meter, Record, Used};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClusterVersion, LogTime, Slot};
 use kontiki_values::layout::{self, Header};
@@ -12,7 +12,7 @@ use kontiki_values::page_key::PageKey;
 use kontiki_values::position::ScanPosition;
 use kontiki_values::{BadBytes, Row, Store};
 
-use crate::batch::{keyspace_version, record, version};
+use crate::batch::{Extent, keyspace_version, version};
 use crate::expiry::first_expiry;
 use crate::ownership::first_unserved;
 use crate::state::delta_log::Tables;
@@ -55,6 +55,39 @@ impl<S: Store> QueryView<'_, S> {
             self.needs_tick.set(true);
         }
         Some((header, row))
+    }
+
+    /// Returns a live key's record, and updates the statistics.
+    #[inline]
+    fn find(&self, key: &[u8], lookup: Lookup, extent: Extent) -> Option<Record> {
+        let found = self.record(key, extent);
+        if let Some(uses) = self.key_usage.filter(|_| lookup.touches && found.is_some()) {
+            uses.record_access(ScanPosition::of(key), self.now());
+        }
+        if lookup.is_counted { self.lookups.count(found) } else { found }
+    }
+
+    fn record(&self, key: &[u8], extent: Extent) -> Option<Record> {
+        let position = ScanPosition::of(key);
+        let (header, mut row) = self.row(position, key)?;
+        let now = match injected(InjectedBug::ExpiryByLocalClock) {
+            true => self.clock,
+            false => self.expired_by,
+        };
+        if header.is_expired(now) {
+            return None;
+        }
+        let slot_incarnation =
+            (position.slot(), self.tables.slots.get(position.slot()).incarnation);
+        if let Some(decoded) =
+            self.check(materialize(&Stored(self.store), slot_incarnation, &row, |_| {
+                self.store.page_rows()
+            }))?
+        {
+            self.store.unfolded(&self.row_key(position, key), &decoded);
+            row = decoded;
+        }
+        extent.read(key, header, &row, self.meter)
     }
 
     /// Returns the expiry in a key's row, even if it has passed.
@@ -139,38 +172,19 @@ impl<S: Store> Access for QueryView<'_, S> {
     }
 
     fn get(&self, key: &[u8]) -> Option<Record> {
-        let position = ScanPosition::of(key);
-        let (header, mut row) = self.row(position, key)?;
-        let now = match injected(InjectedBug::ExpiryByLocalClock) {
-            true => self.clock,
-            false => self.expired_by,
-        };
-        if header.is_expired(now) {
-            return None;
-        }
-        let slot_incarnation =
-            (position.slot(), self.tables.slots.get(position.slot()).incarnation);
-        if let Some(decoded) =
-            self.check(materialize(&Stored(self.store), slot_incarnation, &row, |_| {
-                self.store.page_rows()
-            }))?
-        {
-            self.store.unfolded(&self.row_key(position, key), &decoded);
-            row = decoded;
-        }
-        record(header, &row, now).filter(|record| self.meter.read(key, &record.value))
+        self.find(key, Lookup::UNCOUNTED, Extent::Whole)
     }
 
     fn look_up(&self, key: &[u8]) -> Option<Record> {
-        let record = self.look_at(key);
-        if let Some(uses) = self.key_usage.filter(|_| record.is_some()) {
-            uses.record_access(ScanPosition::of(key), self.now());
-        }
-        record
+        self.find(key, Lookup::READ, Extent::Whole)
     }
 
     fn look_at(&self, key: &[u8]) -> Option<Record> {
-        self.lookups.count(self.get(key))
+        self.find(key, Lookup::NO_TOUCH, Extent::Whole)
+    }
+
+    fn get_partial(&self, key: &[u8], lookup: Lookup) -> Option<Record> {
+        self.find(key, lookup, Extent::Partial)
     }
 
     fn used(&self, key: &[u8]) -> Option<Used> {

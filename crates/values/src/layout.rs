@@ -46,7 +46,7 @@ pub const FORMAT: u8 = 1;
 /// The format version of the data row of a paged collection.
 const WITH_PAGES: u8 = 2;
 /// The size of a data row's header: format, type, expiry and version.
-const HEADER: usize = 18;
+pub(crate) const HEADER: usize = 18;
 /// The header size including the generation and edition of the pages.
 const LONG_HEADER: usize = HEADER + 16;
 

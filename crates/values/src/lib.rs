@@ -6,7 +6,7 @@
 //!
 //! | area | modules | contents |
 //! |---|---|---|
-//! | values | [`value`], [`kind`], [`collection`] | A [`Value`] is a string, list, hash, set, sorted set or stream. Large collections are copy-on-write trees, stored as pages. |
+//! | values | [`value`], [`kind`], [`collection`], [`patched_string`] | A [`Value`] is a string, list, hash, set, sorted set or stream. Large collections are copy-on-write trees, stored as pages. |
 //! | derived types | [`geo`], [`hyperloglog`], [`integer`] | Geohashes in sorted sets; sketches and integers in strings. |
 //! | storage | [`store`], [`mem_store`], [`layout`], [`page_key`], [`position`], [`sizes`] | The [`Store`] interface to a state engine, the format of each [`Row`], the `SCAN` order, and key sizes for `maxmemory`. |
 //! | log codec | [`codec`], [`reply`] | The encoding of commands and of each [`Reply`], in log entries and completion records. |
@@ -36,6 +36,7 @@ pub mod kind;
 pub mod layout;
 pub mod mem_store;
 pub mod page_key;
+pub mod patched_string;
 pub mod position;
 pub mod rdb;
 pub mod reply;
@@ -48,6 +49,7 @@ pub use collection::{Collection, FormLimits};
 pub use encoding::BadBytes;
 pub use kind::Kind;
 pub use mem_store::{MemStore, MemView};
+pub use patched_string::PatchedString;
 pub use reply::Reply;
 pub use store::{PageRows, Store, StoreError, StoreView, WriteSet};
 pub use value::{Held, Row, Value};

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use kontiki_types::Slot;
 
 use crate::collection::pages::{PageLoader, Pages, Source};
-use crate::{BadBytes, Row};
+use crate::{BadBytes, Kind, Row, layout};
 
 /// The approximate overhead per key, in bytes: slot, incarnation, scan hash, version, expiry and
 /// engine metadata.
@@ -17,10 +17,12 @@ pub const OVERHEAD: usize = 48;
 
 /// Returns the size of a key with this row, including the pages of a large collection.
 pub fn key_size(key: &[u8], row: &Row) -> Result<u64, BadBytes> {
-    let has_pages = row.header()?.location.is_some();
+    let header = row.header()?;
+    let has_pages = header.location.is_some();
     let value = match row {
         Row::Bytes(row) if !has_pages => row.len(),
         Row::Held(held) if has_pages => held.bytes(),
+        Row::Held(held) if header.kind == Kind::String => layout::HEADER + held.bytes(),
         // The trunk stores the size, so no page is read.
         Row::Bytes(_) => {
             let source = Source::Lazy(Arc::new(NoPages));

@@ -24,7 +24,7 @@ pub enum Value {
     String(Bytes),
     /// A serialized collection.
     Form(Kind, Bytes),
-    /// A large collection, decoded in memory.
+    /// A large collection, decoded in memory, or a [`PatchedString`](crate::PatchedString).
     Held(Arc<dyn Collection>),
 }
 

@@ -4,17 +4,27 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use kontiki_types::{ClusterVersion, LogTime, Slot, split_key};
-use kontiki_values::{BadBytes, Value};
+use kontiki_values::{BadBytes, PatchedString, Value};
 
 use super::{Speculation, SpeculationFailure};
 use crate::budget::SLOT_TABLE_STEPS;
 use crate::command::ScanPosition;
 use crate::command::txn::fetch::{Fetch, Fetched};
-use crate::{Access, AccessMut, EventClass, Meter, Record};
+use crate::{Access, AccessMut, EventClass, Lookup, Meter, Record};
 
 impl Speculation<'_> {
     fn selected_database(&self) -> u8 {
         self.database.get().unwrap_or(0)
+    }
+
+    /// Looks up a key, and assembles a patched string.
+    fn get_whole(&self, key: &[u8], lookup: Lookup) -> Option<Record> {
+        let record = self.get_partial(key, lookup)?;
+        // Replicas replay only the writes. An exceeded budget aborts after this command.
+        if let Some(len) = record.value.string_len().filter(|_| self.meter().is_writing()) {
+            self.meter().assemble(key, len);
+        }
+        Some(Record { value: record.value.contiguous(), ..record })
     }
 
     /// Writes a key to the overlay.
@@ -88,6 +98,10 @@ impl Access for Speculation<'_> {
     }
 
     fn get(&self, key: &[u8]) -> Option<Record> {
+        self.get_whole(key, Lookup::UNCOUNTED)
+    }
+
+    fn get_partial(&self, key: &[u8], _: Lookup) -> Option<Record> {
         self.trace_access(key);
         self.current_record(key).filter(|record| self.load(&record.value))
     }
@@ -185,6 +199,11 @@ impl AccessMut for Speculation<'_> {
         self.put_record(key, Record { value, expires, version: 0 });
     }
 
+    fn put_patched(&mut self, key: &[u8], value: PatchedString, expires: Option<LogTime>) {
+        let value = self.meter().patch(self.level(), key, value);
+        self.put_value(key, value, expires);
+    }
+
     fn borrow(&mut self, key: &[u8]) -> Option<Record> {
         self.trace_access(key);
         match self.changes.take(key) {
@@ -202,9 +221,12 @@ impl AccessMut for Speculation<'_> {
     }
 
     fn set_expiry(&mut self, key: &[u8], expires: Option<LogTime>) {
-        if let Some(record) = self.get(key) {
-            self.put_record(key, Record { expires, ..record });
-        }
+        let Some(record) = self.get_partial(key, Lookup::UNCOUNTED) else { return };
+        let value = match PatchedString::of(&record.value) {
+            Some(string) => self.meter().patch(self.level(), key, string),
+            None => record.value,
+        };
+        self.put_record(key, Record { value, expires, version: record.version });
     }
 
     fn remove(&mut self, key: &[u8]) -> bool {

@@ -19,7 +19,7 @@ use crate::command::generic::expiry::{Expire, Persist, Ttl};
 use crate::command::generic::keys::{Copy, Exists, Move, Rename, Type};
 use crate::command::txn::fetch::{Detached, Fetch, Fetched, KeyState};
 use crate::command::{LARGE, Parsed, SYSTEM_KEYS, SlotRanges, Write};
-use crate::{Access, Record};
+use crate::{Access, Lookup, Record};
 
 /// The maximum bytes of values cached in the read set. For further keys, only the version is kept.
 const CACHED_BYTES_MAX: usize = 16 << 20;
@@ -161,8 +161,8 @@ impl<'a> Source<'a> {
     /// Returns whether a value may be cached. Strings and small collections are cheap to reread, and
     /// a script may read any number of them. A paged collection is evicted by the size of its pages.
     fn add_to_cache(&self, value: &Value) -> bool {
-        let is_paged =
-            matches!(value, Value::Held(collection) if collection.bytes() > INLINE_BYTES);
+        let is_paged = value.string_len().is_none()
+            && matches!(value, Value::Held(collection) if collection.bytes() > INLINE_BYTES);
         is_paged || !value.is_loaded() || self.add_cached_bytes(value.weight())
     }
 
@@ -217,7 +217,12 @@ impl Speculation<'_> {
     /// Validates the own group's reads. A key that was absent need only still be absent.
     fn is_valid(&self, reads: &ReadSet, state: &dyn Access) -> bool {
         let own = self.source.own;
-        let version = |key| state.get(key).filter(|record| self.is_live(record)).map(|r| r.version);
+        let version = |key| {
+            state
+                .get_partial(key, Lookup::UNCOUNTED)
+                .filter(|record| self.is_live(record))
+                .map(|r| r.version)
+        };
         let mut keys = reads.keys.iter().filter(|(_, read)| read.group == own);
         let mut versions = reads.versions.iter().filter(|(group, ..)| *group == own);
         let mut scripts = reads.scripts.iter().filter(|((group, _), _)| *group == own);

@@ -74,7 +74,7 @@ pub fn write(connection: u64, requests: &[&str]) -> Write {
 
 /// Executes the writes speculatively on the current state, and returns their entry. All of them
 /// must succeed.
-fn entry(group: &Group, now: u64, writes: &[Write]) -> Proposal {
+pub fn entry(group: &Group, now: u64, writes: &[Write]) -> Proposal {
     entry_on(&Applied(&group.machine), now, writes)
 }
 

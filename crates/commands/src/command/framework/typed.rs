@@ -8,11 +8,11 @@ use kontiki_types::LogTime;
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_values::collection::Typed;
 use kontiki_values::collection::blob::Blob;
-use kontiki_values::{Kind, Reply, Value};
+use kontiki_values::{Kind, PatchedString, Reply, Value};
 
 use super::error;
 use crate::command::{Parsed, Read};
-use crate::{Access, AccessMut, Record};
+use crate::{Access, AccessMut, Lookup, Record};
 
 /// Returns the string at `key`, for a write command.
 pub(crate) fn get_string(state: &dyn Access, key: &[u8]) -> Result<Option<Record<Bytes>>, Reply> {
@@ -25,6 +25,18 @@ pub(crate) fn look_up_string(
     key: &[u8],
 ) -> Result<Option<Record<Bytes>>, Reply> {
     state.look_up(key).map(require_string).transpose()
+}
+
+/// Returns the string at `key` and its expiry, for a command that reads or modifies part of it. An
+/// absent key reads as an empty string.
+pub(crate) fn partial_string(
+    state: &dyn Access,
+    key: &[u8],
+    lookup: Lookup,
+) -> Result<(PatchedString, Option<LogTime>), Reply> {
+    let Some(record) = state.get_partial(key, lookup) else { return Ok(Default::default()) };
+    let string = PatchedString::of(&record.value).ok_or_else(|| error::fixed(error::WRONG_TYPE))?;
+    Ok((string, record.expires))
 }
 
 /// Returns a command that replies `live` if `key` holds a string, and `absent` if it does not

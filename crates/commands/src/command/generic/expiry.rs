@@ -11,7 +11,7 @@ use crate::command::framework::args::{Args, is};
 use crate::command::framework::declare::{Cost, ReadCommand, WriteCommand, command};
 use crate::command::framework::entry::{Category, Entry, Flag, Group, KeySpec};
 use crate::command::framework::error;
-use crate::{Access, AccessMut, EventClass};
+use crate::{Access, AccessMut, EventClass, Lookup};
 
 pub(crate) const COMMANDS: &[&Entry] =
     &[&EXPIRE, &EXPIREAT, &EXPIRETIME, &PERSIST, &PEXPIRE, &PEXPIREAT, &PEXPIRETIME, &PTTL, &TTL];
@@ -86,7 +86,9 @@ impl Field for ExpireCondition {
 impl WriteCommand for Expire {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
         let Self { key, deadline, condition } = self;
-        let Some(record) = state.get(key) else { return Ok(Reply::Integer(0)) };
+        let Some(record) = state.get_partial(key, Lookup::UNCOUNTED) else {
+            return Ok(Reply::Integer(0));
+        };
         let at = deadline.millis(state);
         let current = record.expires.map(signed_millis);
         let is_rejected = condition.if_none && current.is_some()
@@ -176,7 +178,9 @@ command! {
 
 impl WriteCommand for Persist {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let had_expiry = state.get(&self.key).is_some_and(|record| record.expires.is_some());
+        let had_expiry = state
+            .get_partial(&self.key, Lookup::UNCOUNTED)
+            .is_some_and(|record| record.expires.is_some());
         if had_expiry {
             state.set_expiry(&self.key, None);
             state.tell(EventClass::Generic, "persist", &self.key);
@@ -245,7 +249,9 @@ impl ReadCommand for Ttl {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         const NO_KEY: i64 = -2;
         const NO_EXPIRY: i64 = -1;
-        let Some(record) = state.look_at(&self.key) else { return Ok(Reply::Integer(NO_KEY)) };
+        let Some(record) = state.get_partial(&self.key, Lookup::NO_TOUCH) else {
+            return Ok(Reply::Integer(NO_KEY));
+        };
         let Some(expires) = record.expires else { return Ok(Reply::Integer(NO_EXPIRY)) };
         let from = if self.absolute { 0 } else { signed_millis(state.now()) };
         let millis = signed_millis(expires) - from;

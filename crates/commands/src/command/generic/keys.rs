@@ -14,7 +14,7 @@ use crate::command::framework::reply::length;
 use crate::command::numeric::text;
 use crate::command::txn::writes::Assign;
 use crate::command::{Parsed, Read};
-use crate::{Access, AccessMut, EventClass, Record, Used};
+use crate::{Access, AccessMut, EventClass, Lookup, Record, Used};
 
 pub(crate) const COMMANDS: &[&Entry] =
     &[&COPY, &DEL, &EXISTS, &MEMORY, &MOVE, &OBJECT, &RENAME, &RENAMENX, &TOUCH, &TYPE, &UNLINK];
@@ -218,7 +218,9 @@ command! {
 impl ReadCommand for Type {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         Ok(Reply::Simple(
-            state.look_at(&self.key).map_or("none", |record| record.value.kind().name()),
+            state
+                .get_partial(&self.key, Lookup::NO_TOUCH)
+                .map_or("none", |record| record.value.kind().name()),
         ))
     }
 
@@ -402,7 +404,7 @@ impl ObjectUse {
 
 impl ReadCommand for ObjectUse {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
-        let is_live = state.look_at(&self.key).is_some();
+        let is_live = state.get_partial(&self.key, Lookup::NO_TOUCH).is_some();
         Ok(if is_live { self.reply(state.used(&self.key)) } else { Reply::Nil })
     }
 }

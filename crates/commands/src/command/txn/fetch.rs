@@ -11,8 +11,8 @@ use kontiki_values::collection::pages::PageLocation;
 use kontiki_values::position::ScanPosition;
 use kontiki_values::{Kind, Value};
 
-use crate::Access;
 use crate::command::slot_ranges::{SlotRanges, split_served, to_ranges};
+use crate::{Access, Lookup};
 
 /// The size at which a response with several keys or pages is cut short.
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
@@ -137,7 +137,7 @@ impl Field for Detached {
 impl KeyState {
     /// Reads the state of a key, without loading any pages.
     pub(crate) fn of(state: &dyn Access, key: &[u8]) -> Self {
-        let Some(record) = state.get(key) else {
+        let Some(record) = state.get_partial(key, Lookup::UNCOUNTED) else {
             return Self { version: state.version(key), expires: None, value: None };
         };
         let trunk = if record.value.is_loaded() { None } else { record.value.trunk() };

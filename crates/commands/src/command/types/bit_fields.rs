@@ -1,18 +1,18 @@
 //! BITFIELD and BITFIELD_RO: integers of arbitrary width at arbitrary bit offsets.
 
 use bytes::Bytes;
-use kontiki_values::Reply;
+use kontiki_types::ClusterVersion;
 use kontiki_values::codec::{DecodeError, Field, Reader, fields, tagged};
+use kontiki_values::{PatchedString, Reply};
 
-use super::bits::{self, bit_at, mask};
-use super::strings::{padded, value_and_expiry};
+use super::bits::{self, bit_at, set_bit};
 use crate::command::framework::args::{fail, is, parse_integer};
 use crate::command::framework::declare::{ReadCommand, WriteCommand, command};
 use crate::command::framework::entry::{Category, Entry, Flag, Group, KeySpec};
 use crate::command::framework::error;
-use crate::command::framework::typed::look_up_string;
+use crate::command::framework::typed::partial_string;
 use crate::command::numeric::text;
-use crate::{Access, AccessMut, EventClass};
+use crate::{Access, AccessMut, EventClass, Lookup};
 
 pub(crate) const COMMANDS: &[&Entry] = &[&BITFIELD, &BITFIELD_RO];
 
@@ -194,8 +194,7 @@ fn parse_overflow(argument: &Bytes) -> Result<Overflow, Reply> {
 
 impl ReadCommand for BitFieldRo {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
-        let record = look_up_string(state, &self.key)?;
-        let value = record.map_or(Bytes::new(), |record| record.value);
+        let (value, _) = partial_string(state, &self.key, Lookup::READ)?;
         Ok(Reply::Array(self.ops.iter().map(|op| Reply::Integer(get(&value, op) as i64)).collect()))
     }
 }
@@ -203,13 +202,16 @@ impl ReadCommand for BitFieldRo {
 impl WriteCommand for BitField {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
         let Self { key, ops } = self;
-        let (before, expires) = value_and_expiry(state, key)?;
+        let (before, expires) = partial_string(state, key, Lookup::UNCOUNTED)?;
         // The string grows to fit every write operation, even one that fails on overflow.
         let writes = ops.iter().filter(|op| op.action != BitFieldAction::Get);
         let bits = writes.map(|op| op.offset + u64::from(op.integer.bits())).max().unwrap_or(0);
+        let mut value = before.clone();
         // The parser bounds the offset by the maximum value size.
-        let mut value = padded(&before, bits.div_ceil(8) as usize);
-        state.meter().scan(key, value.len() as u64 / 16)?;
+        value.grow(bits.div_ceil(8) as usize);
+        if state.level() < ClusterVersion::FOURTH {
+            state.meter().scan(key, value.len() as u64 / 16)?;
+        }
         let has_grown = value.len() > before.len();
         let mut emits_event = false;
         let mut replies = Vec::with_capacity(ops.len());
@@ -218,8 +220,8 @@ impl WriteCommand for BitField {
             emits_event |= written.is_some_and(|has_changed| has_changed || has_grown);
             replies.push(reply);
         }
-        if value != before {
-            state.put(key, value.into(), expires);
+        if has_grown || ops.iter().any(|op| get(&value, op) != get(&before, op)) {
+            state.put_patched(key, value, expires);
         }
         if emits_event {
             state.tell(EventClass::String, "setbit", key);
@@ -229,7 +231,7 @@ impl WriteCommand for BitField {
 }
 
 /// Executes one operation. Returns its reply and, if it wrote, whether the integer changed.
-fn execute_op(value: &mut [u8], op: &BitFieldOp) -> (Reply, Option<bool>) {
+fn execute_op(value: &mut PatchedString, op: &BitFieldOp) -> (Reply, Option<bool>) {
     let before = get(value, op);
     let (requested, overflow) = match op.action {
         BitFieldAction::Get => return (Reply::Integer(before as i64), None),
@@ -278,21 +280,15 @@ fn wrap(number: i128, integer: IntegerType) -> i128 {
     }
 }
 
-fn get(value: &[u8], op: &BitFieldOp) -> i128 {
+fn get(value: &PatchedString, op: &BitFieldOp) -> i128 {
     let end = op.offset + u64::from(op.integer.bits());
     let bits = (op.offset..end).fold(0, |bits, at| bits << 1 | i128::from(bit_at(value, at)));
     wrap(bits, op.integer)
 }
 
-fn put(value: &mut [u8], op: &BitFieldOp, number: i128) {
+fn put(value: &mut PatchedString, op: &BitFieldOp, number: i128) {
     let bits = u64::from(op.integer.bits());
     for bit in 0..bits {
-        let at = op.offset + bits - 1 - bit;
-        let byte = &mut value[(at / 8) as usize];
-        if number >> bit & 1 == 1 {
-            *byte |= mask(at);
-        } else {
-            *byte &= !mask(at);
-        }
+        set_bit(value, op.offset + bits - 1 - bit, number >> bit & 1 == 1);
     }
 }

@@ -1,8 +1,8 @@
 //! Bitmap commands. Bit 0 is the most significant bit of byte 0.
 
 use bytes::Bytes;
-use kontiki_values::Reply;
 use kontiki_values::codec::{fields, tagged};
+use kontiki_values::{PatchedString, Reply};
 
 use super::strings::{clamp, padded, value_and_expiry};
 use crate::command::framework::args::{Args, fail, is, parse_integer};
@@ -10,10 +10,10 @@ use crate::command::framework::declare::{Cost, ReadCommand, WriteCommand, comman
 use crate::command::framework::entry::{Category, Entry, Flag, Group, KeySpec};
 use crate::command::framework::error;
 use crate::command::framework::reply::length;
-use crate::command::framework::typed::{if_string, look_up_string};
+use crate::command::framework::typed::{if_string, look_up_string, partial_string};
 use crate::command::numeric::text;
 use crate::command::{MAX_VALUE_BYTES, Parsed};
-use crate::{Access, AccessMut, EventClass};
+use crate::{Access, AccessMut, EventClass, Lookup};
 
 pub(crate) const COMMANDS: &[&Entry] = &[&BITCOUNT, &BITOP, &BITPOS, &GETBIT, &SETBIT];
 
@@ -34,9 +34,8 @@ command! {
 
 impl ReadCommand for GetBit {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
-        let record = look_up_string(state, &self.key)?;
-        let bit = record.is_some_and(|record| bit_at(&record.value, self.offset));
-        Ok(Reply::Integer(i64::from(bit)))
+        let (string, _) = partial_string(state, &self.key, Lookup::READ)?;
+        Ok(Reply::Integer(i64::from(bit_at(&string, self.offset))))
     }
 
     fn cost(&self) -> Cost {
@@ -45,13 +44,19 @@ impl ReadCommand for GetBit {
 }
 
 /// Returns the bit at `offset`. Bits past the end are zero.
-pub(crate) fn bit_at(bytes: &[u8], offset: u64) -> bool {
-    let byte = usize::try_from(offset / 8).ok().and_then(|at| bytes.get(at));
-    byte.is_some_and(|byte| byte & mask(offset) != 0)
+pub(crate) fn bit_at(string: &PatchedString, offset: u64) -> bool {
+    usize::try_from(offset / 8).is_ok_and(|at| string.byte(at) & mask(offset) != 0)
+}
+
+/// Sets or clears the bit at `offset`, which the parser bounds by the maximum value size.
+pub(crate) fn set_bit(string: &mut PatchedString, offset: u64, bit: bool) {
+    let at = (offset / 8) as usize;
+    let byte = string.byte(at);
+    string.write(at, &[if bit { byte | mask(offset) } else { byte & !mask(offset) }]);
 }
 
 /// Returns the mask of a bit within its byte.
-pub(crate) fn mask(offset: u64) -> u8 {
+fn mask(offset: u64) -> u8 {
     0x80 >> (offset % 8)
 }
 
@@ -72,7 +77,7 @@ const SETBIT: Entry = Entry::new("setbit", 4, Group::Bitmap, "2.2.0")
     .keys(&[KeySpec::new("RW access update", 1, 0, 1)])
     .syntax("key offset value#")
     .parses_to::<SetBit>(parse_setbit)
-    .doc("O(N) in the length of the value", "Sets or clears the bit at an offset.")
+    .doc("O(1)", "Sets or clears the bit at an offset.")
     .differs("Strings are limited to 8 MiB.");
 
 command! {
@@ -83,14 +88,11 @@ command! {
 impl WriteCommand for SetBit {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
         let Self { key, offset, bit } = self;
-        let (before, expires) = value_and_expiry(state, key)?;
-        let old = bit_at(&before, *offset);
-        // The parser bounds the offset by the maximum value size.
-        let at = (offset / 8) as usize;
-        if old != *bit || at >= before.len() {
-            let mut value = padded(&before, at + 1);
-            value[at] = if *bit { value[at] | mask(*offset) } else { value[at] & !mask(*offset) };
-            state.put(key, value.into(), expires);
+        let (mut string, expires) = partial_string(state, key, Lookup::UNCOUNTED)?;
+        let old = bit_at(&string, *offset);
+        if old != *bit || offset / 8 >= string.len() as u64 {
+            set_bit(&mut string, *offset, *bit);
+            state.put_patched(key, string, expires);
             state.tell(EventClass::String, "setbit", key);
         }
         Ok(Reply::Integer(i64::from(old)))

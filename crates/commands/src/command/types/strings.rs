@@ -12,13 +12,13 @@ use crate::command::framework::declare::{
 use crate::command::framework::entry::{Category, Entry, Flag, Group, KeySpec};
 use crate::command::framework::error;
 use crate::command::framework::reply::length;
-use crate::command::framework::typed::{get_string, if_string, look_up_string};
+use crate::command::framework::typed::{get_string, if_string, look_up_string, partial_string};
 use crate::command::generic::deadline::{
     Expiry, ExpiryOption, ExpiryOptions, ResolvedExpiry, parse_deadline,
 };
 use crate::command::generic::expiry::apply_deadline;
 use crate::command::{MAX_VALUE_BYTES, Parsed};
-use crate::{Access, AccessMut, EventClass};
+use crate::{Access, AccessMut, EventClass, Lookup};
 
 pub(crate) const COMMANDS: &[&Entry] = &[
     &APPEND, &GET, &GETDEL, &GETEX, &GETRANGE, &GETSET, &MGET, &MSET, &MSETNX, &PSETEX, &SET,
@@ -42,19 +42,13 @@ command! {
 impl WriteCommand for Append {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
         let Self { key, value } = self;
-        let Some(record) = get_string(state, key)? else {
-            state.put(key, value.clone(), None);
-            state.tell(EventClass::String, "append", key);
-            return Ok(length(value.len()));
-        };
-        let total = record.value.len() + value.len();
-        if total > MAX_VALUE_BYTES {
+        let (mut string, expires) = partial_string(state, key, Lookup::UNCOUNTED)?;
+        let total = string.len() + value.len();
+        if total > MAX_VALUE_BYTES && (!string.is_empty() || state.get(key).is_some()) {
             return Err(error::fixed(error::TOO_LONG));
         }
-        let mut updated = Vec::with_capacity(total);
-        updated.extend_from_slice(&record.value);
-        updated.extend_from_slice(value);
-        state.put(key, updated.into(), record.expires);
+        string.write(string.len(), value);
+        state.put_patched(key, string, expires);
         state.tell(EventClass::String, "append", key);
         Ok(length(total))
     }
@@ -182,18 +176,12 @@ command! {
 impl ReadCommand for GetRange {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         let Self { key, start, end } = self;
-        let record = look_up_string(state, key)?;
-        let value = record.map_or(Bytes::new(), |record| record.value);
+        let (value, _) = partial_string(state, key, Lookup::READ)?;
         Ok(match clamp(*start, *end, value.len()) {
             // An inverted negative range is empty, even if clamping to a short string would make it
             // valid.
             Some(_) if *start < 0 && *end < 0 && start > end => Reply::Bulk(Bytes::new()),
-            // Copy a small range. A slice would pin the whole value in memory, but be charged only
-            // for its length.
-            Some((start, end)) if end - start < value.len() / 2 => {
-                Reply::Bulk(Bytes::copy_from_slice(&value[start..=end]))
-            }
-            Some((start, end)) => Reply::Bulk(value.slice(start..=end)),
+            Some((start, end)) => Reply::Bulk(value.slice(start..end + 1)),
             None => Reply::Bulk(Bytes::new()),
         })
     }
@@ -503,18 +491,17 @@ command! {
 impl WriteCommand for SetRange {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
         let Self { key, offset, value } = self;
-        let (before, expires) = value_and_expiry(state, key)?;
+        let (mut string, expires) = partial_string(state, key, Lookup::UNCOUNTED)?;
         if value.is_empty() {
-            return Ok(length(before.len()));
+            return Ok(length(string.len()));
         }
         let end = usize::try_from(*offset).ok().and_then(|offset| offset.checked_add(value.len()));
         let Some(end) = end.filter(|&end| end <= MAX_VALUE_BYTES) else {
             return Err(error::fixed(error::TOO_LONG));
         };
-        let mut updated = padded(&before, end);
-        updated[end - value.len()..end].copy_from_slice(value);
-        let total = updated.len();
-        state.put(key, updated.into(), expires);
+        string.write(end - value.len(), value);
+        let total = string.len();
+        state.put_patched(key, string, expires);
         state.tell(EventClass::String, "setrange", key);
         Ok(length(total))
     }
@@ -542,7 +529,7 @@ command! {
 
 impl ReadCommand for StrLen {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
-        Ok(length(look_up_string(state, &self.key)?.map_or(0, |record| record.value.len())))
+        Ok(length(partial_string(state, &self.key, Lookup::READ)?.0.len()))
     }
 
     fn cost(&self) -> Cost {
@@ -563,7 +550,7 @@ fn string_reply(state: &dyn Access, key: &[u8]) -> Result<Reply, Reply> {
     Ok(look_up_string(state, key)?.map_or(Reply::Nil, |record| Reply::Bulk(record.value)))
 }
 
-/// Returns a string and its expiry, for a partial update. An absent key reads as an empty string.
+/// Returns a string and its expiry, for a write command. An absent key reads as an empty string.
 pub(crate) fn value_and_expiry(
     state: &dyn Access,
     key: &[u8],
