@@ -32,6 +32,8 @@ pub(crate) enum Input {
     Requests { connection: u64, requests: Vec<Request>, at: kontiki_types::Instant },
     /// A pub/sub message from a client, for the subscribers on all nodes.
     Publish(Message),
+    /// A notice that a connection has left work in the cluster view.
+    PollView,
     /// A change of the keyspace notification flags.
     SetEventFlags(EventFlags),
     /// A change of the `maxmemory` limit.

@@ -39,6 +39,7 @@ mod txn;
 pub use self::core::{Core, Opened};
 pub use effect::{Effect, Pace, ScriptTrace};
 pub use group::{GroupConfig, GroupStatus, Speculation, required_version};
+pub use kontiki_session::cluster_view::ClusterView;
 pub use kontiki_session::connection::{
     COMPATIBLE_WITH, Connection, ConnectionLimits, NativeTxn, Port, QueueBudget, audited_args,
     encode_reply, native_command, quoted, reply_bytes, reply_too_large,

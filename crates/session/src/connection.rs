@@ -18,6 +18,7 @@ mod dispatch;
 mod legacy_v2;
 mod multi;
 mod pause;
+mod peer_calls;
 mod pipeline;
 mod pubsub;
 mod redis;
@@ -42,6 +43,7 @@ use cluster::ClusterState;
 use cluster::slot_map::SlotMapKind;
 use multi::MultiState;
 use pause::PauseState;
+use peer_calls::{Broadcast, SubscriptionBarrier};
 use pipeline::logged_reads::LoggedReads;
 use pipeline::order::{InFlight, OrderScope};
 use pipeline::queue::ReplyQueue;
@@ -192,6 +194,8 @@ pub struct Connection {
     cluster: ClusterState,
     multi: MultiState,
     pause: PauseState,
+    broadcast: Broadcast,
+    subscription_barrier: SubscriptionBarrier,
     subscriber: Subscriber,
     tracking: ClientTracking,
     queue: ReplyQueue,
@@ -215,6 +219,8 @@ impl Connection {
             cluster: ClusterState::default(),
             multi: MultiState::new(QueueBudget::new(usize::MAX)),
             pause: PauseState::default(),
+            broadcast: Broadcast::None,
+            subscription_barrier: SubscriptionBarrier::default(),
             subscriber: Subscriber::default(),
             tracking: ClientTracking::default(),
             queue: ReplyQueue::default(),
@@ -267,7 +273,7 @@ impl Connection {
         self
     }
 
-    /// Returns the connection's id on its node, as reported by `CLIENT ID`.
+    /// Returns the connection's id, as reported by `CLIENT ID`.
     pub fn id(&self) -> u64 {
         self.client.id()
     }
@@ -307,6 +313,7 @@ impl Connection {
         !self.client.is_closing()
             && !self.client.has_pending_select()
             && !self.is_paused()
+            && !self.awaits_peers()
             && self.queue.can_accept(self.limits.pipeline)
     }
 
@@ -330,7 +337,7 @@ impl Connection {
     /// Returns whether every accepted command is either answered or blocked with no attempt in
     /// flight.
     pub fn is_idle(&self) -> bool {
-        self.queue.is_idle()
+        self.queue.is_idle() && !self.awaits_peers()
     }
 
     /// Returns whether the client has an open `MULTI` or `WATCH`, which it would have to redo on

@@ -20,6 +20,7 @@ pub use clients::{ClientRegistry, Description, KillFilter, Pause};
 pub use config::{CrossSlot, Redirect, RedisMode, ServerConfig};
 pub use telemetry::{ARGUMENT_BYTES_MAX, ARGUMENTS_MAX, Call, Monitoring, SlowCall, Telemetry};
 
+use crate::cluster_view::ClusterView;
 use crate::routing_table::RoutingTable;
 use crate::subscriptions::{Message, Subscriptions};
 use crate::tracking::{Invalidations, Tracking};
@@ -136,6 +137,11 @@ pub trait PubSub {
     /// Calls `f` on the node's subscription table.
     fn with_subscriptions(&self, f: &mut dyn FnMut(&mut Subscriptions)) {
         f(&mut Subscriptions::default());
+    }
+
+    /// Calls `f` on the node's view of its peers' clients. Without one, commands cover one node.
+    fn with_cluster_view(&self, f: &mut dyn FnMut(&mut ClusterView)) {
+        let _ = f;
     }
 
     /// Publishes a message on all nodes. Returns the number of local subscribers that received it.

@@ -10,6 +10,7 @@
 //! requests to `kontiki-replica`, which routes and replicates them. That crate depends on this one,
 //! and re-exports its main types.
 //!
+//! - [`cluster_view`]: the subscribers and connections of the other nodes.
 //! - [`connection`]: the per-connection state machine.
 //! - [`host`]: the node-wide services that a connection uses.
 //! - [`routing_table`]: a node's view of slot owners, group leaders and node addresses.
@@ -17,6 +18,7 @@
 //! - [`tracking`]: the node-wide tracking table for client-side caching.
 //! - [`types`]: requests, answers, failures and node metadata, shared with `kontiki-replica`.
 
+pub mod cluster_view;
 #[doc(hidden)]
 pub mod compat;
 pub mod connection;

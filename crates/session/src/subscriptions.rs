@@ -111,12 +111,34 @@ pub struct Subscriptions {
     shards: Names,
     /// The subscriptions of each connection.
     connections: BTreeMap<u64, BTreeSet<(Topic, Bytes)>>,
+    /// The names whose counts have changed since they were last replicated, if they are replicated.
+    journal: Option<BTreeSet<(Topic, Bytes)>>,
 }
 
 impl Subscriptions {
+    /// Creates a table that records its changes for the node's cluster view.
+    pub fn journaled() -> Self {
+        Self { journal: Some(BTreeSet::new()), ..Self::default() }
+    }
+
+    pub(crate) fn has_journal_entries(&self) -> bool {
+        self.journal.as_ref().is_some_and(|journal| !journal.is_empty())
+    }
+
+    pub(crate) fn take_journal(&mut self) -> BTreeSet<(Topic, Bytes)> {
+        self.journal.as_mut().map(std::mem::take).unwrap_or_default()
+    }
+
+    fn record_change(&mut self, topic: Topic, name: &Bytes) {
+        if let Some(journal) = &mut self.journal {
+            journal.insert((topic, name.clone()));
+        }
+    }
+
     /// Subscribes or unsubscribes a connection.
     pub fn set(&mut self, connection: u64, topic: Topic, name: &Bytes, subscribes: bool) {
         if subscribes {
+            self.record_change(topic, name);
             self.names_mut(topic).entry(name.clone()).or_default().insert(connection);
             self.connections.entry(connection).or_default().insert((topic, name.clone()));
         } else if let Some(subscribed) = self.connections.get_mut(&connection) {
@@ -129,6 +151,7 @@ impl Subscriptions {
     }
 
     fn remove(&mut self, connection: u64, topic: Topic, name: &Bytes) {
+        self.record_change(topic, name);
         let names = self.names_mut(topic);
         if let Some(subscribers) = names.get_mut(name) {
             subscribers.remove(&connection);

@@ -72,7 +72,7 @@ impl Gauges {
         let older = unread.saturating_sub(output.len());
         set(&self.output, unread);
         set(&self.output_capacity, older + output.capacity());
-        self.is_reading.store(is_reading, Ordering::Relaxed);
+        self.is_reading.store(is_reading || connection.awaits_peers(), Ordering::Relaxed);
         self.is_blocked.store(connection.is_blocked(), Ordering::Relaxed);
         self.is_paused.store(connection.is_paused(), Ordering::Relaxed);
     }

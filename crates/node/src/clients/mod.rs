@@ -4,6 +4,7 @@ pub(crate) mod backpressure;
 pub(crate) mod buffer_trim;
 pub(crate) mod deferred_replies;
 pub(crate) mod gauges;
+pub(crate) mod ids;
 pub(crate) mod large_requests;
 pub(crate) mod monitors;
 pub(crate) mod outbox;

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use kontiki_kv::EventFlags;
-use kontiki_replica::{Invalidations, Subscriptions, Tracking};
+use kontiki_replica::{ClusterView, Invalidations, Subscriptions, Tracking};
 use kontiki_types::LogTime;
 
 use crate::clients::output_limits::OutputLimits;
@@ -16,6 +16,8 @@ const EVENTS_MARGIN_MILLIS: u64 = 2000;
 /// The subscriptions and tracked keys of all connections, and their output limits.
 pub(crate) struct PubSub {
     subscriptions: Mutex<Subscriptions>,
+    /// Locked before `subscriptions` and the registry.
+    view: Mutex<ClusterView>,
     limits: Mutex<OutputLimits>,
     tracking: Mutex<Tracking>,
     /// The enabled keyspace notifications, as [`EventFlags::bits`].
@@ -28,9 +30,10 @@ pub(crate) struct PubSub {
 impl PubSub {
     /// Creates the state. `started` is the wall clock at process start, and `tracking_bytes_max`
     /// limits the tracking table.
-    pub(crate) fn new(started: LogTime, tracking_bytes_max: usize) -> Self {
+    pub(crate) fn new(started: LogTime, tracking_bytes_max: usize, view: ClusterView) -> Self {
         Self {
-            subscriptions: Mutex::default(),
+            subscriptions: Mutex::new(Subscriptions::journaled()),
+            view: Mutex::new(view),
             limits: Mutex::default(),
             tracking: Mutex::new(Tracking::new(tracking_bytes_max)),
             events: AtomicU16::new(0),
@@ -40,6 +43,11 @@ impl PubSub {
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, Subscriptions> {
         self.subscriptions.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Locks and returns the view of the other nodes' clients.
+    pub(crate) fn view(&self) -> MutexGuard<'_, ClusterView> {
+        self.view.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn limits(&self) -> OutputLimits {

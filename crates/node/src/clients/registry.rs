@@ -74,16 +74,16 @@ impl Registry {
     /// Registers a connection, unless `max` are already open.
     pub(crate) fn open(
         &self,
+        id: u64,
         peer: SocketAddr,
         local: SocketAddr,
         max: usize,
-    ) -> Option<(u64, Arc<Outbox>)> {
+    ) -> Option<Arc<Outbox>> {
         let mut entries = self.lock();
         if entries.len() >= max {
             self.rejected.fetch_add(1, Ordering::Relaxed);
             return None;
         }
-        let id = self.next_id();
         let outbox = Arc::new(Outbox::new(Arc::clone(&self.full_outboxes)));
         entries.insert(
             id,
@@ -97,10 +97,10 @@ impl Registry {
         );
         self.open.store(entries.len(), Ordering::Relaxed);
         self.accepted.fetch_add(1, Ordering::Relaxed);
-        Some((id, outbox))
+        Some(outbox)
     }
 
-    /// Allocates a unique id for a connection or call.
+    /// Allocates a unique id for a native call or an internal session.
     pub(crate) fn next_id(&self) -> u64 {
         self.last_id.fetch_add(1, Ordering::Relaxed) + 1
     }
@@ -128,6 +128,12 @@ impl Registry {
     /// Wakes every connection's task.
     pub(crate) fn wake_all(&self) {
         self.lock().values().for_each(|entry| entry.outbox.wake());
+    }
+
+    /// Wakes the given connections' tasks.
+    pub(crate) fn wake_ids(&self, ids: &[u64]) {
+        let entries = self.lock();
+        ids.iter().filter_map(|id| entries.get(id)).for_each(|entry| entry.outbox.wake());
     }
 
     /// Returns whether the node is draining connections.

@@ -2,6 +2,7 @@
 //! and dispatches its effects.
 
 mod change;
+mod cluster_view;
 mod membership;
 mod throttle;
 
@@ -83,6 +84,7 @@ pub(crate) struct EventLoop {
     /// See [`Effect::Full`].
     is_store_full: bool,
     housekeeping_at: kontiki_types::Instant,
+    poll_view_at: kontiki_types::Instant,
     /// The number of client publishes passed to the core. `save_counts_at` is the time of the next
     /// checkpoint of the counts.
     sequenced_publishes: u64,
@@ -136,6 +138,7 @@ impl EventLoop {
             next_change: 0,
             is_store_full: false,
             housekeeping_at: kontiki_types::Instant(0),
+            poll_view_at: kontiki_types::Instant(0),
             sequenced_publishes: 0,
             save_counts_at: kontiki_types::Instant(0),
             routing_version: None,
@@ -257,6 +260,7 @@ impl EventLoop {
                 self.sequenced_publishes += u64::from(ControlMessage::decode(&message).is_none());
                 core.publish(&message);
             }
+            Input::PollView => self.poll_view_at = kontiki_types::Instant(0),
             Input::SetEventFlags(flags) => core.set_events(flags),
             Input::SetLimit(limit) => core.set_limit(limit),
             Input::Ask { to, caller, ask } => {
@@ -333,7 +337,10 @@ impl EventLoop {
                 self.apply.request(StageRequest::ReadState { group, look, reply });
             }
             Input::PauseIo => core.pause_background_io(),
-            Input::Peer(event) => self.event_log.record_peer_event(event, clock::now()),
+            Input::Peer(event) => {
+                self.report_connection_to_view(&event);
+                self.event_log.record_peer_event(event, clock::now());
+            }
             Input::ThrottleSlots { group, slots } => core.throttle(group, slots),
             Input::Loads(sender) => drop(sender.send(core.loads())),
             Input::DescribeReplica { group, reply } => {
@@ -403,6 +410,7 @@ impl EventLoop {
 
     /// Dispatches the core's effects.
     fn dispatch_effects(&mut self) -> Option<LoopExit> {
+        self.poll_view();
         let mut effects = std::mem::take(&mut self.effects);
         self.core.set_reads_slow(self.node.engine.waits_for_disk());
         self.core.flush(&mut effects);

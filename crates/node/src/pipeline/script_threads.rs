@@ -209,7 +209,9 @@ impl Control for ScriptControl {
     }
 
     fn receivers(&mut self, message: &Emitted) -> usize {
-        self.1.pubsub.lock().for_each_match(&message.clone().into(), |_, _| ())
+        let message = message.clone().into();
+        let remote = self.1.pubsub.view().receivers(&message);
+        self.1.pubsub.lock().for_each_match(&message, |_, _| ()) + remote
     }
 
     fn kill(&mut self, functions: bool) -> bool {

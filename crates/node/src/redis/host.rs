@@ -12,8 +12,8 @@ use kontiki_replica::host::{
     Topology,
 };
 use kontiki_replica::{
-    AclDenial, Call, CrossSlot, Description, Invalidations, KillFilter, Message, Pause, Port,
-    Redirect, RedisMode, RoutingTable, SlowCall, Subscriptions, Tracking,
+    AclDenial, Call, ClusterView, CrossSlot, Description, Invalidations, KillFilter, Message,
+    Pause, Port, Redirect, RedisMode, RoutingTable, SlowCall, Subscriptions, Tracking,
 };
 use kontiki_types::{Instant, LogTime, NodeId};
 
@@ -175,6 +175,10 @@ impl ClientRegistry for Shared {
 impl PubSub for Shared {
     fn with_subscriptions(&self, f: &mut dyn FnMut(&mut Subscriptions)) {
         f(&mut self.clients.pubsub.lock());
+    }
+
+    fn with_cluster_view(&self, f: &mut dyn FnMut(&mut ClusterView)) {
+        self.clients.update_view(f);
     }
 
     fn publish(&self, message: Message) -> usize {

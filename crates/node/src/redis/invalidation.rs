@@ -11,9 +11,10 @@ use kontiki_types::ClientId;
 use crate::shared::ClientServices;
 
 impl ClientServices {
-    /// Delivers invalidations to clients.
-    pub(crate) fn send_invalidations(&self, invalidations: Invalidations) {
+    /// Delivers invalidations to clients, also to `REDIRECT` targets on other nodes.
+    pub(crate) fn send_invalidations(&self, mut invalidations: Invalidations) {
         if !invalidations.is_empty() {
+            self.update_view(|view| view.relay(&mut invalidations));
             self.local.registry.deliver_messages(invalidations, self.pubsub.limits().subscribers());
         }
     }

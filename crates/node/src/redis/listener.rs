@@ -108,8 +108,8 @@ fn accept(
     let node = Arc::clone(node);
     let local = stream.local_addr().unwrap_or(peer);
     let _ = socket_options::configure(&stream, node.local.settings.tcp_keepalive());
-    let Some((id, outbox)) =
-        node.local.registry.open(peer, local, node.local.settings.maxclients())
+    let id = node.local.next_connection_id();
+    let Some(outbox) = node.local.registry.open(id, peer, local, node.local.settings.maxclients())
     else {
         if kind.port == Port::Plain {
             // Best effort: the rejected client may not be reading.
@@ -142,6 +142,7 @@ fn accept(
         }
         node.local.registry.close(id);
         node.clients.send_invalidations(node.clients.pubsub.remove_connection(id));
+        node.clients.update_view(|view| view.remove_connection(id, &node.clients.pubsub.lock()));
         node.clients.monitors.set(id, false);
     });
 }
@@ -307,10 +308,11 @@ impl Session {
             self.reserve_input();
             self.outbox.gauges.update(&mut self.connection, &self.input, unread, reads);
             let input = reads.then_some(&mut self.input);
+            let writes = unread > 0 && !self.connection.is_output_held();
             // Each arm only records its event. The top of the loop does the follow-up work for all
             // of them.
             tokio::select! {
-                ready = self.socket.ready(input, unread > 0) => match ready? {
+                ready = self.socket.ready(input, writes) => match ready? {
                     Ready::Read(0) => return Ok(()),
                     Ready::Read(_) if closes_on_input => return self.close().await,
                     Ready::Read(bytes) => self.record_input(bytes),
@@ -475,7 +477,9 @@ impl Session {
             let unread = self.unread();
             self.outbox.gauges.record_output_peak(unread, self.connection.clock());
             self.output_peak.record(self.connection.output());
-            self.output.write(&mut self.socket, self.connection.output())?;
+            if self.connection.release_output(&*self.node) {
+                self.output.write(&mut self.socket, self.connection.output())?;
+            }
             let written = unread - self.unread();
             self.node.local.metrics.statistics.count_output(written);
             if written > 0 {

@@ -49,10 +49,10 @@ pub(crate) async fn serve(listener: TcpListener, node: Arc<ControlPlane>) {
         while sessions.try_join_next().is_some() {}
         let local = stream.local_addr().unwrap_or(peer);
         let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else { continue };
-        let Some((id, _)) = node.local.registry.open(peer, local, node.local.settings.maxclients())
-        else {
+        let id = node.local.next_connection_id();
+        if node.local.registry.open(id, peer, local, node.local.settings.maxclients()).is_none() {
             continue;
-        };
+        }
         let session = SentinelSession {
             node: Arc::clone(&node),
             id,

@@ -3,7 +3,7 @@
 use super::LocalNode;
 use std::sync::Arc;
 
-use kontiki_replica::QueueBudget;
+use kontiki_replica::{ClusterView, QueueBudget};
 use tokio::sync::{Notify, Semaphore};
 
 use crate::clients::backpressure::FlowControl;
@@ -16,6 +16,7 @@ use crate::clients::read_ahead::ReadAheadBudget;
 use crate::clients::users::UserCache;
 use crate::config::memory::Budgets;
 use crate::config::settings::LiveSettings;
+use crate::input::Input;
 use crate::runtime::clock;
 
 /// The tracking table gets 1/`TRACKING_SHARE` of the connection memory.
@@ -45,14 +46,27 @@ pub(crate) struct ClientServices {
 impl ClientServices {
     pub(super) fn new(local: Arc<LocalNode>, budgets: &Budgets) -> Self {
         let connections = usize::try_from(budgets.connections).unwrap_or(usize::MAX);
+        // A stream must have room for all subscriptions.
+        let queue_bytes_max = subscription_bytes(&local.settings, budgets);
+        let view = ClusterView::new(local.random(), queue_bytes_max);
         Self {
             local,
-            pubsub: PubSub::new(clock::wall_time(), connections / TRACKING_SHARE),
+            pubsub: PubSub::new(clock::wall_time(), connections / TRACKING_SHARE, view),
             pauses: Pauses::default(),
             monitors: Monitors::default(),
             users: UserCache::default(),
             users_are_stale: Notify::new(),
             publish_counts: PublishCounts::default(),
+        }
+    }
+
+    /// Calls `f` on the cluster view, and wakes the event loop if that leaves work for it.
+    pub(crate) fn update_view(&self, f: impl FnOnce(&mut ClusterView)) {
+        let mut view = self.pubsub.view();
+        let was_woken = view.needs_poll();
+        f(&mut view);
+        if view.needs_poll() && !was_woken {
+            self.local.events.send(Input::PollView);
         }
     }
 }
@@ -76,7 +90,7 @@ pub(crate) struct ConnectionBudgets {
 impl ConnectionBudgets {
     pub(super) fn new(settings: &LiveSettings, budgets: &Budgets) -> Self {
         let connections = usize::try_from(budgets.connections).unwrap_or(usize::MAX);
-        let transactions = connections.max(2 * settings.entry_bytes_max());
+        let transactions = transaction_bytes(settings, budgets);
         Self {
             rdb_downloads: Semaphore::new(1),
             flow: Arc::new(FlowControl::new(
@@ -85,9 +99,17 @@ impl ConnectionBudgets {
                 budgets.connections,
             )),
             transactions: QueueBudget::new(transactions),
-            subscriptions: QueueBudget::new(transactions.saturating_mul(SUBSCRIPTION_FACTOR)),
+            subscriptions: QueueBudget::new(subscription_bytes(settings, budgets)),
             large_requests: RequestBudget::new(transactions),
             read_ahead: Arc::new(ReadAheadBudget::new(connections / READ_AHEAD_SHARE)),
         }
     }
+}
+
+fn transaction_bytes(settings: &LiveSettings, budgets: &Budgets) -> usize {
+    usize::try_from(budgets.connections).unwrap_or(usize::MAX).max(2 * settings.entry_bytes_max())
+}
+
+fn subscription_bytes(settings: &LiveSettings, budgets: &Budgets) -> usize {
+    transaction_bytes(settings, budgets).saturating_mul(SUBSCRIPTION_FACTOR)
 }

@@ -11,6 +11,7 @@ use kontiki_types::{ClientId, GroupId, Incarnation, Instant, LogTime, NodeId, Sl
 use tokio::sync::{Notify, oneshot};
 
 use crate::audit::AuditLog;
+use crate::clients::ids::ConnectionIds;
 use crate::clients::registry::Registry;
 use crate::config::management::Management;
 use crate::config::settings::LiveSettings;
@@ -32,6 +33,7 @@ pub(crate) struct LocalNode {
     pub(crate) audit: AuditLog,
     pub(crate) recorder: Recorder,
     pub(crate) registry: Registry,
+    connection_ids: ConnectionIds,
     pub(crate) events: InboxSender<Input>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) published: PublishedState,
@@ -91,6 +93,7 @@ impl LocalNode {
             audit: AuditLog::new(id, management.audit_log.clone()),
             recorder: Recorder::default(),
             registry: Registry::new(settings.output_bytes_max),
+            connection_ids: ConnectionIds::default(),
             settings,
             limit: Mutex::default(),
             events,
@@ -108,6 +111,12 @@ impl LocalNode {
 
     pub(crate) fn routing_table(&self) -> Arc<RoutingTable> {
         Arc::clone(&self.routing.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Allocates the id of a new connection.
+    pub(crate) fn next_connection_id(&self) -> u64 {
+        let routing = self.routing_table();
+        self.connection_ids.allocate(self.id, routing.nodes.keys().copied(), clock::wall_time())
     }
 
     pub(crate) fn knows_topology(&self) -> bool {

@@ -6,6 +6,7 @@
 
 mod blocking;
 mod cluster;
+mod cluster_view;
 mod evidence;
 mod fence;
 mod forwarding;
@@ -136,6 +137,8 @@ struct Queues {
     internal_answers: VecDeque<(Caller, Answer)>,
     /// The requests and messages of coordinators.
     txn_outputs: VecDeque<TxnOutput>,
+    /// The cluster view's packets since the last flush, each with its sender.
+    view_packets: Vec<(NodeId, Bytes)>,
 }
 
 impl Core {
@@ -225,6 +228,10 @@ impl Core {
             }
             if let Some((group, notice)) = frame.next_notice()? {
                 self.with_group(group, |group, node| group.on_notice(notice, node));
+                continue;
+            }
+            if let Some(packet) = frame.next_view_packet()? {
+                self.queues.view_packets.push((from, packet));
                 continue;
             }
             let Some(message) = frame.next_message()? else { break };
@@ -336,6 +343,7 @@ impl Core {
     /// the outputs are batched too.
     pub fn flush(&mut self, effects: &mut Vec<Effect>) {
         self.queues.election_events.clear();
+        self.queues.view_packets.clear();
         self.enforce_limit();
         self.drain_returned();
         self.poll_router();

@@ -137,6 +137,7 @@ const USAGE: u8 = 14;
 const LOCK: u8 = 15;
 const MEMBERSHIP: u8 = 16;
 const NOTICE: u8 = 17;
+const VIEW_PACKET: u8 = 18;
 
 /// The version of the encoding of membership messages.
 const MEMBERSHIP_FORMAT: u8 = 1;
@@ -227,6 +228,11 @@ impl FrameBuilder {
     pub(crate) fn membership(&mut self, message: &MembershipMessage) {
         let bytes = kontiki_shard::wire::to_bytes(MEMBERSHIP_FORMAT, message);
         self.message(MEMBERSHIP, |out| out.extend(bytes));
+    }
+
+    /// Adds a packet of the cluster view. Only for nodes that support cluster version 4.
+    pub(crate) fn view_packet(&mut self, packet: &[u8]) {
+        self.message(VIEW_PACKET, |out| out.extend_from_slice(packet));
     }
 
     pub(crate) fn io_pause(&mut self) {
@@ -349,13 +355,27 @@ impl Frame {
         decoded.map(Some).or_else(|_| self.malformed("a membership message cannot be decoded"))
     }
 
+    /// Returns the next message if it is a packet of the cluster view.
+    pub(crate) fn next_view_packet(&mut self) -> Result<Option<Bytes>, FrameError> {
+        let end = self.bytes.len();
+        if self.bytes.get(self.offset) != Some(&VIEW_PACKET) {
+            return Ok(None);
+        }
+        self.offset += 1;
+        let length = self.u32(end)? as usize;
+        Ok(Some(Bytes::copy_from_slice(self.take(length, end)?)))
+    }
+
     /// Decodes the next message, or returns `None` at the end of the frame. Skips the messages about
-    /// membership and the notices, which are private to the core.
+    /// membership, the notices and the view packets, which are private to the core.
     ///
     /// # Errors
     /// Fails on a malformed message. The rest of the frame is then unreadable.
     pub fn next_message(&mut self) -> Result<Option<PeerMessage>, FrameError> {
-        while self.next_membership()?.is_some() || self.next_notice()?.is_some() {}
+        while self.next_membership()?.is_some()
+            || self.next_notice()?.is_some()
+            || self.next_view_packet()?.is_some()
+        {}
         if self.offset == self.bytes.len() {
             return Ok(None);
         }

@@ -289,9 +289,10 @@ impl Connection {
         blocked.timeout().into_iter().chain(blocked.paused_until).min()
     }
 
-    /// Times out a blocked command, or resumes a command whose pause has ended.
+    /// Times out a blocked command, or resumes a command whose pause or broadcast has ended.
     pub fn tick(&mut self, host: &(impl AsHost + ?Sized), requests: &mut Vec<Request>) {
         let host = host.as_host();
+        self.resume_broadcast(host, requests);
         if self.is_paused() {
             return self.resume(host, requests);
         }

@@ -184,6 +184,11 @@ impl ClusterState {
         self.is_cluster_client(host).then(|| host.node_id())
     }
 
+    /// Returns whether `PUBSUB`, `CLIENT` and the count of `PUBLISH` span all nodes for this client.
+    pub(crate) fn sees_all_nodes(&self, host: &dyn Host) -> bool {
+        !self.is_cluster_client(host)
+    }
+
     /// Returns the mode that `INFO` and `HELLO` report to this client; never [`RedisMode::Auto`].
     pub(crate) fn reported_mode(&self, host: &dyn Host) -> RedisMode {
         match host.redis_mode() {

@@ -40,6 +40,9 @@ impl Connection {
     ) {
         self.accounting.begin(args);
         let step = self.interpret(args, host);
+        if self.broadcast.is_parked() {
+            return;
+        }
         if host.is_monitored() {
             self.feed_monitors(args, &step, host);
         }
@@ -110,6 +113,11 @@ impl Connection {
         }
         if let Some(failure) = self.topology_timeout(entry, host) {
             return Step::Reply(failure);
+        }
+        if entry.is_local()
+            && let Some(step) = self.broadcast_first(name, args, host)
+        {
+            return step;
         }
         if self.multi.is_open() {
             if entry.is(Flag::NoMulti) {

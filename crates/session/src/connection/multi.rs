@@ -77,6 +77,11 @@ impl MultiState {
         self.transaction.as_ref().is_some_and(|transaction| transaction.may_write)
     }
 
+    /// Returns the queued commands that `EXEC` will execute locally.
+    pub(crate) fn local_commands(&self) -> &[LocalCommand] {
+        self.transaction.as_ref().map_or(&[], |transaction| &transaction.locals)
+    }
+
     pub(crate) fn begin(&mut self) {
         self.transaction = Some(Transaction::default());
     }

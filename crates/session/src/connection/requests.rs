@@ -287,7 +287,8 @@ impl Connection {
         self.multi.release_memory();
         while let Some(front) = self.queue.front_mut() {
             if let Some(host) = host {
-                front.run_deferred(&self.client, host);
+                let barrier = &mut self.subscription_barrier;
+                front.run_deferred(&self.client, &self.cluster, barrier, host);
             }
             // An `EXEC` that contains `SELECT` is always the last accepted command.
             if self.client.has_pending_select()

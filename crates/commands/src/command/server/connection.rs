@@ -61,7 +61,7 @@ const CLIENT: Entry = Entry::new("client", -2, Group::Connection, "2.4.0")
             .syntax("[TYPE client-type] [ID client-id...]")
             .doc(
                 "O(N) in the number of connections",
-                "Returns details of this node's connections.",
+                "Returns details of the open connections.",
             ),
         Entry::new("client|no-evict", 3, Group::Connection, "7.0.0")
             .flags(&[Flag::Admin, Flag::Noscript, Flag::Loading, Flag::Stale])
@@ -77,10 +77,9 @@ const CLIENT: Entry = Entry::new("client", -2, Group::Connection, "2.4.0")
             .flags(&[Flag::Admin, Flag::Noscript, Flag::Loading, Flag::Stale])
             .categories(&[Category::Connection])
             .syntax("timeout [mode:WRITE|ALL]")
-            .doc("O(1)", "Pauses commands from this node's clients.")
+            .doc("O(1)", "Pauses commands from clients.")
             .differs(
-                "Affects only this node. Clients of other nodes continue, as do commands already \
-                 in flight.",
+"Commands already in flight continue, as do the clients of unreachable nodes.",
             ),
         Entry::new("client|reply", 3, Group::Connection, "3.2.0")
             .flags(&[Flag::Noscript, Flag::Loading, Flag::Stale])
@@ -114,12 +113,12 @@ const CLIENT: Entry = Entry::new("client", -2, Group::Connection, "2.4.0")
             .syntax("client-id [unblock_type:TIMEOUT|ERROR]")
             .doc(
                 "O(1)",
-                "Unblocks a blocked client of this node, as if it had timed out or with an error.",
+                "Unblocks a blocked client, as if it had timed out or with an error.",
             ),
         Entry::new("client|unpause", 2, Group::Connection, "6.2.0")
             .flags(&[Flag::Admin, Flag::Noscript, Flag::Loading, Flag::Stale])
             .categories(&[Category::Connection])
-            .doc("O(N) in the number of connections", "Resumes this node's paused clients."),
+            .doc("O(N) in the number of connections", "Resumes paused clients."),
     ]);
 
 const ECHO: Entry = Entry::new("echo", 2, Group::Connection, "1.0.0")

@@ -33,12 +33,12 @@ const PUBLISH: Entry = Entry::new("publish", 3, Group::Pubsub, "2.0.0")
         "Publishes a message to a channel.",
     )
     .differs(
-        "Returns the number of subscribers on this node, as in Redis Cluster. In a script, \
-         returns the number on the node that runs the script.",
+        "Counts the subscribers on all reachable nodes. For a cluster client, except in a script, \
+         counts those on this node.",
     );
 
 const PUBSUB: Entry = Entry::new("pubsub", -2, Group::Pubsub, "2.8.0")
-    .doc("by subcommand", "Inspects this node's subscriptions.")
+    .doc("by subcommand", "Inspects subscriptions.")
     .subcommands(&[
         Entry::new("pubsub|channels", -2, Group::Pubsub, "2.8.0")
             .flags(INTROSPECTION_FLAGS)

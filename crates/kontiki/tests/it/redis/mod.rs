@@ -4,6 +4,7 @@ mod administration;
 mod apps;
 mod client_caching;
 mod cluster_clients;
+mod cluster_view;
 mod cross_group;
 mod disconnects;
 mod functions;

@@ -9,6 +9,8 @@ use kontiki_kv::Reply;
 
 use super::subscriber::{Change, apply_changes, encode_confirmations};
 use crate::connection::client::ClientState;
+use crate::connection::cluster::ClusterState;
+use crate::connection::peer_calls::{SubscriptionBarrier, with_view};
 use crate::connection::{CommandState, QueueItem};
 use crate::host::Host;
 use crate::subscriptions::Message;
@@ -28,13 +30,19 @@ pub(crate) enum DeferredAction {
 impl QueueItem {
     /// Runs the item's deferred action, or publishes the messages of its answered `EXEC`. The item
     /// must be at the front of the queue.
-    pub(crate) fn run_deferred(&mut self, client: &ClientState, host: &dyn Host) {
+    pub(crate) fn run_deferred(
+        &mut self,
+        client: &ClientState,
+        cluster: &ClusterState,
+        barrier: &mut SubscriptionBarrier,
+        host: &dyn Host,
+    ) {
         if let CommandState::Ready(reply) = &mut self.state {
             // A transaction that had no effect, or has an unknown outcome, publishes nothing.
             let messages = std::mem::take(&mut self.effects.messages);
             if let Reply::Array(replies) = reply {
                 for (index, message) in messages {
-                    replies[index] = Reply::Integer(host.publish(message) as i64);
+                    replies[index] = publish(message, cluster, host);
                 }
             }
             return;
@@ -45,7 +53,7 @@ impl QueueItem {
         let CommandState::Deferred(action) = self.state.take() else { return };
         self.state = match action {
             DeferredAction::Publish(message) => {
-                CommandState::Ready(Reply::Integer(host.publish(message) as i64))
+                CommandState::Ready(publish(message, cluster, host))
             }
             DeferredAction::Monitor => {
                 host.set_monitor(client.id(), true);
@@ -54,14 +62,25 @@ impl QueueItem {
             }
             DeferredAction::Reset => {
                 host.with_subscriptions(&mut |table| table.unsubscribe_all(client.id()));
+                barrier.record_change();
                 CommandState::Ready(Reply::Simple("RESET"))
             }
             DeferredAction::Change(changes) => {
                 // Confirmations are pushes, which `CLIENT REPLY OFF` does not suppress.
                 self.silent = false;
                 apply_changes(&changes, client.id(), host);
+                barrier.record_change();
                 CommandState::Encoded(encode_confirmations(&changes, self.protocol))
             }
         };
     }
+}
+
+/// Publishes a message, and returns the number of its receivers on the nodes that the client sees.
+fn publish(message: Message, cluster: &ClusterState, host: &dyn Host) -> Reply {
+    let remote = match cluster.sees_all_nodes(host) {
+        true => with_view(host, |view| view.receivers(&message)).unwrap_or(0),
+        false => 0,
+    };
+    Reply::Integer((host.publish(message) + remote) as i64)
 }

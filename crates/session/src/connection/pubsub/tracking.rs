@@ -48,22 +48,25 @@ impl ClientTracking {
         Self { prefix_quota, ..Self::default() }
     }
 
-    /// Executes `CLIENT TRACKING`.
+    /// Executes `CLIENT TRACKING`. `has_target` is whether its `REDIRECT` target exists.
     pub(crate) fn configure(
         &mut self,
         switch: &[u8],
         options: &[Bytes],
+        has_target: bool,
         client: &mut ClientState,
         host: &dyn Host,
     ) -> Reply {
         let change =
-            TrackingArgs::parse(options, host).and_then(|args| match &*to_lowercase(switch) {
-                "on" => self.enable(args, client, host),
-                "off" => {
-                    self.disable(client, host);
-                    Ok(())
+            TrackingArgs::parse(options, has_target).and_then(|args| {
+                match &*to_lowercase(switch) {
+                    "on" => self.enable(args, client, host),
+                    "off" => {
+                        self.disable(client, host);
+                        Ok(())
+                    }
+                    _ => Err("ERR syntax error".to_owned()),
                 }
-                _ => Err("ERR syntax error".to_owned()),
             });
         change.map_or_else(|line| error(&line), |()| Reply::Ok)
     }
@@ -266,6 +269,18 @@ fn may_read(script: &Eval) -> bool {
     text.split("call").skip(1).any(|rest| names_other(rest).is_none())
 }
 
+/// Returns the `REDIRECT` target in the options of `CLIENT TRACKING`, if any.
+pub(crate) fn redirect_target(options: &[Bytes]) -> Option<u64> {
+    let mut rest = options.iter();
+    loop {
+        match &*to_lowercase(rest.next()?) {
+            "redirect" => return parse_integer(rest.next()?)?.try_into().ok(),
+            "prefix" => _ = rest.next(),
+            _ => {}
+        }
+    }
+}
+
 /// The parsed arguments of `CLIENT TRACKING`.
 #[derive(Default)]
 struct TrackingArgs {
@@ -278,7 +293,7 @@ struct TrackingArgs {
 }
 
 impl TrackingArgs {
-    fn parse(options: &[Bytes], host: &dyn Host) -> Result<Self, String> {
+    fn parse(options: &[Bytes], has_target: bool) -> Result<Self, String> {
         let mut args = Self::default();
         let mut rest = options.iter();
         while let Some(option) = rest.next() {
@@ -299,7 +314,7 @@ impl TrackingArgs {
                     let id = rest.next().and_then(|id| parse_integer(id));
                     let id = id.ok_or("ERR value is not an integer or out of range")?;
                     args.redirect = id.cast_unsigned();
-                    if id <= 0 || host.client_list(&[args.redirect], None).is_empty() {
+                    if id <= 0 || !has_target {
                         return Err("ERR The client ID you want redirect to does not exist".into());
                     }
                 }

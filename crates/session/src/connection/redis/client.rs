@@ -3,13 +3,15 @@
 use bytes::Bytes;
 use kontiki_kv::Reply;
 use kontiki_kv::command::wrong_subcommand;
-use kontiki_types::Instant;
 
+use crate::cluster_view::ClientCommand;
 use crate::connection::args::{parse_integer, to_lowercase, to_text};
 use crate::connection::client::{invalid_name, parse_attribute};
+use crate::connection::peer_calls::with_view;
 use crate::connection::pipeline::reply_mode::ReplySwitch;
+use crate::connection::pubsub::tracking::redirect_target;
 use crate::connection::{Connection, Step, error};
-use crate::host::{Host, KillFilter, Pause};
+use crate::host::{Host, KillFilter};
 
 /// Returns the size of a command in RESP.
 fn request_bytes(args: &[Bytes]) -> usize {
@@ -24,6 +26,11 @@ const KINDS: [&str; 5] = ["normal", "master", "pubsub", "replica", "slave"];
 
 impl Connection {
     pub(crate) fn client_command(&mut self, args: &[Bytes], host: &dyn Host) -> Step {
+        match parse_client_command(self.client.id(), args, host) {
+            Some(Ok(command)) => return Step::Reply(self.execute_merged(&command, args, host)),
+            Some(Err(refusal)) => return Step::Reply(refusal),
+            None => {}
+        }
         let sub = to_lowercase(&args[1]);
         let reply = match (sub.as_str(), &args[2..]) {
             ("id", []) => Reply::Integer(self.client.id().cast_signed()),
@@ -46,11 +53,6 @@ impl Connection {
                 self.publish_sizes(args, host);
                 Reply::Verbatim(host.client_list(&[self.client.id()], None).into())
             }
-            ("list", rest) => {
-                self.publish_sizes(args, host);
-                client_list(rest, host)
-            }
-            ("kill", rest) => client_kill(self.client.id(), rest, host),
             ("reply", [mode]) => match ReplySwitch::from_name(mode) {
                 Some(switch) if self.queue.reply_mode_mut().switch(switch) => Reply::Ok,
                 Some(_) => return Step::Silent,
@@ -69,22 +71,51 @@ impl Connection {
                 _ => error("ERR syntax error"),
             },
             ("tracking", [switch, options @ ..]) => {
-                self.tracking.configure(switch, options, &mut self.client, host)
+                self.tracking.configure(switch, options, false, &mut self.client, host)
             }
             ("trackinginfo", []) => self.tracking.info(self.client.id(), host),
             ("getredir", []) => self.tracking.redirect_reply(),
             ("caching", [value]) => self.tracking.set_caching(value),
-            ("unblock", [id, reason @ ..]) if reason.len() <= 1 => unblock(id, reason, host),
-            ("pause", [timeout, mode @ ..]) if mode.len() <= 1 => {
-                pause(timeout, mode.first(), host)
-            }
-            ("unpause", []) => {
-                host.set_pause(None);
-                Reply::Ok
-            }
             _ => wrong_subcommand("client", &args[1]),
         };
         Step::Reply(reply)
+    }
+
+    /// Executes a command on this node, and merges in the other nodes' outcome.
+    fn execute_merged(
+        &mut self,
+        command: &ClientCommand,
+        args: &[Bytes],
+        host: &dyn Host,
+    ) -> Reply {
+        if let ClientCommand::List { .. } = command {
+            self.publish_sizes(args, host);
+        }
+        let mut remote = self.broadcast.take_outcome(command);
+        if let ClientCommand::Redirect(target) = *command
+            && with_view(host, |view| view.is_remote_target(target)) != Some(true)
+        {
+            // The target may have closed since its node responded.
+            remote.count = 0;
+        }
+        let mut outcome = command.execute(host, host.now());
+        outcome.merge(remote);
+        match command {
+            ClientCommand::List { .. } => Reply::Verbatim(outcome.lists.concat().into()),
+            // The old form, with only an address.
+            ClientCommand::Kill(_) if args.len() == 3 => match outcome.count {
+                0 => error("ERR No such client"),
+                _ => Reply::Ok,
+            },
+            ClientCommand::Kill(_) | ClientCommand::Unblock { .. } => {
+                Reply::Integer(outcome.count.cast_signed())
+            }
+            ClientCommand::Pause { .. } | ClientCommand::Unpause => Reply::Ok,
+            ClientCommand::Redirect(_) => {
+                let has_target = outcome.count > 0;
+                self.tracking.configure(&args[2], &args[3..], has_target, &mut self.client, host)
+            }
+        }
     }
 
     /// Publishes the connection's attributes, including the sizes of the current command.
@@ -115,24 +146,41 @@ impl Connection {
     }
 }
 
-/// Executes `CLIENT KILL`, in its `addr:port` or its filter form.
-fn client_kill(own_id: u64, rest: &[Bytes], host: &dyn Host) -> Reply {
+/// Parses a `CLIENT` command of the connection `own_id`. Returns `None` unless it concerns other
+/// connections.
+pub(super) fn parse_client_command(
+    own_id: u64,
+    args: &[Bytes],
+    host: &dyn Host,
+) -> Option<Result<ClientCommand, Reply>> {
+    Some(match (to_lowercase(&args[1]).as_str(), &args[2..]) {
+        ("list", rest) => parse_list(rest),
+        ("kill", rest) => parse_kill(own_id, rest, host),
+        ("unblock", [id, reason @ ..]) if reason.len() <= 1 => parse_unblock(id, reason),
+        ("pause", [timeout, mode @ ..]) if mode.len() <= 1 => {
+            parse_pause(timeout, mode.first(), host)
+        }
+        ("unpause", []) => Ok(ClientCommand::Unpause),
+        ("tracking", [_, options @ ..]) => Ok(ClientCommand::Redirect(redirect_target(options)?)),
+        _ => return None,
+    })
+}
+
+/// Parses `CLIENT KILL`, in its `addr:port` or its filter form.
+fn parse_kill(own_id: u64, rest: &[Bytes], host: &dyn Host) -> Result<ClientCommand, Reply> {
     let mut filter = KillFilter { skip: Some(own_id), ..KillFilter::default() };
     if let [address] = rest {
         filter.address = Some(to_text(address));
         filter.skip = None;
-        return match host.client_kill(&filter) {
-            0 => error("ERR No such client"),
-            _ => Reply::Ok,
-        };
+        return Ok(ClientCommand::Kill(filter));
     }
     for pair in rest.chunks(2) {
-        let [option, value] = pair else { return error("ERR syntax error") };
+        let [option, value] = pair else { return Err(error("ERR syntax error")) };
         let value = to_text(value);
         match to_lowercase(option).as_str() {
             "id" => match value.parse() {
                 Ok(id) if id > 0 => filter.id = Some(id),
-                _ => return error("ERR client-id should be greater than 0"),
+                _ => return Err(error("ERR client-id should be greater than 0")),
             },
             "addr" => filter.address = Some(value),
             "laddr" => filter.local_address = Some(value),
@@ -140,73 +188,75 @@ fn client_kill(own_id: u64, rest: &[Bytes], host: &dyn Host) -> Reply {
                 kind if KINDS.contains(&kind.as_str()) => {
                     filter.kind = Some(kind);
                 }
-                _ => return error(&format!("ERR Unknown client type '{value}'")),
+                _ => return Err(error(&format!("ERR Unknown client type '{value}'"))),
             },
             "user" if value == "default" || host.users().get(value.as_bytes()).is_some() => {
                 filter.user = Some(value);
             }
-            "user" => return error(&format!("ERR No such user '{value}'")),
+            "user" => return Err(error(&format!("ERR No such user '{value}'"))),
             "skipme" => match value.to_ascii_lowercase().as_str() {
                 "yes" => filter.skip = Some(own_id),
                 "no" => filter.skip = None,
-                _ => return error("ERR syntax error"),
+                _ => return Err(error("ERR syntax error")),
             },
-            _ => return error("ERR syntax error"),
+            _ => return Err(error("ERR syntax error")),
         }
     }
-    Reply::Integer(i64::try_from(host.client_kill(&filter)).unwrap_or(i64::MAX))
+    Ok(ClientCommand::Kill(filter))
 }
 
-fn client_list(rest: &[Bytes], host: &dyn Host) -> Reply {
+fn parse_list(rest: &[Bytes]) -> Result<ClientCommand, Reply> {
     let (mut ids, mut kind_filter) = (Vec::new(), None);
     match rest {
         [] => {}
         [key, kind_arg] if to_lowercase(key) == "type" => match to_lowercase(kind_arg).as_str() {
             kind if KINDS.contains(&kind) => kind_filter = Some(to_lowercase(kind_arg)),
-            _ => return error(&format!("ERR Unknown client type '{}'", to_text(kind_arg))),
+            _ => return Err(error(&format!("ERR Unknown client type '{}'", to_text(kind_arg)))),
         },
         [key, list @ ..] if to_lowercase(key) == "id" && !list.is_empty() => {
             for id in list {
                 match parse_integer(id) {
                     Some(id) => ids.push(id.cast_unsigned()),
-                    None => return error("ERR Invalid client ID"),
+                    None => return Err(error("ERR Invalid client ID")),
                 }
             }
         }
-        _ => return error("ERR syntax error"),
+        _ => return Err(error("ERR syntax error")),
     }
-    Reply::Verbatim(host.client_list(&ids, kind_filter.as_deref()).into())
+    Ok(ClientCommand::List { ids, kind: kind_filter.map(Bytes::from) })
 }
 
-fn pause(timeout: &[u8], mode: Option<&Bytes>, host: &dyn Host) -> Reply {
+fn parse_pause(
+    timeout: &[u8],
+    mode: Option<&Bytes>,
+    host: &dyn Host,
+) -> Result<ClientCommand, Reply> {
     let only_writes = match mode.map(|mode| to_lowercase(mode)).as_deref() {
         None | Some("all") => false,
         Some("write") => true,
-        Some(_) => return error("ERR CLIENT PAUSE mode must be WRITE or ALL"),
+        Some(_) => return Err(error("ERR CLIENT PAUSE mode must be WRITE or ALL")),
     };
     let Some(millis) = parse_integer(timeout) else {
-        return error("ERR timeout is not an integer or out of range");
+        return Err(error("ERR timeout is not an integer or out of range"));
     };
-    let Ok(millis) = u64::try_from(millis) else { return error("ERR timeout is negative") };
+    let Ok(millis) = u64::try_from(millis) else { return Err(error("ERR timeout is negative")) };
     // As in Redis, ignore a pause whose end overflows the clock. Nothing could end it.
     let wall = host.wall_clock().as_millis() as u64;
     if i64::try_from(wall.saturating_add(millis)).is_err() {
-        return Reply::Ok;
+        return Ok(ClientCommand::Pause { millis: 0, only_writes: true });
     }
-    let until = Instant(host.now().0.saturating_add(millis.saturating_mul(1000)));
-    host.set_pause(Some(Pause { until, only_writes }));
-    Reply::Ok
+    Ok(ClientCommand::Pause { millis, only_writes })
 }
 
-fn unblock(id: &[u8], reason: &[Bytes], host: &dyn Host) -> Reply {
+fn parse_unblock(id: &[u8], reason: &[Bytes]) -> Result<ClientCommand, Reply> {
     let with_error = match reason {
         [] => false,
         [reason] if to_lowercase(reason) == "timeout" => false,
         [reason] if to_lowercase(reason) == "error" => true,
-        _ => return error("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR"),
+        _ => return Err(error("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")),
     };
     match parse_integer(id) {
-        Some(id) => Reply::Integer(i64::from(host.client_unblock(id.cast_unsigned(), with_error))),
-        None => error("ERR value is not an integer or out of range"),
+        Some(id) => Ok(ClientCommand::Unblock { id: id.cast_unsigned(), with_error }),
+        None => Err(error("ERR value is not an integer or out of range")),
     }
 }

@@ -57,7 +57,7 @@ impl Connection {
             | "sunsubscribe" => return self.subscribe(name, &args[1..]),
             "publish" => return self.publish(Topic::Channel, &args[1], &args[2]),
             "spublish" => return self.publish(Topic::Shard, &args[1], &args[2]),
-            "pubsub" => pubsub_command(args, host),
+            "pubsub" => pubsub_command(args, self.cluster.sees_all_nodes(host), host),
             "client" => return self.client_command(args, host),
             "cluster" => return self.cluster_command(args, host),
             "asking" => {

@@ -2,6 +2,7 @@
 
 pub(crate) mod acl;
 pub(crate) mod audit;
+mod broadcast;
 pub(crate) mod client;
 pub(crate) mod cluster;
 mod local;

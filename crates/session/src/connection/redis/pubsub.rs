@@ -1,14 +1,17 @@
 //! The pub/sub commands.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use kontiki_kv::Reply;
 use kontiki_kv::command::{glob, wrong_subcommand};
 
 use crate::connection::args::to_lowercase;
+use crate::connection::peer_calls::with_view;
 use crate::connection::pubsub::deferred::DeferredAction;
 use crate::connection::{Connection, Step, error};
 use crate::host::PubSub;
-use crate::subscriptions::{Message, Subscriptions, Topic};
+use crate::subscriptions::{Message, Topic};
 
 impl Connection {
     pub(crate) fn subscribe(&mut self, command: &str, names: &[Bytes]) -> Step {
@@ -34,26 +37,39 @@ impl Connection {
     }
 }
 
-/// Executes `PUBSUB` against the node's subscription table.
-pub(crate) fn pubsub_command(args: &[Bytes], host: &dyn PubSub) -> Reply {
+/// Executes `PUBSUB` for this node, and for its reachable peers if `includes_peers` is set.
+pub(crate) fn pubsub_command(args: &[Bytes], includes_peers: bool, host: &dyn PubSub) -> Reply {
     let sub = to_lowercase(&args[1]);
     let topic = if sub.starts_with("shard") { Topic::Shard } else { Topic::Channel };
     let number = |count: usize| Reply::Integer(count as i64);
-    let bulk = |name: &Bytes| Reply::Bulk(name.clone());
-    let query = |table: &Subscriptions| match (sub.as_str(), &args[2..]) {
-        ("numpat", []) => number(table.all(Topic::Pattern).count()),
-        ("numsub" | "shardnumsub", names) => Reply::Array(
-            names.iter().flat_map(|name| [bulk(name), number(table.count(topic, name))]).collect(),
-        ),
+    let subscribers = |name: &Bytes| {
+        let mut count = 0;
+        host.with_subscriptions(&mut |table| count = table.count(topic, name));
+        if includes_peers {
+            with_view(host, |view| count += view.count(topic, name));
+        }
+        [Reply::Bulk(name.clone()), number(count)]
+    };
+    let distinct_names = |topic, pattern: Option<&Bytes>| {
+        let matches = |name: &&Bytes| pattern.is_none_or(|pattern| glob::matches(pattern, name));
+        let mut names = BTreeSet::new();
+        host.with_subscriptions(&mut |table| {
+            names.extend(table.all(topic).map(|(name, _)| name).filter(matches).cloned());
+        });
+        if includes_peers {
+            with_view(host, |view| names.extend(view.names(topic).filter(matches).cloned()));
+        }
+        names
+    };
+    match (sub.as_str(), &args[2..]) {
+        ("numpat", []) => number(distinct_names(Topic::Pattern, None).len()),
+        ("numsub" | "shardnumsub", names) => {
+            Reply::Array(names.iter().flat_map(subscribers).collect())
+        }
         ("channels" | "shardchannels", pattern @ ([] | [_])) => {
-            let matches =
-                |name: &Bytes| pattern.iter().all(|glob_pattern| glob::matches(glob_pattern, name));
-            let names = table.all(topic).map(|(name, _)| name);
-            Reply::Array(names.filter(|name| matches(name)).map(bulk).collect())
+            let names = distinct_names(topic, pattern.first());
+            Reply::Array(names.into_iter().map(Reply::Bulk).collect())
         }
         _ => wrong_subcommand("pubsub", &args[1]),
-    };
-    let mut reply = Reply::Nil;
-    host.with_subscriptions(&mut |table| reply = query(table));
-    reply
+    }
 }

@@ -1,0 +1,30 @@
+//! The transport of the [`ClusterView`](kontiki_session::cluster_view::ClusterView)'s packets.
+
+use bytes::Bytes;
+use kontiki_types::{ClusterVersion, NodeId};
+
+use super::Core;
+
+impl Core {
+    /// Returns the peers with which this node can exchange packets of the cluster view.
+    pub fn view_peers(&self) -> Vec<NodeId> {
+        self.nodes.peer_ids().filter(|&peer| self.shares_view_with(peer)).collect()
+    }
+
+    /// Sends a packet, unless the peer is not among [`Core::view_peers`].
+    pub fn send_view_packet(&mut self, to: NodeId, packet: &[u8]) {
+        if self.shares_view_with(to) {
+            self.frames.to(to).view_packet(packet);
+        }
+    }
+
+    /// Returns the packets received since the last [`Core::flush`], which discards them.
+    pub fn take_view_packets(&mut self) -> Vec<(NodeId, Bytes)> {
+        std::mem::take(&mut self.queues.view_packets)
+    }
+
+    fn shares_view_with(&self, peer: NodeId) -> bool {
+        let has_promised = |node| self.nodes.has_promised(node, ClusterVersion::FOURTH);
+        has_promised(self.nodes.id()) && has_promised(peer)
+    }
+}

@@ -1,0 +1,66 @@
+//! The replica of one peer's subscriber counts. That peer's subscription budget bounds its size.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use kontiki_kv::command::glob;
+
+use crate::subscriptions::{Message, Subscriptions, Topic};
+
+/// A name's number of subscribers on one node.
+#[derive(Debug)]
+pub(super) struct NameCount {
+    pub(super) topic: Topic,
+    pub(super) name: Bytes,
+    pub(super) count: u64,
+}
+
+impl NameCount {
+    pub(super) fn new(table: &Subscriptions, topic: Topic, name: Bytes) -> Self {
+        Self { topic, count: table.count(topic, &name) as u64, name }
+    }
+
+    pub(super) fn all(table: &Subscriptions) -> Vec<Self> {
+        let of_topic = |topic| {
+            let names = table.all(topic);
+            names.map(move |(name, count)| Self { topic, name: name.clone(), count: count as u64 })
+        };
+        [Topic::Channel, Topic::Pattern, Topic::Shard].into_iter().flat_map(of_topic).collect()
+    }
+}
+
+/// The nonzero counts, by topic and name.
+#[derive(Debug, Default)]
+pub(super) struct SubscriberCounts([BTreeMap<Bytes, u32>; 3]);
+
+impl SubscriberCounts {
+    pub(super) fn update(&mut self, counts: Vec<NameCount>) {
+        for NameCount { topic, name, count } in counts {
+            let names = &mut self.0[topic as usize];
+            match u32::try_from(count).unwrap_or(u32::MAX) {
+                0 => names.remove(&name),
+                // Copy, since a slice would keep the stream's buffer alive.
+                count => names.insert(Bytes::copy_from_slice(&name), count),
+            };
+        }
+    }
+
+    pub(super) fn count(&self, topic: Topic, name: &[u8]) -> usize {
+        self.0[topic as usize].get(name).map_or(0, |&count| count as usize)
+    }
+
+    pub(super) fn names(&self, topic: Topic) -> impl Iterator<Item = &Bytes> {
+        self.0[topic as usize].keys()
+    }
+
+    /// Returns the number of subscriptions that match a message.
+    pub(super) fn receivers(&self, message: &Message) -> usize {
+        let mut total = self.count(message.topic, &message.channel);
+        if message.topic == Topic::Channel {
+            let patterns = self.0[Topic::Pattern as usize].iter();
+            let matching = patterns.filter(|(pattern, _)| glob::matches(pattern, &message.channel));
+            total += matching.map(|(_, &count)| count as usize).sum::<usize>();
+        }
+        total
+    }
+}
