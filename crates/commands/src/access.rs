@@ -145,6 +145,12 @@ pub trait Access {
         None
     }
 
+    /// Returns whether a cached script is close enough to eviction that its use should be logged.
+    fn is_script_cold(&self, sha1: &[u8]) -> bool {
+        let _ = sha1;
+        false
+    }
+
     /// Returns a number that changes whenever a key is written or deleted, or the set of served
     /// slots changes.
     fn keyspace_version(&self) -> u64 {
@@ -248,9 +254,19 @@ pub trait AccessMut: Access {
     }
 
     /// Adds a script to the script cache. Of the scripts that did not come from SCRIPT LOAD
-    /// (`is_loaded`), only the most recent are retained.
+    /// (`is_loaded`), only the most recently used are retained.
     fn keep_script(&mut self, text: &Bytes, is_loaded: bool) {
         let _ = (text, is_loaded);
+    }
+
+    /// Makes a cached script the most recently used one.
+    fn touch_script(&mut self, sha1: &[u8]) {
+        let _ = sha1;
+    }
+
+    /// Records an access to `key` for LRU and LFU, without reading it.
+    fn touch(&mut self, key: &[u8]) {
+        let _ = key;
     }
 
     /// Empties the script cache.

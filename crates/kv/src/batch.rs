@@ -70,6 +70,8 @@ pub(crate) struct Batch<'a, S> {
     pub(crate) locks: &'a Locks,
     pub(crate) lookups: &'a Lookups,
     pub(crate) key_usage: Option<&'a AccessTable>,
+    /// The key that a write command has looked up, so that writing it is no second access.
+    pub(crate) accessed: Cell<Option<ScanPosition>>,
     pub(crate) watched_keys: &'a mut WatchedKeys,
     /// The selected database. See [`Access::choose`].
     pub(crate) database: Cell<Option<u8>>,
@@ -134,8 +136,15 @@ impl<S: Store> Batch<'_, S> {
         let found = row.and_then(|(header, row)| {
             extent.read(key, header, &self.decode_row(position, key, row)?, self.meter)
         });
-        if found.is_some() && lookup.touches {
-            self.record_access(position);
+        if found.is_some() && self.key_usage.is_some() {
+            // As in Redis, a write command accesses its keys even if it changes nothing.
+            let touches = match self.meter.is_writing() {
+                true => self.accessed.replace(Some(position)) != Some(position),
+                false => lookup.touches,
+            };
+            if touches {
+                self.record_access(position);
+            }
         }
         if lookup.is_counted { self.lookups.count(found) } else { found }
     }
@@ -256,7 +265,9 @@ impl<S: Store> Batch<'_, S> {
         }
         dirty_keys::mark_dirty(self, slot, key);
         self.watched_keys.record_change(key);
-        self.record_access(position);
+        if self.accessed.take() != Some(position) {
+            self.record_access(position);
+        }
         let old_size = self.borrowed_size.take().unwrap_or_else(|| self.size(position, key));
         let version = self.tables.slots.record_write(slot, old.is_none());
         let incarnation = self.tables.slots.get(slot).incarnation;
@@ -590,6 +601,14 @@ impl<S: Store> AccessMut for Batch<'_, S> {
 
     fn keep_script(&mut self, text: &Bytes, is_loaded: bool) {
         script_cache::insert(self, text, is_loaded);
+    }
+
+    fn touch_script(&mut self, sha1: &[u8]) {
+        script_cache::touch(self, sha1);
+    }
+
+    fn touch(&mut self, key: &[u8]) {
+        self.record_access(ScanPosition::of(key));
     }
 
     fn forget_scripts(&mut self) {

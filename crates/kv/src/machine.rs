@@ -738,6 +738,7 @@ impl<S: Store> Machine<S> {
             locks: &self.locks,
             lookups: &self.applied_lookups,
             key_usage: self.eviction.key_usage.as_ref(),
+            accessed: Cell::new(None),
             watched_keys: &mut self.watched_keys,
             database: Cell::new(None),
             expired_keys: &mut self.expired,

@@ -225,6 +225,12 @@ impl<S: Store> Access for QueryView<'_, S> {
         script_rows::text(self.check(self.store.get(&layout::script(sha1))).flatten())
     }
 
+    fn is_script_cold(&self, sha1: &[u8]) -> bool {
+        let row = |key: &[u8]| self.check(self.store.get(key)).flatten().map(Row::into_bytes);
+        row(&layout::script(sha1)).is_some_and(|row| script_rows::is_evictable(&row))
+            && !script_rows::is_recent(&row(&layout::SCRIPT_LRU).unwrap_or_default(), sha1)
+    }
+
     fn count_in(&self, slots: &[Slot]) -> u64 {
         self.scanner().and_then(|scanner| self.check(scanner.count_in(slots))).unwrap_or_default()
     }

@@ -30,6 +30,8 @@ const PINNED: u8 = 0x42;
 pub const CHANGED: u8 = 0x43;
 const CLEARED: u8 = 0x44;
 const SCRIPT: u8 = 0x45;
+/// The key of the LRU list of the scripts cached by `EVAL`.
+pub const SCRIPT_LRU: [u8; 2] = [SCRIPT, 2];
 const TXN_LOCKS: u8 = 0x46;
 const TXN_COMMITS: u8 = 0x47;
 /// The key of the checkpoint within an entry that is committed in parts.

@@ -10,7 +10,7 @@ use super::{Speculation, SpeculationFailure};
 use crate::budget::SLOT_TABLE_STEPS;
 use crate::command::ScanPosition;
 use crate::command::txn::fetch::{Fetch, Fetched};
-use crate::{Access, AccessMut, EventClass, Lookup, Meter, Record};
+use crate::{Access, AccessMut, EventClass, Lookup, Meter, Record, Used};
 
 impl Speculation<'_> {
     fn selected_database(&self) -> u8 {
@@ -101,9 +101,25 @@ impl Access for Speculation<'_> {
         self.get_whole(key, Lookup::UNCOUNTED)
     }
 
-    fn get_partial(&self, key: &[u8], _: Lookup) -> Option<Record> {
+    fn look_up(&self, key: &[u8]) -> Option<Record> {
+        self.get_whole(key, Lookup::READ)
+    }
+
+    fn look_at(&self, key: &[u8]) -> Option<Record> {
+        self.get_whole(key, Lookup::NO_TOUCH)
+    }
+
+    fn get_partial(&self, key: &[u8], lookup: Lookup) -> Option<Record> {
         self.trace_access(key);
-        self.current_record(key).filter(|record| self.load(&record.value))
+        let record = self.current_record(key).filter(|record| self.load(&record.value))?;
+        if lookup.touches || self.meter().is_writing() {
+            self.note_key_access(key);
+        }
+        Some(record)
+    }
+
+    fn used(&self, key: &[u8]) -> Option<Used> {
+        self.access_statistic(key)
     }
 
     fn version(&self, key: &[u8]) -> u64 {

@@ -25,6 +25,7 @@ mod overlay;
 mod pages;
 mod plan;
 mod reads;
+mod recency;
 mod working_set;
 
 use std::cell::{Cell, RefCell};
@@ -50,6 +51,7 @@ use overlay::{Overlay, ReadSet};
 use plan::Batch;
 pub use plan::{Plan, PlannedPart};
 use reads::Source;
+use recency::Accesses;
 use working_set::Charges;
 
 /// The applied state that a speculative execution reads.
@@ -276,6 +278,7 @@ pub struct Speculation<'a> {
     changes: Overlay,
     effects: Vec<(GroupId, Write)>,
     messages: Vec<Emitted>,
+    accesses: Accesses,
     /// The current write's assignments on which no later effect depends, by key.
     assigns: BTreeMap<Bytes, PendingAssign>,
     charges: Charges,
@@ -323,6 +326,7 @@ impl<'a> Speculation<'a> {
             changes: Overlay::default(),
             effects: Vec::new(),
             messages: Vec::new(),
+            accesses: Accesses::default(),
             assigns: BTreeMap::new(),
             charges: Charges::default(),
             command_bytes: 0,
@@ -430,13 +434,19 @@ impl<'a> Speculation<'a> {
         }
         // Add the write to the batch if it fits. Otherwise retry it alone, or fail it if it already
         // is alone. Only scripts must fit into an entry: the effects of other commands are staged.
-        let (own, others): (Vec<_>, Vec<_>) =
+        let (own, mut others): (Vec<_>, Vec<_>) =
             effects.into_iter().partition(|(group, _)| *group == self.source.own);
         let mut run = Run::new(request, own.into_iter().map(|(_, write)| write).collect(), reply);
         let checked = run.checked_bytes(&others).map(|bytes| bytes + self.command_bytes);
         let bytes = *checked.as_ref().unwrap_or(&bytes_max);
         let is_exempt = is_alone && self.may_span && !runs_scripts(write);
         if checked.is_ok() && (bytes <= bytes_max || is_exempt) {
+            for (group, effect) in self.take_access_effects(&changes) {
+                match group == self.source.own {
+                    true => run.commands.push(effect),
+                    false => others.push((group, effect)),
+                }
+            }
             self.batch.add(changes, reads, request.client, others);
         } else if is_alone {
             run.commands = decision.map(Decision::without_effects).into_iter().collect();
@@ -478,7 +488,7 @@ impl<'a> Speculation<'a> {
         let scope = if has_several { Scope::Transaction } else { Scope::Command };
         self.usage = Rc::new(Usage::new(Budget::STANDARD, scope));
         (self.needs_memory, self.command_bytes, self.slot) = (false, 0, slot);
-        (self.aborted, self.missing, self.assigns) = Default::default();
+        (self.aborted, self.missing, self.assigns, self.accesses) = Default::default();
         self.charges.begin_write();
         self.update_working_set();
         self.may_span = self.source.may_span && decision.is_none();
@@ -510,6 +520,7 @@ impl<'a> Speculation<'a> {
         if let Some(error_reply) = aborted.or_else(|| has_missing.then(|| missing.reply())) {
             self.messages.clear();
             self.effects.clear();
+            self.accesses = Accesses::default();
             self.charges.refund_effects();
             (self.changes, self.command_bytes, reply) = (Overlay::default(), 0, error_reply);
         }
@@ -518,6 +529,7 @@ impl<'a> Speculation<'a> {
             // participants' keys.
             let foreign = std::mem::take(&mut self.participant_keys);
             self.changes.discard(foreign.keys());
+            self.accesses = Accesses::default();
             let commands = self.effects.drain(..).map(|(_, write)| write).collect();
             self.effects.push((self.source.own, decision.with_effects(commands)));
         }
@@ -714,9 +726,14 @@ impl<'a> Speculation<'a> {
         self.execute_with_effects(write)
     }
 
-    /// Adds an evaluated script to the coordinator's script cache, unless it is already there.
+    /// Adds an evaluated script to the coordinator's script cache, or records its use if it is there.
     pub fn cache_script(&mut self, text: &Bytes, sha1: &[u8]) {
-        if self.changed_script(sha1).is_none() && !self.has_own_script(sha1) {
+        if self.changed_script(sha1).is_some() {
+            return;
+        }
+        if self.has_own_script(sha1) {
+            self.note_script_access(sha1);
+        } else {
             self.write(&KeepScript { text: text.clone(), is_loaded: false }.into());
         }
     }

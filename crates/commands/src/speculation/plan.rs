@@ -1,6 +1,6 @@
 //! The result of a speculative execution: a read set, effects and locks for each group.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use kontiki_types::injection::{InjectedBug, injected};
@@ -76,6 +76,8 @@ pub(super) struct Batch {
     pub(super) runs: Vec<Run>,
     /// The effects on the participants.
     remote: BTreeMap<GroupId, Vec<(ClientId, Write)>>,
+    /// The cached scripts whose recency has been checked.
+    pub(super) used_scripts: BTreeSet<Bytes>,
     pub(super) effort: u64,
     /// Whether a full store would have rejected one of the writes.
     pub(super) needs_memory: bool,

@@ -16,7 +16,7 @@ use super::working_set::WorkingSet;
 use super::{Base, Groups, Speculation, SpeculationFailure};
 use crate::budget::INLINE_BYTES;
 use crate::command::generic::expiry::{Expire, Persist, Ttl};
-use crate::command::generic::keys::{Copy, Exists, Move, Rename, Type};
+use crate::command::generic::keys::{Copy, Exists, Move, Rename, Touch, Type};
 use crate::command::txn::fetch::{Detached, Fetch, Fetched, KeyState};
 use crate::command::{LARGE, Parsed, SYSTEM_KEYS, SlotRanges, Write};
 use crate::{Access, Lookup, Record};
@@ -35,6 +35,7 @@ const SCRIPT_SEARCH_GROUPS_MAX: usize = 8;
 /// elements.
 pub(super) fn is_opaque(command: &Parsed) -> bool {
     command.data::<Exists>().is_some()
+        || command.data::<Touch>().is_some()
         || command.data::<Type>().is_some()
         || command.data::<Ttl>().is_some()
         || command.data::<Expire>().is_some()
@@ -52,6 +53,8 @@ pub(super) struct Source<'a> {
     /// The coordinator's group.
     pub(super) own: GroupId,
     pub(super) level: ClusterVersion,
+    /// Whether accesses to keys are logged, because the eviction policy needs them.
+    pub(super) logs_access: bool,
     /// Whether the store has other groups, and transactions may involve them.
     pub(super) may_span: bool,
     /// Whether the node believes that the own group serves all slots. If it does not, the write is
@@ -82,8 +85,10 @@ impl<'a> Source<'a> {
     pub(super) fn new(base: &'a dyn Base, now: LogTime) -> Self {
         let groups = base.groups();
         let assumes_one_group = groups.as_ref().is_some_and(|groups| !groups.is_sharded());
-        let mut level = ClusterVersion::default();
-        base.look(&mut |state, _| level = state.level());
+        let (mut level, mut tracks_access) = (ClusterVersion::default(), false);
+        base.look(&mut |state, _| {
+            (level, tracks_access) = (state.level(), state.used(b"").is_some())
+        });
         let may_span = groups.as_ref().is_some_and(|groups| groups.may_span());
         Self {
             base,
@@ -91,6 +96,7 @@ impl<'a> Source<'a> {
             working_set: Arc::new(WorkingSet::new(groups.clone())),
             groups,
             level,
+            logs_access: tracks_access && level >= ClusterVersion::FOURTH,
             may_span: may_span && level >= ClusterVersion::THIRD,
             assumes_one_group: assumes_one_group && level >= ClusterVersion::THIRD,
             validated_at: Cell::new(None),

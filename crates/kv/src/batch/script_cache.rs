@@ -1,18 +1,17 @@
 //! The replicated script cache, keyed by SHA-1.
 //!
 //! Scripts added by `SCRIPT LOAD` stay until the cache is flushed. Scripts cached only by `EVAL`
-//! are evicted in FIFO order, because some clients generate a new script for every call.
+//! are evicted in LRU order, because some clients generate a new script for every call. Before
+//! cluster version 4, a ring evicts them in FIFO order.
 
 use bytes::Bytes;
 use kontiki_commands::sha1_hex;
+use kontiki_types::ClusterVersion;
 use kontiki_values::{Row, Store, layout};
 
 use super::Batch;
 use crate::state::overlay::{Merged, Rows as _};
-use crate::state::script_rows::{self, LOADED};
-
-/// The maximum number of scripts cached only by `EVAL`. Must be the same on all replicas.
-const EVALUATED_MAX: u64 = 500;
+use crate::state::script_rows::{self, EVALUATED_MAX, SHA1_BYTES, is_evictable};
 
 /// The ring position whose row stores the total count of evaluated scripts.
 const COUNTER_POSITION: u16 = u16::MAX;
@@ -20,6 +19,16 @@ const COUNTER_POSITION: u16 = u16::MAX;
 impl<S: Store> Batch<'_, S> {
     pub(super) fn script_row(&self, sha1: &[u8]) -> Option<Row> {
         self.auxiliary_row(&layout::script(sha1))
+    }
+
+    fn is_script_evictable(&self, sha1: &[u8]) -> bool {
+        self.script_row(sha1).is_some_and(|row| is_evictable(&row.into_bytes()))
+    }
+
+    /// Returns the number of scripts that have entered the ring.
+    fn ring_count(&self) -> u64 {
+        let row = self.auxiliary_row(&layout::eval_ring_key(COUNTER_POSITION)).map(Row::into_bytes);
+        row.and_then(|row| row[..].try_into().ok()).map_or(0, u64::from_be_bytes)
     }
 
     fn auxiliary_row(&self, key: &[u8]) -> Option<Row> {
@@ -32,20 +41,52 @@ pub(super) use script_rows::text;
 pub(super) fn insert<S: Store>(batch: &mut Batch<'_, S>, text: &Bytes, is_loaded: bool) {
     let sha1 = Bytes::from(sha1_hex(text));
     let existing = batch.script_row(&sha1).map(Row::into_bytes);
-    if existing.is_some_and(|row| !is_loaded || row.first() == Some(&LOADED)) {
+    if existing.is_some_and(|row| !is_loaded || !is_evictable(&row)) {
         return;
     }
     batch.overlay.put(layout::script(&sha1), script_rows::row(text, is_loaded));
-    if is_loaded {
-        return;
+    if batch.cluster_version >= ClusterVersion::FOURTH {
+        touch(batch, &sha1);
+    } else if !is_loaded {
+        insert_into_ring(batch, sha1);
     }
-    // Take the next position in the ring, and evict its script unless that has been loaded since.
-    let count = batch.auxiliary_row(&layout::eval_ring_key(COUNTER_POSITION)).map(Row::into_bytes);
-    let count = count.and_then(|row| row[..].try_into().ok()).map_or(0, u64::from_be_bytes);
-    let ring_key = layout::eval_ring_key((count % EVALUATED_MAX) as u16);
+}
+
+/// Moves a script to the front of the LRU list, or out of it if it is not evictable, and evicts the
+/// scripts beyond the limit.
+pub(super) fn touch<S: Store>(batch: &mut Batch<'_, S>, sha1: &[u8]) {
+    let stored = batch.auxiliary_row(&layout::SCRIPT_LRU);
+    let stored = stored.map_or_else(|| take_ring(batch), Row::into_bytes);
+    let front = batch.is_script_evictable(sha1).then_some(sha1);
+    let mut scripts = front.into_iter().chain(stored.chunks(SHA1_BYTES).filter(|it| *it != sha1));
+    let kept: Vec<&[u8]> = scripts.by_ref().take(EVALUATED_MAX).collect();
+    scripts.for_each(|evicted| batch.overlay.delete(layout::script(evicted)));
+    batch.overlay.put(Bytes::from_static(&layout::SCRIPT_LRU), kept.concat());
+}
+
+/// Deletes the ring, and returns its evictable scripts as an LRU list.
+fn take_ring<S: Store>(batch: &mut Batch<'_, S>) -> Bytes {
+    let mut list = Vec::new();
+    for key in (0..batch.ring_count()).rev().take(EVALUATED_MAX).map(ring_key) {
+        let sha1 = batch.auxiliary_row(&key).map(Row::into_bytes);
+        list.extend(sha1.filter(|sha1| batch.is_script_evictable(sha1)));
+        batch.overlay.delete(key);
+    }
+    batch.overlay.delete(layout::eval_ring_key(COUNTER_POSITION));
+    list.concat().into()
+}
+
+fn ring_key(number: u64) -> Bytes {
+    layout::eval_ring_key((number % EVALUATED_MAX as u64) as u16)
+}
+
+/// Takes the next position in the ring, and evicts its script unless that has been loaded since.
+fn insert_into_ring<S: Store>(batch: &mut Batch<'_, S>, sha1: Bytes) {
+    let count = batch.ring_count();
+    let ring_key = ring_key(count);
     if let Some(oldest) = batch.auxiliary_row(&ring_key).map(Row::into_bytes)
         && oldest != sha1
-        && batch.script_row(&oldest).is_some_and(|row| row.into_bytes().first() != Some(&LOADED))
+        && batch.is_script_evictable(&oldest)
     {
         batch.overlay.delete(layout::script(&oldest));
     }

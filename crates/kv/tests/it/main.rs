@@ -13,6 +13,7 @@ mod migration;
 mod order;
 mod ownership;
 mod participant;
+mod recency;
 mod register;
 mod replay;
 mod speculation;

@@ -43,6 +43,11 @@ pub struct Requests;
 
 impl Interpreter for Requests {
     fn run(&mut self, script: &Eval, speculation: &mut Speculation<'_>) -> Reply {
+        if let Source::Text(text) = &script.source
+            && !text.is_empty()
+        {
+            speculation.cache_script(text, kontiki_kv::sha1_hex(text).as_bytes());
+        }
         let replies = script.args.iter().map(|request| {
             if request[..] == *b"IGNORE-LIMIT" {
                 speculation.ignore_limit();

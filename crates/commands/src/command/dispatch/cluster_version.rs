@@ -9,7 +9,7 @@ use kontiki_types::{ClusterVersion, split_key};
 use kontiki_values::collection::stream::PENDING_PARTS;
 use kontiki_values::{Kind, Reply};
 
-use crate::command::generic::keys::ObjectUse;
+use crate::command::generic::keys::{Exists, ObjectUse, Touch};
 use crate::command::generic::keyspace::ScanRequest;
 use crate::command::table::tags;
 use crate::command::types::lcs::RefusedLcs;
@@ -27,6 +27,9 @@ impl Parsed {
     /// Downgrades the command to an encoding that `version` supports, if one exists.
     #[must_use]
     pub fn downgrade_to(self, version: ClusterVersion) -> Self {
+        if let Some(Touch { keys }) = self.data().filter(|_| version < ClusterVersion::FOURTH) {
+            return Exists { keys: keys.clone() }.into();
+        }
         if version == ClusterVersion::FIRST { downgrade_to_version_1(self) } else { self }
     }
 }

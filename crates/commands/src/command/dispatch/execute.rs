@@ -72,7 +72,7 @@ impl Read {
             Self::Data(command) => command.execute(state).unwrap_or_else(identity),
             Self::Answer(reply) => reply.clone(),
             Self::IfLive { key, live, absent } => {
-                if state.look_up(key).is_some() {
+                if state.look_at(key).is_some() {
                     live.clone()
                 } else {
                     absent.clone()

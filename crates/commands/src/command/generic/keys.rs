@@ -1,7 +1,7 @@
 //! Generic commands on keys of any type.
 
 use bytes::Bytes;
-use kontiki_types::{LogTime, key_in, split_key};
+use kontiki_types::{ClusterVersion, LogTime, key_in, split_key};
 use kontiki_values::{FormLimits, Reply, Value, collection, sizes};
 
 use crate::command::framework::args::{Args, fail, is};
@@ -12,6 +12,7 @@ use crate::command::framework::entry::{Category, Entry, Flag, Group, KeySpec};
 use crate::command::framework::error;
 use crate::command::framework::reply::length;
 use crate::command::numeric::text;
+use crate::command::txn::record_access::RecordAccess;
 use crate::command::txn::writes::Assign;
 use crate::command::{Parsed, Read};
 use crate::{Access, AccessMut, EventClass, Lookup, Record, Used};
@@ -177,20 +178,23 @@ const TOUCH: Entry = Entry::new("touch", -2, Group::Generic, "3.2.1")
     .keys(&[KeySpec::new("RO", 1, -1, 1)])
     .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
     .syntax("key...")
-    .parses_to::<Exists>(|args| Ok(Exists { keys: args.from(1) }.into()))
+    .parses_to::<Touch>(|args| Ok(Touch { keys: args.from(1) }.into()))
+    .also::<RecordAccess>()
     .doc(
         "O(N) in the number of keys",
         "Counts how many of the given keys exist, and records an access to each.",
     );
 
 command! {
-    /// EXISTS, TOUCH: counts the keys that exist. A repeated key counts each time.
+    /// EXISTS: counts the keys that exist. A repeated key counts each time.
     read 12 since FIRST: Exists [keys] { keys: Vec<Bytes> }
 }
 
 impl ReadCommand for Exists {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
-        Ok(length(self.keys.iter().filter(|key| state.look_up(key).is_some()).count()))
+        // Before cluster version 4, this is also the encoding of TOUCH.
+        let touches = state.level() < ClusterVersion::FOURTH;
+        Ok(count_live(state, &self.keys, Lookup { touches, ..Lookup::READ }))
     }
 
     fn cost(&self) -> Cost {
@@ -200,6 +204,29 @@ impl ReadCommand for Exists {
     fn spread(&self) -> Spread {
         Spread::BySlot { part: |keys| Exists { keys }.into(), gather: Gather::Sum }
     }
+}
+
+command! {
+    /// TOUCH: like EXISTS, but records an access to each key.
+    read 240 since FOURTH: Touch [keys] { keys: Vec<Bytes> }
+}
+
+impl ReadCommand for Touch {
+    fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
+        Ok(count_live(state, &self.keys, Lookup::READ))
+    }
+
+    fn cost(&self) -> Cost {
+        Cost::for_lookups(self.keys.len())
+    }
+
+    fn spread(&self) -> Spread {
+        Spread::BySlot { part: |keys| Touch { keys }.into(), gather: Gather::Sum }
+    }
+}
+
+fn count_live(state: &dyn Access, keys: &[Bytes], lookup: Lookup) -> Reply {
+    length(keys.iter().filter(|key| state.get_partial(key, lookup).is_some()).count())
 }
 
 const TYPE: Entry = Entry::new("type", 2, Group::Generic, "1.0.0")

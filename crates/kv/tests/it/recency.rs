@@ -1,0 +1,78 @@
+//! Recency: the idle time of keys, and eviction from the script cache.
+
+use kontiki_kv::command::Parsed;
+use kontiki_kv::command::scripts::KeepScript;
+use kontiki_kv::{Limit, Policy, Proposal, Reply, sha1_hex};
+use kontiki_types::{ClusterVersion, LogTime};
+
+use crate::speculation::{entry, write};
+use crate::support::group::{Group, Write, done, parsed};
+
+fn idle_for_five_seconds() -> Group {
+    let mut group = Group::upgraded();
+    group.machine.set_limit(Limit { bytes: 0, policy: Policy::named("allkeys-lru").unwrap() });
+    group.run("SET k v");
+    group.tick(5_000);
+    group
+}
+
+#[test]
+fn commands_refresh_idle_time_as_in_redis() {
+    let no_touch = "EXISTS k; TYPE k; TTL k; PEXPIRETIME k; OBJECT ENCODING k; OBJECT REFCOUNT k; \
+                    OBJECT IDLETIME k; MEMORY USAGE k; SCAN 0 TYPE string; KEYS *; RANDOMKEY";
+    let touch = "GET k; TOUCH k; STRLEN k; GETBIT k 0; DUMP k; LLEN k; SET k w NX; PERSIST k; \
+                 SETBIT k 0 0; APPEND k w";
+    for (requests, idle) in [(no_touch, 5), (touch, 0)] {
+        for request in requests.split("; ") {
+            let [mut plain, mut scripted] = [(); 2].map(|()| idle_for_five_seconds());
+            match parsed(request) {
+                Parsed::Read(read) => plain.execute_read(&read),
+                Parsed::Write(write) => plain.execute(&write),
+            };
+            scripted.write(entry(&scripted, 5_000, &[write(1, &[request])]));
+            let times = [plain, scripted].map(|group| group.query("OBJECT IDLETIME k"));
+            assert_eq!(times, [idle; 2].map(Reply::Integer), "{request}");
+        }
+    }
+}
+
+#[test]
+fn script_sees_idle_time() {
+    let mut group = idle_for_five_seconds();
+    let script = write(1, &["OBJECT IDLETIME k", "TOUCH k", "OBJECT IDLETIME k"]);
+    let verdict = group.write(entry(&group, 5_000, &[script]));
+    assert_eq!(verdict, done(Reply::Array([5, 1, 0].map(Reply::Integer).into())));
+}
+
+#[test]
+fn touch_has_an_encoding_for_older_nodes() {
+    assert_eq!(parsed("TOUCH a b").downgrade_to(ClusterVersion::THIRD), parsed("EXISTS a b"));
+}
+
+#[test]
+fn script_in_use_stays_cached() {
+    let eval = |group: &mut Group, text: &str| {
+        let write = Write::new(group.machine.applied().index.0, 1, &format!("EVAL {text} 0"));
+        group.write(entry(group, 0, &[write]));
+    };
+    let is_cached = |group: &Group, text: &str| {
+        let reply = group.query(&format!("SCRIPT EXISTS {}", sha1_hex(text.as_bytes())));
+        reply == Reply::Array(vec![Reply::Integer(1)])
+    };
+    // The first scripts enter the ring of an earlier cluster version.
+    let mut group = Group::new();
+    for text in ["hot", "cold", "loaded"] {
+        eval(&mut group, text);
+    }
+    group.apply(&[Proposal::upgrade(LogTime(0), ClusterVersion::NEWEST)]);
+    group.execute(&KeepScript { text: "loaded".into(), is_loaded: true }.into());
+    for number in 0..1_100 {
+        eval(&mut group, &number.to_string());
+        if number % 50 == 0 {
+            assert!(is_cached(&group, "hot"));
+            eval(&mut group, "hot");
+        }
+    }
+    assert!(is_cached(&group, "loaded") && !is_cached(&group, "cold"));
+    assert_eq!((0..1_100).filter(|it| is_cached(&group, &it.to_string())).count(), 499);
+}
