@@ -48,6 +48,12 @@ pub trait Access {
         self.now()
     }
 
+    /// Returns a time in microseconds that is at least `earliest`, and later than any that this
+    /// replica has returned before. It is not replicated, so no entry may call it.
+    fn unique_micros(&self, earliest: u64) -> u64 {
+        earliest
+    }
+
     /// Returns the group's cluster version. A write whose effect differs between versions branches
     /// on it, so that old logs replay unchanged and replicas of different releases agree.
     fn level(&self) -> ClusterVersion {

@@ -96,6 +96,8 @@ pub struct Machine<S> {
     /// Keyspace hits and misses of queries. `applied_lookups` counts those of entries.
     query_lookups: Lookups,
     applied_lookups: Lookups,
+    /// The last result of [`Access::unique_micros`].
+    last_micros: Cell<u64>,
     watched_keys: WatchedKeys,
     /// The number of keys deleted by expiry.
     expired: u64,
@@ -155,6 +157,7 @@ impl<S: Store> Machine<S> {
             consistency_checks: ChecksumHistory::default(),
             query_lookups: Lookups::default(),
             applied_lookups: Lookups::default(),
+            last_micros: Cell::new(0),
             watched_keys: WatchedKeys::default(),
             expired: 0,
             events: Events::default(),
@@ -465,6 +468,7 @@ impl<S: Store> Machine<S> {
             expired_by: self.tables.log_time,
             needs_tick: Cell::new(false),
             lookups: &self.query_lookups,
+            last_micros: &self.last_micros,
             key_usage: self.eviction.key_usage.as_ref(),
             database: Cell::new(None),
             error: Cell::new(None),

@@ -38,6 +38,7 @@ pub(crate) struct QueryView<'a, S> {
     /// Whether the reply depends on a key that has expired by `clock`, but not by log time.
     pub(crate) needs_tick: Cell<bool>,
     pub(crate) lookups: &'a Lookups,
+    pub(crate) last_micros: &'a Cell<u64>,
     pub(crate) key_usage: Option<&'a AccessTable>,
     /// The selected database. See [`Access::choose`].
     pub(crate) database: Cell<Option<u8>>,
@@ -149,6 +150,11 @@ impl<S: Store> Access for QueryView<'_, S> {
 
     fn log_time(&self) -> LogTime {
         self.tables.log_time
+    }
+
+    fn unique_micros(&self, earliest: u64) -> u64 {
+        self.last_micros.set(earliest.max(self.last_micros.get().saturating_add(1)));
+        self.last_micros.get()
     }
 
     fn keyspace_version(&self) -> u64 {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use kontiki_commands::command::parse_in;
 use kontiki_commands::command::users::{Denied, User};
 use kontiki_commands::table::{Entry, Flag, help, lookup};
-use kontiki_commands::{Access as _, Emitted, Speculation};
+use kontiki_commands::{Emitted, Speculation};
 use kontiki_types::DATABASES;
 use kontiki_types::SplitMix64;
 use kontiki_values::Reply;
@@ -149,9 +149,9 @@ impl CallContext {
             ("ping" | "echo", [text, ..]) => Reply::Bulk(text.clone()),
             ("select", [index]) => self.select(index),
             ("time", _) => {
-                let millis = speculation.now().millis();
+                let micros = speculation.script_time();
                 let number = |number: u64| Reply::Bulk(number.to_string().into());
-                Reply::Array(vec![number(millis / 1000), number(millis % 1000 * 1000)])
+                Reply::Array(vec![number(micros / 1_000_000), number(micros % 1_000_000)])
             }
             ("publish" | "spublish", [channel, payload]) => {
                 let message = Emitted {

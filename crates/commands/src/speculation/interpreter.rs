@@ -11,11 +11,28 @@ use crate::command::scripting::functions::{
 };
 use crate::command::scripting::scripts::{Eval, KeepScript, ScriptKill, ScriptLoad};
 
+/// The distance between the microseconds at which consecutive groups start counting, so that the
+/// scripts of different coordinators rarely meet within a millisecond.
+const GROUP_OFFSET_MICROS: u64 = 382;
+
 impl Speculation<'_> {
+    /// Returns the running script's `TIME` in microseconds.
+    ///
+    /// A batch has one timestamp, in milliseconds, but programs name things by `TIME`. So each script
+    /// gets a later microsecond than the one before it.
+    pub fn script_time(&mut self) -> u64 {
+        let offset = u64::from(self.source.own.0.saturating_sub(1)) * GROUP_OFFSET_MICROS % 1000;
+        let earliest = self.now.millis().saturating_mul(1000).saturating_add(offset);
+        self.script_micros =
+            self.script_micros.or_else(|| self.read_base(|state| state.unique_micros(earliest)));
+        self.script_micros.unwrap_or(earliest)
+    }
+
     /// Executes a write that needs the interpreter. Returns `None` for any other write.
     pub(super) fn run_scripting_write(&mut self, write: &Write) -> Option<Reply> {
         // The interpreter is taken while a script runs, so scripts cannot nest.
         let interpreter = self.interpreter.take()?;
+        self.script_micros = None;
         let reply = if let Some(script) = write.data::<Eval>() {
             Some(interpreter.run(script, self))
         } else if let Some(ScriptLoad { text }) = write.data() {

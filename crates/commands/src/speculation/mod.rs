@@ -269,6 +269,8 @@ pub struct Speculation<'a> {
     source: Source<'a>,
     interpreter: Option<&'a mut dyn Interpreter>,
     now: LogTime,
+    /// The running script's `TIME`, once it has asked.
+    script_micros: Option<u64>,
     /// The earliest expiry after `now` that the batch has given to a key.
     earliest_expiry: Option<LogTime>,
     /// The writes that have succeeded so far.
@@ -320,6 +322,7 @@ impl<'a> Speculation<'a> {
             source: Source::new(base, now),
             interpreter: Some(interpreter),
             now,
+            script_micros: None,
             earliest_expiry: None,
             batch: Batch::default(),
             reads: RefCell::default(),

@@ -6,3 +6,4 @@ mod random;
 #[allow(dead_code, reason = "shared with the state machine's tests")]
 mod redis;
 mod state;
+mod time;
