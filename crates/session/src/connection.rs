@@ -207,6 +207,8 @@ pub struct Connection {
     /// The audit records of the open transaction.
     queued_audits: Vec<Vec<Bytes>>,
     sync: SyncState,
+    /// Whether the client has closed its side of the connection.
+    has_input_ended: bool,
 }
 
 impl Connection {
@@ -231,6 +233,7 @@ impl Connection {
             accounting: Accounting::default(),
             queued_audits: Vec::new(),
             sync: SyncState::default(),
+            has_input_ended: false,
         }
     }
 
@@ -326,6 +329,13 @@ impl Connection {
     /// Returns whether the socket should be closed once [`Connection::output`] has been written.
     pub fn is_finished(&self) -> bool {
         self.client.is_closing() && self.queue.is_empty()
+    }
+
+    /// Records that the client has closed its side. The commands that it has sent still execute, up
+    /// to one that blocks or is paused: the client may be gone, so that one is cancelled without a
+    /// reply, and the connection [finishes](Connection::is_finished). Call [`Connection::tick`] next.
+    pub fn end_input(&mut self) {
+        self.has_input_ended = true;
     }
 
     /// Returns whether the client has sent `SYNC`. Once the connection [is

@@ -1,6 +1,9 @@
 //! The Redis listener, which accepts connections and moves bytes between each socket and its
 //! [`Connection`].
 //!
+//! Commands that a client has sent execute even if it closes the connection right away, and a client
+//! that closes only its sending side gets their replies; see [`Connection::end_input`].
+//!
 //! During graceful shutdown, a connection stays open until it has been idle briefly, which happens
 //! soon for clients that know other nodes. A busy connection closes at a command boundary after
 //! [`DRAIN_BUSY_MAX`]. The node half-closes the socket first, so all replies arrive, and commands
@@ -176,6 +179,8 @@ struct Session {
     connection: Connection,
     parser: RequestParser,
     input: BytesMut,
+    /// Whether the socket has no more input.
+    is_at_eof: bool,
     input_peak: BufferPeak,
     request_quota: RequestQuota,
     read_ahead: ReadAhead,
@@ -224,6 +229,7 @@ impl Session {
             connection: if kind.is_cluster { connection.on_cluster_port() } else { connection },
             parser,
             input: BytesMut::new(),
+            is_at_eof: false,
             input_peak: BufferPeak::default(),
             request_quota: RequestQuota::new(&node.connections.large_requests),
             read_ahead: ReadAhead::new(Arc::clone(&node.connections.read_ahead)),
@@ -250,7 +256,7 @@ impl Session {
         let mut answered_at = None;
         loop {
             self.fire_timers();
-            self.advance()?;
+            let is_starved = self.advance();
             self.trim_large_buffers();
             let reads_ahead = self.read_ahead();
             if let Some(since) = answered_at.take() {
@@ -264,6 +270,9 @@ impl Session {
                     Box::pin(rdb_download::send(&mut self.socket, &self.node)).await?;
                     return self.close().await;
                 }
+                return Ok(());
+            }
+            if self.is_at_eof && is_starved && unread == 0 && self.is_drained() {
                 return Ok(());
             }
             if self.output.is_stalled() {
@@ -304,19 +313,25 @@ impl Session {
             ];
             let wake_at = deadlines.into_iter().flatten().min();
             let closes_on_input = close_at.is_some() && self.closes_on_next_command();
-            let reads = admits_input || reads_ahead;
+            let reads = (admits_input || reads_ahead) && !self.is_at_eof;
             self.reserve_input();
             self.outbox.gauges.update(&mut self.connection, &self.input, unread, reads);
+            let is_usable = !(self.is_at_eof && self.output.is_broken());
             let input = reads.then_some(&mut self.input);
             let writes = unread > 0 && !self.connection.is_output_held();
             // Each arm only records its event. The top of the loop does the follow-up work for all
             // of them.
             tokio::select! {
-                ready = self.socket.ready(input, writes) => match ready? {
-                    Ready::Read(0) => return Ok(()),
-                    Ready::Read(_) if closes_on_input => return self.close().await,
-                    Ready::Read(bytes) => self.record_input(bytes),
-                    Ready::Writable => {}
+                ready = self.socket.ready(input, writes), if is_usable => match ready {
+                    Ok(Ready::Read(0)) => self.end_input(),
+                    Ok(Ready::Read(_)) if closes_on_input => return self.close().await,
+                    Ok(Ready::Read(bytes)) => self.record_input(bytes),
+                    Ok(Ready::Writable) => {}
+                    Err(error) => {
+                        debug!(id = self.connection.id(), %error, "connection failed");
+                        self.output.discard();
+                        self.end_input();
+                    }
                 },
                 () = sleep_until(wake_at), if wake_at.is_some() => {}
                 () = self.writes.reservation.granted(), if self.writes.reservation.is_pending() => {}
@@ -354,6 +369,16 @@ impl Session {
                 }
             }
         }
+    }
+
+    fn end_input(&mut self) {
+        self.is_at_eof = true;
+        self.connection.end_input();
+    }
+
+    /// Returns whether every accepted command has been answered.
+    fn is_drained(&self) -> bool {
+        self.connection.is_idle() && self.connection.accepts()
     }
 
     /// Returns whether to read more of the next request.
@@ -469,8 +494,9 @@ impl Session {
     }
 
     /// Parses input, writes output and submits requests until no more progress is possible. Runs
-    /// after every event, because both an answer and a written reply can unblock input.
-    fn advance(&mut self) -> io::Result<()> {
+    /// after every event, because both an answer and a written reply can unblock input. Returns
+    /// whether no complete request remains.
+    fn advance(&mut self) -> bool {
         loop {
             let is_starved = self.parse();
             // Most replies to local commands fit in the socket buffer immediately.
@@ -478,7 +504,7 @@ impl Session {
             self.outbox.gauges.record_output_peak(unread, self.connection.clock());
             self.output_peak.record(self.connection.output());
             if self.connection.release_output(&*self.node) {
-                self.output.write(&mut self.socket, self.connection.output())?;
+                self.output.write(&mut self.socket, self.connection.output());
             }
             let written = unread - self.unread();
             self.node.local.metrics.statistics.count_output(written);
@@ -488,8 +514,11 @@ impl Session {
             self.report_unread();
             self.fetch_deferred();
             self.submit();
+            if self.output.is_broken() {
+                self.connection.end_input();
+            }
             if is_starved || !self.can_accept() {
-                return Ok(());
+                return is_starved;
             }
         }
     }

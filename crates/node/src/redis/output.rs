@@ -43,6 +43,8 @@ pub(crate) struct Output {
     written_at: Instant,
     /// The unread bytes last reported to flow control.
     reported: usize,
+    /// Whether a write has failed, after which all output is discarded.
+    is_broken: bool,
 }
 
 impl Output {
@@ -55,6 +57,7 @@ impl Output {
             written: 0,
             written_at: Instant::now(),
             reported: 0,
+            is_broken: false,
         }
     }
 
@@ -64,11 +67,24 @@ impl Output {
     }
 
     /// Writes as much as the socket accepts: first the chunks, then `newest`.
-    pub(crate) fn write(
-        &mut self,
-        stream: &mut ClientStream,
-        newest: &mut BytesMut,
-    ) -> io::Result<()> {
+    pub(crate) fn write(&mut self, stream: &mut ClientStream, newest: &mut BytesMut) {
+        if self.is_broken || self.try_write(stream, newest).is_err() {
+            self.discard();
+            newest.clear();
+        }
+    }
+
+    /// Discards the output from now on, because the client is gone.
+    pub(crate) fn discard(&mut self) {
+        (self.is_broken, self.bytes) = (true, 0);
+        self.chunks.clear();
+    }
+
+    pub(crate) fn is_broken(&self) -> bool {
+        self.is_broken
+    }
+
+    fn try_write(&mut self, stream: &mut ClientStream, newest: &mut BytesMut) -> io::Result<()> {
         while let Some(chunk) = self.chunks.front_mut() {
             let before = chunk.len();
             let written = write(stream, chunk);

@@ -9,6 +9,8 @@
 //!   popped, and a timeout never loses one.
 //! - A timeout is reported only after a final linearizable read of all keys has found nothing.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use kontiki_kv::Reply;
 use kontiki_kv::command::streams::{XReadGroup, combine_xreads};
@@ -17,6 +19,7 @@ use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClientId, Instant, LogTime, Seq, Slot};
 
 use super::cluster::CROSS_SLOT;
+use super::pause::PauseState;
 use super::pipeline::order::OrderScope;
 use super::pipeline::queue::ReplyQueue;
 use super::txn::coordinated::{CoordinatedTxn, TICKETS_PER_TXN};
@@ -25,6 +28,10 @@ use super::{CommandState, Connection, HeldCommand, QueueItem, Step, error, into_
 use crate::host::{AsHost, CrossSlot, Host};
 use crate::routing_table::RoutingTable;
 use crate::types::{Answer, Ask, FIRST_GROUP, Failure, Request, Target};
+
+/// The time after which a command counts as blocked at the end of input, even if no leader has
+/// answered it.
+const FIRST_ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A blocked command.
 #[derive(Debug)]
@@ -37,6 +44,7 @@ pub(crate) struct Blocked {
     /// Timeout in microseconds; 0 blocks forever.
     timeout_us: u64,
     since: LogTime,
+    started_at: Instant,
     deadline: Option<Instant>,
     /// End of the `CLIENT PAUSE` that is delaying the next attempt.
     paused_until: Option<Instant>,
@@ -124,6 +132,7 @@ impl Blocked {
             combined: whole,
             timeout_us: timeout_ms.saturating_mul(1000),
             since: LogTime(0),
+            started_at: Instant(0),
             deadline: None,
             paused_until: None,
             pending: if only_reads { PendingOp::InitialRead } else { PendingOp::Idle },
@@ -135,6 +144,14 @@ impl Blocked {
     /// Returns the timeout, unless the command is already ending.
     fn timeout(&self) -> Option<Instant> {
         self.deadline.filter(|_| self.final_reply.is_none())
+    }
+
+    /// Returns when the end of input cancels the command, unless it has an operation in flight.
+    fn cancel_at(&self) -> Option<Instant> {
+        let is_waiting = self.has_waited || self.paused_until.is_some();
+        let grace = if is_waiting { Duration::ZERO } else { FIRST_ANSWER_TIMEOUT };
+        matches!(self.pending, PendingOp::Idle | PendingOp::FinalRead)
+            .then(|| self.started_at + grace)
     }
 
     fn attempts_of(&self, part: &Part) -> Vec<Parsed> {
@@ -286,13 +303,18 @@ impl Connection {
             return Some(until);
         }
         let CommandState::Blocked(blocked) = &self.queue.back()?.state else { return None };
-        blocked.timeout().into_iter().chain(blocked.paused_until).min()
+        let cancel_at = blocked.cancel_at().filter(|_| self.has_input_ended);
+        blocked.timeout().into_iter().chain(blocked.paused_until).chain(cancel_at).min()
     }
 
     /// Times out a blocked command, or resumes a command whose pause or broadcast has ended.
     pub fn tick(&mut self, host: &(impl AsHost + ?Sized), requests: &mut Vec<Request>) {
         let host = host.as_host();
         self.resume_broadcast(host, requests);
+        if self.has_input_ended && self.is_paused() && host.pause().is_some() {
+            self.pause = PauseState::default();
+            return self.client.close();
+        }
         if self.is_paused() {
             return self.resume(host, requests);
         }
@@ -302,7 +324,9 @@ impl Connection {
         };
         if blocked.timeout().is_some_and(|until| until <= host.now()) {
             self.unblock(Reply::NilArray, host, requests);
-        } else if blocked.paused_until.is_some() {
+        } else if blocked.paused_until.is_some()
+            || self.has_input_ended && blocked.cancel_at().is_some()
+        {
             self.advance_blocked(None, host, requests);
         }
     }
@@ -392,6 +416,7 @@ impl Connection {
         requests: &mut Vec<Request>,
     ) -> (CommandState, u64) {
         blocked.since = host.log_time();
+        blocked.started_at = host.now();
         if blocked.timeout_us > 0 {
             blocked.deadline = Some(Instant(host.now().0.saturating_add(blocked.timeout_us)));
         }
@@ -573,6 +598,11 @@ impl Connection {
         host: &dyn Host,
         requests: &mut Vec<Request>,
     ) -> Option<Reply> {
+        if self.has_input_ended && blocked.cancel_at().is_some_and(|at| at <= host.now()) {
+            self.client.close();
+            self.queue.back_mut()?.silent = true;
+            return Some(Reply::NilArray);
+        }
         match blocked.pending {
             PendingOp::Attempt { .. } if injected(InjectedBug::TwoPopsAtOnce) => {}
             PendingOp::Attempt { .. } if injected(InjectedBug::TimeoutEndsPop) => {

@@ -1,11 +1,12 @@
-//! Clients that disconnect while blocked, and the idle timeout.
+//! Clients that disconnect or half-close, and the idle timeout.
 
-use std::io::Write;
+use std::io::{Read, Write};
+use std::net::{Shutdown, TcpStream};
 use std::process::{Command, Stdio};
 
 use kontiki_testkit::skip::skipped;
 
-use crate::support::{Client, Cluster, run, temp_dir, until};
+use crate::support::{Client, Cluster, TIMEOUT, run, temp_dir, until};
 
 fn await_blocked(client: &mut Client, count: usize) {
     let line = format!("blocked_clients:{count}\r");
@@ -121,4 +122,30 @@ fn timeout_closes_only_idle_clients() {
     assert_eq!(blocked.receive(), "list\njob");
     assert_eq!(subscriber.text(&["PING", "here"]), "pong\nhere");
     while !monitor.receive().contains("RPUSH") {}
+}
+
+#[test]
+#[ignore = "slow"]
+fn commands_before_the_end_of_input_execute() {
+    let (_root, dir) = temp_dir();
+    let cluster = Cluster::with_settings(1, &dir, 3, &[]);
+    let half_close = |commands: &str| {
+        let mut stream = TcpStream::connect(&*cluster.nodes[0].resp).expect("a connection");
+        stream.set_read_timeout(Some(TIMEOUT)).expect("a valid timeout");
+        stream.write_all(commands.as_bytes()).expect("sent");
+        stream.shutdown(Shutdown::Write).expect("an open connection");
+        let mut replies = String::new();
+        stream.read_to_string(&mut replies).expect("the replies");
+        replies.replace("\r\n", " ")
+    };
+    assert_eq!(half_close("MSET a 1 b 2\r\nGET a\r\nGET incompl"), "+OK $1 1 ");
+    // Only the second pop blocks, which cancels it and all that follows.
+    let pops = "RPUSH l x\r\nBLPOP l 0\r\nBLPOP l 0\r\nDEL a\r\n";
+    assert_eq!(half_close(pops), ":1 *2 $1 l $1 x ");
+    assert_eq!(half_close("RPUSH l y\r\nEXISTS a l\r\n"), ":1 :2 ");
+
+    // The replies to the first commands find the socket closed.
+    let commands = "MSET a 1 b 2\r\nMGET a b\r\n".repeat(3) + "SET last 1\r\n";
+    cluster.client(0).send(commands.as_bytes()).expect("sent");
+    until("the last command", || cluster.client(0).run(&["GET", "last"]).expect("no error"));
 }
