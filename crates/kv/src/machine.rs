@@ -649,6 +649,7 @@ impl<S: Store> Machine<S> {
         if matches!(body, Body::Write(_) | Body::Rehearsed(_))
             && !Proposal::is_txn_step(payload)
             && self.progress.completed_commands(index).is_none()
+            && self.expires_keys(|| has_keys(&body))
         {
             self.batch().expire(expiry::PER_WRITE)?;
         }
@@ -671,6 +672,13 @@ impl<S: Store> Machine<S> {
                 Ok(())
             }
         }
+    }
+
+    /// Returns whether an entry deletes its share of the expired keys. One without keys passes a
+    /// group-wide lock, and must not change the keyspace that the holder is reading.
+    fn expires_keys(&self, has_keys: impl FnOnce() -> bool) -> bool {
+        self.next_due <= self.tables.log_time.0
+            && (self.cluster_version < ClusterVersion::FOURTH || has_keys())
     }
 
     fn apply_slots(&mut self, index: Index, payload: &Bytes) -> Result<(), MachineError> {
@@ -783,6 +791,18 @@ impl<S: Store> Machine<S> {
         self.changes.clear();
         Ok(())
     }
+}
+
+/// Returns whether an entry may have keys, which is false only for a write that names none.
+fn has_keys(body: &Body) -> bool {
+    let Body::Write(request) = body else { return true };
+    Write::decode(&request.command).is_ok_and(|write| names_keys(&write))
+}
+
+fn names_keys(write: &Write) -> bool {
+    let mut has_keys = false;
+    write.each_key(&mut |_| has_keys = true);
+    has_keys
 }
 
 /// Rows deleted per call of [`Machine::run_gc_step`], which takes a few milliseconds.

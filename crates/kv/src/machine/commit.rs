@@ -8,7 +8,7 @@ use kontiki_types::Index;
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_values::Store;
 
-use super::Machine;
+use super::{Machine, names_keys};
 use crate::ownership::first_closed;
 use crate::{MachineError, Outcome, expiry};
 
@@ -33,6 +33,9 @@ impl<S: Store> Machine<S> {
             self.report_contradiction(txn.id, "commit with undecodable effects");
             return Ok(());
         };
+        let has_keys = keyspace.is_some()
+            || !effects.keys.is_empty()
+            || effects.runs.iter().flat_map(|run| &run.commands).any(names_keys);
         if let Some(completed) = self.progress.completed_commands(index) {
             self.resume_effects(index, effects, completed, outcomes)?;
         } else {
@@ -55,7 +58,10 @@ impl<S: Store> Machine<S> {
             self.finish_runs(index, effects, rejections, is_valid, outcomes)?;
         }
         self.locks.prepared.release(txn.id, &mut self.overlay);
-        self.batch().expire(expiry::PER_WRITE)
+        if self.expires_keys(|| has_keys) {
+            self.batch().expire(expiry::PER_WRITE)?;
+        }
+        Ok(())
     }
 
     /// Returns whether recovery may have aborted the transaction, and deleted its chunks. The abort

@@ -219,3 +219,15 @@ fn time_is_frozen_within_transaction() {
     let replies = vec![Reply::Ok, bulk("v"), Reply::Integer(1)];
     assert_eq!(group.write(exec), done(Reply::Array(replies)));
 }
+
+#[test]
+fn write_without_keys_leaves_the_keyspace_unchanged() {
+    for (mut group, expired) in [(Group::new(), 1), (Group::upgraded(), 0)] {
+        group.run("SET k v PX 10");
+        group.write(Write::new(1, 1, "SCRIPT FLUSH").at(20).proposal());
+        assert_eq!(group.machine.expired(), expired);
+        assert_eq!(group.query("GET k"), Reply::Nil);
+        group.run("SET other v");
+        assert_eq!(group.machine.expired(), 1);
+    }
+}

@@ -114,6 +114,7 @@ impl Group {
                 if self.locks.may_log(txn.id, &locks, true)
                     && self.hand_off_prepare(&part, node) =>
             {
+                let stamp = self.locks.timestamp(&locks, stamp);
                 self.locks.logged(txn.id, locks, node.now);
                 return Admission::Propose(proposal, Some(stamp));
             }

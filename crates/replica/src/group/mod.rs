@@ -581,7 +581,7 @@ impl Group {
     /// writes (rule "log time").
     fn tick_log_time(&mut self, node: &mut Node<'_>) {
         let due = |group: &Self| group.next_due.is_some_and(|due| group.log_time(node.now) >= due);
-        let may_propose = self.ticks.earliest() <= node.now && self.locks.frozen_time().is_none();
+        let may_propose = self.ticks.earliest() <= node.now && !self.locks.suspends_expiry();
         if self.role == Role::Leader && may_propose && due(self) {
             self.propose_tick(node);
         }
@@ -605,7 +605,7 @@ impl Group {
     fn own_deadline(&self, now: Instant) -> Instant {
         let mut deadline = self.retry_at.min(self.coordinator.scan_at());
         if self.role == Role::Leader
-            && self.locks.frozen_time().is_none()
+            && !self.locks.suspends_expiry()
             && let Some(due) = self.next_due
         {
             let wait = due.0.saturating_sub(self.log_time(now).0);

@@ -109,6 +109,20 @@ impl LockTable {
         })
     }
 
+    /// Returns the timestamp for a transaction's entry that has `locks` here. One without keys passes
+    /// a group-wide lock, and must not advance the clock that the lock has stopped.
+    pub(crate) fn timestamp(&self, locks: &LockSet, planned: LogTime) -> LogTime {
+        self.frozen_time().filter(|_| locks.is_empty()).unwrap_or(planned)
+    }
+
+    /// Returns whether ticks must wait for a group-wide lock. That starts before its grant, since the
+    /// grant waits only for the entries that precede the lock.
+    pub(crate) fn suspends_expiry(&self) -> bool {
+        self.holders.values().any(|holder| {
+            holder.locks == LockSet::Group && !matches!(holder.state, HolderState::Logged)
+        })
+    }
+
     /// Queues a write until `locks` are free and its predecessor has left the queue.
     pub(crate) fn queue_write(&mut self, write: QueuedWrite, after: Option<Seq>, locks: LockSet) {
         self.queued_writes.insert(write.id);
@@ -318,6 +332,19 @@ mod tests {
         table.release(txn(1));
         assert_eq!(wake(&mut table), (vec![], vec![2]));
         assert_eq!(table.frozen_time(), Some(LogTime(5)));
+    }
+
+    #[test]
+    fn group_lock_stops_the_clock_for_entries_without_keys() {
+        let mut table = LockTable::default();
+        table.acquire(txn(1), REQUESTER, LockSet::Group, NOW);
+        table.wake(Index(7));
+        assert!(table.suspends_expiry());
+        table.take_grants((Index(7), Index(7)), LogTime(5));
+        assert_eq!(table.timestamp(&keys(&[]), LogTime(9)), LogTime(5));
+        assert_eq!(table.timestamp(&LockSet::Group, LogTime(9)), LogTime(9));
+        table.logged(txn(1), LockSet::Group, NOW);
+        assert!(!table.suspends_expiry());
     }
 
     #[test]

@@ -172,10 +172,7 @@ impl Group {
             let record = self.commit_record(&planned, node);
             let PlannedPart { valid_until, frees, .. } = *own;
             let commit = Commit { record, keyspace: *keyspace, valid_until, frees, effects };
-            // A batch without keys must not advance a clock that a group-wide lock has stopped.
-            let frozen =
-                self.locks.frozen_time().filter(|_| own.locks.is_empty() && !is_distributed);
-            let stamp = frozen.unwrap_or(planned.plan.stamp);
+            let stamp = self.locks.timestamp(&own.locks, planned.plan.stamp);
             let proposal = Proposal { stamp, body: Body::Commit(Box::new(commit)) }.to_bytes();
             self.propose_at(&proposal, Some(stamp), node)
         };
