@@ -9,16 +9,16 @@ use kontiki_commands::command::txn::encoding::decode_field;
 use kontiki_commands::command::txn::locks::LockSet;
 use kontiki_commands::command::txn::protocol::{Part, Payload, Reads, Step, Txn, TxnId};
 use kontiki_types::injection::{InjectedBug, injected};
-use kontiki_types::{LogTime, Slot};
+use kontiki_types::{ClusterVersion, LogTime, Slot};
 use kontiki_values::position::ScanPosition;
 use kontiki_values::{Reply, Store, layout};
 
 use super::Machine;
 use crate::MachineError;
-use crate::expiry::first_expiry;
 use crate::locks::prepared::Prepared;
 use crate::ownership::first_closed;
 use crate::state::expiry_cursor::ExpiryCursor;
+use crate::state::overlay::Rows as _;
 
 impl<S: Store> Machine<S> {
     /// Executes a step. Replies OK, or nil for a vote to abort.
@@ -177,10 +177,7 @@ impl<S: Store> Machine<S> {
     /// key expire since.
     pub(super) fn validate(&mut self, reads: &Reads, now: LogTime) -> Result<bool, MachineError> {
         let log_time = self.tables.log_time;
-        if reads.keyspace.is_some()
-            && now < log_time
-            && first_expiry(&self.merged(), self.tables.generation, now.0 + 1)? <= log_time.0
-        {
+        if reads.keyspace.is_some() && now < log_time && self.has_expiry_since(now)? {
             return Ok(false);
         }
         let batch = self.batch();
@@ -197,6 +194,27 @@ impl<S: Store> Machine<S> {
             && (reads.keyspace.is_none_or(|version| batch.keyspace_version() == version)
                 || injected(InjectedBug::KeyspaceUnvalidated));
         batch.error.take().map_or(Ok(is_valid), Err)
+    }
+
+    /// Returns whether a key has expired after `time`, which must precede log time.
+    fn has_expiry_since(&self, time: LogTime) -> Result<bool, MachineError> {
+        const ROWS_PER_READ: usize = 64;
+        let tables = &self.tables;
+        let (mut from, to) = layout::expiry_range(tables.generation, time.0 + 1, tables.log_time.0);
+        loop {
+            let rows = self.merged().range(&from, &to, ROWS_PER_READ)?;
+            for (row, _) in &rows {
+                // A replica that has installed a snapshot lacks the rows of dead incarnations.
+                let due = layout::read_expiry_key(row)?;
+                if due.incarnation == tables.slots.get(due.slot).incarnation
+                    || self.cluster_version < ClusterVersion::FOURTH
+                {
+                    return Ok(true);
+                }
+            }
+            let Some((last, _)) = rows.get(ROWS_PER_READ - 1) else { return Ok(false) };
+            from = layout::successor(last);
+        }
     }
 
     /// Returns the writes that a step executes, or `None` if they are certain to take long.

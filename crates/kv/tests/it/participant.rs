@@ -2,7 +2,9 @@
 //! the log, so the simulator rarely reaches these checks.
 
 use kontiki_commands::command::txn::protocol::{Part, Payload, Reads, Step, Txn};
-use kontiki_kv::{LockSet, MemStore, QueryAnswer, Reply, TxnId, Verdict, encode_field};
+use kontiki_kv::{
+    Import, LockSet, MemStore, QueryAnswer, Reply, TxnId, Verdict, command, encode_field,
+};
 use kontiki_types::{ClientId, LogTime, Seq, Slot};
 
 use crate::ownership::ImportingOwnership;
@@ -103,4 +105,23 @@ fn locked_key_that_has_expired_is_counted_alike_after_a_restart() {
     };
     assert_eq!(count(&group), Some(0));
     assert_eq!(count(&Group::with_store(group.machine.into_store())), Some(0));
+}
+
+#[test]
+fn vote_ignores_the_expiry_of_a_flushed_key() {
+    let mut group = Group::upgraded();
+    group.run("SET stays v");
+    group.run("SET flushed v PX 10");
+    let slot = Slot::of(b"flushed");
+    group.execute(&command::Write::FlushSlots { slots: vec![(slot, slot)] });
+    let mut import = Import::new(MemStore::new()).unwrap();
+    group.machine.export().unwrap().for_each(|chunk| import.feed(&chunk.unwrap()).unwrap());
+    let restored = Group::with_store(import.finish().unwrap().0);
+    let votes = [group, restored].map(|mut group| {
+        let mut keyspace = None;
+        group.machine.inspect(&mut |state, _| keyspace = Some(state.keyspace_version())).unwrap();
+        let step = prepare(1, Reads { keyspace, ..Reads::default() }).into();
+        group.write(Write::from_command(COORDINATOR, 1, Slot::of(b"k"), &step).at(20).proposal())
+    });
+    assert_eq!(votes, [done(Reply::Ok), done(Reply::Ok)]);
 }
