@@ -206,8 +206,8 @@ impl Event {
             }
             Self::StorageSpace(space) => core.set_storage_space(space),
             Self::Applied { group, applied, log_time, next_due, outcomes, events } => {
-                core.applied(group, applied, log_time, next_due, outcomes);
                 core.publish_key_events(group, events);
+                core.applied(group, applied, log_time, next_due, outcomes);
             }
             Self::ScriptsTookEffect { group, entries } => core.scripts_took_effect(group, &entries),
             Self::Sized { group, size } => core.record_size(group, size),

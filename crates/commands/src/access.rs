@@ -240,6 +240,11 @@ pub trait AccessMut: Access {
         let _ = (class, name, key);
     }
 
+    /// Publishes a pub/sub message, in order with the notifications.
+    fn emit_message(&mut self, is_for_shard: bool, channel: &Bytes, payload: &Bytes) {
+        let _ = (is_for_shard, channel, payload);
+    }
+
     /// Returns the number of notifications emitted so far.
     fn told(&self) -> usize {
         0

@@ -31,6 +31,7 @@ use crate::state::watch_markers::Marker;
 use crate::watched_keys::WatchedKeys;
 use crate::{Gate, MachineError, SlotOwnership};
 use kontiki_commands::budget::SLOT_TABLE_STEPS;
+use kontiki_commands::command::txn::publish::{Publication, Publish};
 use kontiki_commands::command::txn::watch::ABSENT_VERSION;
 use kontiki_commands::key_usage::AccessTable;
 use kontiki_commands::notifications::Events;
@@ -555,6 +556,12 @@ impl<S: Store> AccessMut for Batch<'_, S> {
 
     fn tell(&mut self, class: EventClass, name: &'static str, key: &[u8]) {
         self.events.emit(self.tables.log_time, class, name, key);
+    }
+
+    fn emit_message(&mut self, is_for_shard: bool, channel: &Bytes, payload: &Bytes) {
+        let message = Publish { is_for_shard, channel: channel.clone(), payload: payload.clone() };
+        let is_old = self.tables.log_time < self.events.since;
+        self.events.queue.push(Publication { index: self.index, is_old, message }.into_event());
     }
 
     fn told(&self) -> usize {

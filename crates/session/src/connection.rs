@@ -157,6 +157,8 @@ pub(crate) struct QueueItem {
 pub(crate) struct ExecEffects {
     /// The messages to publish, each with its command's position in the transaction.
     messages: Vec<(usize, Message)>,
+    /// Whether the messages are in the log entry, so that only their receivers remain to be counted.
+    are_messages_logged: bool,
     monitor_lines: Vec<MonitorLine>,
 }
 
@@ -207,6 +209,8 @@ pub struct Connection {
     /// The audit records of the open transaction.
     queued_audits: Vec<Vec<Bytes>>,
     sync: SyncState,
+    /// The ticket of the last command that publishes or subscribes once it is first in the queue.
+    last_deferred: Option<u64>,
     /// Whether the client has closed its side of the connection.
     has_input_ended: bool,
 }
@@ -233,6 +237,7 @@ impl Connection {
             accounting: Accounting::default(),
             queued_audits: Vec::new(),
             sync: SyncState::default(),
+            last_deferred: None,
             has_input_ended: false,
         }
     }

@@ -40,6 +40,14 @@ impl From<Said> for Message {
 }
 
 impl Message {
+    /// The shard channel of the control messages between nodes, to which clients cannot publish.
+    pub const CONTROL_CHANNEL: &[u8] = b"\xffnodes";
+
+    /// Returns whether the message is on the [control channel](Self::CONTROL_CHANNEL).
+    pub fn is_control(&self) -> bool {
+        self.topic == Topic::Shard && self.channel == Self::CONTROL_CHANNEL
+    }
+
     /// Returns the keyspace and keyevent notifications for an event, as selected by `flags`.
     pub fn from_event(event: &KeyEvent, flags: EventFlags) -> impl Iterator<Item = Self> {
         let KeyEvent { name, database, key } = event;

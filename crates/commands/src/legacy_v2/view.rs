@@ -151,6 +151,10 @@ impl AccessMut for TxnView<'_> {
         self.local.tell(class, name, key);
     }
 
+    fn emit_message(&mut self, is_for_shard: bool, channel: &Bytes, payload: &Bytes) {
+        self.local.emit_message(is_for_shard, channel, payload);
+    }
+
     fn told(&self) -> usize {
         self.local.told()
     }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kontiki_types::{ClusterVersion, LogTime, Slot, split_key};
 use kontiki_values::{BadBytes, PatchedString, Value};
 
-use super::{Speculation, SpeculationFailure};
+use super::{Emitted, Speculation, SpeculationFailure};
 use crate::budget::SLOT_TABLE_STEPS;
 use crate::command::ScanPosition;
 use crate::command::txn::fetch::{Fetch, Fetched};
@@ -258,6 +258,10 @@ impl AccessMut for Speculation<'_> {
         if self.may_span {
             self.trace.events.push((name, Bytes::copy_from_slice(key)));
         }
+    }
+
+    fn emit_message(&mut self, is_for_shard: bool, channel: &Bytes, payload: &Bytes) {
+        self.publish(Emitted { is_for_shard, channel: channel.clone(), payload: payload.clone() });
     }
 
     fn told(&self) -> usize {

@@ -130,7 +130,7 @@ impl Speculation<'_> {
     }
 
     /// Records an effect, unless it stops the write.
-    fn push_effect(&mut self, group: GroupId, effect: Write) {
+    pub(super) fn push_effect(&mut self, group: GroupId, effect: Write) {
         if !self.is_stopped() && self.charge_effect(encoded_len(&effect) as u64) {
             self.effects.push((group, effect));
         }

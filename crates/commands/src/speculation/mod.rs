@@ -34,7 +34,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kontiki_types::{GroupId, Index, LogTime, Slot, split_key};
+use kontiki_types::{ClusterVersion, GroupId, Index, LogTime, Slot, split_key};
 use kontiki_values::Reply;
 
 use crate::budget::{BATCH_EFFORT_MAX, Budget, Scope, Usage, logical_bytes};
@@ -43,6 +43,7 @@ use crate::command::scripting::functions::{self, Fcall, Function, Library, Runni
 use crate::command::scripting::scripts::{Eval, ExecScripts, KeepScript, Lacked};
 use crate::command::txn::fetch::{Fetch, Fetched};
 use crate::command::txn::locks::Footprint;
+use crate::command::txn::publish::Publish;
 use crate::command::{LARGE, Parsed, Write};
 use crate::legacy_v2::Decision;
 use crate::{Access, Body, Proposal, Record, Run, ScriptEffects, WriteRequest};
@@ -215,6 +216,7 @@ pub struct Execution {
     /// The plan for the writes that succeeded, or `None` if none did.
     pub plan: Option<Plan>,
     /// For each write, the messages that it published or the reason why it must be retried.
+    /// From cluster version 4 on, the messages are effects in the plan instead.
     pub fates: Vec<Result<Vec<Emitted>, SpeculationFailure>>,
     /// For each write, the keys that it was the first of the batch to read, and those that it wrote.
     pub footprints: Vec<Footprint>,
@@ -575,7 +577,11 @@ impl<'a> Speculation<'a> {
 
     /// Queues a message, which is published if the current write takes effect.
     pub fn publish(&mut self, message: Emitted) {
-        self.messages.push(message);
+        if self.source.level < ClusterVersion::FOURTH {
+            return self.messages.push(message);
+        }
+        let Emitted { is_for_shard, channel, payload } = message;
+        self.push_effect(self.source.own, Publish { is_for_shard, channel, payload }.into());
     }
 
     /// Returns how many commands and messages the current write has queued as its effects.

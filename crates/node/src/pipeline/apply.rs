@@ -160,9 +160,9 @@ where
     }
 
     fn needs_wakeup(&self) -> bool {
-        // Applied entries can wait for the next iteration, unless a local client is waiting.
+        // Applied entries can wait for the next iteration, unless a client or subscriber waits.
         let is_awaited = self.node.local.published.pending.load(Ordering::Acquire) > 0;
-        let is_applied = |input: &Input| matches!(input, Input::Event(Event::Applied { .. }));
+        let is_applied = |input: &Input| matches!(input, Input::Event(Event::Applied { events, .. }) if events.is_empty());
         self.pending_inputs.iter().any(|input| is_awaited || !is_applied(input))
     }
 }

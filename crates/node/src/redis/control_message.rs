@@ -6,8 +6,6 @@
 use bytes::Bytes;
 use kontiki_replica::{Message, Topic};
 
-const CHANNEL: &[u8] = b"\xffnodes";
-
 const MONITOR_SUBSCRIBE: u8 = 0;
 const SCRIPT_COMMAND: u8 = 1;
 const USERS: u8 = 2;
@@ -26,9 +24,8 @@ pub(crate) enum ControlMessage {
 impl ControlMessage {
     /// Decodes a control message. Returns `None` for a client's message.
     pub(crate) fn decode(message: &Message) -> Option<Self> {
-        let Message { topic, channel, payload } = message;
-        let is_control = *topic == Topic::Shard && channel == CHANNEL;
-        is_control.then(|| match payload[..] {
+        let payload = &message.payload;
+        message.is_control().then(|| match payload[..] {
             [MONITOR_SUBSCRIBE] => Self::MonitorSubscribe,
             [SCRIPT_COMMAND, database, ..] => Self::ScriptCommand(database, payload.slice(2..)),
             [USERS, ..] => Self::Users(payload.slice(1..)),
@@ -47,7 +44,7 @@ impl ControlMessage {
         };
         Message {
             topic: Topic::Shard,
-            channel: Bytes::from_static(CHANNEL),
+            channel: Bytes::from_static(Message::CONTROL_CHANNEL),
             payload: payload.into(),
         }
     }

@@ -227,7 +227,7 @@ impl Core {
                 continue;
             }
             if let Some((group, notice)) = frame.next_notice()? {
-                self.with_group(group, |group, node| group.on_notice(notice, node));
+                self.with_group(group, |group, node| group.on_notice(from, notice, node));
                 continue;
             }
             if let Some(packet) = frame.next_view_packet()? {

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use kontiki_kv::{EventFlags, KeyEvent};
+use kontiki_kv::command::txn::publish::{Publication, Publish};
+use kontiki_kv::{Emitted, EventFlags, KeyEvent};
 use kontiki_session::subscriptions::Message;
 use kontiki_types::{GroupId, NodeId};
 
@@ -19,34 +20,70 @@ impl Core {
         }
     }
 
-    /// Publishes the keyspace notifications of locally applied entries.
+    /// Publishes the keyspace notifications and messages of locally applied entries. Call it before
+    /// [`Core::applied`] reports these entries.
     pub fn publish_key_events(&mut self, group: GroupId, events: Vec<KeyEvent>) {
         if events.is_empty() {
             return;
         }
         let flags = self.pubsub.events().flags;
         let peers = self.peers_without_replica(group);
-        for message in events.iter().flat_map(|event| Message::from_event(event, flags)) {
-            for &peer in &peers {
-                self.pubsub.send(peer, &message, self.now, &mut self.frames);
+        let mut entries = Vec::new();
+        for event in &events {
+            if let Some(publication) = Publication::from_event(event) {
+                entries.push(publication.index);
+                self.deliver_publication(group, publication);
+            } else {
+                Message::from_event(event, flags).for_each(|message| self.deliver(message, &peers));
             }
-            self.effects.push(Effect::Publish(message));
         }
+        if !entries.is_empty() {
+            entries.dedup();
+            self.with_group(group, |group, node| group.messages_delivered(&entries, node));
+        }
+    }
+
+    fn deliver_publication(&mut self, group: GroupId, publication: Publication) {
+        let Some(replica) = self.replicas.get(group).filter(|it| !it.is_replay(&publication))
+        else {
+            return;
+        };
+        let Publish { is_for_shard, channel, payload } = publication.message;
+        let message = Message::from(Emitted { is_for_shard, channel, payload });
+        // The proposer forwards it. Around a leader change, two nodes or none apply it as the leader.
+        let forwards = replica.has_proposed(publication.index);
+        let members = || replica.consensus().membership().members();
+        let peers =
+            self.nodes.peer_ids().filter(|peer| forwards && members().all(|it| it.node != *peer));
+        let peers: Vec<NodeId> = peers.collect();
+        if !message.is_control() {
+            self.deliver(message, &peers);
+        }
+    }
+
+    /// Delivers a message to the subscribers of this node and of `peers`.
+    fn deliver(&mut self, message: Message, peers: &[NodeId]) {
+        for &peer in peers {
+            self.pubsub.send(peer, &message, self.now, &mut self.frames);
+        }
+        self.effects.push(Effect::Publish(message));
     }
 
     /// Returns this boot's message count for each peer, to be passed to
     /// [`Core::set_messages_before_restart`] after a restart.
     ///
-    /// Omits peers that get keyspace notifications from this node. If the node crashes, they miss
-    /// the notifications of committed entries that it has not applied, and no count would show
-    /// that.
+    /// Omits peers that get keyspace notifications or logged messages from this node. If the node
+    /// crashes, they miss those of committed entries that it has not applied, and no count would
+    /// show that.
     pub fn messages_sent(&self) -> Vec<(NodeId, u64)> {
         let mut peers: BTreeSet<NodeId> = self.nodes.peer_ids().collect();
-        if self.pubsub.events().flags != EventFlags::NONE {
-            let data_groups = self.replicas.iter().map(|(id, _)| id).filter(|id| *id != CONTROLLER);
-            for node in data_groups.flat_map(|group| self.peers_without_replica(group)) {
-                peers.remove(&node);
-            }
+        let notifies = self.pubsub.events().flags != EventFlags::NONE;
+        let groups = self
+            .replicas
+            .iter()
+            .filter(|(id, group)| notifies && *id != CONTROLLER || group.has_published());
+        for node in groups.flat_map(|(group, _)| self.peers_without_replica(group)) {
+            peers.remove(&node);
         }
         peers.into_iter().map(|peer| (peer, self.pubsub.addressed_count(peer))).collect()
     }

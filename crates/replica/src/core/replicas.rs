@@ -217,6 +217,7 @@ impl Core {
         self.with_group(group, |group, node| {
             group.raft().snapshot_installed(node.now, meta, state.is_some());
             if let Some((log_time, next_due)) = state {
+                node.effects.extend(group.has_undelivered_messages().then_some(Effect::Missed));
                 group.installed(node.now, meta.id, log_time, next_due);
             }
         });

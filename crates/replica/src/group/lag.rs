@@ -6,7 +6,7 @@
 //! entries, and with large collections, whose tree nodes are copied once per batch.
 //!
 //! The delay is not observable: reads wait for their index, a new leader applies its buffer, and
-//! entries that may change slot ownership are never deferred.
+//! entries that may change slot ownership, or are known to have messages, are never deferred.
 
 use std::time::Duration;
 
@@ -88,6 +88,7 @@ impl Group {
             && !self.lag.is_urgent
             && !self.lag.is_large()
             && !self.has_waiting()
+            && self.publications.announced <= self.last_emitted
     }
 
     /// Sends all buffered entries to the apply stage.

@@ -16,6 +16,7 @@ mod handoff;
 mod lag;
 mod membership;
 mod outbox;
+mod publications;
 mod reads;
 mod throttle;
 mod writes;
@@ -48,6 +49,7 @@ use handoff::{Handoffs, HeldReads};
 use lag::Lag;
 use membership::Change;
 use outbox::Outbox;
+use publications::Publications;
 use reads::Reads;
 use throttle::Throttle;
 use writes::{Pending, Writes};
@@ -220,6 +222,7 @@ pub(crate) struct Group {
     handoffs: Handoffs,
     held_reads: HeldReads,
     outbox: Outbox,
+    publications: Publications,
     reads: Reads,
     change: Option<Change>,
     /// The time since which the change has been waiting for a majority to respond.
@@ -283,6 +286,7 @@ impl Group {
             id,
             me,
             voters: Vec::new(),
+            publications: Publications::new(raft.last().index),
             raft,
             clock,
             role: Role::Follower,
@@ -624,6 +628,7 @@ impl Group {
         self.raft.keep_awake(node.now, self.has_waiting());
         self.flush_lag_if_due(node);
         self.poll_handoffs(node);
+        self.poll_publications(node.now, node);
         self.begin_reads(node);
         self.wake_waiters(node);
         self.begin_batches(node);
@@ -651,7 +656,10 @@ impl Group {
     }
 
     fn has_waiting(&self) -> bool {
-        self.has_requests() || self.change.is_some() || self.has_transactions()
+        self.has_requests()
+            || self.change.is_some()
+            || self.has_transactions()
+            || self.publications.holds_answers()
     }
 
     /// Returns the replica's role if the group is quiescent.
@@ -686,8 +694,9 @@ impl Group {
         }
     }
 
-    pub(crate) fn on_notice(&mut self, notice: Notice, node: &mut Node<'_>) {
+    pub(crate) fn on_notice(&mut self, from: NodeId, notice: Notice, node: &mut Node<'_>) {
         match notice {
+            Notice::Delivered { index } => self.publications.on_report(from, index),
             Notice::Handoff { key, pushed, served } => {
                 self.on_handoff_progress(key, (pushed, served), node);
             }
@@ -730,6 +739,7 @@ impl Group {
             }
             Output::BuildSnapshot => node.effects.push(Effect::BuildSnapshot { group }),
             Output::ReadChunk { to, meta, offset, max } => {
+                self.announce_messages(to.node, node);
                 node.effects.push(Effect::ReadChunk { group, to, meta, offset, max });
             }
             Output::WriteChunk { meta, offset, data } => {
@@ -773,6 +783,7 @@ impl Group {
                 // it.
                 self.propose_tick(node);
                 self.begin_recovery(node);
+                self.publications.record_leadership(term);
             }
             if leader.is_some() {
                 self.redispatch_writes(node);
@@ -803,6 +814,7 @@ impl Group {
     pub(crate) fn abandon(&mut self, node: &mut Node<'_>) {
         self.return_all_requests(node);
         self.abandon_change(node);
+        self.poll_publications(Instant::MAX, node);
     }
 
     fn return_all_requests(&mut self, node: &mut Node<'_>) {

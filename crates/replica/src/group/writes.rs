@@ -528,7 +528,7 @@ impl Group {
                     Answer::Failed(Failure::Unknown)
                 }
             };
-            node.answer(pending.caller, answer);
+            self.answer_after_delivery((id.0, outcome.index), (pending.caller, answer), node);
         }
         if needs_dispatch {
             // Dispatch is in sequence order, so missing predecessors go first.

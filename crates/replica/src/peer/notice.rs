@@ -14,10 +14,13 @@ pub(crate) enum Notice {
     /// The entries up to `pushed` add elements to a key with blocked clients, which have been served
     /// from the entries up to `served`.
     Handoff { key: Bytes, pushed: Index, served: Index },
+    /// The sender has delivered the messages of the entries up to this one, which has messages.
+    Delivered { index: Index },
 }
 
 wire!(enum Notice {
     1 => Handoff { key, pushed, served },
+    2 => Delivered { index },
 });
 
 impl FrameBuilder {

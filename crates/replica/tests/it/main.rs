@@ -6,6 +6,7 @@ mod configurations;
 mod drain;
 mod gossip;
 mod notifications;
+mod publications;
 mod pubsub;
 mod quiescence;
 mod rejected_writes;

@@ -430,8 +430,8 @@ impl World {
                     node.core.scripts_took_effect(group, machine.effective_scripts());
                 }
                 let (at, time, due) = (machine.applied(), machine.log_time(), machine.next_due());
-                node.core.applied(group, at, time, due, outcomes);
                 node.core.publish_key_events(group, machine.take_events());
+                node.core.applied(group, at, time, due, outcomes);
                 if machine.cluster_version() != version {
                     node.core.group_upgraded(group, machine.cluster_version());
                 }

@@ -61,7 +61,10 @@ impl Connection {
                 self.report(&record, None, host);
             }
             Step::Reply(reply) => self.enqueue(CommandState::Ready(reply), silent),
-            Step::Deferred(action) => self.enqueue(CommandState::Deferred(action), silent),
+            Step::Deferred(action) => {
+                self.last_deferred = Some(self.queue.next_ticket());
+                self.enqueue(CommandState::Deferred(action), silent);
+            }
             Step::SlotMap(kind) => {
                 let local = (host.node_id(), self.cluster.port());
                 let bytes = slot_map::encode_cached(

@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kontiki_kv::Reply;
+use kontiki_kv::command::txn::publish::Publish;
 use kontiki_kv::command::users::User;
 use kontiki_kv::command::{CommandList, Parsed, Read};
 use kontiki_kv::table::Entry;
@@ -20,7 +21,7 @@ use kontiki_kv::table::Entry;
 use super::args::may_write;
 use super::client::auth::AclContext;
 use super::{ExecEffects, MonitorLine, error};
-use crate::subscriptions::Message;
+use crate::subscriptions::{Message, Topic};
 use acl_check::QueuedRequests;
 use queue_budget::{QueueBudget, Reservation};
 
@@ -167,6 +168,19 @@ impl MultiState {
     /// Defers the `PUBLISH` at position `index` until its `EXEC` has succeeded.
     pub(crate) fn defer_message(&mut self, index: usize, message: Message) {
         self.effects.messages.push((index, message));
+    }
+
+    pub(crate) fn has_messages(&self) -> bool {
+        !self.effects.messages.is_empty()
+    }
+
+    /// Puts the deferred messages in their places among the transaction's commands.
+    pub(crate) fn log_messages(&mut self, commands: &mut [Parsed]) {
+        self.effects.are_messages_logged = true;
+        for (index, Message { topic, channel, payload }) in self.effects.messages.iter().cloned() {
+            commands[index] =
+                Publish { is_for_shard: topic == Topic::Shard, channel, payload }.into();
+        }
     }
 
     /// Takes the current command's effects, for its queue item.

@@ -19,7 +19,11 @@ use crate::types::{Answer, Ask, Request, SessionWrite, Target};
 impl Connection {
     /// Submits the held-back command, if the commands in flight allow it.
     pub(crate) fn submit_held(&mut self, host: &dyn Host, requests: &mut Vec<Request>) {
-        if !self.queue.held().is_some_and(|held| self.can_submit(held)) {
+        if !self
+            .queue
+            .held()
+            .is_some_and(|held| self.can_submit(held) && !self.would_overtake_deferred(held))
+        {
             return;
         }
         let Some((held, silent)) = self.queue.take_held() else { return };
@@ -274,6 +278,10 @@ impl Connection {
             item.record.end(self.accounting.now());
         }
         if self.queue.held().is_some() {
+            if self.last_deferred.is_some() {
+                // The held command may be waiting for deferred actions.
+                self.flush(Some(host));
+            }
             // The held command was accepted last, so its item is not in the queue yet.
             self.submit_held(host, requests);
         }

@@ -1,6 +1,7 @@
-//! Table entries of the pub/sub commands. Nodes forward messages directly, bypassing the log.
+//! Table entries of the pub/sub commands. Only transactions and scripts log their messages.
 
 use crate::command::framework::entry::{Category, Entry, Flag, Group, KeySpec};
+use crate::command::txn::publish::Publish;
 
 pub(crate) const COMMANDS: &[&Entry] = &[
     &PSUBSCRIBE,
@@ -28,6 +29,7 @@ const PUBLISH: Entry = Entry::new("publish", 3, Group::Pubsub, "2.0.0")
     .flags(PUBLISH_FLAGS)
     .categories(&[Category::Pubsub])
     .syntax("channel message")
+    .also::<Publish>()
     .doc(
         "O(N+M) in the number of subscribers and that of all patterns",
         "Publishes a message to a channel.",

@@ -6,6 +6,7 @@ pub mod encoding;
 pub mod fetch;
 pub mod locks;
 pub mod protocol;
+pub mod publish;
 pub(crate) mod record_access;
 pub(crate) mod shipped_values;
 pub mod swap_db;

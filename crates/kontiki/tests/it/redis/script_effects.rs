@@ -97,3 +97,35 @@ fn retried_script_publishes_and_counts_once() {
     let counted = || Some((0..3).filter_map(calls).sum::<usize>()).filter(|calls| *calls >= RUNS);
     assert_eq!(until("the command statistics", counted), RUNS);
 }
+
+#[test]
+#[ignore = "slow"]
+fn messages_arrive_in_commit_order() {
+    const SCRIPT: &str = "for _, key in ipairs(KEYS) do redis.call('RPUSH', key, ARGV[1]) end \
+        return redis.call('PUBLISH', 'news', ARGV[1])";
+    let (_root, dir) = temp_dir();
+    let cluster = Cluster::up(&dir, 3);
+    let mut subscribers = [0, 1, 2].map(|node| cluster.client(node));
+    for subscriber in &mut subscribers {
+        subscriber.text(&["SUBSCRIBE", "news"]);
+    }
+    let publish = |number: usize| {
+        let mut client = cluster.client(number % 3);
+        for round in 0..10 {
+            let id = &*format!("{number}.{round}");
+            let (push, publish) = (["RPUSH", LAST, id], ["PUBLISH", "news", id]);
+            match (number + round) % 4 {
+                0 => assert!(exec(&mut client, &[&push, &publish])),
+                1 => assert!(exec(&mut client, &[&["DEL", FIRST], &push, &publish])),
+                2 => drop(client.text(&["EVAL", SCRIPT, "1", LAST, id])),
+                _ => drop(client.text(&["EVAL", SCRIPT, "2", FIRST, LAST, id])),
+            }
+        }
+    };
+    thread::scope(|scope| (0..6).for_each(|number| drop(scope.spawn(move || publish(number)))));
+    for id in cluster.client(0).text(&["LRANGE", LAST, "0", "-1"]).lines() {
+        for subscriber in &mut subscribers {
+            assert_eq!(subscriber.receive(), format!("message\nnews\n{id}"));
+        }
+    }
+}

@@ -246,7 +246,15 @@ impl Group {
         node: &mut Node<'_>,
     ) {
         let applied = self.applied.index;
-        let is_applied = |(_, batch): &(u64, Batch)| matches!(batch.phase, Phase::Committing { index, .. } if index <= applied);
+        let is_applied = |(_, batch): &(u64, Batch)| match &batch.phase {
+            // The participants' next messages must not overtake those of this group.
+            Phase::Committing { planned, index, decision: Decision::Committed }
+                if !planned.plan.participants.is_empty() =>
+            {
+                *index <= applied && self.publications.is_delivered(*index)
+            }
+            phase => matches!(phase, Phase::Committing { index, .. } if *index <= applied),
+        };
         let finished: BTreeMap<_, _>;
         (finished, self.coordinator.batches) =
             std::mem::take(&mut self.coordinator.batches).into_iter().partition(is_applied);

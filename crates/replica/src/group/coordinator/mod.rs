@@ -67,7 +67,7 @@ const BATCHES_MAX: usize = 32;
 
 /// The connection numbers in the client ids of transactions, and of their steps.
 const TXN_CONNECTION: u64 = u64::MAX - 2;
-const STEP_CONNECTION: u64 = u64::MAX - 3;
+pub(super) const STEP_CONNECTION: u64 = u64::MAX - 3;
 
 /// The result of [`kontiki_kv::speculate`], which executes a batch for a single group.
 #[derive(Debug)]

@@ -2,16 +2,21 @@
 //!
 //! A message is published, and a subscription starts, only after all earlier commands of the
 //! connection are answered. A subscriber can therefore read any write that preceded a message, and
-//! never gets a channel's message before the subscription's confirmation. Messages in a transaction
-//! are published once `EXEC` has succeeded.
+//! never gets a channel's message before the subscription's confirmation.
+//!
+//! The messages of a transaction that writes are part of its log entry. Those of any other, and all
+//! before cluster version 4, are published once `EXEC` has succeeded.
 
 use kontiki_kv::Reply;
+use kontiki_kv::command::Parsed;
+use kontiki_kv::command::scripts::needs_leader;
+use kontiki_types::ClusterVersion;
 
 use super::subscriber::{Change, apply_changes, encode_confirmations};
 use crate::connection::client::ClientState;
 use crate::connection::cluster::ClusterState;
 use crate::connection::peer_calls::{SubscriptionBarrier, with_view};
-use crate::connection::{CommandState, QueueItem};
+use crate::connection::{CommandState, Connection, HeldCommand, QueueItem};
 use crate::host::Host;
 use crate::subscriptions::Message;
 
@@ -25,6 +30,36 @@ pub(crate) enum DeferredAction {
     Monitor,
     /// Ends all subscriptions without confirmations, for `RESET`.
     Reset,
+}
+
+impl Connection {
+    /// Decides whether the log or the gateway publishes the messages of an `EXEC`.
+    pub(crate) fn plan_messages(&mut self, commands: &mut [Parsed], host: &dyn Host) {
+        if !self.multi.has_messages() {
+            return;
+        }
+        let laggard = host.routing_table().laggard;
+        if laggard.is_none_or(|laggard| laggard.level >= ClusterVersion::FOURTH)
+            && commands.iter().any(|command| matches!(command, Parsed::Write(_)))
+        {
+            self.multi.log_messages(commands);
+        } else {
+            self.last_deferred = Some(self.queue.next_ticket());
+        }
+    }
+
+    /// Returns whether the held command may publish before an earlier deferred action has run.
+    pub(crate) fn would_overtake_deferred(&self, held: &HeldCommand) -> bool {
+        let is_queued = |last| self.queue.front().is_some_and(|front| front.ticket <= last);
+        let runs_scripts = || match held {
+            HeldCommand::Data(Parsed::Write(write), ..) | HeldCommand::Exec(write, _) => {
+                needs_leader(write)
+            }
+            HeldCommand::Txn(txn) => needs_leader(&txn.write),
+            _ => false,
+        };
+        self.last_deferred.is_some_and(is_queued) && (self.multi.has_messages() || runs_scripts())
+    }
 }
 
 impl QueueItem {
@@ -42,7 +77,10 @@ impl QueueItem {
             let messages = std::mem::take(&mut self.effects.messages);
             if let Reply::Array(replies) = reply {
                 for (index, message) in messages {
-                    replies[index] = publish(message, cluster, host);
+                    replies[index] = match self.effects.are_messages_logged {
+                        true => count_receivers(&message, cluster, host),
+                        false => publish(message, cluster, host),
+                    };
                 }
             }
             return;
@@ -78,9 +116,19 @@ impl QueueItem {
 
 /// Publishes a message, and returns the number of its receivers on the nodes that the client sees.
 fn publish(message: Message, cluster: &ClusterState, host: &dyn Host) -> Reply {
-    let remote = match cluster.sees_all_nodes(host) {
-        true => with_view(host, |view| view.receivers(&message)).unwrap_or(0),
-        false => 0,
-    };
+    let remote = remote_receivers(&message, cluster, host);
     Reply::Integer((host.publish(message) + remote) as i64)
+}
+
+fn count_receivers(message: &Message, cluster: &ClusterState, host: &dyn Host) -> Reply {
+    let mut count = remote_receivers(message, cluster, host);
+    host.with_subscriptions(&mut |table| count += table.for_each_match(message, |_, _| {}));
+    Reply::Integer(count as i64)
+}
+
+fn remote_receivers(message: &Message, cluster: &ClusterState, host: &dyn Host) -> usize {
+    match cluster.sees_all_nodes(host) {
+        true => with_view(host, |view| view.receivers(message)).unwrap_or(0),
+        false => 0,
+    }
 }

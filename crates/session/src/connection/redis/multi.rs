@@ -135,6 +135,7 @@ impl Connection {
                 *command = Parsed::Read(Read::Answer(reply));
             }
         }
+        self.plan_messages(&mut commands, host);
         self.tracking.collect_keys(commands.iter());
         self.route_exec(commands, host)
     }

@@ -1,7 +1,10 @@
 //! Tests of pub/sub.
 
 use super::redis_parity::{Kontiki, Server, random_below, without_ids};
+use kontiki_types::ClusterVersion;
+
 use super::*;
+use crate::routing_table::Laggard;
 use crate::subscriptions::Topic;
 
 const COMMANDS: [&str; 30] = [
@@ -88,8 +91,26 @@ fn publish_waits_for_earlier_writes() {
 }
 
 #[test]
-fn exec_publishes_only_on_success() {
+fn logged_message_waits_for_an_earlier_publish() {
     let mut client = Client::new();
+    for command in ["SET k 1", "PUBLISH c one", "MULTI", "SET k 2", "PUBLISH c two", "EXEC"] {
+        client.send(command);
+    }
+    assert_eq!(client.tickets(), [0]);
+    client.requests.clear();
+    client.answer(0, Reply::Ok);
+    assert_eq!(client.published(), ["one"]);
+    let ticket = client.tickets()[0];
+    client.answer(ticket, Reply::Array(vec![Reply::Ok, Reply::Integer(0)]));
+    assert_eq!(client.published(), [""; 0], "the replicas deliver it");
+}
+
+#[test]
+fn gateway_publishes_only_on_success_at_version_3() {
+    let mut client = Client::new();
+    let laggard = Laggard { level: ClusterVersion::THIRD, node: NodeId(2), is_silent: false };
+    client.host.routing_table =
+        Arc::new(RoutingTable { laggard: Some(laggard), ..RoutingTable::default() });
     let mut exec = |reply: Reply| {
         client.requests.clear();
         for command in ["MULTI", "PUBLISH c one", "SET k 1", "PUBLISH c two", "EXEC"] {

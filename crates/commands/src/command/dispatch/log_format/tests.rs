@@ -10,6 +10,7 @@ use crate::command::scripting::scripts::{ExecScripts, KeepScript, text_of};
 use crate::command::txn::fetch::Fetch;
 use crate::command::txn::locks::LockSet;
 use crate::command::txn::protocol::{Payload, Step, Txn};
+use crate::command::txn::publish::Publish;
 use crate::command::txn::writes::{Assign, SwapSlots};
 use crate::command::types::strings::Set;
 use crate::command::{ScanPosition, parse};
@@ -362,6 +363,7 @@ fn coordinator_requests() -> Vec<Parsed> {
             read: Box::new(Read::InDoubt {}),
         }),
         Parsed::Read(Read::Waiting { since: Index(7), read: Box::new(Read::InDoubt {}) }),
+        Publish { is_for_shard: true, channel: key.clone(), payload: key.clone() }.into(),
         Assign { key: key.clone(), value: None, events: vec![key] }.into(),
         SwapSlots { one: 0, other: 1, slots: vec![(txn.home, txn.home)] }.into(),
     ]);

@@ -1,0 +1,109 @@
+//! Tests of the messages that transactions publish through the log.
+
+use bytes::Bytes;
+use kontiki_kv::command::Write;
+use kontiki_kv::command::numbers::IncrBy;
+use kontiki_kv::command::txn::publish::Publish;
+use kontiki_replica::{Ask, Message, Target};
+use kontiki_types::{ClusterVersion, NodeId, Slot};
+
+use crate::world::{World, client, session};
+
+/// Returns a cluster in which `b` is in group 1, `a` is in group 2, and node 4 has no replica.
+fn world() -> World {
+    let groups: &[(u32, &[u64])] = &[(0, &[1, 2, 3]), (1, &[1, 2, 3]), (2, &[1, 2, 3])];
+    let mut world = World::with_version(4, groups, ClusterVersion::NEWEST);
+    world.run(3000);
+    world
+}
+
+fn exec(
+    world: &mut World,
+    (node, number): (u64, u64),
+    keys: &[&'static str],
+    message: Publish,
+) -> u64 {
+    let increments = keys.iter().map(|key| IncrBy { key: Bytes::from(*key), by: 1 }.into());
+    let commands = increments.chain([message.into()]).collect();
+    let write = session(
+        client(number),
+        1,
+        None,
+        keys[0],
+        &Write::Exec { watched: Vec::new(), commands },
+        world,
+    );
+    world.request(node, Target::Slot(Slot::of(keys[0].as_bytes())), Ask::Write(write))
+}
+
+fn publish(world: &mut World, node: u64, number: u64, keys: &[&'static str]) -> u64 {
+    let payload = number.to_string().into();
+    exec(world, (node, number), keys, Publish { is_for_shard: false, channel: "c".into(), payload })
+}
+
+/// Returns a node with replicas that leads no data group.
+fn follower(world: &World) -> u64 {
+    (1..=3).find(|node| [1, 2].iter().all(|group| world.leader(*group) != Some(*node))).unwrap()
+}
+
+#[test]
+fn reply_and_participants_wait_for_a_lagging_replica() {
+    let mut world = world();
+    let (gateway, slow) = (world.leader(1).unwrap(), follower(&world));
+    world.stall_apply(slow);
+    let first = publish(&mut world, gateway, 1, &["b", "a"]);
+    world.run(30);
+    publish(&mut world, gateway, 2, &["a"]);
+    world.run(30);
+    assert!(world.take_answer(gateway, first).is_none());
+    assert_eq!(world.node(gateway).delivered, ["c 1"]);
+    world.resume_apply();
+    world.run(30);
+    assert!(world.take_answer(gateway, first).is_some());
+    for node in world.nodes.values() {
+        assert_eq!(node.delivered, ["c 1", "c 2"]);
+    }
+}
+
+#[test]
+fn dead_replica_delays_only_one_reply() {
+    let mut world = world();
+    let gateway = world.leader(1).unwrap();
+    world.partitioned.insert(NodeId(follower(&world)));
+    for (number, millis) in [(1, 400), (2, 10)] {
+        let ticket = publish(&mut world, gateway, number, &["b"]);
+        world.run(millis);
+        assert!(world.take_answer(gateway, ticket).is_some());
+    }
+}
+
+#[test]
+fn failover_neither_loses_nor_repeats_a_message() {
+    for millis in 0..5 {
+        let mut world = world();
+        let gateway = follower(&world);
+        let ticket = publish(&mut world, gateway, 1, &["b"]);
+        world.run(millis);
+        world.partitioned.insert(NodeId(world.leader(1).unwrap()));
+        world.answer(gateway, ticket);
+        world.partitioned.clear();
+        world.run(1000);
+        for node in 1..=3 {
+            assert_eq!(world.node(node).delivered, ["c 1"], "after {millis} ms");
+        }
+    }
+}
+
+#[test]
+fn transaction_cannot_publish_a_control_message() {
+    let mut world = world();
+    let channel = Bytes::from_static(Message::CONTROL_CHANNEL);
+    let ticket = exec(
+        &mut world,
+        (1, 1),
+        &["b"],
+        Publish { is_for_shard: true, channel, payload: "x".into() },
+    );
+    world.answer(1, ticket);
+    assert!(world.nodes.values().all(|node| node.delivered.is_empty()));
+}
