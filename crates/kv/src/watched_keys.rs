@@ -6,6 +6,7 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use kontiki_commands::TxnId;
 use kontiki_commands::command::Parsed;
 use kontiki_types::ClientId;
 
@@ -20,6 +21,10 @@ pub(crate) struct WatchedKeys {
     pub(crate) modified: Option<ChangedKeys>,
     /// The client whose write is being executed.
     pub(crate) writer: Option<ClientId>,
+    /// The transaction whose effects are being applied.
+    pub(crate) txn: Option<TxnId>,
+    /// The transaction that has made all the changes in `modified`, if a single one has.
+    pub(crate) sole_txn: Option<TxnId>,
 }
 
 impl WatchedKeys {
@@ -44,15 +49,23 @@ impl WatchedKeys {
         if !keys.is_empty() {
             self.changed.extend(keys.take(key));
         }
-        if let Some(modified) = &mut self.modified {
-            modified.add(self.writer, key);
+        let writer = self.writer;
+        if let Some(modified) = self.begin_change() {
+            modified.add(writer, key);
         }
     }
 
     /// Records that any key may have been deleted, as by a flush.
     pub(crate) fn record_flush(&mut self) {
         self.changed.extend(std::mem::take(self.keys.get_mut()));
-        self.modified.iter_mut().for_each(ChangedKeys::add_all);
+        self.begin_change().into_iter().for_each(ChangedKeys::add_all);
+    }
+
+    /// Attributes a change to the current transaction. Returns the modified keys, if they are tracked.
+    fn begin_change(&mut self) -> Option<&mut ChangedKeys> {
+        let modified = self.modified.as_mut()?;
+        self.sole_txn = self.txn.filter(|_| modified.is_empty() || self.sole_txn == self.txn);
+        Some(modified)
     }
 
     /// Takes the watched keys that have changed, each once.

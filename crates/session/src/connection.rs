@@ -70,6 +70,8 @@ pub use redis::audit::audited_args;
 pub use redis::monitor::quoted;
 pub use txn::native::native_command;
 
+const INVALIDATE_ALL: Push = Push::Changed { keys: None, is_redirected: false };
+
 /// Per-connection limits.
 #[derive(Clone, Copy, Debug)]
 pub struct ConnectionLimits {
@@ -152,7 +154,7 @@ pub(crate) struct QueueItem {
     tracked_keys: Vec<Bytes>,
 }
 
-/// The effects of an `EXEC` that wait for its answer. Empty for other commands.
+/// The effects of an `EXEC` or a flush that wait for its answer. Empty for other commands.
 #[derive(Debug, Default)]
 pub(crate) struct ExecEffects {
     /// The messages to publish, each with its command's position in the transaction.
@@ -160,6 +162,8 @@ pub(crate) struct ExecEffects {
     /// Whether the messages are in the log entry, so that only their receivers remain to be counted.
     are_messages_logged: bool,
     monitor_lines: Vec<MonitorLine>,
+    /// Whether [`INVALIDATE_ALL`] must follow the reply.
+    invalidates_all: bool,
 }
 
 /// A command formatted for monitors.
@@ -414,6 +418,15 @@ impl Connection {
 
     /// Writes a push to the output buffer.
     pub fn write_push(&mut self, push: &Push) {
+        // As in Redis, the invalidation for a client's own flush follows the reply.
+        if *push == INVALIDATE_ALL
+            && let Some(QueueItem { state: CommandState::Txn(txn), effects, .. }) =
+                self.queue.front_mut()
+            && txn.write.covers_keyspace()
+        {
+            effects.invalidates_all = true;
+            return;
+        }
         // Use the protocol of the next reply, since a `HELLO` may still be queued.
         let protocol = self.queue.front().map_or(self.client.protocol(), |item| item.protocol);
         self.subscriber.write_push(push, protocol, self.queue.output());

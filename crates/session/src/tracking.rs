@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use kontiki_kv::ChangedKeys;
+use kontiki_kv::{ChangedKeys, TxnId};
 use kontiki_types::ClientId;
 
 use crate::subscriptions::Push;
@@ -51,6 +51,8 @@ pub struct Tracking {
     pub keys_max: usize,
     /// The last evicted key. Eviction continues with its successor.
     last_evicted: Bytes,
+    /// The last transaction that has invalidated all keys.
+    last_flush: Option<TxnId>,
 }
 
 /// Pushes to deliver, each with its recipient's connection id.
@@ -74,6 +76,7 @@ impl Tracking {
             // Redis's default.
             keys_max: 1_000_000,
             last_evicted: Bytes::new(),
+            last_flush: None,
         }
     }
 
@@ -216,6 +219,22 @@ impl Tracking {
     pub fn invalidate_all(&mut self) -> Invalidations {
         let mut pushes = Invalidations::new();
         self.clear(&mut pushes);
+        pushes
+    }
+
+    /// Invalidates all keys for one group's part of a flush.
+    ///
+    /// The first part suffices: the other groups' keys are locked by then, so later reads see the
+    /// flush, and earlier ones are [stale](Tracking::invalidate_stale). Only `BCAST` clients, whose
+    /// reads are not tracked, need a message for each part.
+    pub fn invalidate_flushed(&mut self, txn: TxnId) -> Invalidations {
+        if self.last_flush.replace(txn) != Some(txn) {
+            return self.invalidate_all();
+        }
+        let mut pushes = Invalidations::new();
+        for (id, client) in self.clients.iter().filter(|(_, it)| it.options.prefixes.is_some()) {
+            client.invalidate(*id, None, &mut pushes);
+        }
         pushes
     }
 

@@ -256,9 +256,14 @@ impl Proposal {
         Some(effects.runs.into_iter().flat_map(|run| run.commands).collect())
     }
 
+    /// Returns whether an encoded proposal is a [`Body::Commit`].
+    pub fn is_commit(encoded: &[u8]) -> bool {
+        encoded.get(1) == Some(&COMMIT)
+    }
+
     /// Returns whether an encoded proposal is a commit whose effects did not fit into one entry.
     pub fn has_staged_effects(encoded: &Bytes) -> bool {
-        encoded.get(1) == Some(&COMMIT)
+        Self::is_commit(encoded)
             && Self::decode(encoded).is_ok_and(
                 |proposal| matches!(proposal.body, Body::Commit(commit) if commit.effects.staged > 0),
             )

@@ -55,7 +55,9 @@ impl<S: Store> Machine<S> {
                 self.locks.counts.decided += 1;
                 self.locks.prepared.commit(record, &mut self.overlay);
             }
+            self.watched_keys.txn = Some(txn.id);
             self.finish_runs(index, effects, rejections, is_valid, outcomes)?;
+            self.watched_keys.txn = None;
         }
         self.locks.prepared.release(txn.id, &mut self.overlay);
         if self.expires_keys(|| has_keys) {

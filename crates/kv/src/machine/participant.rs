@@ -21,6 +21,12 @@ use crate::state::expiry_cursor::ExpiryCursor;
 use crate::state::overlay::Rows as _;
 
 impl<S: Store> Machine<S> {
+    /// Returns the transaction that has made all the changes which [`Machine::take_changed_keys`]
+    /// returns next, if a single one has.
+    pub fn changing_txn(&self) -> Option<TxnId> {
+        self.watched_keys.sole_txn
+    }
+
     /// Executes a step. Replies OK, or nil for a vote to abort.
     pub(super) fn participate(&mut self, step: Step) -> Result<Reply, MachineError> {
         match step {
@@ -87,7 +93,9 @@ impl<S: Store> Machine<S> {
             if (is_committed || injected(InjectedBug::AbortApplies))
                 && let Some(part) = self.load_part(id, &prepared.part)?
             {
+                self.watched_keys.txn = Some(id);
                 self.replay_part(&part)?;
+                self.watched_keys.txn = None;
             } else if is_committed {
                 self.report_contradiction(id, "committed part is missing or undecodable");
             }

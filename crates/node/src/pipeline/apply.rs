@@ -391,7 +391,7 @@ impl<E: Engine> ApplyStage<E> {
         for contradiction in machine.take_contradictions() {
             self.node.local.metrics.record_contradiction(group, &contradiction);
         }
-        self.node.invalidate_keys(machine.take_changed_keys());
+        self.node.invalidate_keys(machine.changing_txn(), machine.take_changed_keys());
         let keys =
             machine.key_counts().map_err(|error| StageError::from_machine_error(group, &error))?;
         let (removed, (_, lookups)) = ((machine.expired(), machine.evicted()), machine.lookups());

@@ -252,6 +252,7 @@ impl EventLoop {
             Input::Requests { connection, requests, at } => {
                 self.node.local.metrics.stages.queue.observe(self.iteration_start.since(at));
                 self.node.local.metrics.count_commands(requests.len());
+                core.set_tracking(!self.node.clients.pubsub.tracking().is_off());
                 for Request { ticket, to, ask } in requests {
                     core.request(to, Caller { connection, ticket }, ask);
                 }

@@ -4,7 +4,7 @@
 //! a local replica, so keys read from those are invalidated immediately. If changes may have been
 //! missed, all keys are invalidated.
 
-use kontiki_kv::{ChangedKeys, EventFlags};
+use kontiki_kv::{ChangedKeys, EventFlags, TxnId};
 use kontiki_replica::Invalidations;
 use kontiki_types::ClientId;
 
@@ -19,9 +19,12 @@ impl ClientServices {
         }
     }
 
-    /// Invalidates the keys modified by locally applied entries.
-    pub(crate) fn invalidate_keys(&self, touched: ChangedKeys) {
-        if !touched.is_empty() {
+    /// Invalidates the keys modified by locally applied entries, or by the transaction `txn` alone.
+    pub(crate) fn invalidate_keys(&self, txn: Option<TxnId>, touched: ChangedKeys) {
+        if let Some(txn) = txn.filter(|_| touched.all) {
+            let invalidations = self.pubsub.tracking().invalidate_flushed(txn);
+            self.send_invalidations(invalidations);
+        } else if !touched.is_empty() {
             let connection = |id: ClientId| {
                 let is_local = id == self.local.client_id(id.connection);
                 is_local.then_some(id.connection)

@@ -134,7 +134,7 @@ impl Core {
                 self.with_group_clean(group, |group, node| group.take_ordered_reads(node));
             pending.into_iter().flatten().for_each(|read| self.route(read.into()));
         }
-        self.answer(routed.caller, Answer::Reply(reply));
+        self.answer_forwarded(&routed, Answer::Reply(reply));
     }
 
     fn finish_forwarded(&mut self, number: u64, answer: Answer) {

@@ -22,6 +22,8 @@ pub(super) enum InternalCaller {
     KeyQuery(GroupId, Bytes),
     /// The wait queue of this group, which has cancelled its watches.
     WatchReset(GroupId),
+    /// The reply with this number, which waits for a participant.
+    HeldReply(u64),
     /// The coordinator of this group.
     Coordinator(GroupId, StepTicket),
     /// A step of 2PC recovery at cluster version 2, with its sequence number if it is a write.

@@ -12,6 +12,7 @@ mod fence;
 mod forwarding;
 mod gossip;
 mod internal;
+mod invalidation;
 mod legacy_v2;
 mod membership;
 mod pubsub;
@@ -48,6 +49,7 @@ use crate::routing::{Forwarder, Router};
 use crate::txn::messages::TxnOutput;
 use fence::Fence;
 use internal::InternalRequests;
+use invalidation::HeldReplies;
 use legacy_v2::TxnRecovery;
 use membership::MembershipState;
 use reconciler::Reconciler;
@@ -113,6 +115,7 @@ pub struct Core {
     internal: InternalRequests,
     blocked_clients: BlockedClients,
     wait_queues: WaitQueues,
+    held_replies: HeldReplies,
     legacy_v2: TxnRecovery,
     pubsub: PubSub,
 
@@ -179,6 +182,7 @@ impl Core {
             internal: InternalRequests::default(),
             blocked_clients: BlockedClients::default(),
             wait_queues: WaitQueues::default(),
+            held_replies: HeldReplies::default(),
             legacy_v2: TxnRecovery::default(),
             pubsub: PubSub::new(boot_id),
             queues: Queues::default(),
@@ -420,6 +424,7 @@ impl Core {
             clocks: self.nodes.clocks(),
             frames: &mut self.frames,
             effects: &mut self.effects,
+            has_tracking_clients: self.held_replies.has_tracking_clients,
             reads_are_slow: self.forwarder.reads_are_slow(),
             is_store_full: self.maxmemory.is_full(),
             leader_changes: &mut self.queues.leader_changes,

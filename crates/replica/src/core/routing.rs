@@ -193,6 +193,7 @@ impl Core {
             }
             Some(InternalCaller::KeyQuery(group, key)) => self.on_key_counts(group, &key, answer),
             Some(InternalCaller::WatchReset(group)) => self.renew_watches(group),
+            Some(InternalCaller::HeldReply(number)) => self.on_replica_resolved(number),
             Some(InternalCaller::Coordinator(group, ticket)) => {
                 let result = match answer {
                     Answer::Reply(reply) => StepResult::Reply(reply),
@@ -271,6 +272,7 @@ impl Core {
                     return self.dismiss_waiters(group, &key);
                 }
                 Some(InternalCaller::WatchReset(group)) => return self.renew_watches(group),
+                Some(InternalCaller::HeldReply(number)) => return self.on_replica_resolved(number),
                 Some(InternalCaller::Coordinator(from, ticket)) => match reason {
                     ReturnReason::Closed(..) | ReturnReason::MissingPredecessor => {
                         return self.on_step_result(from, ticket, StepResult::Returned);

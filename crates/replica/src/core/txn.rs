@@ -74,6 +74,9 @@ impl Core {
             }
             TxnOutput::ToNode(node, message) => self.send_lock_message(node, message),
             TxnOutput::QueryKey(group, key) => self.blocked_keys_changed(group, vec![key]),
+            TxnOutput::Answer { groups, caller, answer } => {
+                self.answer_after_resolve(&groups, caller, answer);
+            }
             TxnOutput::Queued(caller) => {
                 if let Some(&InternalCaller::Peer(node, asker)) = self.internal.get(caller.ticket)
                     && self.nodes.has_promised(node, ClusterVersion::THIRD)

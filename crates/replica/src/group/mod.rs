@@ -16,12 +16,13 @@ mod handoff;
 mod lag;
 mod membership;
 mod outbox;
+mod participants;
 mod publications;
 mod reads;
 mod throttle;
 mod writes;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -150,6 +151,7 @@ pub(crate) struct Node<'a> {
     pub(crate) wait_queues: &'a WaitQueues,
     /// The requests and messages of coordinators.
     pub(crate) txn_outputs: &'a mut VecDeque<TxnOutput>,
+    pub(crate) has_tracking_clients: bool,
     /// Whether reads are disk-bound, and worth prefetching.
     pub(crate) reads_are_slow: bool,
     /// Whether the store exceeds `maxmemory` and cannot evict.
@@ -222,6 +224,8 @@ pub(crate) struct Group {
     handoffs: Handoffs,
     held_reads: HeldReads,
     outbox: Outbox,
+    /// See [`Group::record_participants`].
+    participants: BTreeMap<Index, Vec<GroupId>>,
     publications: Publications,
     reads: Reads,
     change: Option<Change>,
@@ -306,6 +310,7 @@ impl Group {
             coordinator: Coordinator::default(),
             handoffs: Handoffs::default(),
             held_reads: HeldReads::default(),
+            participants: BTreeMap::new(),
             outbox: Outbox::default(),
             reads: Reads::default(),
             change: None,
@@ -729,6 +734,7 @@ impl Group {
                     node.leader_changes.push(self.id);
                 }
                 self.outbox.committed(&entries);
+                self.record_participants(&entries, node);
                 self.committed(entries, node);
             }
             Output::ReadReady { token, index } => self.read_ready(token, index, node),

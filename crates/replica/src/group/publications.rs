@@ -126,7 +126,7 @@ impl Group {
         {
             return publications.held.push_back((index, caller, answer));
         }
-        node.answer(caller, answer);
+        self.answer_write(index, caller, answer, node);
     }
 
     /// Ends the barriers that are complete, or that time out by `now`.
@@ -150,9 +150,9 @@ impl Group {
         }
         peers.retain(|peer, _| self.voters.contains(peer));
         while self.publications.held.front().is_some_and(|it| self.publications.is_delivered(it.0))
-            && let Some((_, caller, answer)) = self.publications.held.pop_front()
+            && let Some((index, caller, answer)) = self.publications.held.pop_front()
         {
-            node.answer(caller, answer);
+            self.answer_write(index, caller, answer, node);
         }
         self.finish_applied_batches(&BTreeSet::new(), node);
     }

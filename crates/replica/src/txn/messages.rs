@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_kv::{LockSet, Reply, Txn, TxnId};
-use kontiki_session::types::{Ask, Caller, Failure};
+use kontiki_session::types::{Answer, Ask, Caller, Failure};
 use kontiki_types::{GroupId, LogTime, NodeId, Term};
 
 /// A message about the locks of a transaction in one group. Any of them may be lost.
@@ -45,6 +45,8 @@ pub(crate) enum TxnOutput {
     ToNode(NodeId, LockMessage),
     /// Tells the node that forwarded this caller's write that the leader has queued it.
     Queued(Caller),
+    /// Answers a committed write once the local replicas of these participants have applied it.
+    Answer { groups: Vec<GroupId>, caller: Caller, answer: Answer },
     /// Queries whether a key of this group can serve its blocked clients.
     QueryKey(GroupId, Bytes),
 }

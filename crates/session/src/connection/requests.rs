@@ -305,6 +305,13 @@ impl Connection {
                 self.client.resolve_select(reply);
             }
             let Some(item) = self.queue.write_next() else { return };
+            if item.effects.invalidates_all {
+                self.subscriber.write_push(
+                    &super::INVALIDATE_ALL,
+                    item.protocol,
+                    self.queue.output(),
+                );
+            }
             let Some(host) = host else { continue };
             let reply = match &item.state {
                 CommandState::Ready(reply) => Some(reply),

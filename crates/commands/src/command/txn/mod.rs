@@ -8,6 +8,7 @@ pub mod locks;
 pub mod protocol;
 pub mod publish;
 pub(crate) mod record_access;
+pub mod resolved;
 pub(crate) mod shipped_values;
 pub mod swap_db;
 pub(crate) mod values;

@@ -93,3 +93,42 @@ fn expiry_flush_and_isolation_invalidate() {
     await_invalidation(&mut client, "");
     await_invalidation(&mut listener, "");
 }
+
+/// Runs a command and then `PING`. Returns the last line of each invalidation before `PONG`.
+fn invalidations_by(client: &mut WireClient, command: &[&str]) -> Vec<String> {
+    let mut keys = Vec::new();
+    for command in [command, &["PING"]] {
+        let mut reply = client.call(command);
+        while reply[0].starts_with('>') {
+            keys.extend(reply.pop());
+            reply = client.receive();
+        }
+        assert!(!reply[0].starts_with('-'), "{reply:?}");
+    }
+    keys
+}
+
+#[test]
+#[ignore = "slow"]
+fn own_cross_group_write_invalidates_by_its_reply() {
+    const LIBRARY: &str = "#!lua name=cache\n\
+        redis.register_function('get', function(keys) return redis.call('GET', keys[1]) end)";
+    let (_root, dir) = temp_dir();
+    let cluster = Cluster::up(&dir, 3);
+    cluster.client(0).text(&["FUNCTION", "LOAD", LIBRARY]);
+    for node in &cluster.nodes {
+        WireClient::new(&node.resp).run("FLUSHALL");
+        let mut client = connect_tracking(&node.resp);
+        // The group of `b` coordinates, and that of `a` participates.
+        for (read, write, expected) in [
+            ("GET a", "MSET b 1 a 1", "$a"),
+            ("GET a", "EVAL redis.call('SET','a',2) 1 b", "$a"),
+            ("GET a", "FLUSHALL", "_"),
+            ("FCALL get 1 a", "SET a 3", "$a"),
+        ] {
+            let [read, write] = [read, write].map(|line| line.split(' ').collect::<Vec<_>>());
+            assert_eq!(invalidations_by(&mut client, &read), [""; 0], "{read:?}");
+            assert_eq!(invalidations_by(&mut client, &write), [expected], "{write:?}");
+        }
+    }
+}

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use kontiki_kv::Reply;
 use kontiki_kv::command::Parsed;
+use kontiki_kv::command::functions::Fcall;
 use kontiki_kv::command::scripts::{Eval, Source};
 use kontiki_kv::table::{self, Flag};
 use kontiki_types::split_key;
@@ -213,8 +214,11 @@ impl ClientTracking {
             return;
         }
         for command in commands {
-            // A script is assumed to read only its declared keys.
-            if matches!(command, Parsed::Read(_)) || command.data().is_some_and(may_read) {
+            // A script or function is assumed to read only its declared keys.
+            if matches!(command, Parsed::Read(_))
+                || command.data().is_some_and(may_read)
+                || command.data::<Fcall>().is_some()
+            {
                 command.each_key(&mut |key| keys.push(Bytes::copy_from_slice(split_key(key).1)));
             }
         }
