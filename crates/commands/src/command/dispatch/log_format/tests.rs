@@ -11,6 +11,8 @@ use crate::command::txn::fetch::Fetch;
 use crate::command::txn::locks::LockSet;
 use crate::command::txn::protocol::{Payload, Step, Txn};
 use crate::command::txn::publish::Publish;
+use crate::command::txn::record_access::RecordAccess;
+use crate::command::txn::watch::WatchAbsent;
 use crate::command::txn::writes::{Assign, SwapSlots};
 use crate::command::types::strings::Set;
 use crate::command::{ScanPosition, parse};
@@ -247,6 +249,7 @@ fn samples() -> Vec<Parsed> {
         }),
         parse_line("OBJECT ENCODING k")
             .with_encoding_limits(|| FormLimits { integers: 300, ..FormLimits::default() }),
+        parse_line("TOUCH a b"),
         parse_line("FLUSHDB").in_database(0),
         parse_line("DBSIZE").in_database(15),
         Parsed::Write(Write::PutIfVersion { key: key.clone(), value: key.clone(), version: 300 }),
@@ -364,6 +367,8 @@ fn coordinator_requests() -> Vec<Parsed> {
         }),
         Parsed::Read(Read::Waiting { since: Index(7), read: Box::new(Read::InDoubt {}) }),
         Publish { is_for_shard: true, channel: key.clone(), payload: key.clone() }.into(),
+        WatchAbsent { keys: vec![key.clone()] }.into(),
+        RecordAccess { keys: vec![key.clone()], scripts: vec![key.clone()] }.into(),
         Assign { key: key.clone(), value: None, events: vec![key] }.into(),
         SwapSlots { one: 0, other: 1, slots: vec![(txn.home, txn.home)] }.into(),
     ]);
