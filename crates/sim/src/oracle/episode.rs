@@ -11,7 +11,7 @@ use kontiki_types::{ClusterVersion, LogTime, NodeId, Slot};
 
 use super::backend::Backend;
 use super::history::{History, Operation};
-use super::keyspace::{DATABASES, KEYS};
+use super::keyspace::{ALL_KEYS, DATABASES, KEYS};
 use super::program::{self, Command, Container, Generator, Unit};
 use super::{Coverage, Feature, model, search};
 use crate::invariants::{Checked, Violation};
@@ -155,6 +155,9 @@ impl Episode<'_, '_> {
         if self.generator.has(Feature::Contention) && self.generator.random.chance(300) {
             self.run_burst()?;
         }
+        if self.history.keyspace.slot_mates(1) == ALL_KEYS {
+            self.watch_beside_deletion()?;
+        }
         if self.generator.has(Feature::Expiry) {
             self.set_deadline()?;
         }
@@ -262,6 +265,22 @@ impl Episode<'_, '_> {
                 self.idle(CALL_GAP)?;
             }
         }
+        self.collect()
+    }
+
+    /// Watches an absent key while another key of its slot is deleted, which generated programs
+    /// rarely time right.
+    fn watch_beside_deletion(&mut self) -> Checked {
+        let names = self.history.keyspace.names().to_vec();
+        let (absent, other) = (&names[KEYS - 1], &names[KEYS - 2]);
+        self.run_serially(
+            0,
+            vec![Command::new(&["DEL", absent]), Command::new(&["SET", other, "0"])],
+        )?;
+        let container = Container::Multi { watched: 1 << (KEYS - 1) };
+        self.send(vec![Unit { container, commands: vec![Command::new(&["INCR", absent])] }]);
+        self.idle(CALL_GAP)?;
+        self.send(vec![Unit::plain(Command::new(&["DEL", other]))]);
         self.collect()
     }
 

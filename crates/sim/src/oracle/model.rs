@@ -132,7 +132,13 @@ impl<'a> Model<'a> {
 
     fn run(&mut self, state: &mut State, unit: &Unit, database: u8, is_late: bool) -> Outcome {
         self.load(state);
-        let before = unit.commands.iter().any(Command::may_write).then(|| self.versions());
+        let before = unit.commands.iter().any(Command::may_write).then(|| {
+            // With markers, the versions reveal exactly the keys that are created and deleted again.
+            if !state.watches.is_empty() {
+                self.machine.write(&WatchAbsent { keys: self.stored_keys() }.into());
+            }
+            self.versions()
+        });
         let deadline = self.history.deadline.filter(|_| is_late).map(|time| time.0.to_string());
         let mut results = Vec::new();
         for command in &unit.commands {
@@ -185,12 +191,14 @@ impl<'a> Model<'a> {
         self.machine.run((row / KEYS) as u8, &args)
     }
 
-    /// Watches all keys, and returns their versions, which also reveal a key that was created and
-    /// deleted again.
-    fn versions(&mut self) -> Vec<kontiki_kv::Reply> {
+    fn stored_keys(&self) -> Vec<Bytes> {
         let names = self.history.keyspace.names();
         let stored = |row: usize| key_in((row / KEYS) as u8, names[row % KEYS].as_bytes()).into();
-        match self.machine.write(&WatchAbsent { keys: (0..ROWS).map(stored).collect() }.into()) {
+        (0..ROWS).map(stored).collect()
+    }
+
+    fn versions(&self) -> Vec<kontiki_kv::Reply> {
+        match self.machine.query(&Read::Versions { keys: self.stored_keys() }) {
             kontiki_kv::Reply::Array(versions) => versions,
             other => panic!("the versions are {other:?}"),
         }

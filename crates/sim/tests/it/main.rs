@@ -13,6 +13,7 @@ mod store;
 mod swarm;
 mod timeline;
 mod upgrade;
+mod watch;
 
 use kontiki_testkit::form::scaled;
 
