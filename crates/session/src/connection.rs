@@ -157,13 +157,22 @@ pub(crate) struct QueueItem {
 /// The effects of an `EXEC` or a flush that wait for its answer. Empty for other commands.
 #[derive(Debug, Default)]
 pub(crate) struct ExecEffects {
-    /// The messages to publish, each with its command's position in the transaction.
-    messages: Vec<(usize, Message)>,
+    messages: Vec<ExecMessage>,
     /// Whether the messages are in the log entry, so that only their receivers remain to be counted.
     are_messages_logged: bool,
     monitor_lines: Vec<MonitorLine>,
     /// Whether [`INVALIDATE_ALL`] must follow the reply.
     invalidates_all: bool,
+}
+
+/// A message that a transaction publishes.
+#[derive(Debug)]
+pub(crate) struct ExecMessage {
+    /// The position of its command in the transaction.
+    index: usize,
+    message: Message,
+    /// For a logged message, the number of its receivers when the `EXEC` was accepted.
+    receivers: usize,
 }
 
 /// A command formatted for monitors.

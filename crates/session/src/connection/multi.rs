@@ -20,7 +20,7 @@ use kontiki_kv::table::Entry;
 
 use super::args::may_write;
 use super::client::auth::AclContext;
-use super::{ExecEffects, MonitorLine, error};
+use super::{ExecEffects, ExecMessage, MonitorLine, error};
 use crate::subscriptions::{Message, Topic};
 use acl_check::QueuedRequests;
 use queue_budget::{QueueBudget, Reservation};
@@ -167,7 +167,7 @@ impl MultiState {
 
     /// Defers the `PUBLISH` at position `index` until its `EXEC` has succeeded.
     pub(crate) fn defer_message(&mut self, index: usize, message: Message) {
-        self.effects.messages.push((index, message));
+        self.effects.messages.push(ExecMessage { index, message, receivers: 0 });
     }
 
     pub(crate) fn has_messages(&self) -> bool {
@@ -175,10 +175,16 @@ impl MultiState {
     }
 
     /// Puts the deferred messages in their places among the transaction's commands.
-    pub(crate) fn log_messages(&mut self, commands: &mut [Parsed]) {
+    pub(crate) fn log_messages(
+        &mut self,
+        commands: &mut [Parsed],
+        count_receivers: impl Fn(&Message) -> usize,
+    ) {
         self.effects.are_messages_logged = true;
-        for (index, Message { topic, channel, payload }) in self.effects.messages.iter().cloned() {
-            commands[index] =
+        for ExecMessage { index, message, receivers } in &mut self.effects.messages {
+            *receivers = count_receivers(message);
+            let Message { topic, channel, payload } = message.clone();
+            commands[*index] =
                 Publish { is_for_shard: topic == Topic::Shard, channel, payload }.into();
         }
     }

@@ -16,7 +16,7 @@ use super::subscriber::{Change, apply_changes, encode_confirmations};
 use crate::connection::client::ClientState;
 use crate::connection::cluster::ClusterState;
 use crate::connection::peer_calls::{SubscriptionBarrier, with_view};
-use crate::connection::{CommandState, Connection, HeldCommand, QueueItem};
+use crate::connection::{CommandState, Connection, ExecMessage, HeldCommand, QueueItem};
 use crate::host::Host;
 use crate::subscriptions::Message;
 
@@ -42,7 +42,8 @@ impl Connection {
         if laggard.is_none_or(|laggard| laggard.level >= ClusterVersion::FOURTH)
             && commands.iter().any(|command| matches!(command, Parsed::Write(_)))
         {
-            self.multi.log_messages(commands);
+            self.multi
+                .log_messages(commands, |message| count_receivers(message, &self.cluster, host));
         } else {
             self.last_deferred = Some(self.queue.next_ticket());
         }
@@ -76,9 +77,13 @@ impl QueueItem {
             // A transaction that had no effect, or has an unknown outcome, publishes nothing.
             let messages = std::mem::take(&mut self.effects.messages);
             if let Reply::Array(replies) = reply {
-                for (index, message) in messages {
+                for ExecMessage { index, message, receivers } in messages {
                     replies[index] = match self.effects.are_messages_logged {
-                        true => count_receivers(&message, cluster, host),
+                        // A subscriber may have received the message and left before this reply.
+                        true => {
+                            let current = count_receivers(&message, cluster, host);
+                            Reply::Integer(receivers.max(current) as i64)
+                        }
                         false => publish(message, cluster, host),
                     };
                 }
@@ -120,10 +125,10 @@ fn publish(message: Message, cluster: &ClusterState, host: &dyn Host) -> Reply {
     Reply::Integer((host.publish(message) + remote) as i64)
 }
 
-fn count_receivers(message: &Message, cluster: &ClusterState, host: &dyn Host) -> Reply {
+fn count_receivers(message: &Message, cluster: &ClusterState, host: &dyn Host) -> usize {
     let mut count = remote_receivers(message, cluster, host);
     host.with_subscriptions(&mut |table| count += table.for_each_match(message, |_, _| {}));
-    Reply::Integer(count as i64)
+    count
 }
 
 fn remote_receivers(message: &Message, cluster: &ClusterState, host: &dyn Host) -> usize {

@@ -106,6 +106,20 @@ fn logged_message_waits_for_an_earlier_publish() {
 }
 
 #[test]
+fn logged_message_counts_a_subscriber_that_leaves_before_the_reply() {
+    let mut client = Client::new();
+    client.host.with_subscriptions(&mut |table| table.set(99, Topic::Channel, &"c".into(), true));
+    for command in ["MULTI", "SET k 1", "PUBLISH c m", "EXEC"] {
+        client.send(command);
+    }
+    client.output();
+    client.host.with_subscriptions(&mut |table| table.unsubscribe_all(99));
+    let ticket = client.tickets()[0];
+    client.answer(ticket, Reply::Array(vec![Reply::Ok, Reply::Integer(0)]));
+    assert_eq!(client.output(), "*2\r\n+OK\r\n:1\r\n");
+}
+
+#[test]
 fn gateway_publishes_only_on_success_at_version_3() {
     let mut client = Client::new();
     let laggard = Laggard { level: ClusterVersion::THIRD, node: NodeId(2), is_silent: false };
