@@ -619,7 +619,8 @@ fn spawn_management(
     spawn(Box::pin(sampler::run(Arc::clone(&node.local))));
     spawn(Box::pin(sentinel::failover::run(Arc::clone(node))));
     if let Some(listener) = sentinel_listener {
-        spawn(Box::pin(sentinel::port::serve(listener, Arc::clone(&node.control))));
+        let (control, clients) = (Arc::clone(&node.control), Arc::clone(&node.clients));
+        spawn(Box::pin(sentinel::port::serve(listener, control, clients)));
     }
     let source = management.restore.clone();
     spawn(Box::pin(backup::restore::run(Arc::clone(&node.control), Arc::clone(directory), source)));

@@ -143,10 +143,7 @@ fn accept(
         if let Err(error) = result {
             debug!(id, %peer, %error, "connection ended");
         }
-        node.local.registry.close(id);
-        node.clients.send_invalidations(node.clients.pubsub.remove_connection(id));
-        node.clients.update_view(|view| view.remove_connection(id, &node.clients.pubsub.lock()));
-        node.clients.monitors.set(id, false);
+        node.clients.remove_connection(id);
     });
 }
 

@@ -45,6 +45,14 @@ impl ClientServices {
         }
     }
 
+    /// Removes a closed connection from the registry, and ends everything that it subscribed to.
+    pub(crate) fn remove_connection(&self, id: u64) {
+        self.local.registry.close(id);
+        self.send_invalidations(self.pubsub.remove_connection(id));
+        self.update_view(|view| view.remove_connection(id, &self.pubsub.lock()));
+        self.monitors.set(id, false);
+    }
+
     /// Disconnects all subscribers, because they may have missed messages.
     pub(crate) fn close_subscribers(&self) {
         let subscribers: Vec<u64> = self.pubsub.lock().subscribers().collect();

@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::command::{self, ClientPort, REMINDER_DELAY, failover_events};
 use crate::clients::socket_options;
 use crate::metadata::value;
-use crate::shared::ControlPlane;
+use crate::shared::{ClientServices, ControlPlane};
 
 /// The maximum size of a request, and the maximum number of a client's subscriptions.
 const REQUEST_BYTES_MAX: usize = 4 << 10;
@@ -36,7 +36,11 @@ const SUBSCRIPTION_BYTES_MAX: usize = 2 << 10;
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Accepts connections. Dropping the future closes all of them.
-pub(crate) async fn serve(listener: TcpListener, node: Arc<ControlPlane>) {
+pub(crate) async fn serve(
+    listener: TcpListener,
+    node: Arc<ControlPlane>,
+    clients: Arc<ClientServices>,
+) {
     // These clients count towards `maxclients`, but must not be able to use it up.
     let permits = Arc::new(Semaphore::new(node.local.settings.maxclients().div_ceil(2)));
     let mut sessions = JoinSet::new();
@@ -55,6 +59,7 @@ pub(crate) async fn serve(listener: TcpListener, node: Arc<ControlPlane>) {
         }
         let session = SentinelSession {
             node: Arc::clone(&node),
+            clients: Arc::clone(&clients),
             id,
             protocol: Protocol::Resp2,
             channels: BTreeSet::new(),
@@ -67,6 +72,7 @@ pub(crate) async fn serve(listener: TcpListener, node: Arc<ControlPlane>) {
 
 struct SentinelSession {
     node: Arc<ControlPlane>,
+    clients: Arc<ClientServices>,
     id: u64,
     protocol: Protocol,
     channels: BTreeSet<Bytes>,
@@ -76,7 +82,7 @@ struct SentinelSession {
 
 impl Drop for SentinelSession {
     fn drop(&mut self) {
-        self.node.local.registry.close(self.id);
+        self.clients.remove_connection(self.id);
     }
 }
 
