@@ -2,7 +2,7 @@
 //! a message may have been lost.
 
 use kontiki_replica::{Core, Effect, GroupConfig, Message, NodeInfo, Topic};
-use kontiki_types::{Instant, LogTime, NodeId};
+use kontiki_types::{ClusterVersion, Instant, LogTime, NodeId};
 
 const SENDER: NodeId = NodeId(1);
 const RECEIVER: NodeId = NodeId(2);
@@ -91,4 +91,16 @@ fn unknown_counts_or_skipped_boot_are_a_gap() {
         pair.restart_sender(number, keeps_counts);
         assert_eq!(pair.exchange(), (1, 1), "boot {number}");
     }
+}
+
+#[test]
+fn older_releases_get_no_view_packets() {
+    let node = |id, level| NodeInfo { id: NodeId(id), level, ..NodeInfo::default() };
+    let peers = [node(2, ClusterVersion::THIRD), node(3, ClusterVersion::FOURTH)];
+    let mut core = Core::new(node(1, ClusterVersion::FOURTH), GroupConfig::default(), peers, []);
+    assert_eq!(core.view_peers(), [NodeId(3)]);
+    core.send_view_packet(NodeId(2), b"packet");
+    core.send_view_packet(NodeId(3), b"packet");
+    let recipients: Vec<NodeId> = core.take_frames().into_iter().map(|(to, _)| to).collect();
+    assert_eq!(recipients, [NodeId(3)]);
 }

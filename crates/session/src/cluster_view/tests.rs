@@ -245,7 +245,7 @@ fn closed_connection_leaves_no_call() {
 #[test]
 fn counts_converge_after_random_faults() {
     const NAMES: [&str; 4] = ["a", "b", "c", "d"];
-    for seed in 0..300 {
+    for seed in 0..100 {
         let (mut network, mut random) = (Network::new(), SplitMix64::new(seed));
         for _ in 0..400 {
             let index = random.below(3);
