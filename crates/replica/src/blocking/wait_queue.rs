@@ -102,7 +102,7 @@ struct KeyWaiters {
     newcomers: BTreeSet<QueuePosition>,
     /// Number of woken clients that reserve an element.
     reservations: i64,
-    /// Those of them that were blocked before their element arrived.
+    /// The woken clients that were blocked before their element arrived, even if they are overdue.
     claimants: BTreeSet<WakeTarget>,
     pending_query: Option<PendingQuery>,
     /// Whether the key has changed since the pending query was issued.
@@ -149,7 +149,7 @@ impl WaitQueue {
         attempts.any(|(attempt, _)| matches!(attempt, Parsed::Write(_)))
     }
 
-    /// Returns the woken clients that reserve an element of a key, and had to wait for it.
+    /// Returns the woken clients that had to wait for an element of a key, and have yet to pop.
     pub(crate) fn claimants(&self, name: &[u8]) -> impl Iterator<Item = WakeTarget> {
         self.keys.get(name).into_iter().flat_map(|key| key.claimants.iter().copied())
     }
@@ -235,6 +235,7 @@ impl WaitQueue {
         let is_unused = |key: &KeyWaiters| {
             key.waiters_by_attempt.is_empty()
                 && key.reservations == 0
+                && key.claimants.is_empty()
                 && key.pending_query.is_none()
         };
         if self.keys.get(name).is_some_and(is_unused) {
@@ -404,7 +405,6 @@ impl WaitQueue {
                 let name = woken.key.clone();
                 if let Some(key) = self.keys.get_mut(&name) {
                     key.reservations -= 1;
-                    key.claimants.remove(&position.2);
                 }
                 keys.push(name);
             }

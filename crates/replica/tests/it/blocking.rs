@@ -117,3 +117,18 @@ fn unresponsive_clients_hold_a_key_for_a_bounded_time() {
     assert_eq!(reply(&mut world, 2, pop), Some(Reply::Bulk("a".into())));
     assert!(reply(&mut world, 3, read).is_some());
 }
+
+#[test]
+fn slow_push_and_overdue_wakeup_do_not_shorten_the_hold() {
+    let mut world = world_with_waiter();
+    (1..=3).for_each(|node| world.stall_apply(node));
+    let push = send(&mut world, 2, (2, 1), "RPUSH k a");
+    world.run(300);
+    world.resume_apply();
+    world.answer(2, push);
+    let later = send(&mut world, 2, (2, 2), "LPOP k");
+    world.run(200);
+    send(&mut world, 1, (1, 1), "LPOP k");
+    world.run(15);
+    assert_eq!(reply(&mut world, 2, later), Some(Reply::Nil));
+}

@@ -9,7 +9,7 @@
 //! - Every replica holds the [reads] of the key.
 //! - A speculative execution whose effects take from the key is repeated later.
 //!
-//! Hand-offs provide only fairness. They are soft state, and end after [`HOLD_MAX`].
+//! Hand-offs provide only fairness. They are soft state, and hold no request beyond [`HOLD_MAX`].
 
 mod reads;
 
@@ -35,6 +35,9 @@ type Id = (ClientId, Seq);
 /// The longest that a request waits for blocked clients.
 pub(super) const HOLD_MAX: Duration = Duration::from_millis(250);
 
+/// The longest that a round lasts, including the commit of its pushes.
+const ROUND_MAX: Duration = Duration::from_secs(1);
+
 /// The hand-off of one key. It proceeds in rounds, each for the pushes before its start.
 #[derive(Debug)]
 struct Handoff {
@@ -59,7 +62,7 @@ enum Phase {
 
 impl Handoff {
     fn new(pushed: Index, served: Index, now: Instant) -> Self {
-        Self { pushed, served, serving: pushed, phase: Phase::Applying, expires: now + HOLD_MAX }
+        Self { pushed, served, serving: pushed, phase: Phase::Applying, expires: now + ROUND_MAX }
     }
 
     /// Follows the wake-ups of an applied round. Returns whether it is complete.

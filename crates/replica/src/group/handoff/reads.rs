@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kontiki_session::types::PendingRead;
 use kontiki_types::{Index, Instant};
 
-use super::HOLD_MAX;
+use super::{HOLD_MAX, ROUND_MAX};
 use crate::group::{Group, Node};
 
 /// The leader's last [notice](crate::peer::Notice::Handoff) about a key.
@@ -64,7 +64,7 @@ impl Group {
             // At once, since a later read of the key would overtake them.
             self.release_held_reads(node.now, node);
         } else if keys.len() < self.config.waiting_max {
-            keys.insert(key, Progress { pushed, served, expires: node.now + HOLD_MAX });
+            keys.insert(key, Progress { pushed, served, expires: node.now + ROUND_MAX });
         }
     }
 
