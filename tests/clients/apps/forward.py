@@ -6,9 +6,10 @@ from urllib.parse import urlsplit
 
 
 class Forwarder:
-    """Connects clients to one node for as long as it takes them, and then to the next."""
+    """A TCP proxy. It stays with one node until that refuses a connection, unless `round_robin` is set."""
 
-    def __init__(self, urls):
+    def __init__(self, urls: list[str], round_robin: bool = False) -> None:
+        self.round_robin = round_robin
         self.nodes = [(urlsplit(url).hostname, urlsplit(url).port) for url in urls]
         self.loop = asyncio.new_event_loop()
         server = self.loop.run_until_complete(asyncio.start_server(self.serve, "127.0.0.1", 0))
@@ -16,6 +17,8 @@ class Forwarder:
         threading.Thread(target=self.loop.run_forever, daemon=True).start()
 
     async def connect(self):
+        if self.round_robin:
+            self.nodes.append(self.nodes.pop(0))
         for _ in self.nodes:
             try:
                 return await asyncio.open_connection(*self.nodes[0])

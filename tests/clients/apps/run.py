@@ -1,10 +1,12 @@
 """Runs what people have on Redis against a server: queues, locks, caches, limits, sockets.
 
-    python3 run.py --home FOLDER [--jobs N] URL            each program does its library's main job
+    python3 run.py --home FOLDER [--jobs N] URL [URL...]   each program does its library's main job
     python3 run.py --home FOLDER --load URL [URL...]       programs go on until the input ends
 
 FOLDER is where the libraries are installed, once. Ends with 0 if all passed, with 1 if one failed, and
 with 3 if the libraries cannot be installed.
+
+With several URLs and without --load, a proxy spreads each program's connections over all of them.
 
 While programs go on, nodes may be killed, but not the first: some queues lose a job or seconds with
 their connection, whatever the server does.
@@ -127,9 +129,10 @@ class Outcome:
 
 
 def run(program, options):
+    url = Forwarder(options.urls, round_robin=True).url if len(options.urls) > 1 else options.urls[0]
     begun = time.monotonic()
     with tempfile.TemporaryFile() as said:
-        process = start(program, options.home, ["--jobs", str(options.jobs), options.urls[0]], said)
+        process = start(program, options.home, ["--jobs", str(options.jobs), url], said)
         passed = finish(process, options.seconds)
         return Outcome(program, passed, time.monotonic() - begun, said)
 

@@ -29,6 +29,8 @@ async function main() {
   const retries = { attempts: 3, backoff: { type: "fixed", delay: 10 } };
   const sent = await queue.addBulk(jobs.numbers(given.jobs).map((data) => ({ name: "job", data, opts: retries })));
   await jobs.check(given.jobs + 1);
+  await Promise.all(workers.map((worker) => worker.waitUntilReady()));
+  assert.equal((await queue.getWorkers()).length, jobs.WORKERS);
   assert.ok(jobs.ran.get(given.jobs)[0] >= begun + 1000, "a delayed job ran too early");
   await given.until(() => completed.size === given.jobs + 1, "an event for each job");
   assert.ok(sent.every((job) => completed.get(job.id) === job.data * 2));

@@ -28,6 +28,11 @@ async function check(adapter) {
   for (const server of servers) {
     await given.until(async () => (await server.fetchSockets()).length === 4, "servers see each other's clients");
   }
+  const members = clients.slice(0, 3).map((client) => client.id);
+  for (const server of servers) {
+    const fetched = await server.in("room").fetchSockets();
+    assert.deepEqual(fetched.map((socket) => socket.id).sort(), members.sort());
+  }
 
   const hears = async (expected) => {
     await given.until(() => heard.length >= expected.length, `${expected}`);

@@ -2,6 +2,7 @@
 //!
 //! `tests/clients/apps/run.py` installs the libraries and runs one program for each. Its constant
 //! `KONTIKI_HAS` lists the supported command families, and programs that need others are skipped.
+//! A round-robin proxy spreads each program's connections over all nodes.
 
 use std::process::{Command, Stdio};
 
@@ -19,7 +20,7 @@ fn stock_applications_run_unchanged() {
     let mut command = Command::new("python3");
     command.arg(scripts_dir().join("apps/run.py")).arg("--home").arg(install_dir("client-apps"));
     command.args(["--kontiki", "--jobs", "50"]);
-    command.arg(format!("redis://127.0.0.1:{}", store.ports[0]));
+    command.args(store.ports.iter().map(|port| format!("redis://127.0.0.1:{port}")));
     let output = match command.stdin(Stdio::null()).output() {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
             return skipped("python3 is not installed");
