@@ -26,7 +26,7 @@ use bytes::Bytes;
 use kontiki_types::{Instant, NodeId};
 use kontiki_values::codec::decode_exact;
 
-use crate::host::ClientRegistry;
+use crate::clients::ClientRegistry;
 use crate::subscriptions::{Message, Push, Subscriptions, Topic};
 use crate::tracking::Invalidations;
 pub(crate) use command::{ClientCommand, CommandOutcome};

@@ -4,7 +4,6 @@
 //! which makes it a [`Host`]. No method may block.
 
 mod acl;
-mod clients;
 mod config;
 mod telemetry;
 
@@ -15,8 +14,8 @@ use bytes::Bytes;
 use kontiki_kv::Reply;
 use kontiki_types::{Instant, LogTime, NodeId};
 
+pub use crate::clients::{ClientRegistry, Description, KillFilter, Pause};
 pub use acl::{AccessControl, AclDenial};
-pub use clients::{ClientRegistry, Description, KillFilter, Pause};
 pub use config::{CrossSlot, Redirect, RedisMode, ServerConfig};
 pub use telemetry::{ARGUMENT_BYTES_MAX, ARGUMENTS_MAX, Call, Monitoring, SlowCall, Telemetry};
 

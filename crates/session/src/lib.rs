@@ -18,6 +18,7 @@
 //! - [`tracking`]: the node-wide tracking table for client-side caching.
 //! - [`types`]: requests, answers, failures and node metadata, shared with `kontiki-replica`.
 
+mod clients;
 pub mod cluster_view;
 #[doc(hidden)]
 pub mod compat;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use kontiki_types::Instant;
 
-use crate::host::{ClientRegistry, KillFilter, Pause};
+use crate::clients::{ClientRegistry, KillFilter, Pause};
 
 /// A parsed and authorized `CLIENT` subcommand.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use kontiki_types::SplitMix64;
 
 use super::*;
-use crate::host::{Description, KillFilter};
+use crate::clients::{Description, KillFilter};
 
 const QUEUE_BYTES: usize = 2 << 20;
 const TICK: Duration = Duration::from_millis(100);

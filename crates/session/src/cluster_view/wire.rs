@@ -6,7 +6,7 @@ use kontiki_values::codec::{DecodeError, Field, Reader, fields, tagged};
 use super::CallId;
 use super::command::{ClientCommand, CommandOutcome};
 use super::counts::NameCount;
-use crate::host::KillFilter;
+use crate::clients::KillFilter;
 use crate::subscriptions::Topic;
 
 /// A packet of the stream protocol.
