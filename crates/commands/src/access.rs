@@ -54,6 +54,11 @@ pub trait Access {
         earliest
     }
 
+    /// Adds a speculative execution's lookups to this replica's keyspace hits and misses.
+    fn count_lookups(&self, hits: u64, misses: u64) {
+        let _ = (hits, misses);
+    }
+
     /// Returns the group's cluster version. A write whose effect differs between versions branches
     /// on it, so that old logs replay unchanged and replicas of different releases agree.
     fn level(&self) -> ClusterVersion {

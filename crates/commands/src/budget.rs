@@ -84,6 +84,14 @@ impl Budget {
     /// with the default `memory`, and its steps take a few tenths of a second.
     pub const STANDARD: Self = Self { bytes: 128 << 20, steps: 1 << 28 };
 
+    /// The budget of a write in a [run](crate::command::run). Like the next, it is not stored in the
+    /// entry, so a change requires a new cluster version.
+    pub const IN_RUN: Self = Self { bytes: 1 << 20, steps: 1 << 22 };
+
+    /// The budget of a read in a logged run, which keeps large values out of completion records.
+    pub const LOGGED_READ: Self = Self { bytes: Self::LOGGED_READ_BYTES, ..Self::IN_RUN };
+    pub(crate) const LOGGED_READ_BYTES: u64 = 16 << 10;
+
     /// Length of [`Budget::to_bytes`].
     pub(crate) const ENCODED_BYTES: usize = 2;
 
@@ -156,6 +164,8 @@ pub struct Usage {
     /// Bytes of the replies of finished commands.
     replies: Cell<u64>,
     written: Cell<u64>,
+    /// Bytes that a single command has written. They are free, but count as effort.
+    written_free: Cell<u64>,
     steps: Cell<u64>,
     /// Steps allowed on top of the budget.
     allowance: Cell<u64>,
@@ -176,6 +186,7 @@ impl Usage {
             scratch: Cell::new(0),
             replies: Cell::new(0),
             written: Cell::new(0),
+            written_free: Cell::new(0),
             steps: Cell::new(0),
             allowance: Cell::new(0),
             keys: RefCell::default(),
@@ -198,7 +209,7 @@ impl Usage {
     /// Returns the larger of the bytes built and the steps taken. Used to decide where a batch
     /// ends.
     pub fn effort(&self) -> u64 {
-        self.bytes().max(self.steps.get())
+        self.bytes().saturating_add(self.written_free.get()).max(self.steps.get())
     }
 
     /// Runs a command called by a script, then refunds the charges that end with the call. The
@@ -434,6 +445,8 @@ impl<'a> Meter<'a> {
             });
             usage.written.set(usage.written.get().saturating_sub(before).saturating_add(len));
             drop(self.work(copy_steps(copied) + len / PATCHED_BYTES_PER_STEP));
+        } else if let Some(usage) = self.charged() {
+            add(&usage.written_free, string.len() as u64);
         }
         string.into_value()
     }
@@ -447,9 +460,10 @@ impl<'a> Meter<'a> {
             Value::Form(_, form) if form.len() >= AMBIGUOUS_BYTES => form.len(),
             _ => return,
         };
-        let Some(usage) = self.transaction() else {
-            return;
-        };
+        let Some(usage) = self.charged() else { return };
+        if usage.scope != Scope::Transaction {
+            return add(&usage.written_free, bytes as u64);
+        }
         // The row replaces the transaction's previous write to this key, e.g. for repeated SETBITs
         // on one bitmap.
         if bytes >= AMBIGUOUS_BYTES {
@@ -466,13 +480,15 @@ impl<'a> Meter<'a> {
 
     /// Charges a collection that is about to be written whole under `key`.
     pub(crate) fn copy(self, key: &[u8], value: &Value) -> Result<(), Reply> {
-        let Some(usage) = self.transaction() else {
-            return Ok(());
-        };
+        let Some(usage) = self.charged() else { return Ok(()) };
         let bytes = match value {
             Value::String(_) => return Ok(()),
             value => copied_bytes(value),
         };
+        if usage.scope != Scope::Transaction {
+            add(&usage.written_free, bytes);
+            return Ok(());
+        }
         add(&usage.written, bytes);
         self.scan(key, bytes.saturating_mul(BUILD_STEPS_PER_BYTE))
     }

@@ -11,6 +11,7 @@ mod evict;
 mod offload;
 mod participant;
 mod register;
+mod run;
 mod savepoint;
 mod write;
 
@@ -24,6 +25,7 @@ use std::cell::{Cell, RefCell};
 
 use bytes::Bytes;
 use kontiki_commands::budget::{BATCH_EFFORT_MAX, Budget, Scope, Usage};
+use kontiki_commands::command::run::StaleVersions;
 use kontiki_commands::command::txn::encoding::encode_field;
 use kontiki_commands::command::{Read, Write, not_sharded_error};
 use kontiki_commands::notifications::Events;
@@ -371,6 +373,15 @@ impl<S: Store> Machine<S> {
             self.inspect_at(*now, &mut |state, _| reply = read.execute(state))?;
             return Ok(QueryAnswer::Reply(reply));
         }
+        let (since, inner) = match read {
+            Read::Waiting { since, read } => (Some(*since), &**read),
+            read => (None, read),
+        };
+        if let Some(run) = inner.data() {
+            return self.query_run(run, since, clock);
+        }
+        // At log time, no key is due, so the read never waits for a tick.
+        let clock = if read.data::<StaleVersions>().is_some() { self.log_time() } else { clock };
         match self.admit_read(read, clock) {
             Ok(read) => self.execute_read(read, clock),
             Err(rejection) => Ok(rejection),
@@ -516,6 +527,9 @@ impl<S: Store> Machine<S> {
 
     /// Prefetches the rows that `read` will need (see [`Store::prefetch`]).
     pub fn prefetch(&self, read: &Read) {
+        if let Some(StaleVersions { keys }) = read.data() {
+            keys.iter().for_each(|key| self.prefetch_row(key));
+        }
         read.each_key(&mut |key| self.prefetch_row(key));
     }
 

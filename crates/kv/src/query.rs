@@ -157,6 +157,10 @@ impl<S: Store> Access for QueryView<'_, S> {
         self.last_micros.get()
     }
 
+    fn count_lookups(&self, hits: u64, misses: u64) {
+        self.lookups.add(hits, misses);
+    }
+
     fn keyspace_version(&self) -> u64 {
         keyspace_version(&self.tables.slots, self.ownership)
     }

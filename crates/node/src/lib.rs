@@ -46,6 +46,7 @@ pub use config::management::{BackupDestination, BackupSchedule, Management, Rest
 pub use config::settings::{Membership, RaftLimits, Settings};
 pub use error::StartError;
 pub use health::render::{condition_name, health_json};
+pub use kontiki_replica::host::PipelineOrder;
 pub use kontiki_replica::{CrossSlot, GroupConfig, Redirect, RedisMode};
 pub use offline::comparison::compare_replicas;
 pub use offline::{salvage, verify};

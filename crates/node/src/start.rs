@@ -276,9 +276,11 @@ impl Node {
         let (events, inputs) = inbox();
         stage.remove_stale_snapshots()?;
         let metrics = Arc::new(Metrics::new());
+        let live_settings = LiveSettings::new(&settings, descriptors.resp_max);
+        live_settings.set_pipeline_order(management.pipeline_order);
         let local = Arc::new(LocalNode::new(
             (me.id, me.incarnation, boot),
-            LiveSettings::new(&settings, descriptors.resp_max),
+            live_settings,
             &management,
             events.clone(),
             Arc::clone(&metrics),

@@ -36,6 +36,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kontiki_kv::command::Read;
+use kontiki_kv::command::run::AwaitedKeys;
 use kontiki_kv::{Body, Gate, Proposal};
 use kontiki_session::types::{Ask, Caller, Failure, PendingRead, RETENTION_MILLIS, Target};
 use kontiki_types::injection::{InjectedBug, injected};
@@ -86,7 +87,12 @@ pub(crate) fn is_ordered(caller: Caller, to: Target, read: &Read, is_sharded: bo
         Target::Group(_) => !is_sharded,
         Target::Replica(_) => false,
     };
-    names_keys && !caller.is_internal() && !read.counts_down()
+    names_keys && !caller.is_internal() && !needs_leader(read)
+}
+
+/// Returns whether only the leader can answer a read, from its clock or its wait queue.
+pub(crate) fn needs_leader(read: &Read) -> bool {
+    read.counts_down() || read.data::<AwaitedKeys>().is_some()
 }
 
 /// Returns the proposal with a fresh deadline, if it is a write whose deadline has expired.

@@ -7,7 +7,7 @@
 //! A [`Connection`] is composed of parts that each own their state: `client`, `cluster`, `multi`,
 //! `pause`, `accounting`, and those in `pipeline` and `pubsub`. The other modules coordinate them.
 //! A command passes through `dispatch`, then `redis` if it is local or `route` if it is not, and
-//! finally `requests`. `blocking` and `txn` run the commands that need several requests.
+//! finally `requests`, or `run` if it is pipelined. `blocking` and `txn` run the commands that need several requests.
 
 mod accounting;
 mod args;
@@ -24,6 +24,7 @@ mod pubsub;
 mod redis;
 mod requests;
 mod route;
+mod run;
 mod txn;
 
 use bytes::{Bytes, BytesMut};
@@ -31,7 +32,7 @@ use kontiki_kv::Reply;
 use kontiki_kv::command::{Parsed, Read, Write};
 use kontiki_kv::table::CommandId;
 use kontiki_resp::Protocol;
-use kontiki_types::{ClientId, Instant, Seq};
+use kontiki_types::{ClientId, Instant, Seq, Slot};
 
 use crate::host::{AsHost, Description};
 use crate::subscriptions::{Message, Push};
@@ -55,6 +56,7 @@ use pubsub::subscriber::Subscriber;
 use pubsub::tracking::ClientTracking;
 use redis::acl::{AwaitingUsers, UsersCommand};
 use redis::sync::SyncState;
+use run::Runs;
 use txn::coordinated::CoordinatedTxn;
 use txn::scatter_gather::ScatterGather;
 use txn::script_retry::Script;
@@ -75,7 +77,8 @@ const INVALIDATE_ALL: Push = Push::Changed { keys: None, is_redirected: false };
 /// Per-connection limits.
 #[derive(Clone, Copy, Debug)]
 pub struct ConnectionLimits {
-    /// Maximum number of unanswered commands. At the limit, the socket is not read.
+    /// Maximum number of unanswered commands, besides the run in flight. At the limit, the socket is
+    /// not read.
     pub pipeline: usize,
     /// Maximum encoded size of a write. A larger command is rejected.
     pub entry_bytes: usize,
@@ -92,6 +95,8 @@ impl Default for ConnectionLimits {
 pub(crate) enum CommandState {
     /// The reply is known.
     Ready(Reply),
+    /// A command in the backlog.
+    Waiting,
     /// A read in flight, with its sequence number if it was first tried as a logged read.
     Reading(OrderScope, Option<Seq>),
     /// A write in flight.
@@ -186,6 +191,8 @@ pub(crate) struct MonitorLine {
 #[derive(Debug)]
 pub(crate) enum HeldCommand {
     Data(Parsed, OrderScope, Target),
+    /// A command for the backlog, with the slot that its keys share.
+    Pipelined(Parsed, Option<Slot>),
     /// A command that reads or modifies the ACL users.
     Users(UsersCommand),
     Exec(Write, Target),
@@ -214,6 +221,7 @@ pub struct Connection {
     subscriber: Subscriber,
     tracking: ClientTracking,
     queue: ReplyQueue,
+    runs: Runs,
     in_flight: InFlight,
     read_order: ReadOrder,
     logged_reads: LoggedReads,
@@ -243,6 +251,7 @@ impl Connection {
             subscriber: Subscriber::default(),
             tracking: ClientTracking::default(),
             queue: ReplyQueue::default(),
+            runs: Runs::default(),
             in_flight: InFlight::default(),
             read_order: ReadOrder::default(),
             logged_reads: LoggedReads::default(),
@@ -335,7 +344,13 @@ impl Connection {
             && !self.client.has_pending_select()
             && !self.is_paused()
             && !self.awaits_peers()
-            && self.queue.can_accept(self.limits.pipeline)
+            && self.runs.can_accept()
+            && self.queue.can_accept(self.limits.pipeline.saturating_add(self.runs.sent()))
+    }
+
+    /// Returns whether the commands that wait for earlier ones have used up their memory.
+    pub fn is_backlog_full(&self) -> bool {
+        self.runs.is_backlog_full()
     }
 
     /// Returns whether the client is authenticated, and so exempt from the limits for
@@ -389,6 +404,7 @@ impl Connection {
     /// [`Connection::output`].
     pub fn shrink_to_fit(&mut self) {
         self.queue.shrink_to_fit();
+        self.runs.shrink_to_fit();
         self.accounting.shrink_to_fit();
     }
 
@@ -403,6 +419,19 @@ impl Connection {
         requests: &mut Vec<Request>,
     ) {
         self.on_command(args, host.as_host(), requests);
+        self.advance_runs(host.as_host(), requests);
+    }
+
+    /// Announces that several commands follow, which may then share a request. The driver must call
+    /// [`Connection::uncork`] before it waits.
+    pub fn cork(&mut self) {
+        self.runs.is_corked = true;
+    }
+
+    /// Appends the requests that [`Connection::cork`] has delayed to `requests`.
+    pub fn uncork(&mut self, host: &(impl AsHost + ?Sized), requests: &mut Vec<Request>) {
+        self.runs.is_corked = false;
+        self.advance_runs(host.as_host(), requests);
     }
 
     /// Handles the answer to the request with this ticket. Answers for tickets that are not
@@ -415,6 +444,7 @@ impl Connection {
         requests: &mut Vec<Request>,
     ) {
         self.on_answer(ticket, answer, host.as_host(), requests);
+        self.advance_runs(host.as_host(), requests);
     }
 
     /// Replies with a protocol error, and closes the connection after that reply.

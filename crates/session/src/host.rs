@@ -16,7 +16,7 @@ use kontiki_types::{Instant, LogTime, NodeId};
 
 pub use crate::clients::{ClientRegistry, Description, KillFilter, Pause};
 pub use acl::{AccessControl, AclDenial};
-pub use config::{CrossSlot, Redirect, RedisMode, ServerConfig};
+pub use config::{CrossSlot, PipelineOrder, Redirect, RedisMode, ServerConfig};
 pub use telemetry::{ARGUMENT_BYTES_MAX, ARGUMENTS_MAX, Call, Monitoring, SlowCall, Telemetry};
 
 use crate::cluster_view::ClusterView;

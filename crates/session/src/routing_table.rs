@@ -150,8 +150,12 @@ impl RoutingTable {
     /// Returns whether the store is sharded, and its leaders coordinate cross-group transactions.
     /// Before cluster version 3, gateways do.
     pub(crate) fn has_coordinators(&self) -> bool {
-        self.is_sharded()
-            && self.laggard.is_none_or(|laggard| laggard.level >= ClusterVersion::THIRD)
+        self.is_sharded() && self.cluster_version() >= ClusterVersion::THIRD
+    }
+
+    /// Returns the cluster version that all nodes support.
+    pub(crate) fn cluster_version(&self) -> ClusterVersion {
+        self.laggard.map_or(ClusterVersion::NEWEST, |laggard| laggard.level)
     }
 
     /// Returns the slot whose owner should coordinate a write. Writes that involve the same groups

@@ -14,6 +14,7 @@
 //! | `numeric`, `glob`, `framework` | the building blocks of a command |
 //! | `slot_ranges`, `txn` | per-group parts of keyspace commands; two-phase commit steps |
 //! | `generic`, `types`, `scripting` | the commands |
+//! | `run` | a pipeline's commands as one request |
 //! | `table` | lookup by name and by log tag, and parsing |
 //! | `server` | node-local commands, and ACL users, whose rules name table entries |
 //! | `dispatch` | execution, log encoding and properties of any [`Parsed`] command |
@@ -45,6 +46,7 @@ pub(crate) mod framework;
 pub mod generic;
 pub mod glob;
 pub(crate) mod numeric;
+pub mod run;
 pub mod scripting;
 pub(crate) mod server;
 pub(crate) mod slot_ranges;

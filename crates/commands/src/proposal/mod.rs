@@ -10,6 +10,7 @@ use kontiki_values::layout::read_cluster_version;
 
 use crate::ScriptEffects;
 use crate::budget::Budget;
+use crate::command::run::WriteRun;
 use crate::command::scripting::scripts;
 use crate::command::txn::protocol::Commit;
 use crate::command::{LARGE, Write};
@@ -292,8 +293,16 @@ impl Proposal {
     /// Returns whether an encoded proposal is a write that needs [speculative
     /// execution](crate::Speculation), because it runs or manages scripts.
     pub fn needs_speculation(encoded: &[u8]) -> bool {
-        encoded.get(1) == Some(&WRITE)
-            && encoded.get(COMMAND..).is_some_and(scripts::needs_speculation)
+        let has_scripts = |write| {
+            WriteRun::flags(write)
+                .map_or_else(|| scripts::needs_speculation(write), |flags| flags.0)
+        };
+        encoded.get(1) == Some(&WRITE) && encoded.get(COMMAND..).is_some_and(has_scripts)
+    }
+
+    /// Returns whether an encoded proposal is a [`WriteRun`].
+    pub fn is_run(encoded: &[u8]) -> bool {
+        encoded.get(1) == Some(&WRITE) && encoded.get(COMMAND..).and_then(WriteRun::flags).is_some()
     }
 
     /// Returns whether an encoded write is the commit step of a cross-group transaction. The

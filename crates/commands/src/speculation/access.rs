@@ -111,7 +111,13 @@ impl Access for Speculation<'_> {
 
     fn get_partial(&self, key: &[u8], lookup: Lookup) -> Option<Record> {
         self.trace_access(key);
-        let record = self.current_record(key).filter(|record| self.load(&record.value))?;
+        let record = self.current_record(key).filter(|record| self.load(&record.value));
+        // Replicas count the lookups of writes when they apply them.
+        if lookup.is_counted && !self.meter().is_writing() {
+            let counter = if record.is_some() { &self.hits } else { &self.misses };
+            counter.update(|count| count + 1);
+        }
+        let record = record?;
         if lookup.touches || self.meter().is_writing() {
             self.note_key_access(key);
         }

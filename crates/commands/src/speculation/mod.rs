@@ -26,6 +26,7 @@ mod pages;
 mod plan;
 mod reads;
 mod recency;
+mod run;
 mod working_set;
 
 use std::cell::{Cell, RefCell};
@@ -37,7 +38,7 @@ use bytes::Bytes;
 use kontiki_types::{ClusterVersion, GroupId, Index, LogTime, Slot, split_key};
 use kontiki_values::Reply;
 
-use crate::budget::{BATCH_EFFORT_MAX, Budget, Scope, Usage, logical_bytes};
+use crate::budget::{BATCH_EFFORT_MAX, Budget, Scope, Usage, logical_bytes, reply_weight};
 use crate::command::framework::error;
 use crate::command::scripting::functions::{self, Fcall, Function, Library, Running};
 use crate::command::scripting::scripts::{Eval, ExecScripts, KeepScript, Lacked};
@@ -275,6 +276,9 @@ pub struct Speculation<'a> {
     script_micros: Option<u64>,
     /// The earliest expiry after `now` that the batch has given to a key.
     earliest_expiry: Option<LogTime>,
+    /// The keyspace hits and misses of the batch's reads.
+    hits: Cell<u64>,
+    misses: Cell<u64>,
     /// The writes that have succeeded so far.
     batch: Batch,
     /// The current write's read set. Its changes, effects and messages follow.
@@ -313,6 +317,8 @@ pub struct Speculation<'a> {
     may_span: bool,
     missing: RefCell<Lacked>,
     participant_keys: BTreeMap<Bytes, Option<Record>>,
+    /// The limit on the current write's reply, if it is a command of a run.
+    run_reply_bytes_max: Option<u64>,
 }
 
 type Fates = Vec<Result<Vec<Emitted>, SpeculationFailure>>;
@@ -326,6 +332,8 @@ impl<'a> Speculation<'a> {
             now,
             script_micros: None,
             earliest_expiry: None,
+            hits: Cell::new(0),
+            misses: Cell::new(0),
             batch: Batch::default(),
             reads: RefCell::default(),
             changes: Overlay::default(),
@@ -348,6 +356,7 @@ impl<'a> Speculation<'a> {
             may_span: false,
             missing: RefCell::default(),
             participant_keys: BTreeMap::new(),
+            run_reply_bytes_max: None,
         }
     }
 
@@ -368,7 +377,10 @@ impl<'a> Speculation<'a> {
             let result = match request.after.and_then(|after| failed.get(&(request.client, after)))
             {
                 Some(failure) => Err(*failure),
-                None => self.speculate(request, write, bytes_left),
+                None => match write.data() {
+                    Some(run) => self.speculate_run(request, run, bytes_left),
+                    None => self.speculate(request, write, bytes_left),
+                },
             };
             match result {
                 Ok(bytes) => bytes_left = bytes_left.saturating_sub(bytes),
@@ -377,7 +389,11 @@ impl<'a> Speculation<'a> {
             let messages = std::mem::take(&mut self.messages);
             (result.map(|_| messages), std::mem::take(&mut self.footprint))
         });
-        results.unzip()
+        let results = results.unzip();
+        self.source
+            .base
+            .look(&mut |state, _| state.count_lookups(self.hits.get(), self.misses.get()));
+        results
     }
 
     /// Executes the next write of the batch. Returns its approximate size in the log. A script that
@@ -424,12 +440,16 @@ impl<'a> Speculation<'a> {
         let reply = reply.or_else(|| self.fail_as_stale()).unwrap_or(Reply::Nil);
         let (reads, changes) = (self.reads.take(), std::mem::take(&mut self.changes));
         let effects = std::mem::take(&mut self.effects);
-        self.footprint = plan::footprint(&reads, &effects);
+        // A run's plain command has declared its keys, and builds nothing that might not decode.
+        let is_plain = self.run_reply_bytes_max.is_some() && !runs_scripts(write);
+        self.footprint =
+            if is_plain { Footprint::default() } else { plan::footprint(&reads, &effects) };
         if let Some(failure) = self.failure.take() {
             return Err(failure);
         }
+        let reply = self.fit_into_run(reply, reads.keys.len() + changes.len())?;
         // The earlier writes may hold the memory that this one needs.
-        let is_alone = self.batch.runs.is_empty();
+        let is_alone = self.batch.runs.is_empty() && self.run_reply_bytes_max.is_none();
         if self.charges.has_overflowed.get() && !is_alone {
             return Err(SpeculationFailure::NotAlone);
         }
@@ -442,7 +462,12 @@ impl<'a> Speculation<'a> {
         let (own, mut others): (Vec<_>, Vec<_>) =
             effects.into_iter().partition(|(group, _)| *group == self.source.own);
         let mut run = Run::new(request, own.into_iter().map(|(_, write)| write).collect(), reply);
-        let checked = run.checked_bytes(&others).map(|bytes| bytes + self.command_bytes);
+        let checked = if is_plain {
+            Ok(reply_weight(&run.reply) as usize)
+        } else {
+            run.checked_bytes(&others)
+        };
+        let checked = checked.map(|bytes| bytes + self.command_bytes);
         let bytes = *checked.as_ref().unwrap_or(&bytes_max);
         let is_exempt = is_alone && self.may_span && !runs_scripts(write);
         if checked.is_ok() && (bytes <= bytes_max || is_exempt) {

@@ -163,6 +163,11 @@ impl Overlay {
         self.are_scripts_flushed = true;
     }
 
+    /// Returns the number of modified keys.
+    pub(super) fn len(&self) -> usize {
+        self.changes.len()
+    }
+
     /// Returns the modified keys.
     pub(super) fn keys(&self) -> impl Iterator<Item = &Bytes> {
         self.changes.keys()

@@ -224,6 +224,7 @@ pub(super) fn management(config: &Config, settings: &Settings) -> Result<Managem
     management.sentinel_listen = config.listen_sentinel.as_deref().map(resolve).transpose()?;
     let audit_log = config.audit_log.clone().unwrap_or_else(|| settings.dir.join("audit.log"));
     management.audit_log = Some(audit_log).filter(|path| path.as_os_str() != OFF);
+    management.pipeline_order = config.pipeline_order;
     management.console = config.console;
     let hosts = config.console_hosts.iter().flat_map(|hosts| hosts.split(','));
     management.console_hosts = hosts.map(|host| host.trim().to_owned()).collect();

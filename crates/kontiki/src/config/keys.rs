@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use kontiki_kv::{EventFlags, Policy};
 use kontiki_net::ClientCertificates;
-use kontiki_node::{CrossSlot, Redirect, RedisMode};
+use kontiki_node::{CrossSlot, PipelineOrder, Redirect, RedisMode};
 use kontiki_types::ClusterVersion;
 
 use super::value::{Label, LogFormat, OrZero, Peer, Seconds, Setting, Size, Value};
@@ -247,8 +247,8 @@ sections! {
         /// Maximum size of one reply, and of a connection's unread replies
         /// ([details](limits.md#clients-that-write-first)). A small `memory` lowers it.
         output_bytes_max: Size = mib(128), "\"128MiB\"";
-        /// Maximum number of pending commands per connection. At the limit, the node stops reading
-        /// from the connection.
+        /// Maximum number of pending commands per connection, besides one batch in flight. At the
+        /// limit, the node stops reading from the connection.
         pipeline_max: usize = 1024, "1024";
         /// How the node presents itself to clients. `standalone` is a single Redis server, and
         /// rejects `CLUSTER`. `cluster` is a Redis Cluster node. `auto` is standalone for plain
@@ -265,6 +265,10 @@ sections! {
         /// `allow` executes them atomically. `refuse` rejects them with `CROSSSLOT`, like Redis
         /// Cluster.
         cross_slot: CrossSlot = CrossSlot::Allow, "\"allow\"";
+        /// Order in which a plain connection's pipelined commands take effect. `connection` is the
+        /// order sent, like one Redis. `slot` keeps it only within each slot, like Redis Cluster,
+        /// so that the groups of a sharded store take a bulk load independently.
+        pipeline_order: PipelineOrder = PipelineOrder::Connection, "\"connection\"";
         /// Maximum size of one write in the Raft log.
         entry_bytes_max: Size = mib(8), "\"8MiB\"";
         /// Maximum time that a command waits for a quorum.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kontiki_kv::{EventFlags, Policy};
 use kontiki_net::ClientCertificates;
-use kontiki_node::{CrossSlot, Redirect, RedisMode};
+use kontiki_node::{CrossSlot, PipelineOrder, Redirect, RedisMode};
 use kontiki_types::ClusterVersion;
 
 /// A raw value from a configuration source.
@@ -437,6 +437,19 @@ impl Setting for RedisMode {
     fn read(value: &Value) -> Result<Self, String> {
         let parsed = value.text().and_then(Self::from_name);
         parsed.ok_or_else(|| type_error("\"auto\", \"standalone\" or \"cluster\"", value))
+    }
+
+    fn to_toml(&self) -> Option<String> {
+        Some(quoted(self.name()))
+    }
+}
+
+impl Setting for PipelineOrder {
+    const PLACEHOLDER: Option<&'static str> = Some("ORDER");
+
+    fn read(value: &Value) -> Result<Self, String> {
+        let parsed = value.text().and_then(Self::from_name);
+        parsed.ok_or_else(|| type_error("\"connection\" or \"slot\"", value))
     }
 
     fn to_toml(&self) -> Option<String> {

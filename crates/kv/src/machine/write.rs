@@ -4,6 +4,7 @@ use bytes::Bytes;
 use kontiki_commands::WriteRequest;
 use kontiki_commands::budget::{Budget, reply_weight};
 use kontiki_commands::command::Write;
+use kontiki_commands::command::run::WriteRun;
 use kontiki_commands::command::txn::protocol::{Control, Step};
 use kontiki_commands::key_rules::{KEY_BYTES_MAX, RESERVED, STORED_KEY_BYTES_MAX};
 use kontiki_types::injection::{InjectedBug, injected};
@@ -36,6 +37,10 @@ impl<S: Store> Machine<S> {
         let ownership = self.ownership.as_ref()?;
         if matches!(write, Write::Steward { .. }) {
             return None;
+        }
+        // A run ends before a key that it cannot access, and a retry needs only its record.
+        if write.data::<WriteRun>().is_some() {
+            return first_closed(&**ownership, [slot]);
         }
         let mut slots: SmallVec<[Slot; 8]> = smallvec![slot];
         write.each_key(&mut |key| slots.push(Slot::of(key)));
@@ -187,7 +192,14 @@ impl<S: Store> Machine<S> {
         }
     }
 
+    pub(super) fn has_valid_keys(&self, write: &Write) -> bool {
+        validate_keys(write, self.cluster_version).is_none()
+    }
+
     fn execute(&mut self, write: Write, budget: Option<Budget>) -> Result<Reply, MachineError> {
+        if let Some(run) = write.data() {
+            return self.apply_run(run);
+        }
         if let Some(rejection) = validate_keys(&write, self.cluster_version) {
             return Ok(rejection);
         }

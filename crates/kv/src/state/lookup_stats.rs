@@ -20,10 +20,13 @@ pub(crate) struct Lookups(Cell<LookupCounts>);
 impl Lookups {
     /// Counts a lookup as a hit or a miss, and passes its result through.
     pub(crate) fn count(&self, record: Option<Record>) -> Option<Record> {
-        let LookupCounts { hits, misses } = self.0.get();
-        let is_hit = u64::from(record.is_some());
-        self.0.set(LookupCounts { hits: hits + is_hit, misses: misses + 1 - is_hit });
+        self.add(record.is_some().into(), record.is_none().into());
         record
+    }
+
+    pub(crate) fn add(&self, hits: u64, misses: u64) {
+        let counts = self.0.get();
+        self.0.set(LookupCounts { hits: counts.hits + hits, misses: counts.misses + misses });
     }
 
     pub(crate) fn counts(&self) -> LookupCounts {

@@ -16,6 +16,7 @@ mod participant;
 mod recency;
 mod register;
 mod replay;
+mod runs;
 mod speculation;
 mod storage;
 mod support;

@@ -9,6 +9,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use kontiki_client::Options;
+use kontiki_replica::host::PipelineOrder;
 use tokio::sync::watch;
 
 /// The management settings of a node. By default, it changes nothing on its own.
@@ -23,6 +24,8 @@ pub struct Management {
     pub replicas: watch::Sender<Option<usize>>,
     /// The node's failure domain; empty if it has none.
     pub zone: String,
+    /// The initial order of plain connections' pipelines, which an operator can change at runtime.
+    pub pipeline_order: PipelineOrder,
     /// The name by which Sentinel clients ask for the master.
     pub sentinel_name: String,
     /// The listen address for clients that need a dedicated Sentinel port.
@@ -50,6 +53,7 @@ impl Default for Management {
             cluster_size: None,
             replicas: watch::Sender::new(None),
             zone: String::new(),
+            pipeline_order: PipelineOrder::default(),
             sentinel_name: "mymaster".to_owned(),
             sentinel_listen: None,
             audit_log: None,

@@ -2,12 +2,13 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use kontiki_kv::{EventFlags, Limit};
 use kontiki_net::{ClientCertificates, Limits, LiveSecurity, PeerConfig, Security};
 use kontiki_raft::{Config, Lease};
+use kontiki_replica::host::PipelineOrder;
 use kontiki_replica::{ConnectionLimits, CrossSlot, GroupConfig, Redirect, RedisMode};
 use kontiki_resp::RequestLimits;
 use kontiki_types::{ClusterVersion, Incarnation, Member, NodeId, ReplicaId};
@@ -280,6 +281,7 @@ pub(crate) struct LiveSettings {
     pub(crate) writes_bytes_max: usize,
     entry_bytes_max: usize,
     pipeline_max: usize,
+    orders_per_slot: AtomicBool,
     pub(crate) request_timeout: Duration,
     pub(crate) redis_mode: RedisMode,
     pub(crate) redirect: Redirect,
@@ -305,6 +307,7 @@ impl LiveSettings {
                 .max(settings.entry_bytes_max),
             entry_bytes_max: settings.entry_bytes_max,
             pipeline_max: settings.pipeline_max,
+            orders_per_slot: AtomicBool::new(false),
             request_timeout: settings.group.request_timeout,
             redis_mode: settings.redis_mode,
             redirect: settings.redirect,
@@ -330,6 +333,17 @@ impl LiveSettings {
         }
         self.maxclients.store(max, Ordering::Relaxed);
         Ok(())
+    }
+
+    pub(crate) fn pipeline_order(&self) -> PipelineOrder {
+        match self.orders_per_slot.load(Ordering::Relaxed) {
+            true => PipelineOrder::Slot,
+            false => PipelineOrder::Connection,
+        }
+    }
+
+    pub(crate) fn set_pipeline_order(&self, order: PipelineOrder) {
+        self.orders_per_slot.store(order == PipelineOrder::Slot, Ordering::Relaxed);
     }
 
     /// Returns the `timeout` setting; zero if idle clients stay connected.

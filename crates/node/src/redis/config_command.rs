@@ -9,7 +9,7 @@ mod setting;
 use bytes::Bytes;
 use kontiki_kv::command::glob;
 use kontiki_kv::{Limit, Policy};
-use kontiki_replica::host::PubSub;
+use kontiki_replica::host::{PipelineOrder, PubSub};
 use kontiki_shard::NODES_PER_GROUP_MAX;
 use kontiki_types::DATABASES;
 
@@ -160,6 +160,16 @@ fn mutable_settings(node: &Shared) -> Vec<Setting> {
             ValueType::Number(0, SLOWLOG_LEN_MAX),
             |node, len| {
                 node.local.metrics.slow.set_log_len_max(number(len));
+                Ok(())
+            },
+        ),
+        setting(
+            "pipeline-order",
+            node.local.settings.pipeline_order().name().to_owned(),
+            ValueType::Enum("connection, slot"),
+            |node, name| {
+                let order = PipelineOrder::from_name(name).unwrap_or_default();
+                node.local.settings.set_pipeline_order(order);
                 Ok(())
             },
         ),

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use kontiki_kv::command::users::Users;
 use kontiki_kv::{Policy, Reply};
 use kontiki_replica::host::{
-    AccessControl, ClientRegistry, Clock, Entropy, Monitoring, PubSub, ServerConfig, Telemetry,
-    Topology,
+    AccessControl, ClientRegistry, Clock, Entropy, Monitoring, PipelineOrder, PubSub, ServerConfig,
+    Telemetry, Topology,
 };
 use kontiki_replica::{
     AclDenial, Call, ClusterView, CrossSlot, Description, Invalidations, KillFilter, Message,
@@ -88,6 +88,10 @@ impl ServerConfig for Shared {
 
     fn redirect(&self) -> Redirect {
         self.local.settings.redirect
+    }
+
+    fn pipeline_order(&self) -> PipelineOrder {
+        self.local.settings.pipeline_order()
     }
 
     fn cross_slot(&self) -> CrossSlot {

@@ -380,8 +380,8 @@ impl Session {
 
     /// Returns whether to read more of the next request.
     fn admit_input(&mut self) -> bool {
-        // A write that waits for flow control is still in memory, so it keeps its share.
-        if self.writes.reservation.is_pending() {
+        // A write that waits for flow control or for its turn is still in memory, and keeps its share.
+        if self.writes.reservation.is_pending() || self.connection.is_backlog_full() {
             return false;
         }
         let accepts = self.can_accept();
@@ -620,6 +620,9 @@ impl Session {
     /// request remains.
     fn parse(&mut self) -> bool {
         let is_starved = self.parse_all();
+        let before = self.requests.len();
+        self.connection.uncork(&*self.node, &mut self.requests);
+        self.writes.add(&self.requests[before..]);
         // The arguments reference the input buffer, and would prevent its reuse.
         self.args.clear();
         is_starved
@@ -633,6 +636,9 @@ impl Session {
                     let hot_keys = &self.node.local.recorder.hot_keys;
                     if hot_keys.is_sampling() && self.connection.is_authenticated() {
                         hot_keys.observe(self.connection.description().database, &self.args);
+                    }
+                    if !self.input.is_empty() {
+                        self.connection.cork();
                     }
                     let before = self.requests.len();
                     self.connection.command(&self.args, &*self.node, &mut self.requests);

@@ -7,6 +7,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use kontiki_kv::command::Write;
+use kontiki_kv::command::run::{ReadRun, StaleVersions};
+use kontiki_kv::{Body, Proposal};
+use kontiki_session::types::Ask;
 use kontiki_shard::balance::{Loads, SlotLoad};
 use kontiki_types::{Instant, NodeId, SLOTS, Slot};
 
@@ -19,22 +23,55 @@ const REPORT_LIFETIME: Duration = Duration::from_secs(10);
 /// Maximum number of slots per report. The busiest are chosen.
 const SLOTS_MAX: usize = 4096;
 
+/// One in this many runs is counted, with that weight, because a run must be decoded for it.
+const RUN_SAMPLING: u32 = 7;
+
 /// The local request counts, and the latest report of each node.
 #[derive(Debug, Default)]
 pub(crate) struct LoadStats {
     /// Request counts, indexed by slot. Empty until the first request.
     counts: Vec<u32>,
+    /// The number of runs to skip before the next sample.
+    runs_to_skip: u32,
     report_at: Instant,
     reports: BTreeMap<NodeId, (Instant, Vec<(Slot, u32)>)>,
 }
 
 impl LoadStats {
-    pub(crate) fn count_request(&mut self, slot: Slot) {
+    /// Counts a request that is addressed to `slot`. A run counts once for each of its keys.
+    pub(crate) fn count(&mut self, slot: Slot, request: &Ask) {
+        let is_run = match request {
+            Ask::Read(read) if read.data::<StaleVersions>().is_some() => return,
+            Ask::Read(read) => read.data::<ReadRun>().is_some(),
+            Ask::Write(write) => Proposal::is_run(&write.proposal),
+        };
+        if !is_run {
+            return self.add(slot, 1);
+        }
+        if self.runs_to_skip > 0 {
+            self.runs_to_skip -= 1;
+            return;
+        }
+        self.runs_to_skip = RUN_SAMPLING - 1;
+        match request {
+            Ask::Read(read) => read.each_key(&mut |key| self.add(Slot::of(key), RUN_SAMPLING)),
+            Ask::Write(write) => {
+                if let Ok(Proposal { body: Body::Write(request), .. }) =
+                    Proposal::decode(&write.proposal)
+                    && let Ok(run) = Write::decode(&request.command)
+                {
+                    run.each_key(&mut |key| self.add(Slot::of(key), RUN_SAMPLING));
+                }
+            }
+        }
+    }
+
+    fn add(&mut self, slot: Slot, requests: u32) {
         if self.counts.is_empty() {
             self.counts.resize(usize::from(SLOTS), 0);
         }
         if let Some(count) = self.counts.get_mut(usize::from(slot.get())) {
-            *count = count.saturating_add(1);
+            *count = count.saturating_add(requests);
         }
     }
 

@@ -33,7 +33,7 @@ use super::internal::InternalCaller;
 use crate::effect::Effect;
 use crate::group::{Group, SCRIPT_TIMEOUT};
 use crate::peer::ForwardedAnswer;
-use crate::routed_request::{ReturnReason, Returned, Routed, timeout_failure};
+use crate::routed_request::{ReturnReason, Returned, Routed, needs_leader, timeout_failure};
 use crate::routing::forwarding::InFlight;
 use crate::txn::messages::StepResult;
 
@@ -55,7 +55,7 @@ impl Core {
     fn accept_request(&mut self, to: Target, caller: Caller, request: Ask, attempts: u32) {
         // A single-group store keeps no load statistics.
         if let (Target::Slot(slot), Some(_)) = (to, self.gossip.epoch()) {
-            self.load.count_request(slot);
+            self.load.count(slot, &request);
         }
         let request = match request {
             Ask::Read(read @ Read::Wait { .. }) => return self.register_blocked(to, caller, read),
@@ -133,7 +133,7 @@ impl Core {
                 && matches!(routed.to, Target::Slot(_))
                 && self.gossip.leads_data_group()
         };
-        (read.counts_down() || improves_cache_locality() || self.maxmemory.tracks_access())
+        (needs_leader(read) || improves_cache_locality() || self.maxmemory.tracks_access())
             && self.leader(group).is_some_and(|leader| leader.node != self.nodes.id())
     }
 
@@ -466,6 +466,8 @@ impl Core {
 fn is_confined_to(slot: Slot, ask: &Ask) -> bool {
     let write = match ask {
         Ask::Read(read) => return read.slot() == Some(slot),
+        // A run reports only the slot of its completion record as closed.
+        Ask::Write(write) if Proposal::is_run(&write.proposal) => return true,
         Ask::Write(write) => Proposal::decode(&write.proposal),
     };
     let Ok(Proposal { body: Body::Write(request), .. }) = write else { return false };

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use kontiki_kv::command::Write;
+use kontiki_kv::command::run::WriteRun;
 use kontiki_kv::{Body, Footprint, LockSet, Proposal, Step, WriteRequest};
 use kontiki_raft::Reason;
 use kontiki_types::{ClusterVersion, LogTime, NodeId, Slot};
@@ -28,7 +29,7 @@ pub(super) enum Admission {
 impl Group {
     /// Decides what to do with a write.
     pub(super) fn admit(&mut self, queued: QueuedWrite, node: &mut Node<'_>) -> Admission {
-        let is_script = Proposal::needs_speculation(&queued.proposal);
+        let is_script = needs_speculation(&queued.proposal, node);
         let is_plain = !is_script && node.configuration.is_none() && !self.has_transactions();
         let has_blocked_clients = self.has_blocked_clients(node);
         if is_plain && !has_blocked_clients || !self.is_leader() {
@@ -70,7 +71,7 @@ impl Group {
         write: Write,
         node: &Node<'_>,
     ) -> Admission {
-        let is_script = Proposal::needs_speculation(&queued.proposal);
+        let is_script = needs_speculation(&queued.proposal, node);
         let predecessor = request.after.map(|after| (request.client, after));
         let is_coordinated = is_script
             || predecessor.is_some_and(|id| self.coordinator.queue.contains(id))
@@ -94,7 +95,9 @@ impl Group {
         }
         if is_coordinated {
             let footprint = self.declared_footprint(&write, node);
-            self.coordinator.push(Request::new(queued, request.after, footprint, node.now));
+            let mut request = Request::new(queued, request.after, footprint, node.now);
+            request.run_weight = write.data().map(WriteRun::weight);
+            self.coordinator.push(request);
         } else {
             self.locks.queue_write(queued, request.after, locks.unwrap_or_default());
         }
@@ -235,6 +238,12 @@ impl Group {
     pub(super) fn has_transactions(&self) -> bool {
         !self.locks.is_idle() || !self.coordinator.is_idle() || self.has_handoffs()
     }
+}
+
+/// Returns whether the leader must execute a write. In a full store, that gives each command of a run
+/// its own `maxmemory` check.
+fn needs_speculation(proposal: &[u8], node: &Node<'_>) -> bool {
+    Proposal::needs_speculation(proposal) || node.is_store_full && Proposal::is_run(proposal)
 }
 
 /// Decodes a proposal that is a write.

@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 
+use kontiki_kv::command::run::StaleVersions;
 use kontiki_session::types::{Failure, PendingRead, Target};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{Index, Instant};
@@ -55,6 +56,10 @@ impl Group {
             self.reads.confirmed.entry(index).or_default().push(question);
             return self.release_reads(node);
         }
+        // Disk-bound reads are better off in a round, during which their rows are prefetched.
+        if question.read.data::<StaleVersions>().is_some() && !node.reads_are_slow {
+            return self.reads.confirmed.entry(Index(0)).or_default().push(question);
+        }
         self.reads.queued.push(question);
     }
 
@@ -87,8 +92,11 @@ impl Group {
         }
     }
 
-    /// Requests a read index for all accumulated reads.
+    /// Requests a read index for all accumulated reads, and emits those that need none.
     pub(super) fn begin_reads(&mut self, node: &mut Node<'_>) {
+        if self.reads.confirmed.contains_key(&Index(0)) {
+            self.release_reads(node);
+        }
         if self.reads.queued.is_empty() || self.reads.in_flight.len() >= ROUNDS_MAX {
             return;
         }

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_kv::command::Write;
-use kontiki_kv::{Body, Proposal};
+use kontiki_kv::{Body, LockSet, Proposal, Step};
 use kontiki_shard::SlotSet;
-use kontiki_types::Instant;
+use kontiki_types::{Instant, Slot};
 
 /// Write rate over all slots of a migration. It is a sixth of the copy rate, so that catch-up
 /// converges in a few rounds.
@@ -62,18 +62,34 @@ impl Throttle {
         let Ok(Proposal { body: Body::Write(request), .. }) = Proposal::decode(proposal) else {
             return true;
         };
-        let matching =
-            self.limiters.iter_mut().find(|limiter| limiter.slots.contains(request.slot));
-        let Some(limiter) = matching else { return true };
-        if matches!(Write::decode(&request.command), Ok(Write::Steward { .. })) {
+        let mut slots = Vec::new();
+        match Write::decode(&request.command) {
             // An ownership command has no key, and may be the one that ends the migration.
-            return true;
+            Ok(Write::Steward { .. }) => return true,
+            Ok(Write::Txn { step }) => {
+                if let Step::Prepare { locks: LockSet::Keys(keys), .. } = *step {
+                    slots.extend(keys.iter().map(|key| Slot::of(key)));
+                }
+            }
+            Ok(run) if Proposal::is_run(proposal) => {
+                run.each_key(&mut |key| slots.push(Slot::of(key)))
+            }
+            _ => {}
         }
+        if slots.is_empty() {
+            slots.push(request.slot);
+        }
+        // Many commands in one entry are charged for their share of migrating keys.
+        let matching = self.limiters.iter_mut().find_map(|limiter| {
+            let keys = slots.iter().filter(|slot| limiter.slots.contains(**slot)).count();
+            (keys > 0).then_some((limiter, keys))
+        });
+        let Some((limiter, keys)) = matching else { return true };
         if limiter.paid_at > now + BURST {
             self.deferred_count += 1;
             return false;
         }
-        let bytes = request.command.len() as u64;
+        let bytes = (request.command.len() * keys / slots.len()) as u64;
         let cost = Duration::from_micros(bytes.saturating_mul(1_000_000) / BYTES_PER_SECOND);
         limiter.paid_at = limiter.paid_at.max(now) + cost;
         true
@@ -84,7 +100,7 @@ impl Throttle {
 mod tests {
     use kontiki_kv::WriteRequest;
     use kontiki_kv::command::strings::Append;
-    use kontiki_types::{ClientId, LogTime, Seq, Slot};
+    use kontiki_types::{ClientId, LogTime, Seq};
 
     use super::*;
 

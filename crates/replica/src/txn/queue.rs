@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use kontiki_kv::command::run;
 use kontiki_kv::{Footprint, LockSet};
 use kontiki_types::{ClientId, GroupId, Instant, Seq};
 
@@ -17,6 +18,9 @@ type Id = (ClientId, Seq);
 /// Maximum requests and bytes per batch.
 const BATCH_MAX: usize = 256;
 const BATCH_BYTES_MAX: usize = 1 << 20;
+
+/// Maximum [weight](run::weight) of a batch with runs. It keeps their locks from escalating.
+const BATCH_WEIGHT_MAX: usize = 2 * run::WEIGHT_MAX;
 
 /// The number of conflicts after which a request locks whole groups. Its keys keep changing.
 const ESCALATE_AFTER: u32 = 3;
@@ -43,6 +47,8 @@ pub(crate) struct Request {
     pub(crate) is_slow: bool,
     /// Whether it must not share a batch.
     pub(crate) is_isolated: bool,
+    /// Its [weight](run::weight), if it is a run.
+    pub(crate) run_weight: Option<usize>,
     not_before: Instant,
     /// Since when it has been waiting for an unavailable group or slot.
     stalled_since: Option<Instant>,
@@ -63,6 +69,7 @@ impl Request {
             conflicts: 0,
             is_slow: false,
             is_isolated: false,
+            run_weight: None,
             not_before: now,
             stalled_since: None,
         }
@@ -202,6 +209,17 @@ impl RequestQueue {
         self.waiting.iter_mut().for_each(|request| drop(request.footprint.0.remove(&group)));
     }
 
+    /// Removes the runs that are better sent in pieces.
+    pub(crate) fn take_declined(&mut self, now: Instant) -> Vec<Request> {
+        let is_due = |it: &Request| it.not_before <= now && is_declined(&self.suspects, it);
+        if !self.waiting.iter().any(is_due) {
+            return Vec::new();
+        }
+        let declined: VecDeque<_>;
+        (declined, self.waiting) = std::mem::take(&mut self.waiting).into_iter().partition(is_due);
+        declined.into()
+    }
+
     /// Removes the requests that `should_fail`, given how long they have waited.
     pub(crate) fn take_expired(
         &mut self,
@@ -244,6 +262,7 @@ impl RequestQueue {
             if is_behind
                 || request.not_before > schedule.now
                 || is_suspected(&self.suspects, &request)
+                || is_declined(&self.suspects, &request)
             {
                 kept.push(request);
             } else if schedule.active.iter().any(|active| active.overlaps(&request.footprint))
@@ -264,6 +283,14 @@ fn is_suspected(suspects: &BTreeMap<GroupId, bool>, request: &Request) -> bool {
     suspects.keys().any(|group| request.footprint.0.contains_key(group))
 }
 
+/// Returns whether a request is a run that would need more than key locks, or would have to wait.
+fn is_declined(suspects: &BTreeMap<GroupId, bool>, request: &Request) -> bool {
+    request.run_weight.is_some()
+        && (request.conflicts >= ESCALATE_AFTER
+            || request.is_slow
+            || is_suspected(suspects, request))
+}
+
 /// A batch that is being formed.
 #[derive(Default)]
 struct Forming {
@@ -273,6 +300,8 @@ struct Forming {
     /// The footprint, if the lane is distributed.
     footprint: Footprint,
     bytes: usize,
+    weight: usize,
+    has_runs: bool,
     is_full: bool,
 }
 
@@ -287,11 +316,14 @@ impl Forming {
             () => Lane::Local,
         };
         let is_alone = request.is_slow || request.is_isolated;
+        let weight = self.weight + request.run_weight.unwrap_or_else(|| request.footprint.weight());
+        let has_runs = self.has_runs || request.run_weight.is_some();
         let belongs = match self.lane {
             None => (schedule.has_room)(lane),
             Some(_) if is_alone || self.bytes + request.write.proposal.len() > BATCH_BYTES_MAX => {
                 false
             }
+            Some(_) if has_runs && weight > BATCH_WEIGHT_MAX => false,
             // A local request joins a distributed batch only if it would wait for it anyway.
             Some(Lane::Distributed) if lane != Lane::Distributed => {
                 request.predecessor.is_some_and(|id| self.ids.contains(&id))
@@ -306,6 +338,7 @@ impl Forming {
             self.footprint.extend(&request.footprint);
         }
         self.bytes += request.write.proposal.len();
+        (self.weight, self.has_runs) = (weight, has_runs);
         self.ids.insert(request.write.id);
         self.requests.push(request);
         self.is_full = is_alone || self.requests.len() >= BATCH_MAX;

@@ -178,6 +178,11 @@ impl CommandRecord {
         self.start = self.end;
     }
 
+    /// Returns the time since the command was read.
+    pub(crate) fn elapsed(&self, now: Instant) -> std::time::Duration {
+        now.since(self.start)
+    }
+
     /// Records the current time as the command's completion.
     pub(crate) fn end(&mut self, now: Instant) {
         self.end = now;

@@ -316,8 +316,9 @@ impl Connection {
             return self.client.close();
         }
         if self.is_paused() {
-            return self.resume(host, requests);
+            self.resume(host, requests);
         }
+        self.advance_runs(host, requests);
         let Some(QueueItem { state: CommandState::Blocked(blocked), .. }) = self.queue.back()
         else {
             return;

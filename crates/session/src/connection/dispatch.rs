@@ -9,7 +9,7 @@ use super::args::{parse_command, unknown_subcommand};
 use super::cluster::slot_map;
 use super::redis::cluster::is_reconfiguration;
 use super::redis::monitor::accesses_keys;
-use super::{CommandState, Connection, Step, error};
+use super::{CommandState, Connection, HeldCommand, Step, error};
 use crate::host::Host;
 use crate::types::Request;
 
@@ -39,6 +39,11 @@ impl Connection {
         requests: &mut Vec<Request>,
     ) {
         self.accounting.begin(args);
+        self.choose_order(host);
+        if self.hold_as_barrier(args) {
+            return;
+        }
+        let queued_bytes = self.client.description().queued_bytes;
         let step = self.interpret(args, host);
         if self.broadcast.is_parked() {
             return;
@@ -74,6 +79,10 @@ impl Connection {
                     self.client.protocol(),
                 );
                 self.enqueue(CommandState::Encoded(bytes), silent);
+            }
+            Step::Hold(HeldCommand::Pipelined(command, slot)) => {
+                let bytes = queued_bytes + args.iter().map(Bytes::len).sum::<usize>();
+                return self.add_to_backlog((command, slot), bytes, silent, host);
             }
             Step::Hold(command) => {
                 self.queue.hold(command, silent);

@@ -10,6 +10,7 @@ use super::pipeline::logged_reads::wrap_in_exec;
 use super::pipeline::order::OrderScope;
 use super::pipeline::read_order::KeyHashes;
 use super::pubsub::tracking::invalidate_if_stale;
+use super::run::FIRST_RUN_TICKET;
 use super::txn::coordinated::TICKETS_PER_TXN;
 use super::txn::script_retry::{Script, without_retry};
 use super::{CommandState, Connection, HeldCommand, QueueItem, into_reply};
@@ -28,16 +29,37 @@ impl Connection {
         }
         let Some((held, silent)) = self.queue.take_held() else { return };
         self.tracking.track_keys(self.client.id(), self.queue.next_ticket(), host);
+        let before = requests.len();
+        let (state, size) = self.start(held, self.queue.next_ticket(), host, requests);
+        self.runs.started(&requests[before..]);
+        self.enqueue_weighted(state, size, silent);
+    }
+
+    /// Submits a command whose first ticket is `ticket`. Returns its state, its number of tickets, and
+    /// its share of the pipeline limit.
+    pub(crate) fn start(
+        &mut self,
+        held: HeldCommand,
+        ticket: u64,
+        host: &dyn Host,
+        requests: &mut Vec<Request>,
+    ) -> (CommandState, (u64, u64)) {
+        self.runs.set_last_target(match held {
+            HeldCommand::Data(_, OrderScope::Wide, Target::Slot(_)) => None,
+            HeldCommand::Data(.., to) | HeldCommand::Exec(_, to) => Some(to),
+            _ => None,
+        });
         let (state, to, ask) = match held {
             HeldCommand::Data(command, scope, to) => {
-                match self.submit_data(command, scope, to, host) {
+                match self.submit_data(command, (scope, to), ticket, host) {
                     Ok((state, ask)) => (state, to, ask),
-                    Err(refusal) => return self.enqueue(CommandState::Ready(refusal), silent),
+                    Err(refusal) => return (CommandState::Ready(refusal), (1, 1)),
                 }
             }
+            HeldCommand::Pipelined(..) => unreachable!("it goes to the backlog"),
             HeldCommand::Users(command) => match self.submit_users(command, host) {
                 Ok(submitted) => submitted,
-                Err(refusal) => return self.enqueue(CommandState::Ready(refusal), silent),
+                Err(refusal) => return (CommandState::Ready(refusal), (1, 1)),
             },
             HeldCommand::Exec(write, to) => {
                 let scope = match to {
@@ -46,7 +68,7 @@ impl Connection {
                 };
                 match self.sequence_write(&write, scope, to, host) {
                     Ok(write) => (CommandState::Writing(scope, write.seq), to, Ask::Write(write)),
-                    Err(refusal) => return self.enqueue(CommandState::Ready(refusal), silent),
+                    Err(refusal) => return (CommandState::Ready(refusal), (1, 1)),
                 }
             }
             HeldCommand::ScatterGather(parts) => {
@@ -55,41 +77,43 @@ impl Connection {
                     self.in_flight.begin_write(OrderScope::Wide, Seq(0));
                 } else {
                     self.in_flight.begin_read(OrderScope::Wide);
-                    self.read_order.begin(self.queue.next_ticket(), parts.key_hashes(), None);
+                    self.read_order.begin(ticket, parts.key_hashes(), None);
                 }
                 let tickets = parts.len().max(1) as u64;
-                let state = self.submit_parts(parts, self.queue.next_ticket(), host, requests);
-                return self.enqueue_weighted(state, (tickets, tickets), silent);
+                let state = self.submit_parts(parts, ticket, host, requests);
+                return (state, (tickets, tickets));
             }
             HeldCommand::SnapshotRead(snapshot) => {
                 self.in_flight.begin_read(OrderScope::Wide);
-                self.read_order.begin(self.queue.next_ticket(), snapshot.key_hashes(), None);
+                self.read_order.begin(ticket, snapshot.key_hashes(), None);
                 let weight = snapshot.len() as u64;
-                let state = self.start_snapshot_round(snapshot, self.queue.next_ticket(), requests);
-                return self.enqueue_weighted(state, (TICKETS_PER_TXN, weight), silent);
+                let state = self.start_snapshot_round(snapshot, ticket, requests);
+                return (state, (TICKETS_PER_TXN, weight));
             }
             HeldCommand::Txn(txn) => {
-                let state = self.begin_txn(txn, self.queue.next_ticket(), host, requests);
-                return self.enqueue_weighted(state, (TICKETS_PER_TXN, TICKETS_PER_TXN), silent);
+                let state = self.begin_txn(txn, ticket, host, requests);
+                return (state, (TICKETS_PER_TXN, TICKETS_PER_TXN));
             }
             HeldCommand::Blocking(blocked) => {
                 let (state, tickets) = self.begin_blocking(blocked, host, requests);
-                return self.enqueue_weighted(state, (tickets, tickets), silent);
+                return (state, (tickets, tickets));
             }
             HeldCommand::Wait(replicas) => {
-                return self.enqueue(CommandState::Ready(Reply::Integer(replicas)), silent);
+                return (CommandState::Ready(Reply::Integer(replicas)), (1, 1));
             }
         };
-        requests.push(Request { ticket: self.queue.next_ticket(), to, ask });
-        self.enqueue(state, silent);
+        requests.push(Request { ticket, to, ask });
+        // Later commands may be accepted, but not submitted, before a script is retried.
+        let may_retry = self.runs.is_enabled && matches!(state, CommandState::Script(_));
+        (state, (if may_retry { TICKETS_PER_TXN } else { 1 }, 1))
     }
 
     /// Records a command for one group as in flight, and returns its state and request.
     fn submit_data(
         &mut self,
         command: Parsed,
-        scope: OrderScope,
-        to: Target,
+        (scope, to): (OrderScope, Target),
+        ticket: u64,
         host: &dyn Host,
     ) -> Result<(CommandState, Ask), Reply> {
         let log_scope = self.in_flight.log_scope(&command, scope, to);
@@ -98,7 +122,7 @@ impl Connection {
             (Parsed::Read(read), Some(keys)) => {
                 self.in_flight.begin_read(scope);
                 let request = (!is_served_by_leader(&read)).then(|| (read.clone(), to));
-                self.read_order.begin(self.queue.next_ticket(), keys, request);
+                self.read_order.begin(ticket, keys, request);
                 Ok((CommandState::Reading(scope, None), Ask::Read(read)))
             }
             (Parsed::Read(read), None) => {
@@ -122,6 +146,8 @@ impl Connection {
     /// Returns whether the ordering rules allow a command to be submitted now.
     fn can_submit(&self, held: &HeldCommand) -> bool {
         match held {
+            _ if self.runs.is_enabled => self.queue.is_empty(),
+            HeldCommand::Pipelined(..) => false,
             HeldCommand::Data(command @ Parsed::Read(read), scope, _) => {
                 let keys = || KeyHashes::of([command]);
                 (self.in_flight.may_read(*scope)
@@ -177,7 +203,7 @@ impl Connection {
     }
 
     /// Queues a command that takes `tickets` tickets and `weight` of the pipeline limit.
-    fn enqueue_weighted(
+    pub(crate) fn enqueue_weighted(
         &mut self,
         state: CommandState,
         (tickets, weight): (u64, u64),
@@ -207,6 +233,9 @@ impl Connection {
         if is_script_query(ticket) {
             return self.on_pause_answer(ticket, &answer, host, requests);
         }
+        if ticket >= FIRST_RUN_TICKET {
+            return self.on_run_answer(ticket, answer, host, requests);
+        }
         let Some((index, item)) = self.queue.find_mut(ticket) else { return };
         if matches!(item.state, CommandState::Reading(..)) && self.read_order.discards(ticket) {
             return;
@@ -219,6 +248,7 @@ impl Connection {
         let state = match state {
             // A ready item keeps its reply, so a late duplicate answer changes nothing.
             state @ (CommandState::Ready(_)
+            | CommandState::Waiting
             | CommandState::Encoded(_)
             | CommandState::Deferred(_)) => state,
             CommandState::Reading(scope, seq) => {
@@ -252,7 +282,7 @@ impl Connection {
             }
             CommandState::Script(script) => {
                 self.end_request(script.scope, Some(script.seq));
-                let is_last = index + 1 == self.queue.len();
+                let is_last = self.runs.is_enabled || index + 1 == self.queue.len();
                 self.on_script_reply(*script, is_last, ticket, into_reply(answer), host, requests)
             }
             CommandState::Users(awaiting, scope, seq) => {
@@ -270,7 +300,8 @@ impl Connection {
                 self.submit_parts(parts, first, host, requests)
             }
         };
-        if matches!(state, CommandState::Ready(_)) {
+        if let CommandState::Ready(reply) = &state {
+            self.on_lone_reply(reply, host);
             self.read_order.end(first, requests);
         }
         if let Some(item) = self.queue.get_mut(index) {

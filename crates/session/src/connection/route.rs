@@ -1,8 +1,8 @@
 //! Command routing: redirects a command, or hands it to the [planner](super::txn::plan).
 
 use bytes::Bytes;
-use kontiki_kv::command::Parsed;
 use kontiki_kv::command::functions::mark_broadcast;
+use kontiki_kv::command::{Parsed, scripts};
 use kontiki_types::{Slot, key_in};
 
 use super::cluster::CROSS_SLOT;
@@ -29,6 +29,9 @@ impl Connection {
         if let Some(moved) = self.redirect(scope.slot(), is_read, &routing, host) {
             return moved;
         }
+        if self.forms_runs() && self.may_join_run((&command, slot), &routing, host) {
+            return Step::Hold(HeldCommand::Pipelined(command, slot));
+        }
         self.follow(planner.command(command, slot), scope, &routing)
     }
 
@@ -36,16 +39,34 @@ impl Connection {
     pub(crate) fn route_exec(&mut self, commands: Vec<Parsed>, host: &dyn Host) -> Step {
         let routing = host.routing_table();
         let is_read = commands.iter().all(|command| matches!(command, Parsed::Read(_)));
-        let (plan, slot) = self.planner(&routing, host).exec(self.multi.take_watched(), commands);
+        let watched = self.multi.take_watched();
+        // Later commands must not take effect before the messages that the gateway publishes.
+        let publishes = self.last_deferred == Some(self.queue.next_ticket());
+        let pipelined = (self.forms_runs() && watched.is_empty() && !publishes)
+            .then(|| Parsed::Write(scripts::exec(Vec::new(), commands.clone())));
+        let (plan, slot) = self.planner(&routing, host).exec(watched, commands);
         if let Some(moved) = self.redirect(slot, is_read, &routing, host) {
             return moved;
         }
+        match pipelined.filter(|exec| self.may_join_run((exec, slot), &routing, host)) {
+            Some(exec) => Step::Hold(HeldCommand::Pipelined(exec, slot)),
+            None => self.follow_exec(plan, slot, &routing),
+        }
+    }
+
+    /// Like [`Connection::follow`], for an `EXEC`.
+    pub(crate) fn follow_exec(
+        &mut self,
+        plan: Plan,
+        slot: Option<Slot>,
+        routing: &RoutingTable,
+    ) -> Step {
         match plan {
             Plan::SingleGroup(Parsed::Write(write), to) => {
-                slot.into_iter().for_each(|slot| self.cluster.record_write(&routing, slot));
+                slot.into_iter().for_each(|slot| self.cluster.record_write(routing, slot));
                 Step::Hold(HeldCommand::Exec(write, to))
             }
-            plan => self.follow(plan, OrderScope::Wide, &routing),
+            plan => self.follow(plan, OrderScope::Wide, routing),
         }
     }
 
@@ -69,7 +90,7 @@ impl Connection {
         }
     }
 
-    fn planner<'a>(&self, routing: &'a RoutingTable, host: &dyn Host) -> Planner<'a> {
+    pub(crate) fn planner<'a>(&self, routing: &'a RoutingTable, host: &dyn Host) -> Planner<'a> {
         Planner {
             routing,
             may_span: host.cross_slot() == CrossSlot::Allow,
@@ -93,7 +114,7 @@ impl Connection {
     }
 
     /// Converts a plan into the command to submit, and records the groups that it writes for `WAIT`.
-    fn follow(&mut self, plan: Plan, scope: OrderScope, routing: &RoutingTable) -> Step {
+    pub(crate) fn follow(&mut self, plan: Plan, scope: OrderScope, routing: &RoutingTable) -> Step {
         Step::Hold(match plan {
             Plan::Reply(reply) => return Step::Reply(reply),
             Plan::SingleGroup(command, to) => {

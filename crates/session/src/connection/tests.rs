@@ -17,7 +17,7 @@ use kontiki_types::{LogTime, Slot};
 use super::*;
 use crate::host::{
     AccessControl, ClientRegistry, Clock, CrossSlot, Description, Entropy, KillFilter, Monitoring,
-    Pause, PubSub, Redirect, RedisMode, ServerConfig, Telemetry, Topology,
+    Pause, PipelineOrder, PubSub, Redirect, RedisMode, ServerConfig, Telemetry, Topology,
 };
 use crate::routing_table::RoutingTable;
 use crate::subscriptions::{Push, Subscriptions};
@@ -44,6 +44,7 @@ struct FakeHost {
     routing_table: Arc<RoutingTable>,
     redirect: Redirect,
     cross_slot: CrossSlot,
+    has_connection_order: bool,
     redis_mode: RedisMode,
     lacks_topology: bool,
     now: Instant,
@@ -107,6 +108,10 @@ impl ServerConfig for FakeHost {
 
     fn cross_slot(&self) -> CrossSlot {
         self.cross_slot
+    }
+
+    fn pipeline_order(&self) -> PipelineOrder {
+        if self.has_connection_order { PipelineOrder::Connection } else { PipelineOrder::Slot }
     }
 
     fn redis_mode(&self) -> RedisMode {

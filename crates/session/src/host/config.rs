@@ -19,6 +19,11 @@ pub trait ServerConfig {
         CrossSlot::Allow
     }
 
+    /// Returns the setting `pipeline-order`.
+    fn pipeline_order(&self) -> PipelineOrder {
+        PipelineOrder::Slot
+    }
+
     /// Returns the setting `redis-mode`.
     fn redis_mode(&self) -> RedisMode {
         RedisMode::Auto
@@ -85,6 +90,32 @@ impl CrossSlot {
     /// Parses a name.
     pub fn from_name(name: &str) -> Option<Self> {
         [Self::Allow, Self::Refuse].into_iter().find(|policy| policy.name() == name)
+    }
+}
+
+/// The order in which the pipelined commands of a plain connection take effect.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum PipelineOrder {
+    /// The order sent, on any keys.
+    #[default]
+    Connection,
+    /// The order sent within each slot, as for cluster clients.
+    Slot,
+}
+
+impl PipelineOrder {
+    /// Returns the name used in the configuration.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Connection => "connection",
+            Self::Slot => "slot",
+        }
+    }
+
+    /// Parses a name.
+    pub fn from_name(name: &str) -> Option<Self> {
+        [Self::Connection, Self::Slot].into_iter().find(|order| order.name() == name)
     }
 }
 

@@ -86,6 +86,7 @@ impl<'a> Oracle<'a> {
             deadline: None,
             predates_exact_watch: self.store.simulated().is_some_and(|it| !it.is_upgraded()),
             operations: Vec::new(),
+            is_ordered_per_slot: self.store.simulated().is_some_and(|it| it.orders_per_slot()),
         };
         let (in_flight, is_faulty) = (Vec::new(), false);
         let mut episode = Episode { oracle: self, generator, history, in_flight, is_faulty };
@@ -225,9 +226,14 @@ impl Episode<'_, '_> {
             self.idle(Duration::from_millis(30))?;
         }
         self.is_faulty |= injects_faults;
-        let (clients_max, units_max) = if self.is_faulty { (3, 2) } else { (4, 4) };
+        let (clients_max, units_max) = if self.is_faulty { (3, 4) } else { (4, 8) };
+        let tests_order =
+            self.generator.has(Feature::Pipelines) && self.generator.random.chance(300);
         for _ in 0..self.generator.random.between(2, clients_max) {
-            let program = self.generator.program(units_max);
+            let program = match tests_order {
+                true => self.generator.order_sensitive_program(units_max),
+                false => self.generator.program(units_max),
+            };
             self.send(program);
             self.switch_read_paths();
             self.idle(CALL_GAP)?;

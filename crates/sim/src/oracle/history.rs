@@ -90,6 +90,8 @@ pub(super) struct History {
     /// no watched key was written.
     pub(super) predates_exact_watch: bool,
     pub(super) operations: Vec<Operation>,
+    /// Whether the store runs with `pipeline-order = "slot"`.
+    pub(super) is_ordered_per_slot: bool,
 }
 
 impl History {
@@ -104,8 +106,9 @@ impl History {
         call: &CompletedCall,
         is_faulty: bool,
     ) -> Checked {
-        // The pipeline's completed operations, each with the keys on whose slots it is ordered.
+        // The pipeline's completed operations, each with the keys on which it precedes later ones.
         let mut ordered: Vec<(usize, KeySet)> = Vec::new();
+        let is_per_slot = self.is_ordered_per_slot;
         let mut end = 0;
         for unit in program {
             let start = end;
@@ -113,7 +116,8 @@ impl History {
             let declared = unit.declared(&self.keyspace);
             let footprint = unit.commands.iter().map(|command| command.footprint(&self.keyspace));
             let before = |keys: KeySet| -> Vec<usize> {
-                ordered.iter().filter(|(_, other)| other & keys != 0).map(|(id, _)| *id).collect()
+                let earlier = ordered.iter().filter(|(_, other)| !is_per_slot || other & keys != 0);
+                earlier.map(|(id, _)| *id).collect()
             };
             let mut operation = Operation {
                 client: call.client.0,
@@ -149,17 +153,19 @@ impl History {
             }
             operation.predecessors.extend(before(declared));
             operation.outcome = outcome;
-            if operation.is_optional() {
+            let (first, is_optional) = (self.operations.len(), operation.is_optional());
+            if is_optional {
                 operation.returned = Instant::MAX;
-            } else {
-                ordered.push((self.operations.len(), self.keyspace.slot_mates(declared)));
             }
             match &unit.commands[..] {
                 [command] if unit.container == Container::Plain && is_weak_read(command) => {
-                    ordered.pop();
                     self.record_weak_read(command, &operation);
                 }
                 _ => self.operations.push(operation),
+            }
+            if !is_optional {
+                let keys = self.keyspace.slot_mates(declared);
+                ordered.extend((first..self.operations.len()).map(|id| (id, keys)));
             }
         }
         Ok(())

@@ -238,6 +238,18 @@ impl Generator {
         (0..count).map(|_| self.unit()).collect()
     }
 
+    /// Returns a pipeline of simple commands, whose replies reveal the order of all writes.
+    pub(super) fn order_sensitive_program(&mut self, units_max: u64) -> Vec<Unit> {
+        const TEMPLATES: [&str; 3] = [
+            "APPEND $S $U",
+            "GET|GET|STRLEN|MGET,$S|EXISTS,$S $S",
+            "APPEND,$S,$U|GETSET,$S,$U|GET,$S",
+        ];
+        let template = TEMPLATES[self.random.below(3) as usize];
+        let count = self.random.between(3, units_max);
+        (0..count).map(|_| Unit::plain(self.expand(template))).collect()
+    }
+
     fn unit(&mut self) -> Unit {
         if self.random.chance(550) {
             return Unit::plain(self.command(true));

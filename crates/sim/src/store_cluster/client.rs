@@ -256,11 +256,8 @@ impl StoreCluster {
                         format!("c{}->n{node} {}", client.0, describe::command(args))
                     });
                 }
-                self.with_node(node, |node| {
-                    for args in commands {
-                        node.command(connection, args);
-                    }
-                });
+                let order = self.pipeline_order;
+                self.with_node(node, |node| node.commands(connection, commands, order));
             }
             Delivery::Reply(reply) => {
                 let Some(in_flight) = &mut state.in_flight else { return };

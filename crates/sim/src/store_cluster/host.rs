@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_replica::host::{
-    AccessControl, ClientRegistry, Clock, Entropy, Monitoring, PubSub, ServerConfig, Telemetry,
-    Topology,
+    AccessControl, ClientRegistry, Clock, Entropy, Monitoring, PipelineOrder, PubSub, ServerConfig,
+    Telemetry, Topology,
 };
 use kontiki_replica::{Core, Description, KillFilter, Redirect, RedisMode, RoutingTable};
 use kontiki_types::{Instant, LogTime, NodeId};
@@ -22,6 +22,7 @@ pub(super) struct SimHost<'a> {
     now: Instant,
     random: RefCell<&'a mut Random>,
     routing_table: &'a Arc<RoutingTable>,
+    pub(super) pipeline_order: PipelineOrder,
 }
 
 impl<'a> SimHost<'a> {
@@ -32,7 +33,15 @@ impl<'a> SimHost<'a> {
         random: RefCell<&'a mut Random>,
         routing_table: &'a Arc<RoutingTable>,
     ) -> Self {
-        Self { id: core.me().id, log_time, wall, now, random, routing_table }
+        Self {
+            id: core.me().id,
+            log_time,
+            wall,
+            now,
+            random,
+            routing_table,
+            pipeline_order: PipelineOrder::default(),
+        }
     }
 }
 
@@ -73,6 +82,10 @@ impl Topology for SimHost<'_> {
 impl ServerConfig for SimHost<'_> {
     fn redirect(&self) -> Redirect {
         Redirect::Auto
+    }
+
+    fn pipeline_order(&self) -> PipelineOrder {
+        self.pipeline_order
     }
 
     fn config_get(&self, _patterns: &[Bytes]) -> Vec<(String, String)> {

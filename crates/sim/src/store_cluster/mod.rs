@@ -32,6 +32,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kontiki_kv::{Limit, Proposal};
 use kontiki_raft::{Config, Role};
+use kontiki_replica::host::PipelineOrder;
 use kontiki_replica::ownership::BEGINS_AFTER;
 use kontiki_replica::{
     Answer, Ask, ChangeFailure, ChangeKind, FIRST_GROUP, GroupConfig, MigratorLimits, Report,
@@ -192,6 +193,7 @@ enum Delivery {
 /// A simulated cluster of complete nodes.
 pub struct StoreCluster {
     config: StoreConfig,
+    pipeline_order: PipelineOrder,
     /// The true virtual time.
     now: Instant,
     schedule: Schedule<Event>,
@@ -269,6 +271,12 @@ impl StoreCluster {
         }
         let mut cluster = Self {
             config,
+            // Some seeds test the order that cluster clients get.
+            pipeline_order: if seed % 4 == 3 {
+                PipelineOrder::Slot
+            } else {
+                PipelineOrder::Connection
+            },
             now: observe::START,
             schedule: Schedule::default(),
             network,
@@ -308,6 +316,11 @@ impl StoreCluster {
             cluster.start(id).expect("a first start");
         }
         cluster
+    }
+
+    /// Returns whether pipelines are ordered only within each slot.
+    pub(crate) fn orders_per_slot(&self) -> bool {
+        self.pipeline_order == PipelineOrder::Slot
     }
 
     /// Starts recording a trace of messages and state changes.

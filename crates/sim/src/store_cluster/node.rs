@@ -13,6 +13,7 @@ use bytes::{Bytes, BytesMut};
 use kontiki_apply::{Event, FetchedSnapshot, LogRequest, LostReplica, Task};
 use kontiki_kv::{Execution, Fetch, decode_field, encode_field};
 use kontiki_raft::{ElectionEvent, Role, SnapshotMeta};
+use kontiki_replica::host::PipelineOrder;
 use kontiki_replica::membership::MembershipEvent;
 use kontiki_replica::ownership::InitialOwnership;
 use kontiki_replica::{
@@ -186,6 +187,7 @@ pub(super) enum NodeOutput {
 /// A client connection, and the commands that it has not accepted yet.
 struct ClientConnection {
     connection: Connection,
+    pipeline_order: PipelineOrder,
     queued_commands: VecDeque<Vec<Bytes>>,
     /// The deadline of a blocked command.
     blocked_until: Option<Instant>,
@@ -299,6 +301,7 @@ impl Running {
         let connection = Connection::new(id, client, true, ConnectionLimits::default());
         let client_connection = ClientConnection {
             connection,
+            pipeline_order: PipelineOrder::default(),
             queued_commands: VecDeque::new(),
             blocked_until: None,
             parser: ReplyParser::default(),
@@ -316,10 +319,16 @@ impl Running {
         self.submit_requests(connection, requests);
     }
 
-    /// Receives a command on a connection.
-    pub(super) fn command(&mut self, connection: u64, args: Vec<Bytes>) {
+    /// Receives the commands of one TCP segment.
+    pub(super) fn commands(
+        &mut self,
+        connection: u64,
+        commands: Vec<Vec<Bytes>>,
+        order: PipelineOrder,
+    ) {
         if let Some(conn) = self.connections.get_mut(&connection) {
-            conn.queued_commands.push_back(args);
+            conn.queued_commands.extend(commands);
+            conn.pipeline_order = order;
         }
         self.serve(connection, None);
     }
@@ -736,7 +745,9 @@ impl Running {
         let log_time = self.log_time();
         let Some(conn) = self.connections.get_mut(&id) else { return };
         let random = RefCell::new(&mut self.random);
-        let host = SimHost::new(&self.core, (self.clock, log_time), random, &self.routing_table);
+        let mut host =
+            SimHost::new(&self.core, (self.clock, log_time), random, &self.routing_table);
+        host.pipeline_order = conn.pipeline_order;
         let mut requests = Vec::new();
         if let Some((ticket, answer)) = answer {
             conn.connection.answer(ticket, answer, &host, &mut requests);
@@ -745,7 +756,13 @@ impl Running {
         while conn.connection.accepts()
             && let Some(args) = conn.queued_commands.pop_front()
         {
+            if !conn.queued_commands.is_empty() {
+                conn.connection.cork();
+            }
             conn.connection.command(&args, &host, &mut requests);
+            if conn.queued_commands.is_empty() || !conn.connection.accepts() {
+                conn.connection.uncork(&host, &mut requests);
+            }
         }
         let written = conn.connection.output().split();
         conn.output.extend_from_slice(&written);

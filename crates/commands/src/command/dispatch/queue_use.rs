@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use crate::command::generic::expiry::Persist;
 use crate::command::generic::keys::{Move, Rename};
+use crate::command::run::WriteRun;
 use crate::command::scripting::scripts::{ExecScripts, needs_leader};
 use crate::command::txn::writes::Assign;
 use crate::command::types::lists::{LMove, Push};
@@ -27,8 +28,10 @@ impl Write {
     /// Calls `visit` with each key of each command, in request order. A script counts as taking from
     /// its declared keys, since only its effects show what it adds.
     pub fn each_queue_use<'a>(&'a self, visit: &mut dyn FnMut(&'a Bytes, QueueUse)) {
-        if let (Self::Exec { commands, .. } | Self::Transaction { commands, .. }, _)
-        | (_, Some(ExecScripts { commands, .. })) = (self, self.data())
+        let run = self.data().map(|run: &WriteRun| &run.commands.0);
+        if let (Self::Exec { commands, .. } | Self::Transaction { commands, .. }, _, _)
+        | (_, Some(ExecScripts { commands, .. }), _)
+        | (_, _, Some(commands)) = (self, self.data(), run)
         {
             for command in commands {
                 match command {

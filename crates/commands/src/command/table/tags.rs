@@ -8,7 +8,7 @@ use kontiki_values::codec::{DecodeError, Reader};
 use super::index::str_eq;
 use super::{CommandId, Entry, Flag};
 use crate::command::framework::declare::{CommandEncoding, Decoder};
-use crate::command::{Read, TABLES, Write};
+use crate::command::{Read, TABLES, Write, run};
 
 type ReadDecoder = fn(&mut Reader<'_>) -> Result<Read, DecodeError>;
 type WriteDecoder = fn(&mut Reader<'_>) -> Result<Write, DecodeError>;
@@ -81,6 +81,11 @@ pub(super) const fn build(tables: &[&[&Entry]]) -> [[Option<CommandEncoding>; 25
             at += 1;
         }
         table += 1;
+    }
+    let mut at = 0;
+    while at < run::ENCODINGS.len() {
+        add(&mut encodings, Some(run::ENCODINGS[at]));
+        at += 1;
     }
     encodings
 }

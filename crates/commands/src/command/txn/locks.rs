@@ -7,10 +7,10 @@ use kontiki_types::GroupId;
 use kontiki_values::codec::{DecodeError, Field, Reader};
 
 /// The number of keys above which a lock set escalates to the whole group.
-const KEYS_MAX: usize = 4096;
+pub(crate) const KEYS_MAX: usize = 4096;
 
 /// Keys above this length escalate their lock set, which bounds its encoded size.
-const KEY_BYTES_MAX: usize = 1024;
+pub(crate) const KEY_BYTES_MAX: usize = 1024;
 
 /// The locks of a transaction in one group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -112,6 +112,15 @@ impl Footprint {
     pub fn overlaps(&self, other: &Self) -> bool {
         let in_both = self.0.iter().filter_map(|(group, ours)| Some((ours, other.0.get(group)?)));
         in_both.into_iter().any(|(ours, theirs)| ours.overlaps(theirs))
+    }
+
+    /// Returns the number of keys, counting anything that can escalate a lock set as that many.
+    pub fn weight(&self) -> usize {
+        let weight = |locks: &LockSet| match locks {
+            LockSet::Keys(keys) if keys.iter().all(|key| key.len() <= KEY_BYTES_MAX) => keys.len(),
+            _ => KEYS_MAX,
+        };
+        self.0.values().map(weight).sum()
     }
 
     /// Returns the involved groups other than `own`.

@@ -1,4 +1,4 @@
-//! Rolling upgrades from each release to the current version, under load.
+//! Rolling upgrades from each release to the current version, under pipelined load.
 //!
 //! Clients of running nodes see no errors, every write is applied exactly once, and no data is
 //! lost. Commands that the old release does not support are rejected until the last node has been
@@ -19,6 +19,7 @@ use std::time::Duration;
 use kontiki_testkit::cluster::Node;
 use kontiki_testkit::process::{Process, send_signal};
 use kontiki_testkit::procfs::{self, Launch};
+use kontiki_testkit::resp;
 use kontiki_types::ClusterVersion;
 
 use crate::support::{Client, Cluster, Release, kontiki, scaled, temp_dir, until};
@@ -78,27 +79,43 @@ fn increment_keys(
             continue;
         };
         while !stop.load(Ordering::Acquire) {
-            let number = written.load(Ordering::Relaxed) as usize % KEYS;
-            let key = format!("{name}:{number}");
+            // Every third request is a single command, and the others are pipelines.
+            let turn = written.load(Ordering::Relaxed) as usize;
+            let numbers = (turn..turn + [1, 4, 8][turn % 3]).map(|number| number % KEYS);
+            let mut pipeline = Vec::new();
+            for command in ["INCR", "GET"].iter().take(numbers.len()) {
+                for number in numbers.clone() {
+                    resp::encode(&[*command, &format!("{name}:{number}")], &mut pipeline);
+                }
+            }
             let guard = exclusion.lock.read();
-            let reply = client.try_run(&["INCR", &key]);
+            let replies = client.try_pipeline(&pipeline, numbers.len() * numbers.len().min(2));
             drop(guard);
-            match reply {
-                Ok(Ok(Some(count))) => {
-                    let count: u64 = count.parse().expect("a number");
-                    let before = counts[number].known;
-                    assert!(
-                        counts[number].is_consistent_with(count - 1),
-                        "{key}: {count} after {before}"
-                    );
-                    counts[number] = Count { known: count, is_in_doubt: false };
+            let parse =
+                |reply: &Result<Option<String>, _>| reply.clone().ok()??.parse::<u64>().ok();
+            match replies
+                .as_ref()
+                .ok()
+                .and_then(|it| it.iter().map(parse).collect::<Option<Vec<_>>>())
+            {
+                Some(values) => {
+                    let (increments, reads) = values.split_at(numbers.len());
+                    assert!(increments.starts_with(reads), "{name}: {values:?}");
+                    for (number, &count) in numbers.zip(increments) {
+                        let before = counts[number].known;
+                        assert!(
+                            counts[number].is_consistent_with(count - 1),
+                            "{name}:{number}: {count} after {before}"
+                        );
+                        counts[number] = Count { known: count, is_in_doubt: false };
+                    }
                     written.fetch_add(1, Ordering::Relaxed);
                 }
-                _ if is_down.load(Ordering::Acquire) => {
-                    counts[number].is_in_doubt = true;
+                None if is_down.load(Ordering::Acquire) => {
+                    numbers.for_each(|number| counts[number].is_in_doubt = true);
                     break;
                 }
-                other => panic!("{name}, {key}: {other:?} from a running node"),
+                None => panic!("{name}: {replies:?} from a running node"),
             }
         }
     }

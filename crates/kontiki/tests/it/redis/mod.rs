@@ -5,6 +5,7 @@ mod apps;
 mod client_caching;
 mod cluster_clients;
 mod cluster_view;
+mod connection_order;
 mod cross_group;
 mod disconnects;
 mod functions;

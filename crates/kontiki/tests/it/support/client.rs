@@ -54,6 +54,16 @@ impl Client {
         self.0.read_frame().map(to_text)
     }
 
+    /// Sends `count` encoded commands at once, and returns their replies.
+    pub(crate) fn try_pipeline(
+        &mut self,
+        bytes: &[u8],
+        count: usize,
+    ) -> io::Result<Vec<TextReply>> {
+        self.send(bytes)?;
+        (0..count).map(|_| self.0.read_frame().map(to_text)).collect()
+    }
+
     /// Reads the next reply or pushed message, which must be a value.
     #[track_caller]
     pub(crate) fn receive(&mut self) -> String {

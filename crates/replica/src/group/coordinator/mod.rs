@@ -251,7 +251,11 @@ impl Group {
             let batch = self.new_batch(lane, requests, node);
             self.lock_next(batch, None, node);
         }
+        // Only a waiting request starts a probe, so runs are declined afterwards.
         self.probe_suspects(node);
+        for run in self.coordinator.queue.take_declined(node.now) {
+            self.fail_request(run, Failure::Overloaded, node);
+        }
     }
 
     fn new_batch(&mut self, lane: Lane, requests: Vec<Request>, node: &Node<'_>) -> Batch {
@@ -533,15 +537,18 @@ impl Group {
         }
     }
 
-    /// Logs an error as a request's reply. Only that guarantees that no other copy of the request
-    /// takes effect.
+    /// Logs an error as a request's reply, or an empty prefix as a run's. Only that guarantees that no
+    /// other copy of the request takes effect.
     fn fail_request(&mut self, request: Request, failure: Failure, node: &mut Node<'_>) {
         let decoded = decode(&request.write.proposal);
         let Some((write, _)) = decoded.filter(|_| self.cluster_version >= ClusterVersion::THIRD)
         else {
             return self.coordinator.queue.finish(request.write.id);
         };
-        let reply = Reply::Error(Bytes::from_static(failure.line().as_bytes()));
+        let reply = match request.run_weight {
+            Some(_) => Reply::Array(Vec::new()),
+            None => Reply::Error(Bytes::from_static(failure.line().as_bytes())),
+        };
         let now = self.next_timestamp(node.now, node.wall, node.id, node.clocks);
         let now = self.locks.frozen_time().unwrap_or(now);
         let mut batch = self.new_batch(Lane::Blocked, vec![request], node);

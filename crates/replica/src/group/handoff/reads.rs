@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kontiki_session::types::PendingRead;
+use kontiki_kv::Reply;
+use kontiki_kv::command::run::AwaitedKeys;
+use kontiki_session::types::{Answer, PendingRead};
 use kontiki_types::{Index, Instant};
 
 use super::{HOLD_MAX, ROUND_MAX};
@@ -40,6 +42,11 @@ impl HeldReads {
 impl Group {
     /// Queues a read for a read index, once the hand-offs of its keys have ended.
     pub(in crate::group) fn read_after_handoffs(&mut self, read: PendingRead, node: &mut Node<'_>) {
+        if let Some(AwaitedKeys { keys }) = read.read.data() {
+            let awaited =
+                keys.iter().map(|key| Reply::Boolean(self.is_awaited(key, node))).collect();
+            return node.answer(read.caller, Answer::Reply(Reply::Array(awaited)));
+        }
         let HeldReads { keys, reads } = &mut self.held_reads;
         let mut pushed = None;
         if !keys.is_empty() && reads.len() < self.config.waiting_max {

@@ -190,6 +190,10 @@ impl ReplyQueue {
         self.items.pop_front()
     }
 
+    pub(crate) fn reply_bytes_max(&self) -> usize {
+        self.reply_bytes_max
+    }
+
     pub(crate) fn set_reply_bytes_max(&mut self, bytes_max: usize) {
         self.reply_bytes_max = bytes_max;
     }

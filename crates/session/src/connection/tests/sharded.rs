@@ -16,6 +16,7 @@ mod legacy_v2;
 mod mode;
 mod plan;
 mod read_order;
+mod runs;
 mod scripts;
 mod snapshot_read;
 mod topology;

@@ -29,7 +29,7 @@ impl Script {
 impl Connection {
     /// Handles a script's reply. If keys or scripts were missing, reruns it with them, unless later
     /// commands have been submitted, which must not take effect before it. `is_last` means that no
-    /// later command was accepted.
+    /// later command was submitted.
     pub(crate) fn on_script_reply(
         &mut self,
         script: Script,
@@ -44,7 +44,7 @@ impl Connection {
             Some(missing) if is_last && self.in_flight.is_idle() => {
                 let mut txn = CoordinatedTxn::from_write(script.write, &host.routing_table());
                 txn.missing = missing;
-                self.queue.set_next_ticket(ticket + TICKETS_PER_TXN);
+                self.queue.set_next_ticket(self.queue.next_ticket().max(ticket + TICKETS_PER_TXN));
                 self.begin_txn(Box::new(txn), ticket, host, requests)
             }
             Some(missing) if missing.keys.is_empty() => {

@@ -418,7 +418,7 @@ fn concatenate(replies: impl Iterator<Item = Reply>) -> Reply {
 }
 
 /// Returns a command's initial reply, into which the parts are merged.
-fn initial_reply(command: &Parsed) -> Reply {
+pub(crate) fn initial_reply(command: &Parsed) -> Reply {
     match (command, command.spread()) {
         (Parsed::Read(Read::Answer(reply)), _) => reply.clone(),
         (_, Spread::BySlot { gather: Gather::Sum, .. }) => Reply::Integer(0),
@@ -437,7 +437,7 @@ fn fetched_value_bytes(reads: &[Parsed], replies: &[Reply]) -> usize {
 }
 
 /// Merges a partial reply: the values of the keys at `positions`, or a partial sum.
-fn merge(merged: &mut Reply, positions: &[usize], part: Reply) {
+pub(crate) fn merge(merged: &mut Reply, positions: &[usize], part: Reply) {
     match (merged, part) {
         (Reply::Integer(sum), Reply::Integer(part)) => *sum += part,
         (Reply::Array(values), Reply::Array(part)) if values.len() >= part.len() => {

@@ -3,6 +3,7 @@ use kontiki_values::{FormLimits, Kind, Reply, Value, rdb};
 use proptest::prelude::*;
 
 use super::*;
+use crate::command::run::{AwaitedKeys, ReadRun, StaleVersions, WriteRun};
 use crate::command::scripting::functions::{
     Function, Home, KeepLibraries, Library, libraries_of, with_libraries,
 };
@@ -367,6 +368,10 @@ fn coordinator_requests() -> Vec<Parsed> {
         }),
         Parsed::Read(Read::Waiting { since: Index(7), read: Box::new(Read::InDoubt {}) }),
         Publish { is_for_shard: true, channel: key.clone(), payload: key.clone() }.into(),
+        WriteRun::new(vec![parse_line("GET k"), parse_line("INCR k")]).into(),
+        ReadRun { reads: vec![parse_line("GET k")], with_versions: true }.into(),
+        StaleVersions { keys: vec![key.clone()] }.into(),
+        AwaitedKeys { keys: vec![key.clone()] }.into(),
         WatchAbsent { keys: vec![key.clone()] }.into(),
         RecordAccess { keys: vec![key.clone()], scripts: vec![key.clone()] }.into(),
         Assign { key: key.clone(), value: None, events: vec![key] }.into(),

@@ -1,0 +1,90 @@
+//! Runs: their commands have the results of separate entries, and replicas end them at the same one.
+
+use kontiki_kv::command::run::{ReadRun, WriteRun, may_be_logged};
+use kontiki_kv::command::{Parsed, Spread, parse};
+use kontiki_kv::{Reply, Verdict};
+use kontiki_types::Slot;
+
+use crate::support::group::{Group, Write, bulk, parsed};
+use crate::support::requests::{FAMILIES, Random, request};
+
+fn execute(group: &mut Group, commands: &[Parsed]) -> Vec<Reply> {
+    match group.execute(&WriteRun::new(commands.to_vec()).into()) {
+        Reply::Array(replies) => replies,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn commands(pipeline: &str) -> Vec<Parsed> {
+    pipeline.split("; ").map(parsed).collect()
+}
+
+fn alone(group: &mut Group, command: &Parsed) -> Reply {
+    match command {
+        Parsed::Read(read) => group.execute_read(read),
+        Parsed::Write(write) => group.execute(write),
+    }
+}
+
+#[test]
+fn runs_match_separate_entries() {
+    for (seed, family) in (1..).zip(FAMILIES.iter()) {
+        let mut random = Random(seed);
+        let (mut batched, mut single) = (Group::upgraded(), Group::upgraded());
+        let pipeline: Vec<Parsed> = (0..400)
+            .filter_map(|_| parse(&request(family, &mut random), 0).ok())
+            .filter(|it| may_be_logged(it) && !matches!(it.spread(), Spread::Everywhere))
+            .collect();
+        let mut rest = &pipeline[..];
+        while !rest.is_empty() {
+            let run = &rest[..rest.len().min(20)];
+            // A restarted replica holds its values in another representation.
+            let mut restarted = Group { machine: batched.reopened(), log: Vec::new() };
+            let mut replies = execute(&mut batched, run);
+            assert_eq!(execute(&mut restarted, run), replies, "seed {seed}");
+            assert_eq!(restarted.hash(), batched.hash(), "seed {seed}");
+            if replies.is_empty() {
+                replies.push(alone(&mut batched, &run[0]));
+            }
+            for (command, reply) in run.iter().zip(&replies) {
+                assert_eq!(alone(&mut single, command), *reply, "seed {seed}: {command:?}");
+            }
+            rest = &rest[replies.len()..];
+        }
+    }
+}
+
+#[test]
+fn run_ends_before_a_large_reply_without_its_effect() {
+    let mut group = Group::upgraded();
+    let large = "x".repeat(600 << 10);
+    group.run(&format!("SET string {large}"));
+    group.run(&format!("RPUSH list {large}"));
+    for (count, command) in (1..).zip(["GETRANGE string 0 20000", "GETDEL string", "LPOP list"]) {
+        let run = commands(&format!("INCR n; {command}; INCR n"));
+        assert_eq!(execute(&mut group, &run), [Reply::Integer(count)], "{command}");
+        assert_eq!(group.query("EXISTS string list"), Reply::Integer(2));
+    }
+    let reads = ReadRun { reads: commands("GET n; GET string; GET n"), with_versions: false };
+    let prefix = Reply::Array(vec![bulk("3"), Reply::Bulk(large.into())]);
+    assert!(group.execute_read(&reads.into()) == Reply::Array(vec![prefix, Reply::Array(vec![])]));
+}
+
+#[test]
+fn small_commands_with_large_effects_end_a_run() {
+    let run: Vec<_> = (0..100).map(|key| parsed(&format!("SETRANGE {key} 6000000 x"))).collect();
+    assert_eq!(execute(&mut Group::upgraded(), &run).len(), 3);
+}
+
+#[test]
+fn retry_gets_the_same_prefix() {
+    let mut group = Group::upgraded();
+    group.run("SETRANGE large 20000 x");
+    let run = WriteRun::new(commands("INCR n; GET large; INCR n")).into();
+    for _ in 0..2 {
+        let verdict = group.write(Write::from_command(1, 1, Slot::default(), &run).proposal());
+        assert_eq!(verdict, Verdict::Done(Reply::Array(vec![Reply::Integer(1)])));
+        group.run("DEL large");
+    }
+    assert_eq!(group.query("GET n"), bulk("1"));
+}

@@ -1,0 +1,205 @@
+//! A run of reads, validated by key versions if it spans groups.
+//!
+//! The first round gets the versions from any replicas. The second is linearizable, and gets replies
+//! and versions. Versions never repeat, so a key with the same version in both had that value at the
+//! instant between the rounds.
+
+use std::collections::BTreeMap;
+use std::vec::IntoIter;
+
+use bytes::Bytes;
+use kontiki_kv::Reply;
+use kontiki_kv::command::run::{ReadRun, StaleVersions};
+use kontiki_kv::command::{Parsed, Read, Spread};
+use kontiki_types::{GroupId, Slot};
+
+use super::backlog::Waiting;
+use crate::connection::txn::snapshot_read::{initial_reply, merge};
+use crate::routing_table::RoutingTable;
+use crate::types::{Answer, Failure, Target};
+
+/// A run of reads in flight.
+#[derive(Debug)]
+pub(super) struct Reads {
+    parts: Vec<Part>,
+    /// The source of each command's reply.
+    sources: Vec<Source>,
+    /// Whether the store has the requests for runs. Otherwise those of a snapshot read are used.
+    has_runs: bool,
+    is_first_round: bool,
+}
+
+/// The reads of one group.
+#[derive(Debug)]
+struct Part {
+    group: GroupId,
+    slot: Slot,
+    reads: Vec<Parsed>,
+    versions_before: IntoIter<Reply>,
+    versions: IntoIter<Reply>,
+    replies: IntoIter<Reply>,
+    failure: Option<Failure>,
+}
+
+#[derive(Debug)]
+enum Source {
+    /// One read in this part, with its number of keys.
+    Whole(usize, usize),
+    /// A command such as `MGET`: its initial reply, and its parts with the positions of their keys.
+    Split(Box<(Reply, Vec<(usize, Vec<usize>)>)>),
+}
+
+/// The result of a run of reads.
+pub(super) struct ReadsResult {
+    /// The replies of a prefix.
+    pub(super) replies: Vec<Reply>,
+    /// Whether a changed key has ended the run.
+    pub(super) has_conflict: bool,
+    /// The groups that have not answered.
+    pub(super) failures: Vec<(GroupId, Failure)>,
+}
+
+impl Reads {
+    /// Splits reads by group, up to the first that cannot be split.
+    pub(super) fn new<'a>(
+        commands: impl Iterator<Item = &'a Waiting>,
+        routing: &RoutingTable,
+        has_runs: bool,
+    ) -> Self {
+        let mut run =
+            Self { parts: Vec::new(), sources: Vec::new(), has_runs, is_first_round: false };
+        run.sources = commands.map_while(|waiting| run.add(waiting, routing)).collect();
+        run.is_first_round = run.parts.len() > 1;
+        run
+    }
+
+    /// Returns the number of commands.
+    pub(super) fn len(&self) -> usize {
+        self.sources.len()
+    }
+
+    fn add(&mut self, waiting: &Waiting, routing: &RoutingTable) -> Option<Source> {
+        let command = &waiting.command;
+        if let Some(owner) = waiting.owner(routing) {
+            let mut keys = 0;
+            command.each_key(&mut |_| keys += 1);
+            return Some(Source::Whole(self.add_to_part(owner, command.clone()), keys));
+        }
+        let Spread::BySlot { part: read_of, .. } = command.spread() else { return None };
+        let mut by_group: BTreeMap<GroupId, (Vec<Bytes>, Vec<usize>)> = BTreeMap::new();
+        for (position, key) in command.keys().into_iter().enumerate() {
+            let (keys, positions) = by_group.entry(routing.owner(Slot::of(key))?).or_default();
+            keys.push(key.clone());
+            positions.push(position);
+        }
+        let parts = by_group.into_iter().map(|(group, (keys, positions))| {
+            (self.add_to_part((group, Slot::of(&keys[0])), read_of(keys)), positions)
+        });
+        Some(Source::Split(Box::new((initial_reply(command), parts.collect()))))
+    }
+
+    fn add_to_part(&mut self, (group, slot): (GroupId, Slot), read: Parsed) -> usize {
+        let index = self.parts.iter().position(|part| part.group == group).unwrap_or_else(|| {
+            let (reads, versions_before, versions, replies, failure) = Default::default();
+            self.parts.push(Part {
+                group,
+                slot,
+                reads,
+                versions_before,
+                versions,
+                replies,
+                failure,
+            });
+            self.parts.len() - 1
+        });
+        self.parts[index].reads.push(read);
+        index
+    }
+
+    /// Returns the current round's request for each part.
+    pub(super) fn requests(&mut self, is_sharded: bool) -> impl Iterator<Item = (Target, Read)> {
+        let Self { has_runs, is_first_round, .. } = *self;
+        let with_versions = self.parts.len() > 1;
+        self.parts.iter_mut().map(move |part| {
+            let read = if is_first_round {
+                let mut keys = Vec::with_capacity(part.reads.len());
+                part.reads.iter().for_each(|read| read.each_key(&mut |key| keys.push(key.clone())));
+                if has_runs { StaleVersions { keys }.into() } else { Read::Versions { keys } }
+            } else {
+                let reads = std::mem::take(&mut part.reads);
+                match has_runs {
+                    true => ReadRun { reads, with_versions }.into(),
+                    false => Read::Dated { reads, watched: Vec::new() },
+                }
+            };
+            // A request that cannot end early would wait forever at a slot that its others have left.
+            let to = match has_runs && is_sharded {
+                true => Target::Slot(part.slot),
+                false => Target::Group(part.group),
+            };
+            (to, read)
+        })
+    }
+
+    /// Records the answer of a part. An unusable one ends the run at that part's first read.
+    pub(super) fn accept(&mut self, index: usize, answer: Answer) {
+        let part = &mut self.parts[index];
+        match answer {
+            Answer::Reply(Reply::Array(versions)) if self.is_first_round => {
+                part.versions_before = versions.into_iter();
+            }
+            Answer::Reply(Reply::Array(pair)) => {
+                if let Ok([Reply::Array(replies), Reply::Array(versions)]) =
+                    <[_; 2]>::try_from(pair)
+                {
+                    (part.replies, part.versions) = (replies.into_iter(), versions.into_iter());
+                }
+            }
+            Answer::Failed(failure @ Failure::Unavailable) => part.failure = Some(failure),
+            _ => {}
+        }
+    }
+
+    /// Ends a round. Returns whether another follows.
+    pub(super) fn next_round(&mut self) -> bool {
+        std::mem::take(&mut self.is_first_round) && self.parts.iter().all(|it| it.failure.is_none())
+    }
+
+    /// Assembles the replies that are valid in order.
+    pub(super) fn finish(mut self) -> ReadsResult {
+        let (mut replies, mut has_conflict) = (Vec::with_capacity(self.len()), false);
+        let is_validated = self.parts.len() > 1;
+        for source in self.sources {
+            let mut next = |index: usize, keys: usize| {
+                let Part { replies, versions_before, versions, .. } = &mut self.parts[index];
+                let reply = replies.next()?;
+                has_conflict |= is_validated && versions_before.take(keys).ne(versions.take(keys));
+                Some(reply)
+            };
+            let reply = match source {
+                // If its key has changed, the read is still valid at the later instant of its own round.
+                Source::Whole(index, keys) => next(index, keys),
+                Source::Split(split) => {
+                    let merged =
+                        split.1.iter().try_fold(split.0, |mut merged, (index, positions)| {
+                            let reply = next(*index, positions.len());
+                            merge(
+                                &mut merged,
+                                positions,
+                                reply.filter(|it| !matches!(it, Reply::Error(_)))?,
+                            );
+                            Some(merged)
+                        });
+                    merged.filter(|_| !has_conflict)
+                }
+            };
+            let Some(reply) = reply else { break };
+            replies.push(reply);
+            if has_conflict {
+                break;
+            }
+        }
+        let failures = self.parts.iter().filter_map(|part| Some((part.group, part.failure?)));
+        ReadsResult { replies, has_conflict, failures: failures.collect() }
+    }
+}
