@@ -129,6 +129,18 @@ pub(crate) struct Schedule<'a> {
     pub(crate) is_queued: &'a dyn Fn(Id) -> bool,
 }
 
+impl Schedule<'_> {
+    fn lane_of(&self, request: &Request) -> Lane {
+        let own_locks = request.footprint.0.get(&self.own);
+        match () {
+            () if request.is_slow => Lane::Slow,
+            () if request.footprint.others(self.own).next().is_some() => Lane::Distributed,
+            () if own_locks.is_some_and(self.is_held) => Lane::Blocked,
+            () => Lane::Local,
+        }
+    }
+}
+
 /// The reason why a request leaves the queue without being executed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Expiry {
@@ -249,6 +261,10 @@ impl RequestQueue {
 
     /// Removes the requests of the next batch, if one can start.
     pub(crate) fn next_batch(&mut self, schedule: &Schedule<'_>) -> Option<(Lane, Vec<Request>)> {
+        // Under load, most calls find the lanes busy. Comparing footprints would be wasted.
+        if !self.waiting.iter().any(|request| (schedule.has_room)(schedule.lane_of(request))) {
+            return None;
+        }
         let mut batch = Forming::default();
         // The keys that earlier requests wait for.
         let mut wanted = Footprint::default();
@@ -308,13 +324,7 @@ struct Forming {
 impl Forming {
     /// Adds a request if it belongs in this batch, and otherwise returns it.
     fn offer(&mut self, request: Request, schedule: &Schedule<'_>) -> Option<Request> {
-        let own_locks = request.footprint.0.get(&schedule.own);
-        let lane = match () {
-            () if request.is_slow => Lane::Slow,
-            () if request.footprint.others(schedule.own).next().is_some() => Lane::Distributed,
-            () if own_locks.is_some_and(schedule.is_held) => Lane::Blocked,
-            () => Lane::Local,
-        };
+        let lane = schedule.lane_of(&request);
         let is_alone = request.is_slow || request.is_isolated;
         let weight = self.weight + request.run_weight.unwrap_or_else(|| request.footprint.weight());
         let has_runs = self.has_runs || request.run_weight.is_some();
