@@ -11,11 +11,12 @@ mod model;
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use kontiki_commands::command::txn::encoding::{decode_field, encode_field};
 use kontiki_commands::command::txn::locks::LockSet;
-use kontiki_commands::command::txn::protocol::{CommitRecord, InDoubt, Payload, Txn, TxnId};
+use kontiki_commands::command::txn::protocol::{CommitRecord, InDoubt, Part, Payload, Txn, TxnId};
 use kontiki_commands::command::{Read, Write};
 use kontiki_types::{Index, LogTime, Slot};
 use kontiki_values::codec::fields;
@@ -52,6 +53,8 @@ fields!(Prepared { index, since, locks, part });
 pub(crate) struct PreparedTable {
     participations: BTreeMap<TxnId, Participation>,
     commit_records: BTreeMap<TxnId, CommitRecord>,
+    /// A cache of prepared parts without staged chunks, which their decisions need again.
+    pub(crate) decoded: BTreeMap<TxnId, Arc<Part>>,
     /// Whether expiry has passed over a locked key, and must revisit it after the next unlock.
     pub(crate) has_skipped_expiry: Cell<bool>,
 }
@@ -169,6 +172,7 @@ impl PreparedTable {
 
     fn put(&mut self, participation: Participation, overlay: &mut Overlay) {
         let id = participation.txn.id;
+        self.decoded.remove(&id);
         overlay.put(layout::txn_prepared(id.client, id.seq), encode_field(&participation));
         self.participations.insert(id, participation);
     }
@@ -176,6 +180,7 @@ impl PreparedTable {
     /// Releases a transaction's locks and deletes its chunks. Returns whether it had any.
     pub(crate) fn release(&mut self, id: TxnId, overlay: &mut Overlay) -> bool {
         let Some(participation) = self.participations.remove(&id) else { return false };
+        self.decoded.remove(&id);
         overlay.delete(layout::txn_prepared(id.client, id.seq));
         for number in 0..participation.chunks {
             overlay.delete(layout::txn_chunk(id.client, id.seq, number));

@@ -2,6 +2,8 @@
 //!
 //! See `docs/internals/transactions.md` for the protocol.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use kontiki_commands::Access as _;
 use kontiki_commands::command::Write;
@@ -73,11 +75,12 @@ impl<S: Store> Machine<S> {
         if is_valid {
             self.locks.changes += 1;
             let (index, since) = (self.current_index, self.tables.log_time);
-            self.locks.prepared.prepare(
-                txn,
-                Prepared { index, since, locks, part },
-                &mut self.overlay,
-            );
+            let is_small = part.staged == 0;
+            let table = &mut self.locks.prepared;
+            table.prepare(txn, Prepared { index, since, locks, part }, &mut self.overlay);
+            if is_small {
+                table.decoded.insert(txn.id, Arc::new(Part { now, valid_until, reads, writes }));
+            }
         }
         Ok(is_valid)
     }
@@ -132,8 +135,14 @@ impl<S: Store> Machine<S> {
         Ok(())
     }
 
-    fn load_part(&self, id: TxnId, payload: &Payload) -> Result<Option<Part>, MachineError> {
-        Ok(self.load_payload(id, payload)?.and_then(|bytes| decode_field(&bytes).ok()))
+    fn load_part(&self, id: TxnId, payload: &Payload) -> Result<Option<Arc<Part>>, MachineError> {
+        if let Some(part) = self.locks.prepared.decoded.get(&id) {
+            return Ok(Some(Arc::clone(part)));
+        }
+        Ok(self
+            .load_payload(id, payload)?
+            .and_then(|bytes| decode_field(&bytes).ok())
+            .map(Arc::new))
     }
 
     /// Joins a payload with its staged chunks. Returns `None` if one is missing.
@@ -237,7 +246,7 @@ impl<S: Store> Machine<S> {
         };
         let is_small = payload.staged == 0 && payload.tail.len() < RESOLVED_INLINE_BYTES_MAX;
         let part = is_small.then(|| self.load_part(id, payload).ok().flatten()).flatten()?;
-        Some(part.writes.into_iter().map(|(_, write)| write).collect())
+        Some(part.writes.iter().map(|(_, write)| write.clone()).collect())
     }
 }
 
