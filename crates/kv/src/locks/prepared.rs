@@ -108,6 +108,8 @@ impl PreparedTable {
     ///
     /// A later transaction cannot have been acknowledged when the read arrived, so the read may
     /// precede it. But then it must not find a key expired that the transaction has seen alive.
+    /// Nor may a command also read a key outside that transaction, which a later write may have
+    /// changed. The parts of a snapshot read may, since its second round would notice.
     pub(super) fn read_conflict(
         &self,
         read: &Read,
@@ -122,13 +124,17 @@ impl PreparedTable {
             let mut earlier = self.all().filter(|held| held.index <= since);
             return earlier.any(|held| !held.locks.is_empty()).then_some(slot);
         }
-        let mut locked = None;
+        let (mut locked, mut must_wait, mut first_holder) = (None, false, None);
         read.each_key(&mut |key| {
-            if self.holder(key).is_some_and(|held| held.index <= since || is_expired(key)) {
+            let holder = self.holder(key).map(|held| held.index);
+            must_wait |=
+                *first_holder.get_or_insert(holder) != holder && matches!(read, Read::Data(_));
+            if let Some(index) = holder {
+                must_wait |= index <= since || is_expired(key);
                 locked.get_or_insert_with(|| Slot::of(key));
             }
         });
-        locked
+        locked.filter(|_| must_wait)
     }
 
     /// Returns the transaction that has locked `key`, if any.

@@ -88,7 +88,12 @@ impl<S: Store> Machine<S> {
             };
             match admitted {
                 Ok(()) if !prefix.is_full() && !self.is_long_read(read, clock) => {}
-                Err(locked) if prefix.is_empty() && self.reject_if_closed(read).is_none() => {
+                // Keys in many slots may never all be unlocked. A snapshot read copes with that.
+                Err(locked)
+                    if prefix.is_empty()
+                        && read.slot().is_some()
+                        && self.reject_if_closed(read).is_none() =>
+                {
                     return Ok(locked);
                 }
                 _ => break,

@@ -8,7 +8,7 @@ use kontiki_kv::{
 use kontiki_types::{ClientId, LogTime, Seq, Slot};
 
 use crate::ownership::ImportingOwnership;
-use crate::support::group::{Group, WINDOW, Write, bulk, done, write};
+use crate::support::group::{Group, WINDOW, Write, bulk, done, read, write};
 
 const COORDINATOR: u64 = 1;
 const CLIENT: u64 = 2;
@@ -60,6 +60,20 @@ fn prepared_key_excludes_everything_until_resolved() {
         submit(&mut group, seq, resolve(1, true));
         assert_eq!(group.query("GET k"), bulk("1"));
     }
+}
+
+/// The transaction is acknowledged before its participant learns the decision, so `other` may have
+/// been written because of it.
+#[test]
+fn waiting_read_does_not_combine_a_locked_key_with_a_later_write() {
+    let machine = ImportingOwnership::open_machine(MemStore::new());
+    let mut group = Group { machine, log: Vec::new() };
+    let since = group.machine.applied().index;
+    submit(&mut group, 1, prepare(1, Reads::default()));
+    group.run("SET other later");
+    let query = |line| group.machine.query(&read(line).waiting_since(since), LogTime(0)).unwrap();
+    assert_eq!(query("GET k"), QueryAnswer::Reply(Reply::Nil));
+    assert!(matches!(query("MGET k other"), QueryAnswer::Closed { .. }));
 }
 
 #[test]

@@ -26,6 +26,7 @@ pub(super) struct Reads {
     sources: Vec<Source>,
     /// Whether the store has the requests for runs. Otherwise those of a snapshot read are used.
     has_runs: bool,
+    is_validated: bool,
     is_first_round: bool,
 }
 
@@ -66,10 +67,16 @@ impl Reads {
         routing: &RoutingTable,
         has_runs: bool,
     ) -> Self {
-        let mut run =
-            Self { parts: Vec::new(), sources: Vec::new(), has_runs, is_first_round: false };
+        let mut run = Self {
+            parts: Vec::new(),
+            sources: Vec::new(),
+            has_runs,
+            is_validated: false,
+            is_first_round: false,
+        };
         run.sources = commands.map_while(|waiting| run.add(waiting, routing)).collect();
-        run.is_first_round = run.parts.len() > 1;
+        run.is_validated = run.parts.len() > 1 || !has_runs && routing.is_sharded();
+        run.is_first_round = run.is_validated;
         run
     }
 
@@ -119,7 +126,7 @@ impl Reads {
     /// Returns the current round's request for each part.
     pub(super) fn requests(&mut self, is_sharded: bool) -> impl Iterator<Item = (Target, Read)> {
         let Self { has_runs, is_first_round, .. } = *self;
-        let with_versions = self.parts.len() > 1;
+        let with_versions = self.is_validated;
         self.parts.iter_mut().map(move |part| {
             let read = if is_first_round {
                 let mut keys = Vec::with_capacity(part.reads.len());
@@ -168,7 +175,7 @@ impl Reads {
     /// Assembles the replies that are valid in order.
     pub(super) fn finish(mut self) -> ReadsResult {
         let (mut replies, mut has_conflict) = (Vec::with_capacity(self.len()), false);
-        let is_validated = self.parts.len() > 1;
+        let is_validated = self.is_validated;
         for source in self.sources {
             let mut next = |index: usize, keys: usize| {
                 let Part { replies, versions_before, versions, .. } = &mut self.parts[index];
@@ -177,8 +184,10 @@ impl Reads {
                 Some(reply)
             };
             let reply = match source {
-                // If its key has changed, the read is still valid at the later instant of its own round.
-                Source::Whole(index, keys) => next(index, keys),
+                // A read of one changed key is still valid, at the later instant of its own round.
+                Source::Whole(index, keys) => {
+                    next(index, keys).filter(|_| !has_conflict || keys == 1)
+                }
                 Source::Split(split) => {
                     let merged =
                         split.1.iter().try_fold(split.0, |mut merged, (index, positions)| {

@@ -194,7 +194,7 @@ impl SnapshotRead {
 
     /// Handles the answer to part `index` of the current round.
     fn accept(&mut self, index: usize, answer: Answer, now: LogTime) -> ReadStep {
-        let (is_single_part, fetched_bytes_max) = (self.parts.len() == 1, self.fetched_bytes_max());
+        let fetched_bytes_max = self.fetched_bytes_max();
         let Some(part) = self.parts.get_mut(index) else { return ReadStep::Wait };
         let reply = match answer {
             Answer::Failed(Failure::NotHere | Failure::ReplyTooLarge) if !self.is_by_slot => {
@@ -234,7 +234,8 @@ impl SnapshotRead {
         if self.ship_values().is_none() {
             return self.give_up();
         }
-        let needs_validation = std::mem::take(&mut self.has_new_replies) && !is_single_part;
+        // Even a single part may have passed the lock of a transaction that was then acknowledged.
+        let needs_validation = std::mem::take(&mut self.has_new_replies);
         if needs_validation && !injected(InjectedBug::ReadGroupByGroup) {
             return ReadStep::Validate;
         }

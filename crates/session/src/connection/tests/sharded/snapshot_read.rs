@@ -48,11 +48,13 @@ fn reads_then_validates_each_group() {
 }
 
 #[test]
-fn single_group_skips_validation() {
+fn single_group_is_validated_too() {
     let mut client = plain_client();
     client.send("EXISTS a d");
-    client.answer_parts(|_| (vec![Reply::Integer(2)], 1));
-    assert_eq!(client.output(), ":2\r\n");
+    for output in ["", ":2\r\n"] {
+        client.answer_parts(|_| (vec![Reply::Integer(2)], 1));
+        assert_eq!(client.output(), output);
+    }
 }
 
 #[test]
