@@ -116,7 +116,7 @@ impl PatchedString {
     }
 
     fn chunk(&self, number: usize) -> &[u8] {
-        self.chunks.get(&number).map_or_else(|| chunk_of(&self.base, number), |chunk| chunk)
+        self.chunks.get(&number).map_or_else(|| chunk_of(&self.base, number), |chunk| &chunk[..])
     }
 
     fn append_to(&self, Range { mut start, end }: Range<usize>, out: &mut Vec<u8>) {

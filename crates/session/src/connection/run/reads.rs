@@ -47,7 +47,7 @@ enum Source {
     /// One read in this part, with its number of keys.
     Whole(usize, usize),
     /// A command such as `MGET`: its initial reply, and its parts with the positions of their keys.
-    Split(Box<(Reply, Vec<(usize, Vec<usize>)>)>),
+    Split(Reply, Vec<(usize, Vec<usize>)>),
 }
 
 /// The result of a run of reads.
@@ -102,7 +102,7 @@ impl Reads {
         let parts = by_group.into_iter().map(|(group, (keys, positions))| {
             (self.add_to_part((group, Slot::of(&keys[0])), read_of(keys)), positions)
         });
-        Some(Source::Split(Box::new((initial_reply(command), parts.collect()))))
+        Some(Source::Split(initial_reply(command), parts.collect()))
     }
 
     fn add_to_part(&mut self, (group, slot): (GroupId, Slot), read: Parsed) -> usize {
@@ -188,9 +188,9 @@ impl Reads {
                 Source::Whole(index, keys) => {
                     next(index, keys).filter(|_| !has_conflict || keys == 1)
                 }
-                Source::Split(split) => {
+                Source::Split(initial, parts) => {
                     let merged =
-                        split.1.iter().try_fold(split.0, |mut merged, (index, positions)| {
+                        parts.iter().try_fold(initial, |mut merged, (index, positions)| {
                             let reply = next(*index, positions.len());
                             merge(
                                 &mut merged,
