@@ -142,6 +142,13 @@ fn nightly_recovers_from_crash_loop_of_version_2() {
 #[test]
 #[ignore = "slow"]
 fn pipelined_huge_write_replies_respect_output_limit() {
+    check_huge_write_replies("slot", 150);
+    // The later pops wait for the client to read.
+    check_huge_write_replies("connection", 30);
+}
+
+/// Checks the buffered replies once `applied` pops have taken effect.
+fn check_huge_write_replies(order: &str, applied: usize) {
     const VALUE_BYTES: usize = 1 << 20;
     const POPS: usize = 150;
     let (_root, dir) = temp_dir();
@@ -151,6 +158,7 @@ fn pipelined_huge_write_replies_respect_output_limit() {
     for nth in 0..POPS + 1 {
         client.text(&["RPUSH", &format!("queue{}", nth % 30), &element(nth)]);
     }
+    client.text(&["CONFIG", "SET", "pipeline-order", order]);
     // Small replies grow the connection's window until it covers the whole pipeline.
     for _ in 0..100 {
         client.text(&["PING"]);
@@ -158,7 +166,11 @@ fn pipelined_huge_write_replies_respect_output_limit() {
     let pops: String = (0..POPS).map(|nth| format!("LPOP queue{}\r\n", nth % 30)).collect();
     client.send(pops.as_bytes()).expect("send");
 
-    until("all pops to be applied", || (observer.text(&["DBSIZE"]) == "1").then_some(()));
+    until("the pops to be applied", || {
+        let length =
+            |queue| observer.text(&["LLEN", &format!("queue{queue}")]).parse::<usize>().ok();
+        (0..30).map(length).sum::<Option<usize>>().filter(|left| left + applied <= POPS + 1)
+    });
     let list = observer.text(&["CLIENT", "LIST"]);
     let buffered = list.split_whitespace().filter_map(|field| field.strip_prefix("omem="));
     let buffered: usize = buffered.map(|bytes| bytes.parse::<usize>().expect("a number")).sum();
