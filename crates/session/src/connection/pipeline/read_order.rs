@@ -1,21 +1,24 @@
-//! The order of a connection's pipelined reads of one key.
+//! The order of a connection's pipelined reads of one slot.
 //!
 //! A replica usually executes reads in the order sent, and its state only moves forward. But a read
 //! may wait for a lock or an expiry, or be retried, while later ones go ahead. A reply that arrives
-//! before that of an earlier read of the same key is therefore discarded, and its read is sent again
+//! before that of an earlier read of the same slot is therefore discarded, and its read is sent again
 //! once the earlier ones are answered.
 //!
 //! The order of arrival says nothing about reads that take several rounds or go to another replica.
-//! Such an *exclusive* read waits for earlier reads of its keys, and later ones wait for it. So does
+//! Such an *exclusive* read waits for earlier reads of its slots, and later ones wait for it. So does
 //! `WATCH`, or `EXEC` could abort because of a write that the client had already seen.
 
 use kontiki_kv::command::{Parsed, Read};
-use kontiki_kv::hash64;
-use kontiki_types::SlidingMap;
+use kontiki_types::{SlidingMap, Slot};
 
 use crate::types::{Ask, Request, Target};
 
-/// The hashes of a read's keys. A collision only costs a retry.
+fn hash(key: &[u8]) -> u64 {
+    Slot::of(key).get().into()
+}
+
+/// The hash slots of a read's keys.
 #[derive(Clone, Debug)]
 pub(crate) enum KeyHashes {
     One(u64),
@@ -26,7 +29,7 @@ impl KeyHashes {
     pub(crate) fn of<'a>(commands: impl IntoIterator<Item = &'a Parsed>) -> Self {
         let (mut first, mut others) = (None, Vec::new());
         for command in commands {
-            command.each_key(&mut |key| others.extend(first.replace(hash64(0, key))));
+            command.each_key(&mut |key| others.extend(first.replace(hash(key))));
         }
         if let (Some(only), true) = (first, others.is_empty()) {
             return Self::One(only);
@@ -122,8 +125,6 @@ impl ReadOrder {
 
 #[cfg(test)]
 mod tests {
-    use kontiki_types::Slot;
-
     use super::*;
 
     fn begin(order: &mut ReadOrder, ticket: u64, key: u64) {
@@ -142,6 +143,13 @@ mod tests {
         assert!(requests.is_empty() && !order.discards(0));
         order.end(0, &mut requests);
         assert_eq!(requests.iter().map(|request| request.ticket).collect::<Vec<_>>(), [1, 3]);
+    }
+
+    #[test]
+    fn reads_of_different_keys_in_a_slot_are_ordered() {
+        let [first, second] = ["{t}a", "{t}b"]
+            .map(|key| KeyHashes::of([&Parsed::Read(Read::GetWithVersion { key: key.into() })]));
+        assert!(first.overlaps(&second));
     }
 
     #[test]
