@@ -19,7 +19,7 @@ use kontiki_types::{ClientId, ClusterVersion, LogId, LogTime, Seq, Term, key_in}
 
 use super::history::{Action, History, Operation, Outcome};
 use super::keyspace::{DATABASES, KEYS, KeySet};
-use super::program::{Command, Unit};
+use super::program::{Command, Container, Unit};
 use super::replies;
 use crate::swarm::session_write;
 
@@ -147,7 +147,14 @@ impl<'a> Model<'a> {
             {
                 *arg = Bytes::from_static(b"1");
             }
-            results.push(replies::canonical(command, self.machine.run(database, &args)));
+            let reply = match (self.machine.run(database, &args), unit.container) {
+                // Lua's numbers are doubles.
+                (Reply::Integer(number), Container::Script { .. }) => {
+                    Reply::Integer(number as f64 as i64)
+                }
+                (reply, _) => reply,
+            };
+            results.push(replies::canonical(command, reply));
         }
         if let Some(before) = before {
             let after = self.versions();
