@@ -86,6 +86,7 @@ impl<'a> Oracle<'a> {
             deadline: None,
             predates_exact_watch: self.store.simulated().is_some_and(|it| !it.is_upgraded()),
             operations: Vec::new(),
+            may_be_sharded: self.store.simulated().is_none_or(|it| it.configuration().is_some()),
             is_ordered_per_slot: self.store.simulated().is_some_and(|it| it.orders_per_slot()),
         };
         let (in_flight, is_faulty) = (Vec::new(), false);

@@ -90,6 +90,7 @@ pub(super) struct History {
     /// no watched key was written.
     pub(super) predates_exact_watch: bool,
     pub(super) operations: Vec<Operation>,
+    pub(super) may_be_sharded: bool,
     /// Whether the store runs with `pipeline-order = "slot"`.
     pub(super) is_ordered_per_slot: bool,
 }
@@ -158,7 +159,11 @@ impl History {
                 operation.returned = Instant::MAX;
             }
             match &unit.commands[..] {
-                [command] if unit.container == Container::Plain && is_weak_read(command) => {
+                [command]
+                    if self.may_be_sharded
+                        && unit.container == Container::Plain
+                        && is_weak_read(command) =>
+                {
                     self.record_weak_read(command, &operation);
                 }
                 _ => self.operations.push(operation),
@@ -209,7 +214,7 @@ impl History {
     }
 }
 
-/// Returns whether a plain command reads the whole keyspace, which it need not do atomically.
+/// Returns whether a plain command reads the whole keyspace, which is atomic only in one group.
 fn is_weak_read(command: &Command) -> bool {
     command.spans_keyspace() && !command.may_write()
 }
