@@ -40,7 +40,7 @@ impl Connection {
     ) {
         self.accounting.begin(args);
         self.choose_order(host);
-        if self.hold_as_barrier(args) {
+        if self.hold_as_barrier(args, host) {
             return;
         }
         let queued_bytes = self.client.description().queued_bytes;
@@ -60,7 +60,7 @@ impl Connection {
             self.accounting.end_local(host);
         }
         let silent = self.queue.reply_mode_mut().finish_command();
-        match step {
+        match self.log_message_behind_write(step, args, host) {
             Step::Silent => {
                 let record = self.accounting.take();
                 self.report(&record, None, host);

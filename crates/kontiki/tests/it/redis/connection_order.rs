@@ -51,6 +51,17 @@ fn check_order(groups: u32) {
     assert_eq!(replies.remove(4).len(), 1_000_000);
     assert_eq!(replies, ["91", "92", "WRONGTYPE", "1000000", "NOSCRIPT", "93"]);
 
+    // Logged and unlogged messages keep their order.
+    let mut subscriber = cluster.client(1);
+    subscriber.text(&["SUBSCRIBE", "news"]);
+    let publish =
+        |n| format!("{} key{n}; PUBLISH news {n}", if n % 30 < 5 { "INCR" } else { "GET" });
+    let replies = pipeline(&mut client, &(0..90).map(publish).collect::<Vec<_>>().join("; "));
+    for (n, pair) in replies.chunks(2).enumerate() {
+        assert_eq!(pair[1], "1");
+        assert_eq!(subscriber.receive().lines().last(), Some(&*n.to_string()));
+    }
+
     client.text(&["CONFIG", "SET", "maxmemory", "1"]);
     for key in ["a", "b", "c"] {
         until("a full store", || client.run(&["SET", key, "1", "NX"]).err());

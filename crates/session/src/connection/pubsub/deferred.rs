@@ -5,18 +5,20 @@
 //! never gets a channel's message before the subscription's confirmation.
 //!
 //! The messages of a transaction that writes are part of its log entry. Those of any other, and all
-//! before cluster version 4, are published once `EXEC` has succeeded.
+//! before cluster version 4, are published once `EXEC` has succeeded. A `PUBLISH` behind pipelined
+//! writes is logged with them too.
 
+use bytes::Bytes;
 use kontiki_kv::Reply;
-use kontiki_kv::command::Parsed;
 use kontiki_kv::command::scripts::needs_leader;
+use kontiki_kv::command::{Parsed, Read};
 use kontiki_types::ClusterVersion;
 
 use super::subscriber::{Change, apply_changes, encode_confirmations};
 use crate::connection::client::ClientState;
 use crate::connection::cluster::ClusterState;
 use crate::connection::peer_calls::{SubscriptionBarrier, with_view};
-use crate::connection::{CommandState, Connection, ExecMessage, HeldCommand, QueueItem};
+use crate::connection::{CommandState, Connection, ExecMessage, HeldCommand, QueueItem, Step};
 use crate::host::Host;
 use crate::subscriptions::Message;
 
@@ -49,6 +51,22 @@ impl Connection {
         }
     }
 
+    /// Turns a `PUBLISH` behind pipelined writes into a command of their run. Leaves other steps alone.
+    pub(crate) fn log_message_behind_write(
+        &mut self,
+        step: Step,
+        args: &[Bytes],
+        host: &dyn Host,
+    ) -> Step {
+        let Step::Deferred(DeferredAction::Publish(message)) = &step else { return step };
+        let Some(slot) = self.slot_for_message(args, host) else { return step };
+        let mut commands = [Parsed::Read(Read::Answer(Reply::Nil))];
+        self.multi.defer_message(0, message.clone());
+        self.multi.log_messages(&mut commands, |it| count_receivers(it, &self.cluster, host));
+        let [command] = commands;
+        Step::Hold(HeldCommand::Pipelined(command, Some(slot)))
+    }
+
     /// Returns whether the held command may publish before an earlier deferred action has run.
     pub(crate) fn would_overtake_deferred(&self, held: &HeldCommand) -> bool {
         let is_queued = |last| self.queue.front().is_some_and(|front| front.ticket <= last);
@@ -76,7 +94,12 @@ impl QueueItem {
         if let CommandState::Ready(reply) = &mut self.state {
             // A transaction that had no effect, or has an unknown outcome, publishes nothing.
             let messages = std::mem::take(&mut self.effects.messages);
-            if let Reply::Array(replies) = reply {
+            let replies = match reply {
+                Reply::Array(replies) => Some(&mut replies[..]),
+                Reply::Integer(_) => Some(std::slice::from_mut(reply)),
+                _ => None,
+            };
+            if let Some(replies) = replies {
                 for ExecMessage { index, message, receivers } in messages {
                     replies[index] = match self.effects.are_messages_logged {
                         // A subscriber may have received the message and left before this reply.

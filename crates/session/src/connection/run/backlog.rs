@@ -78,7 +78,7 @@ impl Default for Backlog {
 }
 
 impl Backlog {
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Waiting> + Clone {
+    pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = &Waiting> + Clone {
         self.commands.iter()
     }
 

@@ -13,6 +13,7 @@ mod start;
 mod waiters;
 
 use bytes::Bytes;
+use kontiki_kv::command::txn::publish::Publish;
 use kontiki_kv::command::{Parsed, scripts};
 use kontiki_kv::table;
 use kontiki_types::{Seq, Slot};
@@ -29,6 +30,9 @@ use waiters::WaiterCheck;
 
 /// First ticket of the range reserved for runs.
 pub(super) const FIRST_RUN_TICKET: u64 = 1 << 62;
+
+/// The most commands from a write to a message that is logged with it. Others are cheaper unlogged.
+const MESSAGE_DISTANCE_MAX: usize = 32;
 
 /// The state of connection order. Unused while commands are ordered per slot.
 #[derive(Debug, Default)]
@@ -135,11 +139,12 @@ impl Connection {
 
     /// Holds back a local command that could observe or affect unanswered ones. Returns whether it
     /// has done so.
-    pub(crate) fn hold_as_barrier(&mut self, args: &[Bytes]) -> bool {
+    pub(crate) fn hold_as_barrier(&mut self, args: &[Bytes], host: &dyn Host) -> bool {
         let is_barrier = |entry: &table::Entry| match entry.name {
             "exec" => self.multi.local_commands().iter().any(|local| {
                 !is_self_contained(local.name) && !matches!(local.name, "publish" | "spublish")
             }),
+            "publish" | "spublish" if self.slot_for_message(args, host).is_some() => false,
             name => !is_self_contained(name) && !self.multi.is_open(),
         };
         let must_wait = self.runs.is_enabled
@@ -149,6 +154,17 @@ impl Connection {
             self.runs.barrier = Some(args.to_vec());
         }
         must_wait
+    }
+
+    /// Returns the slot of a recent write in the backlog, whose run the `PUBLISH` in `args` may join.
+    /// It would have to wait for that write anyway.
+    pub(crate) fn slot_for_message(&self, args: &[Bytes], host: &dyn Host) -> Option<Slot> {
+        let is_write = |it: &&Waiting| !it.is_read() && it.command.data::<Publish>().is_none();
+        let write = self.runs.backlog.iter().rev().take(MESSAGE_DISTANCE_MAX).find(is_write)?;
+        let mut slot = None;
+        write.each_slot(|last| slot = Some(last));
+        let fits = args.iter().map(Bytes::len).sum::<usize>() <= self.limits.entry_bytes / 128;
+        slot.filter(|_| fits && self.run_planner(&host.routing_table(), host).has_runs())
     }
 
     fn is_drained(&self) -> bool {

@@ -64,6 +64,8 @@ fn first_request_of_a_pipeline() {
         ("GET a; GET a; INCR b", "reads aa"),
         ("INCR a; INCR a; MEMORY USAGE a; INCR a", "run aa"),
         ("INCR a; INCR a; DBSIZE", "run aa"),
+        ("INCR a; PUBLISH c m; INCR a", "run aa"),
+        ("GET a; GET a; PUBLISH c m", "reads aa"),
         ("RPUSH a x; RPUSH a y", "run aa"),
         ("RPUSH a x; LLEN a", "awaited a"),
         ("CLUSTER SLOTS; INCR b; INCR b", "one b, one b"),
