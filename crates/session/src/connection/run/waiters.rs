@@ -29,8 +29,8 @@ pub(super) struct WaiterCheck {
 /// What a run has done to a key so far.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum KeyUse {
-    /// A script has declared it, and may have pushed.
-    Declared,
+    /// A script may have pushed to it.
+    MaybePushed,
     Pushed,
     /// It is part of the check.
     Checked,
@@ -44,14 +44,24 @@ impl WaiterCheck {
     ) -> Option<(Self, Vec<(Target, Ask)>)> {
         let mut uses: BTreeMap<&Bytes, KeyUse> = BTreeMap::new();
         let mut checked: BTreeMap<GroupId, (Vec<Bytes>, Vec<usize>)> = BTreeMap::new();
+        let mut has_script = false;
         for (position, Waiting { command, .. }) in commands.enumerate() {
             // Scripts on one key are usually all producers, and must keep their batching.
             let is_script = matches!(command, Parsed::Write(write) if scripts::needs_leader(write));
+            if let (Parsed::Write(write), true) = (command, has_script && !is_script) {
+                // A script may also push to keys that it has not declared.
+                write.each_queue_use(&mut |key, queue_use| {
+                    if queue_use == QueueUse::Take {
+                        uses.entry(key).or_insert(KeyUse::MaybePushed);
+                    }
+                });
+            }
+            has_script |= is_script;
             if !uses.is_empty() {
                 each_taken_key(command, &mut |key| {
                     if let Some(key_use) = uses.get_mut(key)
                         && (*key_use == KeyUse::Pushed
-                            || *key_use == KeyUse::Declared && !is_script)
+                            || *key_use == KeyUse::MaybePushed && !is_script)
                         && let Some(group) = routing.owner(Slot::of(key))
                     {
                         *key_use = KeyUse::Checked;
@@ -102,7 +112,7 @@ fn each_pushed_key<'a>(command: &'a Parsed, visit: &mut dyn FnMut(&'a Bytes, Key
         return commands.iter().for_each(|command| each_pushed_key(command, visit));
     }
     if scripts::needs_leader(write) {
-        return write.each_key(&mut |key| visit(key, KeyUse::Declared));
+        return write.each_key(&mut |key| visit(key, KeyUse::MaybePushed));
     }
     // Unlike `SET`, these can put a whole collection in place.
     let stores =

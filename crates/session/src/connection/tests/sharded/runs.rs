@@ -67,6 +67,7 @@ fn first_request_of_a_pipeline() {
         ("INCR a; PUBLISH c m; INCR a", "run aa"),
         ("GET a; GET a; PUBLISH c m", "reads aa"),
         ("RPUSH a x; RPUSH a y", "run aa"),
+        ("EVAL x 1 a; LPOP d", "awaited d"),
         ("RPUSH a x; LLEN a", "awaited a"),
         ("CLUSTER SLOTS; INCR b; INCR b", "one b, one b"),
     ] {
