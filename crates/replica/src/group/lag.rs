@@ -6,7 +6,8 @@
 //! entries, and with large collections, whose tree nodes are copied once per batch.
 //!
 //! The delay is not observable: reads wait for their index, a new leader applies its buffer, and
-//! entries that may change slot ownership, or are known to have messages, are never deferred.
+//! entries that may change slot ownership, or are known to have messages, are never deferred. Nor is
+//! anything on a node whose clients wait for cache invalidations.
 
 use std::time::Duration;
 
@@ -69,7 +70,7 @@ impl Group {
     pub(super) fn committed(&mut self, entries: Entries<Bytes>, node: &mut Node<'_>) {
         let is_first = self.lag.ranges.is_empty();
         self.lag.push(entries);
-        if !self.may_lag() {
+        if !self.may_lag(node) {
             self.flush_lag(node);
         } else if is_first {
             node.lagging.push_back((node.now + DELAY_MAX, self.id));
@@ -78,13 +79,14 @@ impl Group {
 
     /// Flushes the buffer if it may no longer be deferred.
     pub(super) fn flush_lag_if_due(&mut self, node: &mut Node<'_>) {
-        if !self.lag.ranges.is_empty() && !self.may_lag() {
+        if !self.lag.ranges.is_empty() && !self.may_lag(node) {
             self.flush_lag(node);
         }
     }
 
-    fn may_lag(&self) -> bool {
+    fn may_lag(&self, node: &Node<'_>) -> bool {
         self.role == Role::Follower
+            && !node.has_tracking_clients
             && !self.lag.is_urgent
             && !self.lag.is_large()
             && !self.has_waiting()
