@@ -183,8 +183,7 @@ impl Core {
             reads.push(PendingRead { caller, read, to, give_up: Instant::MAX });
         }
         if !reads.is_empty() {
-            let log_time = self.log_time(group);
-            self.effects.push(Effect::Query { group, log_time, reads });
+            self.with_group_clean(group, |group, node| group.read_committed(reads, node));
         }
     }
 

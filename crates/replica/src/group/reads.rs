@@ -77,6 +77,14 @@ impl Group {
         self.release_reads(node);
     }
 
+    /// Executes reads once all committed entries are applied, without confirming leadership. A leader
+    /// with a slow disk applies an entry after its followers have acknowledged it to their clients.
+    pub(crate) fn read_committed(&mut self, reads: Vec<PendingRead>, node: &mut Node<'_>) {
+        self.reads.count += reads.len();
+        self.reads.confirmed.entry(self.raft.commit()).or_default().extend(reads);
+        self.release_reads(node);
+    }
+
     /// Holds reads that have found a key locked.
     pub(crate) fn hold_locked_reads(&mut self, reads: Vec<PendingRead>) {
         self.reads.count += reads.len();

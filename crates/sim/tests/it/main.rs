@@ -9,6 +9,7 @@ mod mapreduce;
 mod membership;
 mod oracle;
 mod power_loss;
+mod slow_leader;
 mod store;
 mod swarm;
 mod timeline;
