@@ -234,6 +234,11 @@ impl Telemetry for Shared {
         self.local.metrics.slow.observe_call(call)
     }
 
+    fn record_run(&self, commands: usize) {
+        // The request itself was counted when it was submitted.
+        self.local.metrics.count_commands(commands.saturating_sub(1));
+    }
+
     fn record_slow_call(&self, call: SlowCall) {
         let address = self.local.registry.address(call.connection);
         self.local.metrics.slow.push(call, address);

@@ -8,6 +8,11 @@ use super::config::RedisMode;
 
 /// The node's statistics, slow log and audit log.
 pub trait Telemetry {
+    /// Records that one request has answered this many pipelined commands.
+    fn record_run(&self, commands: usize) {
+        let _ = commands;
+    }
+
     /// Returns the text of `INFO` for a client that sees `mode`. `sections` are in lower case; if
     /// there are none, the default sections are returned.
     fn info(&self, mode: RedisMode, sections: &[String]) -> String;

@@ -72,7 +72,7 @@ impl Connection {
                 if replies.len() < length {
                     self.runs.read_path = ReadPath::Unlogged;
                 }
-                return self.complete(replies);
+                return self.complete(replies, host);
             }
             // No copy can take effect, and not every command need meet this limit.
             Answer::Failed(
@@ -89,7 +89,7 @@ impl Connection {
             failure => error(failure.line()),
         };
         let replies = self.runs.backlog.iter().take(length).map(reply).collect();
-        self.complete(replies);
+        self.complete(replies, host);
         self.fail_backlog(host.routing_table().owner(slot), failure, host);
     }
 
@@ -105,14 +105,15 @@ impl Connection {
         if !is_contended || runs.conflicts > CONFLICTS_MAX {
             runs.backlog.adapt_length(replies.len(), length);
         }
-        self.complete(replies);
+        self.complete(replies, host);
         failures
             .into_iter()
             .for_each(|(group, failure)| self.fail_backlog(Some(group), failure, host));
     }
 
     /// Answers the first commands of the backlog.
-    fn complete(&mut self, replies: Vec<Reply>) {
+    fn complete(&mut self, replies: Vec<Reply>, host: &dyn Host) {
+        host.record_run(replies.len());
         let mut index = 0;
         for mut reply in replies {
             let waiting = self.pop_waiting();
