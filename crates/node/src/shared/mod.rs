@@ -7,7 +7,7 @@ mod local;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use kontiki_replica::RoutingTable;
+use kontiki_replica::{RoutingTable, Unserved};
 use kontiki_storage::engine::EngineMeter;
 use kontiki_types::Instant;
 
@@ -55,12 +55,13 @@ impl Shared {
     /// Publishes a new routing table to connections and background tasks.
     pub(crate) fn set_routing_table(&self, routing: Arc<RoutingTable>) {
         let (epoch, unserved, is_sharded) =
-            (routing.epoch(), routing.unserved(), routing.is_sharded());
+            (routing.epoch(), possible_isolation(&routing), routing.is_sharded());
         let before = self.local.replace_routing_table(routing);
         if before.epoch() != epoch {
             self.local.migration_wakeups.push(Wakeup::Epoch);
         }
-        if before.epoch() != epoch || unserved.is_some() && before.unserved() != unserved {
+        if before.epoch() != epoch || unserved.is_some() && possible_isolation(&before) != unserved
+        {
             self.clients.invalidate_all();
         }
         if is_sharded {
@@ -68,4 +69,10 @@ impl Shared {
         }
         self.local.placement_waker.wake();
     }
+}
+
+/// Returns a sign that this node may be missing a group's changes. An election among reachable nodes
+/// is none, or every leadership transfer would empty all client-side caches.
+fn possible_isolation(routing: &RoutingTable) -> Option<Unserved> {
+    routing.unserved().filter(|_| routing.nodes.values().any(|(_, is_alive)| !is_alive))
 }
