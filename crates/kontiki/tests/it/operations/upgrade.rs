@@ -71,7 +71,7 @@ fn increment_keys(
     written: &AtomicU64,
     exclusion: &Exclusion,
 ) -> Vec<Count> {
-    let mut counts = vec![Count::default(); KEYS];
+    let (mut counts, mut turn) = (vec![Count::default(); KEYS], 0);
     while !stop.load(Ordering::Acquire) {
         let Some(mut client) = Client::try_new(&node.resp) else {
             assert!(is_down.load(Ordering::Acquire), "{name}: its node refuses connections");
@@ -80,7 +80,7 @@ fn increment_keys(
         };
         while !stop.load(Ordering::Acquire) {
             // Every third request is a single command, and the others are pipelines.
-            let turn = written.load(Ordering::Relaxed) as usize;
+            turn += 1;
             let numbers = (turn..turn + [1, 4, 8][turn % 3]).map(|number| number % KEYS);
             let mut pipeline = Vec::new();
             for command in ["INCR", "GET"].iter().take(numbers.len()) {
@@ -109,7 +109,7 @@ fn increment_keys(
                         );
                         counts[number] = Count { known: count, is_in_doubt: false };
                     }
-                    written.fetch_add(1, Ordering::Relaxed);
+                    written.fetch_add(values.len() as u64, Ordering::Relaxed);
                 }
                 None if is_down.load(Ordering::Acquire) => {
                     numbers.for_each(|number| counts[number].is_in_doubt = true);
@@ -136,7 +136,7 @@ impl Writer {
         Self { stop, is_down, written, thread }
     }
 
-    /// Waits for `more` additional writes.
+    /// Waits for `more` additional commands.
     fn await_writes(&self, more: u64) {
         let goal = self.written.load(Ordering::Relaxed) + more;
         until("writes", || {
