@@ -85,8 +85,13 @@ impl Search<'_> {
             if self.history.deadline.is_some() { &[false, true] } else { &[false] };
 
         let mut mismatches = Vec::new();
-        for &is_late in times {
-            for &id in &candidates {
+        // Unknown outcomes fit anywhere, in any order, so they come after all other choices.
+        let choices = [false, true]
+            .into_iter()
+            .flat_map(|is_optional| times.iter().map(move |&is_late| (is_optional, is_late)));
+        for (is_optional, is_late) in choices {
+            for &id in candidates.iter().filter(|&&id| operations[id].is_optional() == is_optional)
+            {
                 let operation = &operations[id];
                 let Some((outcome, next)) = self.model.step(state, id, is_late) else { continue };
                 let is_noop = next == *state;
