@@ -40,8 +40,7 @@ impl Connection {
         if !self.multi.has_messages() {
             return;
         }
-        let laggard = host.routing_table().laggard;
-        if laggard.is_none_or(|laggard| laggard.level >= ClusterVersion::FOURTH)
+        if host.routing_table().cluster_version() >= ClusterVersion::FOURTH
             && commands.iter().any(|command| matches!(command, Parsed::Write(_)))
         {
             self.multi

@@ -2,13 +2,14 @@
 //! and the settings.
 
 use kontiki_kv::command::functions::{accesses_system_key, libraries_of};
-use kontiki_kv::command::scripts::{self, Eval, ExecScripts};
+use kontiki_kv::command::scripts::{self, Eval};
 use kontiki_kv::command::sort::finds_other_slots;
-use kontiki_kv::command::{Parsed, Write, run};
+use kontiki_kv::command::{Parsed, run};
 use kontiki_types::{ClusterVersion, GroupId, Slot};
 
 use super::backlog::{BYTES_MAX, Backlog, Waiting};
 use crate::connection::args::is_whole_keyspace;
+use crate::connection::txn::coordinated::transaction;
 use crate::routing_table::RoutingTable;
 
 /// The number of consecutive single-group runs that are no slower than one two-phase commit.
@@ -162,15 +163,5 @@ impl RunPlanner<'_> {
             Parsed::Write(write) => waiting.slot == Some(slot) && !scripts::needs_leader(write),
         };
         RunPlan::Chain(commands.take_while(joins).count(), slot)
-    }
-}
-
-/// Returns the commands of an `EXEC`, or `None` for any other write.
-pub(super) fn transaction(write: &Write) -> Option<&[Parsed]> {
-    match (write, write.data()) {
-        (Write::Exec { commands, .. }, _) | (_, Some(ExecScripts { commands, .. })) => {
-            Some(commands)
-        }
-        _ => None,
     }
 }

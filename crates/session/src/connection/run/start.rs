@@ -6,10 +6,11 @@ use kontiki_types::Slot;
 
 use super::RunKind;
 use super::backlog::Waiting;
-use super::plan::{RunPlan, transaction};
+use super::plan::RunPlan;
 use super::reads::Reads;
 use super::waiters::WaiterCheck;
 use crate::connection::pipeline::order::OrderScope;
+use crate::connection::txn::coordinated::transaction;
 use crate::connection::{CommandState, Connection, Step};
 use crate::host::Host;
 use crate::routing_table::RoutingTable;

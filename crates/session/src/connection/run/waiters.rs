@@ -14,7 +14,7 @@ use kontiki_kv::command::{Parsed, QueueUse, Write, scripts};
 use kontiki_types::{GroupId, Slot};
 
 use super::backlog::Waiting;
-use super::plan::transaction;
+use crate::connection::txn::coordinated::transaction;
 use crate::routing_table::RoutingTable;
 use crate::types::{Answer, Ask, Target};
 
@@ -26,13 +26,13 @@ pub(super) struct WaiterCheck {
     end: Option<usize>,
 }
 
-/// What a run has done to a key so far.
+/// A run's use of a key so far.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum KeyUse {
     /// A script may have pushed to it.
     MaybePushed,
     Pushed,
-    /// It is part of the check.
+    /// Already part of the check.
     Checked,
 }
 

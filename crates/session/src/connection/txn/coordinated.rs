@@ -114,12 +114,7 @@ impl CoordinatedTxn {
 
     /// Returns the commands that the write wraps, if it is an `EXEC`.
     pub(crate) fn commands(&self) -> Option<&[Parsed]> {
-        match (&self.write, self.write.data()) {
-            (Write::Exec { commands, .. }, _) | (_, Some(ExecScripts { commands, .. })) => {
-                Some(commands)
-            }
-            _ => None,
-        }
+        transaction(&self.write)
     }
 
     fn is_read(&self) -> bool {
@@ -275,5 +270,15 @@ impl Connection {
         }
         txn.missing = missing;
         self.next_action(txn, host)
+    }
+}
+
+/// Returns the commands of an `EXEC`, or `None` for any other write.
+pub(crate) fn transaction(write: &Write) -> Option<&[Parsed]> {
+    match (write, write.data()) {
+        (Write::Exec { commands, .. }, _) | (_, Some(ExecScripts { commands, .. })) => {
+            Some(commands)
+        }
+        _ => None,
     }
 }
