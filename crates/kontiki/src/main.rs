@@ -13,6 +13,7 @@
 //! | 5 | the node was removed from its cluster |
 //! | 128 + N | signal N interrupted `mr run` |
 
+mod allocator;
 mod bench;
 mod calendar;
 mod chaos;
@@ -37,8 +38,8 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use kontiki_bench::allocations::Counting;
-use mimalloc::MiMalloc;
 
+use allocator::MiMalloc;
 use cli::{Cli, Command};
 
 /// The global allocator. It counts allocations while `bench raft` enables counting.
