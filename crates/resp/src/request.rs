@@ -153,6 +153,9 @@ impl RequestParser {
     }
 
     fn advance(&mut self, buffer: &mut BytesMut, args: &mut Vec<Bytes>) -> Result<(), Stop> {
+        if matches!(self.state, ParserState::Start) && self.skip_plain_request(buffer).is_some() {
+            self.split_request(buffer, args);
+        }
         // Empty requests (a blank line, `*0`, `*-1`) are skipped without a reply.
         while args.is_empty() {
             match self.state {
@@ -168,6 +171,27 @@ impl RequestParser {
             }
         }
         Ok(())
+    }
+
+    /// The fast path, for complete arguments with short headers. At anything else, including every
+    /// error, it returns `None`, and the general path continues from there.
+    fn skip_plain_request(&mut self, buffer: &[u8]) -> Option<()> {
+        let RequestLimits { args_max, bulk_bytes_max, request_bytes_max, line_bytes_max } =
+            self.limits;
+        let buffer = &buffer[..buffer.len().min(request_bytes_max)];
+        let (mut missing, mut rest) = short_header(b'*', buffer)?;
+        if self.unauthenticated || missing > args_max || line_bytes_max <= SHORT_DIGITS_MAX {
+            return None;
+        }
+        while missing > 0
+            && let Some((len, body)) = short_header(b'$', rest)
+            && let Some(after) = body.get(len + 2..).filter(|_| len <= bulk_bytes_max)
+        {
+            self.spans.push(Span { start: buffer.len() - body.len(), len });
+            (missing, rest) = (missing - 1, after);
+        }
+        self.transition(buffer.len() - rest.len(), ParserState::Header { missing });
+        (missing == 0).then_some(())
     }
 
     fn array_header(&mut self, buffer: &[u8]) -> Result<(), Stop> {
@@ -273,10 +297,17 @@ impl RequestParser {
 
     /// Splits a complete request off the buffer, and slices its arguments.
     fn split_request(&mut self, buffer: &mut BytesMut, args: &mut Vec<Bytes>) {
-        let request = buffer.split_to(self.pos).freeze();
-        args.extend(
-            self.spans.drain(..).map(|Span { start, len }| request.slice(start..start + len)),
-        );
+        let mut request = buffer.split_to(self.pos).freeze();
+        if let Some((last, others)) = self.spans.split_last() {
+            args.extend(
+                others.iter().map(|&Span { start, len }| request.slice(start..start + len)),
+            );
+            // The last argument takes over the reference, which saves two atomic operations.
+            request.advance(last.start);
+            request.truncate(last.len);
+            args.push(request);
+        }
+        self.spans.clear();
         self.reset();
     }
 
@@ -288,6 +319,30 @@ impl RequestParser {
             self.spans = Vec::new();
         }
     }
+}
+
+/// The most digits in a header of the fast path.
+const SHORT_DIGITS_MAX: usize = 6;
+
+/// Parses a header with a small positive number, and returns it with the bytes after the line.
+#[inline]
+fn short_header(kind: u8, bytes: &[u8]) -> Option<(usize, &[u8])> {
+    let (mut number, mut rest) = match bytes {
+        [first, digit @ b'1'..=b'9', rest @ ..] if *first == kind => {
+            (usize::from(digit - b'0'), rest)
+        }
+        _ => return None,
+    };
+    for _ in 0..SHORT_DIGITS_MAX {
+        match rest {
+            [b'\r', _, after @ ..] => return Some((number, after)),
+            [digit @ b'0'..=b'9', after @ ..] => {
+                (number, rest) = (10 * number + usize::from(digit - b'0'), after);
+            }
+            _ => break,
+        }
+    }
+    None
 }
 
 #[cfg(test)]
