@@ -122,7 +122,13 @@ pub struct Prefix {
 }
 
 impl Prefix {
+    /// Creates the empty prefix of a run of `length` commands.
+    pub fn new(length: usize) -> Self {
+        Self { replies: Vec::with_capacity(length), ..Self::default() }
+    }
+
     /// Adds a command's reply and [effort](crate::budget::Usage::effort).
+    #[inline]
     pub fn push(&mut self, reply: Reply, effort: u64) {
         self.reply_bytes += reply_weight(&reply);
         self.effort = self.effort.saturating_add(effort);

@@ -16,7 +16,7 @@ use crate::{Gate, MachineError, QueryAnswer, expiry};
 impl<S: Store> Machine<S> {
     /// Applies a prefix of a run, and returns its replies.
     pub(super) fn apply_run(&mut self, run: &WriteRun) -> Result<Reply, MachineError> {
-        let mut prefix = Prefix::default();
+        let mut prefix = Prefix::new(run.commands.0.len());
         for command in &run.commands.0 {
             if prefix.is_full() || !self.is_accessible(command) {
                 break;
@@ -80,7 +80,7 @@ impl<S: Store> Machine<S> {
         waiting_since: Option<Index>,
         clock: LogTime,
     ) -> Result<QueryAnswer, MachineError> {
-        let (mut prefix, mut versions) = (Prefix::default(), Vec::new());
+        let (mut prefix, mut versions) = (Prefix::new(run.reads.len()), Vec::new());
         for read in run.iter() {
             let admitted = match waiting_since.filter(|_| prefix.is_empty()) {
                 Some(since) => self.admit_read(&read.clone().waiting_since(since), clock).map(drop),

@@ -24,6 +24,7 @@ impl Parsed {
     }
 
     /// Calls `visit` with each key, in request order.
+    #[inline]
     pub fn each_key<'a>(&'a self, visit: &mut dyn FnMut(&'a Bytes)) {
         match self {
             Self::Read(read) => read.each_key(visit),
@@ -85,11 +86,24 @@ impl Parsed {
 impl Write {
     /// Downcasts to the data command `C`.
     pub fn data<C: 'static>(&self) -> Option<&C> {
-        if let Self::Data(command) = self { command.as_any().downcast_ref() } else { None }
+        if let Self::Data(command) = self {
+            (&**command as &dyn std::any::Any).downcast_ref()
+        } else {
+            None
+        }
     }
 
     /// Calls `visit` with each key, in request order.
+    #[inline]
     pub fn each_key<'a>(&'a self, visit: &mut dyn FnMut(&'a Bytes)) {
+        match self {
+            Self::Data(command) => command.each_key(visit),
+            _ => self.each_key_of_any(visit),
+        }
+    }
+
+    #[inline(never)]
+    fn each_key_of_any<'a>(&'a self, visit: &mut dyn FnMut(&'a Bytes)) {
         match self {
             Self::Data(command) => command.each_key(visit),
             Self::PutIfVersion { key, .. } | Self::PutForm { key, .. } => visit(key),
@@ -254,11 +268,24 @@ impl Write {
 impl Read {
     /// Downcasts to the data command `C`.
     pub fn data<C: 'static>(&self) -> Option<&C> {
-        if let Self::Data(command) = self { command.as_any().downcast_ref() } else { None }
+        if let Self::Data(command) = self {
+            (&**command as &dyn std::any::Any).downcast_ref()
+        } else {
+            None
+        }
     }
 
     /// Calls `visit` with each key, in request order.
+    #[inline]
     pub fn each_key<'a>(&'a self, visit: &mut dyn FnMut(&'a Bytes)) {
+        match self {
+            Self::Data(command) => command.each_key(visit),
+            _ => self.each_key_of_any(visit),
+        }
+    }
+
+    #[inline(never)]
+    fn each_key_of_any<'a>(&'a self, visit: &mut dyn FnMut(&'a Bytes)) {
         match self {
             Self::Data(command) => command.each_key(visit),
             Self::IfLive { key, .. } | Self::IfKind { key, .. } | Self::GetWithVersion { key } => {

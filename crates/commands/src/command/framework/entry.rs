@@ -33,6 +33,10 @@ pub struct Entry {
     pub summary: &'static str,
     /// The differences from Redis, as prose; empty if there are none.
     pub differs: &'static str,
+    /// `name` without a subcommand.
+    command: &'static str,
+    /// `flags` as a bit set.
+    flag_bits: u32,
     categories: &'static [Category],
     pub(crate) syntax: &'static str,
     pub(crate) parser: Option<Parser>,
@@ -54,8 +58,14 @@ impl Entry {
         group: Group,
         since: &'static str,
     ) -> Self {
+        let mut bar = 0;
+        while bar < name.len() && name.as_bytes()[bar] != b'|' {
+            bar += 1;
+        }
         Self {
             name,
+            command: name.split_at(bar).0,
+            flag_bits: 0,
             arity,
             group,
             since,
@@ -76,7 +86,12 @@ impl Entry {
     }
 
     pub(crate) const fn flags(self, flags: &'static [Flag]) -> Self {
-        Self { flags, ..self }
+        let (mut flag_bits, mut at) = (0, 0);
+        while at < flags.len() {
+            flag_bits |= 1 << flags[at] as u32;
+            at += 1;
+        }
+        Self { flags, flag_bits, ..self }
     }
 
     pub(crate) const fn categories(self, categories: &'static [Category]) -> Self {
@@ -136,7 +151,7 @@ impl Entry {
 
     /// Returns whether the command has `flag`.
     pub fn is(&self, flag: Flag) -> bool {
-        self.flags.contains(&flag)
+        self.flag_bits & 1 << flag as u32 != 0
     }
 
     /// Returns whether the command may write or be propagated. As in Redis, this includes
@@ -148,10 +163,11 @@ impl Entry {
 
     /// Returns the command's name, or the container's name for a subcommand.
     pub fn command(&self) -> &'static str {
-        self.name.split_once('|').map_or(self.name, |(command, _)| command)
+        self.command
     }
 
     /// Returns whether the node answers the command without the state machine.
+    #[inline]
     pub fn is_local(&self) -> bool {
         self.parser.is_none() && self.subcommands.iter().all(|sub| sub.parser.is_none())
     }

@@ -59,7 +59,8 @@ fn find(name: &[u8]) -> Option<(CommandId, &'static Entry)> {
     let mut bucket = hash(name);
     // Linear probing terminates, because the table has empty buckets.
     while let Some((id, entry)) = INDEX[bucket] {
-        if entry.name.as_bytes().eq_ignore_ascii_case(name) {
+        let is_same = |(ours, theirs): (u8, &u8)| ours == theirs.to_ascii_lowercase();
+        if entry.name.len() == name.len() && entry.name.bytes().zip(name).all(is_same) {
             return Some((id, entry));
         }
         bucket = (bucket + 1) % BUCKETS;
@@ -70,11 +71,12 @@ fn find(name: &[u8]) -> Option<(CommandId, &'static Entry)> {
 /// Hashes the lower-cased name with FNV-1a. Only a bounded prefix is hashed, so that a client
 /// cannot make a lookup slow.
 const fn hash(name: &[u8]) -> usize {
+    const CASE_BIT: u8 = 0x20;
     const LENGTH_MAX: usize = 16;
     let mut hash: u32 = 0x811c_9dc5;
     let mut at = 0;
     while at < name.len() && at < LENGTH_MAX {
-        hash = (hash ^ name[at].to_ascii_lowercase() as u32).wrapping_mul(0x0100_0193);
+        hash = (hash ^ (name[at] | CASE_BIT) as u32).wrapping_mul(0x0100_0193);
         at += 1;
     }
     (hash ^ hash >> 16) as usize % BUCKETS

@@ -105,23 +105,37 @@ pub fn blocking(args: &[Bytes], choice: u64) -> Result<Option<Blocking>, Reply> 
 /// # Errors
 /// As for [`parse`], or if a key is too long or reserved.
 pub fn parse_in(database: u8, args: &[Bytes], choice: u64) -> Result<Parsed, Reply> {
-    let entry = resolve(args)?;
+    parse_resolved(resolve(args)?, database, args, choice)
+}
+
+/// Like [`parse_in`], for a request that [resolves](resolve) to `entry`.
+///
+/// # Errors
+/// As for [`parse_in`].
+pub fn parse_resolved(
+    entry: &Entry,
+    database: u8,
+    args: &[Bytes],
+    choice: u64,
+) -> Result<Parsed, Reply> {
     let parsed = match database {
         0 => parse_as(entry, args, choice)?,
         _ => parse_as(entry, &with_stored_keys(database, entry, args), choice)?,
     };
     validate::check_keys(entry, args, &parsed)?;
-    if let Some(script) = parsed.data::<Eval>().filter(|_| database > 0) {
+    // Database 0 needs no wrapper, so its commands keep their original encoding. FLUSHDB is the
+    // exception, because an unscoped flush covers all databases.
+    if database == 0 && entry.name != "flushdb" {
+        return Ok(parsed);
+    }
+    if let Some(script) = parsed.data::<Eval>() {
         return Ok(Eval { database, ..script.clone() }.into());
     }
-    if let Some(call) = parsed.data::<Fcall>().filter(|_| database > 0) {
+    if let Some(call) = parsed.data::<Fcall>() {
         return Ok(Fcall { database, ..call.clone() }.into());
     }
     let spans_keyspace = matches!(parsed.spread(), Spread::Everywhere) && entry.name != "flushall";
-    // Database 0 needs no wrapper, so its commands keep their original encoding. FLUSHDB is the
-    // exception, because an unscoped flush covers all databases.
-    let needs_scope = database > 0 || entry.name == "flushdb";
-    Ok(if spans_keyspace && needs_scope { parsed.in_database(database) } else { parsed })
+    Ok(if spans_keyspace { parsed.in_database(database) } else { parsed })
 }
 
 /// Returns the request with its keys in stored form. A script's keys are left as the client sent
