@@ -154,20 +154,20 @@ pub(crate) struct QueueItem {
     /// Whether `CLIENT REPLY OFF` or `SKIP` suppresses the reply.
     silent: bool,
     record: CommandRecord,
-    effects: ExecEffects,
-    /// The keys that the command reads, if the client may cache the reply.
-    tracked_keys: Vec<Bytes>,
+    effects: Option<Box<SideEffects>>,
 }
 
-/// The effects of an `EXEC` or a flush that wait for its answer. Empty for other commands.
+/// The effects that wait for a command's answer. Only `EXEC`, flushes and tracked reads have any.
 #[derive(Debug, Default)]
-pub(crate) struct ExecEffects {
+pub(crate) struct SideEffects {
     messages: Vec<ExecMessage>,
     /// Whether the messages are in the log entry, so that only their receivers remain to be counted.
     are_messages_logged: bool,
     monitor_lines: Vec<MonitorLine>,
     /// Whether [`INVALIDATE_ALL`] must follow the reply.
     invalidates_all: bool,
+    /// The keys that the command reads, if the client may cache the reply.
+    tracked_keys: Vec<Bytes>,
 }
 
 /// A message that a transaction publishes.
@@ -463,7 +463,7 @@ impl Connection {
                 self.queue.front_mut()
             && txn.write.covers_keyspace()
         {
-            effects.invalidates_all = true;
+            effects.get_or_insert_default().invalidates_all = true;
             return;
         }
         // Use the protocol of the next reply, since a `HELLO` may still be queued.

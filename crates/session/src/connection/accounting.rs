@@ -59,9 +59,14 @@ impl Accounting {
     /// Starts the record of a newly read command.
     pub(crate) fn begin(&mut self, args: &[Bytes]) {
         let arguments = self.arguments.end();
-        self.arguments.push(args);
+        let command = CommandId::of(args);
+        match command.is_some_and(|id| !id.entry().key_specs.is_empty()) {
+            // No command with keys takes a password.
+            true => self.arguments.push_redacted(args.len(), args.iter().map(|arg| &arg[..])),
+            false => self.arguments.push(args),
+        }
         self.current = CommandRecord {
-            command: CommandId::of(args),
+            command,
             start: self.now,
             end: self.now,
             arguments,
@@ -223,11 +228,15 @@ impl ArgumentLog {
     }
 
     fn push(&mut self, args: &[Bytes]) {
-        let kept = if args.len() > ARGUMENTS_MAX { ARGUMENTS_MAX - 1 } else { args.len() };
+        self.push_redacted(args.len(), redact_secrets(args));
+    }
+
+    fn push_redacted<'a>(&mut self, count: usize, args: impl Iterator<Item = &'a [u8]>) {
+        let kept = if count > ARGUMENTS_MAX { ARGUMENTS_MAX - 1 } else { count };
         let kept = if self.bytes.len() > ARGUMENT_LOG_BYTES_MAX { kept.min(1) } else { kept };
-        self.push_number(args.len());
+        self.push_number(count);
         self.push_number(kept);
-        for arg in redact_secrets(args).take(kept) {
+        for arg in args.take(kept) {
             self.push_number(arg.len());
             self.bytes.extend_from_slice(&arg[..arg.len().min(ARGUMENT_BYTES_MAX)]);
         }

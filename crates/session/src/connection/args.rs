@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use kontiki_kv::command::keyspace::SwapDb;
 use kontiki_kv::command::{Parsed, Spread, no_writes, parse_in};
-use kontiki_kv::table::Entry;
+use kontiki_kv::table::{self, Entry};
 use kontiki_kv::{FormLimits, Reply};
 
 use super::error;
@@ -26,6 +26,20 @@ pub(crate) fn parse_with_seed(
     host: &dyn Host,
 ) -> Result<Parsed, Reply> {
     Ok(parse_in(database, args, seed)?.with_encoding_limits(|| form_limits(host)))
+}
+
+/// Like `parse_command`, for a request that is known to resolve to `entry`.
+pub(crate) fn parse_resolved(
+    entry: &Entry,
+    database: u8,
+    args: &[Bytes],
+    host: &dyn Host,
+) -> Result<Parsed, Reply> {
+    let command = table::parse_resolved(entry, database, args, host.random());
+    match entry.command() {
+        "object" => Ok(command?.with_encoding_limits(|| form_limits(host))),
+        _ => command,
+    }
 }
 
 /// Returns the node's settings that `OBJECT ENCODING` depends on.

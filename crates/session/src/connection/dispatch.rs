@@ -5,7 +5,7 @@ use kontiki_kv::Reply;
 use kontiki_kv::command::{self, Parsed, unknown, wrong_arity};
 use kontiki_kv::table::{self, Entry, Flag};
 
-use super::args::{parse_command, unknown_subcommand};
+use super::args::{parse_resolved, unknown_subcommand};
 use super::cluster::slot_map;
 use super::redis::cluster::is_reconfiguration;
 use super::redis::monitor::accesses_keys;
@@ -151,7 +151,7 @@ impl Connection {
                 Step::Reply(Reply::Ok)
             }
             _ if entry.is_local() => self.execute_local(name, args, host),
-            _ => match parse_command(self.client.database(), args, host) {
+            _ => match parse_resolved(entry, self.client.database(), args, host) {
                 Ok(command) => {
                     let command = self.client.attach_rules(command);
                     self.tracking.collect_keys(std::iter::once(&command));

@@ -20,7 +20,7 @@ use kontiki_kv::table::Entry;
 
 use super::args::may_write;
 use super::client::auth::AclContext;
-use super::{ExecEffects, ExecMessage, MonitorLine, error};
+use super::{ExecMessage, MonitorLine, SideEffects, error};
 use crate::subscriptions::{Message, Topic};
 use acl_check::QueuedRequests;
 use queue_budget::{QueueBudget, Reservation};
@@ -39,7 +39,7 @@ pub(crate) struct MultiState {
     /// The node-wide memory reserved for `transaction` and `watched`.
     reservation: Reservation,
     /// The effects of an `EXEC` that is not in the reply queue yet.
-    effects: ExecEffects,
+    effects: Option<Box<SideEffects>>,
 }
 
 /// A transaction that `EXEC` has closed.
@@ -56,7 +56,7 @@ impl MultiState {
             transaction: None,
             watched: Watched::default(),
             reservation: Reservation::new(budget),
-            effects: ExecEffects::default(),
+            effects: None,
         }
     }
 
@@ -141,7 +141,7 @@ impl MultiState {
     pub(crate) fn close(&mut self) -> Option<ClosedTransaction> {
         let Transaction { commands, locals, is_aborted, rollback_database, monitor_lines, .. } =
             self.transaction.take()?;
-        self.effects.monitor_lines = monitor_lines;
+        self.effects.get_or_insert_default().monitor_lines = monitor_lines;
         Some(ClosedTransaction { commands, locals, is_aborted, rollback_database })
     }
 
@@ -154,7 +154,9 @@ impl MultiState {
     ) -> Option<MonitorLine> {
         match &mut self.transaction {
             Some(transaction) if entry.name != "multi" => transaction.monitor_lines.push(line),
-            _ if entry.name == "exec" => self.effects.monitor_lines.push(line),
+            _ if entry.name == "exec" => {
+                self.effects.get_or_insert_default().monitor_lines.push(line)
+            }
             _ => return Some(line),
         }
         None
@@ -162,16 +164,20 @@ impl MultiState {
 
     /// Drops the `MONITOR` lines of a rejected `EXEC`.
     pub(crate) fn clear_monitor_lines(&mut self) {
-        self.effects.monitor_lines.clear();
+        self.effects.get_or_insert_default().monitor_lines.clear();
     }
 
     /// Defers the `PUBLISH` at position `index` until its `EXEC` has succeeded.
     pub(crate) fn defer_message(&mut self, index: usize, message: Message) {
-        self.effects.messages.push(ExecMessage { index, message, receivers: 0 });
+        self.effects.get_or_insert_default().messages.push(ExecMessage {
+            index,
+            message,
+            receivers: 0,
+        });
     }
 
     pub(crate) fn has_messages(&self) -> bool {
-        !self.effects.messages.is_empty()
+        self.effects.as_ref().is_some_and(|effects| !effects.messages.is_empty())
     }
 
     /// Puts the deferred messages in their places among the transaction's commands.
@@ -180,8 +186,10 @@ impl MultiState {
         commands: &mut [Parsed],
         count_receivers: impl Fn(&Message) -> usize,
     ) {
-        self.effects.are_messages_logged = true;
-        for ExecMessage { index, message, receivers } in &mut self.effects.messages {
+        self.effects.get_or_insert_default().are_messages_logged = true;
+        for ExecMessage { index, message, receivers } in
+            &mut self.effects.get_or_insert_default().messages
+        {
             *receivers = count_receivers(message);
             let Message { topic, channel, payload } = message.clone();
             commands[*index] =
@@ -190,8 +198,8 @@ impl MultiState {
     }
 
     /// Takes the current command's effects, for its queue item.
-    pub(crate) fn take_effects(&mut self) -> ExecEffects {
-        std::mem::take(&mut self.effects)
+    pub(crate) fn take_effects(&mut self) -> Option<Box<SideEffects>> {
+        self.effects.take()
     }
 
     /// Watches `keys` at `versions`. Returns the error if that exceeds a limit.

@@ -209,6 +209,10 @@ impl Connection {
         (tickets, weight): (u64, u64),
         silent: bool,
     ) {
+        let mut effects = self.multi.take_effects();
+        if let Some(keys) = self.tracking.take_keys() {
+            effects.get_or_insert_default().tracked_keys = keys;
+        }
         let item = QueueItem {
             ticket: self.queue.next_ticket(),
             weight,
@@ -216,8 +220,7 @@ impl Connection {
             protocol: self.client.protocol(),
             silent,
             record: self.accounting.take(),
-            effects: self.multi.take_effects(),
-            tracked_keys: self.tracking.take_keys(),
+            effects,
         };
         self.queue.push(item, tickets);
     }
@@ -324,6 +327,7 @@ impl Connection {
         // Every command and every answer ends here, whichever way it changed the watched keys.
         self.client.description_mut().watched = self.multi.watched_count();
         self.multi.release_memory();
+        let mut has_reported = false;
         while let Some(front) = self.queue.front_mut() {
             if let Some(host) = host {
                 let barrier = &mut self.subscription_barrier;
@@ -335,8 +339,8 @@ impl Connection {
             {
                 self.client.resolve_select(reply);
             }
-            let Some(item) = self.queue.write_next() else { return };
-            if item.effects.invalidates_all {
+            let Some(item) = self.queue.write_next() else { break };
+            if item.effects.as_ref().is_some_and(|effects| effects.invalidates_all) {
                 self.subscriber.write_push(
                     &super::INVALIDATE_ALL,
                     item.protocol,
@@ -349,12 +353,16 @@ impl Connection {
                 _ => None,
             };
             invalidate_if_stale(&item, self.client.id(), host);
-            self.report(&item.record, reply, host);
+            self.accounting.report(&item.record, reply, &self.client, host);
             self.feed_monitors_exec(&item, host);
+            has_reported = true;
+        }
+        if has_reported {
+            self.trim_arguments();
         }
     }
 
-    /// Reports a command that has left the queue, or never entered it, to the node.
+    /// Reports a command that never entered the queue to the node.
     pub(crate) fn report(
         &mut self,
         record: &CommandRecord,
@@ -362,6 +370,10 @@ impl Connection {
         host: &dyn Telemetry,
     ) {
         self.accounting.report(record, reply, &self.client, host);
+        self.trim_arguments();
+    }
+
+    fn trim_arguments(&mut self) {
         let oldest = self.queue.front().map(|item| &item.record);
         self.accounting.trim_arguments(oldest, self.queue.held().is_some());
     }

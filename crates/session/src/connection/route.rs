@@ -25,12 +25,13 @@ impl Connection {
         let planner = self.planner(&routing, host);
         let command = if planner.node.is_some() { mark_broadcast(command) } else { command };
         let (slot, is_read) = (command.slot(), matches!(command, Parsed::Read(_)));
+        if self.forms_runs() && self.may_join_run((&command, slot), &routing, host) {
+            let moved = self.redirect(slot, is_read, &routing, host);
+            return moved.unwrap_or(Step::Hold(HeldCommand::Pipelined(command, slot)));
+        }
         let scope = OrderScope::in_slot(&command, slot);
         if let Some(moved) = self.redirect(scope.slot(), is_read, &routing, host) {
             return moved;
-        }
-        if self.forms_runs() && self.may_join_run((&command, slot), &routing, host) {
-            return Step::Hold(HeldCommand::Pipelined(command, slot));
         }
         self.follow(planner.command(command, slot), scope, &routing)
     }

@@ -5,9 +5,18 @@ use kontiki_kv::Reply;
 use crate::connection::error;
 
 /// Returns the approximate memory held by a reply, in bytes.
+#[inline]
 pub fn reply_bytes(reply: &Reply) -> usize {
     match reply {
+        Reply::Ok | Reply::Nil | Reply::Integer(_) => 0,
         Reply::Bulk(bytes) | Reply::Verbatim(bytes) | Reply::Error(bytes) => bytes.len(),
+        _ => nested_bytes(reply),
+    }
+}
+
+#[inline(never)]
+fn nested_bytes(reply: &Reply) -> usize {
+    match reply {
         Reply::Array(items) | Reply::Set(items) => items.iter().map(reply_bytes).sum(),
         Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::Keyed(pairs) => {
             pairs.iter().map(|(key, value)| reply_bytes(key) + reply_bytes(value)).sum()

@@ -91,8 +91,9 @@ impl QueueItem {
         host: &dyn Host,
     ) {
         if let CommandState::Ready(reply) = &mut self.state {
+            let Some(effects) = &mut self.effects else { return };
             // A transaction that had no effect, or has an unknown outcome, publishes nothing.
-            let messages = std::mem::take(&mut self.effects.messages);
+            let messages = std::mem::take(&mut effects.messages);
             let replies = match reply {
                 Reply::Array(replies) => Some(&mut replies[..]),
                 Reply::Integer(_) => Some(std::slice::from_mut(reply)),
@@ -100,7 +101,7 @@ impl QueueItem {
             };
             if let Some(replies) = replies {
                 for ExecMessage { index, message, receivers } in messages {
-                    replies[index] = match self.effects.are_messages_logged {
+                    replies[index] = match effects.are_messages_logged {
                         // A subscriber may have received the message and left before this reply.
                         true => {
                             let current = count_receivers(&message, cluster, host);

@@ -226,6 +226,9 @@ impl ClientTracking {
 
     /// Adds the current command's keys to the tracking table, before they are read.
     pub(crate) fn track_keys(&self, connection: u64, ticket: u64, host: &dyn PubSub) {
+        if self.keys.is_empty() {
+            return;
+        }
         let keys = self.keys.iter().filter(|key| host.observes_key(key));
         let keys: Vec<&Bytes> = keys.collect();
         if !keys.is_empty() {
@@ -237,8 +240,8 @@ impl ClientTracking {
     }
 
     /// Takes the current command's keys, for its queue item.
-    pub(crate) fn take_keys(&mut self) -> Vec<Bytes> {
-        std::mem::take(&mut self.keys)
+    pub(crate) fn take_keys(&mut self) -> Option<Vec<Bytes>> {
+        (!self.keys.is_empty()).then(|| std::mem::take(&mut self.keys))
     }
 
     /// Clears the effect of `CLIENT CACHING` after a command outside a transaction.
@@ -252,9 +255,9 @@ impl ClientTracking {
 /// Sends invalidations, after a read's reply, for the keys that have changed since the read was
 /// issued.
 pub(crate) fn invalidate_if_stale(item: &QueueItem, connection: u64, host: &dyn PubSub) {
-    if !item.tracked_keys.is_empty() {
+    if let Some(effects) = item.effects.as_ref().filter(|it| !it.tracked_keys.is_empty()) {
         host.with_tracking(&mut |table| {
-            table.invalidate_stale(connection, &item.tracked_keys, item.ticket)
+            table.invalidate_stale(connection, &effects.tracked_keys, item.ticket)
         });
     }
 }

@@ -69,7 +69,7 @@ impl Connection {
 
     /// Reports an answered `EXEC`, with its commands if it took effect.
     pub(crate) fn feed_monitors_exec(&self, item: &QueueItem, host: &dyn Monitoring) {
-        let lines = &item.effects.monitor_lines;
+        let Some(lines) = item.effects.as_ref().map(|it| &it.monitor_lines) else { return };
         let is_executed = matches!(&item.state, CommandState::Ready(Reply::Array(_)));
         let start = if is_executed { 0 } else { lines.len().saturating_sub(1) };
         for MonitorLine { database, quoted_args } in &lines[start..] {

@@ -1,6 +1,7 @@
 //! The backlog: the commands that wait for a connection's earlier ones.
 
 use std::collections::VecDeque;
+use std::collections::vec_deque::Iter;
 
 use kontiki_kv::command::run::{self, WEIGHT_MAX};
 use kontiki_kv::command::{Parsed, scripts};
@@ -47,6 +48,9 @@ impl Waiting {
 
     /// Returns the group that owns all of the command's slots, if there is one, with the first slot.
     pub(super) fn owner(&self, routing: &RoutingTable) -> Option<(GroupId, Slot)> {
+        if let Some(slot) = self.slot {
+            return Some((routing.owner(slot)?, slot));
+        }
         let (mut first, mut is_shared) = (None, true);
         self.each_slot(|slot| {
             let owner = routing.owner(slot);
@@ -78,7 +82,7 @@ impl Default for Backlog {
 }
 
 impl Backlog {
-    pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = &Waiting> + Clone {
+    pub(super) fn iter(&self) -> Iter<'_, Waiting> {
         self.commands.iter()
     }
 

@@ -63,18 +63,21 @@ pub(super) struct ReadsResult {
 impl Reads {
     /// Splits reads by group, up to the first that cannot be split.
     pub(super) fn new<'a>(
-        commands: impl Iterator<Item = &'a Waiting>,
+        commands: impl ExactSizeIterator<Item = &'a Waiting>,
         routing: &RoutingTable,
         has_runs: bool,
     ) -> Self {
         let mut run = Self {
             parts: Vec::new(),
-            sources: Vec::new(),
+            sources: Vec::with_capacity(commands.len()),
             has_runs,
             is_validated: false,
             is_first_round: false,
         };
-        run.sources = commands.map_while(|waiting| run.add(waiting, routing)).collect();
+        for waiting in commands {
+            let Some(source) = run.add(waiting, routing) else { break };
+            run.sources.push(source);
+        }
         run.is_validated = run.parts.len() > 1 || !has_runs && routing.is_sharded();
         run.is_first_round = run.is_validated;
         run
@@ -107,7 +110,10 @@ impl Reads {
 
     fn add_to_part(&mut self, (group, slot): (GroupId, Slot), read: Parsed) -> usize {
         let index = self.parts.iter().position(|part| part.group == group).unwrap_or_else(|| {
-            let (reads, versions_before, versions, replies, failure) = Default::default();
+            // Unless the run spans groups, the first part takes all reads.
+            let reads =
+                Vec::with_capacity(if self.parts.is_empty() { self.sources.capacity() } else { 0 });
+            let (versions_before, versions, replies, failure) = Default::default();
             self.parts.push(Part {
                 group,
                 slot,
