@@ -55,6 +55,7 @@ mod outcome;
 mod output;
 mod persist;
 mod record;
+mod retry;
 mod scheduler;
 mod task;
 mod worker;
@@ -69,6 +70,7 @@ pub use outcome::Outcome;
 pub use output::{Assignment, Output, Verdict, Work};
 pub use persist::{Journal, NoJournal, Receipt, WriteBatch, persist};
 pub use record::{BadRecord, Record};
+pub use retry::backoff;
 pub use scheduler::{
     AttemptStatus, JobStatus, MapOutput, PhaseStatus, RecoverError, Scheduler, SubmitError,
     WorkerStatus,

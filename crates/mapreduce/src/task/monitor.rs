@@ -15,6 +15,17 @@ pub trait Monitor: Send + Sync {
         None
     }
 
+    /// Returns the number of times that the coordinator will retry this item of `mr each`. With
+    /// `None`, retries are left to the program.
+    fn retries_left(&self) -> Option<u32> {
+        None
+    }
+
+    /// Returns the id and address of the worker process that runs the attempt, if there is one.
+    fn worker(&self) -> Option<String> {
+        None
+    }
+
     /// Reports a status message from user code, for display.
     fn said(&self, _status: &str) {}
 

@@ -11,6 +11,7 @@
 //! - `wave` is the program that runs items.
 
 mod manifest;
+mod retry;
 mod template;
 mod wave;
 

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
 use super::manifest::{FAILED_DIR, Item};
+use super::retry::run_with_retries;
 use super::template::Template;
 use super::{escape, unescape};
 use crate::api::Output;
@@ -261,13 +262,11 @@ impl Program for Wave {
     ) -> Result<MapOutput, TaskError> {
         let item = self.spec.items.get(task.number as usize).ok_or(TaskError::Cancelled)?;
         monitor.said(&item.line);
-        let mut error = String::new();
-        for _ in 0..=self.spec.retries {
-            match self.run(item, task, attempt, monitor) {
-                Err(TaskError::User { message, .. }) => error = message,
-                result => return result,
-            }
-        }
+        let run = || self.run(item, task, attempt, monitor);
+        let error = match run_with_retries(self.spec.retries, attempt, monitor, run)? {
+            Ok(output) => return Ok(output),
+            Err(error) => error,
+        };
         let report = |output: &mut Output<'_>| {
             self.check_lease()?;
             output.line(item.line.as_bytes())?;
