@@ -15,7 +15,7 @@ use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, wa
 use super::activity::{ActivityTimer, Stdin, TimedReader};
 use super::files::WorkingDirectory;
 use super::stderr::StderrSummary;
-use super::{Commands, watchdog};
+use super::{Commands, missing, watchdog};
 use crate::error::TaskError;
 use crate::input::{MapTask, Part};
 use crate::task::{Attempt, Counters, Monitor, ReduceTask};
@@ -189,6 +189,10 @@ impl CommandRunner {
         let mut text = format!("`{command}` ended with {status}: {}", summary.text());
         if status.code() == Some(1) && summary.text().is_empty() && env.mentions("grep", command) {
             text += "\nhint: `grep` exits with 1 if no line matches: use `grep ... || true`";
+        }
+        let dir = shell.get_current_dir().unwrap_or(Path::new("."));
+        if let Some(hint) = missing::hint(command, &summary.text(), dir) {
+            text = format!("{text}\nhint: {hint}");
         }
         Err(TaskError::user(text))
     }

@@ -30,6 +30,7 @@ pub mod each;
 mod fields;
 mod files;
 mod lines;
+mod missing;
 mod order;
 mod partition;
 mod settings;
