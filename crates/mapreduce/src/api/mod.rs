@@ -116,7 +116,7 @@ pub trait Reducer: Send {
     /// Reduces one key. Values that it does not consume are skipped.
     ///
     /// # Errors
-    /// Return a [`UserError`] as [`TaskError::User`], and propagate errors from `values` and `out`.
+    /// Return your own as `Err("message".into())`, and propagate errors from `values` and `out`.
     fn reduce(
         &mut self,
         key: &[u8],
@@ -136,5 +136,17 @@ pub trait Reducer: Send {
 impl From<UserError> for TaskError {
     fn from(error: UserError) -> TaskError {
         TaskError::user(error.0)
+    }
+}
+
+impl From<String> for TaskError {
+    fn from(message: String) -> TaskError {
+        TaskError::user(message)
+    }
+}
+
+impl From<&str> for TaskError {
+    fn from(message: &str) -> TaskError {
+        TaskError::user(message)
     }
 }
