@@ -26,6 +26,9 @@ impl Jobs {
 
     /// Registers a job. `constructor` builds it from the submitted parameters. It runs in the
     /// driver and in each worker, so it must be deterministic.
+    ///
+    /// Workers decline a job whose name they do not have. To keep outdated workers from running
+    /// old code, use a name of the form `NAME@VERSION`, as [`driver`](crate::driver) does.
     #[must_use]
     pub fn with<J: Job + 'static>(
         mut self,
@@ -47,13 +50,27 @@ impl Jobs {
         let Application::Own { name, parameters } = application else {
             return application.built_in().ok_or_else(|| TaskError::Unfit("no such job".into()));
         };
-        let constructor = self.0.get(name).ok_or_else(|| {
-            TaskError::Unfit(format!(
-                "this worker has no job `{name}`\nhint: run workers from the binary that registers it"
-            ))
-        })?;
+        let constructor = self.0.get(name).ok_or_else(|| self.decline(name))?;
         constructor(parameters).map_err(TaskError::from)
     }
+
+    /// Returns the error for a job that is not registered, or only in another version.
+    fn decline(&self, name: &str) -> TaskError {
+        let other = self.0.keys().find(|other| without_version(other) == without_version(name));
+        TaskError::Unfit(match other {
+            Some(other) => format!(
+                "this worker runs a different version of the job: `{other}`, not `{name}`\n\
+                 hint: restart it from the binary that submitted the job"
+            ),
+            None => format!(
+                "this worker has no job `{name}`\nhint: run workers from the binary that registers it"
+            ),
+        })
+    }
+}
+
+fn without_version(name: &str) -> &str {
+    name.split_once('@').map_or(name, |(name, _)| name)
 }
 
 impl std::fmt::Debug for Jobs {
@@ -81,5 +98,19 @@ mod tests {
         assert!(matches!(jobs.program(&custom("lines", b"")), Err(TaskError::User { .. })));
         assert!(matches!(jobs.program(&custom("words", b"x")), Err(TaskError::Unfit(_))));
         assert!(jobs.program(&Application::WordCount).is_ok());
+    }
+
+    #[test]
+    fn declines_other_versions() {
+        let jobs = Jobs::new().with("lines@1", |_| Ok(Grep::new(b"x", 1)));
+        let error = |name: &str| {
+            let application = Application::Own { name: name.to_owned(), parameters: Vec::new() };
+            jobs.program(&application).err().map(|error| error.to_string())
+        };
+        assert_eq!(error("lines@1"), None);
+        assert!(error("lines@2").unwrap().contains("`lines@1`, not `lines@2`"));
+        // The drivers of earlier releases submit no version.
+        assert!(error("lines").unwrap().contains("`lines@1`, not `lines`"));
+        assert!(error("words@1").unwrap().contains("has no job"));
     }
 }
