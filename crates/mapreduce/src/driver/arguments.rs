@@ -32,6 +32,10 @@ pub(super) struct Arguments {
     /// Submit the job to this coordinator, whose workers run this program.
     #[arg(long, value_name = "URL", conflicts_with = "processes")]
     pub(super) coordinator: Option<String>,
+    /// Version of the job, which must be the same on the driver and its workers [default: a
+    /// checksum of this executable].
+    #[arg(long, global = true, value_name = "TEXT")]
+    pub(super) job_version: Option<String>,
     #[command(flatten)]
     pub(super) access: AccessArguments,
 }

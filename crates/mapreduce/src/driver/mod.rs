@@ -12,6 +12,8 @@
 
 mod arguments;
 mod functions;
+mod records;
+mod version;
 
 use std::error::Error;
 use std::os::unix::ffi::OsStrExt;
@@ -25,7 +27,7 @@ use clap::Parser;
 use kontiki_schedule::Config;
 use tokio::runtime::Runtime;
 
-use crate::api::Job;
+use crate::api::{Emit, Job, Output, Record, Values};
 use crate::client::{Client, JOB_DONE, SubmitOptions};
 use crate::coordinator::{Coordinator, CoordinatorConfig};
 use crate::input::{SPLIT_BYTES, list, plan};
@@ -40,6 +42,8 @@ use crate::worker::{Worker, WorkerConfig};
 use arguments::{Arguments, WorkerArguments, WorkerCommand};
 use functions::Functions;
 pub use functions::{MapFunction, ReduceFunction};
+pub use records::JobResult;
+use records::RecordFunctions;
 
 type Fallible<T = ()> = Result<T, Box<dyn Error>>;
 
@@ -47,24 +51,39 @@ type Fallible<T = ()> = Result<T, Box<dyn Error>>;
 const ORPHAN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs the command line of a program whose job is `map` and `reduce`.
+///
+/// `map` receives each line with its file name and offset. A member of an archive is named
+/// `ARCHIVE/MEMBER`. Both functions may return any error, which fails the attempt. `reduce` should
+/// propagate the errors of `Values` and `Output` unchanged, so that lost map output is recomputed.
+pub fn run(
+    map: fn(Record<'_>, &mut dyn Emit) -> JobResult,
+    reduce: fn(&[u8], &mut Values<'_>, &mut Output<'_>) -> JobResult,
+) -> ExitCode {
+    main_with_job(RecordFunctions { map, reduce })
+}
+
+/// Like [`run`], for a `map` that takes only the line, and functions that return this crate's errors.
 pub fn main(map: MapFunction, reduce: ReduceFunction) -> ExitCode {
     main_with_job(Functions(map, reduce))
 }
 
 /// Runs the command line of a program whose job has its own combiner, partitioner or state.
 pub fn main_with_job<J: Job + Clone + 'static>(job: J) -> ExitCode {
-    // The program's name identifies the job, so that workers of other programs decline it.
-    let program = env::current_exe().unwrap_or_default();
-    let name = program.file_name().unwrap_or_default().to_string_lossy();
-    let jobs = Jobs::new().with(&name, move |_| Ok(job.clone()));
     let arguments = Arguments::parse();
-    let result = match &arguments.worker {
-        Some(WorkerCommand::Worker(worker)) => run_worker(worker, jobs),
-        None => run_job(&arguments, &name, &jobs),
+    let has_workers = arguments.coordinator.is_some() || arguments.processes.is_some();
+    let name = match has_workers || arguments.worker.is_some() {
+        true => version::job_name(arguments.job_version.as_deref()),
+        false => Ok(version::program_name()),
     };
+    let result = name.and_then(|name| {
+        let jobs = Jobs::new().with(&name, move |_| Ok(job.clone()));
+        match &arguments.worker {
+            Some(WorkerCommand::Worker(worker)) => run_worker(worker, jobs),
+            None => run_job(&arguments, &name, &jobs),
+        }
+    });
     let Err(error) = result else { return ExitCode::SUCCESS };
-    let causes = std::iter::successors(Some(&*error), |error| (*error).source());
-    eprintln!("error: {}", causes.map(ToString::to_string).collect::<Vec<_>>().join(": "));
+    eprintln!("error: {}", records::error_chain(&*error));
     ExitCode::FAILURE
 }
 
@@ -82,18 +101,16 @@ fn run_job(arguments: &Arguments, name: &str, jobs: &Jobs) -> Fallible {
     let application = Application::Own { name: name.to_owned(), parameters: Vec::new() };
     let description = Description::new(application, maps, arguments.reduces, output);
     if let Some(url) = &arguments.coordinator {
-        return Runtime::new()?.block_on(submit(
-            url,
-            &arguments.access.security()?,
-            &description,
-            name,
-        ));
+        return Runtime::new()?.block_on(submit(url, &arguments.access.security()?, &description));
     }
     let temporary = || env::temp_dir().join(format!("kontiki-mr-{}", std::process::id()));
     let work = description.work().unwrap_or_else(temporary);
     fs::DirBuilder::new().mode(0o700).create(&work)?;
     let result = match arguments.processes {
-        Some(count) => Runtime::new()?.block_on(run_in_processes(count, &description, name, &work)),
+        Some(count) => {
+            let version = arguments.job_version.as_deref();
+            Runtime::new()?.block_on(run_in_processes(count, &description, version, &work))
+        }
         None => run_in_threads(&description, jobs, &work),
     };
     local::clear(&work)?;
@@ -126,11 +143,11 @@ fn print_counter(group: &str, name: &str, sum: i64) {
     }
 }
 
-async fn submit(url: &str, security: &Security, description: &Description, name: &str) -> Fallible {
+async fn submit(url: &str, security: &Security, description: &Description) -> Fallible {
     let client = Client::with_security(url, security)?.on_delay(|url| {
         eprintln!("warning: the coordinator at {url} is not answering; still trying");
     });
-    let options = SubmitOptions { name: name.to_owned(), ..SubmitOptions::default() };
+    let options = SubmitOptions { name: version::program_name(), ..SubmitOptions::default() };
     let status = client.run(description, &options).await?;
     if status.state != JOB_DONE {
         return Err(format!("the job did not finish: {}", status.error).into());
@@ -155,7 +172,7 @@ impl Drop for WorkerProcess {
 async fn run_in_processes(
     count: u32,
     description: &Description,
-    name: &str,
+    version: Option<&str>,
     work: &Path,
 ) -> Fallible {
     let coordinator = Coordinator::start(CoordinatorConfig {
@@ -170,10 +187,11 @@ async fn run_in_processes(
         let dir: PathBuf = work.join(format!("worker-{number}"));
         let mut command = Command::new(env::current_exe()?);
         command.args(["worker", "--give-up", &ORPHAN_TIMEOUT.as_secs().to_string(), &url]).arg(dir);
+        command.args(version.map(|version| format!("--job-version={version}")));
         command.spawn().map(WorkerProcess)
     };
     let _workers = (1..=count).map(spawn).collect::<Result<Vec<_>, _>>()?;
-    submit(&url, &Security::default(), description, name).await
+    submit(&url, &Security::default(), description).await
 }
 
 fn run_worker(arguments: &WorkerArguments, jobs: Jobs) -> Fallible {
