@@ -5,6 +5,7 @@ mod cluster;
 mod harness;
 pub(crate) mod libraries;
 mod nodes;
+pub(crate) mod page;
 mod redis;
 mod release;
 #[cfg(feature = "s3")]
