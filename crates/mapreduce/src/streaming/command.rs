@@ -376,7 +376,15 @@ pub fn check_command(command: &str) -> Result<(), String> {
         .stderr(Stdio::null())
         .status()
         .map_err(|error| format!("cannot start a shell: {error}"))?;
-    if status.success() { Ok(()) } else { Err(format!("there is no command `{first}`")) }
+    if status.success() {
+        return Ok(());
+    }
+    let mut message = format!("there is no command `{first}`");
+    if Path::new(first).is_file() {
+        message += "\nhint: to run this file, name its interpreter, or ship it with --files \
+                    (--code for `mr each`)";
+    }
+    Err(message)
 }
 
 #[cfg(test)]

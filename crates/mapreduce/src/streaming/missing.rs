@@ -29,8 +29,10 @@ pub(super) fn hint(command: &str, stderr: &str, dir: &Path) -> Option<String> {
 
 /// Returns the word of `command` that the error `line` is about.
 fn missing_path<'a>(command: &'a str, line: &str, dir: &Path) -> Option<&'a Path> {
-    // A line starts with the name of the program that reports the error, and may mention it again.
-    let message = line.split_once(": ").map_or(line, |(_, message)| message);
+    // Skip the interpreter's own name: it is a prefix of the line, or else precedes the script in
+    // the command.
+    let prefixed = line.split_once(": ").filter(|(program, _)| !program.contains(' '));
+    let message = prefixed.map_or(line, |(_, message)| message);
     let is_reported = |path: &&Path| paths(message).any(|it| it.file_name() == path.file_name());
     paths(command).rfind(is_reported).filter(|path| !dir.join(path).exists())
 }
