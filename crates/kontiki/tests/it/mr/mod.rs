@@ -10,6 +10,7 @@ mod kills;
 mod labs;
 mod machines;
 mod observability;
+mod own_job;
 #[cfg(feature = "s3")]
 mod s3;
 mod slowdown;
