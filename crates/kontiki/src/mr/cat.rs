@@ -1,16 +1,14 @@
 //! `kontiki mr cat`: prints a job's output files as one text.
 
-use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
+use kontiki_mapreduce::output::descriptor::check_complete;
 use kontiki_mapreduce::output::results::outputs;
-use kontiki_mapreduce::storage::objects::is_url;
 use kontiki_mapreduce::table::Schema;
 
 use super::export::ExportArgs;
-use super::output_lock;
 
 #[derive(Args, Debug)]
 #[command(after_help = "Example:\n  kontiki mr cat counts\n  kontiki mr cat --header totals")]
@@ -29,9 +27,6 @@ pub(super) fn run(args: &CatArgs) -> Result<()> {
     let mut parts = Vec::new();
     for dir in &args.output {
         parts.extend(list_outputs(dir)?);
-        if dir.join(output_lock::INCOMPLETE).exists() {
-            eprintln!("warning: some items of {} have failed or have not run", dir.display());
-        }
     }
     let is_exported = args.export.output_file.is_some();
     let is_table =
@@ -43,12 +38,13 @@ pub(super) fn run(args: &CatArgs) -> Result<()> {
 /// Returns the files of a complete output, in order.
 pub(super) fn list_outputs(dir: &Path) -> Result<Vec<Vec<u8>>> {
     let display = dir.display();
-    if !is_url(dir.as_os_str().as_bytes()) && output_lock::is_incomplete(dir) {
-        bail!("{display} is not complete: its job is still running, or was killed");
-    }
+    let warning = check_complete(dir)?;
     let files = outputs(dir).with_context(|| format!("cannot read the directory {display}"))?;
     if files.is_empty() {
         bail!("there is no output of a job in {display}");
+    }
+    if let Some(warning) = warning {
+        eprintln!("warning: {warning}");
     }
     Ok(files)
 }

@@ -10,20 +10,13 @@ use std::io::{ErrorKind, Seek, Write};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
-use kontiki_mapreduce::output::names::Names;
+pub(super) use kontiki_mapreduce::output::descriptor::INCOMPLETE_FILE as INCOMPLETE;
+use kontiki_mapreduce::output::descriptor::{LOCK_COMPLETE as COMPLETE, LOCK_FILE};
+use kontiki_mapreduce::output::names::{DESCRIPTOR_FILE, Names};
 use kontiki_mapreduce::table::{BAD_ROWS_FILE, SCHEMA_FILE};
-
-/// The lock file. Jobs ignore input files whose names start with an underscore.
-const LOCK_FILE: &str = "_running";
 
 /// The completion marker for Hadoop-style outputs.
 pub(super) const SUCCESS: &str = "_SUCCESS";
-
-/// The file that marks an output of `mr each` in which some items have no result.
-pub(super) const INCOMPLETE: &str = "_incomplete";
-
-/// The suffix of the lock file once the result is complete.
-const COMPLETE: &str = "complete\n";
 
 /// An exclusive lock on an output directory, released on drop.
 pub(super) struct OutputLock {
@@ -131,7 +124,8 @@ pub(super) fn clear(dir: &Path) -> std::io::Result<()> {
             continue;
         }
         let is_ours = text.starts_with("skipped-")
-            || ["_sequential", SUCCESS, SCHEMA_FILE, BAD_ROWS_FILE].contains(&&*text);
+            || ["_sequential", SUCCESS, DESCRIPTOR_FILE, SCHEMA_FILE, BAD_ROWS_FILE]
+                .contains(&&*text);
         if is_ours || Names::number(&text).is_some() {
             fs::remove_file(dir.join(name))?;
         }

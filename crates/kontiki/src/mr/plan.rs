@@ -7,10 +7,11 @@ use std::path::PathBuf;
 use anyhow::{Context, Result};
 use kontiki_mapreduce::input::{InputFile, MapTask};
 use kontiki_mapreduce::job::spec::Application;
+use kontiki_mapreduce::output::descriptor::{self, Content};
 use kontiki_mapreduce::output::names::Names;
 use kontiki_mapreduce::storage::objects::{ObjectUrl, is_url};
 use kontiki_mapreduce::storage::store::ViewKeepAlive;
-use kontiki_mapreduce::table::collect_bad_rows;
+use kontiki_mapreduce::table::{SCHEMA_FILE, collect_bad_rows};
 
 use super::RunArgs;
 use super::output_lock::{self, OutputLock};
@@ -36,12 +37,46 @@ impl Plan {
         if self.reduces == 0 { self.tasks.len() as u32 } else { self.reduces }
     }
 
+    fn content(&self) -> Content {
+        match self.application {
+            Application::WordCount | Application::Top { .. } => Content::WordCounts,
+            Application::Indexer => Content::Index,
+            Application::Table(_) => Content::Table,
+            _ => Content::Lines,
+        }
+    }
+
+    /// Marks the output as unfinished. Must be called before any task runs.
+    pub(super) fn mark_unfinished(&self) -> Result<()> {
+        descriptor::begin(&self.output, self.content())
+            .with_context(|| format!("cannot write to the output {}", self.output.display()))?;
+        // The lock records a remote job, whose result is kept even if this process is killed.
+        if self.lock.is_some() { self.write_schema() } else { Ok(()) }
+    }
+
+    /// Removes the files of [`Plan::mark_unfinished`] after a failure. Best effort.
+    pub(super) fn discard_description(&self) {
+        if self.lock.is_some() {
+            let _ = fs::remove_file(self.output.join(SCHEMA_FILE));
+        }
+        descriptor::discard(&self.output);
+    }
+
+    fn write_schema(&self) -> Result<()> {
+        let Application::Table(query) = &self.application else { return Ok(()) };
+        query.schema().write(&self.output).context("cannot write the column names")
+    }
+
     /// Marks the output as complete. Must be called before success is reported.
     pub(super) fn mark_complete(&self) -> Result<()> {
-        if let Application::Table(query) = &self.application {
+        if let Application::Table(_) = &self.application {
             collect_bad_rows(&self.output).context("cannot write the bad rows")?;
-            query.schema().write(&self.output).context("cannot write the column names")?;
         }
+        if self.lock.is_none() {
+            self.write_schema()?;
+        }
+        descriptor::finish(&self.output, self.content())
+            .context("cannot mark the output as complete")?;
         if self.names == Names::Hadoop {
             self.write_success_marker()
                 .with_context(|| format!("cannot write {}", output_lock::SUCCESS))?;

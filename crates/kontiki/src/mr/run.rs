@@ -17,6 +17,7 @@ use kontiki_mapreduce::job::registry::Jobs;
 use kontiki_mapreduce::job::spec::{Application, REDUCES};
 use kontiki_mapreduce::local::{self, LocalJob, Progress, Summary};
 use kontiki_mapreduce::output::destination::Destination;
+use kontiki_mapreduce::output::{descriptor, upstream};
 use kontiki_mapreduce::storage::objects::is_url;
 use kontiki_mapreduce::storage::store::{self, is_store};
 use kontiki_mapreduce::streaming::each::ITEMS_FILE;
@@ -87,13 +88,18 @@ pub(super) fn run(args: &RunArgs) -> Result<()> {
     if is_dir && plan.lock.is_none() {
         plan.lock = OutputLock::acquire(&args.output)?;
     }
-    let result = if args.sequential {
-        run_sequential(args, &plan, &*program, created)
-    } else if args.processes || args.coordinator.is_some() {
-        super::remote::run(args, &plan, start)
-    } else {
-        run_local(args, &plan, &program, start)
-    };
+    let result = plan.mark_unfinished().and_then(|()| {
+        if args.sequential {
+            run_sequential(args, &plan, &*program, created)
+        } else if args.processes || args.coordinator.is_some() {
+            super::remote::run(args, &plan, start)
+        } else {
+            run_local(args, &plan, &program, start)
+        }
+    });
+    if result.is_err() {
+        plan.discard_description();
+    }
     // Release the lock first, since its file is in the output directory.
     drop(plan);
     if result.is_err() && created {
@@ -147,6 +153,9 @@ fn prepare(args: &RunArgs) -> Result<Plan> {
     let lock = check_output(args)?;
     let inputs: Vec<&[u8]> = args.input.iter().map(|input| input.as_bytes()).collect();
     let mut files = list(&inputs)?;
+    for warning in upstream::check(&inputs, &args.output, &mut files, |file| &file.name)? {
+        eprintln!("warning: {warning}");
+    }
     let reads_lines = args.mapper.is_some() && !args.streaming.raw_lines;
     if args.encoding.is_some() || reads_lines || query.is_some() {
         enable_legacy_text(&mut files, args.encoding.is_some())?;
@@ -305,6 +314,7 @@ fn check_output(args: &RunArgs) -> Result<Option<OutputLock>> {
         && super::remote::cancel_abandoned(&args.access, output, &url, job)?
     {
         output_lock::rename_and_remove(&output.join("_work"))?;
+        descriptor::finish_abandoned(output).with_context(context)?;
         lock = None;
     }
     if let Some(lock) = &lock {

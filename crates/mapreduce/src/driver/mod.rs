@@ -35,7 +35,9 @@ use crate::job::description::Description;
 use crate::job::registry::Jobs;
 use crate::job::spec::Application;
 use crate::local::{self, LocalJob, Progress};
+use crate::output::descriptor::{self, Content};
 use crate::output::destination::Destination;
+use crate::output::upstream;
 use crate::rpc::access::Security;
 use crate::task::{MEMORY_BYTES, create_dir_synced};
 use crate::worker::{Worker, WorkerConfig};
@@ -90,7 +92,11 @@ pub fn main_with_job<J: Job + Clone + 'static>(job: J) -> ExitCode {
 fn run_job(arguments: &Arguments, name: &str, jobs: &Jobs) -> Fallible {
     let output = arguments.output.as_deref().ok_or("the output is missing")?;
     let inputs: Vec<&[u8]> = arguments.input.iter().map(|input| input.as_bytes()).collect();
-    let maps = plan(&list(&inputs)?, SPLIT_BYTES);
+    let mut files = list(&inputs)?;
+    for warning in upstream::check(&inputs, output, &mut files, |file| &file.name)? {
+        eprintln!("warning: {warning}");
+    }
+    let maps = plan(&files, SPLIT_BYTES);
     let destination = Destination::parse(output)?;
     if !destination.is_empty()? {
         return Err(format!("the output {} is not empty", output.display()).into());
@@ -100,8 +106,15 @@ fn run_job(arguments: &Arguments, name: &str, jobs: &Jobs) -> Fallible {
     }
     let application = Application::Own { name: name.to_owned(), parameters: Vec::new() };
     let description = Description::new(application, maps, arguments.reduces, output);
+    descriptor::begin(output, Content::Lines)?;
+    execute(arguments, &description, jobs).inspect_err(|_| descriptor::discard(output))?;
+    Ok(descriptor::finish(output, Content::Lines)?)
+}
+
+/// Runs a job on a coordinator, on worker processes or on threads.
+fn execute(arguments: &Arguments, description: &Description, jobs: &Jobs) -> Fallible {
     if let Some(url) = &arguments.coordinator {
-        return Runtime::new()?.block_on(submit(url, &arguments.access.security()?, &description));
+        return Runtime::new()?.block_on(submit(url, &arguments.access.security()?, description));
     }
     let temporary = || env::temp_dir().join(format!("kontiki-mr-{}", std::process::id()));
     let work = description.work().unwrap_or_else(temporary);
@@ -109,13 +122,13 @@ fn run_job(arguments: &Arguments, name: &str, jobs: &Jobs) -> Fallible {
     let result = match arguments.processes {
         Some(count) => {
             let version = arguments.job_version.as_deref();
-            Runtime::new()?.block_on(run_in_processes(count, &description, version, &work))
+            Runtime::new()?.block_on(run_in_processes(count, description, version, &work))
         }
-        None => run_in_threads(&description, jobs, &work),
+        None => run_in_threads(description, jobs, &work),
     };
     local::clear(&work)?;
     if result.is_err() {
-        destination.remove_outputs(description.outputs());
+        description.destination()?.remove_outputs(description.outputs());
     }
     result
 }

@@ -10,7 +10,7 @@ use std::io::{self, Write};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
-use crate::output::names::Names;
+use crate::output::names::{DESCRIPTOR_FILE, Names, split_path};
 use crate::storage::directories::{rename_output, sync_directory};
 use crate::storage::objects::{ObjectUrl, Upload, is_url};
 use crate::storage::store::{Fence, KeysOutput, PreparedKeys, is_store};
@@ -58,18 +58,23 @@ impl Destination {
         Ok(Self::Folder(output.to_path_buf()))
     }
 
-    /// Returns whether the destination is empty. A missing directory counts as empty.
+    /// Returns whether the destination is empty. A missing directory counts as empty, and so does
+    /// the descriptor of a job that was killed before its first output.
     ///
     /// # Errors
     /// Fails if the destination cannot be listed.
     pub fn is_empty(&self) -> io::Result<bool> {
         match self {
             Self::Folder(dir) => match fs::read_dir(dir) {
-                Ok(mut entries) => Ok(entries.next().is_none()),
+                Ok(mut entries) => Ok(entries
+                    .all(|entry| entry.is_ok_and(|entry| entry.file_name() == DESCRIPTOR_FILE))),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(true),
                 Err(error) => Err(error),
             },
-            Self::Objects(prefix) => Ok(prefix.list()?.is_empty()),
+            Self::Objects(prefix) => Ok(prefix
+                .list()?
+                .iter()
+                .all(|(url, _)| split_path(url).1 == DESCRIPTOR_FILE.as_bytes())),
             Self::Keys(keys) => keys.is_empty(),
         }
     }

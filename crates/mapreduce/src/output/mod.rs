@@ -1,5 +1,7 @@
 //! Job output: destinations, file naming, and reading of finished results.
 
+pub mod descriptor;
 pub mod destination;
 pub mod names;
 pub mod results;
+pub mod upstream;

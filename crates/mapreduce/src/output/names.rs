@@ -2,6 +2,25 @@
 
 use serde::{Deserialize, Serialize};
 
+/// The file that describes an output. The dot keeps it out of `cat DIR/*`, and out of a job's input.
+pub const DESCRIPTOR_FILE: &str = ".output.json";
+
+/// Splits a path or URL after its last slash.
+pub(crate) fn split_path(path: &[u8]) -> (&[u8], &[u8]) {
+    path.split_at(memchr::memrchr(b'/', path).map_or(0, |slash| slash + 1))
+}
+
+/// Returns whether `path` is named like an output file, which may have been compressed since.
+pub(crate) fn is_part(path: &[u8]) -> bool {
+    let stem = split_path(path).1.split(|byte| *byte == b'.').next().unwrap_or_default();
+    Names::number(&String::from_utf8_lossy(stem)).is_some()
+}
+
+/// Like [`is_part`], but excludes Hadoop's names, which other programs also use.
+pub(crate) fn is_native_part(path: &[u8]) -> bool {
+    split_path(path).1.starts_with(b"mr-out-") && is_part(path)
+}
+
 /// The naming scheme for a job's output files.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Names {

@@ -3,6 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use kontiki_mapreduce::output::descriptor::{self, Content};
+
 /// Builds the example and returns its path. `cargo test --test it` alone does not build it.
 ///
 /// To reuse the dependencies that are already built, this uses the whole workspace's features, and
@@ -45,6 +47,8 @@ fn example_runs_in_threads_and_processes() {
         let mut files: Vec<_> =
             std::fs::read_dir(&output).unwrap().map(|entry| entry.unwrap().path()).collect();
         files.sort();
+        let descriptor = std::fs::read_to_string(files.remove(0)).unwrap();
+        assert_eq!(descriptor, "{\"content\":\"lines\"}\n");
         assert_eq!(files.len(), 4, "{files:?}");
         let parts: Vec<String> =
             files.iter().map(|file| std::fs::read_to_string(file).unwrap()).collect();
@@ -53,4 +57,8 @@ fn example_runs_in_threads_and_processes() {
         lines.sort_unstable();
         assert_eq!(lines, ["a 5 a xyz", "b 7 b seven"], "{name}");
     }
+    let unfinished = dir.path().join("threads");
+    descriptor::begin(&unfinished, Content::Lines).unwrap();
+    let run = Command::new(&program).arg(dir.path().join("next")).arg(unfinished).output().unwrap();
+    assert!(String::from_utf8_lossy(&run.stderr).contains("threads is not complete"));
 }

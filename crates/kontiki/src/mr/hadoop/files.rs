@@ -7,6 +7,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use anyhow::{Context, Result, bail};
+use kontiki_mapreduce::output::names::DESCRIPTOR_FILE;
 
 use super::AlreadyReported;
 use super::paths::{Paths, ResolvedPath};
@@ -148,6 +149,8 @@ fn list_children(dir: &ResolvedPath) -> Result<Vec<ResolvedPath>> {
     });
     let mut entries =
         listing.collect::<io::Result<Vec<_>>>().map_err(|error| hadoop_error(&error, dir))?;
+    // Hadoop hides its own `.crc` files in the same way.
+    entries.retain(|entry| !entry.path.ends_with(DESCRIPTOR_FILE));
     entries.sort_by(|a, b| a.path.cmp(&b.path));
     Ok(entries)
 }

@@ -52,7 +52,7 @@ fn check_rerun_succeeds(dir: &Path, arguments: &[&str]) {
     assert!(finished.status.success(), "{}", String::from_utf8_lossy(&finished.stderr));
     assert_eq!(merged_output(&dir.join("out")), b"a\nb\n");
     let file_count = fs::read_dir(dir.join("out")).expect("the output").count();
-    assert_eq!(file_count, 1, "more than the output");
+    assert_eq!(file_count, 2, "more than the output and its descriptor");
 }
 
 #[test]
@@ -163,6 +163,8 @@ fn output_of_killed_run_is_kept() {
     assert!(!rerun.status.success() && output.contains("is not empty"), "{output}");
     assert_eq!(fs::read(&result).expect("still there"), before);
     assert!(!marker.exists());
+    let descriptor = fs::read_to_string(dir.join("out/.output.json")).expect("a descriptor");
+    assert!(!descriptor.contains("unfinished"));
 }
 
 #[test]

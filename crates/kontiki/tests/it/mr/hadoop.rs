@@ -46,7 +46,7 @@ impl Machine {
         assert!(finished.status.success(), "{options:?}: {log}");
         let dir = self.path("hdfs").join(output.trim_start_matches('/'));
         assert!(dir.join("_SUCCESS").exists());
-        let parts = fs::read_dir(&dir).expect("the output").count() - 1;
+        let parts = fs::read_dir(&dir).expect("the output").count() - 2;
         let read = |part| fs::read_to_string(dir.join(format!("part-{part:05}")));
         ((0..parts).map(|part| read(part).expect("an output")).collect(), log)
     }

@@ -131,10 +131,7 @@ fn ships_files_with_job() {
         let finished = run(&[&job, flags].concat(), &output);
         assert!(finished.status.success(), "{name}: {}", String::from_utf8_lossy(&finished.stderr));
         assert_eq!(String::from_utf8_lossy(&merged_output(&output)), "all\nsea\n", "{name}");
-        let entries = fs::read_dir(&output).expect("a directory").flatten();
-        assert!(
-            entries.into_iter().all(|one| one.file_name().to_string_lossy().starts_with("mr-out"))
-        );
+        super::assert_no_partial_output(&output);
     }
     let dir = dir.path();
     for (files, expected) in [

@@ -1,0 +1,140 @@
+//! The output descriptor, which records what a directory holds and whether its job has finished.
+//!
+//! A driver calls [`begin`] before the first task, and then [`finish`] or [`discard`]. Outputs of
+//! releases up to 0.3.0 have no descriptor, and neither has a Kontiki store.
+
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+use std::{fs, io};
+
+use serde::{Deserialize, Serialize};
+
+use super::destination::Destination;
+use super::names::DESCRIPTOR_FILE;
+use crate::input::InputFiles;
+
+/// The file that a run locks. Jobs ignore input files whose names start with an underscore.
+pub const LOCK_FILE: &str = "_running";
+
+/// The suffix of the lock file once the result is complete.
+pub const LOCK_COMPLETE: &str = "complete\n";
+
+/// The file that marks an output of `mr each` in which some items have no result.
+pub const INCOMPLETE_FILE: &str = "_incomplete";
+
+/// The format of an output's files.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum Content {
+    /// Lines of `word count`.
+    WordCounts,
+    /// Lines of `word count files`.
+    Index,
+    /// CSV without a header, with a schema beside it.
+    Table,
+    /// The stdout of one command per file. [`INCOMPLETE_FILE`] tracks its completeness.
+    Items,
+    /// Lines whose format is up to the job's code or input.
+    #[serde(other)]
+    Lines,
+}
+
+/// The content of the descriptor file.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct Descriptor {
+    pub(crate) content: Content,
+    #[serde(rename = "unfinished", default, skip_serializing_if = "std::ops::Not::not")]
+    is_unfinished: bool,
+}
+
+impl Descriptor {
+    /// Reads the descriptor in the directory of the file `sibling`.
+    pub(crate) fn beside(files: &InputFiles, sibling: &[u8]) -> io::Result<Option<Self>> {
+        let Some(text) = files.read_beside(sibling, DESCRIPTOR_FILE)? else { return Ok(None) };
+        if text.is_empty() {
+            // The driver crashed while writing it.
+            return Ok(Some(Self { content: Content::Lines, is_unfinished: true }));
+        }
+        serde_json::from_slice(&text).map_err(|error| {
+            io::Error::new(
+                io::ErrorKind::InvalidData,
+                format!("{DESCRIPTOR_FILE} is invalid: {error}"),
+            )
+        })
+    }
+
+    fn encode(self) -> io::Result<Vec<u8>> {
+        Ok((serde_json::to_string(&self)? + "\n").into_bytes())
+    }
+}
+
+/// Marks `output` as unfinished.
+///
+/// # Errors
+/// Fails if the output cannot be written.
+pub fn begin(output: &Path, content: Content) -> io::Result<()> {
+    let text = Descriptor { content, is_unfinished: true }.encode()?;
+    match Destination::parse(output)? {
+        // Committing a part syncs the directory, and an empty descriptor also means unfinished.
+        Destination::Folder(dir) => fs::write(dir.join(DESCRIPTOR_FILE), text),
+        destination => destination.write_file(DESCRIPTOR_FILE, text),
+    }
+}
+
+/// Durably describes `output`, without the mark of [`begin`].
+///
+/// # Errors
+/// Fails if the output cannot be written.
+pub fn finish(output: &Path, content: Content) -> io::Result<()> {
+    let text = Descriptor { content, is_unfinished: false }.encode()?;
+    Destination::parse(output)?.write_file(DESCRIPTOR_FILE, text)
+}
+
+/// Like [`finish`], for a job that succeeded after its driver was killed.
+///
+/// # Errors
+/// Fails if the descriptor cannot be read or written.
+pub fn finish_abandoned(output: &Path) -> io::Result<()> {
+    let found = Descriptor::beside(&InputFiles::default(), output.join("").as_os_str().as_bytes())?;
+    found.map_or(Ok(()), |descriptor| finish(output, descriptor.content))
+}
+
+/// Removes the descriptor of a failed job, unless some of its parts remain. Best effort.
+pub fn discard(output: &Path) {
+    if let Ok(destination) = Destination::parse(output)
+        && let Ok(names) = destination.file_names()
+        && !names.iter().any(|name| super::names::is_part(name.as_bytes()))
+    {
+        let _ = destination.remove_file(DESCRIPTOR_FILE);
+    }
+}
+
+/// Checks that `output` can be read as a result. Returns a warning if `mr each` left items undone.
+///
+/// # Errors
+/// Fails if its job has not finished, or its descriptor is invalid.
+pub fn check_complete(output: &Path) -> io::Result<Option<String>> {
+    let (files, dir, name) = (InputFiles::default(), output.join(""), output.display());
+    let dir = dir.as_os_str().as_bytes();
+    let read = || -> io::Result<(bool, bool)> {
+        let lock = files.read_beside(dir, LOCK_FILE)?;
+        let is_unfinished = lock.is_some_and(|text| !text.ends_with(LOCK_COMPLETE.as_bytes()))
+            || Descriptor::beside(&files, dir)?.is_some_and(|found| found.is_unfinished);
+        Ok((is_unfinished, files.read_beside(dir, INCOMPLETE_FILE)?.is_some()))
+    };
+    match read() {
+        Ok((true, _)) => Err(io::Error::other(format!(
+            "{name} is not complete: its job is still running, or was killed\nhint: wait for that \
+             job, or run it again"
+        ))),
+        Ok((false, lacks_items)) => Ok(lacks_items.then(|| {
+            format!("some items of {name} have failed or have not run, so the result is incomplete")
+        })),
+        Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+            Err(io::Error::other(format!("{name}: {error}")))
+        }
+        // A bucket's policy may grant access to the parts alone.
+        Err(error) => Ok(Some(format!("cannot check whether {name} is complete: {error}"))),
+    }
+}

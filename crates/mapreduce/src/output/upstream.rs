@@ -1,0 +1,121 @@
+//! Validation of the outputs of earlier jobs among a job's input.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::path::Path;
+use std::{fs, io};
+
+use super::descriptor::{Descriptor, INCOMPLETE_FILE, LOCK_FILE, check_complete};
+use super::names::{DESCRIPTOR_FILE, is_native_part, is_part, split_path};
+use crate::input::{InputFiles, expand, path_of};
+use crate::storage::objects::{ObjectUrl, is_url};
+use crate::storage::store::is_store;
+
+/// The prefixes of the bookkeeping files beside an output's parts. A shell expands `DIR/*` to them.
+const BOOKKEEPING: [&[u8]; 2] = [b"_", SKIPPED];
+
+/// The prefix of the files with the records that a job skipped.
+const SKIPPED: &[u8] = b"skipped-";
+
+/// Checks that the outputs among `inputs` are complete, and removes their bookkeeping files from
+/// `files`, the listing of `inputs`. The job's own `output` is exempt. Returns warnings.
+///
+/// # Errors
+/// Fails if the job of an output is still running, or was killed.
+pub fn check<T>(
+    inputs: &[&[u8]],
+    output: &Path,
+    files: &mut Vec<T>,
+    name_of: impl Fn(&T) -> &[u8],
+) -> io::Result<Vec<String>> {
+    let parts = files.iter().map(&name_of).filter(|name| is_part(name) && !is_store(name));
+    let mut with_parts: BTreeMap<Vec<u8>, bool> =
+        parts.map(|name| (split_path(name).0.to_vec(), is_native_part(name))).collect();
+    // Other programs also use Hadoop's names.
+    with_parts.retain(|dir, is_native| {
+        *is_native
+            || path_of(dir).join(LOCK_FILE).exists()
+            || matches!(Descriptor::beside(&InputFiles::default(), dir), Ok(Some(_)))
+    });
+
+    // An unfinished output may have no part yet, and then the listing does not show it.
+    let mut outputs = with_parts.keys().cloned().collect();
+    let mut containers: BTreeSet<&[u8]> = inputs.iter().copied().collect();
+    for file in &*files {
+        containers.remove(name_of(file));
+    }
+    containers.into_iter().for_each(|input| find_outputs(input, &mut outputs));
+
+    let own = fs::canonicalize(output).ok();
+    let mut warnings = BTreeSet::new();
+    for dir in outputs.iter().map(|dir| directory_path(dir)) {
+        if own.is_none() || fs::canonicalize(dir).ok() != own {
+            warnings.extend(check_complete(dir)?);
+        }
+    }
+    files.retain(|file| {
+        let name = name_of(file);
+        let starts = std::iter::once(0).chain(memchr::memchr_iter(b'/', name).map(|at| at + 1));
+        let found = starts.map(|start| name.split_at(start)).find(|(dir, rest)| {
+            BOOKKEEPING.iter().any(|prefix| rest.starts_with(prefix))
+                && with_parts.contains_key(*dir)
+        });
+        let Some((dir, rest)) = found else { return true };
+        let kind = if rest.starts_with(SKIPPED) { "skipped records" } else { "`_` files" };
+        let dir = directory_path(dir).display();
+        warnings.insert(format!("the {kind} in the output {dir} are not read with its parts"));
+        false
+    });
+    Ok(warnings.into_iter().collect())
+}
+
+/// Converts the directory part of a file's name to a path.
+fn directory_path(dir: &[u8]) -> &Path {
+    path_of(match dir {
+        [] => b".",
+        [rest @ .., b'/'] if !rest.is_empty() => rest,
+        _ => dir,
+    })
+}
+
+fn is_marker(name: &[u8]) -> bool {
+    [DESCRIPTOR_FILE, INCOMPLETE_FILE].iter().any(|marker| marker.as_bytes() == name)
+}
+
+fn is_hidden(name: &[u8]) -> bool {
+    matches!(name, [b'.' | b'_', ..])
+}
+
+/// Adds the output directories under an input, each with a trailing slash. Errors are ignored,
+/// since listing the input has reported those that matter.
+fn find_outputs(input: &[u8], outputs: &mut BTreeSet<Vec<u8>>) {
+    if is_store(input) {
+        return;
+    }
+    if is_url(input) {
+        let prefix = input.strip_suffix(b"/").unwrap_or(input);
+        let objects = ObjectUrl::parse_verbatim(prefix).and_then(|prefix| prefix.list());
+        for (url, _) in objects.unwrap_or_default() {
+            let (dir, name) = split_path(&url);
+            let mut below = dir.get(prefix.len()..).unwrap_or_default().split(|byte| *byte == b'/');
+            if is_marker(name) && !below.any(is_hidden) {
+                outputs.insert(dir.to_vec());
+            }
+        }
+    } else if path_of(input).exists() {
+        walk(path_of(input), outputs);
+    } else {
+        expand(input).unwrap_or_default().iter().for_each(|name| walk(path_of(name), outputs));
+    }
+}
+
+fn walk(dir: &Path, outputs: &mut BTreeSet<Vec<u8>>) {
+    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+        let name = entry.file_name();
+        if is_marker(name.as_bytes()) {
+            outputs.insert(dir.join("").into_os_string().into_vec());
+        } else if !is_hidden(name.as_bytes()) && entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+            walk(&entry.path(), outputs);
+        }
+    }
+}
