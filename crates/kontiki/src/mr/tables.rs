@@ -115,7 +115,7 @@ pub(super) struct TableArgs {
     /// The handling of rows that equal the header [default: skip, if there are several columns].
     #[arg(long, value_name = "ACTION", value_parser = one_of([("skip", false), ("keep", true)]))]
     repeated_headers: Option<bool>,
-    /// Pad short rows with empty cells, and let a JSON file lack a key.
+    /// Pad short rows with empty cells, and allow a JSON key that no file has.
     #[arg(long)]
     fill_rows: bool,
     /// Treat rows that start with `Total` or a similar word as ordinary data.

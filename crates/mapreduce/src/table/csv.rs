@@ -3,6 +3,7 @@
 use csv_core::{ReadRecordResult, Reader, ReaderBuilder};
 
 use super::options::Escape;
+use super::trim_cell;
 
 /// The cells of a row.
 #[derive(Clone, Copy)]
@@ -17,6 +18,11 @@ pub(super) struct Row<'a> {
 impl<'a> Row<'a> {
     pub(super) fn len(&self) -> usize {
         self.ends.len()
+    }
+
+    /// Returns whether the row's line has a quote, so that a [`RowReader`] has parsed it.
+    pub(super) fn has_quotes(&self) -> bool {
+        self.gap == 0
     }
 
     /// Returns the cell at the given index, or an empty one if the row is shorter.
@@ -132,9 +138,45 @@ impl RowReader {
     }
 }
 
+/// Returns the number of bytes after the closing quote of cell `index` in the row `source`, or
+/// `None` if that cell is not quoted. A [`RowReader`] appends those bytes to the cell.
+pub(super) fn bytes_after_quote(
+    source: &[u8],
+    index: usize,
+    separator: u8,
+    escape: Escape,
+) -> Option<usize> {
+    let (mut rest, mut after_quote) = (source, None);
+    for _ in 0..=index {
+        let is_quoted = rest.starts_with(b"\"");
+        if is_quoted {
+            rest = skip_quoted(rest.get(1..)?, escape);
+        }
+        let end = memchr::memchr(separator, rest).unwrap_or(rest.len());
+        after_quote = is_quoted.then_some(end);
+        rest = rest.get(end + 1..).unwrap_or_default();
+    }
+    after_quote
+}
+
+/// Returns the text after the closing quote.
+fn skip_quoted(mut text: &[u8], escape: Escape) -> &[u8] {
+    loop {
+        text = match text {
+            [b'\\', _, rest @ ..] if escape == Escape::Backslash => rest,
+            [b'"', b'"', rest @ ..] => rest,
+            [b'"', rest @ ..] => return rest,
+            [_, rest @ ..] => rest,
+            [] => return text,
+        };
+    }
+}
+
 /// Writes a cell, quoted if necessary.
 pub(super) fn write_cell(cell: &[u8], out: &mut Vec<u8>) {
-    if !cell.iter().any(|byte| matches!(byte, b',' | b'"' | b'\n' | b'\r')) {
+    if !cell.iter().any(|byte| matches!(byte, b',' | b'"' | b'\n' | b'\r'))
+        && trim_cell(cell).len() == cell.len()
+    {
         return out.extend_from_slice(cell);
     }
     out.push(b'"');

@@ -4,11 +4,14 @@ use memchr::{memmem, memrchr2};
 
 use super::NOT_UTF8;
 use super::cells::evidence::ColumnEvidence;
+use super::cells::number::parse_number;
+use super::conventions::with_evidence;
 use super::header::{Header, Sample, locate_columns};
 use super::layout::{Cells, Layout, Shape};
-use super::location::{TablePart, count_lines, line_end};
-use super::options::{Escape, Format, ReadOptions};
-use super::parser::{PartParser, Projection};
+use super::location::{count_lines, line_end};
+use super::options::{Comments, DecimalMark, Escape, Format, ReadOptions};
+use super::origin::Origin;
+use super::parser::Projection;
 use super::quotes::QuoteTracker;
 use super::schema::Schema;
 
@@ -18,33 +21,91 @@ pub(super) const HEAD_BYTES: usize = 128 * 1024;
 /// The detected separators, in order of preference. The last one is Hive's.
 const SEPARATORS: [u8; 5] = [b',', b';', b'\t', b'|', 1];
 
-/// Detects the layout of a table that starts with `head`.
+/// The hint for a job's output whose first row could be a header.
+pub(super) const OUTPUT_HEADER_HINT: &str =
+    "hint: pass --header-line 1 if each file of this output starts with a header";
+
+/// Detects the layout of a table that starts with `head`, as far as `origin` leaves it open.
 ///
 /// # Errors
 /// Returns a human-readable message if detection fails.
-pub(super) fn detect(head: &[u8], projection: &Projection) -> Result<Layout, String> {
+pub(super) fn detect(
+    head: &[u8],
+    origin: &Origin,
+    projection: &Projection,
+) -> Result<Layout, String> {
     let head = whole_lines(head, HEAD_BYTES);
-    let layout = detect_shape(head, projection)?;
+    let options = &projection.options;
+    let layout = match origin {
+        Origin::Table(schema) => return from_schema(schema, head, projection),
+        Origin::Words(columns) if options.delimiter.is_none_or(|byte| byte == b' ') => {
+            let columns: Vec<String> = columns.iter().map(ToString::to_string).collect();
+            let mut cells = known_cells(b' ', &columns, projection)?;
+            if options.basic.has_no_header {
+                cells.names.clear();
+            }
+            Layout::new(Shape::Cells(cells), 0)
+        }
+        Origin::Words(_) | Origin::Lines => detect_output(head, projection)?,
+        Origin::Foreign { .. } => detect_shape(head, origin, projection)?,
+    };
     Ok(with_evidence(layout, head, projection))
 }
 
-/// Returns the layout of an aggregation's output file that starts with `head`.
-///
-/// # Errors
-/// Returns a human-readable message if a column is missing.
-pub(super) fn from_schema(
-    schema: &Schema,
-    head: &[u8],
+fn known_cells(
+    separator: u8,
+    columns: &[String],
     projection: &Projection,
-) -> Result<Layout, String> {
-    let (places, names) = locate_columns(projection.selected(), &schema.columns)?;
-    let (separator, width) = (b',', schema.columns.len());
-    let cells = Cells { separator, width, places, names, is_job_output: true, ..Cells::default() };
-    Ok(with_evidence(
-        Layout::new(Shape::Cells(cells), 0),
-        whole_lines(head, HEAD_BYTES),
-        projection,
-    ))
+) -> Result<Cells, String> {
+    let (places, names) = locate_columns(projection.selected(), columns)?;
+    let width = columns.len();
+    Ok(Cells { separator, width, places, names, is_job_output: true, ..Cells::default() })
+}
+
+/// Returns the layout of an aggregation's output. Its rows may come from tables with different
+/// conventions, so one row is no evidence for another, and only the recorded conventions count.
+fn from_schema(schema: &Schema, head: &[u8], projection: &Projection) -> Result<Layout, String> {
+    let cells = known_cells(b',', &schema.columns, projection)?;
+    let places = cells.places.clone();
+    let mut layout = with_evidence(Layout::new(Shape::Cells(cells), 0), head, projection);
+    for (evidence, place) in layout.evidence.iter_mut().zip(places) {
+        let recorded = schema.conventions_of(place);
+        let value_type = recorded.value_type.or(evidence.value_type);
+        *evidence = ColumnEvidence { value_type, ..recorded };
+    }
+    Ok(layout)
+}
+
+/// Detects the layout of lines that a job wrote. They have a header only if the user names a
+/// column or the header's line.
+fn detect_output(head: &[u8], projection: &Projection) -> Result<Layout, String> {
+    let options = &projection.options;
+    if options.header_line.is_some() {
+        return detect_shape(head, &Origin::Lines, projection);
+    }
+    if projection.columns.iter().any(|column| column.trim().parse::<usize>().is_err()) {
+        return detect_shape(head, &Origin::Lines, projection).map_err(|message| {
+            format!("{message}\nhint: if this output has no header, select its columns by number")
+        });
+    }
+    let mut bare = projection.clone();
+    bare.options.basic.has_no_header = true;
+    if options.comments == Comments::Detect {
+        bare.options.comments = Comments::None;
+    }
+    let mut layout = detect_shape(head, &Origin::Lines, &bare)
+        .map_err(|message| format!("{message}\n{OUTPUT_HEADER_HINT}"))?;
+    if let Shape::Cells(cells) = &mut layout.shape {
+        cells.is_bare = true;
+        if !options.basic.has_no_header
+            && sample(head, 1, cells.separator, options).has_text_above_numbers()
+        {
+            return Err(format!(
+                "line 1 may be a header\n{OUTPUT_HEADER_HINT}, or else --no-header"
+            ));
+        }
+    }
+    Ok(layout)
 }
 
 /// Returns the whole lines among the first `bytes` bytes, or everything if there are none.
@@ -53,25 +114,7 @@ fn whole_lines(text: &[u8], bytes: usize) -> &[u8] {
     end.and_then(|end| text.get(..=end)).unwrap_or(text)
 }
 
-fn with_evidence(layout: Layout, head: &[u8], projection: &Projection) -> Layout {
-    if projection.typed.is_empty() {
-        return layout;
-    }
-    let mut evidence = vec![ColumnEvidence::default(); projection.columns.len()];
-    let mut parser = PartParser::lenient(TablePart::default(), layout.clone(), projection);
-    // Bad rows are reported when the job reads them.
-    let _ = parser.feed(head, |row| {
-        for &(column, is_compared) in &projection.typed {
-            if let Some(evidence) = evidence.get_mut(column) {
-                evidence.add(row.field(column)?, is_compared, &projection.options);
-            }
-        }
-        Ok(())
-    });
-    Layout { evidence, ..layout }
-}
-
-fn detect_shape(head: &[u8], projection: &Projection) -> Result<Layout, String> {
+fn detect_shape(head: &[u8], origin: &Origin, projection: &Projection) -> Result<Layout, String> {
     let options = &projection.options;
     let mut text = head.strip_prefix(b"\xef\xbb\xbf").unwrap_or(head);
     let offset_of = |text: &[u8]| head.len() - text.len();
@@ -99,10 +142,18 @@ fn detect_shape(head: &[u8], projection: &Projection) -> Result<Layout, String> 
     }
     let start = offset_of(text);
     let line = 1 + count_lines(head.get(..start).unwrap_or_default());
+    // Without a header, `1,5` alone is one number to a user who asks for decimal commas.
+    let is_number =
+        |line: &[u8]| line.trim_ascii().is_empty() || parse_number(line.trim_ascii()).is_ok();
+    if options.basic.decimal == Some(DecimalMark::Comma)
+        && text.split(|byte| *byte == b'\n').all(is_number)
+    {
+        separator.get_or_insert(b';');
+    }
     let separators = separator.as_ref().map_or(&SEPARATORS[..], std::slice::from_ref);
     let sample = |separator: &u8| sample(text, line, *separator, options);
     let samples: Vec<Sample<'_>> = separators.iter().map(sample).collect();
-    let (mut cells, end) = choose_header(&samples, projection.selected()).map_err(|message| {
+    let (mut cells, end) = choose_header(&samples, origin, projection).map_err(|message| {
         if std::str::from_utf8(head).is_err() { NOT_UTF8.to_owned() } else { message }
     })?;
     cells.has_literal_backslashes = options.escape.is_none()
@@ -132,17 +183,64 @@ fn sample<'a>(text: &[u8], line: u64, separator: u8, options: &'a ReadOptions) -
     parse(if has_backslashes { Escape::Backslash } else { Escape::Doubled })
 }
 
-fn choose_header(samples: &[Sample<'_>], columns: Option<&[String]>) -> Result<Header, String> {
+fn choose_header(
+    samples: &[Sample<'_>],
+    origin: &Origin,
+    projection: &Projection,
+) -> Result<Header, String> {
+    let columns = projection.selected();
     let find = |sample: &Sample<'_>| sample.find_header(columns.unwrap_or_default());
     // Prefer the separator that yields the most cells, and the first one on a tie.
     let headers = samples.iter().rev().filter_map(|sample| find(sample).ok().flatten());
     if let Some(header) = headers.max_by_key(|(cells, _)| cells.width) {
         return Ok(header);
     }
-    let likely = samples.iter().rev().max_by_key(|sample| sample.score());
-    let likely = likely.ok_or("the table has no rows")?;
+    let likely = choose_separator(samples, origin, projection)?;
     find(likely)?;
     likely.first_header(columns)
+}
+
+/// Chooses the separator of a table in which no column name has identified it.
+fn choose_separator<'s, 'a>(
+    samples: &'s [Sample<'a>],
+    origin: &Origin,
+    projection: &Projection,
+) -> Result<&'s Sample<'a>, String> {
+    let options = &projection.options.basic;
+    let best = samples.iter().rev().max_by_key(|sample| sample.score());
+    let best = best.ok_or("the table has no rows")?;
+    let (rows, _) = best.score();
+    if rows == 0 {
+        return Ok(best);
+    }
+    let mut rivals: Vec<_> = samples.iter().filter(|sample| sample.score().0 == rows).collect();
+    if let Some(tabs) = samples.iter().find(|sample| sample.separator == b'\t') {
+        let fits = 2 * tabs.score().0 > rows;
+        match origin {
+            Origin::Foreign { is_tsv: true } | Origin::Lines if fits => return Ok(tabs),
+            // The file may have a single column.
+            Origin::Foreign { is_tsv: true } => rivals.push(tabs),
+            _ => {}
+        }
+    }
+    if !options.has_no_header {
+        return Ok(best);
+    }
+    if rivals.iter().any(|sample| !sample.has_unpaired_quote()) {
+        rivals.retain(|sample| !sample.has_unpaired_quote());
+    }
+    if rivals.len() > 1 && options.decimal == Some(DecimalMark::Comma) {
+        rivals.retain(|sample| sample.separator != b',');
+    }
+    match rivals[..] {
+        [only] => Ok(only),
+        [first, second, ..] if projection.reads_cells() => Err(format!(
+            "both `{}` and `{}` could be the delimiter\nhint: pass --delimiter",
+            first.separator.escape_ascii(),
+            second.separator.escape_ascii()
+        )),
+        _ => Ok(best),
+    }
 }
 
 fn skip_line(text: &[u8]) -> Option<&[u8]> {

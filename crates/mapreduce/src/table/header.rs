@@ -1,6 +1,7 @@
 //! Detection of a delimited table's separator and header, and lookup of columns.
 
 use super::cells::number::parse_number;
+use super::cells::values::Field;
 use super::csv::RowReader;
 use super::layout::{Cells, missing_column_error, names_match};
 use super::location::count_lines;
@@ -37,7 +38,7 @@ impl SampleRow {
 
 /// The first rows of a text, parsed with a candidate separator.
 pub(super) struct Sample<'a> {
-    separator: u8,
+    pub(super) separator: u8,
     escape: Escape,
     options: &'a ReadOptions,
     rows: Vec<SampleRow>,
@@ -101,6 +102,23 @@ impl<'a> Sample<'a> {
     pub(super) fn irregular_rows(&self) -> usize {
         let widths = self.widths();
         widths.len() - most_common(&widths).0
+    }
+
+    /// Returns whether a cell has an unpaired quote, as when the separator cuts a quoted cell.
+    pub(super) fn has_unpaired_quote(&self) -> bool {
+        self.rows.iter().flat_map(|row| &row.cells).any(|cell| cell.matches('"').count() % 2 == 1)
+    }
+
+    /// Returns whether the first row has no number, and has text above a column of numbers.
+    pub(super) fn has_text_above_numbers(&self) -> bool {
+        let mut rows = self.rows.iter().filter(|row| !row.may_be_comment);
+        let Some(first) = rows.next().filter(|row| row.number().is_none()) else { return false };
+        let has_value = |cell: &&String| !Field::Cell(cell.as_bytes()).is_missing(self.options);
+        first.cells.iter().enumerate().filter(|(_, cell)| has_value(cell)).any(|(index, _)| {
+            let mut below =
+                rows.clone().filter_map(|row| row.cells.get(index)).filter(has_value).peekable();
+            below.peek().is_some() && below.all(|cell| parse_number(cell.as_bytes()).is_ok())
+        })
     }
 
     /// Finds the header by the names in `columns`. Returns `None` if there are no names, or no

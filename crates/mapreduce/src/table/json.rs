@@ -27,7 +27,11 @@ impl<'a> JsonField<'a> {
     pub(super) fn text(&self) -> Option<(Cow<'a, str>, bool)> {
         let raw = self.value?.get();
         match raw.as_bytes().first() {
-            Some(b'"') => serde_json::from_str::<Text<'a>>(raw).ok().map(|text| (text.0, true)),
+            Some(b'"') => {
+                let text = serde_json::from_str::<Text<'a>>(raw).map(|text| text.0);
+                let repaired = |_| serde_json::from_slice(&repair(raw.as_bytes())).map(Cow::Owned);
+                Some((text.or_else(repaired).unwrap_or(Cow::Borrowed(raw)), true))
+            }
             _ if raw == "null" => None,
             _ => Some((Cow::Borrowed(raw), false)),
         }
@@ -36,8 +40,47 @@ impl<'a> JsonField<'a> {
 
 /// Returns the keys of the object in `line`.
 pub(super) fn keys(line: &[u8]) -> Vec<String> {
-    let object = serde_json::from_slice::<BTreeMap<String, IgnoredAny>>(line);
+    let object = serde_json::from_slice::<BTreeMap<String, IgnoredAny>>(&repair(line));
     object.unwrap_or_default().into_keys().collect()
+}
+
+/// Rewrites what Python and JavaScript emit but `serde_json` rejects. `NaN` and the infinities
+/// become strings, and an unpaired surrogate becomes U+FFFD.
+#[cold]
+pub(super) fn repair(mut text: &[u8]) -> Vec<u8> {
+    const NON_FINITE: [&[u8]; 3] = [b"NaN", b"Infinity", b"-Infinity"];
+    let (mut out, mut is_in_string) = (Vec::with_capacity(text.len()), false);
+    while let Some(&first) = text.first() {
+        let mut length = 1;
+        if is_in_string && first == b'\\' {
+            length = match (escaped_unit(text), text.get(6..).and_then(escaped_unit)) {
+                (Some(0xd800..=0xdbff), Some(0xdc00..=0xdfff)) => 12,
+                (Some(0xd800..=0xdfff), _) => {
+                    out.extend_from_slice(b"\\ufffd");
+                    text = text.get(6..).unwrap_or_default();
+                    continue;
+                }
+                _ => 2,
+            };
+        } else if !is_in_string
+            && let Some(word) = NON_FINITE.iter().find(|word| text.starts_with(word))
+        {
+            out.extend([b"\"", *word, b"\""].concat());
+            text = text.get(word.len()..).unwrap_or_default();
+            continue;
+        }
+        is_in_string ^= first == b'"';
+        let (copied, rest) = text.split_at(length.min(text.len()));
+        out.extend_from_slice(copied);
+        text = rest;
+    }
+    out
+}
+
+/// Parses the `\uXXXX` at the start of `text`.
+fn escaped_unit(text: &[u8]) -> Option<u16> {
+    let digits = text.strip_prefix(b"\\u")?.get(..4)?;
+    u16::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok()
 }
 
 #[derive(serde::Deserialize)]

@@ -51,8 +51,10 @@ pub(super) struct Cells {
     pub(super) header_line: u64,
     /// Whether some line starts with `#` and cannot be a row.
     pub(super) has_comments: bool,
-    /// Whether an aggregation wrote the file, so that nothing needs to be guessed.
+    /// Whether a built-in job wrote the file, so that nothing needs to be guessed.
     pub(super) is_job_output: bool,
+    /// Whether user code wrote the file as bare rows, without a header, comments or totals.
+    pub(super) is_bare: bool,
 }
 
 impl Layout {
@@ -72,7 +74,9 @@ impl Layout {
     }
 
     pub(super) fn has_quotes(&self, options: &ReadOptions) -> bool {
-        self.cells().is_some_and(|cells| cells.is_job_output || !options.basic.has_no_quotes)
+        self.cells().is_some_and(|cells| {
+            if cells.is_job_output { !cells.is_words() } else { !options.basic.has_no_quotes }
+        })
     }
 
     /// Returns the quoting rules that constrain splits, or `None` if any line boundary will do.
@@ -82,15 +86,19 @@ impl Layout {
     }
 
     /// Describes the guesses behind the layout, each with the flag that overrides it.
-    pub(super) fn describe(&self, columns: &[String]) -> Option<String> {
+    pub(super) fn describe(&self, columns: &[String], typed: &[(usize, bool)]) -> Option<String> {
         let mut facts = match &self.shape {
             Shape::Empty | Shape::Archive => return None,
             Shape::Json => vec!["JSON Lines (--format)".to_owned()],
             Shape::Cells(cells) if cells.is_job_output => return Some("a job's output".into()),
             Shape::Cells(cells) => cells.describe(),
         };
-        for (evidence, column) in self.evidence.iter().zip(columns) {
-            let guess = match (evidence.value_type, evidence.mark, evidence.date_order) {
+        let parsed = typed
+            .iter()
+            .filter_map(|(index, _)| self.evidence.get(*index).zip(columns.get(*index)));
+        for (evidence, column) in parsed {
+            let mark = evidence.mark.or(evidence.assumed_mark());
+            let guess = match (evidence.value_type, mark, evidence.date_order) {
                 (Some(ValueType::Text), ..) => "text (--type)",
                 (Some(ValueType::Date), _, None) => "dates (--type)",
                 (Some(ValueType::Date), _, Some(DateOrder::DayFirst)) => "day first (--dates)",
@@ -109,10 +117,19 @@ impl Layout {
 }
 
 impl Cells {
+    /// Returns whether the rows come from a job such as `wc`. They have no quotes, and their last
+    /// cell takes the rest of the line.
+    pub(super) fn is_words(&self) -> bool {
+        self.is_job_output && self.separator == b' '
+    }
+
     fn describe(&self) -> Vec<String> {
         let mut facts =
             vec![format!("delimiter `{}` (--delimiter)", self.separator.escape_ascii())];
         match self.header_line {
+            0 if self.is_bare => {
+                facts.push("a job's output without a header (--header-line)".into())
+            }
             0 => {}
             1 => facts.push("header in line 1 (--no-header)".into()),
             line => facts

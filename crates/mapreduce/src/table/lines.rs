@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::layout::Layout;
 use super::location::TablePart;
 use super::options::{ReadOptions, TableOptions};
+use super::origin::Origin;
 use super::parser::Projection;
 use super::reader::TableReader;
 use super::rows::{TableRow, Values};
@@ -72,7 +73,9 @@ impl RowFormat {
         task: u32,
         record_bytes_max: usize,
     ) -> Result<PartLines<'a>, TaskError> {
-        let layout = detect_file(files, &whole_file(part), &self.projection(), false);
+        let layout = Origin::of(files, &part.name).and_then(|origin| {
+            Ok(detect_file(files, &whole_file(part), &origin, &self.projection())?.0)
+        });
         let path = || String::from_utf8_lossy(&part.name).into_owned();
         Ok(PartLines {
             layout: layout.map_err(|source| TaskError::Input { path: path(), source })?,

@@ -11,16 +11,20 @@
 
 mod aggregation;
 mod bad_rows;
+mod bare_parts;
 mod cells;
+mod conventions;
 mod csv;
 mod detection;
 mod header;
 mod json;
+mod json_keys;
 mod layout;
 mod lines;
 mod location;
 mod mapper;
 mod options;
+mod origin;
 mod parser;
 mod quotes;
 mod reader;

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::bad_rows::BadRow;
 use super::csv::{Row, RowReader, split_unquoted};
 use super::json::{self, JsonField};
-use super::layout::{Layout, Shape, missing_column_error};
+use super::layout::{Layout, Shape};
 use super::location::{RowLocation, TablePart, after_line_ending, count_lines, line_end};
 use super::options::{Comments, ReadOptions};
 use super::quotes::QuoteTracker;
@@ -49,6 +49,11 @@ impl Projection {
     pub(super) fn new(columns: Option<&[String]>, options: ReadOptions) -> Self {
         let is_all = columns.is_none();
         Self { columns: columns.unwrap_or_default().to_vec(), is_all, options, ..Self::default() }
+    }
+
+    /// Returns whether the job reads any cell, and does not just count rows.
+    pub(super) fn reads_cells(&self) -> bool {
+        self.is_all || !self.columns.is_empty()
     }
 
     /// Returns the columns, or `None` for all.
@@ -97,9 +102,6 @@ struct RowFilter {
     collects_bad_rows: bool,
     bad_rows: Vec<BadRow>,
     counters: Counters,
-    /// The requested JSON keys that no object has had yet, by column.
-    missing_keys: Vec<usize>,
-    first_object: Vec<u8>,
 }
 
 impl PartParser {
@@ -117,8 +119,6 @@ impl PartParser {
             collects_bad_rows: projection.options.bad_rows_max > 0,
             bad_rows: Vec::new(),
             counters: Counters::default(),
-            missing_keys: (0..projection.columns.len()).collect(),
-            first_object: Vec::new(),
         };
         let reader = RowReader::new(separator, has_quotes, escape);
         PartParser {
@@ -148,24 +148,6 @@ impl PartParser {
         &self.rows.counters
     }
 
-    /// Checks that each requested JSON key has occurred, so that a misspelt one is not read as null.
-    pub(super) fn check_keys(&self) -> Result<(), String> {
-        let RowFilter { projection, missing_keys, first_object, .. } = &self.rows;
-        let missing = missing_keys.first().and_then(|column| projection.columns.get(*column));
-        match missing.filter(|_| !first_object.is_empty() && !projection.options.basic.fills_rows) {
-            Some(column) => Err(format!(
-                "{}\nhint: pass --fill-rows if a file may lack the key",
-                missing_column_error(column, &json::keys(first_object))
-            )),
-            None => Ok(()),
-        }
-    }
-
-    /// Returns whether a JSON object has been read.
-    pub(super) fn has_seen_object(&self) -> bool {
-        !self.rows.first_object.is_empty()
-    }
-
     /// Parses whole lines, and passes each completed row to `on_row`.
     pub(super) fn feed(
         &mut self,
@@ -177,8 +159,9 @@ impl PartParser {
         self.next += bytes.len() as u64;
         let (preamble, mut rest) = bytes.split_at(preamble);
         self.lines += count_lines(preamble);
-        let separator = match &self.rows.layout.shape {
-            Shape::Cells(cells) => cells.separator,
+        let (separator, width_max) = match &self.rows.layout.shape {
+            Shape::Cells(cells) if cells.is_words() => (cells.separator, cells.width),
+            Shape::Cells(cells) => (cells.separator, usize::MAX),
             Shape::Json => return self.feed_json(rest, &mut on_row),
             Shape::Empty | Shape::Archive => return Ok(()),
         };
@@ -194,6 +177,10 @@ impl PartParser {
                 line_end(rest).1
             } else if let Some(end) = split_unquoted(rest, separator, quote, &mut self.ends) {
                 let text = rest.get(..end).unwrap_or_default();
+                if self.ends.len() > width_max {
+                    self.ends.truncate(width_max.saturating_sub(1));
+                    self.ends.push(end);
+                }
                 self.rows.add(
                     Row { text, ends: &self.ends, gap: 1 },
                     text,
@@ -233,7 +220,8 @@ impl PartParser {
         let escape = cells.map(|cells| cells.escape).unwrap_or_default();
         let mut quotes = QuoteTracker::new(cells.map(|cells| cells.separator), escape);
         quotes.scan(text);
-        let source = text.trim_ascii_end();
+        let source = text.strip_suffix(b"\n").unwrap_or(text);
+        let source = source.strip_suffix(b"\r").unwrap_or(source);
         match quotes.error_offset() {
             _ if quotes.is_inside() => return Err(location.error(UNTERMINATED)),
             // A stray quote may have joined several rows, which must not count as one bad row.
@@ -351,33 +339,31 @@ impl RowFilter {
     ) -> Result<(), UserError> {
         self.has_seen_data = true;
         let indexes = self.layout.cells().map_or(&[][..], |cells| &cells.places);
-        let values = Values::Cells { row, indexes, has_quotes: self.has_quotes };
+        let values = Values::Cells { row, source, indexes, has_quotes: self.has_quotes };
         match on_row(&TableRow { values, location: self.location(line), layout: &self.layout }) {
             Ok(()) => Ok(()),
             Err(error) => self.reject(error, source, line),
         }
     }
 
-    fn add_object(
-        &mut self,
-        text: &[u8],
-        line: u64,
-        on_row: &mut impl OnRow,
-    ) -> Result<(), UserError> {
+    fn add_object(&self, text: &[u8], line: u64, on_row: &mut impl OnRow) -> Result<(), UserError> {
         let columns = &self.projection.columns;
+        let repaired;
         let mut fields = vec![JsonField::default(); columns.len()];
-        if let Err(error) = json::extract_fields(text, columns, &mut fields) {
+        let mut extracted = json::extract_fields(text, columns, &mut fields);
+        if extracted.is_err() {
+            repaired = json::repair(text);
+            fields.fill(JsonField::default());
+            extracted = json::extract_fields(&repaired, columns, &mut fields);
+        }
+        if let Err(error) = extracted {
             if std::str::from_utf8(text).is_err() {
                 return Err(self.location(line).error(NOT_UTF8));
             }
             return Err(self.location(line).error(&format!("invalid JSON object: {error}")));
         }
-        if self.first_object.is_empty() {
-            self.first_object = text.to_vec();
-        }
-        self.missing_keys.retain(|column| !fields.get(*column).is_some_and(JsonField::is_present));
         let texts: Vec<_> = fields.iter().map(JsonField::text).collect();
-        let values = Values::Object { line: text, texts: &texts };
+        let values = Values::Object { line: text, fields: &fields, texts: &texts };
         on_row(&TableRow { values, location: self.location(line), layout: &self.layout })
     }
 

@@ -5,6 +5,7 @@ use super::bad_rows::BadRow;
 use super::detection::{HEAD_BYTES, detect};
 use super::layout::{Layout, Shape};
 use super::location::TablePart;
+use super::origin::Origin;
 use super::parser::{OnRow, PartParser, Projection};
 use crate::api::Batch;
 use crate::api::counters::Counters;
@@ -18,7 +19,6 @@ struct Current {
     /// The parser, or `None` while an archive member's head is being collected.
     parser: Option<PartParser>,
     head: Vec<u8>,
-    is_member: bool,
 }
 
 /// A reader that turns batches into rows.
@@ -47,8 +47,7 @@ impl TableReader {
     pub(super) fn start(&mut self, part: TablePart, layout: &Layout) {
         let is_member = layout.shape == Shape::Archive;
         let parser = (!is_member).then(|| self.parser(&part, layout.clone()));
-        self.current =
-            Some(Current { next: part.start, part, parser, head: Vec::new(), is_member });
+        self.current = Some(Current { next: part.start, part, parser, head: Vec::new() });
     }
 
     fn parser(&self, part: &TablePart, layout: Layout) -> PartParser {
@@ -78,8 +77,10 @@ impl TableReader {
         let Some(current) = self.current.as_ref().filter(|current| current.parser.is_none()) else {
             return Ok(());
         };
-        let layout = detect(&current.head, &self.projection)?;
-        if let Some(description) = layout.describe(&self.projection.columns) {
+        let origin = Origin::from_name(current.part.name.as_bytes());
+        let layout = detect(&current.head, &origin, &self.projection)?;
+        if let Some(description) = layout.describe(&self.projection.columns, &self.projection.typed)
+        {
             self.counters.add(LAYOUT_COUNTER_GROUP, &description, 1);
         }
         let parser = self.parser(&current.part, layout);
@@ -90,12 +91,8 @@ impl TableReader {
     /// Finishes the current part, if there is one.
     pub(super) fn finish(&mut self, on_row: &mut impl OnRow) -> Result<(), UserError> {
         self.detect_member(on_row)?;
-        if let Some(Current { parser: Some(parser), is_member, .. }) = &mut self.current {
+        if let Some(Current { parser: Some(parser), .. }) = &mut self.current {
             parser.finish(on_row)?;
-            // The keys of a file were checked during planning.
-            if *is_member {
-                parser.check_keys()?;
-            }
             self.counters.add_all(parser.counters());
             self.bad_rows.append(&mut parser.take_bad_rows());
         }

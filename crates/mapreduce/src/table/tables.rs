@@ -5,17 +5,21 @@ use std::io;
 
 use serde::{Deserialize, Serialize};
 
-use super::detection::{detect, from_schema};
+use super::bare_parts::{BareParts, FirstLine};
+use super::conventions::withdraw_contradicted_defaults;
+use super::detection::detect;
+use super::json_keys::KeySearch;
 use super::layout::{Layout, Shape};
 use super::location::TablePart;
 use super::options::TableOptions;
-use super::parser::{PartParser, Projection};
-use super::schema::Schema;
+use super::origin::Origin;
+use super::parser::Projection;
 use super::splits::{FirstLines, align};
 use super::unreadable;
 use crate::api::Batch;
 use crate::input::{BatchReader, InputFiles, InputSource, plan};
 use crate::input_plan::{InputError, InputFile, MapTask, Part};
+use crate::output::names::{is_part, split_path};
 use crate::storage::objects::is_url;
 use crate::storage::store::is_store;
 
@@ -29,7 +33,7 @@ pub struct Tables {
     #[serde(flatten)]
     pub(super) projection: Projection,
     /// The distinct layouts.
-    layouts: Vec<Layout>,
+    pub(super) layouts: Vec<Layout>,
     /// The index into `layouts` for each file.
     files: Vec<u32>,
     lines: FirstLines,
@@ -60,25 +64,67 @@ impl Tables {
     ) -> Result<Tables, InputError> {
         let (mut layouts, mut numbers, mut indexes) = (Vec::new(), HashMap::new(), Vec::new());
         let opener = InputFiles::default();
-        for file in files {
-            let whole = plan(std::slice::from_ref(file), u64::MAX / 2);
-            let layout = match whole.first().and_then(|task| task.parts.first()) {
-                Some(part) => detect_file(&opener, part, &projection, true),
-                None => Ok(Layout::new(Shape::Empty, 0)),
-            };
-            let layout = layout.map_err(|source| unreadable(&file.name, source))?;
-            indexes.push(*numbers.entry(layout).or_insert_with_key(|layout: &Layout| {
-                layouts.push(layout.clone());
-                layouts.len() as u32 - 1
-            }));
+        let mut has_outputs = false;
+        let is_same_output = |a: &InputFile, b: &InputFile| {
+            is_part(&a.name) && is_part(&b.name) && split_path(&a.name).0 == split_path(&b.name).0
+        };
+        for siblings in files.chunk_by(is_same_output) {
+            let Some(InputFile { name, .. }) = siblings.first() else { continue };
+            if is_store(name) {
+                return Err(unreadable(
+                    name,
+                    io::Error::other("a Kontiki store cannot be read as a table"),
+                ));
+            }
+            let origin = Origin::of(&opener, name).map_err(|source| unreadable(name, source))?;
+            has_outputs |= !matches!(origin, Origin::Foreign { .. });
+            let mut bare_parts = BareParts::default();
+            for file in siblings {
+                let detected = match whole_part(file) {
+                    Some(part) => detect_file(&opener, &part, &origin, &projection),
+                    None => Ok((Layout::new(Shape::Empty, 0), FirstLine::default())),
+                };
+                let (layout, line) = detected.map_err(|source| unreadable(&file.name, source))?;
+                bare_parts.add(&layout, line);
+                indexes.push(*numbers.entry(layout).or_insert_with_key(|layout: &Layout| {
+                    layouts.push(layout.clone());
+                    layouts.len() as u32 - 1
+                }));
+            }
+            bare_parts
+                .check(&projection)
+                .map_err(|message| unreadable(name, io::Error::other(message)))?;
         }
-        if let ([Layout { shape: Shape::Empty, .. }], Some(file)) = (&layouts[..], files.first()) {
+        // An empty output is a valid result, but an empty export is probably a mistake.
+        if let ([Layout { shape: Shape::Empty, .. }], Some(file)) = (&layouts[..], files.first())
+            && !has_outputs
+        {
             return Err(unreadable(&file.name, io::Error::other("the file is empty")));
         }
+        withdraw_contradicted_defaults(&mut layouts, projection.columns.len());
         let (lines, ends) = Default::default();
         let mut tables = Tables { projection, layouts, files: indexes, lines, ends };
+        tables.check_keys(&opener, files)?;
         tables.align(tasks).map_err(|source| unreadable(b"the input", source))?;
         Ok(tables)
+    }
+
+    /// Checks that each requested JSON key occurs in some file.
+    fn check_keys(&self, opener: &InputFiles, files: &[InputFile]) -> Result<(), InputError> {
+        if self.layouts.iter().any(|layout| layout.cells().is_some()) {
+            return Ok(());
+        }
+        let mut keys = KeySearch::new(&self.projection);
+        for (number, file) in (0..).zip(files) {
+            if !keys.is_done()
+                && let Some((part, layout)) = whole_part(file).zip(self.layout(number))
+            {
+                let batches = open_file(opener, &part);
+                keys.search(batches.map_err(|source| unreadable(&file.name, source))?, layout);
+            }
+        }
+        let name = if let [only] = files { &only.name[..] } else { b"the input" };
+        keys.error().map_or(Ok(()), |message| Err(unreadable(name, io::Error::other(message))))
     }
 
     fn align(&mut self, tasks: &mut [MapTask]) -> io::Result<()> {
@@ -118,8 +164,11 @@ impl Tables {
     /// Describes the detected layouts of `files`, one line for each. The layouts of archive members
     /// are reported in the job's counters instead.
     pub fn describe(&self, files: &[InputFile]) -> Vec<String> {
-        let descriptions: Vec<Option<String>> =
-            self.layouts.iter().map(|layout| layout.describe(&self.projection.columns)).collect();
+        let descriptions: Vec<Option<String>> = self
+            .layouts
+            .iter()
+            .map(|layout| layout.describe(&self.projection.columns, &self.projection.typed))
+            .collect();
         let mut by_description: BTreeMap<&str, (usize, usize)> = BTreeMap::new();
         for (file, layout) in self.files.iter().enumerate() {
             if let Some(Some(description)) = descriptions.get(*layout as usize) {
@@ -148,42 +197,25 @@ pub(super) fn open_file<'a>(files: &InputFiles, whole: &'a Part) -> io::Result<B
     Ok(reader.separate_members(true))
 }
 
-/// Detects the layout of the file that the part `whole` covers. With `checks_keys`, a JSON file is
-/// read until each requested key has occurred.
+/// Returns a part that covers all of `file`.
+fn whole_part(file: &InputFile) -> Option<Part> {
+    plan(std::slice::from_ref(file), u64::MAX / 2).into_iter().flat_map(|task| task.parts).next()
+}
+
+/// Detects the layout of the file that the part `whole` covers.
 pub(super) fn detect_file(
     files: &InputFiles,
     whole: &Part,
+    origin: &Origin,
     projection: &Projection,
-    checks_keys: bool,
-) -> io::Result<Layout> {
-    if is_store(&whole.name) {
-        return Err(io::Error::other("a Kontiki store cannot be read as a table"));
-    }
-    let schema = Schema::beside(files, &whole.name)?;
+) -> io::Result<(Layout, FirstLine)> {
     let mut reader = open_file(files, whole)?;
-    let mut batch = reader.next_batch().map_err(io::Error::other)?;
+    let batch = reader.next_batch().map_err(io::Error::other)?;
     if batch.is_some_and(|batch| batch.source.name != whole.name) {
-        return Ok(Layout::new(Shape::Archive, 0));
+        return Ok((Layout::new(Shape::Archive, 0), FirstLine::default()));
     }
     let head = batch.map(|batch| batch.bytes).unwrap_or_default();
-    let layout = match schema {
-        Some(schema) => from_schema(&schema, head, projection),
-        None => detect(head, projection),
-    };
-    let layout = layout.map_err(io::Error::other)?;
-    if checks_keys && layout.shape == Shape::Json {
-        let mut parser = PartParser::lenient(TablePart::default(), layout.clone(), projection);
-        while let Some(Batch { bytes, .. }) = batch {
-            parser.feed(bytes, |_| Ok(())).map_err(io::Error::other)?;
-            parser.take_bad_rows();
-            if parser.has_seen_object() && parser.check_keys().is_ok() {
-                break;
-            }
-            batch = reader.next_batch().map_err(io::Error::other)?;
-        }
-        parser.check_keys().map_err(io::Error::other)?;
-    }
-    Ok(layout)
+    Ok((detect(head, origin, projection).map_err(io::Error::other)?, FirstLine::of(head)))
 }
 
 /// Returns the offset at which a plain file's text ends, before any blank rows.

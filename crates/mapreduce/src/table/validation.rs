@@ -52,8 +52,17 @@ pub(super) fn classify(
         return check_width(row, cells.width, false).map(|()| RowKind::Data);
     }
     let first = trim_cell(row.cell(0));
-    if first.is_empty() && row.iter().all(|cell| trim_cell(cell).is_empty()) {
+    // Whitespace in quotes is data.
+    let is_blank = |cell: &[u8]| if row.has_quotes() { cell } else { trim_cell(cell) }.is_empty();
+    if first.is_empty() && row.iter().all(is_blank) && (!cells.is_bare || row.len() == 1) {
         return Ok(RowKind::Blank);
+    }
+    if cells.is_bare && !options.skips_totals {
+        // Lines of any shape can be counted.
+        if !cells.places.is_empty() {
+            check_width(row, cells.width, options.basic.fills_rows)?;
+        }
+        return Ok(RowKind::Data);
     }
     if may_be_header(first, &cells.header) && is_repeated_header(row, cells, options)? {
         return Ok(RowKind::RepeatedHeader);

@@ -63,6 +63,8 @@ fn dialect() -> impl Strategy<Value = Dialect> {
     (syntax, any::<[bool; 3]>(), prop::bool::weighted(0.03)).prop_map(
         |((separator, order, line_ending, preamble, decimal, insertion), flags, has_totals)| {
             let [has_thousands, has_backslashes, quotes_all] = flags;
+            // Between commas, `1.000` is one.
+            let has_thousands = has_thousands && (separator, decimal) != (Some(","), ",");
             Dialect {
                 separator,
                 order,

@@ -147,7 +147,7 @@ fn ambiguous_input_is_rejected_with_location() {
         (with("id,", "city,"), &["columns 1 and 2"]),
         (with("id,city", "City,CITY"), &["columns 1 and 2"]),
         (CLEAN.chars().map(|c| c as u8).collect(), &["line 2", "UTF-8", "latin1"]),
-        (b"city,amount\nKoeln,1.234\n".into(), &["`1.234`", "line 2", "--decimal"]),
+        (b"city;amount\nKoeln;1.234\n".into(), &["`1.234`", "line 2", "--decimal"]),
         (b"".into(), &["empty"]),
     ];
     for (bytes, expected) in forms {
@@ -225,6 +225,7 @@ fn never_compares_values_in_a_misleading_order() {
         (&["v\noops\n12\n"], "--bad-rows"),
         (&["v\nNaN\n"], "--bad-rows"),
         (&["v\n01/02/2025\n"], "--dates"),
+        (&["v\n12/1/19\n"], "--dates"),
         (&["v\n1\n", "v\nword\n"], "--type"),
         (&["v\nv\n"], "--repeated-headers"),
         (&["{\"w\":1}\n"], "no column `v`"),

@@ -46,7 +46,9 @@ fn books(server: &S3Server, dir: &Path) -> Vec<u8> {
 }
 
 fn merged_output(server: &S3Server, prefix: &str) -> Vec<u8> {
-    sorted(&server.objects(prefix).into_values().flatten().collect::<Vec<u8>>())
+    let mut objects = server.objects(prefix);
+    objects.retain(|key, _| !key.ends_with("/.output.json"));
+    sorted(&objects.into_values().flatten().collect::<Vec<u8>>())
 }
 
 /// Covers paginated listings, glob patterns, splits within objects, threads and processes.
@@ -63,8 +65,27 @@ fn job_reads_and_writes_bucket() {
         succeed(run(&server.url(), &[&arguments[..], more].concat()));
         assert!(merged_output(&server, &format!("out/{name}/")) == expected, "{name}");
     }
-    assert_eq!(server.objects("out/threads/").len(), 5);
+    assert_eq!(server.objects("out/threads/mr-out-").len(), 5);
     assert_eq!(server.uploads_open(), 0);
+}
+
+#[test]
+fn descriptor_in_a_bucket_gives_columns_and_completeness() {
+    let server = S3Server::start();
+    server.put("in/text", "b a b\n");
+    let (input, output) = (format!("s3://{BUCKET}/in"), format!("s3://{BUCKET}/out"));
+    let job = |arguments: &[&str], output: &str| {
+        run(&server.url(), &[arguments, &["--input", &input, "--output", output]].concat())
+    };
+    let sum = ["sum", "--of", "count", "--input", &output, "--output-file", "-"];
+    let sum = || run(&server.url(), &sum).output().expect("run kontiki");
+    succeed(job(&["wc"], &format!("{output}/a")));
+    assert_eq!(sum().stdout, b"sum_count\n3\n");
+    // This job was killed before its first part, so it can run again.
+    server.put("out/b/.output.json", r#"{"content":"lines","unfinished":true}"#);
+    assert!(stderr(&sum()).contains("out/b is not complete"));
+    succeed(job(&["wc"], &format!("{output}/b")));
+    assert_eq!(sum().stdout, b"sum_count\n6\n");
 }
 
 /// Multipart uploads and ranged downloads are byte-exact, despite 503 responses and connections
@@ -84,7 +105,7 @@ fn retries_transient_failures() {
     assert_eq!(server.failures_left(), 0, "all injected failures occurred");
     assert!(server.parts() >= 2, "{} parts", server.parts());
     let objects = server.objects("out/");
-    assert_eq!(objects.keys().collect::<Vec<_>>(), ["out/mr-out-0"]);
+    assert_eq!(objects.keys().collect::<Vec<_>>(), ["out/.output.json", "out/mr-out-0"]);
     assert!(objects["out/mr-out-0"] == lines);
 }
 

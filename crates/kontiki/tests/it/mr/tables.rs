@@ -50,6 +50,79 @@ fn one_pass_computes_several_aggregates_in_any_mode() {
     );
 }
 
+/// Runs a query over `files`, and expects its rows, or an error with some text.
+fn check(files: &[(&str, &str)], query: &str, expected: Result<&str, &str>) {
+    let dir = Directory::with_files(files);
+    // The members of an archive follow the same rules.
+    for (setup, input) in [("", "*.*"), ("rm -rf out; tar cf packed *.*;", "packed")] {
+        let script = format!("{setup} mr run {query} --input {input} --output out; mr cat out");
+        match expected {
+            Ok(rows) => assert_eq!(dir.succeed(&script).0, rows, "{script} over {files:?}"),
+            Err(text) => dir.fail(&script, &[text]),
+        }
+    }
+}
+
+#[test]
+fn delimiter_is_not_guessed_if_two_fit() {
+    let (cities, count) = ("Paris, FR\t3\nParis, US\t4\n", "count --by 1 --no-header");
+    check(&[("a.tsv", cities)], count, Ok("\"Paris, FR\",1\n\"Paris, US\",1\n"));
+    check(&[("a.txt", cities)], count, Err("--delimiter"));
+    check(&[("a.tsv", "Paris, FR\n")], count, Err("--delimiter"));
+    check(&[("a.csv", "x,\"a;b\"\n")], count, Ok("x,1\n"));
+    let sum = "sum --no-header --decimal comma --of";
+    check(&[("a.csv", "ann;1,5\nbob;3,25\n")], &format!("{sum} 2"), Ok("4.75\n"));
+    check(&[("a.csv", "1,5\n3,25\n")], &format!("{sum} 1"), Ok("4.75\n"));
+}
+
+#[test]
+fn three_decimals_follow_the_rest_of_the_table() {
+    let late = format!("k,v\na,4.001\n{}a,\"0,5\"\n", "a long name of a group,0\n".repeat(6000));
+    for (text, expected) in [
+        ("v\tw\n4.001\t0.5\n", Ok("4.001\n")),
+        ("v;w\n4,001;0,5\n", Ok("4.001\n")),
+        ("k,v\na,4.001\n", Ok("4.001\n")),
+        ("{\"v\":\"4.001\"}\n", Ok("4.001\n")),
+        ("k,v\na,4.001\nb,\"0,5\"\n", Ok("4001.5\n")),
+        ("k,v\na,\"4,001\"\n", Err("--decimal")),
+        ("v,w\n4.001,\"0,5\"\n", Err("--decimal")),
+        ("rank;v\n1.;4.001\n", Err("--decimal")),
+        (&late, Err("--decimal")),
+    ] {
+        check(&[("a.txt", text)], "sum --of v", expected);
+    }
+    check(&[("a.csv", "avg_v\n1.125\n")], "sum --of avg_v", Ok("1.125\n"));
+}
+
+#[test]
+fn whitespace_in_quotes_is_data() {
+    let table =
+        [("a.csv", "n,k\n\" 1 \",\" a\"\n\"2\", a \n4,\" a\" \n8, \" a\"\n16,\"\"\"b\"\" \"\r\n")];
+    check(&table, "sum --by k --of n", Ok("\" a\",13\n\"\"\"b\"\" \",16\na,2\n"));
+    let objects = [("a.jsonl", "{\"k\":\" x\"}\n{\"k\":\"x\"}\n")];
+    check(&objects, "distinct --of k --min k", Ok("2,\" x\"\n"));
+    check(&objects, "--columns k --mapper cat --reduces 0", Ok(" x\nx\n"));
+}
+
+#[test]
+fn reads_json_as_programs_write_it() {
+    let files = [
+        ("a.jsonl", r#"{"k":"NaN \ud83d\ude00\ud83d","loss":NaN,"\udc00":[-Infinity]}"#),
+        ("b.jsonl", r#"{"k":"\ude00\\ud83d","v":2}"#),
+    ];
+    check(&files, "sum --by k --of v", Ok("NaN \u{1f600}\u{fffd},\n\u{fffd}\\ud83d,2\n"));
+    check(&files, "sum --of w", Err("no column `w`"));
+    check(&files, "sum --of loss", Err("`NaN` in column `loss`"));
+    check(&files, "count --of loss --null NaN", Ok("0\n"));
+}
+
+#[test]
+fn two_digit_years_need_the_date_order() {
+    let files = [("a.csv", "day\n12/1/19\n9/30/19\n1/2/99\n")];
+    check(&files, "max --of day", Err("--dates mdy"));
+    check(&files, "max --of day --min day --dates mdy", Ok("12/1/19,1/2/99\n"));
+}
+
 #[test]
 fn column_name_may_contain_a_comma() {
     let dir = Directory::with_files(&[("a.csv", "\"City, State\",n\n\"Reno, NV\",1\n")]);
@@ -112,10 +185,10 @@ fn documented_join_works() {
     let (recipe, _) = recipe.split_once("```").expect("its end");
     let dir = Directory::with_files(&[
         ("customers.csv", "name,id\n\"Lee, Ann\",1\nBo,2\nCy,3\n"),
-        ("orders.csv", "customer,amount\n2,5\n1,7\n2,0.5\n9,1\n"),
+        ("orders.csv", "customer,amount\n2,5\n1,7.125\n2,0.5\n9,1\n"),
     ]);
     let (result, _) = dir.succeed(&recipe.replace("kontiki mr", "mr"));
-    assert_eq!(result, "name,sum_amount\nBo,5.5\n\"Lee, Ann\",7\n");
+    assert_eq!(result, "name,sum_amount\nBo,5.5\n\"Lee, Ann\",7.125\n");
 }
 
 #[test]

@@ -9,15 +9,24 @@ use super::tally::{Tally, Value};
 use crate::api::Emit;
 use crate::error::UserError;
 use crate::table::bad_rows::BadRowFile;
-use crate::table::cells::date::{Date, parse_date};
+use crate::table::cells::date::{Date, parse_date, parse_short_date, year_first};
 use crate::table::cells::decimal::Decimal;
 use crate::table::cells::evidence::ColumnEvidence;
-use crate::table::cells::number::{Number, parse_number};
+use crate::table::cells::number::{Number, parse_number, separator_in};
 use crate::table::cells::values::{Field, natural_type};
+use crate::table::conventions::has_mixed_dates;
 use crate::table::mapper::MapRow;
 use crate::table::options::{DateOrder, DecimalMark, ReadOptions, ValueType};
 use crate::table::rows::TableRow;
+use crate::table::tables::Tables;
 use crate::table::{BAD_ROWS_COUNTER, COUNTER_GROUP, NOT_UTF8, to_nfc};
+
+/// The hint for cells such as `$5` or `5 Jan`.
+const CONVERT_HINT: &str = "hint: convert the column to plain numbers, or to dates such as \
+                            2025-01-31. --type text suits only names and codes: it puts 10 before 9";
+
+const SHORT_YEAR: &str = "looks like a date with a two-digit year\nhint: pass `--dates dmy` or \
+                          `--dates mdy` if the year comes last, and is between 1969 and 2068";
 
 /// The row mapper of an aggregation job.
 pub(super) struct GroupMapper<'a> {
@@ -34,12 +43,16 @@ pub(super) struct GroupMapper<'a> {
 impl<'a> GroupMapper<'a> {
     pub(super) fn new(
         aggregation: &'a Aggregation,
-        options: &'a ReadOptions,
+        tables: &'a Tables,
         rescanner: Rescanner<'a>,
         bad_rows: Arc<BadRowFile>,
     ) -> Self {
         let (key, tallies, distinct) = Default::default();
-        let values = ValueParser { options, rescanner };
+        let options = &tables.projection.options;
+        let mixed_dates = (0..tables.projection.columns.len())
+            .filter(|column| has_mixed_dates(&tables.layouts, *column, options))
+            .collect();
+        let values = ValueParser { options, rescanner, mixed_dates };
         Self { aggregation, values, bad_rows, nulls: 0, key, tallies, distinct }
     }
 }
@@ -129,6 +142,8 @@ fn bad_value(row: &TableRow<'_>, field: Field<'_>, column: &str, reason: &str) -
 struct ValueParser<'a> {
     options: &'a ReadOptions,
     rescanner: Rescanner<'a>,
+    /// The columns in which the tables disagree on the order of day and month.
+    mixed_dates: Vec<usize>,
 }
 
 impl ValueParser<'_> {
@@ -148,8 +163,9 @@ impl ValueParser<'_> {
             }
             _ => Some(ValueType::Number),
         };
+        let (verbatim, field) = (field, field.trimmed());
         let is_null = match value_type {
-            Some(ValueType::Text) => field.is_null(self.options),
+            Some(ValueType::Text) => verbatim.is_null(self.options),
             _ => field.is_missing(self.options),
         };
         if is_null {
@@ -166,13 +182,14 @@ impl ValueParser<'_> {
                         "is a number among text\nhint: pass --type number or --type text".into()
                     );
                 }
-                let text =
-                    std::str::from_utf8(text).map_err(|_| format!("is invalid: {NOT_UTF8}"))?;
+                let text = std::str::from_utf8(verbatim.text())
+                    .map_err(|_| format!("is invalid: {NOT_UTF8}"))?;
                 Value::Text(to_nfc(text).as_bytes().to_vec())
             }
+            None if parse_short_date(text).is_some() => self.date(row, column, text, evidence)?,
             None => {
                 let reason = parse_number(text).err().unwrap_or_default();
-                return Err(format!("{reason}\nhint: pass --type text to compare cells as text"));
+                return Err(format!("{reason}\n{CONVERT_HINT}"));
             }
         }))
     }
@@ -187,24 +204,28 @@ impl ValueParser<'_> {
     ) -> Result<Decimal, String> {
         let mark = match field {
             Field::JsonLiteral(_) => Some(DecimalMark::Point),
-            _ if row.layout.is_job_output() => Some(DecimalMark::Point),
-            _ => self.options.basic.decimal.or(evidence.mark),
+            // Beside the option, a column only has a mark if a schema recorded it.
+            _ => evidence.mark.or(self.options.basic.decimal),
         };
-        match (parse_number(field.text())?, mark) {
-            (Number::Certain(_, Some(DecimalMark::Comma)), Some(DecimalMark::Point)) => {
-                Err("has a decimal comma, but the column has decimal points".into())
-            }
-            (Number::Certain(_, Some(DecimalMark::Point)), Some(DecimalMark::Comma)) => {
-                Err("has a decimal point, but the column has decimal commas".into())
+        match (parse_number(field.text())?, mark.or(evidence.assumed_mark())) {
+            (Number::Certain(_, Some(implied)), Some(expected)) if implied != expected => {
+                let (found, others) = match implied {
+                    DecimalMark::Comma => ("comma", "points"),
+                    DecimalMark::Point => ("point", "commas"),
+                };
+                let hint = if mark.is_none() { "\nhint: pass --decimal" } else { "" };
+                Err(format!("has a decimal {found}, but the column has decimal {others}{hint}"))
             }
             (Number::Certain(number, _), _) => Ok(number),
             (Number::Ambiguous(point, comma), _) => {
-                match mark.or_else(|| self.rescanner.evidence(row, column).mark) {
+                let default =
+                    evidence.default_mark.filter(|mark| *mark == separator_in(field.text()));
+                let mark = mark.or(default.filter(|_| evidence.needs_default));
+                match mark.or_else(|| self.rescanner.evidence(row, column).mark).or(default) {
                     Some(DecimalMark::Point) => Ok(point),
                     Some(DecimalMark::Comma) => Ok(comma),
-                    None => Err("has an ambiguous separator, and no other cell in its column \
-                                 resolves it\nhint: pass `--decimal point` (1,234.5) or `--decimal \
-                                 comma` (1.234,5)"
+                    None => Err("has an ambiguous separator\nhint: pass `--decimal point` \
+                                 (1,234.5) or `--decimal comma` (1.234,5)"
                         .into()),
                 }
             }
@@ -218,28 +239,30 @@ impl ValueParser<'_> {
         text: &[u8],
         evidence: ColumnEvidence,
     ) -> Result<Value, String> {
-        let order = self.options.date_order.or(evidence.date_order);
-        let time = match parse_date(text)
-            .ok_or("is not a date\nhint: pass --type text to compare cells as text")?
-        {
+        let order = evidence.date_order.or(self.options.date_order);
+        let date = match parse_date(text).ok_or_else(|| parse_short_date(text)) {
+            Ok(date) => date,
+            // The year could also come first, so the cells cannot establish the order.
+            Err(Some(date)) if order.is_some() => date,
+            Err(Some(_)) => return Err(SHORT_YEAR.into()),
+            Err(None) => return Err(format!("is not a date\n{CONVERT_HINT}")),
+        };
+        let (time, order) = match date {
             Date::Certain(_, Some(implied)) if order.is_some_and(|order| order != implied) => {
                 return Err("has day and month in another order than the column".into());
             }
-            Date::Certain(time, _) => time,
+            Date::Certain(time, implied) => (time, implied),
             Date::Ambiguous(day_first, month_first) => {
-                match order.or_else(|| self.rescanner.evidence(row, column).date_order) {
-                    Some(DateOrder::DayFirst) => day_first,
-                    Some(DateOrder::MonthFirst) => month_first,
-                    None => {
-                        return Err(
-                            "is an ambiguous date, and no other cell in its column resolves \
-                                    it\nhint: pass `--dates dmy` or `--dates mdy`"
-                                .into(),
-                        );
-                    }
-                }
+                let order = order.or_else(|| self.rescanner.evidence(row, column).date_order);
+                let order = order
+                    .ok_or("is an ambiguous date\nhint: pass `--dates dmy` or `--dates mdy`")?;
+                (if order == DateOrder::DayFirst { day_first } else { month_first }, Some(order))
             }
         };
-        Ok(Value::date(time, text))
+        // A result column with both orders could not be interpreted.
+        let rewritten = order
+            .filter(|_| self.mixed_dates.contains(&column))
+            .and_then(|order| year_first(text, order));
+        Ok(Value::date(time, rewritten.as_ref().map_or(text, String::as_bytes)))
     }
 }

@@ -21,9 +21,11 @@ use crate::input::{InputFiles, plan};
 use crate::input_plan::{InputError, InputFile, MapTask, Part};
 use crate::shuffle::Fetch;
 use crate::table::bad_rows::BadRowFile;
+use crate::table::cells::evidence::ColumnEvidence;
+use crate::table::conventions;
 use crate::table::layout::names_match;
 use crate::table::mapper::Rows;
-use crate::table::options::{ReadOptions, TableOptions};
+use crate::table::options::{DecimalMark, ReadOptions, TableOptions, ValueType};
 use crate::table::parser::Projection;
 use crate::table::schema::Schema;
 use crate::table::tables::Tables;
@@ -90,12 +92,18 @@ impl QueryJob {
     /// Returns the schema of the output. The aggregates have names such as `sum_amount`.
     pub fn schema(&self) -> Schema {
         let Self { aggregation, tables } = self;
+        let options = &tables.projection.options;
+        let has_no_header = options.basic.has_no_header
+            || tables
+                .layouts
+                .iter()
+                .any(|layout| layout.cells().is_some_and(|cells| cells.is_bare));
         let name = |index: usize| {
             let in_header = tables.column_names().and_then(|names| names.get(index));
             let name = in_header.filter(|name| !name.is_empty());
             match (name, tables.projection.columns.get(index)) {
                 (Some(name), _) => name.clone(),
-                (None, Some(position)) if tables.projection.options.basic.has_no_header => {
+                (None, Some(position)) if has_no_header => {
                     format!("column_{position}")
                 }
                 (None, requested) => requested.cloned().unwrap_or_default(),
@@ -114,7 +122,27 @@ impl QueryJob {
             columns.push(column);
         }
         let sort_columns = if aggregation.top.is_some() { 0 } else { aggregation.by.len() };
-        Schema { columns, sort_columns }
+        Schema { columns, sort_columns, conventions: self.conventions() }
+    }
+
+    /// Returns the conventions of the output's columns. Groups and dates are copied from the
+    /// input, while computed numbers always have a decimal point.
+    fn conventions(&self) -> Vec<ColumnEvidence> {
+        let options = &self.tables.projection.options;
+        let copied = |column| conventions::common(&self.tables.layouts, column, options);
+        let (point, value_type) = (Some(DecimalMark::Point), options.value_type);
+        let results = self.aggregation.with_indexes().map(|(aggregate, column)| {
+            let is_compared = matches!(aggregate.function(), Function::Minimum | Function::Maximum);
+            let mut result = ColumnEvidence::default();
+            if is_compared {
+                result = ColumnEvidence { value_type, ..copied(column) };
+            }
+            if result.value_type != Some(ValueType::Text) {
+                result.mark = point;
+            }
+            result
+        });
+        (0..self.aggregation.by.len()).map(copied).chain(results).collect()
     }
 
     /// Calls `run` with the program for an attempt that reads `parts`, and writes its bad rows to
@@ -172,8 +200,7 @@ impl<'a> Job for AggregateJob<'a> {
     fn mapper(&self) -> Self::Mapper {
         let QueryJob { aggregation, tables } = self.query;
         let rescanner = Rescanner::new(tables, self.files, self.parts);
-        let options = &tables.projection.options;
-        let groups = GroupMapper::new(aggregation, options, rescanner, Arc::clone(self.bad_rows));
+        let groups = GroupMapper::new(aggregation, tables, rescanner, Arc::clone(self.bad_rows));
         Rows::new(Arc::new(tables.clone()), groups).with_bad_rows(Arc::clone(self.bad_rows))
     }
 

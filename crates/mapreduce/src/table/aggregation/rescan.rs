@@ -28,6 +28,10 @@ impl<'a> Rescanner<'a> {
 
     /// Returns the first evidence for a column in the table of `row`.
     pub(super) fn evidence(&mut self, row: &TableRow<'_>, column: usize) -> ColumnEvidence {
+        if row.layout.is_job_output() {
+            // Its rows may come from tables with different conventions.
+            return ColumnEvidence::default();
+        }
         let table = row.location.part;
         if self.table != table.name {
             (self.table, self.found) = (table.name.clone(), Vec::new());

@@ -47,6 +47,28 @@ pub(in crate::table) fn parse_date(cell: &[u8]) -> Option<Date> {
     }
 }
 
+/// Splits a cell such as `12/1/19 8:00` into the three numbers of its date, and the rest.
+fn split_date(cell: &[u8]) -> Option<([&str; 3], &str)> {
+    let text = std::str::from_utf8(cell).ok()?;
+    let (date, time) = text.split_at(text.find(['T', ' ']).unwrap_or(text.len()));
+    let mut parts = date.splitn(3, ['-', '/', '.']);
+    Some(([parts.next()?, parts.next()?, parts.next()?], time))
+}
+
+/// Parses a date that ends in a two-digit year. As for `%y` in POSIX, that is 1969 to 2068.
+pub(in crate::table) fn parse_short_date(cell: &[u8]) -> Option<Date> {
+    let ([a, b, year], time) = split_date(cell)?;
+    let century = if digits(year, 2..=2)? < 69 { 20 } else { 19 };
+    parse_date(format!("{a}/{b}/{century}{year}{time}").as_bytes())
+}
+
+/// Rewrites a date that ends in a four-digit year as `2025-02-01`, and keeps its time.
+pub(in crate::table) fn year_first(cell: &[u8], order: DateOrder) -> Option<String> {
+    let ([a, b, year], time) = split_date(cell)?;
+    let (day, month) = if order == DateOrder::DayFirst { (a, b) } else { (b, a) };
+    (year.len() == 4).then(|| format!("{year}-{month:0>2}-{day:0>2}{time}"))
+}
+
 fn digits(text: &str, length: std::ops::RangeInclusive<usize>) -> Option<i64> {
     let is_valid = length.contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_digit());
     text.parse().ok().filter(|_| is_valid)

@@ -12,6 +12,13 @@ use crate::table::options::{DateOrder, DecimalMark, ReadOptions, ValueType};
 pub(in crate::table) struct ColumnEvidence {
     /// The decimal separator of the first number that implies one.
     pub(in crate::table) mark: Option<DecimalMark>,
+    /// The decimal separator that the rest of the table suggests. It resolves `4.001` if the column
+    /// has no `mark`, but never turns a separator into a thousands separator.
+    #[serde(default)]
+    pub(in crate::table) default_mark: Option<DecimalMark>,
+    /// Whether the first rows needed `default_mark`, which then holds for the whole column.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(in crate::table) needs_default: bool,
     /// The order of the first date that implies one.
     pub(in crate::table) date_order: Option<DateOrder>,
     /// The most specific type of any cell. One stray word does not turn numbers into text.
@@ -19,6 +26,11 @@ pub(in crate::table) struct ColumnEvidence {
 }
 
 impl ColumnEvidence {
+    /// Returns the default separator if the first rows rely on it.
+    pub(in crate::table) fn assumed_mark(self) -> Option<DecimalMark> {
+        self.default_mark.filter(|_| self.needs_default)
+    }
+
     /// Adds a cell. `is_compared` tells whether the column may hold dates or text.
     pub(in crate::table) fn add(
         &mut self,
@@ -26,6 +38,7 @@ impl ColumnEvidence {
         is_compared: bool,
         options: &ReadOptions,
     ) {
+        let field = field.trimmed();
         if field.is_missing(options) {
             return;
         }

@@ -31,6 +31,11 @@ pub(in crate::table) fn parse_number(cell: &[u8]) -> Result<Number, &'static str
     }
 }
 
+/// Returns the one separator in a [`Number::Ambiguous`].
+pub(in crate::table) fn separator_in(cell: &[u8]) -> DecimalMark {
+    if cell.contains(&b',') { DecimalMark::Comma } else { DecimalMark::Point }
+}
+
 /// Parses the common case quickly: digits with at most one decimal point.
 #[inline]
 fn parse_plain(cell: &[u8]) -> Option<Number> {

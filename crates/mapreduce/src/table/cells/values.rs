@@ -3,8 +3,9 @@
 use super::date::parse_date;
 use super::number::parse_number;
 use crate::table::options::{ReadOptions, ValueType};
+use crate::table::trim_cell;
 
-/// A row's trimmed value for one column.
+/// A row's value for one column.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::table) enum Field<'a> {
     /// A cell of a delimited row.
@@ -28,6 +29,16 @@ impl<'a> Field<'a> {
         match self {
             Self::Cell(text) | Self::JsonString(text) | Self::JsonLiteral(text) => text,
             Self::JsonNull => b"",
+        }
+    }
+
+    /// Removes the whitespace that quotes have preserved, which is not part of a number or date.
+    #[inline]
+    pub(in crate::table) fn trimmed(self) -> Self {
+        match self {
+            Self::Cell(text) => Self::Cell(trim_cell(text)),
+            Self::JsonString(text) => Self::JsonString(trim_cell(text)),
+            Self::JsonLiteral(_) | Self::JsonNull => self,
         }
     }
 
