@@ -9,13 +9,14 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
 
+use rustix::fs::fstat;
 use rustix::io::retry_on_intr;
-use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, waitid};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, waitid};
 
 use super::activity::{ActivityTimer, Stdin, TimedReader};
 use super::files::WorkingDirectory;
 use super::stderr::StderrSummary;
-use super::{Commands, missing, watchdog};
+use super::{Commands, missing, process_tree, watchdog};
 use crate::error::TaskError;
 use crate::input::{MapTask, Part};
 use crate::task::{Attempt, Counters, Monitor, ReduceTask};
@@ -230,6 +231,7 @@ impl CommandRunner {
         else {
             return Err(failed(format!("cannot open pipes to `{command}`")));
         };
+        let pipes = [fstat(&stdout), fstat(&stderr)].map(|pipe| pipe.map_or(0, |pipe| pipe.st_ino));
         let (done_sender, done_receiver) = mpsc::channel::<()>();
         let timer = &ActivityTimer::new(idle_limit);
         let mut stdout = TimedReader { inner: stdout, timer };
@@ -242,7 +244,8 @@ impl CommandRunner {
                     monitor.said(status)
                 })
             });
-            let watch_thread = scope.spawn(move || group.watch(monitor, &done_receiver, timer));
+            let watch_thread =
+                scope.spawn(move || group.watch(monitor, &done_receiver, timer, pipes));
             let consume_result = consume(&mut stdout);
             // Closing the pipe makes a command that is still writing fail and exit.
             drop(stdout);
@@ -260,6 +263,14 @@ impl CommandRunner {
         match kill_reason.map_err(panicked)? {
             None => {}
             Some(KillReason::Cancelled) => return Err(TaskError::Cancelled),
+            Some(KillReason::Prompted) => {
+                let message = format!(
+                    "`{command}` waited for input from the terminal, which commands cannot use\n\
+                     hint: pass the password or answer in an option, a file or a variable\n{}",
+                    summary.text()
+                );
+                return Err(TaskError::User { message, place: None, suspects: Some(0..0) });
+            }
             Some(KillReason::TimedOut) => {
                 let seconds = idle_limit.unwrap_or_default().as_secs_f64();
                 let message = format!(
@@ -283,6 +294,7 @@ impl CommandRunner {
 enum KillReason {
     Cancelled,
     TimedOut,
+    Prompted,
 }
 
 /// A command's process group. It is safe to signal until the command has been reaped.
@@ -296,31 +308,37 @@ impl ProcessGroup {
         Self(group)
     }
 
-    /// Kills the group if the attempt is cancelled, if the command times out, or if it has failed
-    /// and left children running. Returns the reason in the first two cases, or `None` once the
-    /// sender of `done_receiver` is dropped.
+    /// Terminates the command if there is a [`KillReason`], or if it has failed and left children
+    /// running. Returns early once the sender of `done_receiver` is dropped.
     fn watch(
         self,
         monitor: &dyn Monitor,
         done_receiver: &Receiver<()>,
         timer: &ActivityTimer,
+        pipes: [u64; 2],
     ) -> Option<KillReason> {
         while done_receiver.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
             let reason = match monitor.is_cancelled() {
                 true => Some(KillReason::Cancelled),
+                false if self.awaits_terminal() => Some(KillReason::Prompted),
                 false => timer.has_timed_out().then_some(KillReason::TimedOut),
             };
             if reason.is_some()
                 || self.status(WaitIdOptions::NOHANG).is_some_and(|status| status != 0)
             {
-                // The group may already have exited.
-                let _ = kill_process_group(self.0, Signal::KILL);
-            }
-            if reason.is_some() {
+                process_tree::terminate(self.0, pipes);
                 return reason;
             }
         }
         None
+    }
+
+    /// Returns whether the kernel has stopped the group for using the terminal in the background.
+    fn awaits_terminal(self) -> bool {
+        let options = WaitIdOptions::STOPPED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+        let status = waitid(WaitId::Pid(self.0), options).ok().flatten();
+        let signal = status.and_then(|status| status.stopping_signal());
+        [Signal::TTIN, Signal::TTOU].iter().any(|stop| signal == Some(stop.as_raw()))
     }
 
     /// Waits for the command to exit, without reaping it.

@@ -33,6 +33,7 @@ mod lines;
 mod missing;
 mod order;
 mod partition;
+mod process_tree;
 mod settings;
 mod stderr;
 mod watchdog;
