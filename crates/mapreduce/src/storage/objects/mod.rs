@@ -19,6 +19,7 @@ use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::path::{Path as FilePath, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::SystemTime;
 
 use bytes::Bytes;
 use object_store::memory::InMemory;
@@ -165,6 +166,27 @@ impl ObjectUrl {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error),
         }
+    }
+
+    /// Returns the modification time of an object in a store, or `None` if there is no such object.
+    pub(crate) fn modified(&self) -> io::Result<Option<SystemTime>> {
+        let Backend::Store { store, path, .. } = &self.0 else { return Ok(None) };
+        match block_on(store.head(path)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            meta => Ok(Some(meta?.last_modified.into())),
+        }
+    }
+
+    /// Returns the modification times of a store's objects directly under this prefix, by URL.
+    pub(crate) fn list_modified(&self) -> io::Result<BTreeMap<Vec<u8>, SystemTime>> {
+        let Backend::Store { root, store, path } = &self.0 else { return Ok(BTreeMap::new()) };
+        let prefix = (!path.as_ref().is_empty()).then_some(path);
+        let times =
+            block_on(store.list_with_delimiter(prefix))?.objects.into_iter().map(|object| {
+                let key = keys::unescape_key(object.location.as_ref());
+                (format!("{root}/{key}").into_bytes(), object.last_modified.into())
+            });
+        Ok(times.collect())
     }
 
     /// Returns the object's length, or `None` if it does not exist.
