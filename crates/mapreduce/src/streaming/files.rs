@@ -119,6 +119,19 @@ impl ShippedFile {
         Self { executable: true, ..self }
     }
 
+    pub(super) fn relative_path(&self) -> &Path {
+        Path::new(&self.name)
+    }
+
+    /// Returns whether `path` is a regular file with the same content.
+    pub(super) fn has_content_of(&self, path: &Path) -> bool {
+        self.content.bytes().is_ok_and(|bytes| {
+            fs::symlink_metadata(path)
+                .is_ok_and(|file| file.is_file() && file.len() == bytes.len() as u64)
+                && fs::read(path).is_ok_and(|content| content == bytes)
+        })
+    }
+
     /// Returns whether a command whose first word is `word` runs this file.
     pub fn is_run_by(&self, word: &str) -> bool {
         self.executable && word.strip_prefix("./").unwrap_or(word) == self.name

@@ -8,9 +8,11 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
-use kontiki_mapreduce::input::{self, enable_legacy_text, list, list_names, path_of};
+use kontiki_mapreduce::input::{self, enable_legacy_text, list, path_of};
 use kontiki_mapreduce::storage::objects::is_url;
 use kontiki_mapreduce::storage::store::is_store;
+
+use super::files::FileLister;
 
 /// The number of bytes after which an item is cut. It is then rejected for its length.
 const READ_BYTES_MAX: u64 = 1 << 20;
@@ -32,9 +34,13 @@ pub(super) struct ItemArgs {
 }
 
 impl ItemArgs {
+    pub(super) fn are_files(&self) -> bool {
+        self.items.is_none()
+    }
+
     /// Opens the list. With `is_absolute`, the names of files do not depend on the directory.
-    pub(super) fn open(&self, is_absolute: bool) -> Result<Items> {
-        let Some(path) = &self.items else { return self.file_names(is_absolute) };
+    pub(super) fn open(&self, lister: FileLister, is_absolute: bool) -> Result<Items> {
+        let Some(path) = &self.items else { return self.file_names(lister, is_absolute) };
         let text =
             self.open_text(path).with_context(|| format!("cannot read {}", path.display()))?;
         let (mut text, is_null) = (BufReader::new(text), self.null);
@@ -71,9 +77,8 @@ impl ItemArgs {
         Ok(input::open_text(&files[0])?)
     }
 
-    fn file_names(&self, is_absolute: bool) -> Result<Items> {
+    fn file_names(&self, lister: FileLister, is_absolute: bool) -> Result<Items> {
         let inputs: Vec<&[u8]> = self.input.iter().map(|input| input.as_bytes()).collect();
-        ensure!(!inputs.iter().any(|input| is_store(input)), "the keys of a store are not files");
         let argument = move |name: Vec<u8>| match name.first() {
             _ if is_absolute && !is_url(&name) => {
                 Ok(std::path::absolute(path_of(&name))?.into_os_string().into_vec())
@@ -82,6 +87,6 @@ impl ItemArgs {
             Some(b'-') => Ok([b"./", &name[..]].concat()),
             _ => Ok(name),
         };
-        Ok(Box::new(list_names(&inputs)?.into_iter().map(argument)))
+        Ok(Box::new(lister.list(&inputs)?.into_iter().map(argument)))
     }
 }

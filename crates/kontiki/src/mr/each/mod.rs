@@ -1,6 +1,9 @@
 //! `kontiki mr each`: a command for each item of a list ([`kontiki_mapreduce::streaming::each`]).
 
+mod execute;
+mod files;
 mod items;
+mod report;
 mod waves;
 
 use std::ffi::OsString;
@@ -13,8 +16,11 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::{Args, value_parser};
 use kontiki_mapreduce::input::path_of;
+use kontiki_mapreduce::output::descriptor::{self, Content};
 use kontiki_mapreduce::storage::objects::is_url;
-use kontiki_mapreduce::streaming::each::{EachJob, FAILED_DIR, ITEMS_FILE, Manifest, Template};
+use kontiki_mapreduce::streaming::each::{
+    EachJob, FAILED_DIR, ITEMS_FILE, Manifest, ResumeOptions, Template, collect_written_files,
+};
 use kontiki_mapreduce::streaming::{ShippedFile, check_command};
 use kontiki_mapreduce::task::create_dir_synced;
 
@@ -25,14 +31,12 @@ use super::output_lock::{INCOMPLETE, OutputLock, rename_and_remove};
 use super::remote::cancel_abandoned;
 use super::run::parse_variable;
 
-/// The number of failures that are printed.
-const FAILURES_SHOWN: usize = 3;
-
 #[derive(Args, Debug)]
 #[command(
     after_help = "The command runs without a shell. In its words, {} is the item, {.} the item \
                   without its extension, {/} its base name, {//} its directory, {/.} its base name \
-                  without the extension, and {#} its number. Without a placeholder, the item is \
+                  without the extension, {#} its number, and {%} its slot. {lbrace} and {rbrace} \
+                  are literal braces. Without a placeholder for the item, it is \
                   appended.\n\nThe stdout of item N becomes DIR/mr-out-N. A failed item is reported \
                   in DIR/_failed/N. Running the same command again does only what is \
                   missing.\n\nExample:\n  kontiki mr each --input 'videos/*.mov' --output done -- \
@@ -42,29 +46,40 @@ const FAILURES_SHOWN: usize = 3;
 pub(super) struct EachArgs {
     #[command(flatten)]
     items: items::ItemArgs,
-    /// Split each item at this text into the columns {1}, {2} and so on.
+    /// Split each item at this text into the columns {1}, {2} and so on. A column may be quoted as
+    /// in CSV.
     #[arg(long, value_name = "TEXT")]
     colsep: Option<String>,
     /// A new or empty directory, or the output of an earlier run to resume.
     #[arg(long, value_name = "DIR", required_unless_present = "dry_run")]
     output: Option<PathBuf>,
+    /// Delete the outputs of items that are no longer listed.
+    #[arg(long)]
+    prune: bool,
+    /// Delete the outputs of items whose files have changed, and run them again.
+    #[arg(long)]
+    rerun_changed: bool,
     /// Maximum number of items at a time [default: one per core, or per slot of the workers].
     #[arg(long, short, value_name = "N", value_parser = value_parser!(u32).range(1..=1024))]
     jobs: Option<u32>,
     /// Run a failed item up to N more times.
     #[arg(long, default_value_t = 0, value_name = "N", value_parser = value_parser!(u32).range(..=1000))]
     retries: u32,
-    /// Kill a command after this long, which counts as a failure [default: never].
+    /// Stop once N items have failed, after their retries [default: never].
+    #[arg(long, value_name = "N", value_parser = value_parser!(u64).range(1..))]
+    max_failures: Option<u64>,
+    /// Terminate a command after this long, which counts as a failure [default: never].
     #[arg(long, value_name = "SECONDS")]
     timeout: Option<f64>,
     /// Send this directory to the workers, up to 16 MiB. Commands run in a copy of it, which is
-    /// also searched first for the program.
+    /// also searched first for the program. Files that they write there move to the output's
+    /// `_files`.
     #[arg(long, value_name = "DIR")]
     code: Option<PathBuf>,
     /// Set an environment variable for the command. May be repeated.
     #[arg(long, value_name = "NAME=VALUE")]
     cmdenv: Vec<String>,
-    /// Save the full stderr of item N in DIR/N.txt.
+    /// Save the full stderr of item N in DIR/N.txt, and the stdout of its last failure in DIR/N.out.
     #[arg(long, value_name = "DIR")]
     logs: Option<PathBuf>,
     /// Run the items on this coordinator's workers, which must see the output under the same path.
@@ -72,7 +87,7 @@ pub(super) struct EachArgs {
     coordinator: Option<String>,
     #[command(flatten)]
     access: AccessArgs,
-    /// Print the arguments for each item as a JSON array, and run nothing.
+    /// Print the arguments for each item that would run as a JSON array, and run nothing.
     #[arg(long)]
     dry_run: bool,
     /// Print only warnings and errors on stderr.
@@ -88,26 +103,44 @@ pub(super) fn run(args: &EachArgs) -> Result<()> {
     let words: Vec<Vec<u8>> = args.command.iter().map(|word| word.as_bytes().to_vec()).collect();
     let separator = args.colsep.as_ref().map(|text| text.replace("\\t", "\t"));
     let template = Template::new(&words, separator).map_err(|error| anyhow!(error))?;
-    let mut items = args.items.open(args.code.is_some())?;
+    let lister = files::FileLister::new(args.output.as_deref(), args.logs.as_deref());
+    let mut items = args.items.open(lister, args.code.is_some())?;
+    let mut options = ResumeOptions::default();
+    options.are_files = args.items.are_files();
+    (options.prunes, options.reruns_changed) = (args.prune, args.rerun_changed);
     let Some(output) = args.output.as_deref().filter(|_| !args.dry_run) else {
-        return print_commands(&template, items);
+        return print_commands(args.output.as_deref(), &template, items, options);
     };
     ensure!(!is_url(output.as_os_str().as_bytes()), "the output of `mr each` must be a directory");
     let work = std::path::absolute(output)?.join("_work");
-    let job = build_job(args, template, &work)?;
+    let mut job = build_job(args, template, &work)?;
 
-    let lock = take_over(args, output)?;
+    let _lock = take_over(args, output)?;
     let context = || format!("cannot use the output {}", output.display());
+    // A run that is rejected here leaves a complete output complete.
+    let mut manifest =
+        Manifest::resume(output, &job.template, &mut items, options).with_context(context)?;
+    job.template = manifest.template().clone();
     fs::write(output.join(INCOMPLETE), "").with_context(context)?;
-    let mut manifest = Manifest::open(output, &job.template, &mut items).with_context(context)?;
+    descriptor::finish(output, Content::Items).with_context(context)?;
+    let discarded = manifest.discard_outdated().with_context(context)?;
+    if discarded > 0 && !args.quiet {
+        eprintln!("outdated outputs deleted: {discarded}");
+    }
     let done_before = manifest.listed() - manifest.missing_count();
     // The workers of a killed run may have created the directory again.
     fs::create_dir_all(&work)
         .and_then(|()| fs::write(&job.lease_file, ""))
         .with_context(context)?;
 
-    let result = waves::run(args, &job, &manifest, output, lock.as_ref());
+    let result = execute::run(args, &job, &manifest, output);
     rename_and_remove(&work).and_then(|()| manifest.refresh()).with_context(context)?;
+    if let Some(dir) = collect_written_files(&job.code, output).with_context(context)? {
+        eprintln!(
+            "warning: commands wrote files in their copy of --code, which are now in {}",
+            dir.display()
+        );
+    }
     let (listed, missing) = (manifest.listed(), manifest.missing_count());
     if !args.quiet {
         let (done, seconds) = (listed - missing, start.elapsed().as_secs_f64());
@@ -117,24 +150,42 @@ pub(super) fn run(args: &EachArgs) -> Result<()> {
         );
     }
     result?;
+    let differences = manifest.differences().context("cannot check the items for changes")?;
+    report::differences(&differences, args.quiet);
     if missing > 0 {
-        return report_failures(&manifest, output);
+        return report::failures(&manifest, output, args.max_failures);
     }
-    fs::remove_dir(output.join(FAILED_DIR))
-        .and_then(|()| fs::remove_file(output.join(INCOMPLETE)))
-        .with_context(context)?;
+    fs::remove_dir(output.join(FAILED_DIR)).with_context(context)?;
+    // The mark makes the readers of an outdated output warn too.
+    match differences.unlisted.count + differences.changed.count {
+        0 => fs::remove_file(output.join(INCOMPLETE)),
+        _ => fs::write(output.join(INCOMPLETE), "outdated\n"),
+    }
+    .with_context(context)?;
     if !args.quiet && listed > 0 {
         eprintln!("`kontiki mr cat {}` prints the output", output.display());
     }
     Ok(())
 }
 
-fn print_commands(template: &Template, items: items::Items) -> Result<()> {
+fn print_commands(
+    output: Option<&Path>,
+    template: &Template,
+    mut items: items::Items,
+    options: ResumeOptions,
+) -> Result<()> {
     let mut out = stdout().lock();
-    let printed = (1..).zip(items).try_for_each(|(number, item)| {
-        let words = template.expand(&item?, number).map_err(std::io::Error::other)?;
+    let mut print = |words: &[Vec<u8>]| {
         let words: Vec<_> = words.iter().map(|word| String::from_utf8_lossy(word)).collect();
         writeln!(out, "{}", serde_json::json!(words))
+    };
+    if let Some(output) = output {
+        let printed = Manifest::preview(output, template, &mut items, options, &mut print);
+        return ignore_broken_pipe(printed)
+            .with_context(|| format!("cannot plan the run for {}", output.display()));
+    }
+    let printed = (1..).zip(items).try_for_each(|(number, item)| {
+        print(&template.expand(&item?, number).map_err(std::io::Error::other)?)
     });
     Ok(ignore_broken_pipe(printed)?)
 }
@@ -144,6 +195,7 @@ fn build_job(args: &EachArgs, template: Template, work: &Path) -> Result<EachJob
     let mut job =
         EachJob::new(template, work.join(format!("run-{}-{}", now.as_nanos(), std::process::id())));
     (job.retries, job.running_max) = (args.retries, args.jobs);
+    job.state_dir = work.parent().map(Path::to_owned);
     job.timeout = args.timeout.map(parse_timeout).transpose()?;
     job.environment = args.cmdenv.iter().map(|text| parse_variable(text)).collect::<Result<_>>()?;
     if let Some(dir) = &args.code {
@@ -184,34 +236,18 @@ fn take_over(args: &EachArgs, output: &Path) -> Result<Option<OutputLock>> {
         fs::write(output.join(INCOMPLETE), "").with_context(context)?;
     }
     let lock = OutputLock::acquire(output)?;
+    let mut abandoned = waves::abandoned(&output.join("_work"));
+    // Release 0.3.0 recorded its wave in the lock file.
+    abandoned.extend(lock.as_ref().and_then(OutputLock::job));
     // Without its lease file and its temporary files, the old job can neither start nor commit an item.
     rename_and_remove(&output.join("_work")).with_context(context)?;
-    if let Some((url, job)) = lock.as_ref().and_then(OutputLock::job)
-        && cancel_abandoned(&args.access, output, &url, job).is_err()
-    {
+    let uncancelled = abandoned
+        .iter()
+        .find(|(url, job)| cancel_abandoned(&args.access, output, url, *job).is_err());
+    if let Some((url, _)) = uncancelled {
         eprintln!(
             "warning: cannot cancel the job of a killed run at {url}: its last items may still run"
         );
     }
     Ok(lock)
-}
-
-/// Prints the first failures, and returns the error that sums them up.
-fn report_failures(manifest: &Manifest, output: &Path) -> Result<()> {
-    let dir = output.join(FAILED_DIR);
-    for item in manifest.missing()?.take(FAILURES_SHOWN) {
-        let number = item?.number();
-        let report = fs::read(dir.join(number.to_string())).unwrap_or_default();
-        let report = String::from_utf8_lossy(&report);
-        let report = report.trim_end().replace('\n', "\n    ");
-        let is_hidden = |character: char| character.is_control() && !"\n\t".contains(character);
-        eprintln!("item {number}: {}", report.replace(is_hidden, "?"));
-    }
-    bail!(
-        "{} of {} items failed, and are reported in {}\nhint: run the same command again to retry \
-         them",
-        manifest.missing_count(),
-        manifest.listed(),
-        dir.display()
-    )
 }

@@ -1,120 +1,171 @@
-//! Execution of the missing items in waves, on local threads or on a coordinator.
+//! Execution of items on a coordinator, as a pipeline of jobs of bounded size.
+//!
+//! The next wave is submitted once all earlier items have started, so a slow item occupies only its
+//! own slot.
 
+use std::cell::Cell;
+use std::fs;
+use std::io;
 use std::path::Path;
-use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::rc::Rc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
-use kontiki_mapreduce::client::{JOB_DONE, SubmitOptions};
+use kontiki_mapreduce::client::{Client, JOB_DONE, SubmitOptions};
 use kontiki_mapreduce::job::description::Description;
-use kontiki_mapreduce::job::registry::Jobs;
-use kontiki_mapreduce::local::{self, LocalJob, Progress};
+use kontiki_mapreduce::local::Progress;
 use kontiki_mapreduce::rpc::proto::JobStatus;
-use kontiki_mapreduce::streaming::each::{EachJob, Manifest};
-use kontiki_mapreduce::task::MEMORY_BYTES_MIN;
+use kontiki_mapreduce::streaming::each::{EachJob, FAILED_COUNTER, Item};
 use tokio::sync::Notify;
+use tokio::task::{JoinSet, LocalSet};
 
 use super::EachArgs;
 use crate::mr::cluster::runtime;
-use crate::mr::interrupt::{GRACE_PERIOD, Interrupt};
-use crate::mr::output_lock::OutputLock;
-use crate::mr::progress::with_progress;
-use crate::mr::remote::{RECONNECT_TIMEOUT, connect, supervise};
+use crate::mr::remote::{RECONNECT_TIMEOUT, builtin_counter, connect, supervise};
 
-/// The limits on a wave's items, which bound the memory of the driver, the coordinator and the
-/// workers. Slots idle only while a wave's last items finish.
+/// The limits on a wave's items and on unfinished waves, which bound the memory of the driver, the
+/// coordinator and the workers.
 const WAVE_ITEMS_MAX: usize = 10_000;
 const WAVE_BYTES_MAX: usize = 4 << 20;
+const WAVES_MAX: usize = 16;
 
-/// The state that the signal handler and the progress bar share with the waves.
+/// The prefix of a file in the work directory that records an unfinished wave. The job id follows,
+/// and the content is the coordinator's URL.
+const JOB_FILE_PREFIX: &str = "job-";
+
+/// The state that the waves of a run share.
+struct Pipeline {
+    client: Client,
+    url: String,
+    finished: Cell<u64>,
+    failed: Cell<u64>,
+    status_changed: Notify,
+}
+
+/// The state of one wave.
 #[derive(Default)]
-struct Shared {
-    /// Its `maps_done` counts the finished items of all waves.
-    progress: Progress,
+struct WaveHandle {
+    has_started_all: Cell<bool>,
+    has_ended: Cell<bool>,
     cancel_requested: Notify,
 }
 
-/// Runs the items that have no output. Failed items are not an error.
+/// Runs `items` until they are finished, too many have failed, or `interrupted` is notified.
 pub(super) fn run(
     args: &EachArgs,
-    job: &EachJob,
-    manifest: &Manifest,
-    output: &Path,
-    lock: Option<&OutputLock>,
-) -> Result<()> {
-    let shared = Arc::new(Shared::default());
-    let on_signal = Arc::clone(&shared);
-    let interrupt = Interrupt::listen(GRACE_PERIOD, move || {
-        on_signal.progress.cancelled.store(true, Relaxed);
-        on_signal.cancel_requested.notify_one();
-    })?;
-    let (start, total) = (Instant::now(), manifest.missing_count());
-    let status = || describe(shared.progress.maps_done.load(Relaxed), total, start.elapsed());
-    let mut missing = manifest.missing()?;
-    let result = with_progress(args.quiet, &status, || {
-        loop {
-            let (mut items, mut bytes) = (Vec::new(), 0);
-            while items.len() < WAVE_ITEMS_MAX
-                && bytes < WAVE_BYTES_MAX
-                && let Some(item) = missing.next().transpose()?
-            {
-                bytes += item.bytes().len();
-                items.push(item);
-            }
-            if items.is_empty() {
-                return Ok(());
-            }
-            let wave = Description::for_items(job, items, output)?;
-            match &args.coordinator {
-                Some(url) => run_on_workers(args, url, &wave, &shared, lock)?,
-                None => run_on_threads(args, &wave, &shared.progress)?,
-            }
-        }
-    });
-    interrupt.caught().map_or(result, |interrupted| Err(interrupted.into()))
-}
-
-fn run_on_threads(args: &EachArgs, wave: &Description, progress: &Progress) -> Result<()> {
-    let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u32);
-    let job = LocalJob {
-        program: &*Jobs::new().program(&wave.application)?,
-        maps: &wave.maps,
-        reduces: 0,
-        workers: args.jobs.unwrap_or(cores),
-        memory_bytes: MEMORY_BYTES_MIN,
-        skip_bad_records: false,
-        output: wave.output(),
-        work: &wave.work().unwrap_or_default(),
-    };
-    local::run(&job, progress)?;
-    Ok(())
-}
-
-fn run_on_workers(
-    args: &EachArgs,
     url: &str,
-    wave: &Description,
-    shared: &Shared,
-    lock: Option<&OutputLock>,
+    job: &EachJob,
+    items: &mut dyn Iterator<Item = io::Result<Item>>,
+    output: &Path,
+    progress: &Progress,
+    interrupted: &Notify,
 ) -> Result<()> {
-    let finished: &AtomicU64 = &shared.progress.maps_done;
-    let before = finished.load(Relaxed);
-    let on_status = |status: &JobStatus| {
-        finished.store(before + u64::from(status.maps.unwrap_or_default().done), Relaxed);
-    };
-    let on_submitted = |job| lock.map_or(Ok(()), |lock| lock.record_job(url, job));
-    let options = SubmitOptions {
-        name: "each".into(),
-        patience: RECONNECT_TIMEOUT,
-        ..SubmitOptions::default()
-    };
-    let status = runtime()?.block_on(async {
+    LocalSet::new().block_on(&runtime()?, async {
         let client = connect(url, &args.access.client()?)?;
-        supervise(&client, wave, &options, &shared.cancel_requested, on_submitted, on_status).await
-    })?;
-    on_status(&status);
+        let (finished, failed, status_changed) = Default::default();
+        let pipeline =
+            Rc::new(Pipeline { client, url: url.to_owned(), finished, failed, status_changed });
+        let (mut tasks, mut waves) = (JoinSet::new(), Vec::<Rc<WaveHandle>>::new());
+        let mut items = items.peekable();
+        let submit_all = async {
+            while args.max_failures.is_none_or(|limit| pipeline.failed.get() < limit) {
+                progress.maps_done.store(pipeline.finished.get(), Relaxed);
+                waves.retain(|wave| !wave.has_ended.get());
+                if items.peek().is_some() && pipeline.has_room(job, &waves).await {
+                    let description = Description::for_items(job, next_wave(&mut items)?, output)?;
+                    let wave = Rc::default();
+                    waves.push(Rc::clone(&wave));
+                    tasks.spawn_local(Rc::clone(&pipeline).run_wave(description, wave));
+                }
+                tokio::select! {
+                    biased;
+                    ended = tasks.join_next() => match ended {
+                        Some(status) => check_status(&status??)?,
+                        None => break,
+                    },
+                    () = pipeline.status_changed.notified() => {}
+                }
+            }
+            anyhow::Ok(())
+        };
+        let mut result = tokio::select! {
+            result = submit_all => result,
+            () = interrupted.notified() => Ok(()),
+        };
+        waves.iter().for_each(|wave| wave.cancel_requested.notify_one());
+        while let Some(status) = tasks.join_next().await {
+            result = result.and(status?.map(drop));
+        }
+        result
+    })
+}
+
+impl Pipeline {
+    /// Returns whether another wave may be submitted beside `waves`.
+    async fn has_room(&self, job: &EachJob, waves: &[Rc<WaveHandle>]) -> bool {
+        if waves.len() >= WAVES_MAX || waves.iter().any(|wave| !wave.has_started_all.get()) {
+            return false;
+        }
+        if waves.is_empty() || job.running_max.is_none() {
+            return true;
+        }
+        // A coordinator of release 0.3.0 would apply `--jobs` to each wave separately.
+        let status = self.client.status().await.unwrap_or_default();
+        serde_json::from_str(&status)
+            .is_ok_and(|status: serde_json::Value| status["has_pools"] == true)
+    }
+
+    async fn run_wave(
+        self: Rc<Self>,
+        description: Description,
+        wave: Rc<WaveHandle>,
+    ) -> Result<JobStatus> {
+        let mut counted = [0, 0];
+        let mut on_status = |status: &JobStatus| {
+            let maps = status.maps.unwrap_or_default();
+            let counts =
+                [u64::from(maps.done), builtin_counter(status, FAILED_COUNTER).unsigned_abs()];
+            self.finished.update(|total| total + counts[0] - counted[0]);
+            self.failed.update(|total| total + counts[1] - counted[1]);
+            counted = counts;
+            wave.has_started_all.set(maps.done + maps.running >= maps.total);
+            self.status_changed.notify_one();
+        };
+        let mut job_file = description.work().unwrap_or_default();
+        let on_submitted = |job| {
+            job_file.push(format!("{JOB_FILE_PREFIX}{job}"));
+            fs::write(&job_file, &self.url)
+        };
+        let options = SubmitOptions {
+            name: "each".into(),
+            patience: RECONNECT_TIMEOUT,
+            ..SubmitOptions::default()
+        };
+        let cancel = &wave.cancel_requested;
+        let status =
+            supervise(&self.client, &description, &options, cancel, on_submitted, &mut on_status)
+                .await?;
+        on_status(&status);
+        wave.has_ended.set(true);
+        // Best effort: it is harmless to cancel a job that has ended.
+        let _ = fs::remove_file(job_file);
+        Ok(status)
+    }
+}
+
+fn next_wave(items: &mut impl Iterator<Item = io::Result<Item>>) -> io::Result<Vec<Item>> {
+    let (mut wave, mut bytes) = (Vec::new(), 0);
+    while wave.len() < WAVE_ITEMS_MAX
+        && bytes < WAVE_BYTES_MAX
+        && let Some(item) = items.next().transpose()?
+    {
+        bytes += item.bytes().len();
+        wave.push(item);
+    }
+    Ok(wave)
+}
+
+fn check_status(status: &JobStatus) -> Result<()> {
     match status.state {
         JOB_DONE => Ok(()),
         _ if status.error.is_empty() => bail!("the job was cancelled"),
@@ -122,13 +173,11 @@ fn run_on_workers(
     }
 }
 
-/// Returns the percentage done, and a line with an estimate of the remaining time.
-fn describe(finished: u64, total: u64, elapsed: Duration) -> (u64, String) {
-    let mut line = format!("{finished}/{total} items");
-    if finished > 0 {
-        let left = (elapsed.as_secs_f64() * total.saturating_sub(finished) as f64 / finished as f64)
-            .ceil() as u64;
-        line += &format!(", about {}:{:02}:{:02} left", left / 3600, left / 60 % 60, left % 60);
-    }
-    (finished * 100 / total.max(1), line)
+/// Returns the coordinator URLs and job ids of the waves that a killed run has left in `work`.
+pub(super) fn abandoned(work: &Path) -> Vec<(String, u64)> {
+    let read = |entry: fs::DirEntry| {
+        let job = entry.file_name().to_str()?.strip_prefix(JOB_FILE_PREFIX)?.parse().ok()?;
+        Some((fs::read_to_string(entry.path()).ok()?, job))
+    };
+    fs::read_dir(work).into_iter().flatten().flatten().filter_map(read).collect()
 }

@@ -3,14 +3,16 @@
 //! Line N of [`ITEMS_FILE`] is item N. The file is only appended to, and a later run finds its items
 //! there by content. An item therefore keeps its number and its output when the list is edited.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
+use super::spellings::respell;
 use super::template::Template;
+use super::versions::Versions;
 use super::{escape, unescape};
 use crate::output::destination::Destination;
 use crate::output::names::Names;
@@ -48,12 +50,40 @@ impl Item {
     }
 }
 
-/// The items of the current list, and their progress. It takes one byte of memory per item, unless
+/// The treatment of the outputs of earlier runs.
+#[derive(Debug, Clone, Copy, Default)]
+#[non_exhaustive]
+pub struct ResumeOptions {
+    /// Whether the items are files or objects. A file is then recognized under any path.
+    pub are_files: bool,
+    /// Whether to delete the outputs of items that are no longer listed.
+    pub prunes: bool,
+    /// Whether to run the items again whose files have changed.
+    pub reruns_changed: bool,
+}
+
+#[derive(Clone, Copy, Default)]
+pub(super) struct ItemState {
+    pub(super) is_listed: bool,
+    pub(super) has_output: bool,
+}
+
+impl ItemState {
+    fn is_missing(self) -> bool {
+        self.is_listed && !self.has_output
+    }
+}
+
+/// The items of the current list, and their progress. It takes two bytes of memory per item, unless
 /// the list was edited other than by appending.
 pub struct Manifest {
     dir: PathBuf,
-    /// Whether each item is on the current list and has no output, by number minus one.
-    is_missing: Vec<bool>,
+    template: Template,
+    pub(super) options: ResumeOptions,
+    /// The state of each item, by number minus one.
+    states: Vec<ItemState>,
+    /// The current lines of the files that were recorded under another path, by number.
+    respelled: BTreeMap<u64, String>,
     listed: u64,
 }
 
@@ -68,46 +98,99 @@ impl Manifest {
         template: &Template,
         items: &mut dyn Iterator<Item = io::Result<Vec<u8>>>,
     ) -> io::Result<Self> {
-        let mut manifest = Self { dir: dir.to_owned(), is_missing: Vec::new(), listed: 0 };
-        manifest.record_command(template)?;
-        manifest.record_items(items)?;
-        match fs::remove_dir_all(dir.join(FAILED_DIR)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => fs::create_dir(dir.join(FAILED_DIR))?,
+        Self::resume(dir, template, items, ResumeOptions::default())
+    }
+
+    /// Like [`Manifest::open`], with options. Only [`Manifest::discard_outdated`] deletes outputs.
+    ///
+    /// # Errors
+    /// Same as [`Manifest::open`].
+    pub fn resume(
+        dir: &Path,
+        template: &Template,
+        items: &mut dyn Iterator<Item = io::Result<Vec<u8>>>,
+        options: ResumeOptions,
+    ) -> io::Result<Self> {
+        let (mut manifest, recorded_bytes) = Self::read(dir, template, options)?;
+        if manifest.recorded_template().as_ref() != Some(&manifest.template) {
+            Destination::Folder(dir.to_owned())
+                .write_file(COMMAND_FILE, serde_json::to_vec(template)?)?;
         }
-        sync_directory(dir)?;
-        manifest.refresh()?;
+        let file = File::options().create(true).append(true).open(dir.join(ITEMS_FILE))?;
+        // A crash may have cut the last line short.
+        file.set_len(recorded_bytes)?;
+        let (mut out, recorded) = (BufWriter::new(file), manifest.states.len() as u64);
+        manifest.match_items(items, &mut |_, item| {
+            if item.number > recorded { writeln!(out, "{}", item.line) } else { Ok(()) }
+        })?;
+        out.into_inner()?.sync_all()?;
+        if_exists(fs::remove_dir_all(dir.join(FAILED_DIR)))?;
+        fs::create_dir(dir.join(FAILED_DIR))?;
+        manifest.prepare_run()?;
         Ok(manifest)
     }
 
-    fn record_command(&self, template: &Template) -> io::Result<()> {
-        let earlier = fs::read(self.dir.join(COMMAND_FILE)).ok();
-        match earlier.and_then(|text| serde_json::from_slice::<Template>(&text).ok()) {
-            Some(earlier) if earlier == *template => Ok(()),
-            Some(earlier) if self.outputs()?.next().is_some() => Err(io::Error::other(format!(
-                "it holds the results of another command: {earlier}\nhint: choose another output"
-            ))),
-            _ => Destination::Folder(self.dir.clone())
-                .write_file(COMMAND_FILE, serde_json::to_vec(template)?),
+    /// Reads `dir`, with no item listed yet. Also returns the size of the recorded items.
+    pub(super) fn read(
+        dir: &Path,
+        template: &Template,
+        options: ResumeOptions,
+    ) -> io::Result<(Self, u64)> {
+        let (states, respelled, listed) = Default::default();
+        let mut manifest = Self {
+            dir: dir.to_owned(),
+            template: template.clone(),
+            options,
+            states,
+            respelled,
+            listed,
+        };
+        if let Some(earlier) = manifest.recorded_template()
+            && manifest.outputs()?.next().is_some()
+        {
+            if !earlier.has_same_words(template) {
+                return Err(io::Error::other(format!(
+                    "it holds the results of another command: {earlier}\nhint: choose another output"
+                )));
+            }
+            manifest.template = earlier;
         }
+        let mut bytes = 0;
+        for item in manifest.recorded()? {
+            bytes += item?.line.len() as u64 + 1;
+            manifest.states.push(ItemState::default());
+        }
+        manifest.scan_outputs()?;
+        Ok((manifest, bytes))
     }
 
-    fn record_items(
+    /// Makes the directory's entries durable, and drops the file versions of unfinished items.
+    pub(super) fn prepare_run(&mut self) -> io::Result<()> {
+        sync_directory(&self.dir)?;
+        self.scan_outputs()?;
+        self.versions()?.compact()
+    }
+
+    fn recorded_template(&self) -> Option<Template> {
+        serde_json::from_slice(&fs::read(self.dir.join(COMMAND_FILE)).ok()?).ok()
+    }
+
+    /// Gives each item its recorded number or else the next one, and passes it to `visit`.
+    pub(super) fn match_items(
         &mut self,
         items: &mut dyn Iterator<Item = io::Result<Vec<u8>>>,
+        visit: &mut dyn FnMut(&Self, &Item) -> io::Result<()>,
     ) -> io::Result<()> {
-        let file = File::options().create(true).append(true).open(self.dir.join(ITEMS_FILE))?;
-        // A crash may have cut the last line short.
-        let (count, bytes) = self.recorded()?.try_fold((0, 0), |(count, bytes), item| {
-            item.map(|item| (count + 1, bytes + item.line.len() as u64 + 1))
-        })?;
-        file.set_len(bytes)?;
-        self.is_missing = vec![false; count];
-        let mut recorded = self.recorded()?.take(count);
+        let (mut items, mut names) = (items.fuse(), Vec::new());
+        if self.options.are_files && !self.states.is_empty() {
+            names = items.by_ref().collect::<io::Result<_>>()?;
+            self.respelled =
+                respell(&names, self.recorded()?, |number| self.state(number).has_output)?;
+        }
+        let mut recorded = self.recorded()?.take(self.states.len());
         // The recorded items that the list has passed over without naming them.
         let mut passed: BTreeSet<(String, u64)> = BTreeSet::new();
-        let mut out = BufWriter::new(&file);
-        for item in items {
+        for item in names.into_iter().map(Ok).chain(items) {
             self.listed += 1;
             let line = escape(&check_item(item?, self.listed)?);
             let earlier =
@@ -117,30 +200,33 @@ impl Manifest {
             while number.is_none()
                 && let Some(next) = recorded.next().transpose()?
             {
+                let next = self.with_current_path(next);
                 if next.line == line {
                     number = Some(next.number);
                 } else {
                     passed.insert((next.line, next.number));
                 }
             }
-            match number.and_then(|number| self.is_missing.get_mut(number as usize - 1)) {
-                Some(is_missing) => *is_missing = true,
-                None => {
-                    writeln!(out, "{line}")?;
-                    self.is_missing.push(true);
-                }
+            let number = number.unwrap_or(self.states.len() as u64 + 1);
+            match self.states.get_mut(number as usize - 1) {
+                Some(state) => state.is_listed = true,
+                None => self.states.push(ItemState { is_listed: true, has_output: false }),
             }
+            visit(self, &Item { number, line })?;
         }
-        out.flush()?;
-        file.sync_all()
+        Ok(())
+    }
+
+    fn with_current_path(&self, Item { number, line }: Item) -> Item {
+        Item { number, line: self.respelled.get(&number).cloned().unwrap_or(line) }
     }
 
     /// Iterates over the complete lines of the items file.
     fn recorded(&self) -> io::Result<impl Iterator<Item = io::Result<Item>> + use<>> {
-        let mut reader = BufReader::new(File::open(self.dir.join(ITEMS_FILE))?);
+        let mut reader = if_exists(File::open(self.dir.join(ITEMS_FILE)))?.map(BufReader::new);
         Ok((1..).map_while(move |number| {
             let mut line = Vec::new();
-            match reader.read_until(b'\n', &mut line) {
+            match reader.as_mut()?.read_until(b'\n', &mut line) {
                 Err(error) => Some(Err(error)),
                 Ok(_) => line.pop_if(|last| *last == b'\n').map(|_| {
                     Ok(Item { number, line: String::from_utf8(line).map_err(io::Error::other)? })
@@ -152,7 +238,35 @@ impl Manifest {
     /// Iterates over the numbers of the items that have an output.
     fn outputs(&self) -> io::Result<impl Iterator<Item = io::Result<u32>> + use<>> {
         let number = |entry: fs::DirEntry| Names::number(entry.file_name().to_str()?);
-        Ok(fs::read_dir(&self.dir)?.filter_map(move |entry| entry.map(number).transpose()))
+        let entries = if_exists(fs::read_dir(&self.dir))?.into_iter().flatten();
+        Ok(entries.filter_map(move |entry| entry.map(number).transpose()))
+    }
+
+    fn scan_outputs(&mut self) -> io::Result<()> {
+        self.states.iter_mut().for_each(|state| state.has_output = false);
+        for number in self.outputs()? {
+            if let Some(state) = self.states.get_mut((number? as usize).wrapping_sub(1)) {
+                state.has_output = true;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn state(&self, number: u64) -> ItemState {
+        self.states.get((number as usize).wrapping_sub(1)).copied().unwrap_or_default()
+    }
+
+    pub(super) fn output_path(&self, number: u64) -> PathBuf {
+        self.dir.join(format!("mr-out-{number}"))
+    }
+
+    pub(super) fn versions(&self) -> io::Result<Versions> {
+        Versions::load(&self.dir, |number| self.state(number).has_output)
+    }
+
+    /// Returns the command to run. It keeps the syntax of the release that wrote the first output.
+    pub fn template(&self) -> &Template {
+        &self.template
     }
 
     /// Looks for new outputs. A failure report of an item that has an output is removed: it came
@@ -161,17 +275,11 @@ impl Manifest {
     /// # Errors
     /// Fails if the directory cannot be read.
     pub fn refresh(&mut self) -> io::Result<()> {
-        for number in self.outputs()? {
-            if let Some(is_missing) = self.is_missing.get_mut((number? as usize).wrapping_sub(1)) {
-                *is_missing = false;
-            }
-        }
+        self.scan_outputs()?;
         for entry in fs::read_dir(self.dir.join(FAILED_DIR))? {
             let entry = entry?;
-            let number = entry.file_name().to_str().and_then(|name| name.parse::<usize>().ok());
-            if number
-                .is_some_and(|number| self.is_missing.get(number.wrapping_sub(1)) == Some(&false))
-            {
+            let number = entry.file_name().to_str().and_then(|name| name.parse().ok());
+            if number.is_some_and(|number| !self.state(number).is_missing()) {
                 fs::remove_file(entry.path())?;
             }
         }
@@ -185,7 +293,7 @@ impl Manifest {
 
     /// Returns the number of listed items that have no output.
     pub fn missing_count(&self) -> u64 {
-        self.is_missing.iter().filter(|is_missing| **is_missing).count() as u64
+        self.states.iter().filter(|state| state.is_missing()).count() as u64
     }
 
     /// Iterates over the listed items that have no output.
@@ -193,8 +301,28 @@ impl Manifest {
     /// # Errors
     /// Fails if the items file cannot be read.
     pub fn missing(&self) -> io::Result<impl Iterator<Item = io::Result<Item>>> {
-        let items = self.recorded()?.zip(&self.is_missing);
-        Ok(items.filter(|(item, is_missing)| **is_missing || item.is_err()).map(|(item, _)| item))
+        self.select(ItemState::is_missing)
+    }
+
+    /// Iterates over the items that have an output, listed or not.
+    pub(super) fn finished(&self) -> io::Result<impl Iterator<Item = io::Result<Item>>> {
+        self.select(|state| state.has_output)
+    }
+
+    fn select(
+        &self,
+        is_wanted: fn(ItemState) -> bool,
+    ) -> io::Result<impl Iterator<Item = io::Result<Item>>> {
+        let items = self.recorded()?.zip(&self.states);
+        let wanted = items.filter(move |(item, state)| is_wanted(**state) || item.is_err());
+        Ok(wanted.map(|(item, _)| Ok(self.with_current_path(item?))))
+    }
+}
+
+fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
     }
 }
 

@@ -4,18 +4,30 @@
 //! stdout is committed as `mr-out-N`, or its error as `_failed/N`. The output directory is therefore
 //! the record of progress: a later run executes only the items that have no output.
 //!
-//! A list is run in *waves*, which are separate jobs of bounded size.
+//! On a coordinator, a list is run in *waves*, which are separate jobs of bounded size.
 //!
-//! - `template` builds an item's command line.
+//! - `template` and `columns` build an item's command line.
 //! - `manifest` numbers the items, and tells which are missing.
-//! - `wave` is the program that runs items.
+//! - `spellings`, `versions` and `differences` compare earlier runs with the current list and files.
+//! - `wave` is the program that runs items, in `slots` and in a copy of the `code`.
+//! - `threads` runs that program without a coordinator.
 
+mod code;
+mod columns;
+mod differences;
 mod manifest;
 mod retry;
+mod slots;
+mod spellings;
 mod template;
+mod threads;
+mod versions;
 mod wave;
 
-pub use manifest::{FAILED_DIR, ITEMS_FILE, Item, Manifest};
+pub use code::collect_written_files;
+pub use differences::{Differences, ItemSample};
+pub use manifest::{FAILED_DIR, ITEMS_FILE, Item, Manifest, ResumeOptions};
+pub use slots::reserve_slots;
 pub use template::Template;
 pub(crate) use wave::Wave;
 pub use wave::{EachJob, FAILED_COUNTER};

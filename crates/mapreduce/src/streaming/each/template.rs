@@ -1,12 +1,15 @@
 //! Command templates with the placeholders of GNU parallel.
 
-use memchr::{memchr, memmem, memrchr};
+use memchr::{memchr, memrchr};
 use serde::{Deserialize, Serialize};
 
-use super::{escape, unescape};
+use super::{columns, escape, unescape};
 
 /// The shells whose `-c` script must not contain a placeholder.
 const SHELLS: [&str; 7] = ["sh", "bash", "dash", "ash", "zsh", "ksh", "fish"];
+
+/// The placeholders that release 0.3.0 lacks.
+const EXTENSIONS: [&[u8]; 3] = [b"%", b"lbrace", b"rbrace"];
 
 /// A program and its arguments, with placeholders for an item.
 ///
@@ -18,12 +21,18 @@ const SHELLS: [&str; 7] = ["sh", "bash", "dash", "ash", "zsh", "ksh", "fish"];
 /// | `{//}` | `dir` |
 /// | `{/.}` | `a` |
 /// | `{#}` | The item's number |
+/// | `{%}` | The slot's number |
+/// | `{lbrace}`, `{rbrace}` | `{`, `}` |
 /// | `{1}`, `{2/}` and so on | The same for one column, if there is a column separator |
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Template {
     /// The escaped words.
     words: Vec<String>,
     column_separator: Option<String>,
+    /// Whether `{%}`, `{lbrace}`, `{rbrace}` and quoted columns are recognized. They are literal
+    /// text in a template that release 0.3.0 has stored.
+    #[serde(default)]
+    is_extended: bool,
 }
 
 /// A parsed placeholder.
@@ -33,8 +42,15 @@ struct Placeholder<'a> {
     modifier: &'a [u8],
 }
 
+impl Placeholder<'_> {
+    /// Returns whether the value depends on the item.
+    fn is_item(&self) -> bool {
+        !EXTENSIONS.contains(&self.modifier)
+    }
+}
+
 impl Template {
-    /// Creates a template. If it has no placeholder, the item or its columns are appended.
+    /// Creates a template. If it has no placeholder for the item, the item or its columns are appended.
     ///
     /// # Errors
     /// Returns a human-readable message if there is no program, or a shell would interpret items.
@@ -42,14 +58,18 @@ impl Template {
         if words.first().is_none_or(Vec::is_empty) || column_separator.as_deref() == Some("") {
             return Err("the command or the column separator is empty".into());
         }
-        let template =
-            Self { words: words.iter().map(|word| escape(word)).collect(), column_separator };
-        if let Some(script) = shell_script(&template.words)
-            && template.has_placeholder(script, |placeholder| placeholder.modifier != b"#")
-        {
+        let template = Self {
+            words: words.iter().map(|word| escape(word)).collect(),
+            column_separator,
+            is_extended: true,
+        };
+        let is_text =
+            |placeholder: &Placeholder<'_>| placeholder.is_item() && placeholder.modifier != b"#";
+        if shell_scripts(&template.words).any(|script| template.has_placeholder(script, is_text)) {
             return Err(
                 "a placeholder inside a shell script would run items as code\nhint: pass it \
-                        as an argument: sh -c 'wc -l \"$1\"' sh {}"
+                        as an argument: sh -c 'wc -l \"$1\"' sh {}\nhint: for a literal {}, write \
+                        {lbrace}{rbrace}"
                     .into(),
             );
         }
@@ -62,6 +82,21 @@ impl Template {
             .first()
             .filter(|word| !self.has_placeholder(word, |_| true))
             .map(|word| unescape(word))
+    }
+
+    /// Returns whether both templates were created from the same arguments.
+    pub(super) fn has_same_words(&self, other: &Self) -> bool {
+        self.words == other.words && self.column_separator == other.column_separator
+    }
+
+    pub(super) fn has_old_syntax(&self) -> bool {
+        !self.is_extended
+    }
+
+    /// Returns whether release 0.3.0 builds other arguments for `item` than this one.
+    pub(super) fn depends_on_syntax(&self, item: &[u8]) -> bool {
+        let other = Self { is_extended: !self.is_extended, ..self.clone() };
+        self.expand(item, 1) != other.expand(item, 1)
     }
 
     fn has_placeholder(&self, word: &str, is_wanted: fn(&Placeholder<'_>) -> bool) -> bool {
@@ -97,17 +132,28 @@ impl Template {
                         .filter(|_| self.column_separator.is_some())?,
                 ),
             };
-            let is_known = matches!(modifier, b"" | b"." | b"/" | b"//" | b"/.") || inner == b"#";
+            let is_known = matches!(modifier, b"" | b"." | b"/" | b"//" | b"/.")
+                || inner == b"#"
+                || self.is_extended && EXTENSIONS.contains(&inner);
             is_known.then_some((before, Placeholder { column, modifier }, after.get(1..)?))
         })
     }
 
-    /// Returns the program and arguments for an item.
+    /// Returns the program and arguments for an item in slot 1.
     ///
     /// # Errors
     /// Returns a human-readable message if the item lacks a column.
     pub fn expand(&self, item: &[u8], number: u64) -> Result<Vec<Vec<u8>>, String> {
-        let columns = self.columns(item);
+        self.expand_in_slot(item, number, 1)
+    }
+
+    pub(super) fn expand_in_slot(
+        &self,
+        item: &[u8],
+        number: u64,
+        slot: u32,
+    ) -> Result<Vec<Vec<u8>>, String> {
+        let columns = self.columns(item)?;
         let mut words = Vec::new();
         for word in &self.words {
             let (word, mut expanded) = (unescape(word), Vec::new());
@@ -122,24 +168,30 @@ impl Template {
                         .ok_or_else(|| format!("the item has no column {column}"))?,
                 };
                 expanded.extend_from_slice(before);
-                expanded.extend(modify(text, modifier, number));
+                expanded.extend(modify(text, modifier, number, slot));
                 rest = after;
             }
             expanded.extend_from_slice(rest);
             words.push(expanded);
         }
-        if !self.words.iter().any(|word| self.has_placeholder(word, |_| true)) {
-            words.extend(columns.into_iter().map(<[u8]>::to_vec));
+        if !self.words.iter().any(|word| self.has_placeholder(word, |found| found.is_item())) {
+            words.extend(columns);
         }
         Ok(words)
     }
 
-    fn columns<'a>(&self, item: &'a [u8]) -> Vec<&'a [u8]> {
-        let Some(separator) = &self.column_separator else { return vec![item] };
-        let mut start = 0;
-        let ends = memmem::find_iter(item, separator).chain([item.len()]);
-        let column = |end| item.get(std::mem::replace(&mut start, end + separator.len())..end);
-        ends.filter_map(column).collect()
+    fn columns(&self, item: &[u8]) -> Result<Vec<Vec<u8>>, String> {
+        let Some(separator) = &self.column_separator else { return Ok(vec![item.to_vec()]) };
+        columns::split(item, separator, self.is_extended)
+    }
+
+    /// Returns the parts of an item that may name files: its columns, and the whole item.
+    pub(super) fn file_names(&self, item: &[u8]) -> Vec<Vec<u8>> {
+        let mut names = self.columns(item).unwrap_or_default();
+        if names.len() != 1 {
+            names.push(item.to_vec());
+        }
+        names
     }
 }
 
@@ -153,22 +205,43 @@ impl std::fmt::Display for Template {
     }
 }
 
-/// Returns the script of a shell's `-c` option, also behind a wrapper such as `env`.
-fn shell_script(words: &[String]) -> Option<&String> {
-    let is_shell =
-        |word: &String| word.rsplit('/').next().is_some_and(|name| SHELLS.contains(&name));
-    let is_script_option =
-        |word: &String| word.starts_with('-') && !word.starts_with("--") && word.contains('c');
-    let mut after_shell = words.iter().skip_while(|word| !is_shell(word));
-    after_shell.find(|word| is_script_option(word))?;
-    after_shell.find(|word| !word.starts_with('-'))
+/// Iterates over the `-c` scripts of the shells in a command, also behind a wrapper such as `env`.
+fn shell_scripts(words: &[String]) -> impl Iterator<Item = &String> {
+    (0..words.len()).filter_map(|start| {
+        let (program, arguments) = words.get(start..)?.split_first()?;
+        SHELLS.contains(&program.rsplit('/').next()?).then(|| shell_script(arguments))?
+    })
 }
 
-fn modify(path: &[u8], modifier: &[u8], number: u64) -> Vec<u8> {
+/// Returns a shell's first operand if `-c` precedes it. Later options belong to the script.
+fn shell_script(arguments: &[String]) -> Option<&String> {
+    let (mut arguments, mut is_script) = (arguments.iter(), false);
+    loop {
+        let word = arguments.next()?;
+        let has_value = match word.as_str() {
+            "--rcfile" | "--init-file" | "--emulate" => true,
+            _ if word.starts_with("--") => false,
+            _ if word.starts_with(['-', '+']) => {
+                is_script |= word.contains('c');
+                // As in `-euo pipefail`.
+                word.contains(['o', 'O'])
+            }
+            _ => return is_script.then_some(word),
+        };
+        if has_value && !arguments.as_slice().first()?.starts_with('-') {
+            arguments.next();
+        }
+    }
+}
+
+fn modify(path: &[u8], modifier: &[u8], number: u64, slot: u32) -> Vec<u8> {
     let name_start = memrchr(b'/', path).map_or(0, |slash| slash + 1);
     let stem_end = memrchr(b'.', path).filter(|dot| *dot > name_start).unwrap_or(path.len());
     let range = match (modifier, name_start) {
         (b"#", _) => return number.to_string().into_bytes(),
+        (b"%", _) => return slot.to_string().into_bytes(),
+        (b"lbrace", _) => return b"{".to_vec(),
+        (b"rbrace", _) => return b"}".to_vec(),
         (b"//", 0) => return b".".to_vec(),
         (b"//", _) => 0..(name_start - 1).max(1),
         (b".", _) => 0..stem_end,
@@ -207,10 +280,28 @@ mod tests {
     }
 
     #[test]
+    fn slots_and_braces_do_not_stand_for_the_item() {
+        let command = ["sh", "-c", "echo {%} {lbrace}{rbrace} {lbrace}#}"];
+        assert_eq!(expand(&command, None, "a").as_deref(), Ok("sh|-c|echo 1 {} {#}|a"));
+    }
+
+    #[test]
+    fn options_after_a_script_file_are_its_own() {
+        assert_eq!(
+            expand(&["bash", "run.sh", "-c", "{}"], None, "a").as_deref(),
+            Ok("bash|run.sh|-c|a")
+        );
+    }
+
+    #[test]
     fn keeps_items_out_of_shell_scripts() {
-        for command in
-            [&["sh", "-c", "cat {}"][..], &["env", "A=1", "/bin/bash", "-ec", "cat '{/}'"]]
-        {
+        for command in [
+            &["sh", "-c", "cat {}"][..],
+            &["env", "A=1", "/bin/bash", "-ec", "cat '{/}'"],
+            &["bash", "-euo", "pipefail", "-c", "cat {}"],
+            &["bash", "-c", "-o", "pipefail", "cat {}"],
+            &["bash", "wrapper.sh", "sh", "-c", "cat {}"],
+        ] {
             assert!(expand(command, None, "a").unwrap_err().contains("as an argument"));
         }
         assert_eq!(

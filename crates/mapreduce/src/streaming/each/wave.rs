@@ -1,7 +1,7 @@
 //! The program that runs a wave of items.
 
 use std::ffi::{OsStr, OsString};
-use std::fs::File;
+use std::fs::{self, File};
 use std::ops::Range;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
@@ -13,14 +13,16 @@ use serde::{Deserialize, Serialize};
 
 use super::manifest::{FAILED_DIR, Item};
 use super::retry::run_with_retries;
+use super::slots::CommandSlot;
 use super::template::Template;
-use super::{escape, unescape};
+use super::versions::{NO_FILES, VersionLog, version};
+use super::{code, escape, unescape};
 use crate::api::Output;
 use crate::error::TaskError;
 use crate::input::{InputFile, MapTask, logical_current_dir};
 use crate::shuffle::Fetch;
 use crate::streaming::command::CommandRunner;
-use crate::streaming::files::{ShippedFile, WorkingDirectory};
+use crate::streaming::files::ShippedFile;
 use crate::streaming::{COUNTER_GROUP, Commands, copy_lines};
 use crate::task::{
     Attempt, MapOutput, MapStats, Monitor, Program, ReduceOutput, ReduceTask, write_output,
@@ -31,6 +33,10 @@ pub const FAILED_COUNTER: &str = "items_failed";
 
 /// The variable that turns a streaming job into a wave. Its value is a [`WaveSpec`] as JSON.
 const WAVE: &str = "kontiki_each";
+
+/// A lease file that does not exist, and appears in the error of a worker that looks for it.
+const OUTDATED_WORKER: &str =
+    "(upgrade this worker to 0.4.0 for {%}, {lbrace}, {rbrace} and quoted columns)";
 
 /// The settings of a job that runs a command for each item.
 #[derive(Debug, Clone)]
@@ -48,11 +54,14 @@ pub struct EachJob {
     pub code: Vec<ShippedFile>,
     /// Environment variables for the commands.
     pub environment: Vec<(String, String)>,
-    /// An absolute directory that receives each item's full stderr.
+    /// An absolute directory that receives each item's full stderr, and its stdout if it fails.
     pub logs: Option<PathBuf>,
     /// An absolute path that exists for as long as this run owns the output. It keeps the job of a
     /// killed driver from starting more items.
     pub lease_file: PathBuf,
+    /// The absolute output directory, if it should keep the versions of the items' files and the
+    /// copies of the code. The driver must then call [`super::collect_written_files`].
+    pub state_dir: Option<PathBuf>,
 }
 
 /// A wave's settings and items. Paths are escaped, since they need not be UTF-8.
@@ -64,6 +73,10 @@ struct WaveSpec {
     current_dir: String,
     logs: Option<String>,
     lease_file: String,
+    /// The real lease file of a wave whose template release 0.3.0 would expand wrongly. Its workers
+    /// ignore this field, find [`OUTDATED_WORKER`] in the other, and start no command.
+    extended_lease_file: Option<String>,
+    state_dir: Option<String>,
     items: Vec<Item>,
 }
 
@@ -75,21 +88,43 @@ impl EachJob {
     /// Creates a job without limits or retries.
     pub fn new(template: Template, lease_file: PathBuf) -> Self {
         let (timeout, running_max, code, environment, logs) = Default::default();
-        Self { template, retries: 0, timeout, running_max, code, environment, logs, lease_file }
+        Self {
+            template,
+            retries: 0,
+            timeout,
+            running_max,
+            code,
+            environment,
+            logs,
+            lease_file,
+            state_dir: None,
+        }
     }
 
-    /// Encodes the wave of `items` as the commands of a streaming job.
-    pub(crate) fn commands(&self, items: Vec<Item>) -> std::io::Result<Commands> {
+    fn spec(&self, items: Vec<Item>) -> std::io::Result<WaveSpec> {
         let escape_path = |path: &Path| escape(path.as_os_str().as_bytes());
-        let spec = WaveSpec {
+        Ok(WaveSpec {
             template: self.template.clone(),
             retries: self.retries,
             timeout: self.timeout,
             current_dir: escape_path(&logical_current_dir()?),
             logs: self.logs.as_deref().map(escape_path),
             lease_file: escape_path(&self.lease_file),
+            extended_lease_file: None,
+            state_dir: self.state_dir.as_deref().map(escape_path),
             items,
-        };
+        })
+    }
+
+    /// Encodes the wave of `items` as the commands of a streaming job.
+    pub(crate) fn commands(&self, items: Vec<Item>) -> std::io::Result<Commands> {
+        let mut spec = self.spec(items)?;
+        if !self.template.has_old_syntax()
+            && spec.items.iter().any(|item| self.template.depends_on_syntax(&item.bytes()))
+        {
+            spec.extended_lease_file =
+                Some(std::mem::replace(&mut spec.lease_file, OUTDATED_WORKER.into()));
+        }
         let mut commands = Commands::new("false", "");
         commands.files.clone_from(&self.code);
         commands.environment = vec![(WAVE.to_owned(), serde_json::to_string(&spec)?)];
@@ -104,7 +139,8 @@ pub(crate) struct Wave {
     environment: Vec<(String, String)>,
     code: Vec<ShippedFile>,
     /// The shipped code, which is unpacked once per worker.
-    code_dir: Mutex<Option<WorkingDirectory>>,
+    code_dir: Mutex<Option<PathBuf>>,
+    versions: VersionLog,
 }
 
 impl Wave {
@@ -112,27 +148,48 @@ impl Wave {
     pub(crate) fn from_commands(commands: &Commands) -> Option<Self> {
         let ((_, spec), environment) =
             commands.environment.split_first().filter(|((name, _), _)| name == WAVE)?;
-        Some(Self {
-            spec: serde_json::from_str(spec).ok()?,
-            environment: environment.to_vec(),
-            code: commands.files.clone(),
-            code_dir: Mutex::default(),
-        })
+        Some(Self::new(serde_json::from_str(spec).ok()?, environment, &commands.files))
+    }
+
+    /// Returns a wave without a list, whose items are passed to [`Wave::run_item`].
+    pub(super) fn local(job: &EachJob) -> std::io::Result<Self> {
+        Ok(Self::new(job.spec(Vec::new())?, &job.environment, &job.code))
+    }
+
+    fn new(mut spec: WaveSpec, environment: &[(String, String)], code: &[ShippedFile]) -> Self {
+        spec.lease_file = spec.extended_lease_file.take().unwrap_or(spec.lease_file);
+        let (code_dir, versions) = Default::default();
+        Self { spec, environment: environment.to_vec(), code: code.to_vec(), code_dir, versions }
+    }
+
+    /// Returns the directory for copies of the code and version logs. It is temporary if the driver
+    /// would not read them.
+    fn state_dir(&self, attempt: &Attempt) -> PathBuf {
+        self.spec.state_dir.as_deref().map_or_else(|| attempt.folder.clone(), to_path)
     }
 
     fn code_dir(&self, attempt: &Attempt) -> Result<Option<PathBuf>, TaskError> {
         let mut dir = self.code_dir.lock().unwrap_or_else(PoisonError::into_inner);
-        if dir.is_none() {
-            let created =
-                WorkingDirectory::create(&self.code, attempt, &format!("{:x}", attempt.job));
-            *dir = created.map_err(|source| TaskError::files("write", &attempt.folder, source))?;
+        if dir.is_none() && !self.code.is_empty() {
+            let parent = self.state_dir(attempt);
+            let copy = code::unpack(&self.code, &parent, &to_path(&self.spec.lease_file), attempt);
+            *dir = Some(copy.map_err(|source| TaskError::files("write", &parent, source))?);
         }
-        Ok(dir.as_ref().map(|dir| dir.path().to_owned()))
+        Ok(dir.clone())
     }
 
-    fn command(&self, item: &Item, attempt: &Attempt) -> Result<Command, TaskError> {
-        let words =
-            self.spec.template.expand(&item.bytes(), item.number).map_err(TaskError::user)?;
+    fn log_path(&self, item: &Item, extension: &str) -> Option<PathBuf> {
+        Some(to_path(self.spec.logs.as_ref()?).join(format!("{}.{extension}", item.number)))
+    }
+
+    fn command(
+        &self,
+        item: &Item,
+        slot: &CommandSlot,
+        attempt: &Attempt,
+    ) -> Result<Command, TaskError> {
+        let words = self.spec.template.expand_in_slot(&item.bytes(), item.number, slot.0);
+        let words = words.map_err(TaskError::user)?;
         let mut words = words.iter().map(|word| OsStr::from_bytes(word));
         let mut command = Command::new(words.next().unwrap_or_default());
         command.args(words).envs(self.environment.iter().cloned());
@@ -167,6 +224,31 @@ impl Wave {
         })
     }
 
+    /// Runs an item. If its command keeps failing, the task still succeeds, with a report as its
+    /// output, so that the other items go on.
+    pub(super) fn run_item(
+        &self,
+        item: &Item,
+        task: &MapTask,
+        attempt: &Attempt,
+        monitor: &dyn Monitor,
+    ) -> Result<MapOutput, TaskError> {
+        monitor.said(&item.line);
+        let run = || self.run(item, task, attempt, monitor);
+        let error = match run_with_retries(self.spec.retries, attempt, monitor, run)? {
+            Ok(output) => return Ok(output),
+            Err(error) => error,
+        };
+        let report = |output: &mut Output<'_>| {
+            self.check_lease()?;
+            output.line(item.line.as_bytes())?;
+            output.line(error.trim_end().as_bytes())?;
+            output.count(COUNTER_GROUP, FAILED_COUNTER, 1);
+            Ok((MapStats { input_records: 1, ..MapStats::default() }, None))
+        };
+        write_output(task, attempt, Box::new(report))
+    }
+
     /// Runs an item once. A failure of its command is a [`TaskError::User`].
     fn run(
         &self,
@@ -175,48 +257,78 @@ impl Wave {
         attempt: &Attempt,
         monitor: &dyn Monitor,
     ) -> Result<MapOutput, TaskError> {
-        let mut command = self.command(item, attempt)?;
-        let name = command.get_program().to_string_lossy().into_owned();
-        let log = self.spec.logs.as_ref().and_then(|dir| {
-            // A log that cannot be opened does not fail the item.
-            let path = to_path(dir).join(format!("{}.txt", item.number));
-            File::options().create(true).append(true).open(path).ok()
-        });
-        let deadline = self.spec.timeout.and_then(|timeout| Instant::now().checked_add(timeout));
-        let timed = TimedMonitor { inner: monitor, deadline, stderr: Mutex::default() };
+        let slot = CommandSlot::acquire(monitor)?;
+        let (base, names) =
+            (to_path(&self.spec.current_dir), self.spec.template.file_names(&item.bytes()));
+        let before = version(&base, &names);
+        let (stdout_log, mut failure) = (self.log_path(item, "out"), None);
         let fill = |output: &mut Output<'_>| {
             self.check_lease()?;
-            let mut consume = |stdout: &mut dyn std::io::Read| copy_lines(stdout, output);
-            let result = CommandRunner::execute(
-                &mut command,
-                &name,
-                log,
-                None,
-                &timed,
-                &mut |_| Ok(()),
-                &mut consume,
-            );
-            let ending = match result {
-                Ok((status, stderr)) if status.success() => {
-                    stderr
-                        .counters
-                        .iter()
-                        .for_each(|(group, name, sum)| output.count(group, name, sum));
-                    return Ok((MapStats { input_records: 1, ..MapStats::default() }, None));
+            match self.execute(self.command(item, &slot, attempt)?, item, output, monitor) {
+                // Complete the file, so that it can be saved.
+                Err(error @ TaskError::User { .. }) if stdout_log.is_some() => {
+                    failure = Some(error)
                 }
-                Ok((status, _)) => format!("ended with {status}"),
-                Err(TaskError::Cancelled) if !monitor.is_cancelled() => {
-                    format!(
-                        "timed out after {} s",
-                        self.spec.timeout.unwrap_or_default().as_secs_f64()
-                    )
-                }
-                Err(error) => return Err(error),
-            };
-            let stderr = timed.stderr.lock().unwrap_or_else(PoisonError::into_inner);
-            Err(TaskError::user(format!("`{name}` {ending}\n{stderr}")))
+                result => result?,
+            }
+            Ok((MapStats { input_records: 1, ..MapStats::default() }, None))
         };
-        write_output(task, attempt, Box::new(fill))
+        let output = write_output(task, attempt, Box::new(fill))?;
+        if let Some((error, log)) = failure.zip(stdout_log) {
+            // Best effort, and the logs may be on another file system.
+            let _ = fs::copy(&output.file, log);
+            let _ = fs::remove_file(&output.file);
+            return Err(error);
+        }
+        let versions = [before, version(&base, &names)];
+        if versions != [NO_FILES; 2] {
+            self.check_lease()?;
+            // A lost record is no reason to repeat the command: detection falls back on file times.
+            let _ = self.versions.append(&self.state_dir(attempt), attempt, item.number, versions);
+        }
+        Ok(output)
+    }
+
+    /// Executes an item's command, and copies its stdout to `output`.
+    fn execute(
+        &self,
+        mut command: Command,
+        item: &Item,
+        output: &mut Output<'_>,
+        monitor: &dyn Monitor,
+    ) -> Result<(), TaskError> {
+        let name = command.get_program().to_string_lossy().into_owned();
+        // A log that cannot be opened does not fail the item.
+        let open = |path| File::options().create(true).append(true).open(path).ok();
+        let log = self.log_path(item, "txt").and_then(open);
+        let deadline = self.spec.timeout.and_then(|timeout| Instant::now().checked_add(timeout));
+        let timed = TimedMonitor { inner: monitor, deadline, stderr: Mutex::default() };
+        let mut consume = |stdout: &mut dyn std::io::Read| copy_lines(stdout, output);
+        let result = CommandRunner::execute(
+            &mut command,
+            &name,
+            log,
+            None,
+            &timed,
+            &mut |_| Ok(()),
+            &mut consume,
+        );
+        let ending = match result {
+            Ok((status, stderr)) if status.success() => {
+                stderr
+                    .counters
+                    .iter()
+                    .for_each(|(group, name, sum)| output.count(group, name, sum));
+                return Ok(());
+            }
+            Ok((status, _)) => format!("ended with {status}"),
+            Err(TaskError::Cancelled) if !monitor.is_cancelled() => {
+                format!("timed out after {} s", self.spec.timeout.unwrap_or_default().as_secs_f64())
+            }
+            Err(error) => return Err(error),
+        };
+        let stderr = timed.stderr.lock().unwrap_or_else(PoisonError::into_inner);
+        Err(TaskError::user(format!("`{name}` {ending}\n{stderr}")))
     }
 }
 
@@ -247,13 +359,19 @@ impl Monitor for TimedMonitor<'_> {
     }
 }
 
+/// Returns the name under which an item's output or failure report is committed.
+pub(super) fn output_name(number: u64, output: &MapOutput) -> String {
+    match output.counters.get(COUNTER_GROUP, FAILED_COUNTER) {
+        0 => format!("mr-out-{number}"),
+        _ => format!("{FAILED_DIR}/{number}"),
+    }
+}
+
 fn only_maps<T>() -> Result<T, TaskError> {
     Err(TaskError::user("a wave of items has only map tasks"))
 }
 
 impl Program for Wave {
-    /// Runs an item. If its command keeps failing, the task still succeeds, with a report as its
-    /// output, so that the other items go on.
     fn map(
         &self,
         task: &MapTask,
@@ -261,28 +379,11 @@ impl Program for Wave {
         monitor: &dyn Monitor,
     ) -> Result<MapOutput, TaskError> {
         let item = self.spec.items.get(task.number as usize).ok_or(TaskError::Cancelled)?;
-        monitor.said(&item.line);
-        let run = || self.run(item, task, attempt, monitor);
-        let error = match run_with_retries(self.spec.retries, attempt, monitor, run)? {
-            Ok(output) => return Ok(output),
-            Err(error) => error,
-        };
-        let report = |output: &mut Output<'_>| {
-            self.check_lease()?;
-            output.line(item.line.as_bytes())?;
-            output.line(error.trim_end().as_bytes())?;
-            output.count(COUNTER_GROUP, FAILED_COUNTER, 1);
-            Ok((MapStats { input_records: 1, ..MapStats::default() }, None))
-        };
-        write_output(task, attempt, Box::new(report))
+        self.run_item(item, task, attempt, monitor)
     }
 
     fn output_name(&self, task: u32, output: &MapOutput) -> Option<String> {
-        let number = self.spec.items.get(task as usize)?.number;
-        Some(match output.counters.get(COUNTER_GROUP, FAILED_COUNTER) {
-            0 => format!("mr-out-{number}"),
-            _ => format!("{FAILED_DIR}/{number}"),
-        })
+        Some(output_name(self.spec.items.get(task as usize)?.number, output))
     }
 
     fn probe(

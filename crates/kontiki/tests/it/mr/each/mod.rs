@@ -1,5 +1,8 @@
 //! `kontiki mr each`: failures, resumption, and crashes of every kind of process.
 
+mod limits;
+mod resume;
+
 use std::fs;
 use std::time::Duration;
 
