@@ -22,11 +22,11 @@ pub struct Config {
     /// The maximum fraction of a phase's tasks that get a backup, in thousandths and rounded up.
     /// Default 100.
     pub backups_permille: u32,
-    /// The number of a job's attempts that may fail on one worker before the job avoids it, as long
-    /// as another worker is usable. Default 3.
+    /// The number of consecutive failures on one worker after which a job avoids it, as long as
+    /// another worker is usable. Default 3.
     pub worker_failures_max: u32,
-    /// The number of lost attempts of one task that fails the job, since the task probably kills
-    /// its workers. Default 100.
+    /// The number of attempts of one task that may be lost for any reason before the job fails. See
+    /// also [`JobLimits::crashes_max`]. Default 100.
     pub losses_max: u32,
     /// How long an attempt may make no progress before it counts as failed. Default: no limit.
     pub stall: Option<Duration>,
@@ -59,6 +59,34 @@ pub struct JobLimits {
     pub has_no_backups: bool,
     /// The maximum number of tasks that run at a time.
     pub running_max: Option<u32>,
+    /// The job's pool. Jobs of one pool count as one for `running_max` and for fair sharing, and
+    /// are served in submission order.
+    pub pool: Option<u64>,
+    /// Whether the workers are threads of one process, so that moving a failed task gains nothing.
+    pub has_identical_workers: bool,
+    /// Whether a task waits for its [`backoff`](crate::backoff) after user code has failed.
+    pub has_backoff: bool,
+    /// The number of workers that may die while running one task. After two, the task runs last and
+    /// alone on its worker, so that its neighbors are not blamed. At the limit, an item is set
+    /// aside, and any other task fails the job.
+    pub crashes_max: Option<u8>,
+    /// The retries per task, if the tasks are independent *items*. An item that fails with no
+    /// [retries left](crate::Assignment::retries_left), or is assigned with its only record skipped,
+    /// is *set aside*: it commits a report as its output, and counts `kontiki.items_failed`.
+    pub item_retries: Option<u32>,
+}
+
+/// The crashes after which an item is set aside.
+const ITEM_CRASHES_MAX: u8 = 4;
+/// The crashes of one task that fail a job. A wrong guess costs the whole job, so it takes more.
+const TASK_CRASHES_MAX: u8 = 12;
+
+impl JobLimits {
+    /// Returns the limits for a job on worker processes, which fail independently.
+    pub fn distributed(item_retries: Option<u32>) -> Self {
+        let crashes = if item_retries.is_some() { ITEM_CRASHES_MAX } else { TASK_CRASHES_MAX };
+        Self { has_backoff: true, crashes_max: Some(crashes), item_retries, ..Self::default() }
+    }
 }
 
 /// The maximum number of tasks in one phase of a job.

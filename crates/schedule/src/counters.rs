@@ -7,6 +7,9 @@ pub const COUNTERS_MAX: usize = 1000;
 /// The byte length to which group and counter names are truncated.
 pub const NAME_BYTES_MAX: usize = 256;
 
+/// The group and name of the counter that marks a task's output as the report of a failed item.
+pub(crate) const FAILED_ITEMS: (&str, &str) = ("kontiki", "items_failed");
+
 /// Counter values, ordered by group and name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Counters(BTreeMap<(String, String), i64>);

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use kontiki_types::Instant;
 
+use crate::health::WorkerHealth;
 use crate::task::Tasks;
 use crate::worker::truncate;
 use crate::{
@@ -26,7 +27,12 @@ pub(crate) struct Job {
     /// that records the acceptance.
     pub(crate) outputs: Vec<(u32, u64)>,
     pub(crate) counters: Counters,
-    pub(crate) worker_failures: BTreeMap<WorkerId, u32>,
+    /// The records of the registered workers that have run one of its tasks.
+    pub(crate) health: BTreeMap<WorkerId, WorkerHealth>,
+    /// The scheduler's count of attempts at this job's latest assignment.
+    pub(crate) last_served: u64,
+    /// The last time at which the job was seen to run or back off.
+    pub(crate) active_at: Instant,
     pub(crate) errors: VecDeque<TaskError>,
     /// The failed attempts, which a delayed heartbeat must not revive.
     pub(crate) failed_attempts: BTreeSet<AttemptId>,
@@ -61,7 +67,9 @@ impl Job {
             reduces,
             outputs: Vec::new(),
             counters: Counters::new(),
-            worker_failures: BTreeMap::new(),
+            health: BTreeMap::new(),
+            last_served: 0,
+            active_at: now,
             errors: VecDeque::new(),
             failed_attempts: BTreeSet::new(),
             submitted_at: now,
@@ -128,6 +136,7 @@ impl Job {
         self.spec.payload = Vec::new();
         self.outputs = Vec::new();
         self.old_grants.clear();
+        self.health.clear();
         self.failed_attempts.clear();
     }
 }

@@ -27,6 +27,8 @@
 //!   temporary name and then requests permission to commit. One attempt gets the *grant*, moves its
 //!   output into place, and reports it as *committed*.
 //! - A straggler gets a speculative *backup* attempt, and the first attempt to finish wins.
+//! - Jobs share the slots fairly. A failed task is retried on another worker, and a worker that keeps
+//!   failing is avoided. [`JobLimits`] adds backoff, and contains tasks that kill their workers.
 //!
 //! # Invariants
 //! - At most one attempt per task holds a grant. Another gets one only after the holder is known to
@@ -41,7 +43,7 @@
 //!
 //! # Omitted on purpose
 //! Reduce tasks do not start fetching before the map phase ends, since that would break the rule
-//! that prevents deadlock. There is no locality-aware placement. Jobs are served in FIFO order.
+//! that prevents deadlock. There is no locality-aware placement. Running tasks are not preempted.
 
 pub mod bisect;
 #[doc(hidden)]
@@ -49,6 +51,7 @@ mod compat;
 mod config;
 mod counters;
 mod durations;
+mod health;
 mod ids;
 mod job;
 mod outcome;
@@ -73,7 +76,7 @@ pub use record::{BadRecord, Record};
 pub use retry::backoff;
 pub use scheduler::{
     AttemptStatus, JobStatus, MapOutput, PhaseStatus, RecoverError, Scheduler, SubmitError,
-    WorkerStatus,
+    WaitReason, WorkerStatus,
 };
 pub use task::Counts;
 pub use worker::{

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use crate::{AttemptRef, JobId, Outcome, WorkerId, WriteBatch};
+use crate::{AttemptRef, JobId, Outcome, Phase, WorkerId, WriteBatch};
 
 /// An action for the driver. Outputs must be executed in order.
 #[derive(Debug)]
@@ -61,8 +61,18 @@ pub struct Assignment {
     pub skip: Vec<u64>,
     /// For a reduce task, the position up to which the worker must read
     /// [`Scheduler::map_outputs`](crate::Scheduler::map_outputs) to have an output for every map
-    /// task.
+    /// task. For an item, the number of attempts left, including this one. Otherwise 0.
     pub outputs: u64,
+}
+
+impl Assignment {
+    /// Returns the number of retries after this attempt, if the task is an
+    /// [item](crate::JobLimits::item_retries). Coordinators before 0.4.0 leave retries to the
+    /// worker, and yield `None`.
+    pub fn retries_left(&self) -> Option<u32> {
+        let left = self.outputs.checked_sub(1).filter(|_| self.attempt.task.phase == Phase::Map)?;
+        Some(u32::try_from(left).unwrap_or(u32::MAX))
+    }
 }
 
 /// The kind of an attempt.

@@ -1,16 +1,23 @@
 //! Per-task and per-phase scheduler state.
 //!
 //! Invariants
-//! - A task is waiting if and only if it is not done and has no running attempt.
+//! - A task is waiting if and only if it is not done and has no running attempt. It is then in
+//!   exactly one queue: runnable, delayed or isolated.
 //! - A done task has an accepted attempt and no running ones.
 //! - At most one attempt per task holds a grant.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::bisect::Bisect;
+use kontiki_types::Instant;
+
+use crate::bisect::{Bisect, Step};
 use crate::durations::Durations;
+use crate::retry::{FAILED_WORKERS_MAX, Retry};
 use crate::{AttemptId, WorkerId};
+
+/// The number of crashes after which a task runs alone. One crash is usually a coincidence.
+const CRASHES_BEFORE_ISOLATION: u8 = 2;
 
 /// The state of one task. It is kept small, since a job may have a million.
 #[derive(Debug, Default)]
@@ -21,12 +28,16 @@ pub(crate) struct Task {
     pub(crate) granted: Option<AttemptId>,
     /// The running attempts.
     pub(crate) running: Vec<AttemptId>,
-    /// The worker on which the task last failed.
-    pub(crate) failed_on: Option<WorkerId>,
+    /// The worker on which the task last failed to fetch its input.
+    pub(crate) fetch_failed_on: Option<WorkerId>,
     /// The number of attempts that failed because of user code or input.
     pub(crate) failures: u16,
     /// The number of attempts that were lost through no known fault of the task.
     pub(crate) losses: u16,
+    /// The number of workers that died while running the task.
+    pub(crate) crashes: u8,
+    /// Whether the task is an item that has killed too many workers to run again.
+    pub(crate) is_abandoned: bool,
     /// The number of failed fetches of the accepted output.
     pub(crate) fetch_failures: u8,
     /// Whether the job's counters include an attempt of this task.
@@ -34,6 +45,10 @@ pub(crate) struct Task {
 }
 
 impl Task {
+    pub(crate) fn is_isolated(&self) -> bool {
+        self.crashes >= CRASHES_BEFORE_ISOLATION && !self.is_abandoned
+    }
+
     pub(crate) fn is_done(&self) -> bool {
         self.accepted.is_some()
     }
@@ -43,7 +58,12 @@ impl Task {
 #[derive(Debug)]
 pub(crate) struct Tasks {
     list: Box<[Task]>,
-    waiting: BTreeSet<u32>,
+    runnable: BTreeSet<u32>,
+    /// The waiting tasks that are backing off, by the end of their backoff.
+    delayed: BTreeSet<(Instant, u32)>,
+    /// The waiting tasks that must run alone.
+    isolated: BTreeSet<u32>,
+    retries: BTreeMap<u32, Retry>,
     done: u32,
     pub(crate) searches: BTreeMap<u32, Bisect>,
     pub(crate) skipped: BTreeMap<u32, Vec<u64>>,
@@ -74,7 +94,10 @@ impl Tasks {
     pub(crate) fn new(count: u32) -> Self {
         Self {
             list: (0..count).map(|_| Task::default()).collect(),
-            waiting: (0..count).collect(),
+            runnable: (0..count).collect(),
+            delayed: BTreeSet::new(),
+            isolated: BTreeSet::new(),
+            retries: BTreeMap::new(),
             done: 0,
             searches: BTreeMap::new(),
             skipped: BTreeMap::new(),
@@ -99,8 +122,25 @@ impl Tasks {
         (0..).zip(self.list.iter())
     }
 
-    pub(crate) fn waiting(&self) -> &BTreeSet<u32> {
-        &self.waiting
+    pub(crate) fn runnable(&self) -> &BTreeSet<u32> {
+        &self.runnable
+    }
+
+    pub(crate) fn isolated(&self) -> &BTreeSet<u32> {
+        &self.isolated
+    }
+
+    pub(crate) fn waiting(&self) -> u32 {
+        (self.runnable.len() + self.delayed.len() + self.isolated.len()) as u32
+    }
+
+    pub(crate) fn running(&self) -> u32 {
+        (self.count() - self.done).saturating_sub(self.waiting())
+    }
+
+    /// Returns whether a task is running or backing off.
+    pub(crate) fn is_active(&self) -> bool {
+        self.running() > 0 || !self.delayed.is_empty()
     }
 
     pub(crate) fn done(&self) -> u32 {
@@ -111,9 +151,73 @@ impl Tasks {
         self.done == self.count()
     }
 
+    fn enqueue(&mut self, number: u32) {
+        let is_isolated = self.get(number).is_some_and(Task::is_isolated);
+        let queue = if is_isolated { &mut self.isolated } else { &mut self.runnable };
+        queue.insert(number);
+    }
+
+    /// Removes a task from its queue. Returns whether it was waiting.
+    fn dequeue(&mut self, number: u32) -> bool {
+        self.runnable.remove(&number)
+            || self.isolated.remove(&number)
+            || self.delay_key(number).is_some_and(|key| self.delayed.remove(&key))
+    }
+
+    fn delay_key(&self, number: u32) -> Option<(Instant, u32)> {
+        self.retries.get(&number).map(|retry| (retry.not_before, number))
+    }
+
+    /// Holds a waiting task back until the given time.
+    pub(crate) fn delay(&mut self, number: u32, until: Instant) {
+        if self.dequeue(number) {
+            self.retries.entry(number).or_default().not_before = until;
+            self.delayed.insert((until, number));
+        }
+    }
+
+    /// Releases the tasks whose backoff has ended.
+    pub(crate) fn release_delayed(&mut self, now: Instant) {
+        while let Some(&(until, number)) = self.delayed.first()
+            && until <= now
+        {
+            self.delayed.pop_first();
+            self.enqueue(number);
+        }
+    }
+
+    /// Returns the workers on which the task has failed or, during a search, its current probe.
+    pub(crate) fn failed_workers(&self, number: u32) -> &[WorkerId] {
+        match self.retries.get(&number) {
+            None => &[],
+            Some(retry) if self.searches.contains_key(&number) => &retry.probe_failed_on,
+            Some(retry) => &retry.failed_on,
+        }
+    }
+
+    /// Adds a worker to [`Tasks::failed_workers`].
+    pub(crate) fn add_failed_worker(&mut self, number: u32, worker: WorkerId) {
+        let retry = self.retries.entry(number).or_default();
+        let is_probe = self.searches.contains_key(&number);
+        let workers = if is_probe { &mut retry.probe_failed_on } else { &mut retry.failed_on };
+        workers.retain(|earlier| *earlier != worker);
+        if workers.len() == FAILED_WORKERS_MAX {
+            workers.remove(0);
+        }
+        workers.push(worker);
+    }
+
+    /// Advances the task's search by the result of its current probe.
+    pub(crate) fn record_probe(&mut self, number: u32, failed: bool) -> Option<Step> {
+        if let Some(retry) = self.retries.get_mut(&number) {
+            retry.probe_failed_on.clear();
+        }
+        Some(self.searches.get_mut(&number)?.record_result(failed))
+    }
+
     /// Adds a running attempt to the task.
     pub(crate) fn begin(&mut self, number: u32, attempt: AttemptId) {
-        self.waiting.remove(&number);
+        self.dequeue(number);
         if let Some(task) = self.get_mut(number) {
             task.running.push(attempt);
         }
@@ -127,7 +231,7 @@ impl Tasks {
             task.granted = None;
         }
         if task.running.is_empty() && !task.is_done() {
-            self.waiting.insert(number);
+            self.enqueue(number);
         }
     }
 
@@ -143,10 +247,12 @@ impl Tasks {
         if task.accepted.replace((attempt, worker)).is_none() {
             self.done += 1;
         }
-        task.fetch_failures = 0;
-        self.waiting.remove(&number);
+        (task.fetch_failures, task.crashes) = (0, 0);
+        let running = std::mem::take(&mut task.running);
+        self.dequeue(number);
+        self.retries.remove(&number);
         self.searches.remove(&number);
-        std::mem::take(&mut task.running)
+        running
     }
 
     /// Marks the task's output as lost, so that the task is re-executed.
@@ -156,7 +262,7 @@ impl Tasks {
             self.done -= 1;
             task.granted = None;
             if task.running.is_empty() {
-                self.waiting.insert(number);
+                self.enqueue(number);
             }
         }
     }
@@ -170,9 +276,12 @@ impl Tasks {
     pub(crate) fn check(&self) -> Result<(), String> {
         let mut done = 0;
         for (number, task) in self.iter() {
-            let is_waiting = self.waiting.contains(&number);
-            if is_waiting != (!task.is_done() && task.running.is_empty()) {
-                return Err(format!("task {number}: waiting {is_waiting}, {task:?}"));
+            let is_delayed = self.delay_key(number).is_some_and(|key| self.delayed.contains(&key));
+            let queues = u8::from(self.runnable.contains(&number))
+                + u8::from(self.isolated.contains(&number))
+                + u8::from(is_delayed);
+            if queues != u8::from(!task.is_done() && task.running.is_empty()) {
+                return Err(format!("task {number} is in {queues} queues: {task:?}"));
             }
             if task.is_done() && !task.running.is_empty() {
                 return Err(format!("task {number} is done and runs: {task:?}"));

@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use kontiki_types::Instant;
 
+use super::placement::{Claim, Penalty};
 use crate::job::Job;
 use crate::task::{backups_allowed, straggler_age};
 use crate::worker::Pull;
@@ -11,9 +12,6 @@ use crate::{
     Assignment, AttemptId, AttemptRef, JobId, JobLimits, Output, Phase, Scheduler, TaskId, Work,
     WorkerId,
 };
-
-/// The number of waiting tasks that are scanned for one that did not last fail on this worker.
-const LOOK_AHEAD: usize = 8;
 
 impl Scheduler {
     /// Sets a job's limits, which apply to later assignments.
@@ -54,7 +52,7 @@ impl Scheduler {
             let Some(assignment) = self.assignment(attempt) else { break };
             let is_probe = assignment.work != Work::Run;
             self.start_attempt(attempt, worker, now, Some(pull.sequence), is_probe);
-            self.count_start(attempt);
+            self.count_start(attempt, worker, now);
             assignments.push(assignment);
         }
         assignments
@@ -63,9 +61,8 @@ impl Scheduler {
     /// Returns the maximum number of tasks per reply, so that the first worker with many slots
     /// leaves some for the others.
     fn fair_share(&self) -> u32 {
-        let live = self.live.iter().filter_map(|job| self.jobs.get(job));
         let waiting: usize =
-            live.map(|job| job.maps.waiting().len() + job.reduces.waiting().len()).sum();
+            self.live_jobs().map(|job| (job.maps.waiting() + job.reduces.waiting()) as usize).sum();
         let share = waiting / (2 * self.workers.len().max(1));
         u32::try_from(share).unwrap_or(u32::MAX).max(1)
     }
@@ -96,41 +93,20 @@ impl Scheduler {
     }
 
     fn pick(&self, worker: WorkerId, now: Instant) -> Option<(JobId, TaskId)> {
-        let jobs = || {
-            let live = self.live.iter().filter_map(|job| self.jobs.get(job));
-            live.filter(|job| !self.is_blacklisted(job, worker))
-        };
-        let waiting = jobs().find_map(|job| Some((job.id, self.pick_waiting(job, worker)?)));
-        waiting.or_else(|| {
-            jobs().find_map(|job| Some((job.id, self.pick_straggler(job, worker, now)?)))
-        })
-    }
-
-    /// Returns whether the worker is blacklisted for the job: too many attempts failed on it, and a
-    /// healthy worker exists.
-    fn is_blacklisted(&self, job: &Job, worker: WorkerId) -> bool {
-        let max = self.config.worker_failures_max;
-        let is_bad =
-            |worker: &WorkerId| job.worker_failures.get(worker).is_some_and(|count| *count >= max);
-        is_bad(&worker) && !self.workers.keys().all(is_bad)
-    }
-
-    fn pick_waiting(&self, job: &Job, worker: WorkerId) -> Option<TaskId> {
-        let phase = self.phase(job)?;
-        let tasks = job.tasks(phase);
-        let running = (tasks.count() - tasks.done()).saturating_sub(tasks.waiting().len() as u32);
-        if job.limits.running_max.is_some_and(|limit| running >= limit) {
+        if self.is_reserved(worker) {
             return None;
         }
-        let failed_here =
-            |number: &&u32| tasks.get(**number).is_some_and(|task| task.failed_on == Some(worker));
-        let mut first = tasks.waiting().iter().take(LOOK_AHEAD);
-        let number = first.clone().find(|number| !failed_here(number)).or_else(|| first.next());
-        number.map(|number| TaskId { phase, number: *number })
+        match self.claim_slot(worker, now) {
+            Some((job, Claim::Run(task))) => Some((job.id, task)),
+            Some((_, Claim::Drain)) => None,
+            None => self
+                .live_jobs()
+                .find_map(|job| Some((job.id, self.pick_straggler(job, worker, now)?))),
+        }
     }
 
     /// Returns the phase whose tasks are runnable, if any.
-    fn phase(&self, job: &Job) -> Option<Phase> {
+    pub(super) fn phase(&self, job: &Job) -> Option<Phase> {
         if !job.maps.all_done() {
             return Some(Phase::Map);
         }
@@ -144,10 +120,7 @@ impl Scheduler {
         let phase = self.phase(job)?;
         let tasks = job.tasks(phase);
         let allowed = backups_allowed(tasks.count(), self.config.backups_permille);
-        if job.limits.has_no_backups
-            || !tasks.waiting().is_empty()
-            || tasks.counts.backups >= allowed
-        {
+        if job.limits.has_no_backups || tasks.waiting() > 0 || tasks.counts.backups >= allowed {
             return None;
         }
         let (percent, min_age) = (self.config.backup_percent, self.config.backup_age_min);
@@ -161,12 +134,14 @@ impl Scheduler {
                 || attempt.ready
                 || attempt.worker == worker
                 || age < threshold
+                || Penalty::of(job, attempt.id.task, worker, now) != Penalty::default()
             {
                 continue;
             }
-            let has_no_backup =
-                tasks.get(attempt.id.task.number).is_some_and(|task| task.running.len() == 1);
-            if has_no_backup && worst.is_none_or(|(oldest, _)| age > oldest) {
+            let may_back_up = tasks
+                .get(attempt.id.task.number)
+                .is_some_and(|task| task.running.len() == 1 && !task.is_isolated());
+            if may_back_up && worst.is_none_or(|(oldest, _)| age > oldest) {
                 worst = Some((age, attempt.id.task));
             }
         }
@@ -177,19 +152,31 @@ impl Scheduler {
     fn assignment(&self, attempt: AttemptRef) -> Option<Assignment> {
         let AttemptRef { job, task, .. } = attempt;
         let job = self.jobs.get(&job)?;
-        let outputs =
-            if task.phase == Phase::Reduce { self.position(job.outputs.len()) } else { 0 };
+        let state = job.task(task)?;
+        let outputs = match (task.phase, job.limits.item_retries) {
+            (Phase::Reduce, _) => self.position(job.outputs.len()),
+            (Phase::Map, Some(retries)) => {
+                u64::from(retries.saturating_sub(state.failures.into())) + 1
+            }
+            (Phase::Map, None) => 0,
+        };
         let tasks = job.tasks(task.phase);
         let search = tasks.searches.get(&task.number);
         let work = search.map_or(Work::Run, |search| Work::Probe(search.next()));
-        let skip = tasks.skipped.get(&task.number).cloned().unwrap_or_default();
+        let skip = if state.is_abandoned {
+            vec![0]
+        } else {
+            tasks.skipped.get(&task.number).cloned().unwrap_or_default()
+        };
         Some(Assignment { attempt, work, skip, outputs })
     }
 
-    fn count_start(&mut self, id: AttemptRef) {
+    fn count_start(&mut self, id: AttemptRef, worker: WorkerId, now: Instant) {
         let Some(attempt) = self.attempts.get(&id.attempt) else { return };
         let (is_probe, is_backup) = (attempt.is_probe, attempt.is_backup);
         let Some(job) = self.jobs.get_mut(&id.job) else { return };
+        (job.last_served, job.active_at) = (self.attempts_started, now);
+        job.health.entry(worker).or_default().record_start(now);
         let rerun = job.task(id.task).is_some_and(|task| task.counted);
         let counts = &mut job.tasks_mut(id.task.phase).counts;
         counts.started += 1;

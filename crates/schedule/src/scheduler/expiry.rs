@@ -7,6 +7,7 @@ use kontiki_types::Instant;
 use kontiki_types::injection::{InjectedBug, injected};
 
 use crate::job::TaskError;
+use crate::worker::Worker;
 use crate::{AttemptId, Cause, Failure, Output, Phase, Scheduler, WorkerId};
 
 impl Scheduler {
@@ -26,7 +27,14 @@ impl Scheduler {
         self.expire_absent(now);
         self.expire_attempts(now);
         self.expire_old_grants(now);
-        // An attempt may have become a straggler.
+        for job in self.jobs.values_mut().filter(|job| job.is_live()) {
+            if job.maps.is_active() || job.reduces.is_active() {
+                job.active_at = now;
+            }
+            job.maps.release_delayed(now);
+            job.reduces.release_delayed(now);
+        }
+        // An attempt may have become a straggler, or a suspension may have ended.
         self.changed = true;
     }
 
@@ -60,6 +68,7 @@ impl Scheduler {
             .map(|(id, _)| *id)
             .collect();
         for worker in expired {
+            self.count_crash(worker, now);
             self.remove_worker(worker, now);
         }
     }
@@ -79,7 +88,12 @@ impl Scheduler {
             let stalled =
                 self.config.stall.is_some_and(|stall| now.since(attempt.progressed_at) >= stall);
             if attempt.lease_until <= now {
-                expired.push((*id, false));
+                // If the worker has fallen silent too, let its own lease decide whether it crashed.
+                let is_alive =
+                    |worker: &Worker| worker.lease_until.since(now) > self.config.lease / 2;
+                if self.workers.get(&attempt.worker).is_none_or(is_alive) {
+                    expired.push((*id, false));
+                }
             } else if stalled && !attempt.ready {
                 expired.push((*id, true));
             }
@@ -124,17 +138,18 @@ impl Scheduler {
     fn lose_attempt(&mut self, id: AttemptId, reason: &str, now: Instant) {
         let Some(attempt) = self.attempts.get(&id) else { return };
         let (attempt_ref, worker) = (attempt.id, attempt.worker);
+        let reason = self.name_worker(reason, worker);
         if let Some(job) = self.jobs.get_mut(&attempt_ref.job) {
             job.tasks_mut(attempt_ref.task.phase).counts.lost += 1;
             job.record_error(TaskError {
                 task: attempt_ref.task,
                 attempt: id,
                 worker,
-                error: reason.to_owned(),
+                error: reason.clone(),
             });
         }
         self.end_attempt(id);
-        self.count_loss(attempt_ref.job, attempt_ref.task, reason, now);
+        self.count_loss(attempt_ref.job, attempt_ref.task, &reason, now);
     }
 
     /// Removes a dead worker. Its attempts will run elsewhere, and its outputs are lost.
@@ -151,6 +166,10 @@ impl Scheduler {
             self.lose_attempt(attempt, "its worker was lost", now);
         }
         self.workers.remove(&id);
+        // A worker that returns may have been repaired.
+        for job in self.jobs.values_mut() {
+            job.health.remove(&id);
+        }
         self.pull_queue.retain(|waiting| *waiting != id);
         self.changed = true;
     }

@@ -1,7 +1,9 @@
 //! The scheduler's state, and its handling of submissions, registrations, heartbeats and pulls.
 
 mod assign;
+mod blame;
 mod expiry;
+mod placement;
 mod recovery;
 mod reports;
 mod status;
@@ -22,7 +24,7 @@ use crate::{
 };
 
 pub use recovery::RecoverError;
-pub use status::{AttemptStatus, JobStatus, PhaseStatus, WorkerStatus};
+pub use status::{AttemptStatus, JobStatus, PhaseStatus, WaitReason, WorkerStatus};
 
 /// The scheduler. See the [crate's documentation](crate).
 #[derive(Debug)]
@@ -285,6 +287,7 @@ impl Scheduler {
             }
             existing => {
                 if existing.is_some() {
+                    self.count_crash(id, now);
                     self.unregister_worker(id, now);
                 }
                 let worker = Worker {
@@ -340,7 +343,7 @@ impl Scheduler {
     }
 
     /// Removes a worker that has left or is known to be dead. All its attempts and outputs are
-    /// lost.
+    /// lost, but its tasks are not suspected of having killed it.
     pub fn leave(&mut self, worker: WorkerId, epoch: WorkerEpoch, now: Instant) {
         if self.workers.get(&worker).is_some_and(|state| state.epoch == epoch) {
             self.remove_worker(worker, now);
@@ -464,6 +467,10 @@ impl Scheduler {
             attempt.set_status(&running.status);
         }
         if let Some(job) = self.jobs.get_mut(&attempt_ref.job) {
+            if let Some(task) = job.task_mut(attempt_ref.task) {
+                // The worker was only paused or cut off.
+                task.crashes = task.crashes.saturating_sub(1);
+            }
             let is_ours = |(granted, _): &(AttemptId, Instant)| *granted == attempt_ref.attempt;
             if job.old_grants.get(&attempt_ref.task).is_some_and(is_ours) {
                 job.old_grants.remove(&attempt_ref.task);

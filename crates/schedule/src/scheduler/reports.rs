@@ -8,7 +8,7 @@ use crate::bisect::{self, Bisect, Step};
 use crate::job::TaskError;
 use crate::{
     AttemptId, AttemptRef, Cause, Counters, Failure, JobId, Outcome, Output, Phase, Record, Report,
-    Scheduler, TaskId, Verdict, WorkerEpoch, WorkerId,
+    Scheduler, TaskId, Verdict, WorkerEpoch, WorkerId, backoff,
 };
 
 impl Scheduler {
@@ -38,7 +38,7 @@ impl Scheduler {
                 Some(Verdict::Accepted)
             }
             (Report::ProbePassed, _) => {
-                self.handle_probe_passed(attempt_ref, now);
+                self.handle_probe_passed(worker, attempt_ref, now);
                 Some(Verdict::Accepted)
             }
             // The task is already done. Repeat the verdict for the accepted attempt, whose reply
@@ -202,9 +202,7 @@ impl Scheduler {
     ) {
         let duration =
             self.attempts.get(&attempt_ref.attempt).map(|attempt| now.since(attempt.started_at));
-        if let Some(worker_state) = self.workers.get_mut(&worker) {
-            worker_state.done += 1;
-        }
+        self.count_completion(attempt_ref, worker, counters, now);
         let Some(job) = self.jobs.get_mut(&attempt_ref.job) else { return };
         job.add_counters(attempt_ref.task, counters);
         let tasks = job.tasks_mut(attempt_ref.task.phase);
@@ -246,8 +244,8 @@ impl Scheduler {
         }
         let was_probe = attempt.is_probe;
         let probed = self.probed_records(attempt_ref).filter(|_| was_probe);
+        let error = self.name_worker(&failure.error, worker);
         let Some(job) = self.jobs.get_mut(&attempt_ref.job) else { return };
-        let error = failure.error;
         job.failed_attempts.insert(attempt_ref.attempt);
         job.record_error(TaskError {
             task: attempt_ref.task,
@@ -260,25 +258,26 @@ impl Scheduler {
             Cause::Fetch { .. } => tasks.counts.lost += 1,
             Cause::User { .. } | Cause::Worker => tasks.counts.failed += 1,
         }
-        if let Some(task) = tasks.get_mut(attempt_ref.task.number) {
-            task.failed_on = Some(worker);
-        }
         // Only user failures count toward the task's failure limit. The others count as losses.
         match failure.cause {
             Cause::Fetch { map, from, corrupt } => {
+                if let Some(task) = tasks.get_mut(attempt_ref.task.number) {
+                    task.fetch_failed_on = Some(worker);
+                }
                 self.end_attempt(attempt_ref.attempt);
                 self.handle_fetch_failure(attempt_ref.job, map, from, corrupt);
                 self.count_loss(attempt_ref.job, attempt_ref.task, &error, now);
             }
             Cause::Worker => {
-                self.count_worker_failure(attempt_ref.job, worker);
+                self.count_worker_failure(attempt_ref, worker, now);
                 self.end_attempt(attempt_ref.attempt);
                 self.count_loss(attempt_ref.job, attempt_ref.task, &error, now);
             }
             Cause::User { suspects } => {
-                self.count_worker_failure(attempt_ref.job, worker);
+                self.count_worker_failure(attempt_ref, worker, now);
                 self.end_attempt(attempt_ref.attempt);
                 match probed {
+                    Some(_) if self.doubts_probe(attempt_ref, worker, now) => {}
                     Some(_) => self.handle_probe_result(
                         attempt_ref.job,
                         attempt_ref.task,
@@ -299,15 +298,6 @@ impl Scheduler {
         }
     }
 
-    fn count_worker_failure(&mut self, job: JobId, worker: WorkerId) {
-        if let Some(worker_state) = self.workers.get_mut(&worker) {
-            worker_state.failed += 1;
-        }
-        if let Some(job) = self.jobs.get_mut(&job) {
-            *job.worker_failures.entry(worker).or_default() += 1;
-        }
-    }
-
     fn handle_user_failure(
         &mut self,
         id: JobId,
@@ -317,7 +307,9 @@ impl Scheduler {
         now: Instant,
     ) {
         let Some(job) = self.jobs.get_mut(&id) else { return };
-        let (max, may_skip) = (job.spec.failures_max, job.spec.skip_bad_records);
+        // An item's last attempt commits a report, so further failures are not its command's.
+        let max = job.spec.failures_max.saturating_add(job.limits.item_retries.unwrap_or(0));
+        let (may_skip, has_backoff) = (job.spec.skip_bad_records, job.limits.has_backoff);
         let tasks = job.tasks_mut(task.phase);
         let Some(state) = tasks.get_mut(task.number) else { return };
         state.failures = state.failures.saturating_add(1);
@@ -337,16 +329,22 @@ impl Scheduler {
             _ if exhausted && !has_search => {
                 self.end_job(id, Outcome::Failed(failure_message(task, failures, error)), now);
             }
+            _ if has_backoff => tasks.delay(task.number, now + backoff(failures.into())),
             _ => {}
         }
     }
 
-    fn handle_probe_passed(&mut self, attempt_ref: AttemptRef, now: Instant) {
+    fn handle_probe_passed(&mut self, worker: WorkerId, attempt_ref: AttemptRef, now: Instant) {
         let current = self.attempts.get(&attempt_ref.attempt);
         if current.is_none_or(|attempt| attempt.id != attempt_ref || !attempt.is_probe) {
             return;
         }
         self.end_attempt(attempt_ref.attempt);
+        if self.probed_records(attempt_ref).is_some_and(|records| !records.is_empty())
+            && let Some(job) = self.jobs.get_mut(&attempt_ref.job)
+        {
+            job.health.entry(worker).or_default().record_success();
+        }
         self.handle_probe_result(attempt_ref.job, attempt_ref.task, false, "", now);
     }
 
@@ -363,8 +361,7 @@ impl Scheduler {
         let last = job.errors.iter().rev().find(|error| error.task == task);
         let last = last.map_or_else(String::new, |error| error.error.clone());
         let tasks = job.tasks_mut(task.phase);
-        let Some(search) = tasks.searches.get_mut(&task.number) else { return };
-        let step = search.record_result(failed);
+        let Some(step) = tasks.record_probe(task.number, failed) else { return };
         let failures = tasks.get(task.number).map_or(0, |task| task.failures);
         self.changed = true;
         let failure = match step {
@@ -434,7 +431,8 @@ impl Scheduler {
         state.losses = state.losses.saturating_add(1);
         let losses = state.losses;
         if u32::from(losses) >= self.config.losses_max {
-            let reason = format!("{task} was lost with its worker {losses} times\n{reason}");
+            let reason =
+                format!("{task} could not run in {losses} attempts, last error:\n{reason}");
             self.end_job(id, Outcome::Failed(reason), now);
         }
     }

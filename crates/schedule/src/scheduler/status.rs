@@ -4,11 +4,15 @@ use std::time::Duration;
 
 use kontiki_types::Instant;
 
+use crate::counters::FAILED_ITEMS;
 use crate::job::Job;
 use crate::{
     AttemptId, Counters, Counts, JobId, Outcome, Phase, Scheduler, TaskError, TaskId, WorkerEpoch,
     WorkerId,
 };
+
+/// The time for which a job must be idle before its wait is reported.
+const WAIT_REPORTED_AFTER: Duration = Duration::from_secs(3);
 
 /// The status of a job.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,6 +35,38 @@ pub struct JobStatus {
     pub errors: Vec<TaskError>,
     /// The running attempts, oldest first.
     pub running: Vec<AttemptStatus>,
+}
+
+impl JobStatus {
+    /// Returns the number of completed map tasks that are items which were set aside.
+    pub fn failed_items(&self) -> u32 {
+        let count = self.counters.get(FAILED_ITEMS.0, FAILED_ITEMS.1);
+        u32::try_from(count).unwrap_or(0).min(self.maps.done)
+    }
+}
+
+/// The reason that none of a job's tasks is running.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum WaitReason {
+    /// No worker is registered.
+    NoWorkers,
+    /// Workers that hold map output have not reconnected since a restart.
+    AbsentWorkers,
+    /// No worker that may run its tasks has asked for one.
+    NoSlot,
+}
+
+impl std::fmt::Display for WaitReason {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::NoWorkers => "the job is waiting: the coordinator has no workers",
+            Self::AbsentWorkers => "the job is waiting for workers with map output to reconnect",
+            Self::NoSlot => {
+                "the job is waiting: the workers that can run it are busy or unresponsive"
+            }
+        })
+    }
 }
 
 /// The status of one phase of a job.
@@ -110,6 +146,26 @@ impl Scheduler {
         self.jobs.get(&job)?.ended.as_ref().map(|(outcome, _)| outcome)
     }
 
+    /// Returns why a live job is waiting, once it has run nothing for three seconds.
+    pub fn wait_reason(&self, job: JobId, now: Instant) -> Option<WaitReason> {
+        let job = self.jobs.get(&job).filter(|job| job.is_live())?;
+        let (running, _) = self.usage(job);
+        if running > 0 || now.since(job.active_at) < WAIT_REPORTED_AFTER {
+            return None;
+        }
+        Some(match self.phase(job) {
+            _ if self.workers.is_empty() => WaitReason::NoWorkers,
+            None => WaitReason::AbsentWorkers,
+            Some(_) => WaitReason::NoSlot,
+        })
+    }
+
+    /// Returns the workers that a live job excludes, because they failed tasks that others finished.
+    pub fn excluded_workers(&self, job: JobId, now: Instant) -> Vec<WorkerId> {
+        let health = self.jobs.get(&job).into_iter().flat_map(|job| &job.health);
+        health.filter(|(_, health)| health.is_excluded(now)).map(|(worker, _)| *worker).collect()
+    }
+
     /// Returns whether an attempt is running, as far as the scheduler knows.
     pub fn is_running(&self, attempt: AttemptId) -> bool {
         self.attempts.contains_key(&attempt)
@@ -164,7 +220,7 @@ fn phase_status(job: &Job, phase: Phase) -> PhaseStatus {
     let (total, done) = (tasks.count(), tasks.done());
     let remaining = total.saturating_sub(done);
     // An ended job has no running tasks.
-    let waiting = if job.ended.is_some() { remaining } else { tasks.waiting().len() as u32 };
+    let waiting = if job.ended.is_some() { remaining } else { tasks.waiting() };
     PhaseStatus {
         total,
         waiting,

@@ -367,14 +367,15 @@ fn repeated_failure_fails_job() {
     let other = harness.take(3);
     for round in 0..4 {
         assert_eq!(harness.ended, []);
-        let attempt = harness.take_while_running(1 + round % 2, &[]);
-        harness.report(1 + round % 2, attempt, user_failure(None));
+        let attempt = harness.take_while_running(1 + round % 3, &[]);
+        harness.report(1 + round % 3, attempt, user_failure(None));
     }
     let [(ended, Outcome::Failed(message))] = &harness.ended[..] else {
         panic!("{:?}", harness.ended)
     };
     assert_eq!(*ended, job);
     assert!(message.contains("map 1 failed 4 times") && message.contains("boom"), "{message}");
+    assert!(message.ends_with("on worker 0000000000000001 (host:1)"), "{message}");
     assert_eq!(harness.heartbeat(3, &[other]).expect("registered").cancel, [other]);
     assert_eq!(harness.map_done(3, other), Some(Verdict::Superseded));
 }
@@ -743,7 +744,6 @@ fn attempt_ids_differ_across_restarts() {
 fn checkpoint_matches_journal() {
     let mut harness = Harness::new();
     let job = harness.submit(3, 2);
-    harness.submit(1, 0);
     let cancelled = harness.submit(5, 5);
     harness.scheduler.cancel(cancelled, harness.now);
     harness.register(1);
@@ -752,6 +752,7 @@ fn checkpoint_matches_journal() {
     harness.commit(1, reduce);
     let ready = harness.take(1);
     harness.report(1, ready, Report::Ready);
+    harness.submit(1, 0);
     harness.restart_worker(1, &maps[1..]);
     let replay = |records| {
         let scheduler = Scheduler::recover(harness.config.clone(), 9, records, harness.now);

@@ -1,0 +1,124 @@
+//! Placement: which job a free slot goes to, and which of its waiting tasks the worker may run.
+//!
+//! A worker may run a task unless another registered worker has a lower [`Penalty`] for it. Some
+//! worker therefore qualifies for every task, and a job whose workers all fail still ends.
+
+use kontiki_types::Instant;
+
+use crate::job::Job;
+use crate::{Phase, Scheduler, TaskId, WorkerId};
+
+/// The number of waiting tasks that are scanned for one that the worker may run.
+const LOOK_AHEAD: usize = 64;
+
+/// The reasons to keep a task off a worker, strongest first.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Penalty {
+    is_excluded: bool,
+    has_failed_task: bool,
+    is_suspended: bool,
+}
+
+impl Penalty {
+    pub(super) fn of(job: &Job, task: TaskId, worker: WorkerId, now: Instant) -> Self {
+        if job.limits.has_identical_workers {
+            return Self::default();
+        }
+        let health = job.health.get(&worker);
+        Self {
+            is_excluded: health.is_some_and(|health| health.is_excluded(now)),
+            has_failed_task: job.tasks(task.phase).failed_workers(task.number).contains(&worker),
+            is_suspended: health.is_some_and(|health| health.is_suspended(now)),
+        }
+    }
+}
+
+/// A job's use for a free slot.
+pub(super) enum Claim {
+    Run(TaskId),
+    /// The slot stays free, so that the worker becomes idle for a task that must run alone.
+    Drain,
+}
+
+impl Scheduler {
+    /// Returns the job that gets the worker's free slot: the one with the fewest running tasks, and
+    /// among those the one that has waited longest.
+    pub(super) fn claim_slot(&self, worker: WorkerId, now: Instant) -> Option<(&Job, Claim)> {
+        let claims = self.live_jobs().filter_map(|job| {
+            let (running, last_served) = self.usage(job);
+            if job.limits.running_max.is_some_and(|limit| running >= limit) {
+                return None;
+            }
+            Some(((running, last_served), job, self.claim(job, worker, now)?))
+        });
+        claims.min_by_key(|(usage, ..)| *usage).map(|(_, job, claim)| (job, claim))
+    }
+
+    pub(super) fn live_jobs(&self) -> impl Iterator<Item = &Job> {
+        self.live.iter().filter_map(|job| self.jobs.get(job))
+    }
+
+    /// Returns the number of running tasks and the latest assignment of the job, or of its pool.
+    pub(super) fn usage(&self, job: &Job) -> (u32, u64) {
+        let own = |job: &Job| (job.maps.running() + job.reduces.running(), job.last_served);
+        if job.limits.pool.is_none() {
+            return own(job);
+        }
+        let pool = self.live_jobs().filter(|other| other.limits.pool == job.limits.pool);
+        pool.map(own).fold((0, 0), |total, usage| (total.0 + usage.0, total.1.max(usage.1)))
+    }
+
+    fn claim(&self, job: &Job, worker: WorkerId, now: Instant) -> Option<Claim> {
+        let phase = self.phase(job)?;
+        let tasks = job.tasks(phase);
+        // Isolated tasks go last, since they may leave no workers for the others.
+        let Some(last) = tasks.runnable().last() else {
+            return self.claim_isolated(job, phase, worker, now);
+        };
+        // Retries that wait for a busy worker may fill the front of the queue, so try its end too.
+        let numbers = tasks.runnable().iter().take(LOOK_AHEAD).chain([last]);
+        let mut allowed = numbers
+            .map(|number| TaskId { phase, number: *number })
+            .filter(|task| self.may_run(job, *task, worker, now));
+        let first = allowed.next()?;
+        // A failed fetch is usually the holder's fault, so it only makes the worker try another task.
+        let could_not_fetch =
+            |task| job.task(task).is_some_and(|task| task.fetch_failed_on == Some(worker));
+        let preferred = std::iter::once(first).chain(allowed).find(|task| !could_not_fetch(*task));
+        Some(Claim::Run(preferred.unwrap_or(first)))
+    }
+
+    /// Gives an isolated task to an idle worker, or drains the least busy one.
+    fn claim_isolated(
+        &self,
+        job: &Job,
+        phase: Phase,
+        worker: WorkerId,
+        now: Instant,
+    ) -> Option<Claim> {
+        let task = TaskId { phase, number: *job.tasks(phase).isolated().first()? };
+        if self.workers.get(&worker)?.running.is_empty() {
+            return self.may_run(job, task, worker, now).then_some(Claim::Run(task));
+        }
+        let (best, _) = self
+            .workers
+            .iter()
+            .min_by_key(|(id, state)| (Penalty::of(job, task, **id, now), state.running.len()))?;
+        (*best == worker).then_some(Claim::Drain)
+    }
+
+    /// Returns whether an isolated task has the worker to itself.
+    pub(super) fn is_reserved(&self, worker: WorkerId) -> bool {
+        let first_task = || {
+            let attempt = self.attempts.get(self.workers.get(&worker)?.running.first()?)?;
+            self.jobs.get(&attempt.id.job)?.task(attempt.id.task)
+        };
+        first_task().is_some_and(crate::Task::is_isolated)
+    }
+
+    fn may_run(&self, job: &Job, task: TaskId, worker: WorkerId, now: Instant) -> bool {
+        let penalty = Penalty::of(job, task, worker, now);
+        penalty == Penalty::default()
+            || self.workers.keys().all(|other| Penalty::of(job, task, *other, now) >= penalty)
+    }
+}
