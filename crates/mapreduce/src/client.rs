@@ -1,5 +1,6 @@
 //! The client that submits jobs to a coordinator.
 
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use kontiki_wal::random_u64;
@@ -87,6 +88,9 @@ pub struct Client {
     coordinators: Coordinators,
     security: Security,
     on_delay: Option<fn(&str)>,
+    on_wait: Option<fn(&str)>,
+    /// The reason that was last passed to `on_wait`.
+    wait_reason: Arc<Mutex<String>>,
 }
 
 impl Client {
@@ -108,7 +112,14 @@ impl Client {
         let token = security.secret.as_ref().or(security.password.as_ref());
         let coordinators = Coordinators::connect(url, token, security.tls.as_ref());
         let coordinators = coordinators.map_err(ClientError::Address)?;
-        Ok(Self { url: url.to_owned(), coordinators, security: security.clone(), on_delay: None })
+        Ok(Self {
+            url: url.to_owned(),
+            coordinators,
+            security: security.clone(),
+            on_delay: None,
+            on_wait: None,
+            wait_reason: Arc::default(),
+        })
     }
 
     /// Sets a function that is called with the URL when [`Client::submit`] or [`Client::poll`] has
@@ -116,6 +127,13 @@ impl Client {
     #[must_use]
     pub fn on_delay(self, report: fn(&str)) -> Self {
         Self { on_delay: Some(report), ..self }
+    }
+
+    /// Sets a function that is called when [`Client::poll`] finds a job waiting for workers, with
+    /// the reason. The same reason is not reported twice in a row.
+    #[must_use]
+    pub fn on_wait(self, report: fn(&str)) -> Self {
+        Self { on_wait: Some(report), ..self }
     }
 
     /// Repeats `call` while the coordinator is unreachable, for at most `limit`.
@@ -185,7 +203,15 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn poll(&self, job: u64, limit: Duration) -> Result<JobStatus, ClientError> {
-        self.retry(limit, async || self.wait(job, POLL_TIME).await).await
+        let status = self.retry(limit, async || self.wait(job, POLL_TIME).await).await?;
+        if status.state == 0 && !status.error.is_empty() {
+            let mut reported = self.wait_reason.lock().unwrap_or_else(PoisonError::into_inner);
+            if *reported != status.error {
+                reported.clone_from(&status.error);
+                self.on_wait.inspect(|report| report(&status.error));
+            }
+        }
+        Ok(status)
     }
 
     /// Submits a job and waits for it to end, tolerating coordinator restarts. Then removes the

@@ -17,9 +17,9 @@ use std::thread;
 use std::time::{self, Duration};
 
 use kontiki_schedule::{
-    Assignment, AttemptId, AttemptRef, Cause, Config, Counts, Failure, Heartbeat, JobId, JobSpec,
-    NoJournal, Outcome, Output, Phase, Registration, Report, Scheduler, Verdict, Work, WorkerEpoch,
-    WorkerId, persist,
+    Assignment, AttemptId, AttemptRef, Cause, Config, Counts, Failure, Heartbeat, JobId, JobLimits,
+    JobSpec, NoJournal, Outcome, Output, Phase, Registration, Report, Scheduler, Verdict, Work,
+    WorkerEpoch, WorkerId, persist,
 };
 use kontiki_types::Instant;
 
@@ -199,6 +199,9 @@ pub fn run_with_attempts(
     spec.skip_bad_records = job.skip_bad_records;
     let id =
         scheduler.submit(spec, Instant(0)).map_err(|error| JobError::Failed(error.to_string()))?;
+    let mut limits = JobLimits::default();
+    limits.has_identical_workers = true;
+    scheduler.set_limits(id, limits);
     let destination = Destination::parse(job.output).map_err(|error| {
         JobError::Failed(format!("the output {}: {error}", job.output.display()))
     })?;

@@ -204,10 +204,19 @@ pub(super) fn status(args: &StatusArgs) -> Result<()> {
             to_text(&job["state"]),
             job["seconds"].as_f64().unwrap_or_default()
         );
-        for field in ["command", "input", "output", "started"] {
+        for field in ["command", "input", "output", "started", "error"] {
             if let Some(text) = job[field].as_str().filter(|text| !text.is_empty()) {
                 println!("  {field:<8} {}", text.replace(char::is_control, " "));
             }
+        }
+        if let Some(reason) = job["wait_reason"].as_str() {
+            println!("  {reason}");
+        }
+        for worker in list(&job["excluded_workers"]) {
+            println!(
+                "  worker {} is excluded: it failed tasks that others finished",
+                to_text(&worker)
+            );
         }
         for phase in ["maps", "reduces"] {
             let counts = &job[phase];
@@ -248,7 +257,8 @@ pub(super) fn status(args: &StatusArgs) -> Result<()> {
             to_text(&attempt["stderr"]).lines().for_each(|line| println!("    {line}"));
         }
         for error in list(&job["errors"]) {
-            println!("  {}: {}", to_text(&error["task"]), to_text(&error["error"]));
+            let text = to_text(&error["error"]).replace('\n', "\n    ");
+            println!("  {}: {text}", to_text(&error["task"]));
         }
     }
     for worker in list(&report["workers"]) {

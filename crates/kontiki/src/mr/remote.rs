@@ -238,9 +238,12 @@ async fn submit_and_wait(
     status
 }
 
-/// Creates a client that warns when the coordinator does not answer.
+/// Creates a client that warns when the coordinator does not answer, or a job waits for workers.
 pub(super) fn connect(url: &str, security: &Security) -> Result<Client> {
-    Ok(Client::with_security(url, security)?.on_delay(|url| {
+    let client = Client::with_security(url, security)?.on_wait(|reason| {
+        eprintln!("warning: {reason}\nhint: `kontiki mr worker` adds a worker");
+    });
+    Ok(client.on_delay(|url| {
         let seconds = RECONNECT_TIMEOUT.as_secs();
         eprintln!("warning: the coordinator at {url} is not answering; trying for {seconds} s");
     }))

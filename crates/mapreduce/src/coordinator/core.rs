@@ -209,7 +209,8 @@ impl Core {
 
     /// Returns a job's status, including its attempts.
     pub(super) fn job_status(&self, job: JobId, now: Instant) -> Option<Value> {
-        let mut status = status::job_json(&self.scheduler.job(job, now)?, self.profiles.get(&job));
+        let status = self.scheduler.job(job, now)?;
+        let mut status = status::job_json(&self.scheduler, &status, self.profiles.get(&job), now);
         status["attempts"] = self.timeline.to_json(job, now);
         Some(status)
     }

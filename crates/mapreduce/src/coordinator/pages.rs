@@ -109,13 +109,14 @@ fn render_state(state: &Value) -> String {
     format!("<span class=\"state {state}\">{state}</span>")
 }
 
+/// Renders a job's error, the reason for its wait, and the workers that it excludes.
 fn render_error(job: &Value) -> String {
-    match &job["error"] {
-        Value::String(error) if !error.is_empty() => {
-            format!("<pre class=\"error\">{}</pre>", to_html(&job["error"]))
-        }
-        _ => String::new(),
-    }
+    let texts = [&job["error"], &job["wait_reason"]].into_iter();
+    let texts = texts.filter(|text| text.as_str().is_some_and(|text| !text.is_empty()));
+    let excluded = as_list(&job["excluded_workers"]).iter();
+    let excluded = excluded.map(|worker| format!("worker {} is excluded", to_html(worker)));
+    let lines = texts.map(to_html).chain(excluded).collect::<Vec<_>>().join("\n");
+    if lines.is_empty() { lines } else { format!("<pre class=\"error\">{lines}</pre>") }
 }
 
 fn render_phases(job: &Value) -> String {

@@ -91,24 +91,30 @@ impl Coordinator for Service {
     async fn wait(&self, request: Request<WaitRequest>) -> RpcResult<JobStatus> {
         let request = request.into_inner();
         let (job, (sender, ended)) = (JobId(request.job), oneshot::channel());
-        let job_status = move |core: &mut super::core::Core, now| core.scheduler.job(job, now);
+        let job_status = move |core: &mut super::core::Core, now| {
+            let mut status = status_to_proto(&core.scheduler.job(job, now)?);
+            if let Some(reason) = core.scheduler.wait_reason(job, now) {
+                status.error = reason.to_string();
+            }
+            Some(status)
+        };
         let initial = self.core()?.call(move |core, now| {
             let status = job_status(core, now)?;
-            if status.outcome.is_none() {
+            if status.state == 0 {
                 core.await_end(job, sender);
             }
             Some(status)
         });
         let status = initial.await.map_err(call_failed)?.ok_or_else(job_not_found)?;
-        if status.outcome.is_some() {
-            return Ok(Response::new(status_to_proto(&status)));
+        if status.state != 0 {
+            return Ok(Response::new(status));
         }
         let wait_limit = Duration::from_millis(u64::from(request.milliseconds)).min(WAIT_MAX);
         // The status shows whether the job ended or the wait timed out.
         let _ = timeout(wait_limit, ended).await;
         let status =
             self.core()?.call(job_status).await.map_err(call_failed)?.ok_or_else(job_not_found)?;
-        Ok(Response::new(status_to_proto(&status)))
+        Ok(Response::new(status))
     }
 
     async fn cancel(&self, request: Request<proto::JobId>) -> RpcResult<JobStatus> {

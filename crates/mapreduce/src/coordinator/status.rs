@@ -34,15 +34,27 @@ pub(crate) fn cluster_json(
             })
         })
         .collect();
-    let jobs: Vec<Value> =
-        scheduler.jobs(now).map(|status| job_json(&status, profiles.get(&status.job))).collect();
-    json!({"jobs": jobs, "workers": workers})
+    let jobs: Vec<Value> = scheduler
+        .jobs(now)
+        .map(|status| job_json(scheduler, &status, profiles.get(&status.job), now))
+        .collect();
+    json!({"jobs": jobs, "workers": workers, "has_pools": true})
 }
 
 /// Returns the status of one job.
-pub(crate) fn job_json(job: &JobStatus, profile: Option<&Profile>) -> Value {
+pub(crate) fn job_json(
+    scheduler: &Scheduler,
+    job: &JobStatus,
+    profile: Option<&Profile>,
+    now: Instant,
+) -> Value {
+    let failed_items = job.failed_items();
+    let failures =
+        (failed_items > 0).then(|| format!("{failed_items} of {} items failed", job.maps.total));
+    let excluded = scheduler.excluded_workers(job.job, now);
     let (state, error) = match &job.outcome {
-        None => ("running", None),
+        None => ("running", failures),
+        Some(Outcome::Done) if failed_items > 0 => ("failed", failures),
         Some(Outcome::Done) => ("done", None),
         Some(Outcome::Failed(error_text)) => ("failed", Some(error_text.clone())),
         Some(Outcome::Cancelled) => ("cancelled", None),
@@ -89,7 +101,10 @@ pub(crate) fn job_json(job: &JobStatus, profile: Option<&Profile>) -> Value {
         "state": state,
         "error": error,
         "seconds": job.age.as_secs_f64(),
-        "maps": phase_json(&job.maps),
+        "wait_reason": scheduler.wait_reason(job.job, now).map(|reason| reason.to_string()),
+        "excluded_workers": excluded.iter().map(ToString::to_string).collect::<Vec<_>>(),
+        "failed_items": failed_items,
+        "maps": phase_json(&map_phase(job)),
         "reduces": phase_json(&job.reduces),
         "counters": counters,
         "running": running,
@@ -114,6 +129,11 @@ pub(crate) fn redact(status: &mut Value) {
         }
         _ => {}
     }
+}
+
+/// Returns the status of the map phase, in which failed items do not count as done.
+fn map_phase(job: &JobStatus) -> PhaseStatus {
+    PhaseStatus { done: job.maps.done - job.failed_items(), ..job.maps }
 }
 
 fn phase_json(phase: &PhaseStatus) -> Value {
@@ -141,7 +161,8 @@ pub(crate) fn render_metrics(scheduler: &Scheduler, now: Instant) -> String {
         let _ = writeln!(text, "kontiki_mapreduce_{name}{{phase=\"{phase}\"}} {value}");
     };
     for name in ["map", "reduce"] {
-        let select_phase = |job: JobStatus| if name == "map" { job.maps } else { job.reduces };
+        let select_phase =
+            |job: JobStatus| if name == "map" { map_phase(&job) } else { job.reduces };
         let phases: Vec<PhaseStatus> = scheduler.jobs(now).map(select_phase).collect();
         let sum = |field: fn(&PhaseStatus) -> u64| phases.iter().map(field).sum::<u64>();
         line("tasks_waiting", name, sum(|phase| u64::from(phase.waiting)));

@@ -9,6 +9,9 @@ use kontiki_schedule::{Assignment, AttemptId, AttemptRef, JobId, Report, Work, W
 use kontiki_types::Instant;
 use serde_json::{Value, json};
 
+use crate::streaming::COUNTER_GROUP;
+use crate::streaming::each::FAILED_COUNTER;
+
 /// The maximum number of attempts recorded per job. The scheduler still counts further ones.
 const ATTEMPTS_MAX: usize = 2000;
 /// The maximum number of jobs recorded.
@@ -73,6 +76,9 @@ impl Timeline {
         now: Instant,
     ) {
         let state = match report {
+            Report::Committed(counters) if counters.get(COUNTER_GROUP, FAILED_COUNTER) > 0 => {
+                "failed"
+            }
             Report::MapDone(_) | Report::Committed(_) => "done",
             Report::ProbePassed => "passed",
             Report::Failed(_) => "failed",

@@ -160,6 +160,7 @@ async fn submit(url: &str, security: &Security, description: &Description) -> Fa
     let client = Client::with_security(url, security)?.on_delay(|url| {
         eprintln!("warning: the coordinator at {url} is not answering; still trying");
     });
+    let client = client.on_wait(|reason| eprintln!("warning: {reason}"));
     let options = SubmitOptions { name: version::program_name(), ..SubmitOptions::default() };
     let status = client.run(description, &options).await?;
     if status.state != JOB_DONE {

@@ -1,6 +1,7 @@
 //! The job description, which the coordinator stores as an opaque payload for the workers.
 
 use std::ffi::OsStr;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
@@ -115,6 +116,9 @@ impl Description {
         (profile.command, profile.input) = (job.template.to_string(), input);
         // A command may have side effects, so it must not run twice merely for being slow.
         (profile.has_no_backups, profile.running_max) = (true, job.running_max);
+        profile.item_retries = Some(job.retries);
+        // The waves of one run share their lease file.
+        profile.pool = Some(BuildHasherDefault::<DefaultHasher>::new().hash_one(&job.lease_file));
         Ok(description)
     }
 

@@ -23,6 +23,8 @@ pub(crate) struct Profile {
     pub(crate) started: u64,
     pub(crate) has_no_backups: bool,
     pub(crate) running_max: Option<u32>,
+    pub(crate) pool: Option<u64>,
+    pub(crate) item_retries: Option<u32>,
 }
 
 impl Profile {
@@ -53,7 +55,8 @@ impl Profile {
     }
 
     pub(crate) fn limits(&self) -> JobLimits {
-        let mut limits = JobLimits::default();
+        let mut limits = JobLimits::distributed(self.item_retries);
+        limits.pool = self.pool;
         (limits.has_no_backups, limits.running_max) = (self.has_no_backups, self.running_max);
         limits
     }

@@ -80,10 +80,12 @@ fn attempt_context(
     }
 }
 
-/// A monitor that adds the job's input files to an attempt's monitor.
+/// A monitor that adds the job's input files and the assignment's context to an attempt's monitor.
 struct InputMonitor<'a> {
     inner: &'a AttemptMonitor,
     files: &'a InputFiles,
+    worker: &'a str,
+    retries_left: Option<u32>,
 }
 
 impl Monitor for InputMonitor<'_> {
@@ -97,6 +99,14 @@ impl Monitor for InputMonitor<'_> {
 
     fn input_files(&self) -> Option<&InputFiles> {
         Some(self.files)
+    }
+
+    fn retries_left(&self) -> Option<u32> {
+        self.retries_left
+    }
+
+    fn worker(&self) -> Option<String> {
+        Some(self.worker.to_owned())
     }
 
     fn said(&self, status: &str) {
@@ -123,12 +133,18 @@ async fn run_probe(
     let dir = shared.dir.job_dir(id.job);
     let attempt = attempt_context(shared, job, assignment, &dir);
     let (thread_monitor, job) = (Arc::clone(monitor), Arc::clone(job));
+    let worker = shared.name();
     let result = run_on_thread(id, move || {
         let failed = |source| TaskError::files("create", &dir, source);
         std::fs::create_dir_all(&dir).map_err(failed)?;
         let task = job.description.maps.get(id.task.number as usize);
         let task = task.ok_or(TaskError::Cancelled)?;
-        let input_monitor = InputMonitor { inner: &thread_monitor, files: &job.files };
+        let input_monitor = InputMonitor {
+            inner: &thread_monitor,
+            files: &job.files,
+            worker: &worker,
+            retries_left: None,
+        };
         job.program.probe(task, records, &attempt, &input_monitor)
     });
     result.await?;
@@ -184,13 +200,19 @@ async fn run_map(
     let id = assignment.attempt;
     let attempt = attempt_context(shared, job, assignment, &dir);
     let (thread_monitor, thread_job) = (Arc::clone(monitor), Arc::clone(job));
+    let (worker, retries_left) = (shared.name(), assignment.retries_left());
     let output = run_on_thread(id, move || {
         let failed = |source| TaskError::files("create", &dir, source);
         thread_job.description.create_work_dir(&dir).map_err(failed)?;
         let task = thread_job.description.maps.get(id.task.number as usize);
         let task = task.ok_or(TaskError::Cancelled)?;
         thread_monitor.expect(task.bytes());
-        let input_monitor = InputMonitor { inner: &thread_monitor, files: &thread_job.files };
+        let input_monitor = InputMonitor {
+            inner: &thread_monitor,
+            files: &thread_job.files,
+            worker: &worker,
+            retries_left,
+        };
         let output = thread_job.program.map(task, &attempt, &input_monitor)?;
         // Publish skipped records before the report, so that the job cannot end without them.
         if let Some(file) = output.skipped.as_ref().filter(|_| !thread_monitor.is_cancelled()) {

@@ -310,6 +310,11 @@ impl Worker {
 }
 
 impl Shared {
+    /// Returns the worker's id and address, for error messages.
+    fn name(&self) -> String {
+        format!("{} ({})", self.tracker.worker, self.address)
+    }
+
     fn is_stopping(&self) -> bool {
         self.stopping.load(SeqCst)
     }

@@ -33,7 +33,7 @@ pub struct JobStatus {
     /// 0 running, 1 done, 2 failed, 3 cancelled.
     #[prost(uint32, tag = "1")]
     pub state: u32,
-    /// The error message, if the job failed.
+    /// The error message of a failed job, or the reason that a running job is waiting.
     #[prost(string, tag = "2")]
     pub error: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "3")]
@@ -163,6 +163,7 @@ pub struct Assignment {
     pub attempt: ::core::option::Option<Attempt>,
     #[prost(uint64, repeated, tag = "2")]
     pub skip: ::prost::alloc::vec::Vec<u64>,
+    /// For a reduce, a position in the list of map outputs. For an item, its remaining attempts.
     #[prost(uint64, tag = "3")]
     pub outputs: u64,
     #[prost(bool, tag = "4")]
