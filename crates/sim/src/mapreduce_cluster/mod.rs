@@ -9,6 +9,8 @@
 //! - The counters reflect exactly one run of each task.
 //! - The scheduler's internal invariants hold after every step.
 //! - The job finishes once the faults stop.
+//! - Workers that fail every task cost a few attempts, and no result.
+//! - A *poison* task, which kills every worker, is set aside or fails its job after a few crashes.
 
 mod message;
 mod toy;
@@ -55,6 +57,17 @@ pub const SCENARIOS: &[Lab] = &[
     scenario("mr-maps", "all faults, on a map-only job", |seed| {
         World::new(seed, Faults { maps_only: true, ..Faults::all() }).run().map(drop)
     }),
+    scenario("mr-broken", "one or two workers fail every task; nothing is set aside", broken),
+    scenario("mr-poison", "one task kills every worker; only that task is blamed", poison),
+    scenario(
+        "mr-items",
+        "all faults, a broken worker and a poison task, on a list of items",
+        |seed| {
+            let item_retries = Some((seed % 3) as u32);
+            let faults = Faults { broken_workers: 1, poison: true, item_retries, ..Faults::all() };
+            World::new(seed, faults).run().map(drop)
+        },
+    ),
     scenario("mr-all", "all faults", |seed| World::new(seed, Faults::all()).run().map(drop)),
 ];
 
@@ -91,6 +104,31 @@ fn straggler(seed: u64) -> Result<(), Violation> {
     demand("At most a tenth of the tasks run twice", stats.backups <= allowed, || {
         format!("{} backups for {} maps and {} reduces", stats.backups, stats.maps, stats.reduces)
     })
+}
+
+fn broken(seed: u64) -> Result<(), Violation> {
+    let broken_workers = 1 + u32::from(seed & 1 == 1);
+    // One retry per broken worker must be enough.
+    let item_retries = (seed & 2 == 0).then_some(broken_workers);
+    let network = seed & 4 == 0;
+    let faults =
+        Faults { broken_workers, item_retries, network, failures: false, ..Faults::default() };
+    let stats = World::new(seed, faults).run()?;
+    demand("Broken workers fail no item", stats.set_aside == 0, || format!("{stats:?}"))?;
+    // Delayed messages postpone the evidence against a worker.
+    let is_avoided = network || stats.botched <= 10 * broken_workers;
+    demand("Broken workers are avoided", is_avoided, || format!("{stats:?}"))
+}
+
+fn poison(seed: u64) -> Result<(), Violation> {
+    let item_retries = (seed & 1 == 0).then_some(1);
+    let faults = Faults { poison: true, item_retries, failures: false, ..Faults::default() };
+    let stats = World::new(seed, faults).run()?;
+    let (set_aside, killed_max) = if item_retries.is_some() { (1, 4) } else { (0, 12) };
+    demand("Only a poison item is set aside", stats.set_aside == set_aside, || {
+        format!("{stats:?}")
+    })?;
+    demand("A poison task kills few workers", stats.killed <= killed_max, || format!("{stats:?}"))
 }
 
 fn demand(

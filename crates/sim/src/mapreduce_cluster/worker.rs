@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use kontiki_schedule::{
     Assignment, AttemptId, AttemptRef, Cause, Counters, Failure, Heartbeat, HeartbeatReply,
-    HeldOutput, JobId, MapOutput, Phase, Registration, Report, Running, Verdict, WorkerEpoch,
-    WorkerId,
+    HeldOutput, JobId, MapOutput, Phase, Registration, Report, Running, TaskId, Verdict,
+    WorkerEpoch, WorkerId,
 };
 use kontiki_types::Instant;
 
@@ -19,15 +19,22 @@ const RETRY: Duration = Duration::from_millis(500);
 const PULL_TIMEOUT: Duration = Duration::from_secs(2);
 const FETCH_TRIES: u32 = 3;
 
+/// The output of a task, or `None` for the report of a failed item.
+pub(super) type TaskOutput = Option<Counts>;
+
 /// A side effect requested by a worker.
 #[derive(Debug)]
 pub(super) enum WorkerAction {
     Send(Request),
     Fetch(WorkerId, Fetch),
     /// Commits a task's output by renaming it into place. The grant is valid until the given time.
-    Rename(AttemptRef, Counts, Instant),
+    Rename(AttemptRef, TaskOutput, Instant),
     /// Records that a map ran to completion.
     Mapped(AttemptRef),
+    /// Records that an attempt failed because the worker is broken.
+    Botched,
+    /// Kills the worker, which ran the poison task.
+    Crash,
 }
 
 /// The worker's persistent state, which survives restarts.
@@ -42,6 +49,7 @@ pub(super) struct Disk {
 enum AttemptState {
     Map {
         until: Instant,
+        retries_left: Option<u32>,
     },
     Fetch(Fetching),
     Reduce {
@@ -50,14 +58,14 @@ enum AttemptState {
     },
     /// The output is waiting for a commit grant.
     Ready {
-        output: Counts,
+        output: TaskOutput,
         next_request: Instant,
         /// The registration under which the grant was last requested.
         registration: u64,
     },
     /// The grant was received, and the output is being committed.
     Committing {
-        output: Counts,
+        output: TaskOutput,
         until: Instant,
         registration: u64,
     },
@@ -87,6 +95,10 @@ pub(super) struct Worker {
     pub(super) paused_until: Instant,
     /// Whether user code fails occasionally.
     pub(super) user_fails: bool,
+    /// Whether user code always fails, and does so at once.
+    pub(super) is_broken: bool,
+    /// The task that kills the worker.
+    pub(super) poison: Option<TaskId>,
     /// The multiplier for task durations.
     pub(super) slowness: u32,
     sequence: u64,
@@ -118,6 +130,8 @@ impl Worker {
             is_up: false,
             paused_until: Instant(0),
             user_fails: false,
+            is_broken: false,
+            poison: None,
             slowness: 1,
             sequence: 0,
             registered: false,
@@ -214,11 +228,25 @@ impl Worker {
         let Some((state, progress)) = self.running.get_mut(&attempt) else { return };
         *progress += 1;
         match state {
-            AttemptState::Map { until } if now >= *until => {
+            AttemptState::Map { retries_left, .. } if self.is_broken => {
+                actions.push(WorkerAction::Botched);
+                *state = user_failure(*retries_left, now);
+            }
+            AttemptState::Fetch(_) if self.is_broken => {
+                actions.push(WorkerAction::Botched);
+                *state = user_failure(None, now);
+            }
+            AttemptState::Map { until, .. } | AttemptState::Reduce { until, .. }
+                if now >= *until && self.poison == Some(attempt.task) =>
+            {
+                actions.push(WorkerAction::Crash);
+            }
+            AttemptState::Map { until, retries_left } if now >= *until => {
                 let report = if self.user_fails && self.random.chance(20) {
-                    failed("the mapper failed", Cause::User { suspects: None })
+                    *state = user_failure(*retries_left, now);
+                    return;
                 } else if toy.reduces == 0 {
-                    let output = toy.map(attempt.task.number).pop().unwrap_or_default();
+                    let output = Some(toy.map(attempt.task.number).pop().unwrap_or_default());
                     actions.push(WorkerAction::Mapped(attempt));
                     *state = AttemptState::Ready { output, next_request: now, registration: 0 };
                     return;
@@ -253,11 +281,8 @@ impl Worker {
                 fetching.tries += 1;
                 match known_outputs.0.get(&map) {
                     Some((from, holder)) if fetching.tries <= FETCH_TRIES => {
-                        let map_attempt = AttemptRef {
-                            job: attempt.job,
-                            task: kontiki_schedule::TaskId::map(map),
-                            attempt: *from,
-                        };
+                        let map_attempt =
+                            AttemptRef { job: attempt.job, task: TaskId::map(map), attempt: *from };
                         let bucket = attempt.task.number;
                         actions.push(WorkerAction::Fetch(
                             *holder,
@@ -275,7 +300,7 @@ impl Worker {
                 }
             }
             AttemptState::Reduce { until, output } if now >= *until => {
-                let output = std::mem::take(output);
+                let output = Some(std::mem::take(output));
                 *state = AttemptState::Ready { output, next_request: now, registration: 0 };
             }
             AttemptState::Ready { next_request: ask, registration: asked_in, .. }
@@ -297,8 +322,11 @@ impl Worker {
                 // registration does not revive it.
                 if now < valid_until && is_same_registration {
                     let mut counters = Counters::new();
-                    counters.add("toy", "keys", output.len() as i64);
-                    if toy.reduces == 0 {
+                    match &output {
+                        Some(counts) => counters.add("toy", "keys", counts.len() as i64),
+                        None => counters.add("kontiki", "items_failed", 1),
+                    };
+                    if toy.reduces == 0 && output.is_some() {
                         counters.add("toy", "records", toy.records(attempt.task.number));
                     }
                     *state = AttemptState::Ended {
@@ -364,9 +392,13 @@ impl Worker {
 
     fn start_attempt(&mut self, assignment: &Assignment, now: Instant) {
         let state = match assignment.attempt.task.phase {
+            Phase::Map if !assignment.skip.is_empty() => user_failure(Some(0), now),
             Phase::Map => {
                 let time = self.random.time(Duration::from_millis(50), Duration::from_secs(4));
-                AttemptState::Map { until: now + time * self.slowness }
+                AttemptState::Map {
+                    until: now + time * self.slowness,
+                    retries_left: assignment.retries_left(),
+                }
             }
             Phase::Reduce => AttemptState::Fetch(Fetching {
                 outputs: assignment.outputs,
@@ -489,6 +521,15 @@ impl Worker {
             output.2 = true;
         }
     }
+}
+
+/// Returns the state after user code has failed. An item without retries commits a report.
+fn user_failure(retries_left: Option<u32>, now: Instant) -> AttemptState {
+    if retries_left == Some(0) {
+        return AttemptState::Ready { output: None, next_request: now, registration: 0 };
+    }
+    let report = failed("user code failed", Cause::User { suspects: None });
+    AttemptState::Ended { report, next_request: now }
 }
 
 fn failed(error: &str, cause: Cause) -> Report {

@@ -4,15 +4,15 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use kontiki_schedule::{
-    AttemptRef, Config, JobId, JobSpec, Journal, Outcome, Output, Phase, Record, Scheduler,
-    Verdict, WorkerEpoch, WorkerId, WriteBatch, persist,
+    AttemptRef, Config, JobId, JobLimits, JobSpec, Journal, Outcome, Output, Phase, Record,
+    Scheduler, TaskId, Verdict, WorkerEpoch, WorkerId, WriteBatch, persist,
 };
 use kontiki_types::{Instant, NodeId};
 
 use super::JOB_TIMEOUT;
 use super::message::{Fetch, Request, Response};
-use super::toy::{Counts, Toy};
-use super::worker::{Worker, WorkerAction};
+use super::toy::Toy;
+use super::worker::{TaskOutput, Worker, WorkerAction};
 use crate::invariants::{Checked, Violation};
 use crate::network::{Kind, Network, Quality};
 use crate::random::Random;
@@ -32,6 +32,12 @@ pub(super) struct Faults {
     pub(super) critical_points: bool,
     /// Not a fault: whether the job is map-only, so that the maps commit its outputs.
     pub(super) maps_only: bool,
+    /// The number of additional workers that fail every task.
+    pub(super) broken_workers: u32,
+    /// Whether one task kills every worker that runs it.
+    pub(super) poison: bool,
+    /// Not a fault: the retries per task, if the job is a list of items.
+    pub(super) item_retries: Option<u32>,
 }
 
 impl Default for Faults {
@@ -44,6 +50,9 @@ impl Default for Faults {
             straggler: false,
             failures: true,
             critical_points: false,
+            broken_workers: 0,
+            poison: false,
+            item_retries: None,
             maps_only: false,
         }
     }
@@ -59,7 +68,7 @@ impl Faults {
             straggler: true,
             failures: true,
             critical_points: true,
-            maps_only: false,
+            ..Self::default()
         }
     }
 }
@@ -76,6 +85,12 @@ pub(super) struct RunStats {
     pub(super) backups: u64,
     /// The number of coordinator starts.
     pub(super) starts: u32,
+    /// The number of attempts that failed on broken workers.
+    pub(super) botched: u32,
+    /// The number of workers that the poison task killed.
+    pub(super) killed: u32,
+    /// The number of items that were set aside.
+    pub(super) set_aside: u32,
 }
 
 /// A task's output at its final location.
@@ -85,7 +100,7 @@ struct CommittedOutput {
     epoch: WorkerEpoch,
     /// The time until which the worker considered its grant valid.
     valid_until: Instant,
-    counts: Counts,
+    counts: TaskOutput,
 }
 
 enum Event {
@@ -145,6 +160,9 @@ pub(super) struct World {
     /// The maps whose acceptance was sent to their workers.
     accepted: BTreeSet<u32>,
     reruns: u32,
+    poison: Option<TaskId>,
+    botched: u32,
+    killed: u32,
 }
 
 const STEP: Duration = Duration::from_millis(20);
@@ -159,9 +177,10 @@ fn node(worker: WorkerId) -> NodeId {
 impl World {
     pub(super) fn new(seed: u64, faults: Faults) -> Self {
         let mut random = Random::new(seed);
-        let maps = if faults.straggler { random.between(10, 30) } else { random.between(0, 12) };
+        let is_large = faults.straggler || faults.poison || faults.broken_workers > 0;
+        let maps = if is_large { random.between(10, 30) } else { random.between(0, 12) };
         let mut toy = Toy::new(maps as u32, random.between(1, 6) as u32, &mut random);
-        if faults.maps_only {
+        if faults.maps_only || faults.item_retries.is_some() {
             toy.reduces = 0;
         }
         let mut config = Config { backup_age_min: Duration::from_secs(2), ..Config::default() };
@@ -176,11 +195,17 @@ impl World {
         }
         let quality = if faults.network { Quality::long_reordering() } else { Quality::good() };
         let network = Network::new(quality, random.fork());
-        let mut workers: BTreeMap<_, _> = (1..=random.between(2, 4))
+        let poison = faults.poison.then(|| match random.below(maps + u64::from(toy.reduces)) {
+            number if number < maps => TaskId::map(number as u32),
+            number => TaskId::reduce((number - maps) as u32),
+        });
+        let sound_workers = random.between(2, 4);
+        let mut workers: BTreeMap<_, _> = (1..=sound_workers + u64::from(faults.broken_workers))
             .map(|number| (WorkerId(number), Worker::new(WorkerId(number), random.fork())))
             .collect();
         for worker in workers.values_mut() {
             worker.user_fails = faults.failures;
+            (worker.is_broken, worker.poison) = (worker.id.0 > sound_workers, poison);
         }
         if faults.straggler
             && let Some(worker) = workers.get_mut(&WorkerId(1))
@@ -209,6 +234,9 @@ impl World {
             mapped: 0,
             accepted: BTreeSet::new(),
             reruns: 0,
+            poison,
+            botched: 0,
+            killed: 0,
             random,
         }
     }
@@ -252,7 +280,14 @@ impl World {
             reruns: self.reruns,
             backups,
             starts: self.starts,
+            botched: self.botched,
+            killed: self.killed,
+            set_aside: self.set_aside(),
         })
+    }
+
+    fn set_aside(&self) -> u32 {
+        self.committed.values().filter(|output| output.counts.is_none()).count() as u32
     }
 
     fn handle_event(&mut self, event: Event) -> Checked {
@@ -298,8 +333,11 @@ impl World {
         self.starts += 1;
         let seed = self.random.number();
         let records = self.journal.0.clone();
-        let scheduler = Scheduler::recover(self.config.clone(), seed, records, self.now)
+        let mut scheduler = Scheduler::recover(self.config.clone(), seed, records, self.now)
             .map_err(|error| Violation::new("The journal is recoverable", error.to_string()))?;
+        for status in scheduler.jobs(self.now).collect::<Vec<_>>() {
+            scheduler.set_limits(status.job, JobLimits::distributed(self.faults.item_retries));
+        }
         if let Some(job) = self.job {
             let commits = |job: kontiki_schedule::JobStatus| {
                 if self.toy.reduces == 0 { job.maps.done } else { job.reduces.done }
@@ -402,13 +440,25 @@ impl World {
     }
 
     fn on_job_ended(&mut self, job: JobId, outcome: Outcome) -> Checked {
+        if let Some(poison) = self.poison.filter(|_| self.faults.item_retries.is_none()) {
+            self.done = true;
+            let blame = format!("{poison} was lost with its worker");
+            return match outcome {
+                Outcome::Failed(message) if message.starts_with(&blame) => Ok(()),
+                _ => Err(Violation::new("A poison task fails its job", format!("{outcome:?}"))),
+            };
+        }
         if outcome != Outcome::Done {
             return Err(Violation::new("Faults do not fail a job", format!("{outcome:?}")));
         }
         self.done = true;
-        for output in 0..self.toy.outputs() {
+        let is_set_aside =
+            |output: &u32| self.committed.get(output).is_some_and(|placed| placed.counts.is_none());
+        let (set_aside, outputs): (Vec<_>, Vec<_>) =
+            (0..self.toy.outputs()).partition(is_set_aside);
+        for &output in &outputs {
             let expected = self.toy.expected(output);
-            let found = self.committed.get(&output).map(|placed| &placed.counts);
+            let found = self.committed.get(&output).and_then(|placed| placed.counts.as_ref());
             if found != Some(&expected) {
                 return Err(Violation::new(
                     OUTPUT,
@@ -420,12 +470,14 @@ impl World {
         else {
             return Ok(());
         };
-        let outputs = 0..self.toy.outputs();
-        let keys: usize = outputs.map(|output| self.toy.expected(output).len()).sum();
-        let expected = (self.toy.total_records(), keys as i64);
-        let found = (status.counters.get("toy", "records"), status.counters.get("toy", "keys"));
+        let keys: usize = outputs.iter().map(|output| self.toy.expected(*output).len()).sum();
+        let unread: i64 = set_aside.iter().map(|item| self.toy.records(*item)).sum();
+        let expected = (self.toy.total_records() - unread, keys as i64, self.set_aside());
+        let counter = |name| status.counters.get("toy", name);
+        let found = (counter("records"), counter("keys"), status.failed_items());
         if found != expected {
-            let message = format!("records and keys are {found:?} and not {expected:?}");
+            let message =
+                format!("records, keys and failed items are {found:?} and not {expected:?}");
             return Err(Violation::new("Each task is counted once", message));
         }
         Ok(())
@@ -447,10 +499,19 @@ impl World {
         let now = self.now;
         let Some(scheduler) = &mut self.scheduler else { return };
         let (worker, answer) = match request {
+            // A retry can only move to a worker that has registered.
+            Request::Submit
+                if self.faults.broken_workers > 0
+                    && scheduler.workers(now).count() < self.workers.len() =>
+            {
+                return;
+            }
             Request::Submit => {
                 let mut spec = JobSpec::new("toy", self.toy.maps(), self.toy.reduces);
                 (spec.token, spec.failures_max) = (self.token, 20);
-                let _ = scheduler.submit(spec, now);
+                if let Ok(job) = scheduler.submit(spec, now) {
+                    scheduler.set_limits(job, JobLimits::distributed(self.faults.item_retries));
+                }
                 return;
             }
             Request::Register(registration, sent_at) => {
@@ -532,6 +593,14 @@ impl World {
                     debug_assert_eq!(attempt.task.phase, Phase::Map);
                     self.mapped += 1;
                 }
+                WorkerAction::Botched => self.botched += 1,
+                WorkerAction::Crash => {
+                    self.killed += 1;
+                    self.workers.entry(by).and_modify(Worker::kill);
+                    let delay = self.random.time(2 * STEP, Duration::from_secs(15));
+                    self.events.add(self.now + delay, Event::WorkerUp(by));
+                    break;
+                }
                 WorkerAction::Rename(attempt, counts, valid_until) => {
                     self.rename(by, attempt, counts, valid_until)?;
                 }
@@ -544,10 +613,12 @@ impl World {
         &mut self,
         worker: WorkerId,
         by: AttemptRef,
-        counts: Counts,
+        counts: TaskOutput,
         valid_until: Instant,
     ) -> Checked {
-        if self.done {
+        // A failed job has no output to protect.
+        let has_failed = self.poison.is_some() && self.faults.item_retries.is_none();
+        if self.done && !has_failed {
             let message = format!("{by:?} replaced an output");
             return Err(Violation::new("Output is final when a job is done", message));
         }
