@@ -217,6 +217,10 @@ fn choose_separator<'s, 'a>(
     if let Some(tabs) = samples.iter().find(|sample| sample.separator == b'\t') {
         let fits = 2 * tabs.score().0 > rows;
         match origin {
+            // Hadoop Streaming appends a tab to each line that has none.
+            Origin::Lines if rivals.len() > 1 && tabs.is_only_trailing() => {
+                rivals.retain(|sample| sample.separator != b'\t');
+            }
             Origin::Foreign { is_tsv: true } | Origin::Lines if fits => return Ok(tabs),
             // The file may have a single column.
             Origin::Foreign { is_tsv: true } => rivals.push(tabs),

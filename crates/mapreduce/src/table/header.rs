@@ -104,6 +104,11 @@ impl<'a> Sample<'a> {
         widths.len() - most_common(&widths).0
     }
 
+    /// Returns whether the separator only occurs at the ends of lines.
+    pub(super) fn is_only_trailing(&self) -> bool {
+        self.rows.iter().all(|row| row.width() <= 1)
+    }
+
     /// Returns whether a cell has an unpaired quote, as when the separator cuts a quoted cell.
     pub(super) fn has_unpaired_quote(&self) -> bool {
         self.rows.iter().flat_map(|row| &row.cells).any(|cell| cell.matches('"').count() % 2 == 1)
