@@ -19,7 +19,8 @@ pub const LOCK_FILE: &str = "_running";
 /// The suffix of the lock file once the result is complete.
 pub const LOCK_COMPLETE: &str = "complete\n";
 
-/// The file that marks an output of `mr each` in which some items have no result.
+/// The file that marks an output of `mr each` which does not match its list. It is empty if items
+/// have no result, and otherwise some results are outdated.
 pub const INCOMPLETE_FILE: &str = "_incomplete";
 
 /// The format of an output's files.
@@ -110,27 +111,32 @@ pub fn discard(output: &Path) {
     }
 }
 
-/// Checks that `output` can be read as a result. Returns a warning if `mr each` left items undone.
+/// Checks that `output` can be read as a result. Returns a warning for an [`INCOMPLETE_FILE`].
 ///
 /// # Errors
 /// Fails if its job has not finished, or its descriptor is invalid.
 pub fn check_complete(output: &Path) -> io::Result<Option<String>> {
     let (files, dir, name) = (InputFiles::default(), output.join(""), output.display());
     let dir = dir.as_os_str().as_bytes();
-    let read = || -> io::Result<(bool, bool)> {
+    let read = || -> io::Result<(bool, Option<Vec<u8>>)> {
         let lock = files.read_beside(dir, LOCK_FILE)?;
         let is_unfinished = lock.is_some_and(|text| !text.ends_with(LOCK_COMPLETE.as_bytes()))
             || Descriptor::beside(&files, dir)?.is_some_and(|found| found.is_unfinished);
-        Ok((is_unfinished, files.read_beside(dir, INCOMPLETE_FILE)?.is_some()))
+        Ok((is_unfinished, files.read_beside(dir, INCOMPLETE_FILE)?))
     };
     match read() {
         Ok((true, _)) => Err(io::Error::other(format!(
             "{name} is not complete: its job is still running, or was killed\nhint: wait for that \
              job, or run it again"
         ))),
-        Ok((false, lacks_items)) => Ok(lacks_items.then(|| {
-            format!("some items of {name} have failed or have not run, so the result is incomplete")
-        })),
+        Ok((false, None)) => Ok(None),
+        Ok((false, Some(reason))) if reason.is_empty() => Ok(Some(format!(
+            "some items of {name} have failed or have not run, so the result is incomplete"
+        ))),
+        Ok((false, Some(_))) => Ok(Some(format!(
+            "{name} has outputs of items that have changed or are no longer listed\nhint: run \
+             `mr each` again with --rerun-changed or --prune"
+        ))),
         Err(error) if error.kind() == io::ErrorKind::InvalidData => {
             Err(io::Error::other(format!("{name}: {error}")))
         }

@@ -1,7 +1,7 @@
 //! Validation of the outputs of earlier jobs among a job's input.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::{fs, io};
 
@@ -17,8 +17,34 @@ const BOOKKEEPING: [&[u8]; 2] = [b"_", SKIPPED];
 /// The prefix of the files with the records that a job skipped.
 const SKIPPED: &[u8] = b"skipped-";
 
+/// The prefixes of the marker files of Hadoop and Spark, which are skipped without a warning.
+const FOREIGN_MARKERS: [&[u8]; 5] =
+    [b"_SUCCESS", b"_started", b"_committed", b"_metadata", b"_common_metadata"];
+
+/// The entries under a job's input directories that a listing omits.
+struct Unlisted {
+    /// The output directories, each with a trailing slash.
+    outputs: BTreeSet<Vec<u8>>,
+    /// The other files whose names start with an underscore.
+    underscored: BTreeSet<Vec<u8>>,
+}
+
+impl Unlisted {
+    fn add(&mut self, file: &[u8]) {
+        let (dir, name) = split_path(file);
+        if is_marker(name) {
+            self.outputs.insert(dir.to_vec());
+        } else if name.starts_with(b"_")
+            && !FOREIGN_MARKERS.iter().any(|marker| name.starts_with(marker))
+        {
+            self.underscored.insert(file.to_vec());
+        }
+    }
+}
+
 /// Checks that the outputs among `inputs` are complete, and removes their bookkeeping files from
-/// `files`, the listing of `inputs`. The job's own `output` is exempt. Returns warnings.
+/// `files`, the listing of `inputs`. The job's own `output` is exempt. Returns warnings, also
+/// for files that were omitted because their names start with an underscore.
 ///
 /// # Errors
 /// Fails if the job of an output is still running, or was killed.
@@ -39,12 +65,14 @@ pub fn check<T>(
     });
 
     // An unfinished output may have no part yet, and then the listing does not show it.
-    let mut outputs = with_parts.keys().cloned().collect();
+    let mut unlisted =
+        Unlisted { outputs: with_parts.keys().cloned().collect(), underscored: BTreeSet::new() };
     let mut containers: BTreeSet<&[u8]> = inputs.iter().copied().collect();
     for file in &*files {
         containers.remove(name_of(file));
     }
-    containers.into_iter().for_each(|input| find_outputs(input, &mut outputs));
+    containers.into_iter().for_each(|input| find_unlisted(input, &mut unlisted));
+    let Unlisted { outputs, mut underscored } = unlisted;
 
     let own = fs::canonicalize(output).ok();
     let mut warnings = BTreeSet::new();
@@ -52,6 +80,17 @@ pub fn check<T>(
         if own.is_none() || fs::canonicalize(dir).ok() != own {
             warnings.extend(check_complete(dir)?);
         }
+    }
+    for file in &*files {
+        underscored.remove(name_of(file));
+    }
+    underscored.retain(|file| !outputs.contains(split_path(file).0));
+    if let Some(first) = underscored.first() {
+        warnings.insert(format!(
+            "skipped {} and any other file that starts with `_`\nhint: to read such a file, name \
+             it as an input",
+            path_of(first).display()
+        ));
     }
     files.retain(|file| {
         let name = name_of(file);
@@ -86,9 +125,9 @@ fn is_hidden(name: &[u8]) -> bool {
     matches!(name, [b'.' | b'_', ..])
 }
 
-/// Adds the output directories under an input, each with a trailing slash. Errors are ignored,
+/// Adds the output directories and omitted files under an input. Errors are ignored,
 /// since listing the input has reported those that matter.
-fn find_outputs(input: &[u8], outputs: &mut BTreeSet<Vec<u8>>) {
+fn find_unlisted(input: &[u8], unlisted: &mut Unlisted) {
     if is_store(input) {
         return;
     }
@@ -96,26 +135,26 @@ fn find_outputs(input: &[u8], outputs: &mut BTreeSet<Vec<u8>>) {
         let prefix = input.strip_suffix(b"/").unwrap_or(input);
         let objects = ObjectUrl::parse_verbatim(prefix).and_then(|prefix| prefix.list());
         for (url, _) in objects.unwrap_or_default() {
-            let (dir, name) = split_path(&url);
+            let (dir, _) = split_path(&url);
             let mut below = dir.get(prefix.len()..).unwrap_or_default().split(|byte| *byte == b'/');
-            if is_marker(name) && !below.any(is_hidden) {
-                outputs.insert(dir.to_vec());
+            if !below.any(is_hidden) {
+                unlisted.add(&url);
             }
         }
     } else if path_of(input).exists() {
-        walk(path_of(input), outputs);
+        walk(path_of(input), unlisted);
     } else {
-        expand(input).unwrap_or_default().iter().for_each(|name| walk(path_of(name), outputs));
+        expand(input).unwrap_or_default().iter().for_each(|name| walk(path_of(name), unlisted));
     }
 }
 
-fn walk(dir: &Path, outputs: &mut BTreeSet<Vec<u8>>) {
+fn walk(dir: &Path, unlisted: &mut Unlisted) {
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
-        let name = entry.file_name();
-        if is_marker(name.as_bytes()) {
-            outputs.insert(dir.join("").into_os_string().into_vec());
-        } else if !is_hidden(name.as_bytes()) && entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-            walk(&entry.path(), outputs);
+        let is_dir = entry.file_type().is_ok_and(|kind| kind.is_dir());
+        match (is_dir, is_hidden(entry.file_name().as_bytes())) {
+            (true, false) => walk(&entry.path(), unlisted),
+            (false, true) => unlisted.add(entry.path().as_os_str().as_bytes()),
+            _ => {}
         }
     }
 }
