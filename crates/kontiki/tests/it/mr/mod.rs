@@ -1,9 +1,11 @@
 //! MapReduce on real processes, with kills, suspensions and data corruption.
 
 mod cancellation;
+mod chains;
 mod corruption;
 mod each;
 mod failover;
+mod faulty_workers;
 mod hadoop;
 mod input_formats;
 mod kills;
@@ -61,5 +63,6 @@ fn assert_no_partial_output(output: &Path) {
         .expect("the output directory")
         .map(|entry| entry.expect("an entry").file_name().to_string_lossy().into_owned())
         .collect();
-    assert!(names.iter().all(|name| name.starts_with("mr-out-")), "{names:?}");
+    let is_expected = |name: &String| name.starts_with("mr-out-") || name == ".output.json";
+    assert!(names.iter().all(is_expected), "{names:?}");
 }
