@@ -184,8 +184,9 @@ impl Manifest {
         let (mut items, mut names) = (items.fuse(), Vec::new());
         if self.options.are_files && !self.states.is_empty() {
             names = items.by_ref().collect::<io::Result<_>>()?;
-            self.respelled =
-                respell(&names, self.recorded()?, |number| self.state(number).has_output)?;
+            let recorded =
+                self.recorded()?.map(|item| item.map(|item| (item.number, item.bytes())));
+            self.respelled = respell(&names, recorded, |number| self.state(number).has_output)?;
         }
         let mut recorded = self.recorded()?.take(self.states.len());
         // The recorded items that the list has passed over without naming them.

@@ -5,26 +5,24 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::escape;
-use super::manifest::Item;
 use crate::input::path_of;
 
 /// Returns the escaped current name, by item number, of each recorded file that `names` lists only
 /// under another path.
 pub(super) fn respell(
     names: &[Vec<u8>],
-    recorded: impl Iterator<Item = io::Result<Item>>,
+    recorded: impl Iterator<Item = io::Result<(u64, Vec<u8>)>>,
     has_output: impl Fn(u64) -> bool,
 ) -> io::Result<BTreeMap<u64, String>> {
     let listed: BTreeSet<&[u8]> = names.iter().map(Vec::as_slice).collect();
     let mut unmatched = listed.clone();
     let mut candidates = Vec::new();
     for item in recorded {
-        let item = item?;
-        let name = item.bytes();
+        let (number, name) = item?;
         if listed.contains(&name[..]) {
             unmatched.remove(&name[..]);
         } else {
-            candidates.extend(resolve(&name).map(|path| (item.number, path)));
+            candidates.extend(resolve(&name).map(|path| (number, path)));
         }
     }
     if candidates.is_empty() {
