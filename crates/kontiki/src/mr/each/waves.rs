@@ -128,7 +128,10 @@ impl Pipeline {
             self.finished.update(|total| total + counts[0] - counted[0]);
             self.failed.update(|total| total + counts[1] - counted[1]);
             counted = counts;
-            wave.has_started_all.set(maps.done + maps.running >= maps.total);
+            // An item that waits for a retry must not hold back the list. Counting attempts may
+            // submit the next wave early, which is harmless.
+            let started = maps.started.max((maps.done + maps.running).into());
+            wave.has_started_all.set(started >= maps.total.into());
             self.status_changed.notify_one();
         };
         let mut job_file = description.work().unwrap_or_default();
