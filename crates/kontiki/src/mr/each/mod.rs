@@ -104,7 +104,7 @@ pub(super) fn run(args: &EachArgs) -> Result<()> {
     let separator = args.colsep.as_ref().map(|text| text.replace("\\t", "\t"));
     let template = Template::new(&words, separator).map_err(|error| anyhow!(error))?;
     let lister = files::FileLister::new(args.output.as_deref(), args.logs.as_deref());
-    let mut items = args.items.open(lister, args.code.is_some())?;
+    let items = args.items.open(lister, args.code.is_some())?;
     let mut options = ResumeOptions::default();
     options.are_files = args.items.are_files();
     (options.prunes, options.reruns_changed) = (args.prune, args.rerun_changed);
@@ -112,6 +112,13 @@ pub(super) fn run(args: &EachArgs) -> Result<()> {
         return print_commands(args.output.as_deref(), &template, items, options);
     };
     ensure!(!is_url(output.as_os_str().as_bytes()), "the output of `mr each` must be a directory");
+    // A failed producer in a pipeline looks like an empty list.
+    let mut items = items.peekable();
+    ensure!(
+        !args.prune || items.peek().is_some(),
+        "the list is empty, so --prune would delete every output\nhint: remove {} if you intend that",
+        output.display()
+    );
     let work = std::path::absolute(output)?.join("_work");
     let mut job = build_job(args, template, &work)?;
 

@@ -37,6 +37,15 @@ fn directory_includes_underscores_but_no_metadata_or_own_files() {
 }
 
 #[test]
+fn empty_list_prunes_nothing() {
+    let dir = Directory::with_files(&[]);
+    let each = "mr each --items - --output out --prune -- echo";
+    dir.succeed(&format!("echo a | {each}"));
+    dir.fail(&format!("false | {each}"), &["the list is empty"]);
+    assert_eq!(dir.succeed("mr cat out"), ("a\n".to_owned(), String::new()));
+}
+
+#[test]
 fn command_that_edits_its_input_is_not_repeated() {
     let dir = Directory::with_files(&[("a", ""), ("b", ""), ("list", "a\nb\nb\n")]);
     let each = "mr each --items list --output out -j 1 --rerun-changed -- sh -c 'echo x >>$1' sh";
