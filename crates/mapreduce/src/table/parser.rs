@@ -24,7 +24,8 @@ const UNTERMINATED: &str = "unterminated quoted cell\nhint: pass --no-quotes if 
 const TEXT_AFTER_QUOTE: &str = "text after a closing quote\nhint: double a quote inside a quoted \
                                 cell, or pass --escape backslash or --no-quotes";
 
-const SET_ASIDE_HINT: &str = "\nhint: --bad-rows N sets up to N such rows aside";
+const SET_ASIDE_HINT: &str =
+    "\nhint: --bad-rows N sets up to N such rows aside in the --output directory";
 
 /// The columns that a job reads, and its options.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
