@@ -44,7 +44,7 @@ impl Unlisted {
 
 /// Checks that the outputs among `inputs` are complete, and removes their bookkeeping files from
 /// `files`, the listing of `inputs`. The job's own `output` is exempt. Returns warnings, also
-/// for files that were omitted because their names start with an underscore.
+/// for files that were omitted because their names start with an underscore, or are listed twice.
 ///
 /// # Errors
 /// Fails if the job of an output is still running, or was killed.
@@ -105,7 +105,20 @@ pub fn check<T>(
         warnings.insert(format!("the {kind} in the output {dir} are not read with its parts"));
         false
     });
+    if inputs.len() > 1
+        && let Some(name) = first_repeated(files.iter().map(&name_of))
+    {
+        warnings
+            .insert(format!("the inputs overlap, so {} is read more than once", name.display()));
+    }
     Ok(warnings.into_iter().collect())
+}
+
+/// Returns the first name with the same absolute path as an earlier one. Links are not resolved.
+fn first_repeated<'a>(names: impl Iterator<Item = &'a [u8]>) -> Option<&'a Path> {
+    let current = std::env::current_dir().unwrap_or_default();
+    let mut seen = BTreeSet::new();
+    names.filter(|name| !is_store(name)).map(path_of).find(|path| !seen.insert(current.join(path)))
 }
 
 /// Converts the directory part of a file's name to a path.
