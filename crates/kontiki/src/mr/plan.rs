@@ -22,6 +22,8 @@ pub(super) struct Plan {
     pub(super) tasks: Vec<MapTask>,
     pub(super) reduces: u32,
     pub(super) application: Application,
+    /// Whether a point in the input's numbers may be a thousands separator.
+    pub(super) is_localized: bool,
     /// The lock on the output directory, once that exists.
     pub(super) lock: Option<OutputLock>,
     /// The naming scheme of the output files.
@@ -42,6 +44,7 @@ impl Plan {
             Application::WordCount | Application::Top { .. } => Content::WordCounts,
             Application::Indexer => Content::Index,
             Application::Table(_) => Content::Table,
+            _ if self.is_localized => Content::LocalizedLines,
             _ => Content::Lines,
         }
     }

@@ -174,15 +174,21 @@ fn prepare(args: &RunArgs) -> Result<Plan> {
         Some(lines) => plan_lines(&files, lines)?,
         None => plan(&files, args.split_size),
     };
+    let mut is_localized = descriptor::has_localized_lines(&files);
     let application = match query {
         Some(query) => Application::Table(Box::new(tables::plan_aggregation(
             args, query, &files, &mut tasks, reduces,
         )?)),
+        None if args.mapper.is_some() && args.table.passes_rows() => {
+            let (rows, tables) = tables::plan_rows(args, &files, &mut tasks)?;
+            is_localized |= tables.may_be_localized();
+            Application::Streaming(build_commands(args, Some(rows))?)
+        }
         None => build_application(args, &files, &mut tasks, reduces)?,
     };
     let _views = store::keep_views_alive(&tasks, true);
     let (names, output) = (args.output_names.into(), args.output.clone());
-    Ok(Plan { files, tasks, reduces, application, lock, names, output, _views })
+    Ok(Plan { files, tasks, reduces, application, is_localized, lock, names, output, _views })
 }
 
 /// Validates a streaming job's commands, and returns its number of reduce tasks.
@@ -285,15 +291,11 @@ fn build_application(
         Some(App::Sort) => Application::Sort { borders: sample(files, reduces)? },
         Some(App::Top) => Application::Top { most: args.top.unwrap_or(TOP_WORDS) },
         // Table jobs do not get here: they are planned in `tables`.
-        _ => Application::Streaming(match &args.front_end {
-            Some(job) => job.commands().clone(),
-            None if args.table.passes_rows() => {
-                build_commands(args, Some(tables::plan_rows(args, files, tasks)?))?
-            }
-            None => {
-                align_to_rows(tasks)?;
-                build_commands(args, None)?
-            }
+        _ => Application::Streaming(if let Some(job) = &args.front_end {
+            job.commands().clone()
+        } else {
+            align_to_rows(tasks)?;
+            build_commands(args, None)?
         }),
     })
 }

@@ -250,14 +250,14 @@ pub(super) fn plan_rows(
     args: &RunArgs,
     files: &[InputFile],
     tasks: &mut [MapTask],
-) -> Result<RowFormat> {
+) -> Result<(RowFormat, Tables)> {
     let table = &args.table;
     let (tables, format) = plan_with_columns(&table.columns, |columns| {
         let format = RowFormat::new((!table.json_rows).then_some(columns), table.options());
         Ok((format.plan(files, tasks)?, format))
     })?;
     print_layouts(args, &tables, files);
-    Ok(format)
+    Ok((format, tables))
 }
 
 fn print_layouts(args: &RunArgs, tables: &Tables, files: &[InputFile]) {

@@ -3,6 +3,7 @@
 //! A driver calls [`begin`] before the first task, and then [`finish`] or [`discard`]. Outputs of
 //! releases up to 0.3.0 have no descriptor, and neither has a Kontiki store.
 
+use std::collections::BTreeSet;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::{fs, io};
@@ -10,8 +11,8 @@ use std::{fs, io};
 use serde::{Deserialize, Serialize};
 
 use super::destination::Destination;
-use super::names::DESCRIPTOR_FILE;
-use crate::input::InputFiles;
+use super::names::{DESCRIPTOR_FILE, is_part, split_path};
+use crate::input::{InputFile, InputFiles};
 
 /// The file that a run locks. Jobs ignore input files whose names start with an underscore.
 pub const LOCK_FILE: &str = "_running";
@@ -36,6 +37,8 @@ pub enum Content {
     Table,
     /// The stdout of one command per file. [`INCOMPLETE_FILE`] tracks its completeness.
     Items,
+    /// Lines derived from a table in which a point may be a thousands separator.
+    LocalizedLines,
     /// Lines whose format is up to the job's code or input.
     #[serde(other)]
     Lines,
@@ -68,6 +71,16 @@ impl Descriptor {
     fn encode(self) -> io::Result<Vec<u8>> {
         Ok((serde_json::to_string(&self)? + "\n").into_bytes())
     }
+}
+
+/// Returns whether any of `files` is a part of an output of [`Content::LocalizedLines`]. Unreadable
+/// descriptors are left to [`check_complete`].
+pub fn has_localized_lines(files: &[InputFile]) -> bool {
+    let parts = files.iter().filter(|file| file.keys.is_none() && is_part(&file.name));
+    let dirs: BTreeSet<&[u8]> = parts.map(|file| split_path(&file.name).0).collect();
+    dirs.into_iter()
+        .filter_map(|dir| Descriptor::beside(&InputFiles::default(), dir).ok()?)
+        .any(|descriptor| descriptor.content == Content::LocalizedLines)
 }
 
 /// Marks `output` as unfinished.

@@ -96,7 +96,7 @@ fn implied_mark(cell: &[u8]) -> Option<DecimalMark> {
 
 /// Returns whether the format goes with decimal points. Locales with a decimal comma delimit cells
 /// with something else.
-fn implies_point(layout: &Layout) -> bool {
+pub(super) fn implies_point(layout: &Layout) -> bool {
     match &layout.shape {
         Shape::Cells(cells) if cells.is_bare => cells.separator != b';',
         // A single column has no delimiter, but may be an exported result.

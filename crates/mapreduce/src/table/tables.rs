@@ -6,12 +6,12 @@ use std::io;
 use serde::{Deserialize, Serialize};
 
 use super::bare_parts::{BareParts, FirstLine};
-use super::conventions::withdraw_contradicted_defaults;
+use super::conventions::{implies_point, withdraw_contradicted_defaults};
 use super::detection::detect;
 use super::json_keys::KeySearch;
 use super::layout::{Layout, Shape};
 use super::location::TablePart;
-use super::options::TableOptions;
+use super::options::{DecimalMark, TableOptions};
 use super::origin::Origin;
 use super::parser::Projection;
 use super::splits::{FirstLines, align};
@@ -19,6 +19,7 @@ use super::unreadable;
 use crate::api::Batch;
 use crate::input::{BatchReader, InputFiles, InputSource, plan};
 use crate::input_plan::{InputError, InputFile, MapTask, Part};
+use crate::output::descriptor::has_localized_lines;
 use crate::output::names::{is_part, split_path};
 use crate::storage::objects::is_url;
 use crate::storage::store::is_store;
@@ -78,13 +79,20 @@ impl Tables {
             }
             let origin = Origin::of(&opener, name).map_err(|source| unreadable(name, source))?;
             has_outputs |= !matches!(origin, Origin::Foreign { .. });
+            let is_localized = has_localized_lines(siblings);
             let mut bare_parts = BareParts::default();
             for file in siblings {
                 let detected = match whole_part(file) {
                     Some(part) => detect_file(&opener, &part, &origin, &projection),
                     None => Ok((Layout::new(Shape::Empty, 0), FirstLine::default())),
                 };
-                let (layout, line) = detected.map_err(|source| unreadable(&file.name, source))?;
+                let (mut layout, line) =
+                    detected.map_err(|source| unreadable(&file.name, source))?;
+                for evidence in &mut layout.evidence {
+                    evidence
+                        .default_mark
+                        .take_if(|mark| is_localized && *mark == DecimalMark::Point);
+                }
                 bare_parts.add(&layout, line);
                 indexes.push(*numbers.entry(layout).or_insert_with_key(|layout: &Layout| {
                     layouts.push(layout.clone());
@@ -136,6 +144,11 @@ impl Tables {
             }
         }
         Ok(())
+    }
+
+    /// Returns whether the format of some file leaves open that `1.250` means 1250.
+    pub fn may_be_localized(&self) -> bool {
+        self.layouts.iter().any(|layout| layout.shape != Shape::Empty && !implies_point(layout))
     }
 
     /// Returns the layout of the given file.

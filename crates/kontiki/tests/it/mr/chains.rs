@@ -274,6 +274,34 @@ fn numbers_and_dates_keep_their_meaning() {
 }
 
 #[test]
+fn ambiguous_numbers_stay_ambiguous_after_a_mapper() {
+    let dir = Directory::with_files(&[("de", "k;v\na;1.250\n"), ("us", "k,v\na,1.250\n")]);
+    for (rows, column) in [("--columns k,v", "2"), ("--json-rows", "v")] {
+        dir.succeed(&format!(
+            "rm -rf ./*-*; for table in de us; do
+                 mr run {rows} --mapper cat --reduces 0 --input $table --output $table-rows
+                 mr run --mapper cat --reducer cat --input $table-rows --output $table-joined
+             done"
+        ));
+        let sum = format!("sum --of {column} --input");
+        assert_eq!(query(&dir, &format!("{sum} us-joined")), "1.25");
+        for input in ["de-rows", "de-joined"] {
+            dir.fail(&format!("mr run {sum} {input} --output-file -"), &["--decimal comma"]);
+            assert_eq!(query(&dir, &format!("{sum} {input} --decimal comma")), "1250");
+        }
+    }
+}
+
+#[test]
+fn warns_about_overlapping_inputs() {
+    let dir = Directory::with_files(&[("in/a", "a\n")]);
+    for kind in [Kind::Wc, Kind::Each] {
+        let (_, stderr) = dir.succeed(&kind.command("in ./in/a", &format!("{kind:?}"), 1));
+        assert!(stderr.contains("in/a is read more than once"), "{stderr}");
+    }
+}
+
+#[test]
 fn reads_outputs_of_the_last_release() {
     let Some(release) = Release::Third.program() else { return };
     let with_release = |script: &str| format!("K='{}'; {script}", release.display());
