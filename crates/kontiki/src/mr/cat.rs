@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
-use kontiki_mapreduce::output::descriptor::check_complete;
+use kontiki_mapreduce::output::descriptor::{check_complete, explain_empty};
 use kontiki_mapreduce::output::results::outputs;
 use kontiki_mapreduce::table::Schema;
 
@@ -41,7 +41,8 @@ pub(super) fn list_outputs(dir: &Path) -> Result<Vec<Vec<u8>>> {
     let warning = check_complete(dir)?;
     let files = outputs(dir).with_context(|| format!("cannot read the directory {display}"))?;
     if files.is_empty() {
-        bail!("there is no output of a job in {display}");
+        let cause = explain_empty(dir).map(|cause| format!(": {cause}")).unwrap_or_default();
+        bail!("there is no output of a job in {display}{cause}");
     }
     if let Some(warning) = warning {
         eprintln!("warning: {warning}");

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use anyhow::{Context, Result};
 use kontiki_mapreduce::input::{InputFile, MapTask};
 use kontiki_mapreduce::job::spec::Application;
-use kontiki_mapreduce::output::descriptor::{self, Content};
+use kontiki_mapreduce::output::descriptor::{self, Content, Inherited};
 use kontiki_mapreduce::output::names::Names;
 use kontiki_mapreduce::storage::objects::{ObjectUrl, is_url};
 use kontiki_mapreduce::storage::store::ViewKeepAlive;
@@ -22,8 +22,7 @@ pub(super) struct Plan {
     pub(super) tasks: Vec<MapTask>,
     pub(super) reduces: u32,
     pub(super) application: Application,
-    /// Whether a point in the input's numbers may be a thousands separator.
-    pub(super) is_localized: bool,
+    pub(super) inherited: Inherited,
     /// The lock on the output directory, once that exists.
     pub(super) lock: Option<OutputLock>,
     /// The naming scheme of the output files.
@@ -44,14 +43,13 @@ impl Plan {
             Application::WordCount | Application::Top { .. } => Content::WordCounts,
             Application::Indexer => Content::Index,
             Application::Table(_) => Content::Table,
-            _ if self.is_localized => Content::LocalizedLines,
             _ => Content::Lines,
         }
     }
 
     /// Marks the output as unfinished. Must be called before any task runs.
     pub(super) fn mark_unfinished(&self) -> Result<()> {
-        descriptor::begin(&self.output, self.content())
+        descriptor::begin(&self.output, self.content(), &self.inherited)
             .with_context(|| format!("cannot write to the output {}", self.output.display()))?;
         // The lock records a remote job, whose result is kept even if this process is killed.
         if self.lock.is_some() { self.write_schema() } else { Ok(()) }
@@ -78,7 +76,7 @@ impl Plan {
         if self.lock.is_none() {
             self.write_schema()?;
         }
-        descriptor::finish(&self.output, self.content())
+        descriptor::finish(&self.output, self.content(), &self.inherited)
             .context("cannot mark the output as complete")?;
         if self.names == Names::Hadoop {
             self.write_success_marker()

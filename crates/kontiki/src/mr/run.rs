@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, anyhow, bail};
 use kontiki_mapreduce::apps::sample;
 use kontiki_mapreduce::input::{
-    InputFile, MapTask, enable_legacy_text, first_without_utf8, list, plan, plan_lines,
+    InputFile, MapTask, enable_legacy_text, first_without_utf8, plan, plan_lines,
 };
 use kontiki_mapreduce::job::registry::Jobs;
 use kontiki_mapreduce::job::spec::{Application, REDUCES};
@@ -152,8 +152,10 @@ fn prepare(args: &RunArgs) -> Result<Plan> {
     // The arguments are valid. Next, check the output and list the inputs.
     let lock = check_output(args)?;
     let inputs: Vec<&[u8]> = args.input.iter().map(|input| input.as_bytes()).collect();
-    let mut files = list(&inputs)?;
-    for warning in upstream::check(&inputs, &args.output, &mut files, |file| &file.name)? {
+    let mut files = upstream::list(&inputs)?;
+    let (warnings, mut inherited) =
+        upstream::check(&inputs, &args.output, &mut files, |file| &file.name)?;
+    for warning in warnings {
         eprintln!("warning: {warning}");
     }
     let reads_lines = args.mapper.is_some() && !args.streaming.raw_lines;
@@ -174,21 +176,22 @@ fn prepare(args: &RunArgs) -> Result<Plan> {
         Some(lines) => plan_lines(&files, lines)?,
         None => plan(&files, args.split_size),
     };
-    let mut is_localized = descriptor::has_localized_lines(&files);
     let application = match query {
-        Some(query) => Application::Table(Box::new(tables::plan_aggregation(
-            args, query, &files, &mut tasks, reduces,
-        )?)),
+        Some(query) => {
+            let job = tables::plan_aggregation(args, query, &files, &mut tasks, reduces)?;
+            inherited.is_localized = job.schema().may_be_localized();
+            Application::Table(Box::new(job))
+        }
         None if args.mapper.is_some() && args.table.passes_rows() => {
             let (rows, tables) = tables::plan_rows(args, &files, &mut tasks)?;
-            is_localized |= tables.may_be_localized();
+            inherited.is_localized |= tables.may_be_localized();
             Application::Streaming(build_commands(args, Some(rows))?)
         }
         None => build_application(args, &files, &mut tasks, reduces)?,
     };
     let _views = store::keep_views_alive(&tasks, true);
     let (names, output) = (args.output_names.into(), args.output.clone());
-    Ok(Plan { files, tasks, reduces, application, is_localized, lock, names, output, _views })
+    Ok(Plan { files, tasks, reduces, application, inherited, lock, names, output, _views })
 }
 
 /// Validates a streaming job's commands, and returns its number of reduce tasks.

@@ -30,7 +30,7 @@ use tokio::runtime::Runtime;
 use crate::api::{Emit, Job, Output, Record, Values};
 use crate::client::{Client, JOB_DONE, SubmitOptions};
 use crate::coordinator::{Coordinator, CoordinatorConfig};
-use crate::input::{SPLIT_BYTES, list, plan};
+use crate::input::{SPLIT_BYTES, plan};
 use crate::job::description::Description;
 use crate::job::registry::Jobs;
 use crate::job::spec::Application;
@@ -92,8 +92,9 @@ pub fn main_with_job<J: Job + Clone + 'static>(job: J) -> ExitCode {
 fn run_job(arguments: &Arguments, name: &str, jobs: &Jobs) -> Fallible {
     let output = arguments.output.as_deref().ok_or("the output is missing")?;
     let inputs: Vec<&[u8]> = arguments.input.iter().map(|input| input.as_bytes()).collect();
-    let mut files = list(&inputs)?;
-    for warning in upstream::check(&inputs, output, &mut files, |file| &file.name)? {
+    let mut files = upstream::list(&inputs)?;
+    let (warnings, inherited) = upstream::check(&inputs, output, &mut files, |file| &file.name)?;
+    for warning in warnings {
         eprintln!("warning: {warning}");
     }
     let maps = plan(&files, SPLIT_BYTES);
@@ -106,9 +107,9 @@ fn run_job(arguments: &Arguments, name: &str, jobs: &Jobs) -> Fallible {
     }
     let application = Application::Own { name: name.to_owned(), parameters: Vec::new() };
     let description = Description::new(application, maps, arguments.reduces, output);
-    descriptor::begin(output, Content::Lines)?;
+    descriptor::begin(output, Content::Lines, &inherited)?;
     execute(arguments, &description, jobs).inspect_err(|_| descriptor::discard(output))?;
-    Ok(descriptor::finish(output, Content::Lines)?)
+    Ok(descriptor::finish(output, Content::Lines, &inherited)?)
 }
 
 /// Runs a job on a coordinator, on worker processes or on threads.

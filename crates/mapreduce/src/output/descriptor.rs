@@ -3,7 +3,6 @@
 //! A driver calls [`begin`] before the first task, and then [`finish`] or [`discard`]. Outputs of
 //! releases up to 0.3.0 have no descriptor, and neither has a Kontiki store.
 
-use std::collections::BTreeSet;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::{fs, io};
@@ -11,8 +10,8 @@ use std::{fs, io};
 use serde::{Deserialize, Serialize};
 
 use super::destination::Destination;
-use super::names::{DESCRIPTOR_FILE, is_part, split_path};
-use crate::input::{InputFile, InputFiles};
+use super::names::{DESCRIPTOR_FILE, is_part};
+use crate::input::InputFiles;
 
 /// The file that a run locks. Jobs ignore input files whose names start with an underscore.
 pub const LOCK_FILE: &str = "_running";
@@ -37,28 +36,46 @@ pub enum Content {
     Table,
     /// The stdout of one command per file. [`INCOMPLETE_FILE`] tracks its completeness.
     Items,
-    /// Lines derived from a table in which a point may be a thousands separator.
-    LocalizedLines,
     /// Lines whose format is up to the job's code or input.
     #[serde(other)]
     Lines,
 }
 
+/// The properties that an output inherits from its job's inputs.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct Inherited {
+    /// Whether a point in a number may be a thousands separator.
+    #[serde(rename = "localized", default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_localized: bool,
+    /// The first upstream output that had an [`INCOMPLETE_FILE`] when it was read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) incomplete_source: Option<String>,
+}
+
 /// The content of the descriptor file.
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Descriptor {
     pub(crate) content: Content,
     #[serde(rename = "unfinished", default, skip_serializing_if = "std::ops::Not::not")]
     is_unfinished: bool,
+    #[serde(flatten)]
+    pub(crate) inherited: Inherited,
 }
 
 impl Descriptor {
+    fn new(content: Content, inherited: &Inherited, is_unfinished: bool) -> Self {
+        let mut inherited = inherited.clone();
+        // Words have no digits.
+        inherited.is_localized &= !matches!(content, Content::WordCounts | Content::Index);
+        Self { content, is_unfinished, inherited }
+    }
+
     /// Reads the descriptor in the directory of the file `sibling`.
     pub(crate) fn beside(files: &InputFiles, sibling: &[u8]) -> io::Result<Option<Self>> {
         let Some(text) = files.read_beside(sibling, DESCRIPTOR_FILE)? else { return Ok(None) };
         if text.is_empty() {
             // The driver crashed while writing it.
-            return Ok(Some(Self { content: Content::Lines, is_unfinished: true }));
+            return Ok(Some(Self::new(Content::Lines, &Inherited::default(), true)));
         }
         serde_json::from_slice(&text).map_err(|error| {
             io::Error::new(
@@ -73,22 +90,28 @@ impl Descriptor {
     }
 }
 
-/// Returns whether any of `files` is a part of an output of [`Content::LocalizedLines`]. Unreadable
+/// Returns whether `name` is a part of an output with [`Inherited::is_localized`]. Unreadable
 /// descriptors are left to [`check_complete`].
-pub fn has_localized_lines(files: &[InputFile]) -> bool {
-    let parts = files.iter().filter(|file| file.keys.is_none() && is_part(&file.name));
-    let dirs: BTreeSet<&[u8]> = parts.map(|file| split_path(&file.name).0).collect();
-    dirs.into_iter()
-        .filter_map(|dir| Descriptor::beside(&InputFiles::default(), dir).ok()?)
-        .any(|descriptor| descriptor.content == Content::LocalizedLines)
+pub(crate) fn is_localized_part(files: &InputFiles, name: &[u8]) -> bool {
+    is_part(name)
+        && matches!(Descriptor::beside(files, name), Ok(Some(found)) if found.inherited.is_localized)
+}
+
+/// Explains why `dir`, which has no parts, is empty, if it is an output of `mr each`.
+pub fn explain_empty(dir: &Path) -> Option<&'static str> {
+    let found = Descriptor::beside(&InputFiles::default(), dir.join("").as_os_str().as_bytes());
+    (found.ok()??.content == Content::Items).then(|| match dir.join(INCOMPLETE_FILE).exists() {
+        true => "it is an output of `mr each` in which no item has succeeded",
+        false => "it is an output of `mr each` whose list was empty",
+    })
 }
 
 /// Marks `output` as unfinished.
 ///
 /// # Errors
 /// Fails if the output cannot be written.
-pub fn begin(output: &Path, content: Content) -> io::Result<()> {
-    let text = Descriptor { content, is_unfinished: true }.encode()?;
+pub fn begin(output: &Path, content: Content, inherited: &Inherited) -> io::Result<()> {
+    let text = Descriptor::new(content, inherited, true).encode()?;
     match Destination::parse(output)? {
         // Committing a part syncs the directory, and an empty descriptor also means unfinished.
         Destination::Folder(dir) => fs::write(dir.join(DESCRIPTOR_FILE), text),
@@ -100,8 +123,8 @@ pub fn begin(output: &Path, content: Content) -> io::Result<()> {
 ///
 /// # Errors
 /// Fails if the output cannot be written.
-pub fn finish(output: &Path, content: Content) -> io::Result<()> {
-    let text = Descriptor { content, is_unfinished: false }.encode()?;
+pub fn finish(output: &Path, content: Content, inherited: &Inherited) -> io::Result<()> {
+    let text = Descriptor::new(content, inherited, false).encode()?;
     Destination::parse(output)?.write_file(DESCRIPTOR_FILE, text)
 }
 
@@ -111,30 +134,35 @@ pub fn finish(output: &Path, content: Content) -> io::Result<()> {
 /// Fails if the descriptor cannot be read or written.
 pub fn finish_abandoned(output: &Path) -> io::Result<()> {
     let found = Descriptor::beside(&InputFiles::default(), output.join("").as_os_str().as_bytes())?;
-    found.map_or(Ok(()), |descriptor| finish(output, descriptor.content))
+    found.map_or(Ok(()), |descriptor| finish(output, descriptor.content, &descriptor.inherited))
 }
 
 /// Removes the descriptor of a failed job, unless some of its parts remain. Best effort.
 pub fn discard(output: &Path) {
     if let Ok(destination) = Destination::parse(output)
         && let Ok(names) = destination.file_names()
-        && !names.iter().any(|name| super::names::is_part(name.as_bytes()))
+        && !names.iter().any(|name| is_part(name.as_bytes()))
     {
         let _ = destination.remove_file(DESCRIPTOR_FILE);
     }
 }
 
-/// Checks that `output` can be read as a result. Returns a warning for an [`INCOMPLETE_FILE`].
+/// Checks that `output` can be read as a result. Returns a warning for an [`INCOMPLETE_FILE`],
+/// whether its own or upstream.
 ///
 /// # Errors
 /// Fails if its job has not finished, or its descriptor is invalid.
 pub fn check_complete(output: &Path) -> io::Result<Option<String>> {
     let (files, dir, name) = (InputFiles::default(), output.join(""), output.display());
     let dir = dir.as_os_str().as_bytes();
-    let read = || -> io::Result<(bool, Option<Vec<u8>>)> {
+    let mut source = None;
+    let mut read = || -> io::Result<(bool, Option<Vec<u8>>)> {
         let lock = files.read_beside(dir, LOCK_FILE)?;
         let is_unfinished = lock.is_some_and(|text| !text.ends_with(LOCK_COMPLETE.as_bytes()))
-            || Descriptor::beside(&files, dir)?.is_some_and(|found| found.is_unfinished);
+            || Descriptor::beside(&files, dir)?.is_some_and(|found| {
+                source = found.inherited.incomplete_source;
+                found.is_unfinished
+            });
         Ok((is_unfinished, files.read_beside(dir, INCOMPLETE_FILE)?))
     };
     match read() {
@@ -142,7 +170,12 @@ pub fn check_complete(output: &Path) -> io::Result<Option<String>> {
             "{name} is not complete: its job is still running, or was killed\nhint: wait for that \
              job, or run it again"
         ))),
-        Ok((false, None)) => Ok(None),
+        Ok((false, None)) => Ok(source.map(|source| {
+            format!(
+                "{name} derives from {source}, which had missing or outdated items when it was \
+                 read\nhint: bring {source} up to date, and run the later jobs again"
+            )
+        })),
         Ok((false, Some(reason))) if reason.is_empty() => Ok(Some(format!(
             "some items of {name} have failed or have not run, so the result is incomplete"
         ))),

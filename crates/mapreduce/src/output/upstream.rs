@@ -5,9 +5,11 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::{fs, io};
 
-use super::descriptor::{Descriptor, INCOMPLETE_FILE, LOCK_FILE, check_complete};
+use super::descriptor::{
+    Descriptor, INCOMPLETE_FILE, Inherited, LOCK_FILE, check_complete, explain_empty,
+};
 use super::names::{DESCRIPTOR_FILE, is_native_part, is_part, split_path};
-use crate::input::{InputFiles, expand, path_of};
+use crate::input::{self, InputError, InputFile, InputFiles, expand, path_of};
 use crate::storage::objects::{ObjectUrl, is_url};
 use crate::storage::store::is_store;
 
@@ -42,9 +44,24 @@ impl Unlisted {
     }
 }
 
+/// Lists a job's input.
+///
+/// # Errors
+/// Fails like [`input::list`], but names the cause if an output of `mr each` is empty.
+pub fn list(inputs: &[&[u8]]) -> Result<Vec<InputFile>, InputError> {
+    input::list(inputs).map_err(|error| match error {
+        InputError::Empty(name) => match explain_empty(Path::new(&name)) {
+            Some(cause) => InputError::Unreadable { name, source: io::Error::other(cause) },
+            None => InputError::Empty(name),
+        },
+        error => error,
+    })
+}
+
 /// Checks that the outputs among `inputs` are complete, and removes their bookkeeping files from
 /// `files`, the listing of `inputs`. The job's own `output` is exempt. Returns warnings, also
-/// for files that were omitted because their names start with an underscore, or are listed twice.
+/// for files that were omitted because their names start with an underscore, or are listed twice,
+/// and the properties that `output` inherits.
 ///
 /// # Errors
 /// Fails if the job of an output is still running, or was killed.
@@ -53,7 +70,7 @@ pub fn check<T>(
     output: &Path,
     files: &mut Vec<T>,
     name_of: impl Fn(&T) -> &[u8],
-) -> io::Result<Vec<String>> {
+) -> io::Result<(Vec<String>, Inherited)> {
     let parts = files.iter().map(&name_of).filter(|name| is_part(name) && !is_store(name));
     let mut with_parts: BTreeMap<Vec<u8>, bool> =
         parts.map(|name| (split_path(name).0.to_vec(), is_native_part(name))).collect();
@@ -75,10 +92,11 @@ pub fn check<T>(
     let Unlisted { outputs, mut underscored } = unlisted;
 
     let own = fs::canonicalize(output).ok();
-    let mut warnings = BTreeSet::new();
+    let (mut warnings, mut inherited) = (BTreeSet::new(), Inherited::default());
     for dir in outputs.iter().map(|dir| directory_path(dir)) {
         if own.is_none() || fs::canonicalize(dir).ok() != own {
             warnings.extend(check_complete(dir)?);
+            inherit(dir, &mut inherited);
         }
     }
     for file in &*files {
@@ -111,7 +129,21 @@ pub fn check<T>(
         warnings
             .insert(format!("the inputs overlap, so {} is read more than once", name.display()));
     }
-    Ok(warnings.into_iter().collect())
+    Ok((warnings.into_iter().collect(), inherited))
+}
+
+/// Adds what a job inherits by reading the output `dir`. [`check_complete`] reports read errors.
+fn inherit(dir: &Path, inherited: &mut Inherited) {
+    let (files, prefix) = (InputFiles::default(), dir.join(""));
+    let prefix = prefix.as_os_str().as_bytes();
+    let descriptor = Descriptor::beside(&files, prefix).ok().flatten();
+    let upstream = descriptor.map(|found| found.inherited).unwrap_or_default();
+    inherited.is_localized |= upstream.is_localized;
+    if inherited.incomplete_source.is_none() {
+        inherited.incomplete_source = upstream.incomplete_source.or_else(|| {
+            files.read_beside(prefix, INCOMPLETE_FILE).ok()?.map(|_| dir.display().to_string())
+        });
+    }
 }
 
 /// Returns the first name with the same absolute path as an earlier one. Links are not resolved.

@@ -32,9 +32,7 @@ impl Origin {
         Ok(match Descriptor::beside(files, name)?.map(|descriptor| descriptor.content) {
             Some(Content::WordCounts) => Self::Words(&["word", "count"]),
             Some(Content::Index) => Self::Words(&["word", "count", "files"]),
-            Some(Content::Table | Content::Items | Content::Lines | Content::LocalizedLines) => {
-                Self::Lines
-            }
+            Some(Content::Table | Content::Items | Content::Lines) => Self::Lines,
             None => Self::from_name(name),
         })
     }

@@ -37,6 +37,12 @@ impl Schema {
         &self.columns
     }
 
+    /// Returns whether `1.250` may mean 1250 in a column that was copied from the input.
+    pub fn may_be_localized(&self) -> bool {
+        let mut marks = self.conventions.iter().map(|column| column.mark.or(column.default_mark));
+        marks.any(|mark| mark != Some(DecimalMark::Point))
+    }
+
     /// Returns the conventions of the column at `index`.
     pub(super) fn conventions_of(&self, index: usize) -> ColumnEvidence {
         self.conventions.get(index).copied().unwrap_or_else(|| {

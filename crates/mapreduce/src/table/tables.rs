@@ -19,7 +19,7 @@ use super::unreadable;
 use crate::api::Batch;
 use crate::input::{BatchReader, InputFiles, InputSource, plan};
 use crate::input_plan::{InputError, InputFile, MapTask, Part};
-use crate::output::descriptor::has_localized_lines;
+use crate::output::descriptor::is_localized_part;
 use crate::output::names::{is_part, split_path};
 use crate::storage::objects::is_url;
 use crate::storage::store::is_store;
@@ -79,7 +79,8 @@ impl Tables {
             }
             let origin = Origin::of(&opener, name).map_err(|source| unreadable(name, source))?;
             has_outputs |= !matches!(origin, Origin::Foreign { .. });
-            let is_localized = has_localized_lines(siblings);
+            // A schema is more precise, since it describes each column.
+            let is_localized = origin == Origin::Lines && is_localized_part(&opener, name);
             let mut bare_parts = BareParts::default();
             for file in siblings {
                 let detected = match whole_part(file) {

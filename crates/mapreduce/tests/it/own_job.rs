@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use kontiki_mapreduce::output::descriptor::{self, Content};
+use kontiki_mapreduce::output::descriptor::{self, Content, Inherited};
 
 /// Builds the example and returns its path. `cargo test --test it` alone does not build it.
 ///
@@ -57,8 +57,13 @@ fn example_runs_in_threads_and_processes() {
         lines.sort_unstable();
         assert_eq!(lines, ["a 5 a xyz", "b 7 b seven"], "{name}");
     }
+    let [first, second] = ["processes", "derived"].map(|name| dir.path().join(name));
+    let marked = "{\"content\":\"lines\",\"localized\":true,\"incomplete_source\":\"a\"}\n";
+    std::fs::write(first.join(".output.json"), marked).unwrap();
+    Command::new(&program).arg(&second).arg(first).output().unwrap();
+    assert_eq!(std::fs::read_to_string(second.join(".output.json")).unwrap(), marked);
     let unfinished = dir.path().join("threads");
-    descriptor::begin(&unfinished, Content::Lines).unwrap();
+    descriptor::begin(&unfinished, Content::Lines, &Inherited::default()).unwrap();
     let run = Command::new(&program).arg(dir.path().join("next")).arg(unfinished).output().unwrap();
     assert!(String::from_utf8_lossy(&run.stderr).contains("threads is not complete"));
 }

@@ -8,8 +8,9 @@ use std::fs;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use kontiki_mapreduce::input::{expand, list_names, path_of};
+use kontiki_mapreduce::output::descriptor::{Inherited, explain_empty};
 use kontiki_mapreduce::output::upstream;
 use kontiki_mapreduce::storage::objects::{ObjectUrl, is_url};
 use kontiki_mapreduce::storage::store::is_store;
@@ -33,7 +34,7 @@ impl FileLister {
     }
 
     /// Lists the files of `inputs` in order, and warns about hidden ones and incomplete outputs.
-    pub(super) fn list(mut self, inputs: &[&[u8]]) -> Result<Vec<Vec<u8>>> {
+    pub(super) fn list(mut self, inputs: &[&[u8]]) -> Result<(Vec<Vec<u8>>, Inherited)> {
         let mut names = Vec::new();
         for input in inputs {
             ensure!(!is_store(input), "the keys of a store are not files");
@@ -49,9 +50,14 @@ impl FileLister {
         let is_metadata = |path: &Path| starts_with(path, b'_') && is_in_output(path);
         names.retain(|name| !path_of(name).ancestors().any(is_metadata));
         self.remove_own_files(&mut names);
-        let own = self.output.clone().unwrap_or_default();
-        for warning in upstream::check(inputs, &own, &mut names, |name| name)? {
-            eprintln!("warning: {warning}");
+        let inherited = self.check_upstream(inputs, &mut names)?;
+        if names.is_empty() {
+            let dirs = inputs.iter().map(|input| path_of(input));
+            for dir in dirs.filter(|dir| !self.is_own_directory(dir)) {
+                if let Some(cause) = explain_empty(dir) {
+                    bail!("cannot read {}: {cause}", dir.display());
+                }
+            }
         }
         ensure!(
             !names.is_empty(),
@@ -65,7 +71,21 @@ impl FileLister {
                 first.display()
             );
         }
-        Ok(names)
+        Ok((names, inherited))
+    }
+
+    /// Runs [`upstream::check`], and prints its warnings.
+    pub(super) fn check_upstream(
+        &self,
+        inputs: &[&[u8]],
+        names: &mut Vec<Vec<u8>>,
+    ) -> Result<Inherited> {
+        let own = self.output.clone().unwrap_or_default();
+        let (warnings, inherited) = upstream::check(inputs, &own, names, |name| name)?;
+        for warning in warnings {
+            eprintln!("warning: {warning}");
+        }
+        Ok(inherited)
     }
 
     fn objects(&mut self, url: &[u8]) -> Result<Vec<Vec<u8>>> {

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use kontiki_mapreduce::input::{self, enable_legacy_text, list, path_of};
+use kontiki_mapreduce::output::descriptor::Inherited;
 use kontiki_mapreduce::storage::objects::is_url;
 use kontiki_mapreduce::storage::store::is_store;
 
@@ -39,8 +40,10 @@ impl ItemArgs {
     }
 
     /// Opens the list. With `is_absolute`, the names of files do not depend on the directory.
-    pub(super) fn open(&self, lister: FileLister, is_absolute: bool) -> Result<Items> {
+    pub(super) fn open(&self, lister: FileLister, is_absolute: bool) -> Result<(Items, Inherited)> {
         let Some(path) = &self.items else { return self.file_names(lister, is_absolute) };
+        let name = path.as_os_str().as_bytes();
+        let inherited = lister.check_upstream(&[name], &mut vec![name.to_vec()])?;
         let text =
             self.open_text(path).with_context(|| format!("cannot read {}", path.display()))?;
         let (mut text, is_null) = (BufReader::new(text), self.null);
@@ -57,9 +60,9 @@ impl ItemArgs {
             item.pop_if(|last| *last == b'\r' && !is_null);
             Some(Ok(item))
         });
-        Ok(Box::new(
-            items.filter(move |item| !item.as_ref().is_ok_and(|item| item.trim_ascii().is_empty())),
-        ))
+        let items =
+            items.filter(move |item| !item.as_ref().is_ok_and(|item| item.trim_ascii().is_empty()));
+        Ok((Box::new(items), inherited))
     }
 
     fn open_text(&self, path: &Path) -> Result<Box<dyn Read>> {
@@ -77,7 +80,7 @@ impl ItemArgs {
         Ok(input::open_text(&files[0])?)
     }
 
-    fn file_names(&self, lister: FileLister, is_absolute: bool) -> Result<Items> {
+    fn file_names(&self, lister: FileLister, is_absolute: bool) -> Result<(Items, Inherited)> {
         let inputs: Vec<&[u8]> = self.input.iter().map(|input| input.as_bytes()).collect();
         let argument = move |name: Vec<u8>| match name.first() {
             _ if is_absolute && !is_url(&name) => {
@@ -87,6 +90,7 @@ impl ItemArgs {
             Some(b'-') => Ok([b"./", &name[..]].concat()),
             _ => Ok(name),
         };
-        Ok(Box::new(lister.list(&inputs)?.into_iter().map(argument)))
+        let (names, inherited) = lister.list(&inputs)?;
+        Ok((Box::new(names.into_iter().map(argument)), inherited))
     }
 }

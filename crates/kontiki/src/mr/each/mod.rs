@@ -104,7 +104,7 @@ pub(super) fn run(args: &EachArgs) -> Result<()> {
     let separator = args.colsep.as_ref().map(|text| text.replace("\\t", "\t"));
     let template = Template::new(&words, separator).map_err(|error| anyhow!(error))?;
     let lister = files::FileLister::new(args.output.as_deref(), args.logs.as_deref());
-    let items = args.items.open(lister, args.code.is_some())?;
+    let (items, inherited) = args.items.open(lister, args.code.is_some())?;
     let mut options = ResumeOptions::default();
     options.are_files = args.items.are_files();
     (options.prunes, options.reruns_changed) = (args.prune, args.rerun_changed);
@@ -129,7 +129,7 @@ pub(super) fn run(args: &EachArgs) -> Result<()> {
         Manifest::resume(output, &job.template, &mut items, options).with_context(context)?;
     job.template = manifest.template().clone();
     fs::write(output.join(INCOMPLETE), "").with_context(context)?;
-    descriptor::finish(output, Content::Items).with_context(context)?;
+    descriptor::finish(output, Content::Items, &inherited).with_context(context)?;
     let discarded = manifest.discard_outdated().with_context(context)?;
     if discarded > 0 && !args.quiet {
         eprintln!("outdated outputs deleted: {discarded}");

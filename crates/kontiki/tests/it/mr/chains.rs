@@ -185,6 +185,8 @@ fn every_job_reports_incomplete_input() {
         for kind in KINDS {
             let stderr = kind.check(dir, "failed", &format!("{kind:?}"), reduces);
             assert!(stderr.contains("failed have failed or have not run"), "{kind:?}: {stderr}");
+            let (_, stderr) = dir.succeed(&format!("mr cat {kind:?}"));
+            assert!(stderr.contains("failed, which had missing"), "{kind:?}: {stderr}");
             for input in ["killed", "'killed/mr-out-*'", "all"] {
                 // Hadoop does not read subdirectories.
                 if (kind, input) != (Kind::Hadoop, "all") {
@@ -288,6 +290,57 @@ fn ambiguous_numbers_stay_ambiguous_after_a_mapper() {
         for input in ["de-rows", "de-joined"] {
             dir.fail(&format!("mr run {sum} {input} --output-file -"), &["--decimal comma"]);
             assert_eq!(query(&dir, &format!("{sum} {input} --decimal comma")), "1250");
+        }
+    }
+}
+
+#[test]
+fn ambiguous_numbers_stay_ambiguous_after_items_and_aggregates() {
+    for (table, expected) in [("k;v\na;1.250\n", None), ("k,v\na,1.250\n", Some("1.25"))] {
+        let dir = Directory::with_files(&[("table", table)]);
+        dir.succeed(
+            "mr run --columns v,k --mapper cat --reduces 0 --input table --output rows
+             mr each --input rows --output items -- cat
+             mr run count --by v --input table --output groups
+             mr run --columns v,count --mapper cat --reduces 0 --input groups --output keys
+             mr run sort --input groups --output sorted",
+        );
+        for input in ["items", "keys", "sorted"] {
+            let sum = format!("sum --of 1 --input {input}");
+            match expected {
+                Some(rows) => assert_eq!(query(&dir, &sum), rows),
+                None => dir.fail(&format!("mr run {sum} --output-file -"), &["--decimal comma"]),
+            }
+        }
+    }
+}
+
+#[test]
+fn outdated_items_are_reported_downstream_until_repaired() {
+    let dir = Directory::with_files(&[("in/a", "a\n"), ("in/b", "b\n")]);
+    dir.succeed(
+        "for list in in in/a; do mr each --input $list --output first -- cat; done
+         mr each --input first --output second -- cat
+         mr run sort --reduces 1 --input second --output third
+         mr each --items third/mr-out-0 --output fourth -- echo",
+    );
+    dir.succeed(
+        "mr each --prune --input in/a --output first -- cat
+         mr each --prune --input first --output second -- cat",
+    );
+    assert_eq!(dir.succeed("mr cat second").1, "");
+    assert!(dir.succeed("mr cat fourth").1.contains("fourth derives from first"));
+}
+
+#[test]
+fn output_without_items_names_the_cause() {
+    let dir = Directory::with_files(&[("none", ""), ("one", "a\n")]);
+    dir.succeed("mr each --items none --output empty -- echo");
+    dir.fail("mr each --items one --output failed -- false", &[]);
+    for (input, cause) in [("empty", "list was empty"), ("failed", "no item has succeeded")] {
+        dir.fail(&format!("mr cat {input}"), &[cause]);
+        for kind in [Kind::Wc, Kind::Table, Kind::Each] {
+            dir.fail(&kind.command(input, "out", 1), &[cause]);
         }
     }
 }
