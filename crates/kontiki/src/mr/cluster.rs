@@ -1,5 +1,6 @@
 //! `kontiki mr coordinator`, `mr worker`, `mr status` and `mr cancel`.
 
+use std::collections::BTreeSet;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
@@ -237,7 +238,7 @@ pub(super) fn status(args: &StatusArgs) -> Result<()> {
         for attempt in list(&job["running"]) {
             println!(
                 "  {} on {} for {:.1} s  {}",
-                to_text(&attempt["task"]),
+                task_label(&attempt),
                 to_text(&attempt["worker"]),
                 attempt["seconds"].as_f64().unwrap_or_default(),
                 to_text(&attempt["status"])
@@ -248,7 +249,7 @@ pub(super) fn status(args: &StatusArgs) -> Result<()> {
             println!(
                 "  attempt {} of {} on {}: {}, from {:.1} to {:.1} s",
                 to_text(&attempt["attempt"]),
-                to_text(&attempt["task"]),
+                task_label(&attempt),
                 to_text(&attempt["worker"]),
                 to_text(&attempt["state"]),
                 seconds("from_seconds"),
@@ -256,9 +257,8 @@ pub(super) fn status(args: &StatusArgs) -> Result<()> {
             );
             to_text(&attempt["stderr"]).lines().for_each(|line| println!("    {line}"));
         }
-        for error in list(&job["errors"]) {
-            let text = to_text(&error["error"]).replace('\n', "\n    ");
-            println!("  {}: {text}", to_text(&error["task"]));
+        for summary in summarize_errors(&list(&job["errors"])) {
+            println!("  {}", summary.replace('\n', "\n    "));
         }
     }
     for worker in list(&report["workers"]) {
@@ -273,6 +273,43 @@ pub(super) fn status(args: &StatusArgs) -> Result<()> {
         );
     }
     Ok(())
+}
+
+/// Returns the name of an attempt's item, or else of its task.
+fn task_label(attempt: &Value) -> String {
+    match attempt["item"].as_u64() {
+        Some(item) => format!("item {item}"),
+        None => attempt["task"].as_str().unwrap_or_default().to_owned(),
+    }
+}
+
+/// Groups errors by their first line. Returns each group's tasks, latest error and workers.
+fn summarize_errors(errors: &[Value]) -> Vec<String> {
+    const WORKER: &str = "\non worker ";
+    /// Splits an error into its message and the worker that the coordinator appended.
+    fn split(error: &Value) -> (&str, Option<&str>) {
+        let text = error["error"].as_str().unwrap_or_default();
+        text.rsplit_once(WORKER).map_or((text, None), |(message, worker)| (message, Some(worker)))
+    }
+    let summarize = |first_line| {
+        let group = || errors.iter().filter(|error| split(error).0.lines().next() == first_line);
+        let tasks = distinct(group().map(task_label)).join(", ");
+        let message = group().next_back().map_or("", |error| split(error).0);
+        let summary = match group().count() {
+            1 => format!("{tasks}: {message}"),
+            count => format!("{tasks} (last of {count} similar errors): {message}"),
+        };
+        let workers = distinct(group().filter_map(|error| split(error).1));
+        workers.into_iter().fold(summary, |summary, worker| summary + WORKER + worker)
+    };
+    let first_lines = distinct(errors.iter().map(|error| split(error).0.lines().next()));
+    first_lines.into_iter().map(summarize).collect()
+}
+
+/// Returns the first occurrence of each value, in order.
+fn distinct<T: Ord + Clone>(values: impl Iterator<Item = T>) -> Vec<T> {
+    let mut seen = BTreeSet::new();
+    values.filter(|value| seen.insert(value.clone())).collect()
 }
 
 #[cfg(test)]

@@ -212,6 +212,9 @@ impl Core {
         let status = self.scheduler.job(job, now)?;
         let mut status = status::job_json(&self.scheduler, &status, self.profiles.get(&job), now);
         status["attempts"] = self.timeline.to_json(job, now);
+        if let Some(attempts) = status.get_mut("attempts") {
+            status::number_items(attempts, self.profiles.get(&job));
+        }
         Some(status)
     }
 

@@ -91,7 +91,7 @@ pub(crate) fn job_json(
             })
         })
         .collect();
-    json!({
+    let mut status = json!({
         "job": job.job.to_string(),
         "name": job.name,
         "command": profile.map(|profile| &profile.command),
@@ -109,7 +109,20 @@ pub(crate) fn job_json(
         "counters": counters,
         "running": running,
         "errors": errors,
-    })
+    });
+    number_items(&mut status["running"], profile);
+    number_items(&mut status["errors"], profile);
+    status
+}
+
+/// Adds the `item` to each of a wave's `attempts`. Task numbers restart in every wave and run.
+pub(crate) fn number_items(attempts: &mut Value, profile: Option<&Profile>) {
+    for attempt in attempts.as_array_mut().into_iter().flatten() {
+        let item = |task: &str| profile?.item_of(task.strip_prefix("map ")?.parse().ok()?);
+        if let Some(item) = attempt["task"].as_str().and_then(item) {
+            attempt["item"] = item.into();
+        }
+    }
 }
 
 /// Removes commands, paths and stderr from a status, for a reader without the password.

@@ -110,12 +110,15 @@ impl Description {
         let maps = (0..items.len() as u32).map(task).collect();
         let [first, last] = [items.first(), items.last()].map(|item| item.map_or(0, Item::number));
         let input = format!("{} items, from {first} to {last}", items.len());
+        let mut runs: Vec<(u32, u64)> = (0..).zip(items.iter().map(Item::number)).collect();
+        runs.dedup_by_key(|(task, item)| item.wrapping_sub((*task).into()));
         let application = Application::Streaming(job.commands(items)?);
         let mut description = Self::new(application, maps, 0, output);
         let profile = &mut description.profile;
         (profile.command, profile.input) = (job.template.to_string(), input);
         // A command may have side effects, so it must not run twice merely for being slow.
         (profile.has_no_backups, profile.running_max) = (true, job.running_max);
+        profile.item_runs = runs;
         profile.item_retries = Some(job.retries);
         // The waves of one run share their lease file.
         profile.pool = Some(BuildHasherDefault::<DefaultHasher>::new().hash_one(&job.lease_file));

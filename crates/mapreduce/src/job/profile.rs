@@ -25,6 +25,9 @@ pub(crate) struct Profile {
     pub(crate) running_max: Option<u32>,
     pub(crate) pool: Option<u64>,
     pub(crate) item_retries: Option<u32>,
+    /// The first task and item number of each run of consecutive items in a wave.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) item_runs: Vec<(u32, u64)>,
 }
 
 impl Profile {
@@ -52,6 +55,13 @@ impl Profile {
             profile: Profile,
         }
         serde_json::from_slice(payload).map(|Description { profile }| profile).unwrap_or_default()
+    }
+
+    /// Returns the number of the item that a map task runs, if the job is a wave.
+    pub(crate) fn item_of(&self, task: u32) -> Option<u64> {
+        let runs = self.item_runs.partition_point(|(first, _)| *first <= task);
+        let (first, item) = self.item_runs.get(runs.checked_sub(1)?)?;
+        item.checked_add(task.checked_sub(*first)?.into())
     }
 
     pub(crate) fn limits(&self) -> JobLimits {

@@ -97,3 +97,24 @@ fn slow_item_holds_back_no_other() {
         assert!(driver.wait(TIMEOUT).success(), "{}", driver.stderr());
     }
 }
+
+#[test]
+fn status_numbers_items_and_groups_similar_errors() {
+    let cluster = MrCluster::start_with(1, 2, Duration::from_secs(30));
+    let dir = Directory::with_files(&[("list", "list\nb\nlist\nd\n")]);
+    let remote = format!("--coordinator {}", cluster.url());
+    // The second run has only the items 2 and 4, as its tasks 0 and 1.
+    for options in [String::new(), format!("{remote} --retries 1")] {
+        dir.fail(&format!("mr each {options} --items list --output out -- cat"), &["2 of 4"]);
+    }
+    let (all, _) = dir.succeed(&format!("mr status {remote}"));
+    let job = all.split(' ').nth(1).expect("a job id");
+    let (one, _) = dir.succeed(&format!("mr status {remote} {job}"));
+    for status in [all, one] {
+        for text in ["item 2", "item 4", "similar errors", "on worker"] {
+            assert!(status.contains(text), "{text}: {status}");
+        }
+        assert_eq!(status.matches("errors): user code").count(), 1, "{status}");
+        assert!(!status.contains("map "), "{status}");
+    }
+}
