@@ -10,11 +10,13 @@
 //! - A stopped script executes no further instruction, so its error handlers cannot keep it alive.
 //! - All work and memory that a script causes in this crate count against its limits, both in Lua
 //!   (`lua/patches.rs`) and in Rust. Every loop spends fuel, and every copy of a script's values is
-//!   charged before it is made.
+//!   charged before it is made. Only small `KEYS` and `ARGV` are counted afterwards (`arguments.rs`).
 
+mod arguments;
 mod call;
 mod convert;
 mod current;
+mod digests;
 mod failure;
 mod functions;
 mod host;
@@ -26,7 +28,7 @@ mod vm;
 mod watchdog;
 
 use std::cell::Cell;
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -41,6 +43,7 @@ use mlua::{Error, Function, Lua, LuaOptions, StdLib, Table, Value};
 use call::CallContext;
 use convert::Protocol;
 use current::CurrentSpeculation;
+use digests::DigestCache;
 use failure::{Failure, SANDBOX, truncate_message};
 use functions::Functions;
 use memory::Charge;
@@ -90,7 +93,8 @@ pub struct Engine {
     xpcall: Function,
     /// The message handler of every run.
     message_handler: Function,
-    compiled: HashMap<Bytes, (Function, AccessMode)>,
+    digests: DigestCache,
+    compiled: BTreeMap<Bytes, (Function, AccessMode)>,
     functions: Functions,
     settings: libraries::Settings,
     watchdog: Rc<Watchdog>,
@@ -136,7 +140,8 @@ impl Engine {
             prepare,
             xpcall,
             message_handler: explain,
-            compiled: HashMap::new(),
+            digests: DigestCache::default(),
+            compiled: BTreeMap::new(),
             functions,
             settings,
             watchdog,
@@ -225,7 +230,7 @@ impl Engine {
     fn eval(&mut self, script: &Eval, speculation: &mut Speculation<'_>) -> Result<Reply, Reply> {
         self.reclaim_memory(Some(speculation))?;
         let (sha1, text) = match &script.source {
-            Source::Text(text) => (sha1_hex(text).into(), text.clone()),
+            Source::Text(text) => (self.digests.sha1(text), text.clone()),
             Source::Known(sha1) => {
                 let Some(text) = speculation.script(sha1) else {
                     speculation.record_missing_script(sha1);
@@ -271,8 +276,12 @@ impl Engine {
         self.calls.database.set(invocation.database);
         *self.calls.user.borrow_mut() = invocation.user.as_ref().map(users::decode_script_user);
         self.settings.reset(self.calls.random());
-        let (result, stop) =
-            self.watchdog.run(invocation.call, || self.execute(invocation, speculation));
+        let (Self { lua, watchdog, .. }, &Invocation { keys, args, .. }) = (self, invocation);
+        let small = arguments::build_if_small(lua, watchdog, keys, args);
+        let (result, stop) = watchdog.run(invocation.call, || {
+            let tables = small.unwrap_or_else(|| arguments::build(lua, watchdog, keys, args))?;
+            self.execute(invocation, tables, speculation)
+        });
         let stop = match stop {
             Some(Stop::Later) => {
                 speculation.defer();
@@ -299,18 +308,10 @@ impl Engine {
     fn execute(
         &self,
         invocation: &Invocation<'_>,
+        (keys, args): (Table, Table),
         speculation: &mut Speculation<'_>,
     ) -> Result<Result<Reply, Value>, Error> {
         let Self { lua, calls, watchdog, .. } = self;
-        let list = |items: &[Bytes]| {
-            let list = lua.create_table_with_capacity(items.len(), 0)?;
-            for (index, item) in items.iter().enumerate() {
-                watchdog.spend(1)?;
-                list.raw_set(index + 1, lua.create_string(item)?)?;
-            }
-            Ok::<_, Error>(list)
-        };
-        let (keys, args) = (list(invocation.keys)?, list(invocation.args)?);
         let prepared = invocation.prepare.call((invocation.function, keys, args))?;
         let (is_ok, value) =
             calls.speculation.scope(speculation, || self.call_protected(prepared))?;

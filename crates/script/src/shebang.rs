@@ -54,9 +54,10 @@ pub(crate) fn parse(text: &[u8]) -> Result<(&[u8], AccessMode), Reply> {
 
 /// Returns whether a script declares `allow-oom`, and so may write beyond `maxmemory`.
 pub(crate) fn allows_oom(text: &[u8]) -> bool {
-    let mut first =
-        text.split(|byte| *byte == b'\n').take(1).filter(|line| line.starts_with(b"#!"));
-    first.any(|line| line.split(|byte| b" =,".contains(byte)).any(|word| word == b"allow-oom"))
+    let mut first = text.split(|byte| *byte == b'\n').take(1);
+    text.starts_with(b"#!")
+        && first
+            .any(|line| line.split(|byte| b" =,".contains(byte)).any(|word| word == b"allow-oom"))
 }
 
 #[cfg(test)]

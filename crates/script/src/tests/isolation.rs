@@ -53,6 +53,18 @@ fn shared_tables_are_read_only() {
 }
 
 #[test]
+fn small_and_large_arguments_get_fresh_tables() {
+    let script = "ARGV[#ARGV + 1] = KEYS[1] return #table.concat(ARGV)";
+    for (count, length) in [(0, 0), (31, 1), (32, 1), (1, 4095), (1, 4096)] {
+        let arg = "x".repeat(length);
+        let command = [vec!["EVAL", script, "1", "k"], vec![arg.as_str(); count]].concat();
+        for reply in execute_all(&[&command, &command]) {
+            assert_eq!(text(&reply), format!("Integer({})", count * length + 1));
+        }
+    }
+}
+
+#[test]
 fn state_does_not_leak_between_scripts() {
     let probe = "
         local function try(...) return select(2, pcall(...)) end
