@@ -4,9 +4,8 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use bytes::Bytes;
-use kontiki_commands::command::parse_in;
 use kontiki_commands::command::users::{Denied, User};
-use kontiki_commands::table::{Entry, Flag, help, lookup};
+use kontiki_commands::table::{Entry, Flag, help, lookup, parse_resolved};
 use kontiki_commands::{Emitted, Speculation};
 use kontiki_types::DATABASES;
 use kontiki_types::SplitMix64;
@@ -124,7 +123,7 @@ impl CallContext {
         if entry.is_local() {
             return Ok(self.execute_local(entry, argv, speculation));
         }
-        let command = match parse_in(self.database.get(), argv, self.random()) {
+        let command = match parse_resolved(entry, self.database.get(), argv, self.random()) {
             Ok(command) => command,
             Err(reply) => return Ok(reply),
         };
@@ -218,15 +217,24 @@ pub(crate) fn copy_args(
     if args.is_empty() {
         return Ok(Err("ERR Please specify at least one argument for this redis lib call"));
     }
-    let length = |arg: &Value| arg.as_string().map_or(0, |text| text.as_bytes().len());
-    charge.add_output(args.iter().map(|arg| size_of::<Bytes>() + length(arg)).sum())?;
-    let word = |arg: &Value| match arg {
-        Value::String(text) => Ok(Bytes::copy_from_slice(&text.as_bytes())),
-        Value::Integer(number) => Ok(numbers::format_integer(*number, 17).into()),
-        Value::Number(number) => Ok(numbers::format(*number, 17).into()),
-        _ => Err("ERR Lua redis lib command arguments must be strings or integers"),
-    };
-    Ok(args.iter().map(word).collect())
+    charge.add_output(args.len() * size_of::<Bytes>())?;
+    let mut words = Vec::with_capacity(args.len());
+    for arg in args {
+        match arg {
+            Value::String(text) => {
+                let text = text.as_bytes();
+                charge.add_output(text.len())?;
+                words.push(Bytes::copy_from_slice(&text));
+            }
+            Value::Integer(number) => words.push(numbers::format_integer(*number, 17).into()),
+            Value::Number(number) => words.push(numbers::format(*number, 17).into()),
+            _ => {}
+        }
+    }
+    if words.len() < args.len() {
+        return Ok(Err("ERR Lua redis lib command arguments must be strings or integers"));
+    }
+    Ok(Ok(words))
 }
 
 /// Looks up the command, and checks its arity and that scripts may call it.
