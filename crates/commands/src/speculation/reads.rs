@@ -283,14 +283,19 @@ impl Speculation<'_> {
     }
 
     /// Reads a key from its group, without adding it to the read set. Also returns the group's log
-    /// time.
-    fn key_state(&self, group: GroupId, key: &[u8]) -> Option<(LogTime, KeyState)> {
+    /// time. `read_own` reads a key of the own group.
+    fn key_state(
+        &self,
+        group: GroupId,
+        key: &[u8],
+        read_own: impl FnOnce(&dyn Access, &[u8]) -> KeyState,
+    ) -> Option<(LogTime, KeyState)> {
         if group == self.source.own {
             if self.may_span && !self.serves(Slot::of(key)) {
                 return self.fail_as_stale();
             }
             return self.read_base(|state| {
-                let mut key_state = KeyState::of(state, key);
+                let mut key_state = read_own(state, key);
                 if self.source.groups.is_none() && key_state.value.is_some() {
                     key_state.value = state.get(key).map(|record| Detached::Whole(record.value));
                 }
@@ -309,7 +314,8 @@ impl Speculation<'_> {
     /// Returns the key's version in the applied state, and adds it to the read set.
     pub(super) fn base_version(&self, key: &[u8]) -> u64 {
         let group = self.group_of(key);
-        let version = self.key_state(group, key).map_or(0, |(_, state)| state.version);
+        let version =
+            self.key_state(group, key, KeyState::of).map_or(0, |(_, state)| state.version);
         self.charge_read(key);
         self.reads.borrow_mut().versions.push((group, Bytes::copy_from_slice(key), version));
         version
@@ -339,7 +345,7 @@ impl Speculation<'_> {
             return None;
         }
         let group = self.group_of(&key);
-        let state = self.key_state(group, &key);
+        let state = self.key_state(group, &key, KeyState::of_record);
         let record = state.and_then(|(log_time, state)| {
             let record = self.open(group, &key, state).filter(|record| self.is_live(record));
             if record.is_none() {
@@ -457,7 +463,10 @@ impl Speculation<'_> {
     pub(super) fn has_own_script(&self, sha1: &[u8]) -> bool {
         let own = (self.source.own, Bytes::copy_from_slice(sha1));
         let known = self.reads.borrow().scripts.get(&own).copied();
-        known.unwrap_or_else(|| self.read_base(|state| state.script(sha1)).flatten().is_some())
+        known.unwrap_or_else(|| {
+            self.batch.used_scripts.contains(sha1)
+                || self.read_base(|state| state.script(sha1)).flatten().is_some()
+        })
     }
 
     /// Returns the source of a cached script. `EVAL` caches a script in one group only, so others

@@ -137,8 +137,14 @@ impl Field for Detached {
 impl KeyState {
     /// Reads the state of a key, without loading any pages.
     pub(crate) fn of(state: &dyn Access, key: &[u8]) -> Self {
+        let found = Self::of_record(state, key);
+        if found.value.is_some() { found } else { Self { version: state.version(key), ..found } }
+    }
+
+    /// Like [`KeyState::of`], but gives an absent key version 0, which saves a lookup.
+    pub(crate) fn of_record(state: &dyn Access, key: &[u8]) -> Self {
         let Some(record) = state.get_partial(key, Lookup::UNCOUNTED) else {
-            return Self { version: state.version(key), expires: None, value: None };
+            return Self { version: 0, expires: None, value: None };
         };
         let trunk = if record.value.is_loaded() { None } else { record.value.trunk() };
         let value = match trunk {
