@@ -12,6 +12,9 @@ use crate::command::Write;
 use crate::command::txn::writes::Assign;
 use crate::write_request::WriteRequest;
 
+/// The initial capacity of a temporary buffer for encoded effects. Most then need no reallocation.
+pub(crate) const SCRATCH_BYTES: usize = 512;
+
 /// The read set and effects of a batch of writes. The batch is applied atomically, or not at all.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ScriptEffects {
@@ -67,13 +70,14 @@ impl Run {
     /// replica.
     pub(crate) fn checked_bytes(&self, remote: &[(GroupId, Write)]) -> Result<usize, BadBytes> {
         const FIXED_BYTES: usize = 80;
-        let mut bytes = Vec::new();
+        let mut bytes = Vec::with_capacity(SCRATCH_BYTES);
         self.reply.put(&mut bytes);
         let reply_bytes = bytes.len();
         // Whole values may be huge, and always decode.
         let commands = self.commands.iter().chain(remote.iter().map(|(_, write)| write));
         let commands = commands.filter(|write| write.data::<Assign>().is_none());
-        commands.cloned().collect::<Vec<_>>().put(&mut bytes);
+        (commands.clone().count() as u64).put(&mut bytes);
+        commands.for_each(|write| write.put(&mut bytes));
         decode_exact::<(Reply, Vec<Write>)>(&bytes.into(), "its effects or its reply")?;
         Ok(reply_bytes + FIXED_BYTES)
     }

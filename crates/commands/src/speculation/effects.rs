@@ -22,6 +22,7 @@ use crate::command::generic::keyspace::{Flush, SwapDb};
 use crate::command::scripting::scripts::ScriptFlush;
 use crate::command::txn::writes::{Assign, SwapSlots};
 use crate::command::{SlotRanges, Write};
+use crate::effects::SCRATCH_BYTES;
 
 /// The accesses of the running command.
 #[derive(Debug, Default)]
@@ -34,6 +35,15 @@ pub(super) struct CommandTrace {
     pub(super) events: Vec<(&'static str, Bytes)>,
     /// The accessed keys that have a [`PendingAssign`].
     assigned: RefCell<BTreeSet<Bytes>>,
+}
+
+impl CommandTrace {
+    /// Resets the trace for the next command, and keeps its buffer.
+    fn clear(&mut self) {
+        (self.group, self.spans_groups) = Default::default();
+        self.events.clear();
+        while self.assigned.get_mut().pop_first().is_some() {}
+    }
 }
 
 /// An [`Assign`] effect whose value a later one can supersede.
@@ -73,7 +83,7 @@ impl Speculation<'_> {
 
     /// Executes a command against the overlay, and records its effects if it has modified anything.
     pub(super) fn execute_with_effects(&mut self, write: &Write) -> Reply {
-        self.trace = CommandTrace::default();
+        self.trace.clear();
         let before = self.changes.count();
         let reply = write.execute(self);
         if self.changes.count() == before {
@@ -94,7 +104,7 @@ impl Speculation<'_> {
             self.split(write, &reply, before);
         } else if self.charge_effect(bytes as u64) {
             // Its group executes the command again, and needs the values that it has accessed.
-            for key in self.trace.assigned.take() {
+            while let Some(key) = self.trace.assigned.get_mut().pop_first() {
                 self.assigns.remove(&key);
             }
             let group = self.trace.group.get().unwrap_or(self.source.own);
@@ -175,7 +185,7 @@ impl Speculation<'_> {
 }
 
 fn encoded_len(write: &Write) -> usize {
-    let mut encoded = Vec::new();
+    let mut encoded = Vec::with_capacity(SCRATCH_BYTES);
     write.put(&mut encoded);
     encoded.len()
 }

@@ -124,6 +124,9 @@ const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemo
 /// The start of the reply to a killed script.
 const KILLED: &[u8] = b"ERR Script killed";
 
+/// The most capacity that the buffer of effects keeps between writes.
+const REUSED_EFFECTS_MAX: usize = 16;
+
 /// A script engine.
 pub trait Interpreter {
     /// Runs a script and returns its reply. The script's commands go through
@@ -439,7 +442,7 @@ impl<'a> Speculation<'a> {
         });
         let reply = reply.or_else(|| self.fail_as_stale()).unwrap_or(Reply::Nil);
         let (reads, changes) = (self.reads.take(), std::mem::take(&mut self.changes));
-        let effects = std::mem::take(&mut self.effects);
+        let mut effects = std::mem::take(&mut self.effects);
         // A run's plain command has declared its keys, and builds nothing that might not decode.
         let is_plain = self.run_reply_bytes_max.is_some() && !runs_scripts(write);
         self.footprint =
@@ -459,9 +462,12 @@ impl<'a> Speculation<'a> {
         }
         // Add the write to the batch if it fits. Otherwise retry it alone, or fail it if it already
         // is alone. Only scripts must fit into an entry: the effects of other commands are staged.
-        let (own, mut others): (Vec<_>, Vec<_>) =
-            effects.into_iter().partition(|(group, _)| *group == self.source.own);
-        let mut run = Run::new(request, own.into_iter().map(|(_, write)| write).collect(), reply);
+        let mut others: Vec<_> =
+            effects.extract_if(.., |(group, _)| *group != self.source.own).collect();
+        let mut run = Run::new(request, effects.drain(..).map(|(_, write)| write).collect(), reply);
+        // The next write reuses the buffer.
+        effects.shrink_to(REUSED_EFFECTS_MAX);
+        self.effects = effects;
         let checked = if is_plain {
             Ok(reply_weight(&run.reply) as usize)
         } else {
@@ -634,14 +640,13 @@ impl<'a> Speculation<'a> {
     /// them as missing. The script must then stop. The transaction's other scripts continue, to
     /// discover their own missing keys.
     pub fn record_missing_keys(&mut self, command: &Parsed) -> bool {
-        let mut missing = Vec::new();
+        let mut has_missing = false;
         command.each_key(&mut |key| {
             if self.is_out_of_reach(key) {
-                missing.push(key.clone());
+                self.missing.borrow_mut().keys.insert(key.clone());
+                has_missing = true;
             }
         });
-        let has_missing = !missing.is_empty();
-        self.missing.get_mut().keys.extend(missing);
         has_missing
     }
 

@@ -211,9 +211,14 @@ fn planned_part<'a>(
         reads.keys.iter().for_each(|(key, _)| locks.insert(key));
         reads.versions.iter().for_each(|(key, _)| locks.insert(key));
     }
-    let mut frees = true;
+    let (mut frees, mut previous) = (true, None);
     for write in writes {
-        write.each_key(&mut |key| locks.insert(key));
+        write.each_key(&mut |key| {
+            // A script's consecutive commands tend to use the same key.
+            if previous.replace(key) != Some(key) {
+                locks.insert(key);
+            }
+        });
         frees &= write.only_frees(now);
     }
     let valid_until = valid_until.filter(|_| !locks.is_empty());

@@ -57,6 +57,9 @@ impl Speculation<'_> {
     /// Takes the current write's accesses, as one effect per group. Writing a key in `changes`
     /// already counts as an access.
     pub(super) fn take_access_effects(&mut self, changes: &Overlay) -> Vec<(GroupId, Write)> {
+        if self.accesses.keys.get_mut().is_empty() && self.accesses.scripts.is_empty() {
+            return Vec::new();
+        }
         let Accesses { keys, scripts } = std::mem::take(&mut self.accesses);
         let mut groups: BTreeMap<GroupId, (Vec<Bytes>, Vec<Bytes>)> = BTreeMap::new();
         for key in keys.into_inner().into_iter().filter(|key| !changes.has_changed(key)) {

@@ -26,12 +26,17 @@ pub(crate) struct Recorder {
     /// The trace of the running write.
     current: ScriptTrace,
     current_bytes: usize,
+    /// Its call counts. Unlike the map in `current`, this buffer is reused by the next write.
+    current_calls: Vec<(CommandId, u64)>,
 }
 
 impl Recorder {
     pub(crate) fn record_call(&mut self, node: &ClientServices, database: u8, args: &[Bytes]) {
         if let Some(command) = CommandId::of(args) {
-            *self.current.calls.entry(command).or_default() += 1;
+            match self.current_calls.iter_mut().find(|(known, _)| *known == command) {
+                Some((_, count)) => *count += 1,
+                None => self.current_calls.push((command, 1)),
+            }
         }
         let is_monitored =
             node.monitors.is_active() || node.monitors.has_remote_subscriber(clock::now());
@@ -53,8 +58,14 @@ impl Recorder {
 
     /// Keeps the trace of the current write, or drops it if the write will be executed again.
     pub(crate) fn end_write(&mut self, is_final: bool) {
-        let (trace, bytes) =
-            (std::mem::take(&mut self.current), std::mem::take(&mut self.current_bytes));
+        for (command, count) in self.current_calls.drain(..).filter(|_| is_final) {
+            *self.accepted.calls.entry(command).or_default() += count;
+        }
+        let bytes = std::mem::take(&mut self.current_bytes);
+        if bytes == 0 {
+            return;
+        }
+        let trace = std::mem::take(&mut self.current);
         if is_final {
             self.accepted.append(trace);
             self.accepted_bytes = self.accepted_bytes.saturating_add(bytes);
