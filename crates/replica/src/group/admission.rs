@@ -145,10 +145,10 @@ impl Group {
     /// log returns it to the gateway.
     fn spans_groups(&self, write: &Write, home: Slot, node: &Node<'_>) -> bool {
         let Some(configuration) = node.configuration else { return false };
+        let is_foreign = |slot| slot != home && configuration.owner(slot) != Some(self.id);
         let mut spans = false;
         write.each_key(&mut |key| {
-            let slot = Slot::of(key);
-            spans |= slot != home && configuration.owner(slot) != Some(self.id);
+            spans = spans || is_foreign(Slot::of(key));
         });
         spans && configuration.owner(home) == Some(self.id) && !write.is_bound_to_group()
     }

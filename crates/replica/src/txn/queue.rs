@@ -313,8 +313,9 @@ struct Forming {
     lane: Option<Lane>,
     requests: Vec<Request>,
     ids: BTreeSet<Id>,
-    /// The footprint, if the lane is distributed.
+    /// The footprint of the first `merged` requests.
     footprint: Footprint,
+    merged: usize,
     bytes: usize,
     weight: usize,
     has_runs: bool,
@@ -322,6 +323,15 @@ struct Forming {
 }
 
 impl Forming {
+    /// Returns the batch's footprint. It is built lazily, since only a local request needs it.
+    fn footprint(&mut self) -> &Footprint {
+        for request in &self.requests[self.merged..] {
+            self.footprint.extend(&request.footprint);
+        }
+        self.merged = self.requests.len();
+        &self.footprint
+    }
+
     /// Adds a request if it belongs in this batch, and otherwise returns it.
     fn offer(&mut self, request: Request, schedule: &Schedule<'_>) -> Option<Request> {
         let lane = schedule.lane_of(&request);
@@ -337,16 +347,14 @@ impl Forming {
             // A local request joins a distributed batch only if it would wait for it anyway.
             Some(Lane::Distributed) if lane != Lane::Distributed => {
                 request.predecessor.is_some_and(|id| self.ids.contains(&id))
-                    || self.footprint.overlaps(&request.footprint)
+                    || self.footprint().overlaps(&request.footprint)
             }
             Some(current) => current == lane,
         };
         if !belongs {
             return Some(request);
         }
-        if *self.lane.get_or_insert(lane) == Lane::Distributed {
-            self.footprint.extend(&request.footprint);
-        }
+        self.lane.get_or_insert(lane);
         self.bytes += request.write.proposal.len();
         (self.weight, self.has_runs) = (weight, has_runs);
         self.ids.insert(request.write.id);

@@ -390,8 +390,11 @@ impl Group {
             side_effects.push(Effect::Traced(Box::new(trace)));
         }
         for (request, footprint) in batch.requests.iter_mut().zip(&footprints) {
-            request.footprint.extend(footprint);
-            batch.footprint.extend(footprint);
+            // Most requests use exactly their declared keys, which the batch already has.
+            if request.footprint != *footprint {
+                request.footprint.extend(footprint);
+                batch.footprint.extend(footprint);
+            }
         }
         let mut retried: Vec<Request> = Vec::new();
         for (mut request, fate) in std::mem::take(&mut batch.requests).into_iter().zip(fates) {
