@@ -29,7 +29,12 @@ pub(crate) const DATA_GROUP: GroupId = FIRST_GROUP;
 /// An input to the event loop.
 pub(crate) enum Input {
     /// Requests from a client connection.
-    Requests { connection: u64, requests: Vec<Request>, at: kontiki_types::Instant },
+    Requests {
+        connection: u64,
+        requests: Vec<Request>,
+        /// The time of submission, if the batch is sampled for the `queue` stage metric.
+        at: Option<kontiki_types::Instant>,
+    },
     /// A pub/sub message from a client, for the subscribers on all nodes.
     Publish(Message),
     /// A notice that a connection has left work in the cluster view.

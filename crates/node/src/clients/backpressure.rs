@@ -155,6 +155,7 @@ fn pooled_bytes(bytes: usize) -> usize {
 
 impl WriteTracker {
     /// Registers the writes among `requests`, which are about to be submitted.
+    #[inline]
     pub(crate) fn add(&mut self, requests: &[Request]) {
         for request in requests {
             let Ask::Write(write) = &request.ask else { continue };
@@ -189,12 +190,12 @@ impl WriteTracker {
 
     /// Finishes a batch of answers: reports their latency and returns the surplus reservation to
     /// the pool.
-    pub(crate) fn finish_batch(&mut self, flow: &FlowControl, now: Instant) {
+    pub(crate) fn finish_batch(&mut self, flow: &FlowControl, now: impl FnOnce() -> Instant) {
         let (before, after) = (self.reservation.amount(), pooled_bytes(self.submitted_bytes));
         let start = self.earliest_start.take();
         if before > after {
             if let Some(start) = start {
-                flow.record_latency(before - after, start, now);
+                flow.record_latency(before - after, start, now());
             }
             self.reservation.shrink(after);
         }
@@ -253,14 +254,14 @@ mod tests {
         for ticket in [1, 0, 2] {
             first.complete(ticket);
         }
-        first.finish_batch(&flow, now);
+        first.finish_batch(&flow, || now);
         first.add(&[write(3, 900 << 10)]);
         assert!(!first.try_submit(&flow, now), "the second connection is queued ahead");
         second.reservation.granted().await;
         assert!(second.try_submit(&flow, now));
         second.complete(0);
         second.complete(1);
-        second.finish_batch(&flow, now);
+        second.finish_batch(&flow, || now);
         first.reservation.granted().await;
         assert!(first.try_submit(&flow, now));
     }

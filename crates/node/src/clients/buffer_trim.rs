@@ -5,8 +5,8 @@
 //! soon as it drains, since a pool of connections can enlarge all of theirs within a second. A
 //! medium one is reused for a while, which spares a busy connection the allocations.
 
-use std::future::pending;
 use std::pin::Pin;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -61,11 +61,13 @@ impl TrimTimer {
         self.0.get_or_insert_with(|| Box::pin(sleep(TRIM_DELAY)));
     }
 
-    /// Waits until a trim is due. Cancel safe.
-    pub(crate) async fn fired(&mut self) {
-        let Some(timer) = &mut self.0 else { return pending().await };
-        timer.await;
+    /// Polls whether a trim is due.
+    #[inline]
+    pub(crate) fn poll_fired(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let Some(timer) = &mut self.0 else { return Poll::Pending };
+        ready!(timer.as_mut().poll(cx));
         self.0 = None;
+        Poll::Ready(())
     }
 }
 

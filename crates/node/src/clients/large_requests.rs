@@ -71,6 +71,11 @@ impl RequestQuota {
         has_turn
     }
 
+    /// Returns whether no input is accounted for, and therefore no turn is held or requested.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.buffered == 0
+    }
+
     /// Returns when to call [`RequestQuota::admit`] again, if the connection is throttled.
     pub(crate) fn poll_at(&self) -> Option<Instant> {
         (self.progress.is_some() || self.turn.is_pending()).then(|| Instant::now() + POLL_INTERVAL)

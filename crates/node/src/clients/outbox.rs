@@ -6,12 +6,13 @@
 //! writes wait for its earlier reads.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, Waker};
 
 use kontiki_replica::{Answer, PendingRead, Push, reply_bytes};
 use kontiki_types::Instant;
-use tokio::sync::Notify;
+use tokio::task::coop;
 
 use crate::clients::gauges::Gauges;
 use crate::clients::output_limits::OutputLimit;
@@ -24,7 +25,9 @@ const RESUBMIT_MAX: usize = 32;
 /// The queue of answers and messages for one connection's task.
 pub(crate) struct Outbox {
     state: Mutex<OutboxState>,
-    arrived: Notify,
+    /// Whether the task must call [`Outbox::take`]. Written only while `state` is locked, so every
+    /// change is either included in a take, or signalled after it.
+    is_signalled: AtomicBool,
     /// The node-wide count of full outboxes.
     full_count: Arc<AtomicUsize>,
     /// The connection's `CLIENT LIST` statistics.
@@ -39,6 +42,8 @@ pub(crate) enum Delivery {
 }
 
 struct OutboxState {
+    /// The waker of the connection's task.
+    waker: Waker,
     answers: Vec<(u64, Delivery)>,
     /// Pub/sub messages.
     messages: Vec<Push>,
@@ -88,6 +93,7 @@ impl Outbox {
     /// Creates an empty outbox. `full_count` is the node-wide count of full outboxes.
     pub(crate) fn new(full_count: Arc<AtomicUsize>) -> Self {
         let state = OutboxState {
+            waker: Waker::noop().clone(),
             answers: Vec::new(),
             messages: Vec::new(),
             monitor_output: Vec::new(),
@@ -105,7 +111,7 @@ impl Outbox {
         };
         Self {
             state: Mutex::new(state),
-            arrived: Notify::new(),
+            is_signalled: AtomicBool::new(false),
             full_count,
             gauges: Gauges::default(),
         }
@@ -156,10 +162,7 @@ impl Outbox {
             state.oldest_at = Some(clock::now());
         }
         self.update_full_count(&mut state);
-        drop(state);
-        if was_empty {
-            self.arrived.notify_one();
-        }
+        self.signal(&state);
     }
 
     /// Queues a pub/sub message. Returns `false` if this exceeds the output limit, which closes the
@@ -183,7 +186,6 @@ impl Outbox {
         if state.killed {
             return true;
         }
-        let was_empty = state.message_bytes == 0;
         state.message_bytes += bytes;
         add(&mut state);
         let unread = state.message_bytes + state.unread;
@@ -192,10 +194,7 @@ impl Outbox {
         if !is_open {
             (state.messages, state.monitor_output) = (Vec::new(), Vec::new());
         }
-        drop(state);
-        if was_empty || !is_open {
-            self.arrived.notify_one();
-        }
+        self.signal(&state);
         is_open
     }
 
@@ -208,33 +207,58 @@ impl Outbox {
 
     /// Wakes the connection's task.
     pub(crate) fn wake(&self) {
-        self.arrived.notify_one();
+        self.signal(&self.lock());
     }
 
     pub(crate) fn unblock(&self, with_error: bool) {
-        self.lock().unblocked = Some(with_error);
-        self.arrived.notify_one();
+        let mut state = self.lock();
+        state.unblocked = Some(with_error);
+        self.signal(&state);
     }
 
     pub(crate) fn kill(&self) {
-        self.lock().killed = true;
-        self.arrived.notify_one();
+        let mut state = self.lock();
+        state.killed = true;
+        self.signal(&state);
     }
 
-    /// Waits for a notification, after which the caller should take the contents. Cancel safe.
-    pub(crate) async fn arrived(&self) {
-        self.arrived.notified().await;
+    fn signal(&self, state: &OutboxState) {
+        if !self.is_signalled() {
+            self.is_signalled.store(true, Ordering::Release);
+            state.waker.wake_by_ref();
+        }
     }
 
-    /// Drains the queued answers and messages.
+    /// Registers the connection's task for all later signals.
+    pub(crate) fn set_waker(&self, waker: Waker) {
+        self.lock().waker = waker;
+    }
+
+    pub(crate) fn is_signalled(&self) -> bool {
+        self.is_signalled.load(Ordering::Acquire)
+    }
+
+    /// Polls for a signal, which stays set until [`Outbox::take`]. Only the task registered with
+    /// [`Outbox::set_waker`] is woken. A signal consumes cooperative budget, so that a flood of
+    /// messages cannot monopolize the thread.
+    #[inline]
+    pub(crate) fn poll_signal(&self, cx: &mut Context<'_>) -> Poll<()> {
+        if !self.is_signalled() {
+            return Poll::Pending;
+        }
+        coop::poll_proceed(cx).map(|budget| budget.made_progress())
+    }
+
+    /// Swaps the queued answers and messages into the given buffers, which must be empty.
     pub(crate) fn take(
         &self,
         answers: &mut Vec<(u64, Delivery)>,
         messages: &mut Vec<Push>,
     ) -> Drained {
         let mut state = self.lock();
-        answers.append(&mut state.answers);
-        messages.append(&mut state.messages);
+        self.is_signalled.store(false, Ordering::Release);
+        std::mem::swap(answers, &mut state.answers);
+        std::mem::swap(messages, &mut state.messages);
         // These messages count as unread until the connection's task reports a new number.
         state.unread += std::mem::take(&mut state.message_bytes);
         state.bytes = 0;
@@ -319,6 +343,30 @@ mod tests {
             Delivery::Answer(answer) => (*ticket, Ok(answer_bytes(answer))),
         });
         assert_eq!(sizes.collect::<Vec<_>>(), [(1, Ok(600)), (2, Err(2000)), (3, Ok(400))]);
+    }
+
+    #[test]
+    fn wakes_once_between_takes() {
+        struct Wakeups(AtomicUsize);
+        impl std::task::Wake for Wakeups {
+            fn wake(self: Arc<Self>) {
+                self.0.fetch_add(1, Ordering::Relaxed);
+            }
+        }
+        let (outbox, wakeups) = (Outbox::new(Arc::default()), Arc::new(Wakeups(0.into())));
+        outbox.wake();
+        outbox.set_waker(Arc::clone(&wakeups).into());
+        assert!(outbox.is_signalled(), "a signal from before the registration is kept");
+        let signals: [fn(&Outbox); 4] =
+            [Outbox::wake, |it| it.push_answer(1, bulk(1), 9), |it| it.unblock(true), Outbox::kill];
+        for signal in signals {
+            outbox.take(&mut Vec::new(), &mut Vec::new());
+            assert!(!outbox.is_signalled());
+            signal(&outbox);
+            signal(&outbox);
+            assert!(outbox.is_signalled());
+            assert_eq!(wakeups.0.swap(0, Ordering::Relaxed), 1);
+        }
     }
 
     #[test]

@@ -45,6 +45,20 @@ impl StageLatency {
     }
 }
 
+/// The selection of a connection's batches to time, since they often hold just one request.
+#[derive(Default)]
+pub(crate) struct Sampler(u8);
+
+impl Sampler {
+    const INTERVAL: u8 = 16;
+
+    /// Counts a batch, and returns whether to time it. The first one is timed.
+    pub(crate) fn is_due(&mut self) -> bool {
+        self.0 = (self.0 + 1) % Self::INTERVAL;
+        self.0 == 1
+    }
+}
+
 /// The metric family of the stage histograms.
 pub(crate) type StageFamily = Family<StageLabel, Histogram, fn() -> Histogram>;
 

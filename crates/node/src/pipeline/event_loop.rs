@@ -250,7 +250,9 @@ impl EventLoop {
         let core = &mut self.core;
         match input {
             Input::Requests { connection, requests, at } => {
-                self.node.local.metrics.stages.queue.observe(self.iteration_start.since(at));
+                if let Some(at) = at {
+                    self.node.local.metrics.stages.queue.observe(self.iteration_start.since(at));
+                }
                 self.node.local.metrics.count_commands(requests.len());
                 core.set_tracking(!self.node.clients.pubsub.tracking().is_off());
                 for Request { ticket, to, ask } in requests {

@@ -12,5 +12,6 @@ mod monitoring;
 pub(crate) mod notify_setting;
 pub(crate) mod output;
 mod rdb_download;
+pub(crate) mod session;
 pub(crate) mod stream;
 pub(crate) mod subscribers;

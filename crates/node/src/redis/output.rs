@@ -80,6 +80,11 @@ impl Output {
         self.chunks.clear();
     }
 
+    /// Returns whether the socket works, and no permit is held or requested.
+    pub(crate) fn is_idle(&self) -> bool {
+        !self.is_broken && !self.has_permit() && !self.waits_for_permit()
+    }
+
     pub(crate) fn is_broken(&self) -> bool {
         self.is_broken
     }

@@ -7,7 +7,7 @@ use std::future::poll_fn;
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
-use std::task::Poll;
+use std::task::{Context, Poll};
 
 use bytes::BytesMut;
 use rustls::ServerConfig;
@@ -51,24 +51,32 @@ impl ClientStream {
         mut input: Option<&mut BytesMut>,
         wants_write: bool,
     ) -> io::Result<Ready> {
-        poll_fn(|cx| {
-            let stream = match self {
-                Self::Plain(stream) => stream,
-                Self::Tls(tls) => return tls.poll_ready(cx, input.as_deref_mut(), wants_write),
-            };
-            if let Some(input) = input.as_deref_mut() {
-                // A short read makes the runtime clear the socket's readiness, which saves the
-                // system call that would find it empty.
-                if let Poll::Ready(read) = pin!(stream.read_buf(input)).poll(cx) {
-                    return Poll::Ready(read.map(Ready::Read));
-                }
+        poll_fn(|cx| self.poll_ready(cx, input.as_deref_mut(), wants_write)).await
+    }
+
+    /// Polls for the event that [`ClientStream::ready`] awaits.
+    #[inline]
+    pub(crate) fn poll_ready(
+        &mut self,
+        cx: &mut Context<'_>,
+        input: Option<&mut BytesMut>,
+        wants_write: bool,
+    ) -> Poll<io::Result<Ready>> {
+        let stream = match self {
+            Self::Plain(stream) => stream,
+            Self::Tls(tls) => return tls.poll_ready(cx, input, wants_write),
+        };
+        if let Some(input) = input {
+            // A short read makes the runtime clear the socket's readiness, which saves the
+            // system call that would find it empty.
+            if let Poll::Ready(read) = pin!(stream.read_buf(input)).poll(cx) {
+                return Poll::Ready(read.map(Ready::Read));
             }
-            if wants_write {
-                return stream.poll_write_ready(cx).map_ok(|()| Ready::Writable);
-            }
-            Poll::Pending
-        })
-        .await
+        }
+        if wants_write {
+            return stream.poll_write_ready(cx).map_ok(|()| Ready::Writable);
+        }
+        Poll::Pending
     }
 
     /// Reads without blocking, and returns the number of bytes. 0 means that the client has closed

@@ -86,8 +86,14 @@ impl<T> InboxSender<T> {
 
     pub(crate) fn send_all(&self, items: impl IntoIterator<Item = T>) {
         hand_over();
-        self.0.items.lock().unwrap_or_else(PoisonError::into_inner).extend(items);
-        self.wake();
+        let mut queue = self.0.items.lock().unwrap_or_else(PoisonError::into_inner);
+        let was_empty = queue.is_empty();
+        queue.extend(items);
+        drop(queue);
+        // The sender of the first item wakes the loop, which takes all of them.
+        if was_empty {
+            self.wake();
+        }
     }
 
     /// Wakes the event loop without an item.

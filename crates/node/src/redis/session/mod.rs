@@ -1,0 +1,286 @@
+//! The task of a Redis connection, which moves bytes between the socket and its [`Connection`].
+//!
+//! Commands that a client has sent execute even if it closes the connection right away, and a client
+//! that closes only its sending side gets their replies; see [`Connection::end_input`].
+//!
+//! A connection is usually *steady*: it has no partial request, unwritten reply, deadline or pending
+//! reservation, and waits only for input and answers. [`slow_path`] handles all other states.
+
+mod buffers;
+mod closing;
+mod replies;
+mod requests;
+mod slow_path;
+
+use std::future::poll_fn;
+use std::io;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use bytes::BytesMut;
+use kontiki_replica::host::AccessControl;
+use kontiki_replica::{Connection, Port, Push, Request};
+use kontiki_resp::RequestParser;
+use kontiki_types::ClientId;
+use tokio::time::Instant;
+use tracing::debug;
+
+use crate::clients::backpressure::WriteTracker;
+use crate::clients::buffer_trim::{BufferPeak, TrimTimer};
+use crate::clients::deferred_replies::DeferredReplies;
+use crate::clients::large_requests::RequestQuota;
+use crate::clients::outbox::{Delivery, Outbox};
+use crate::clients::read_ahead::ReadAhead;
+use crate::input::Input;
+use crate::metrics::stages::Sampler;
+use crate::redis::output::Output;
+use crate::redis::stream::{ClientStream, Ready};
+use crate::runtime::clock;
+use crate::shared::Shared;
+
+/// The minimum buffer space reserved for a read.
+const READ_BYTES: usize = 8 << 10;
+
+/// The kind of Redis port that accepted a connection.
+#[derive(Clone, Copy)]
+pub(crate) struct ListenerKind {
+    pub(crate) port: Port,
+    /// Whether it is a cluster port.
+    pub(crate) is_cluster: bool,
+}
+
+/// The event that ends a session's wait.
+enum SessionEvent {
+    Socket(io::Result<Ready>),
+    Outbox,
+    TrimDue,
+    /// A deadline has passed, a reservation was granted, or input was found.
+    Progress,
+    Closed,
+}
+
+/// One connection's socket, buffers and shares of the node's budgets.
+pub(super) struct Session {
+    socket: ClientStream,
+    connection: Connection,
+    parser: RequestParser,
+    input: BytesMut,
+    /// Whether the socket has no more input.
+    is_at_eof: bool,
+    input_peak: BufferPeak,
+    request_quota: RequestQuota,
+    read_ahead: ReadAhead,
+    output: Output,
+    output_peak: BufferPeak,
+    trim_timer: TrimTimer,
+    outbox: Arc<Outbox>,
+    node: Arc<Shared>,
+    args: Vec<bytes::Bytes>,
+    /// Requests waiting for flow control to admit them to the event loop.
+    requests: Vec<Request>,
+    writes: WriteTracker,
+    deferred: DeferredReplies,
+    answers: Vec<(u64, Delivery)>,
+    messages: Vec<Push>,
+    /// Whether reads are deferred until there is space for their replies.
+    has_deferred_reads: bool,
+    /// Whether messages were taken from the outbox, which counts them as unread until the next
+    /// report.
+    has_messages: bool,
+    /// During shutdown, the time at which draining began and the time of the last activity.
+    closing: Option<(Instant, Instant)>,
+    /// The time of the last socket read or write.
+    active_at: kontiki_types::Instant,
+    /// The result of [`Session::check_steady`] before the last wait.
+    is_steady: bool,
+    /// Whether the last event came from the outbox, so that the socket is polled first.
+    prefers_socket: bool,
+    queue_sampler: Sampler,
+    reply_sampler: Sampler,
+    /// The time at which a sampled answer was queued, for the `reply` stage metric.
+    answered_at: Option<kontiki_types::Instant>,
+}
+
+impl Session {
+    pub(super) fn new(
+        socket: ClientStream,
+        kind: ListenerKind,
+        (id, client): (u64, ClientId),
+        outbox: Arc<Outbox>,
+        node: Arc<Shared>,
+    ) -> Self {
+        let is_authenticated = node.authenticate(b"default", b"").is_none();
+        let mut parser = RequestParser::new(node.local.settings.request_limits());
+        parser.set_authenticated(is_authenticated);
+        let limits = node.local.settings.connection_limits();
+        let connection = Connection::new(id, client, is_authenticated, limits)
+            .with_budget(node.connections.transactions.clone())
+            .with_subscription_budget(node.connections.subscriptions.clone())
+            .with_reply_max(node.local.settings.output_bytes_max)
+            .with_port(kind.port);
+        Self {
+            socket,
+            connection: if kind.is_cluster { connection.on_cluster_port() } else { connection },
+            parser,
+            input: BytesMut::new(),
+            is_at_eof: false,
+            input_peak: BufferPeak::default(),
+            request_quota: RequestQuota::new(&node.connections.large_requests),
+            read_ahead: ReadAhead::new(Arc::clone(&node.connections.read_ahead)),
+            output: Output::new(Arc::clone(&node.connections.flow)),
+            output_peak: BufferPeak::default(),
+            trim_timer: TrimTimer::default(),
+            outbox,
+            node,
+            args: Vec::new(),
+            requests: Vec::new(),
+            writes: WriteTracker::default(),
+            deferred: DeferredReplies::default(),
+            answers: Vec::new(),
+            messages: Vec::new(),
+            has_deferred_reads: false,
+            has_messages: false,
+            closing: None,
+            active_at: clock::now(),
+            is_steady: false,
+            prefers_socket: false,
+            queue_sampler: Sampler::default(),
+            reply_sampler: Sampler::default(),
+            answered_at: None,
+        }
+    }
+
+    /// Serves the connection until it closes. The future must stay on the task that first polls it.
+    pub(super) async fn run(&mut self) -> io::Result<()> {
+        self.outbox.set_waker(poll_fn(|cx| Poll::Ready(cx.waker().clone())).await);
+        loop {
+            // An answer can start a waiting command on a connection that was steady.
+            if !self.is_steady || self.connection.is_blocked() || self.connection.awaits_peers() {
+                self.fire_timers();
+            }
+            // A pending `AUTH` may have completed.
+            self.parser.set_authenticated(self.connection.is_authenticated());
+            let is_starved = self.advance();
+            self.trim_large_buffers();
+            if let Some(since) = self.answered_at.take() {
+                self.node.local.metrics.stages.reply.observe(clock::now().since(since));
+            }
+            self.is_steady = self.check_steady();
+            let event = if self.is_steady {
+                self.reserve_input();
+                self.outbox.gauges.update(&mut self.connection, &self.input, 0, true);
+                poll_fn(|cx| self.poll_steady(cx)).await
+            } else {
+                self.wait_slow(is_starved).await?
+            };
+            // Each arm only records its event. The top of the loop does the follow-up work.
+            match event {
+                SessionEvent::Socket(Ok(Ready::Read(0))) => self.end_input(),
+                SessionEvent::Socket(Ok(Ready::Read(bytes))) => self.record_input(bytes),
+                SessionEvent::Socket(Ok(Ready::Writable)) | SessionEvent::Progress => {}
+                SessionEvent::Socket(Err(error)) => {
+                    debug!(id = self.connection.id(), %error, "connection failed");
+                    self.output.discard();
+                    self.end_input();
+                }
+                SessionEvent::Outbox => {
+                    if !self.drain_outbox() {
+                        return Ok(());
+                    }
+                }
+                SessionEvent::TrimDue => self.trim_buffers(),
+                SessionEvent::Closed => return Ok(()),
+            }
+        }
+    }
+
+    /// Returns whether none of the checks and waits of [`Session::wait_slow`] applies.
+    fn check_steady(&mut self) -> bool {
+        self.input.is_empty()
+            && !self.is_at_eof
+            && self.unread() == 0
+            && self.output.is_idle()
+            && self.request_quota.is_idle()
+            && !self.read_ahead.is_used()
+            && !self.writes.reservation.is_pending()
+            && self.deferred.is_empty()
+            && self.connection.accepts()
+            && !self.connection.is_backlog_full()
+            && !self.connection.is_blocked()
+            && !self.node.local.registry.is_closing()
+            && self.node.local.settings.idle_timeout().is_zero()
+    }
+
+    /// Polls for a steady connection's next event. The outbox and the socket take turns, so that
+    /// neither starves the other, and both consume the task's cooperative budget.
+    fn poll_steady(&mut self, cx: &mut Context<'_>) -> Poll<SessionEvent> {
+        if self.trim_timer.poll_fired(cx).is_ready() {
+            return Poll::Ready(SessionEvent::TrimDue);
+        }
+        if (std::mem::take(&mut self.prefers_socket) || !self.outbox.is_signalled())
+            && let Poll::Ready(ready) = self.socket.poll_ready(cx, Some(&mut self.input), false)
+        {
+            return Poll::Ready(SessionEvent::Socket(ready));
+        }
+        ready!(self.outbox.poll_signal(cx));
+        self.prefers_socket = true;
+        Poll::Ready(SessionEvent::Outbox)
+    }
+
+    /// Parses input, writes output and submits requests until no more progress is possible. Runs
+    /// after every event, because both an answer and a written reply can unblock input. Returns
+    /// whether no complete request remains.
+    fn advance(&mut self) -> bool {
+        loop {
+            let is_starved = self.parse();
+            self.write_output();
+            self.report_unread();
+            self.fetch_deferred();
+            self.submit();
+            if self.output.is_broken() {
+                self.connection.end_input();
+            }
+            if is_starved || !self.can_accept() {
+                return is_starved;
+            }
+        }
+    }
+
+    fn end_input(&mut self) {
+        (self.is_at_eof, self.is_steady) = (true, false);
+        self.connection.end_input();
+    }
+
+    /// Returns the reply bytes not yet written to the socket.
+    fn unread(&mut self) -> usize {
+        self.output.len() + self.connection.output().len()
+    }
+
+    /// Returns whether the connection can accept another command.
+    fn can_accept(&mut self) -> bool {
+        self.connection.accepts()
+            && !self.writes.reservation.is_pending()
+            && self.deferred.is_empty()
+            && self.unread() < self.output.allowance()
+    }
+
+    /// Records that `bytes` of input were received.
+    fn record_input(&mut self, bytes: usize) {
+        self.input_peak.record(&self.input);
+        self.active_at = clock::now();
+        self.connection.set_clock(self.active_at);
+        self.node.local.metrics.statistics.count_input(bytes);
+        self.reset_drain_timer();
+    }
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        let mut requests = Vec::new();
+        self.connection.cancel_blocking(&mut requests);
+        if !requests.is_empty() {
+            let connection = self.connection.id();
+            self.node.local.events.send(Input::Requests { connection, requests, at: None });
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! The reply path, from the outbox to the socket.
+
+use kontiki_replica::{Answer, reply_too_large};
+use tracing::warn;
+
+use super::Session;
+use crate::clients::outbox::{Delivery, answer_bytes};
+use crate::input::Input;
+use crate::runtime::clock;
+
+impl Session {
+    /// Passes the contents of the outbox to the connection. Returns `false` if it must close.
+    pub(super) fn drain_outbox(&mut self) -> bool {
+        let drained = self.outbox.take(&mut self.answers, &mut self.messages);
+        if !drained.is_open {
+            return false;
+        }
+        let has_pushes = !self.messages.is_empty() || !drained.monitor_output.is_empty();
+        if has_pushes && self.output.adds_to_overload() {
+            let (id, unread) = (self.connection.id(), self.unread());
+            warn!(id, unread, "subscriber disconnected: too much unread output on the node");
+            return false;
+        }
+        self.answered_at = drained.oldest_at.filter(|_| self.reply_sampler.is_due());
+        self.connection.set_clock(drained.oldest_at.unwrap_or_default());
+        self.has_deferred_reads = drained.has_deferred;
+        let before = self.requests.len();
+        self.answers.reverse();
+        while let Some((ticket, delivery)) = self.answers.pop() {
+            self.deliver(ticket, delivery);
+        }
+        if has_pushes {
+            self.has_messages = true;
+            self.connection.output().extend_from_slice(&drained.monitor_output);
+            self.messages.drain(..).for_each(|message| self.connection.write_push(&message));
+        }
+        if let Some(with_error) = drained.unblocked {
+            self.connection.client_unblock(with_error, &*self.node, &mut self.requests);
+        }
+        self.writes.add(&self.requests[before..]);
+        self.writes.finish_batch(&self.node.connections.flow, clock::now);
+        self.reset_drain_timer();
+        true
+    }
+
+    /// Writes as much output as the socket accepts without waiting.
+    pub(super) fn write_output(&mut self) {
+        let is_released = self.connection.release_output(&*self.node);
+        let unread = self.unread();
+        self.outbox.gauges.record_output_peak(unread, self.connection.clock());
+        self.output_peak.record(self.connection.output());
+        if unread == 0 || !is_released {
+            return;
+        }
+        self.output.write(&mut self.socket, self.connection.output());
+        let written = unread - self.unread();
+        if written > 0 {
+            self.node.local.metrics.statistics.count_output(written);
+            self.active_at = clock::now();
+        }
+    }
+
+    /// Passes an answer to the connection, or defers it if it does not fit now.
+    fn deliver(&mut self, ticket: u64, delivery: Delivery) {
+        let bytes_max = self.node.local.settings.output_bytes_max;
+        let (answer, bytes) = match delivery {
+            Delivery::Answer(answer) => {
+                let bytes = answer_bytes(&answer);
+                (Some(answer), bytes)
+            }
+            Delivery::Discarded(bytes) => (None, bytes),
+        };
+        let free_bytes = self.free_reply_bytes();
+        self.writes.complete(ticket);
+        let fits = answer.is_some() && self.deferred.admits(ticket, bytes, free_bytes);
+        if !fits && bytes <= bytes_max && self.deferred.defer(ticket, bytes) {
+            return;
+        }
+        self.deferred.complete(ticket);
+        let answer = answer.unwrap_or_else(|| Answer::Reply(reply_too_large(bytes, bytes_max)));
+        self.connection.answer(ticket, answer, &*self.node, &mut self.requests);
+    }
+
+    fn free_reply_bytes(&mut self) -> usize {
+        self.node.local.settings.output_bytes_max.saturating_sub(self.unread())
+    }
+
+    /// Retries the requests whose replies were deferred, once the client has read enough.
+    pub(super) fn fetch_deferred(&mut self) {
+        if self.deferred.is_empty() || self.unread() >= self.output.allowance() {
+            return;
+        }
+        let free_bytes = self.free_reply_bytes();
+        let retries = self.deferred.fetch(free_bytes);
+        if !retries.is_empty() {
+            self.node
+                .local
+                .events
+                .send(Input::Retries { connection: self.connection.id(), retries });
+        }
+    }
+
+    /// Reports the unread bytes, and resubmits deferred reads if there is space.
+    pub(super) fn report_unread(&mut self) {
+        let unread = self.unread();
+        if !self.output.report(unread) && !self.has_deferred_reads && !self.has_messages {
+            return;
+        }
+        (self.has_deferred_reads, self.has_messages) = (false, false);
+        let reads = self.outbox.report_unread(unread, self.output.allowance());
+        if !reads.is_empty() {
+            self.node.local.events.send(Input::DeferredReads(reads));
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! The request path, from the input buffer to the event loop.
+
+use kontiki_resp::RequestParse;
+
+use super::Session;
+use crate::input::Input;
+use crate::runtime::clock;
+
+/// The maximum number of requests for which an idle connection keeps space.
+const BATCH_CAPACITY_MAX: usize = 32;
+
+/// The output to accumulate before writing to the socket.
+const OUTPUT_BYTES: usize = 1 << 20;
+
+impl Session {
+    /// Parses and dispatches as many buffered requests as allowed. Returns whether no complete
+    /// request remains.
+    pub(super) fn parse(&mut self) -> bool {
+        if self.is_steady && self.input.is_empty() {
+            return true;
+        }
+        let is_starved = self.parse_all();
+        let before = self.requests.len();
+        self.connection.uncork(&*self.node, &mut self.requests);
+        self.writes.add(&self.requests[before..]);
+        // The arguments reference the input buffer, and would prevent its reuse.
+        self.args.clear();
+        is_starved
+    }
+
+    fn parse_all(&mut self) -> bool {
+        while self.can_accept() && self.connection.output().len() < OUTPUT_BYTES {
+            match self.parser.parse(&mut self.input, &mut self.args) {
+                RequestParse::Incomplete => return true,
+                RequestParse::Request => {
+                    let hot_keys = &self.node.local.recorder.hot_keys;
+                    if hot_keys.is_sampling() && self.connection.is_authenticated() {
+                        hot_keys.observe(self.connection.description().database, &self.args);
+                    }
+                    if !self.input.is_empty() {
+                        self.connection.cork();
+                    }
+                    let before = self.requests.len();
+                    self.connection.command(&self.args, &*self.node, &mut self.requests);
+                    self.parser.set_authenticated(self.connection.is_authenticated());
+                    self.writes.add(&self.requests[before..]);
+                    if self.input.is_empty() {
+                        return true;
+                    }
+                }
+                RequestParse::Invalid(error) => {
+                    self.connection.protocol_error(&error.to_string());
+                    return true;
+                }
+            }
+        }
+        false
+    }
+
+    /// Submits the pending requests to the event loop as one batch, if flow control admits them.
+    pub(super) fn submit(&mut self) {
+        if self.requests.is_empty() {
+            return;
+        }
+        let at = clock::now();
+        if !self.writes.try_submit(&self.node.connections.flow, at) {
+            return;
+        }
+        let connection = self.connection.id();
+        self.deferred.track(&self.requests);
+        // The next batch is likely to be as large as this one.
+        let next = Vec::with_capacity(self.requests.len().min(BATCH_CAPACITY_MAX));
+        let requests = std::mem::replace(&mut self.requests, next);
+        let at = self.queue_sampler.is_due().then_some(at);
+        self.node.local.events.send(Input::Requests { connection, requests, at });
+    }
+}
