@@ -20,6 +20,7 @@ mod participants;
 mod publications;
 mod reads;
 mod throttle;
+mod write_table;
 mod writes;
 
 use std::collections::{BTreeMap, VecDeque};

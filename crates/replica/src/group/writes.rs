@@ -12,16 +12,13 @@ use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClientId, ClusterVersion, Index, Instant, LogId, LogTime, NodeId, Seq, Term};
 
 use super::admission::Admission;
+use super::write_table::{Id, WriteTable};
 use super::{Group, Node, QUEUED_MAX};
 use crate::ownership::required_version_of_call;
 use crate::peer::Refusal;
-use crate::routed_request::{
-    ReturnReason, Returned, Routed, remove_matching, renew_deadline, timeout_failure,
-};
+use crate::routed_request::{ReturnReason, Returned, Routed, renew_deadline, timeout_failure};
 use crate::txn::locks::QueuedWrite;
 use crate::txn::messages::TxnOutput;
-
-type Id = (ClientId, Seq);
 
 /// Minimum number of applied entries between consistency checks, so that a quiescent group stays
 /// quiescent.
@@ -65,7 +62,7 @@ pub(super) struct Pending {
 
 #[derive(Debug, Default)]
 pub(super) struct Writes {
-    pending: BTreeMap<Id, Pending>,
+    pending: WriteTable<Pending>,
     /// Whether some writes may not have been dispatched to a leader.
     has_undispatched: bool,
     /// Permanently rejected writes, which are in no log, each with its predecessor. Later writes
@@ -587,74 +584,66 @@ impl Group {
         predicate: &mut dyn FnMut(Target) -> bool,
         node: &mut Node<'_>,
     ) {
-        let group = self.id;
-        let matching = remove_matching(&mut self.writes.pending, |pending| predicate(pending.to));
-        for (id, pending) in matching {
-            node.returned.push_back(Returned { group, routed: pending.into_routed(id), reason });
+        for id in self.writes.pending.select(|_| true) {
+            if self.writes.pending.get_mut(&id).is_some_and(|pending| predicate(pending.to)) {
+                self.return_write(id, reason, node);
+            }
         }
     }
 
     /// Matches an entry to its waiter by index alone, for [`InjectedBug::WaiterByIndexAlone`].
     #[cfg(feature = "plants")]
     fn waits_for_index(&self, id: Id, index: kontiki_types::Index) -> Id {
-        let mut waiting = self.writes.pending.iter().filter(|(_, write)| write.index == index);
-        let by_index = waiting.next().filter(|_| injected(InjectedBug::WaiterByIndexAlone));
-        by_index.map_or(id, |(&other, _)| other)
+        if !injected(InjectedBug::WaiterByIndexAlone) {
+            return id;
+        }
+        self.writes.pending.select(|write| write.index == index).first().copied().unwrap_or(id)
     }
 
     /// Records that a snapshot has skipped entries, whose outcomes will never be reported.
     pub(super) fn outcomes_skipped(&mut self) {
-        for pending in self.writes.pending.values_mut() {
-            pending.skipped = true;
-        }
+        self.writes.pending.update_all(|pending| pending.skipped = true);
     }
 
     /// Dispatches all pending writes to a new leader.
     pub(super) fn redispatch_writes(&mut self, node: &mut Node<'_>) {
-        for pending in self.writes.pending.values_mut() {
-            pending.last_dispatch = None;
-        }
+        self.writes.pending.update_all(|pending| pending.last_dispatch = None);
         self.dispatch_pending(node);
     }
 
     pub(super) fn dispatch_pending(&mut self, node: &mut Node<'_>) {
         let mut writes = std::mem::take(&mut self.writes.pending);
         self.writes.has_undispatched = false;
-        writes.retain(|&id, pending| {
-            if pending.last_dispatch.is_some() {
-                return true;
-            }
+        for id in writes.select(|pending| pending.last_dispatch.is_none()) {
+            let Some(pending) = writes.get_mut(&id) else { continue };
             match self.dispatch(id, pending, node) {
-                Dispatch::Sent => true,
-                Dispatch::Later => {
-                    self.writes.has_undispatched = true;
-                    true
-                }
+                Dispatch::Sent => {}
+                Dispatch::Later => self.writes.has_undispatched = true,
                 Dispatch::Refused(failure) => {
                     self.writes.refuse(id, pending);
                     node.fail(pending.caller, failure);
-                    false
+                    writes.remove(&id);
                 }
             }
-        });
+        }
         self.writes.pending = writes;
     }
 
     /// Fails the writes that have timed out, and resends those that a leader has left unanswered
     /// for too long.
     pub(super) fn retry_writes(&mut self, node: &mut Node<'_>) {
-        let bytes: usize = self.writes.pending.values().map(|write| write.proposal.len()).sum();
+        let bytes = self.writes.pending.sum(|write| write.proposal.len());
         let factor = u32::try_from(bytes / BYTES_PER_RETRY_EXTENSION).unwrap_or(u32::MAX);
         let retry_after = self.config.retry_after.saturating_mul(factor.saturating_add(1));
-        self.writes.pending.retain(|_, pending| {
-            if pending.deadline <= node.now {
+        for id in self.writes.pending.select(|pending| pending.deadline <= node.now) {
+            if let Some(pending) = self.writes.pending.remove(&id) {
                 node.fail(pending.caller, pending.failure());
-                return false;
             }
+        }
+        self.writes.pending.update_all(|pending| {
             if matches!(pending.last_dispatch, Some((_, _, at)) if at + retry_after <= node.now) {
                 pending.last_dispatch = None;
             }
-            true
         });
         self.dispatch_pending(node);
     }
