@@ -44,8 +44,8 @@ use crate::maxmemory::MaxMemory;
 use crate::peer::{Frame, FrameError, Frames, PeerMessage, SeenFrames};
 use crate::pubsub::PubSub;
 use crate::replicas::{ConsistencyChecks, FailureDetector, Replicas};
-use crate::routed_request::Returned;
-use crate::routing::{Forwarder, Router};
+use crate::routed_request::{Returned, Routed};
+use crate::routing::{Forwarder, Router, WriteBatcher};
 use crate::txn::messages::TxnOutput;
 use fence::Fence;
 use internal::InternalRequests;
@@ -109,6 +109,7 @@ pub struct Core {
     reconciler: Reconciler,
 
     // Requests.
+    batcher: WriteBatcher<Routed>,
     router: Router,
     forwarder: Forwarder,
     seen_frames: SeenFrames,
@@ -176,6 +177,7 @@ impl Core {
             membership: MembershipState::default(),
             fence: Fence::default(),
             reconciler: Reconciler::default(),
+            batcher: WriteBatcher::new(),
             router: Router::default(),
             forwarder: Forwarder::default(),
             seen_frames: SeenFrames::default(),
@@ -330,6 +332,7 @@ impl Core {
             self.catch_up.deadline(),
             self.drain.deadline(),
             self.reconciler_deadline(),
+            self.batcher.deadline(self.now),
             self.router.deadline(),
             self.blocked_clients.deadline(),
             self.wait_queues.deadline(),
@@ -351,6 +354,11 @@ impl Core {
         self.enforce_limit();
         self.drain_returned();
         self.poll_router();
+        let recorded = self.effects.len();
+        self.batcher.record_answers(&self.effects, self.now);
+        if !self.batcher.is_holding(self.now) {
+            self.release_writes();
+        }
         self.run_legacy_v2_scans();
         // Flushing a group can return requests, and rerouting those can dirty other groups.
         while let Some(dirty) = self.replicas.take_dirty() {
@@ -364,6 +372,8 @@ impl Core {
         self.process_leader_changes();
         self.broadcast_changes();
         self.reconciler.follow(self.gossip.routing_version(), self.now);
+        self.batcher.record_answers(self.effects.get(recorded..).unwrap_or_default(), self.now);
+        self.batcher.start_round(self.replicas.pending_writes(), self.now);
         std::mem::swap(&mut self.effects, effects);
     }
 

@@ -65,7 +65,34 @@ impl Core {
             matches!(&request, Ask::Write(write) if Proposal::needs_speculation(&write.proposal));
         let script_timeout = if has_scripts { SCRIPT_TIMEOUT } else { Duration::ZERO };
         let deadline = self.now + self.config.request_timeout + script_timeout;
-        self.route(Routed { caller, to, request, deadline, attempts });
+        let routed = Routed { caller, to, request, deadline, attempts };
+        if let Ask::Write(write) = &routed.request {
+            // Writes that name their group, such as the steps of a migration, are never held.
+            let is_batched = matches!(to, Target::Slot(_))
+                && self.gossip.epoch().is_some()
+                && !caller.is_internal();
+            if is_batched && self.batcher.is_holding(self.now) {
+                let bytes = write.proposal.len();
+                return self.batcher.hold(routed, bytes);
+            }
+            // No write overtakes a held one.
+            self.release_writes();
+            if is_batched {
+                self.batcher.record_write(caller);
+            }
+        }
+        self.route(routed);
+    }
+
+    /// Submits the writes that were held for batching.
+    #[inline]
+    pub(super) fn release_writes(&mut self) {
+        if self.batcher.has_held() {
+            for routed in self.batcher.release() {
+                self.batcher.record_write(routed.caller);
+                self.route(routed);
+            }
+        }
     }
 
     /// Sets whether reads are disk-bound. If so, [`Effect::Expect`] announces reads for

@@ -1,6 +1,7 @@
-//! The unanswered requests that no local replica holds: parked or delayed in the [`Router`], or
-//! sent to a peer by the [`Forwarder`].
+//! The unanswered requests that no local replica holds: parked or delayed in the [`Router`], held
+//! by the [`WriteBatcher`], or sent to a peer by the [`Forwarder`].
 
+mod batching;
 pub(crate) mod forwarding;
 mod parked;
 
@@ -13,6 +14,7 @@ use kontiki_types::Instant;
 use crate::routed_request::Routed;
 use parked::{PROBE_BACKOFF_MIN, ParkedRequests};
 
+pub(crate) use batching::WriteBatcher;
 pub(crate) use forwarding::Forwarder;
 
 /// Maximum retry delay of a write that is waiting for a group's keys or slots.
