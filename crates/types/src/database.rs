@@ -28,6 +28,7 @@ pub fn key_in(database: u8, key: &[u8]) -> Vec<u8> {
 }
 
 /// Splits a stored key into its database and the key that clients see.
+#[inline]
 pub fn split_key(stored: &[u8]) -> (u8, &[u8]) {
     match stored.strip_prefix(&PREFIX) {
         Some([database @ 1..=SYSTEM_DATABASE, key @ ..]) => (*database, key),
@@ -37,6 +38,7 @@ pub fn split_key(stored: &[u8]) -> (u8, &[u8]) {
 
 /// Returns whether a client's key is reserved: stored as it is, it would alias a key of another
 /// database, a system key, a page of a collection, or a cursor into one.
+#[inline]
 pub fn is_reserved(key: &[u8]) -> bool {
     const LAST_RESERVED: u8 = SYSTEM_DATABASE + 2;
     matches!(key.strip_prefix(&PREFIX), Some([1..=LAST_RESERVED, ..]))

@@ -25,6 +25,15 @@ impl Slot {
     /// Returns a key's slot: the CRC16 of its [`hash_tag`], modulo the slot count. A
     /// [page](crate::PAGE_MARK) key encodes its slot directly.
     pub fn of(key: &[u8]) -> Self {
+        // Page keys and database prefixes start with 0xff.
+        if key.first() == Some(&0xff) || has_brace(key) {
+            return Self::of_any(key);
+        }
+        Self(crc16(key) % SLOTS)
+    }
+
+    #[inline(never)]
+    fn of_any(key: &[u8]) -> Self {
         if let Some(slot) = page_slot(key) {
             return Self(slot % SLOTS);
         }
@@ -53,48 +62,53 @@ impl fmt::Display for Slot {
 /// there are any, and otherwise the whole key without its database prefix.
 pub fn hash_tag(key: &[u8]) -> &[u8] {
     let whole = || split_key(key).1;
-    let Some(open) = find_brace(key) else { return whole() };
+    let Some(open) = key.iter().position(|&byte| byte == b'{') else { return whole() };
     match key[open + 1..].iter().position(|&byte| byte == b'}') {
         Some(length) if length > 0 => &key[open + 1..open + 1 + length],
         _ => whole(),
     }
 }
 
-/// Returns the position of the first `{`. Most keys have none, so it tests eight bytes at a time.
-fn find_brace(key: &[u8]) -> Option<usize> {
+/// Returns whether a key contains `{`, testing eight bytes at a time.
+fn has_brace(key: &[u8]) -> bool {
     const ONES: u64 = u64::from_ne_bytes([1; 8]);
-    let has_brace = |word: &[u8; 8]| {
+    let is_in = |word: &[u8; 8]| {
         let difference = u64::from_ne_bytes(*word) ^ (ONES * u64::from(b'{'));
         difference.wrapping_sub(ONES) & !difference & ONES << 7 != 0
     };
-    if key
-        .last_chunk()
-        .is_some_and(|last| !has_brace(last) && !key.as_chunks().0.iter().any(has_brace))
-    {
-        return None;
+    match key.last_chunk() {
+        // The last word may overlap the one before it.
+        Some(last) => is_in(last) || key[..key.len() - 1].as_chunks().0.iter().any(is_in),
+        None => key.contains(&b'{'),
     }
-    key.iter().position(|&byte| byte == b'{')
 }
 
 /// Computes CRC16/XMODEM: polynomial 0x1021, initial value 0, not reflected.
+#[inline(always)]
 pub fn crc16(bytes: &[u8]) -> u16 {
     let entry = |table: usize, byte: u8| TABLES[table][usize::from(byte)];
     let (words, rest) = bytes.as_chunks();
-    let crc = words.iter().fold(0, |crc: u16, &[a, b, c, d]| {
+    let crc = words.iter().fold(0, |crc: u16, &[a, b, c, d, e, f, g, h]| {
+        let [high, low] = crc.to_be_bytes();
+        let first = entry(7, a ^ high) ^ entry(6, b ^ low) ^ entry(5, c) ^ entry(4, d);
+        first ^ entry(3, e) ^ entry(2, f) ^ entry(1, g) ^ entry(0, h)
+    });
+    let (half_words, rest) = rest.as_chunks();
+    let crc = half_words.first().map_or(crc, |&[a, b, c, d]| {
         let [high, low] = crc.to_be_bytes();
         entry(3, a ^ high) ^ entry(2, b ^ low) ^ entry(1, c) ^ entry(0, d)
     });
     rest.iter().fold(crc, |crc, &byte| (crc << 8) ^ entry(0, (crc >> 8) as u8 ^ byte))
 }
 
-/// The tables for slicing-by-4: entry `b` of table `n` is the CRC of byte `b` and `n` zero bytes.
-static TABLES: [[u16; 256]; 4] = {
-    let mut tables = [[0; 256]; 4];
+/// The tables for slicing-by-8: entry `b` of table `n` is the CRC of byte `b` and `n` zero bytes.
+static TABLES: [[u16; 256]; 8] = {
+    let mut tables = [[0; 256]; 8];
     let mut byte = 0;
     while byte < 256 {
         let mut crc = (byte as u16) << 8;
         let mut bit = 0;
-        while bit < 32 {
+        while bit < 64 {
             crc = if crc & 0x8000 != 0 { (crc << 1) ^ 0x1021 } else { crc << 1 };
             tables[bit / 8][byte] = crc;
             bit += 1;
@@ -114,14 +128,24 @@ mod tests {
     }
 
     #[test]
+    fn crc16_matches_bitwise_definition() {
+        let (bytes, mut crc) = (b"\xffevery length up to \x80 four words", 0);
+        for (length, &byte) in bytes.iter().enumerate() {
+            assert_eq!(crc16(&bytes[..length]), crc);
+            crc = (0..8)
+                .fold(crc ^ (u16::from(byte) << 8), |crc, _| (crc << 1) ^ ((crc >> 15) * 0x1021));
+        }
+    }
+
+    #[test]
     fn finds_brace_at_every_position() {
         for length in 0..30 {
             for filler in [0, b'z', b'|', b'{' | 0x80] {
                 let mut key = alloc::vec![filler; length];
-                assert_eq!(find_brace(&key), None);
+                assert!(!has_brace(&key));
                 for position in (0..length).rev() {
                     key[position] = b'{';
-                    assert_eq!(find_brace(&key), Some(position));
+                    assert!(has_brace(&key));
                     key[position] = filler;
                 }
             }
