@@ -146,7 +146,19 @@ impl<'a> Reader<'a> {
         self.input.is_empty()
     }
 
+    #[inline]
     fn varint(&mut self) -> Result<u64, DecodeError> {
+        let (length, number) = match *self.input.remaining() {
+            [low @ ..0x80, ..] => (1, u64::from(low)),
+            [low, high @ ..0x80, ..] => (2, u64::from(high) << 7 | u64::from(low & 0x7f)),
+            _ => return self.long_varint(),
+        };
+        self.input.take(length);
+        Ok(number)
+    }
+
+    #[inline(never)]
+    fn long_varint(&mut self) -> Result<u64, DecodeError> {
         self.input.varint().map_err(|error| match error {
             VarintError::Truncated => DecodeError::Truncated,
             VarintError::Overflow => DecodeError::NumberTooLarge,
@@ -154,6 +166,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads `length` bytes as a slice of the input.
+    #[inline(always)]
     pub fn slice(&mut self, length: u64) -> Result<Bytes, DecodeError> {
         let start = self.input.position();
         let length = usize::try_from(length).unwrap_or(usize::MAX);
@@ -206,10 +219,12 @@ impl Field for i64 {
 }
 
 impl Field for bool {
+    #[inline]
     fn put(&self, out: &mut Vec<u8>) {
         out.push(u8::from(*self));
     }
 
+    #[inline]
     fn take(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         match reader.byte()? {
             0 => Ok(false),
@@ -220,10 +235,12 @@ impl Field for bool {
 }
 
 impl Field for u8 {
+    #[inline]
     fn put(&self, out: &mut Vec<u8>) {
         out.push(*self);
     }
 
+    #[inline]
     fn take(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         reader.byte()
     }
@@ -258,8 +275,9 @@ fn take_any_f64(reader: &mut Reader<'_>) -> Result<f64, DecodeError> {
 }
 
 impl Field for Bytes {
+    #[inline]
     fn put(&self, out: &mut Vec<u8>) {
-        (self.len() as u64).put(out);
+        put_varint(out, self.len() as u64);
         out.extend_from_slice(self);
     }
 
@@ -505,7 +523,16 @@ impl Field for Reply {
                 None => put_tagged(out, 7, &Bytes::from_static(text.as_bytes())),
             },
             Self::Status(text) => put_tagged(out, 7, text),
-            Self::Array(elements) => put_tagged(out, 8, elements),
+            Self::Array(elements) => {
+                put_tagged(out, 8, &(elements.len() as u64));
+                for element in elements {
+                    match element {
+                        // Saves a recursive call for most replies of a run.
+                        Self::Ok => out.push(0),
+                        element => element.put(out),
+                    }
+                }
+            }
             Self::Set(elements) => put_tagged(out, 9, elements),
             Self::Map(pairs) => put_tagged(out, 10, pairs),
             Self::Verbatim(text) => put_tagged(out, 11, text),

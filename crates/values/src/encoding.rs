@@ -45,11 +45,13 @@ impl<'a> Cursor<'a> {
         self.0.is_empty()
     }
 
+    #[inline]
     pub(crate) fn take(&mut self, length: usize) -> Result<&'a [u8], BadBytes> {
         self.0.take(length).ok_or_else(truncated)
     }
 
     /// Reads all remaining bytes.
+    #[inline]
     pub fn rest(&mut self) -> &'a [u8] {
         self.0.take_remaining()
     }
@@ -60,16 +62,19 @@ impl<'a> Cursor<'a> {
     }
 
     /// Reads one byte.
+    #[inline]
     pub fn u8(&mut self) -> Result<u8, BadBytes> {
         self.0.u8().ok_or_else(truncated)
     }
 
     /// Reads a big-endian `u16`.
+    #[inline]
     pub fn u16(&mut self) -> Result<u16, BadBytes> {
         self.0.u16_be().ok_or_else(truncated)
     }
 
     /// Reads a big-endian `u64`.
+    #[inline]
     pub fn u64(&mut self) -> Result<u64, BadBytes> {
         self.0.u64_be().ok_or_else(truncated)
     }
