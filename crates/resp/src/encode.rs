@@ -49,6 +49,7 @@ impl<'a, B: BufMut> Encoder<'a, B> {
     }
 
     /// Writes `+OK`.
+    #[inline]
     pub fn ok(&mut self) {
         self.out.put_slice(b"+OK\r\n");
     }
@@ -70,6 +71,7 @@ impl<'a, B: BufMut> Encoder<'a, B> {
     }
 
     /// Writes a bulk string.
+    #[inline]
     pub fn bulk(&mut self, bytes: &[u8]) {
         self.length(b'$', bytes.len());
         self.out.put_slice(bytes);

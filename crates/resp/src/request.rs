@@ -141,6 +141,15 @@ impl RequestParser {
     /// its arguments.
     pub fn parse(&mut self, buffer: &mut BytesMut, args: &mut Vec<Bytes>) -> RequestParse {
         args.clear();
+        if matches!(self.state, ParserState::Start) {
+            if buffer.is_empty() {
+                return RequestParse::Incomplete;
+            }
+            if self.skip_plain_request(buffer).is_some() {
+                self.split_request(buffer, args);
+                return RequestParse::Request;
+            }
+        }
         match self.advance(buffer, args) {
             Ok(()) => RequestParse::Request,
             Err(Stop::Incomplete) => RequestParse::Incomplete,
@@ -152,10 +161,8 @@ impl RequestParser {
         }
     }
 
+    #[inline(never)]
     fn advance(&mut self, buffer: &mut BytesMut, args: &mut Vec<Bytes>) -> Result<(), Stop> {
-        if matches!(self.state, ParserState::Start) && self.skip_plain_request(buffer).is_some() {
-            self.split_request(buffer, args);
-        }
         // Empty requests (a blank line, `*0`, `*-1`) are skipped without a reply.
         while args.is_empty() {
             match self.state {
@@ -296,12 +303,13 @@ impl RequestParser {
     }
 
     /// Splits a complete request off the buffer, and slices its arguments.
+    #[inline(always)]
     fn split_request(&mut self, buffer: &mut BytesMut, args: &mut Vec<Bytes>) {
         let mut request = buffer.split_to(self.pos).freeze();
         if let Some((last, others)) = self.spans.split_last() {
-            args.extend(
-                others.iter().map(|&Span { start, len }| request.slice(start..start + len)),
-            );
+            for &Span { start, len } in others {
+                args.push(request.slice(start..start + len));
+            }
             // The last argument takes over the reference, which saves two atomic operations.
             request.advance(last.start);
             request.truncate(last.len);
@@ -325,7 +333,7 @@ impl RequestParser {
 const SHORT_DIGITS_MAX: usize = 6;
 
 /// Parses a header with a small positive number, and returns it with the bytes after the line.
-#[inline]
+#[inline(always)]
 fn short_header(kind: u8, bytes: &[u8]) -> Option<(usize, &[u8])> {
     let (mut number, mut rest) = match bytes {
         [first, digit @ b'1'..=b'9', rest @ ..] if *first == kind => {
