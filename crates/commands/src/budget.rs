@@ -169,8 +169,9 @@ pub struct Usage {
     steps: Cell<u64>,
     /// Steps allowed on top of the budget.
     allowance: Cell<u64>,
-    /// Per-key charges, by key hash. Collisions are identical on every replica.
-    keys: RefCell<BTreeMap<u64, KeyUsage>>,
+    /// Per-key charges, by key hash. Collisions are identical on every replica. `None` is cheaper
+    /// to drop than an empty map.
+    keys: RefCell<Option<BTreeMap<u64, KeyUsage>>>,
     /// The key hash of the most recently read large string.
     last_read: Cell<Option<u64>>,
     is_writing: Cell<bool>,
@@ -179,6 +180,7 @@ pub struct Usage {
 
 impl Usage {
     /// Creates a usage with nothing charged yet.
+    #[inline]
     pub fn new(budget: Budget, scope: Scope) -> Self {
         Self {
             budget,
@@ -202,12 +204,15 @@ impl Usage {
     }
 
     /// Returns the error reply if the write exceeded its budget and must be rolled back.
+    #[inline]
     pub fn rollback_error(&self) -> Option<Reply> {
-        self.error().filter(|_| self.scope != Scope::Unbudgeted)
+        let resource = self.exceeded.get().filter(|_| self.scope != Scope::Unbudgeted)?;
+        Some(self.error(resource))
     }
 
     /// Returns the larger of the bytes built and the steps taken. Used to decide where a batch
     /// ends.
+    #[inline]
     pub fn effort(&self) -> u64 {
         self.bytes().saturating_add(self.written_free.get()).max(self.steps.get())
     }
@@ -227,6 +232,7 @@ impl Usage {
         reply
     }
 
+    #[inline]
     fn bytes(&self) -> u64 {
         // A write's reply is built, and then encoded into its completion record.
         let copies = if self.scope == Scope::Query { 1 } else { 2 };
@@ -240,6 +246,12 @@ impl Usage {
     }
 
     fn check(&self) -> Result<(), Reply> {
+        self.update_exceeded().map_or(Ok(()), |resource| Err(self.error(resource)))
+    }
+
+    /// Compares the charges with the budget, and returns the first limit that was exceeded.
+    #[inline(always)]
+    fn update_exceeded(&self) -> Option<Resource> {
         if self.exceeded.get().is_none() {
             if self.bytes() > self.budget.bytes {
                 self.exceeded.set(Some(Resource::Bytes));
@@ -247,12 +259,13 @@ impl Usage {
                 self.exceeded.set(Some(Resource::Steps));
             }
         }
-        self.error().map_or(Ok(()), Err)
+        self.exceeded.get()
     }
 
-    fn error(&self) -> Option<Reply> {
+    #[cold]
+    fn error(&self, resource: Resource) -> Reply {
         let Budget { bytes, steps } = self.budget;
-        let limit = match self.exceeded.get()? {
+        let limit = match resource {
             Resource::Bytes => format!("command-bytes-max ({bytes} bytes of replies and values)"),
             Resource::Steps => format!("command-work-max ({steps} steps of repeated work)"),
             Resource::Transfer => {
@@ -270,11 +283,11 @@ impl Usage {
             Scope::Command | Scope::Transaction => "nothing was written",
             Scope::Unbudgeted => "its writes took effect, but its reply was dropped",
         };
-        Some(Reply::Error(format!("ERR the request exceeds {limit}; {outcome}").into()))
+        Reply::Error(format!("ERR the request exceeds {limit}; {outcome}").into())
     }
 
     fn with_key_usage<T>(&self, key: &[u8], update: impl FnOnce(&mut KeyUsage) -> T) -> T {
-        update(self.keys.borrow_mut().entry(hash64(0, key)).or_default())
+        update(self.keys.borrow_mut().get_or_insert_default().entry(hash64(0, key)).or_default())
     }
 }
 
@@ -283,6 +296,7 @@ fn copy_steps(bytes: u64) -> u64 {
     bytes / BYTES_PER_STEP + bytes.saturating_sub(CACHED_BYTES) / 4
 }
 
+#[inline]
 fn add(counter: &Cell<u64>, amount: u64) {
     counter.set(counter.get().saturating_add(amount));
 }
@@ -314,6 +328,7 @@ impl<'a> Meter<'a> {
     }
 
     /// Returns whether the running command is a write.
+    #[inline]
     pub fn is_writing(self) -> bool {
         self.0.is_some_and(|usage| usage.is_writing.get())
     }
@@ -325,6 +340,7 @@ impl<'a> Meter<'a> {
     }
 
     /// Starts metering a command. Pass the result to [`Meter::finish`].
+    #[inline]
     pub fn begin(self, is_write: bool) -> Option<Mark> {
         let usage = self.0?;
         add(&usage.allowance, COMMAND_STEPS);
@@ -333,21 +349,27 @@ impl<'a> Meter<'a> {
 
     /// Finishes a command. The charge for its reply replaces those for its intermediate results and
     /// nested replies. Returns the reply, or the budget error.
+    #[inline(always)]
     pub fn finish(self, mark: Option<Mark>, reply: Reply) -> Reply {
         let (Some(usage), Some(mark)) = (self.0, mark) else { return reply };
         usage.is_writing.set(mark.was_writing);
         usage.scratch.set(0);
         usage.replies.set(mark.replies.saturating_add(reply_weight(&reply)));
-        usage.check().err().unwrap_or(reply)
+        match usage.update_exceeded() {
+            None => reply,
+            Some(resource) => usage.error(resource),
+        }
     }
 
     /// Returns whether the budget is spent.
+    #[inline]
     pub(crate) fn is_exceeded(self) -> bool {
         self.0.is_some_and(|usage| usage.exceeded.get().is_some())
     }
 
     /// Returns whether the write will be rolled back, so that its remaining commands can be
     /// skipped.
+    #[inline]
     pub fn is_aborted(self) -> bool {
         self.is_exceeded() && self.0.is_some_and(|usage| usage.scope != Scope::Unbudgeted)
     }
@@ -387,7 +409,13 @@ impl<'a> Meter<'a> {
 
     /// Charges a value lookup: fetching a large string, or decoding a small collection. Returns
     /// whether the command may continue.
+    #[inline]
     pub fn read(self, key: &[u8], value: &Value) -> bool {
+        let is_free = matches!(value, Value::String(bytes) if bytes.len() < AMBIGUOUS_BYTES);
+        is_free && !self.is_exceeded() || self.charge_read(key, value)
+    }
+
+    fn charge_read(self, key: &[u8], value: &Value) -> bool {
         let Some(usage) = self.charged() else { return true };
         match value {
             _ if usage.exceeded.get().is_some() => false,
@@ -560,7 +588,17 @@ pub(crate) fn copied_bytes(value: &Value) -> u64 {
 }
 
 /// Returns the bytes charged for a reply.
+#[inline]
 pub fn reply_weight(reply: &Reply) -> u64 {
+    match reply {
+        Reply::Ok | Reply::Nil | Reply::Integer(_) => ELEMENT_BYTES,
+        Reply::Bulk(bytes) => ELEMENT_BYTES + bytes.len() as u64,
+        _ => weight_of_any(reply),
+    }
+}
+
+#[inline(never)]
+fn weight_of_any(reply: &Reply) -> u64 {
     let content = match reply {
         Reply::Status(bytes)
         | Reply::Bulk(bytes)
