@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use kontiki_types::LogTime;
 use kontiki_values::Reply;
-use kontiki_values::codec::{DecodeError, Field, Reader};
+use kontiki_values::codec::{DecodeError, Field, Reader, VERSION};
 
 use crate::budget::{BATCH_EFFORT_MAX, reply_weight};
 use crate::command::framework::declare::{
@@ -69,16 +69,25 @@ pub struct RunCommands(pub Vec<Parsed>);
 impl WriteRun {
     /// Creates a run of commands that [may be logged](may_be_logged).
     pub fn new(commands: Vec<Parsed>) -> Self {
-        let may_be_long = |command: &Parsed| match command {
-            Parsed::Read(read) => read.long_from() < usize::MAX || read.cost() == Cost::Long,
-            Parsed::Write(Write::Data(write)) => write.is_long(),
-            Parsed::Write(_) => true,
-        };
         Self {
             has_scripts: commands.iter().any(is_script),
             may_be_long: commands.iter().any(may_be_long),
             commands: RunCommands(commands),
         }
+    }
+
+    /// Appends the [encoding](Write::encode) of a run of these commands, without building the run.
+    pub fn encode<'a>(commands: impl ExactSizeIterator<Item = &'a Parsed>, out: &mut Vec<u8>) {
+        out.extend([VERSION, Self::ENCODING.tag]);
+        let (flags_at, mut flags) = (out.len(), [0; 2]);
+        out.extend(flags);
+        (commands.len() as u64).put(out);
+        for command in commands {
+            flags[0] |= u8::from(is_script(command));
+            flags[1] |= u8::from(may_be_long(command));
+            command.put(out);
+        }
+        out[flags_at..][..flags.len()].copy_from_slice(&flags);
     }
 
     /// Returns the total [`weight`] of the commands.
@@ -97,16 +106,37 @@ impl WriteRun {
 /// escalate the run's locks, so its command fills a run.
 pub fn weight(command: &Parsed) -> usize {
     let mut weight = 0;
-    command.each_key(&mut |key| weight += if key.len() > KEY_BYTES_MAX { WEIGHT_MAX } else { 1 });
-    weight.max(if is_script(command) { SCRIPT_WEIGHT } else { 1 })
+    command.each_key(&mut |key| weight += key_weight(key));
+    weight.max(weight_min(command))
+}
+
+#[inline]
+pub(crate) fn key_weight(key: &[u8]) -> usize {
+    if key.len() > KEY_BYTES_MAX { WEIGHT_MAX } else { 1 }
+}
+
+#[inline]
+pub(crate) fn weight_min(command: &Parsed) -> usize {
+    if is_script(command) { SCRIPT_WEIGHT } else { 1 }
 }
 
 /// Returns whether all replicas would give a command the same reply.
+#[inline]
 pub fn may_be_logged(command: &Parsed) -> bool {
     let Parsed::Read(read) = command else { return true };
     read.data::<ObjectUse>().is_none() && read.data::<MemoryUsage>().is_none()
 }
 
+#[inline]
+fn may_be_long(command: &Parsed) -> bool {
+    match command {
+        Parsed::Read(read) => read.long_from() < usize::MAX || read.cost() == Cost::Long,
+        Parsed::Write(Write::Data(write)) => write.is_long(),
+        Parsed::Write(_) => true,
+    }
+}
+
+#[inline]
 fn is_script(command: &Parsed) -> bool {
     matches!(command, Parsed::Write(write) if scripts::needs_leader(write))
 }
@@ -141,6 +171,7 @@ impl Prefix {
     }
 
     /// Returns whether the run must end.
+    #[inline]
     pub fn is_full(&self) -> bool {
         self.reply_bytes >= PREFIX_BYTES_MAX || self.effort >= BATCH_EFFORT_MAX
     }
@@ -230,5 +261,23 @@ impl Field for RunCommands {
             }
             Ok(Self(commands))
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::parse;
+
+    #[test]
+    fn borrowed_commands_encode_like_their_run() {
+        let commands = ["SET k v", "EVAL return 0", "GET k", "SUNIONSTORE a b c"]
+            .map(|line| parse(&line.split(' ').map(Bytes::from).collect::<Vec<_>>(), 0).unwrap());
+        for commands in (1..=commands.len()).flat_map(|length| commands.windows(length)) {
+            let (mut expected, mut encoded) = (vec![7], vec![7]);
+            Write::from(WriteRun::new(commands.to_vec())).encode(&mut expected);
+            WriteRun::encode(commands.iter(), &mut encoded);
+            assert_eq!(encoded, expected);
+        }
     }
 }

@@ -92,6 +92,7 @@ tagged!(Read, "read", {
 
 /// The encoding of a command nested in a transaction.
 impl Field for Parsed {
+    #[inline]
     fn put(&self, out: &mut Vec<u8>) {
         match self {
             Self::Read(read) => {
@@ -100,7 +101,7 @@ impl Field for Parsed {
             }
             Self::Write(write) => {
                 out.push(1);
-                write.put(out);
+                if let Write::Data(command) = write { command.put(out) } else { write.put(out) }
             }
         }
     }

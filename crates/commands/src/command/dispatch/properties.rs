@@ -12,10 +12,11 @@ use crate::command::scripting::scripts::{ExecScripts, ScriptFlush};
 use crate::command::table::tags;
 use crate::command::txn::fetch::Fetch;
 use crate::command::txn::protocol::Step;
-use crate::command::{Parsed, Read, Write};
+use crate::command::{Parsed, Read, Write, run};
 
 impl Parsed {
     /// Downcasts to the data command `C`.
+    #[inline]
     pub fn data<C: 'static>(&self) -> Option<&C> {
         match self {
             Self::Read(read) => read.data(),
@@ -45,6 +46,17 @@ impl Parsed {
             Self::Read(read) => read.slot(),
             Self::Write(write) => write.slot(),
         }
+    }
+
+    /// Returns the [slot](Self::slot) and the [weight](run::weight), in one pass over the keys.
+    #[inline]
+    pub fn slot_and_weight(&self) -> (Option<Slot>, usize) {
+        let (mut slots, mut weight) = (CommonSlot::default(), 0);
+        self.each_key(&mut |key| {
+            weight += run::key_weight(key);
+            slots.add(key);
+        });
+        (slots.get(), weight.max(run::weight_min(self)))
     }
 
     /// Returns how the command is distributed across groups.
@@ -85,8 +97,11 @@ impl Parsed {
 
 impl Write {
     /// Downcasts to the data command `C`.
+    #[inline]
     pub fn data<C: 'static>(&self) -> Option<&C> {
-        if let Self::Data(command) = self {
+        if let Self::Data(command) = self
+            && command.is::<C>()
+        {
             (&**command as &dyn std::any::Any).downcast_ref()
         } else {
             None
@@ -238,16 +253,22 @@ impl Write {
 
     /// Returns whether the write, or a command in it, reads or modifies the whole store. Scripts may
     /// do so too, but that shows only when they run.
+    #[inline]
     pub fn covers_keyspace(&self) -> bool {
+        match self {
+            Self::Data(command) if !command.is::<ExecScripts>() => {
+                command.is::<SwapDb>() || command.is::<ScriptFlush>() || command.empties_all()
+            }
+            _ => self.compound_covers_keyspace(),
+        }
+    }
+
+    fn compound_covers_keyspace(&self) -> bool {
         let commands = match (self, self.data::<ExecScripts>()) {
             (Self::Exec { commands, .. }, _) | (_, Some(ExecScripts { commands, .. })) => commands,
             (Self::FlushSlots { .. } | Self::InDatabase { .. }, _) => return true,
             (Self::Joint { step }, _) => return step.needs_group_lock(),
-            _ => {
-                return self.is_flush()
-                    || self.data::<SwapDb>().is_some()
-                    || self.data::<ScriptFlush>().is_some();
-            }
+            _ => return self.is_flush(),
         };
         commands.iter().any(|command| match command {
             Parsed::Write(write) => write.covers_keyspace(),
@@ -267,8 +288,11 @@ impl Write {
 
 impl Read {
     /// Downcasts to the data command `C`.
+    #[inline]
     pub fn data<C: 'static>(&self) -> Option<&C> {
-        if let Self::Data(command) = self {
+        if let Self::Data(command) = self
+            && command.is::<C>()
+        {
             (&**command as &dyn std::any::Any).downcast_ref()
         } else {
             None
@@ -361,7 +385,13 @@ impl Read {
     }
 
     /// Returns the command's cost class.
+    #[inline]
     pub fn cost(&self) -> Cost {
+        if let Self::Data(command) = self { command.cost() } else { self.cost_of_any() }
+    }
+
+    #[inline(never)]
+    fn cost_of_any(&self) -> Cost {
         match self {
             Self::Data(command) => command.cost(),
             Self::InDatabase { read, .. } | Self::Waiting { read, .. } => read.cost(),
@@ -394,6 +424,7 @@ impl Read {
     }
 
     /// See [`ReadCommand::long_from`](crate::command::ReadCommand::long_from).
+    #[inline]
     pub fn long_from(&self) -> usize {
         match self {
             Self::Data(command) => command.long_from(),
@@ -407,6 +438,7 @@ impl Read {
     }
 
     /// Returns whether the reply depends on the current time, as a remaining TTL does.
+    #[inline]
     pub fn counts_down(&self) -> bool {
         matches!(self, Self::Data(command) if command.counts_down())
     }
@@ -430,11 +462,13 @@ struct CommonSlot {
 }
 
 impl CommonSlot {
+    #[inline]
     fn add(&mut self, key: &[u8]) {
         let slot = Slot::of(key);
         self.differ |= *self.first.get_or_insert(slot) != slot;
     }
 
+    #[inline]
     fn get(self) -> Option<Slot> {
         self.first.filter(|_| !self.differ)
     }

@@ -2,6 +2,8 @@
 
 use bytes::Bytes;
 
+use crate::command::framework::declare::Declared;
+use crate::command::generic::dump::Restore;
 use crate::command::generic::expiry::Persist;
 use crate::command::generic::keys::{Move, Rename};
 use crate::command::run::WriteRun;
@@ -47,6 +49,22 @@ impl Write {
         }
     }
 
+    /// Returns `false` if the write certainly neither pushes elements nor stores a collection.
+    #[inline]
+    pub fn may_push(&self) -> bool {
+        const TAGS: [u8; 7] = [
+            Push::ENCODING.tag,
+            ZAdd::ENCODING.tag,
+            XAdd::ENCODING.tag,
+            LMove::ENCODING.tag,
+            Restore::ENCODING.tag,
+            ExecScripts::ENCODING.tag,
+            WriteRun::ENCODING.tag,
+        ];
+        let Self::Data(command) = self else { return true };
+        command.is_long() || TAGS.contains(&command.tag()) || needs_leader(self)
+    }
+
     fn queue_use(&self) -> Option<QueueUse> {
         if self.is::<XAck>() || self.is::<Persist>() || self.is_bound_to_group() {
             return None;
@@ -62,6 +80,6 @@ impl Write {
     }
 
     fn is<C: 'static>(&self) -> bool {
-        self.data::<C>().is_some()
+        matches!(self, Self::Data(command) if command.is::<C>())
     }
 }

@@ -37,6 +37,8 @@ pub struct Entry {
     command: &'static str,
     /// `flags` as a bit set.
     flag_bits: u32,
+    /// Whether there are key specifications, and they find every key that the command accesses.
+    names_all_keys: bool,
     categories: &'static [Category],
     pub(crate) syntax: &'static str,
     pub(crate) parser: Option<Parser>,
@@ -66,6 +68,7 @@ impl Entry {
             name,
             command: name.split_at(bar).0,
             flag_bits: 0,
+            names_all_keys: false,
             arity,
             group,
             since,
@@ -99,7 +102,13 @@ impl Entry {
     }
 
     pub(crate) const fn keys(self, key_specs: &'static [KeySpec]) -> Self {
-        Self { key_specs, ..self }
+        let mut names_all_keys = !key_specs.is_empty() && !matches!(self.group, Group::Scripting);
+        let mut at = 0;
+        while at < key_specs.len() {
+            names_all_keys &= !matches!(key_specs[at].begin, Begin::Unknown);
+            at += 1;
+        }
+        Self { key_specs, names_all_keys, ..self }
     }
 
     pub(crate) const fn tips(self, tips: &'static [&'static str]) -> Self {
@@ -170,6 +179,16 @@ impl Entry {
     #[inline]
     pub fn is_local(&self) -> bool {
         self.parser.is_none() && self.subcommands.iter().all(|sub| sub.parser.is_none())
+    }
+
+    /// Returns whether this is a plain data command: it accesses only keys among its arguments, never
+    /// blocks, and is not a subcommand.
+    #[inline]
+    pub fn is_plain(&self) -> bool {
+        self.names_all_keys
+            && self.parser.is_some()
+            && !self.is(Flag::Blocking)
+            && self.command.len() == self.name.len()
     }
 
     /// Returns the ACL categories in Redis' order, including those implied by flags.

@@ -1,6 +1,6 @@
 //! The traits that data commands implement, and their cost and distribution classes.
 
-use std::any::Any;
+use std::any::{Any, TypeId};
 use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
@@ -228,11 +228,43 @@ pub enum Gather {
 }
 
 /// A type-erased, reference-counted command.
-pub struct Shared<C: ?Sized>(Arc<C>);
+pub struct Shared<C: ?Sized>(Arc<C>, CommandType);
+
+/// The properties of a command's type, cached so that classifying it takes no virtual call.
+#[derive(Clone, Copy)]
+struct CommandType {
+    id: TypeId,
+    tag: u8,
+    is_long: bool,
+}
+
+impl CommandType {
+    fn of<C: Command>(command: &C) -> Self {
+        Self { id: TypeId::of::<C>(), tag: command.tag(), is_long: command.is_long() }
+    }
+}
+
+impl<C: ?Sized + Command> Shared<C> {
+    /// See [`Command::tag`].
+    pub fn tag(&self) -> u8 {
+        self.1.tag
+    }
+
+    /// See [`Command::is_long`].
+    pub fn is_long(&self) -> bool {
+        self.1.is_long
+    }
+
+    /// Returns whether the command has the type `T`.
+    #[inline]
+    pub(crate) fn is<T: 'static>(&self) -> bool {
+        self.1.id == TypeId::of::<T>()
+    }
+}
 
 impl<C: ?Sized> Clone for Shared<C> {
     fn clone(&self) -> Self {
-        Self(Arc::clone(&self.0))
+        Self(Arc::clone(&self.0), self.1)
     }
 }
 
@@ -258,12 +290,14 @@ impl<C: ?Sized + Command> PartialEq for Shared<C> {
 
 impl<C: ReadCommand> From<C> for Read {
     fn from(command: C) -> Self {
-        Self::Data(Shared(Arc::new(command)))
+        let command_type = CommandType::of(&command);
+        Self::Data(Shared(Arc::new(command), command_type))
     }
 }
 
 impl<C: WriteCommand> From<C> for Write {
     fn from(command: C) -> Self {
-        Self::Data(Shared(Arc::new(command)))
+        let command_type = CommandType::of(&command);
+        Self::Data(Shared(Arc::new(command), command_type))
     }
 }

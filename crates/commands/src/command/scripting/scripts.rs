@@ -207,6 +207,7 @@ pub(crate) fn needs_speculation(encoded: &[u8]) -> bool {
         || TxnStep::is_encoded_speculative(encoded)
 }
 
+#[inline]
 fn is_speculative_tag(tag: u8) -> bool {
     matches!(tag, 141..=143 | 146 | 161..=164 | 168)
 }
@@ -294,6 +295,7 @@ impl Lacked {
 }
 
 /// Returns whether a write must be executed by a [`Speculation`](crate::Speculation).
+#[inline]
 pub fn needs_leader(write: &Write) -> bool {
     matches!(write, Write::Data(command) if is_speculative_tag(command.tag()))
 }

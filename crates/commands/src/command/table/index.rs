@@ -8,7 +8,10 @@ use crate::command::TABLES;
 /// The number of buckets: a power of two, well above the number of commands.
 const BUCKETS: usize = 512;
 
-static INDEX: [Option<(CommandId, &Entry)>; BUCKETS] = build(TABLES);
+/// A command with its [`short_name`].
+type Bucket = Option<(CommandId, &'static Entry, Option<u64>)>;
+
+static INDEX: [Bucket; BUCKETS] = build(TABLES);
 
 /// All entries by id. Each command is followed by its subcommands.
 static ENTRIES_BY_ID: [Option<&Entry>; CommandId::END] = build_entries_by_id();
@@ -23,6 +26,7 @@ impl CommandId {
 
     /// Returns the id of a request's command or subcommand. An unknown subcommand yields its
     /// container's id.
+    #[inline]
     pub fn of(args: &[Bytes]) -> Option<Self> {
         let (id, entry) = find(args.first()?)?;
         let sub = args.get(1).filter(|_| !entry.subcommands.is_empty());
@@ -35,6 +39,7 @@ impl CommandId {
     }
 
     /// Returns the table entry.
+    #[inline]
     pub fn entry(self) -> &'static Entry {
         // Ids are only created for existing entries.
         ENTRIES_BY_ID[self.place()].unwrap_or(TABLES[0][0])
@@ -55,12 +60,13 @@ pub(super) fn lookup(name: &[u8]) -> Option<&'static Entry> {
     find(name).map(|(_, entry)| entry)
 }
 
+#[inline]
 fn find(name: &[u8]) -> Option<(CommandId, &'static Entry)> {
-    let mut bucket = hash(name);
+    let packed = pack(name);
+    let mut bucket = hash(packed);
     // Linear probing terminates, because the table has empty buckets.
-    while let Some((id, entry)) = INDEX[bucket] {
-        let is_same = |(ours, theirs): (u8, &u8)| ours == theirs.to_ascii_lowercase();
-        if entry.name.len() == name.len() && entry.name.bytes().zip(name).all(is_same) {
+    while let Some((id, entry, short_name)) = INDEX[bucket] {
+        if short_name.map_or_else(|| has_name(entry, name), |short_name| short_name == packed) {
             return Some((id, entry));
         }
         bucket = (bucket + 1) % BUCKETS;
@@ -68,36 +74,52 @@ fn find(name: &[u8]) -> Option<(CommandId, &'static Entry)> {
     None
 }
 
-/// Hashes the lower-cased name with FNV-1a. Only a bounded prefix is hashed, so that a client
-/// cannot make a lookup slow.
-const fn hash(name: &[u8]) -> usize {
+#[inline(never)]
+fn has_name(entry: &Entry, name: &[u8]) -> bool {
+    entry.name.as_bytes().eq_ignore_ascii_case(name)
+}
+
+/// Packs the first eight bytes of a name into a word, with the case bit set in each.
+#[inline]
+const fn pack(name: &[u8]) -> u64 {
     const CASE_BIT: u8 = 0x20;
-    const LENGTH_MAX: usize = 16;
-    let mut hash: u32 = 0x811c_9dc5;
-    let mut at = 0;
-    while at < name.len() && at < LENGTH_MAX {
-        hash = (hash ^ (name[at] | CASE_BIT) as u32).wrapping_mul(0x0100_0193);
+    let (mut packed, mut at) = (0, 0);
+    while at < name.len() && at < size_of::<u64>() {
+        packed = packed << 8 | (name[at] | CASE_BIT) as u64;
         at += 1;
     }
-    (hash ^ hash >> 16) as usize % BUCKETS
+    packed
+}
+
+/// Returns the packed name if no other name packs to it: it has only letters, and fewer than eight.
+const fn short_name(name: &[u8]) -> Option<u64> {
+    let mut letters = 0;
+    while letters < name.len() && name[letters].is_ascii_lowercase() {
+        letters += 1;
+    }
+    if letters == name.len() && letters < size_of::<u64>() { Some(pack(name)) } else { None }
+}
+
+/// Returns the bucket of a packed name, by Fibonacci hashing.
+#[inline]
+const fn hash(packed: u64) -> usize {
+    (packed.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (u64::BITS - BUCKETS.ilog2())) as usize
 }
 
 /// Builds the hash table. Fails to compile if two commands share a name.
-pub(super) const fn build(
-    tables: &[&[&'static Entry]],
-) -> [Option<(CommandId, &'static Entry)>; BUCKETS] {
-    let mut index: [Option<(CommandId, &'static Entry)>; BUCKETS] = [None; BUCKETS];
+pub(super) const fn build(tables: &[&[&'static Entry]]) -> [Bucket; BUCKETS] {
+    let mut index: [Bucket; BUCKETS] = [None; BUCKETS];
     let (mut table, mut id) = (0, 0);
     while table < tables.len() {
         let mut at = 0;
         while at < tables[table].len() {
             let entry = tables[table][at];
-            let mut bucket = hash(entry.name.as_bytes());
-            while let Some((_, other)) = index[bucket] {
+            let mut bucket = hash(pack(entry.name.as_bytes()));
+            while let Some((_, other, _)) = index[bucket] {
                 assert!(!str_eq(other.name, entry.name), "a command is declared twice");
                 bucket = (bucket + 1) % BUCKETS;
             }
-            index[bucket] = Some((CommandId(id), entry));
+            index[bucket] = Some((CommandId(id), entry, short_name(entry.name.as_bytes())));
             id += 1 + entry.subcommands.len() as u16;
             at += 1;
         }

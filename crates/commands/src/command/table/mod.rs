@@ -78,6 +78,7 @@ pub fn parse(args: &[Bytes], choice: u64) -> Result<Parsed, Reply> {
     parse_as(resolve(args)?, args, choice)
 }
 
+#[inline]
 fn parse_as(entry: &Entry, args: &[Bytes], choice: u64) -> Result<Parsed, Reply> {
     match entry.parser {
         Some(parser) => parser(&Args::new(args, choice)),
@@ -112,7 +113,21 @@ pub fn parse_in(database: u8, args: &[Bytes], choice: u64) -> Result<Parsed, Rep
 ///
 /// # Errors
 /// As for [`parse_in`].
+#[inline]
 pub fn parse_resolved(
+    entry: &Entry,
+    database: u8,
+    args: &[Bytes],
+    choice: u64,
+) -> Result<Parsed, Reply> {
+    if database == 0 && entry.is_plain() && validate::are_valid_keys(args) {
+        return parse_as(entry, args, choice);
+    }
+    parse_and_validate(entry, database, args, choice)
+}
+
+#[inline(never)]
+fn parse_and_validate(
     entry: &Entry,
     database: u8,
     args: &[Bytes],

@@ -248,3 +248,26 @@ fn finds_keys_by_keyword_and_numkeys() {
         args("to")
     );
 }
+
+#[test]
+fn lookup_ignores_only_case() {
+    for entry in all() {
+        let finds = |name: &[u8]| lookup(name).is_some_and(|found| found.name == entry.name);
+        for (at, byte) in entry.name.bytes().enumerate() {
+            let mut name = entry.name.as_bytes().to_vec();
+            name[at] ^= 0x20;
+            assert_eq!(finds(&name), byte.is_ascii_alphabetic(), "{}", entry.name);
+        }
+        for name in [format!("\0{}", entry.name), format!("{}\0", entry.name)] {
+            assert!(!finds(name.as_bytes()), "{name:?}");
+        }
+    }
+}
+
+#[test]
+fn plain_commands_name_all_their_keys() {
+    let is_plain = |name: &str| lookup_full(name.as_bytes()).unwrap().is_plain();
+    assert!(["get", "set", "mset", "zadd"].into_iter().all(is_plain));
+    let others = "sort sort_ro eval fcall_ro blpop xread flushdb watch spublish object|encoding";
+    assert_eq!(others.split(' ').find(|name| is_plain(name)), None);
+}

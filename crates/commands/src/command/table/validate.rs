@@ -13,9 +13,15 @@ use super::{Entry, Group};
 use crate::command::Parsed;
 use crate::{KEY_BYTES_MAX, check_client_key, check_existing_key};
 
+/// Returns whether every argument after the command name would be valid as a key.
+#[inline]
+pub(super) fn are_valid_keys(args: &[Bytes]) -> bool {
+    args.iter().skip(1).all(|argument| argument.len() <= KEY_BYTES_MAX && !is_reserved(argument))
+}
+
 /// Validates the keys of a request, which was parsed as `command`.
 pub(super) fn check_keys(entry: &Entry, args: &[Bytes], command: &Parsed) -> Result<(), Reply> {
-    if args.iter().all(|argument| argument.len() <= KEY_BYTES_MAX && !is_reserved(argument)) {
+    if are_valid_keys(args) {
         return Ok(());
     }
     let creates = match command {
