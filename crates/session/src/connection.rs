@@ -20,6 +20,7 @@ mod multi;
 mod pause;
 mod peer_calls;
 mod pipeline;
+mod plain;
 mod pubsub;
 mod redis;
 mod requests;
@@ -128,6 +129,7 @@ impl CommandState {
     }
 
     /// Returns whether no later command may be accepted until this one is answered.
+    #[inline]
     fn stalls_connection(&self) -> bool {
         match self {
             Self::Users(..) | Self::Blocked(_) => true,
@@ -234,6 +236,8 @@ pub struct Connection {
     last_deferred: Option<u64>,
     /// Whether the client has closed its side of the connection.
     has_input_ended: bool,
+    /// Whether the checks of `plain` have passed, since the last other command of this corked batch.
+    is_plain_batch: bool,
 }
 
 impl Connection {
@@ -261,6 +265,7 @@ impl Connection {
             sync: SyncState::default(),
             last_deferred: None,
             has_input_ended: false,
+            is_plain_batch: false,
         }
     }
 
@@ -419,7 +424,9 @@ impl Connection {
         requests: &mut Vec<Request>,
     ) {
         self.on_command(args, host.as_host(), requests);
-        self.advance_runs(host.as_host(), requests);
+        if !self.runs.is_corked {
+            self.advance_runs(host.as_host(), requests);
+        }
     }
 
     /// Announces that several commands follow, which may then share a request. The driver must call
@@ -431,6 +438,7 @@ impl Connection {
     /// Appends the requests that [`Connection::cork`] has delayed to `requests`.
     pub fn uncork(&mut self, host: &(impl AsHost + ?Sized), requests: &mut Vec<Request>) {
         self.runs.is_corked = false;
+        self.is_plain_batch = false;
         self.advance_runs(host.as_host(), requests);
     }
 

@@ -102,22 +102,28 @@ impl Statistics {
     }
 
     pub(crate) fn count(&self, call: &Call<'_>) {
+        self.count_many(call, 1);
+    }
+
+    /// Counts `count` identical calls.
+    #[inline]
+    pub(crate) fn count_many(&self, call: &Call<'_>, count: u64) {
         let calls = call.command.and_then(|command| self.commands.get(command.place()));
         if let Some(calls) = calls {
             let calls = calls.get_or_init(Box::default);
             if call.is_rejected {
-                add(&calls.rejected, 1);
+                add(&calls.rejected, count);
             } else {
-                add(&calls.calls, 1);
-                add(&calls.micros, call.micros);
+                add(&calls.calls, count);
+                add(&calls.micros, call.micros.wrapping_mul(count));
                 if call.error.is_some() {
-                    add(&calls.failed, 1);
+                    add(&calls.failed, count);
                 }
-                calls.latencies.record(call.micros);
+                calls.latencies.record(call.micros, count);
             }
         }
         if let Some(error) = call.error {
-            self.count_error(error);
+            (0..count).for_each(|_| self.count_error(error));
         }
     }
 
@@ -336,9 +342,9 @@ pub(crate) fn bucket_upper_bound(index: usize) -> u64 {
 }
 
 impl LatencyHistogram {
-    fn record(&self, micros: u64) {
+    fn record(&self, micros: u64, calls: u64) {
         if let Some(count) = self.0.get(bucket_index(micros)).or(self.0.last()) {
-            add(count, 1);
+            add(count, calls);
         }
     }
 

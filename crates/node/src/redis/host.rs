@@ -234,6 +234,11 @@ impl Telemetry for Shared {
         self.local.metrics.slow.observe_call(call)
     }
 
+    fn record_calls(&self, call: &Call<'_>, count: usize) -> bool {
+        self.local.metrics.statistics.count_many(call, count as u64);
+        self.local.metrics.slow.observe_call(call)
+    }
+
     fn record_run(&self, commands: usize) {
         // The request itself was counted when it was submitted.
         self.local.metrics.count_commands(commands.saturating_sub(1));

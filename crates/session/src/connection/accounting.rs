@@ -7,7 +7,7 @@
 //!
 //! Invariant: `arguments` holds the arguments of every held-back or queued command, in order.
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Buf, Bytes};
 use kontiki_kv::Reply;
 use kontiki_kv::table::{CommandId, Entry, Flag};
 use kontiki_types::Instant;
@@ -114,6 +114,7 @@ impl Accounting {
     }
 
     /// Takes the current command's record, for its queue item.
+    #[inline]
     pub(crate) fn take(&mut self) -> CommandRecord {
         let next = CommandRecord { arguments: self.current.arguments, ..CommandRecord::default() };
         std::mem::replace(&mut self.current, next)
@@ -156,17 +157,50 @@ impl Accounting {
             }
         }
         if call(record.command, reply) {
-            telemetry.record_slow_call(SlowCall {
-                micros,
-                args: self.arguments.read(record.arguments),
-                connection: client.id(),
-                name: client.description().name.clone(),
-            });
+            self.report_slow(record, client, telemetry);
         }
     }
 
+    /// Reports commands that have finished at the same time. Consecutive successful calls of one
+    /// command with the same latency are counted in one step.
+    pub(crate) fn report_run<'a>(
+        &self,
+        mut commands: impl Iterator<Item = (&'a CommandRecord, &'a Reply)> + Clone,
+        client: &ClientState,
+        telemetry: &dyn Telemetry,
+    ) {
+        while let Some((first, reply)) = commands.clone().next() {
+            let is_alike = |(record, reply): &(&CommandRecord, &Reply)| {
+                (record.command, record.start) == (first.command, first.start)
+                    && !record.is_rejected
+                    && record.inner.is_empty()
+                    && !matches!(reply, Reply::Error(_))
+            };
+            let count = commands.clone().take_while(is_alike).count().max(1);
+            let micros = micros_between(first.start, first.end);
+            let call = Call { command: first.command, micros, error: None, is_rejected: false };
+            if count == 1 {
+                self.report(first, Some(reply), client, telemetry);
+            } else if telemetry.record_calls(&call, count) {
+                for (record, _) in commands.clone().take(count) {
+                    self.report_slow(record, client, telemetry);
+                }
+            }
+            commands.nth(count - 1);
+        }
+    }
+
+    fn report_slow(&self, record: &CommandRecord, client: &ClientState, telemetry: &dyn Telemetry) {
+        telemetry.record_slow_call(SlowCall {
+            micros: micros_between(record.start, record.end),
+            args: self.arguments.read(record.arguments),
+            connection: client.id(),
+            name: client.description().name.clone(),
+        });
+    }
+
     pub(crate) fn shrink_to_fit(&mut self) {
-        self.arguments.bytes = BytesMut::from(&self.arguments.bytes[..]);
+        self.arguments.bytes.shrink_to_fit();
     }
 
     /// Discards the arguments of reported commands. `oldest` is the first queued command's record,
@@ -195,7 +229,7 @@ impl CommandRecord {
 }
 
 fn micros_between(start: Instant, end: Instant) -> u64 {
-    u64::try_from(end.since(start).as_micros()).unwrap_or(u64::MAX)
+    end.0.saturating_sub(start.0)
 }
 
 /// Returns whether an error means that the command was not executed.
@@ -217,7 +251,9 @@ fn is_refusal(error: &[u8]) -> bool {
 /// argument.
 #[derive(Debug, Default)]
 struct ArgumentLog {
-    bytes: BytesMut,
+    bytes: Vec<u8>,
+    /// The number of discarded bytes at the start of `bytes`, at most half of them.
+    trimmed: usize,
     /// Logical offset of the first byte in `bytes`.
     start: u64,
 }
@@ -227,13 +263,18 @@ impl ArgumentLog {
         self.start + self.bytes.len() as u64
     }
 
+    #[inline(never)]
     fn push(&mut self, args: &[Bytes]) {
         self.push_redacted(args.len(), redact_secrets(args));
     }
 
     fn push_redacted<'a>(&mut self, count: usize, args: impl Iterator<Item = &'a [u8]>) {
         let kept = if count > ARGUMENTS_MAX { ARGUMENTS_MAX - 1 } else { count };
-        let kept = if self.bytes.len() > ARGUMENT_LOG_BYTES_MAX { kept.min(1) } else { kept };
+        let kept = if self.bytes.len() - self.trimmed > ARGUMENT_LOG_BYTES_MAX {
+            kept.min(1)
+        } else {
+            kept
+        };
         self.push_number(count);
         self.push_number(kept);
         for arg in args.take(kept) {
@@ -242,15 +283,16 @@ impl ArgumentLog {
         }
     }
 
+    #[inline]
     fn push_number(&mut self, number: usize) {
-        self.bytes.extend_from_slice(&u32::try_from(number).unwrap_or(u32::MAX).to_be_bytes());
+        self.bytes.extend_from_slice(&u32::try_from(number).unwrap_or(u32::MAX).to_le_bytes());
     }
 
     /// Decodes the arguments at offset `offset`, in slow log format.
     fn read(&self, offset: u64) -> Vec<Bytes> {
         let from = usize::try_from(offset.saturating_sub(self.start)).unwrap_or(usize::MAX);
         let mut bytes = self.bytes.get(from..).unwrap_or_default();
-        let number = |bytes: &mut &[u8]| bytes.try_get_u32().unwrap_or(0) as usize;
+        let number = |bytes: &mut &[u8]| bytes.try_get_u32_le().unwrap_or(0) as usize;
         let (total, kept) = (number(&mut bytes), number(&mut bytes));
         let mut args = Vec::with_capacity(kept + 1);
         for _ in 0..kept {
@@ -272,8 +314,11 @@ impl ArgumentLog {
         let end_offset = offset.unwrap_or_else(|| self.end()).max(self.start);
         let count =
             usize::try_from(end_offset - self.start).unwrap_or(usize::MAX).min(self.bytes.len());
-        self.bytes.advance(count);
-        self.start += count as u64;
+        self.trimmed = self.trimmed.max(count);
+        if 2 * self.trimmed >= self.bytes.len() {
+            self.bytes.drain(..self.trimmed);
+            self.start += std::mem::take(&mut self.trimmed) as u64;
+        }
     }
 }
 

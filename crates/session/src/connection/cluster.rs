@@ -91,6 +91,16 @@ impl ClusterState {
         self.redirected_reads.clear();
     }
 
+    /// Returns whether this client gets `MOVED` at all.
+    pub(crate) fn may_redirect(&self, routing: &RoutingTable, host: &dyn Host) -> bool {
+        match (host.redis_mode(), host.redirect()) {
+            (RedisMode::Standalone, _) | (_, Redirect::Never) => false,
+            (_, Redirect::Always) => true,
+            (RedisMode::Cluster, Redirect::Auto) => routing.is_sharded(),
+            (RedisMode::Auto, Redirect::Auto) => self.is_cluster_aware && routing.is_sharded(),
+        }
+    }
+
     /// Returns the `MOVED` error for a command on `slot`, or `None` if it should be served here.
     ///
     /// A read is redirected only once per slot. Some libraries (ioredis) send reads to replicas,
@@ -103,13 +113,7 @@ impl ClusterState {
         routing: &RoutingTable,
         host: &dyn Host,
     ) -> Option<Reply> {
-        let redirects = match (host.redis_mode(), host.redirect()) {
-            (RedisMode::Standalone, _) | (_, Redirect::Never) => false,
-            (_, Redirect::Always) => true,
-            (RedisMode::Cluster, Redirect::Auto) => routing.is_sharded(),
-            (RedisMode::Auto, Redirect::Auto) => self.is_cluster_aware && routing.is_sharded(),
-        };
-        if !redirects {
+        if !self.may_redirect(routing, host) {
             return None;
         }
         // An unowned slot will get an owner, so the command waits here.

@@ -40,11 +40,27 @@ impl Connection {
     ) {
         self.accounting.begin(args);
         self.choose_order(host);
-        if self.hold_as_barrier(args, host) {
-            return;
+        if let Some(entry) = self.plain_entry(args, host) {
+            if let Some(step) = self.pipeline_plain(entry, args, host) {
+                self.take_step(step, args, 0, host, requests);
+            }
+        } else if !self.hold_as_barrier(args, host) {
+            let queued_bytes = self.client.description().queued_bytes;
+            let step = self.interpret(args, host);
+            self.take_step(step, args, queued_bytes, host, requests);
         }
-        let queued_bytes = self.client.description().queued_bytes;
-        let step = self.interpret(args, host);
+    }
+
+    /// Reports an interpreted command, and queues it. `queued_bytes` is the size of the transaction
+    /// that was open before it.
+    fn take_step(
+        &mut self,
+        step: Step,
+        args: &[Bytes],
+        queued_bytes: usize,
+        host: &dyn Host,
+        requests: &mut Vec<Request>,
+    ) {
         if self.broadcast.is_parked() {
             return;
         }
@@ -82,7 +98,8 @@ impl Connection {
             }
             Step::Hold(HeldCommand::Pipelined(command, slot)) => {
                 let bytes = queued_bytes + args.iter().map(Bytes::len).sum::<usize>();
-                return self.add_to_backlog((command, slot), bytes, silent, host);
+                let weight = command::run::weight(&command);
+                return self.add_to_backlog(command, slot, (bytes, weight), silent, host);
             }
             Step::Hold(command) => {
                 self.queue.hold(command, silent);
@@ -93,6 +110,7 @@ impl Connection {
     }
 
     /// Validates a command, and either executes it locally or decides how to submit it.
+    #[inline(never)]
     fn interpret(&mut self, args: &[Bytes], host: &dyn Host) -> Step {
         let Some(entry) = self.accounting.command() else { return self.reject(unknown(args)) };
         let name = entry.command();

@@ -76,11 +76,23 @@ impl Connection {
     }
 
     /// Returns the time until which a command must wait, or `None` if it need not.
+    #[inline]
     pub(crate) fn pause_deadline(&mut self, args: &[Bytes], host: &dyn Host) -> Option<Instant> {
         let pause = host.pause();
         if pause.is_none() && host.knows_topology() {
             return None;
         }
+        self.deadline_under(pause, args, host)
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn deadline_under(
+        &mut self,
+        pause: Option<Pause>,
+        args: &[Bytes],
+        host: &dyn Host,
+    ) -> Option<Instant> {
         let entry = table::resolve(args).ok()?;
         if !self.client.is_authenticated() && !entry.is(Flag::NoAuth)
             || self.subscriber.check_command(entry, self.client.protocol()).is_some()
@@ -160,6 +172,7 @@ impl Connection {
 
     /// Returns the error for a command that timed out waiting for the topology, and discards any
     /// open transaction.
+    #[inline]
     pub(crate) fn topology_timeout(&mut self, entry: &Entry, host: &dyn Host) -> Option<Reply> {
         self.lacks_topology(entry, host).then(|| {
             if self.multi.is_open() {
@@ -169,6 +182,7 @@ impl Connection {
         })
     }
 
+    #[inline]
     fn lacks_topology(&self, entry: &Entry, host: &dyn Host) -> bool {
         let is_routed = || match entry.name {
             "exec" => self.multi.is_open(),

@@ -203,6 +203,7 @@ impl Connection {
     }
 
     /// Queues a command that takes `tickets` tickets and `weight` of the pipeline limit.
+    #[inline(always)]
     pub(crate) fn enqueue_weighted(
         &mut self,
         state: CommandState,
@@ -373,7 +374,7 @@ impl Connection {
         self.trim_arguments();
     }
 
-    fn trim_arguments(&mut self) {
+    pub(crate) fn trim_arguments(&mut self) {
         let oldest = self.queue.front().map(|item| &item.record);
         self.accounting.trim_arguments(oldest, self.queue.held().is_some());
     }

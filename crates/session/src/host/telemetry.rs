@@ -24,6 +24,11 @@ pub trait Telemetry {
         false
     }
 
+    /// Like [`Self::record_call`], for `count` identical calls.
+    fn record_calls(&self, call: &Call<'_>, count: usize) -> bool {
+        (0..count).filter(|_| self.record_call(call)).count() > 0
+    }
+
     /// Records a command in the slow log.
     fn record_slow_call(&self, call: SlowCall) {
         let _ = call;

@@ -177,7 +177,20 @@ impl ClientState {
     }
 
     /// Checks a request against the user's ACL rules. Returns the error if it is denied.
+    #[inline]
     pub(crate) fn check_acl(
+        &mut self,
+        entry: &Entry,
+        args: &[Bytes],
+        context: AclContext,
+        host: &dyn Host,
+    ) -> Option<Reply> {
+        self.login.as_ref()?;
+        self.check_login(entry, args, context, host)
+    }
+
+    #[inline(never)]
+    fn check_login(
         &mut self,
         entry: &Entry,
         args: &[Bytes],

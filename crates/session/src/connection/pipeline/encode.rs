@@ -6,8 +6,15 @@ use kontiki_kv::command::format_f64;
 use kontiki_resp::{Encoder, Protocol};
 
 /// Appends `reply` to `out`.
+#[inline(always)]
 pub fn reply(reply: &Reply, protocol: Protocol, out: &mut BytesMut) {
-    put(reply, &mut Encoder::new(out, protocol));
+    let mut out = Encoder::new(out, protocol);
+    // The most common replies avoid the recursive function, which cannot be inlined.
+    match reply {
+        Reply::Ok => out.ok(),
+        Reply::Bulk(bytes) => out.bulk(bytes),
+        _ => put(reply, &mut out),
+    }
 }
 
 fn put(reply: &Reply, out: &mut Encoder<'_, BytesMut>) {

@@ -10,6 +10,7 @@ use std::collections::VecDeque;
 
 use bytes::BytesMut;
 use kontiki_kv::Reply;
+use kontiki_types::Instant;
 
 use super::encode;
 use super::reply_mode::ReplyMode;
@@ -58,6 +59,7 @@ impl Default for ReplyQueue {
 
 impl ReplyQueue {
     /// Returns whether another command may be accepted, given the pipeline limit.
+    #[inline]
     pub(crate) fn can_accept(&self, pipeline_max: usize) -> bool {
         self.held.is_none()
             && !self.back().is_some_and(|item| item.state.stalls_connection())
@@ -114,6 +116,7 @@ impl ReplyQueue {
     }
 
     /// Appends an item that takes `tickets` tickets.
+    #[inline]
     pub(crate) fn push(&mut self, item: QueueItem, tickets: u64) {
         self.next_ticket += tickets;
         self.weight += item.weight;
@@ -184,10 +187,45 @@ impl ReplyQueue {
             CommandState::Encoded(bytes) => self.output.extend_from_slice(bytes),
             _ => return None,
         }
-        let bytes = (self.output.len() - start).min(REPLY_BUDGET_BYTES);
-        self.reply_bytes_estimate = bytes.max(self.reply_bytes_estimate / 8 * 7).max(1);
+        update_estimate(&mut self.reply_bytes_estimate, self.output.len() - start);
         self.weight -= self.items.front()?.weight;
         self.items.pop_front()
+    }
+
+    /// Writes replies that arrived at `now`, while their tickets are those of the first items and
+    /// these have no side effects. Returns the number of items, which the caller must discard.
+    pub(crate) fn write_through<'a>(
+        &mut self,
+        replies: impl Iterator<Item = (u64, &'a Reply)>,
+        now: Instant,
+    ) -> usize {
+        if self.reply_mode.has_pending_switches() {
+            return 0;
+        }
+        let mut written = 0;
+        for (item, (ticket, reply)) in self.items.iter_mut().zip(replies) {
+            if item.ticket != ticket || item.effects.is_some() {
+                break;
+            }
+            let start = self.output.len();
+            if !item.silent {
+                encode::reply(reply, item.protocol, &mut self.output);
+            }
+            update_estimate(&mut self.reply_bytes_estimate, self.output.len() - start);
+            item.record.end(now);
+            written += 1;
+        }
+        written
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &QueueItem> + Clone {
+        self.items.iter()
+    }
+
+    /// Removes the first `count` items.
+    pub(crate) fn discard(&mut self, count: usize) {
+        self.weight -= self.items.range(..count).map(|item| item.weight).sum::<u64>();
+        self.items.drain(..count);
     }
 
     pub(crate) fn reply_bytes_max(&self) -> usize {
@@ -205,4 +243,9 @@ impl ReplyQueue {
             _ => reply,
         }
     }
+}
+
+/// Adds a reply of `bytes` to the decaying maximum of reply sizes.
+fn update_estimate(estimate: &mut usize, bytes: usize) {
+    *estimate = bytes.clamp(1, REPLY_BUDGET_BYTES).max(*estimate / 8 * 7);
 }

@@ -3,7 +3,8 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use kontiki_kv::command::Write;
+use kontiki_kv::command::run::WriteRun;
+use kontiki_kv::command::{Parsed, Write};
 use kontiki_kv::{Proposal, Reply, WriteRequest};
 use kontiki_types::{ClientId, LogTime, Seq, Slot};
 
@@ -69,6 +70,19 @@ impl RequestIds {
         Ok(self.session_write((seq, None), retry_deadline(clock), slot))
     }
 
+    /// Like [`Self::assign`], for the run of these commands.
+    pub(crate) fn assign_run<'a>(
+        &mut self,
+        commands: impl ExactSizeIterator<Item = &'a Parsed>,
+        slot: Slot,
+        clock: &dyn Clock,
+    ) -> Result<SessionWrite, Reply> {
+        WriteRun::encode(commands, &mut self.command);
+        self.check_size()?;
+        let seq = self.sequence.next();
+        Ok(self.session_write((seq, None), retry_deadline(clock), slot))
+    }
+
     /// Reserves a sequence number for [`Self::assign_reserved`].
     pub(crate) fn next_seq(&mut self) -> Seq {
         self.sequence.next()
@@ -94,6 +108,10 @@ impl RequestIds {
     /// Encodes a write for the log. Fails if it exceeds `entry-bytes-max`.
     fn encode(&mut self, write: &Write) -> Result<(), Reply> {
         write.encode(&mut self.command);
+        self.check_size()
+    }
+
+    fn check_size(&mut self) -> Result<(), Reply> {
         if self.command.len() > self.entry_bytes_max {
             return Err(error(&format!(
                 "ERR the command needs {} bytes in the log, more than entry-bytes-max {}",

@@ -198,6 +198,7 @@ impl ClientTracking {
     }
 
     /// Collects the keys that `commands` read, if the client may cache them.
+    #[inline(always)]
     pub(crate) fn collect_keys<'a>(&mut self, commands: impl Iterator<Item = &'a Parsed>) {
         let Self {
             options: Some(options), mode: choice, is_overridden: is_exception, keys, ..
@@ -225,10 +226,15 @@ impl ClientTracking {
     }
 
     /// Adds the current command's keys to the tracking table, before they are read.
+    #[inline]
     pub(crate) fn track_keys(&self, connection: u64, ticket: u64, host: &dyn PubSub) {
-        if self.keys.is_empty() {
-            return;
+        if !self.keys.is_empty() {
+            self.register_keys(connection, ticket, host);
         }
+    }
+
+    #[inline(never)]
+    fn register_keys(&self, connection: u64, ticket: u64, host: &dyn PubSub) {
         let keys = self.keys.iter().filter(|key| host.observes_key(key));
         let keys: Vec<&Bytes> = keys.collect();
         if !keys.is_empty() {
@@ -245,8 +251,9 @@ impl ClientTracking {
     }
 
     /// Clears the effect of `CLIENT CACHING` after a command outside a transaction.
+    #[inline]
     pub(crate) fn finish_command(&mut self, name: &[u8]) {
-        if !name.eq_ignore_ascii_case(b"client") {
+        if self.is_overridden && !name.eq_ignore_ascii_case(b"client") {
             self.is_overridden = false;
         }
     }

@@ -114,10 +114,11 @@ impl Connection {
     /// Answers the first commands of the backlog.
     fn complete(&mut self, replies: Vec<Reply>, host: &dyn Host) {
         host.record_run(replies.len());
+        let written = self.write_through(&replies, host);
         let mut index = 0;
-        for mut reply in replies {
+        for mut reply in replies.into_iter().skip(written) {
             let waiting = self.pop_waiting();
-            if waiting.is_read() && waiting.slot.is_none() {
+            if waiting.may_be_split() {
                 reply = self.queue.limit_size(reply);
             }
             // Skip the local commands in between.
@@ -130,6 +131,26 @@ impl Connection {
                 }
             }
         }
+    }
+
+    /// Writes the first replies straight to the output, as far as their commands are at the front of
+    /// the queue and need nothing else from [`Connection::flush`]. Returns their number.
+    fn write_through(&mut self, replies: &[Reply], host: &dyn Host) -> usize {
+        if self.client.has_pending_select() {
+            return 0;
+        }
+        let commands = self.runs.backlog.iter().take_while(|waiting| !waiting.may_be_split());
+        let answers = commands.map(|waiting| waiting.ticket).zip(replies);
+        let written = self.queue.write_through(answers, self.accounting.now());
+        if written == 0 {
+            return 0;
+        }
+        let records = self.queue.iter().map(|item| &item.record);
+        self.accounting.report_run(records.zip(&replies[..written]), &self.client, host);
+        self.queue.discard(written);
+        self.runs.backlog.discard(written);
+        self.trim_arguments();
+        written
     }
 
     /// Handles the final reply to a command outside a run, if others wait for it.

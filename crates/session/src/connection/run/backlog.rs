@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::collections::vec_deque::Iter;
 
-use kontiki_kv::command::run::{self, WEIGHT_MAX};
+use kontiki_kv::command::run::WEIGHT_MAX;
 use kontiki_kv::command::{Parsed, scripts};
 use kontiki_types::{GroupId, Slot};
 
@@ -25,17 +25,18 @@ pub(super) struct Waiting {
     pub(super) ticket: u64,
     /// The size of its arguments.
     pub(super) bytes: usize,
-    /// See [`run::weight`].
+    /// See [`kontiki_kv::command::run::weight`].
     pub(super) weight: usize,
 }
 
 impl Waiting {
-    pub(super) fn new(command: Parsed, slot: Option<Slot>, ticket: u64, bytes: usize) -> Self {
-        Self { weight: run::weight(&command), command, slot, ticket, bytes }
-    }
-
     pub(super) fn is_read(&self) -> bool {
         matches!(self.command, Parsed::Read(_))
+    }
+
+    /// Returns whether the reply may be assembled from those of several groups.
+    pub(super) fn may_be_split(&self) -> bool {
+        self.slot.is_none() && self.is_read()
     }
 
     /// Calls `visit` with the slots that the command declares, at least one.
@@ -47,10 +48,16 @@ impl Waiting {
     }
 
     /// Returns the group that owns all of the command's slots, if there is one, with the first slot.
+    #[inline]
     pub(super) fn owner(&self, routing: &RoutingTable) -> Option<(GroupId, Slot)> {
-        if let Some(slot) = self.slot {
-            return Some((routing.owner(slot)?, slot));
+        match self.slot {
+            Some(slot) => Some((routing.owner(slot)?, slot)),
+            None => self.common_owner(routing),
         }
+    }
+
+    #[inline(never)]
+    fn common_owner(&self, routing: &RoutingTable) -> Option<(GroupId, Slot)> {
         let (mut first, mut is_shared) = (None, true);
         self.each_slot(|slot| {
             let owner = routing.owner(slot);
@@ -94,6 +101,7 @@ impl Backlog {
         self.bytes >= self.bytes_max
     }
 
+    #[inline]
     pub(super) fn push(&mut self, waiting: Waiting) {
         self.bytes += waiting.bytes;
         self.commands.push_back(waiting);
@@ -101,6 +109,12 @@ impl Backlog {
 
     pub(super) fn pop(&mut self) -> Option<Waiting> {
         self.commands.pop_front().inspect(|waiting| self.bytes -= waiting.bytes)
+    }
+
+    /// Removes the first `count` commands.
+    pub(super) fn discard(&mut self, count: usize) {
+        self.bytes -= self.commands.range(..count).map(|waiting| waiting.bytes).sum::<usize>();
+        self.commands.drain(..count);
     }
 
     /// Removes the commands that match `predicate`, and returns their tickets.

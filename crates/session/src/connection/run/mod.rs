@@ -187,10 +187,12 @@ impl Connection {
     }
 
     /// Adds a command whose arguments take `bytes` to the backlog.
+    #[inline(always)]
     pub(crate) fn add_to_backlog(
         &mut self,
-        (command, slot): (Parsed, Option<Slot>),
-        bytes: usize,
+        command: Parsed,
+        slot: Option<Slot>,
+        (bytes, weight): (usize, usize),
         silent: bool,
         host: &dyn Host,
     ) {
@@ -199,7 +201,7 @@ impl Connection {
         let tickets = if is_script || slot.is_none() { TICKETS_PER_TXN } else { 1 };
         let ticket = self.queue.next_ticket();
         self.tracking.track_keys(self.client.id(), ticket, host);
-        self.runs.backlog.push(Waiting::new(command, slot, ticket, bytes));
+        self.runs.backlog.push(Waiting { command, slot, ticket, bytes, weight });
         self.enqueue_weighted(CommandState::Waiting, (tickets, 1), silent);
     }
 

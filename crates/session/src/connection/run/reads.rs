@@ -22,7 +22,8 @@ use crate::types::{Answer, Failure, Target};
 #[derive(Debug)]
 pub(super) struct Reads {
     parts: Vec<Part>,
-    /// The source of each command's reply.
+    length: usize,
+    /// The source of each command's reply, if the run is validated.
     sources: Vec<Source>,
     /// Whether the store has the requests for runs. Otherwise those of a snapshot read are used.
     has_runs: bool,
@@ -40,6 +41,13 @@ struct Part {
     versions: IntoIter<Reply>,
     replies: IntoIter<Reply>,
     failure: Option<Failure>,
+}
+
+impl Part {
+    fn new((group, slot): (GroupId, Slot), reads: Vec<Parsed>) -> Self {
+        let (versions_before, versions, replies, failure) = Default::default();
+        Self { group, slot, reads, versions_before, versions, replies, failure }
+    }
 }
 
 #[derive(Debug)]
@@ -63,21 +71,32 @@ pub(super) struct ReadsResult {
 impl Reads {
     /// Splits reads by group, up to the first that cannot be split.
     pub(super) fn new<'a>(
-        commands: impl ExactSizeIterator<Item = &'a Waiting>,
+        commands: impl ExactSizeIterator<Item = &'a Waiting> + Clone,
         routing: &RoutingTable,
         has_runs: bool,
     ) -> Self {
         let mut run = Self {
             parts: Vec::new(),
-            sources: Vec::with_capacity(commands.len()),
+            length: commands.len(),
+            sources: Vec::new(),
             has_runs,
             is_validated: false,
             is_first_round: false,
         };
+        if has_runs
+            && let Some(owner) = commands.clone().next().and_then(|first| first.owner(routing))
+            && (!routing.is_sharded()
+                || commands.clone().all(|it| it.group(routing) == Some(owner.0)))
+        {
+            run.parts = vec![Part::new(owner, commands.map(|it| it.command.clone()).collect())];
+            return run;
+        }
+        run.sources.reserve_exact(run.length);
         for waiting in commands {
             let Some(source) = run.add(waiting, routing) else { break };
             run.sources.push(source);
         }
+        run.length = run.sources.len();
         run.is_validated = run.parts.len() > 1 || !has_runs && routing.is_sharded();
         run.is_first_round = run.is_validated;
         run
@@ -85,7 +104,7 @@ impl Reads {
 
     /// Returns the number of commands.
     pub(super) fn len(&self) -> usize {
-        self.sources.len()
+        self.length
     }
 
     fn add(&mut self, waiting: &Waiting, routing: &RoutingTable) -> Option<Source> {
@@ -110,19 +129,7 @@ impl Reads {
 
     fn add_to_part(&mut self, (group, slot): (GroupId, Slot), read: Parsed) -> usize {
         let index = self.parts.iter().position(|part| part.group == group).unwrap_or_else(|| {
-            // Unless the run spans groups, the first part takes all reads.
-            let reads =
-                Vec::with_capacity(if self.parts.is_empty() { self.sources.capacity() } else { 0 });
-            let (versions_before, versions, replies, failure) = Default::default();
-            self.parts.push(Part {
-                group,
-                slot,
-                reads,
-                versions_before,
-                versions,
-                replies,
-                failure,
-            });
+            self.parts.push(Part::new((group, slot), Vec::new()));
             self.parts.len() - 1
         });
         self.parts[index].reads.push(read);
@@ -180,13 +187,20 @@ impl Reads {
 
     /// Assembles the replies that are valid in order.
     pub(super) fn finish(mut self) -> ReadsResult {
+        let failures = self.parts.iter().filter_map(|part| Some((part.group, part.failure?)));
+        let failures = failures.collect();
+        if !self.is_validated {
+            // The only part has all the reads.
+            let mut replies = self.parts.pop().map_or_else(Vec::new, |part| part.replies.collect());
+            replies.truncate(self.length);
+            return ReadsResult { replies, has_conflict: false, failures };
+        }
         let (mut replies, mut has_conflict) = (Vec::with_capacity(self.len()), false);
-        let is_validated = self.is_validated;
         for source in self.sources {
             let mut next = |index: usize, keys: usize| {
                 let Part { replies, versions_before, versions, .. } = &mut self.parts[index];
                 let reply = replies.next()?;
-                has_conflict |= is_validated && versions_before.take(keys).ne(versions.take(keys));
+                has_conflict |= versions_before.take(keys).ne(versions.take(keys));
                 Some(reply)
             };
             let reply = match source {
@@ -214,7 +228,6 @@ impl Reads {
                 break;
             }
         }
-        let failures = self.parts.iter().filter_map(|part| Some((part.group, part.failure?)));
-        ReadsResult { replies, has_conflict, failures: failures.collect() }
+        ReadsResult { replies, has_conflict, failures }
     }
 }

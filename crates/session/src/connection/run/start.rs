@@ -1,7 +1,6 @@
 //! The start of a connection's next run.
 
 use kontiki_kv::command::Parsed;
-use kontiki_kv::command::run::WriteRun;
 use kontiki_types::Slot;
 
 use super::RunKind;
@@ -74,8 +73,8 @@ impl Connection {
         requests: &mut Vec<Request>,
     ) {
         self.record_writes(length, routing);
-        let commands = self.runs.backlog.iter().take(length).map(|it| it.command.clone());
-        match self.request_ids.assign(&WriteRun::new(commands.collect()).into(), slot, host) {
+        let commands = self.runs.backlog.iter().take(length).map(|it| &it.command);
+        match self.request_ids.assign_run(commands, slot, host) {
             Ok(write) => {
                 let run = (length, RunKind::Logged(write.seq, slot));
                 self.runs.send(run, [(target(slot, routing), Ask::Write(write))], requests);

@@ -45,7 +45,10 @@ impl WaiterCheck {
         let mut uses: BTreeMap<&Bytes, KeyUse> = BTreeMap::new();
         let mut checked: BTreeMap<GroupId, (Vec<Bytes>, Vec<usize>)> = BTreeMap::new();
         let mut has_script = false;
-        for (position, Waiting { command, .. }) in commands.enumerate() {
+        let may_push =
+            |it: &Waiting| matches!(&it.command, Parsed::Write(write) if write.may_push());
+        let commands = commands.enumerate().skip_while(|(_, waiting)| !may_push(waiting));
+        for (position, Waiting { command, .. }) in commands {
             // Scripts on one key are usually all producers, and must keep their batching.
             let is_script = matches!(command, Parsed::Write(write) if scripts::needs_leader(write));
             if let (Parsed::Write(write), true) = (command, has_script && !is_script) {

@@ -58,6 +58,8 @@ fn first_request_of_a_pipeline() {
         ("INCR a", "one a"),
         ("INCR a; PING; GET a; EVAL x 1 a", "run aaa"),
         ("GET a; GET a", "reads aa"),
+        ("INCR a; MULTI; INCR a; DISCARD; INCR a", "run aa"),
+        ("INCR a; INCR; INCRBY a x; INCR a", "run aa"),
         ("GET a; MGET b a", "versions aa, versions b"),
         ("INCR a; INCR a; INCR b", "run aa"),
         ("INCR a; GET b; MULTI; INCR c; EXEC", "run abc"),
