@@ -13,19 +13,15 @@ Needs: cargo build --release; redis-server and redis-benchmark in PATH.
 
 import argparse
 import random
-import socket
 import statistics
 import threading
 import time
-from collections.abc import Sequence
-from typing import Any
 
 import runner
 from runner import Json, Run
+from runner.client import Client, Command
 from runner.load import redis_benchmark
-from runner.systems import Kontiki, Redis, System, connect
-
-Command = Sequence[object]
+from runner.systems import Kontiki, Redis, System
 
 # A rate limiter that caps the calls per minute.
 LIMITER = """local calls = redis.call('INCR', KEYS[1])
@@ -47,39 +43,6 @@ RATES = {
 
 TYPES = ["hash", "sorted set", "set", "list", "stream"]
 SMALL = 10
-
-
-class Client:
-    """Minimal Redis client that parses only the reply types used here."""
-
-    def __init__(self, port: int) -> None:
-        self.socket = connect(port)
-        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self.replies = self.socket.makefile("rb")
-
-    def send(self, commands: list[Command]) -> None:
-        self.socket.sendall(
-            b"".join(
-                b"*%d\r\n" % len(words)
-                + b"".join(b"$%d\r\n%s\r\n" % (len(word), word) for word in words)
-                for words in ([str(word).encode() for word in command] for command in commands)
-            )
-        )
-
-    def reply(self) -> Any:
-        line = self.replies.readline()
-        kind, rest = line[:1], line[1:-2]
-        if kind == b"-" or not line:
-            raise SystemExit(f"error: {line!r}")
-        if kind == b"$":
-            return None if rest == b"-1" else self.replies.read(int(rest) + 2)[:-2]
-        if kind == b"*":
-            return [self.reply() for _ in range(int(rest))]
-        return rest
-
-    def call(self, *words: object) -> Any:
-        self.send([words])
-        return self.reply()
 
 
 def rates(run: Run, systems: list[System]) -> Json:
@@ -107,10 +70,7 @@ def elements(kind: str, key: str, numbers: range) -> list[Command]:
 
 def fill(client: Client, kind: str, key: str, count: int) -> None:
     for first in range(0, count, 1000):
-        commands = elements(kind, key, range(first, min(count, first + 1000)))
-        client.send(commands)
-        for _ in commands:
-            client.reply()
+        client.pipeline(elements(kind, key, range(first, min(count, first + 1000))))
 
 
 def single(kind: str, key: str, count: int, turn: object) -> list[Command]:

@@ -1,11 +1,12 @@
 #!/usr/bin/env python3
 """Kontiki in three shapes as a ratio to one Redis that syncs every write, in interleaved rounds.
 
-The load comes from redis-benchmark. The baseline of each workload is the faster of Redis and, if
-given, Valkey. Redis Cluster runs the same workloads. etcd runs the plain reads and writes, driven
-by `kontiki bench kv`, which also measures every system's tail latency at a fixed offered load.
+The load comes from redis-benchmark. The baseline of each workload is the faster of Redis and
+Valkey. Redis Cluster runs the same workloads. `kontiki bench kv` drives etcd and Redis Cluster with
+`WAIT 1`, and measures every system's tail latency at a fixed offered load.
 
-Needs: cargo build --release; redis-server, redis-cli, redis-benchmark and etcd in PATH.
+Needs: cargo build --release; redis-server, redis-cli, redis-benchmark, valkey-server (conda-forge
+has it) and etcd in PATH.
 """
 
 import statistics
@@ -17,7 +18,9 @@ from runner.systems import Etcd, Kontiki, RedisCluster, System
 
 
 def latency(run: Run, systems: list[System], reads: bool) -> Json:
-    def measure(reads: bool, system: System) -> Json:
+    def measure(reads: bool, system: System) -> Json | None:
+        if reads and system.wait:
+            return None
         return ratio.plain_load(run, system, reads, run.arguments.seconds, rate=run.arguments.rate)
 
     return {
@@ -30,17 +33,18 @@ def latency(run: Run, systems: list[System], reads: bool) -> Json:
 
 def main() -> None:
     parser = runner.parser(__doc__, "ratio-to-redis")
-    parser.add_argument("--valkey", help="path of a valkey-server to measure too")
+    ratio.add_valkey_flag(parser)
     parser.add_argument("--rate", type=int, default=1000, help="offered operations per second")
     parser.add_argument("--seconds", type=float, default=5.0, help="duration of a latency run")
     with runner.start(parser, "redis-cli", "redis-benchmark") as run:
         systems = ratio.baselines(run)
         for name, nodes, groups in [("1-node", 1, 1), ("1-group", 3, 1), ("3-groups", 3, 3)]:
             systems.append(Kontiki(run, name, "--groups", str(groups), nodes=nodes))
-        systems += [RedisCluster(run), Etcd(run)]
+        cluster = RedisCluster(run)
+        systems += [cluster, cluster.with_wait(), Etcd(run)]
         run.publish(
             setting={name: vars(run.arguments)[name] for name in ("rounds", "rate", "seconds")},
-            versions={system.name: system.version for system in systems[-2:]},
+            versions={system.name: system.version for system in systems},
             latency={kind: latency(run, systems, kind == "reads") for kind in ("writes", "reads")},
             workloads=[ratio.compare(run, systems, load) for load in ratio.WORKLOADS],
         )

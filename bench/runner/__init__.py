@@ -85,9 +85,9 @@ def output(*command: object, timeout: float | None = 900) -> str:
 
 
 def options(**values: object) -> list[str]:
-    """Turns `read_share=1` into `--read-share 1`."""
-    pairs = (("--" + name.replace("_", "-"), str(value)) for name, value in values.items())
-    return [word for pair in pairs for word in pair]
+    """Turns `read_share=1` into `--read-share 1`, and `no_fill=True` into `--no-fill`."""
+    pairs = (("--" + name.replace("_", "-"), value) for name, value in values.items())
+    return [str(word) for pair in pairs for word in pair if word is not True]
 
 
 def rotated(items: Sequence[T], turn: int) -> list[T]:

@@ -1,5 +1,6 @@
 """Throughput as a ratio to one Redis that syncs every write."""
 
+import argparse
 import statistics
 import sys
 from functools import partial
@@ -9,8 +10,11 @@ from . import Json, Run, interleave
 from .load import bench_kv, redis_benchmark
 from .systems import Redis, System
 
+KEYS = 50_000
 SET = ("SET", "k:__rand_int__", "x" * 128)
 GET = ("GET", "k:__rand_int__")
+ZADD = ("ZADD", "z", "__rand_int__", "m__rand_int__")
+MSET = ("MSET", *("m:__rand_int__", "v") * 4)
 LIMITER = (
     "local n = redis.call('incr', KEYS[1]) "
     "if n == 1 then redis.call('expire', KEYS[1], 60) end return n"
@@ -30,24 +34,27 @@ WORKLOADS = [
     Workload("`SET`, pipelines of 16", 64, 16, 160_000, SET),
     Workload("`GET`", 64, 1, 80_000, GET),
     Workload("`GET`, pipelines of 16", 64, 16, 400_000, GET),
-    Workload(
-        "`ZADD` on one large key", 64, 1, 25_000, ("ZADD", "z", "__rand_int__", "m__rand_int__")
-    ),
+    Workload("`ZADD` on one large key", 64, 1, 25_000, ZADD),
     Workload("a rate limiter's script", 64, 1, 20_000, ("EVAL", LIMITER, "1", "r:__rand_int__")),
+    Workload("`MSET` of four keys", 64, 1, 20_000, MSET),
     Workload("`SET`, one client", 1, 1, 1_500, SET),
     Workload("`GET`, one client", 1, 1, 6_000, GET),
 ]
 
 
+def add_valkey_flag(flags: argparse.ArgumentParser) -> None:
+    flags.add_argument("--valkey", default="valkey-server", help="Valkey's server; empty omits it")
+
+
 def baselines(run: Run) -> list[System]:
-    """Starts Redis and, if given, Valkey."""
+    """Starts Redis and, unless it is omitted, Valkey."""
     valkey = run.arguments.valkey
     return [Redis(run), Redis(run, "valkey", valkey)] if valkey else [Redis(run)]
 
 
 def plain_load(run: Run, system: System, reads: bool, seconds: float, **flags: object) -> Json:
     """Runs `kontiki bench kv` against the leader, and fails on any error."""
-    flags |= {"read_share": int(reads), "keys": 2000, "warm_up": 0.3}
+    flags = {"read_share": int(reads), "keys": 2000, "warm_up": 0.3, "wait": system.wait, **flags}
     report = bench_kv(run, system.target, [system.leader()], seconds, **flags)
     if report["errors"]:
         raise SystemExit(f"error: {system.name}: {report['first_error']}")
@@ -62,11 +69,19 @@ def throughput(run: Run, workload: Workload, system: System) -> float | None:
             return None
         report = plain_load(run, system, command == GET, 2, clients=clients, pipeline=depth)
         return float(report["ops_per_second"])
+    if system.wait:
+        # redis-benchmark cannot send `WAIT`. `kontiki bench kv` sends one per write, which would
+        # be unfair to a pipeline, where one at the end suffices.
+        if command != SET or depth > 1:
+            return None
+        report = plain_load(run, system, False, 2, clients=clients, keys=KEYS)
+        return float(report["ops_per_second"])
     if system.target == "redis-cluster":
         # redis-benchmark gives each client one master, and replaces the tag with one of its slots.
-        key = 3 if command[0] == "EVAL" else 1
-        command = ("--cluster", *command[:key], "{tag}" + command[key], *command[key + 1 :])
-    return redis_benchmark(system.leader(), clients, requests, "-P", depth, *command, keys=50_000)
+        keys = {"EVAL": [3], "MSET": [1, 3, 5, 7]}.get(command[0], [1])
+        tagged = ("{tag}" + word if at in keys else word for at, word in enumerate(command))
+        command = ("--cluster", *tagged)
+    return redis_benchmark(system.leader(), clients, requests, "-P", depth, *command, keys=KEYS)
 
 
 def compare(run: Run, systems: list[System], load: Workload) -> Json:

@@ -1,16 +1,18 @@
 """The systems under test, on loopback. Each starts when it is created, and stops with its run."""
 
 import contextlib
+import copy
 import json
 import os
 import signal
 import socket
 import subprocess
+import sys
 import time
 import urllib.request
 from collections.abc import Callable, Sequence
 
-from . import CommandFailed, Json, Run, options, output, require
+from . import ROOT, CommandFailed, Json, Run, options, output, require
 
 START_TIMEOUT = 30.0
 STOP_TIMEOUT = 10.0
@@ -49,6 +51,8 @@ class System:
     ports: list[int]
     version: str
     metrics_ports: Sequence[int] = ()
+    # The number of replicas that its clients `WAIT` for after each write.
+    wait = 0
 
     def __init__(self, run: Run, name: str, program: str) -> None:
         require(program)
@@ -66,14 +70,14 @@ class System:
         self.processes.append(process)
         return process
 
-    def wait_until(self, ready: Callable[[], object]) -> None:
+    def wait_until(self, ready: Callable[[], object], interval: float = 0.05) -> None:
         deadline = time.monotonic() + START_TIMEOUT
         errors = OSError, ValueError, LookupError, CommandFailed, subprocess.TimeoutExpired
         while time.monotonic() < deadline:
             with contextlib.suppress(*errors):
                 if ready():
                     return
-            time.sleep(0.05)
+            time.sleep(interval)
         raise SystemExit(f"error: {self.name} did not start; its logs are in {self.directory}")
 
     def stop(self) -> None:
@@ -93,6 +97,15 @@ class System:
 
     def pids(self) -> list[int]:
         return [process.pid for process in self.processes]
+
+
+def start_proxy(round_trip_ms: float, system: System, targets: list[int]) -> list[int]:
+    """Starts a delay proxy as a process of `system`. Returns its port for each target."""
+    ports = free_ports(len(targets))
+    routes = [f"{port}={target}" for port, target in zip(ports, targets, strict=True)]
+    system.spawn(sys.executable, f"{ROOT}/bench/delay-proxy.py", str(round_trip_ms / 2), *routes)
+    system.wait_until(lambda: connect(ports[-1]))
+    return ports
 
 
 class Redis(System):
@@ -129,6 +142,12 @@ class RedisCluster(Redis):
         output("redis-cli", "--cluster", *create, timeout=60)
         self.wait_until(lambda: self.count("cluster_state:ok", "CLUSTER", "INFO") == 6)
         self.wait_until(lambda: self.count("master_link_status:up", "INFO", "replication") == 3)
+
+    def with_wait(self) -> "RedisCluster":
+        """Returns the same servers as a system whose clients wait for one replica."""
+        waiting = copy.copy(self)
+        waiting.name, waiting.wait = f"{self.name}-wait-1", 1
+        return waiting
 
     def count(self, text: str, *command: str) -> int:
         """Counts the nodes whose reply contains `text`."""
@@ -171,17 +190,27 @@ class Etcd(System):
 
 
 class Kontiki(System):
-    """A Kontiki cluster. It defaults to one Raft group, like etcd."""
+    """A Kontiki cluster. It defaults to one Raft group, like etcd.
+
+    With a `proxy`, the nodes start without `kontiki up`. `launcher` precedes each command line.
+    """
 
     target = "kontiki"
 
     def __init__(
-        self, run: Run, name: str, *extra: str, nodes: int = 3, proxy: Proxy | None = None
+        self,
+        run: Run,
+        name: str,
+        *extra: str,
+        nodes: int = 3,
+        proxy: Proxy | None = None,
+        binary: str | None = None,
+        launcher: Sequence[str] = (),
     ) -> None:
-        super().__init__(run, name, run.kontiki)
-        self.binary = run.kontiki
+        self.binary = binary or run.kontiki
+        super().__init__(run, name, self.binary)
         self.version = output(self.binary, "--version").split()[1]
-        self.ports = free_ports(nodes, (0, 100, 200))
+        self.ports = free_ports(nodes, (0, 100, 160, 200))
         self.metrics_ports = [port + 200 for port in self.ports]
         self.admin = address(self.ports[0] + 100)
         if "--groups" not in extra:
@@ -192,10 +221,10 @@ class Kontiki(System):
                 own = options(id=node, dir=self.directory / f"node-{node}", listen=address(port))
                 own += options(advertise_grpc=proxied[node])
                 peers = [f"--peer={peer}={proxied[peer]}" for peer in proxied if peer != node]
-                self.spawn(self.binary, "node", "--bootstrap", *own, *peers, *extra)
+                self.spawn(*launcher, self.binary, "node", "--bootstrap", *own, *peers, *extra)
         else:
             own = options(nodes=nodes, dir=self.directory / "data", base_port=self.ports[0] - 1)
-            self.spawn(self.binary, "up", *own, *extra)
+            self.spawn(*launcher, self.binary, "up", *own, *extra)
         self.wait_until(lambda: self.leader() and all(n["alive"] for n in self.status()["nodes"]))
 
     def status(self) -> Json:

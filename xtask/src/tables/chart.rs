@@ -4,57 +4,60 @@ use serde_json::Value;
 use std::fmt::Write as _;
 
 /// Each system's name in the results, its title and its colour.
-const SYSTEMS: [(&str, &str, &str); 3] = [
+const SYSTEMS: [(&str, &str, &str); 5] = [
     ("3-groups", "Kontiki, default", "#1f77d0"),
+    ("redis-cluster-wait-1", "Redis Cluster, WAIT 1", "#57606a"),
     ("etcd", "etcd", "#d98324"),
     ("redis-cluster", "Redis Cluster (can lose writes)", "#9aa3ad"),
+    ("valkey", "one Valkey", "#3a9d6e"),
 ];
 
 const WIDTH: usize = 720;
 /// The left edge of the bars.
 const LEFT: usize = 190;
 /// The top of the first bar, below the legend.
-const TOP: usize = 56;
+const TOP: usize = 76;
+const LEGEND_COLUMNS: usize = 3;
 /// The length of the longest bar.
 const BAR_LENGTH_MAX: f64 = 480.0;
 const BAR_HEIGHT: usize = 12;
-const ROW_HEIGHT: usize = (SYSTEMS.len() + 1) * BAR_HEIGHT;
 
 /// Renders the results of `bench/ratio-to-redis.py`.
 pub fn render(results: &Value) -> String {
     let workloads = results["workloads"].as_array().map_or(&[][..], Vec::as_slice);
     let ratios = |workload: &Value| SYSTEMS.map(|(system, ..)| workload["ratios"][system].as_f64());
     let scale = BAR_LENGTH_MAX / workloads.iter().flat_map(ratios).flatten().fold(1.0, f64::max);
-    let height = TOP + workloads.len() * ROW_HEIGHT;
+    let row_height = |workload| (ratios(workload).iter().flatten().count() + 1) * BAR_HEIGHT;
+    let height = TOP + workloads.iter().map(row_height).sum::<usize>();
     let one = LEFT as f64 + scale;
     // The background is opaque, so that the chart reads the same on light and dark pages.
     let mut out = format!(
         r##"<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {height}" width="{WIDTH}" font-family="sans-serif" font-size="13" fill="#24292f">
-<title>Throughput as a ratio to one Redis that syncs every write</title>
+<title>Throughput as a ratio to the faster of Redis and Valkey, each syncing every write</title>
 <rect width="100%" height="100%" rx="6" fill="#fff"/>
 <path d="M{one:.0} {} V{}" stroke="#57606a" stroke-dasharray="3 3"/>
-<text x="{one:.0}" y="{}" text-anchor="middle" font-size="11">one Redis</text>
+<text x="{one:.0}" y="{}" text-anchor="end" font-size="11">the faster of one Redis and one Valkey</text>
 "##,
         TOP - 6,
         height - 6,
         TOP - 10,
     );
-    let mut x = LEFT;
-    for (_, title, colour) in SYSTEMS {
-        let _ = writeln!(out, r#"<rect x="{x}" y="12" width="12" height="12" fill="{colour}"/>"#);
-        let _ = writeln!(out, r#"<text x="{}" y="23">{title}</text>"#, x + 17);
-        x += 40 + 7 * title.len();
+    for (at, (_, title, colour)) in SYSTEMS.iter().enumerate() {
+        let (x, y) = (LEFT + at % LEGEND_COLUMNS * 230, 12 + at / LEGEND_COLUMNS * 20);
+        let _ = writeln!(out, r#"<rect x="{x}" y="{y}" width="12" height="12" fill="{colour}"/>"#);
+        let _ = writeln!(out, r#"<text x="{}" y="{}">{title}</text>"#, x + 17, y + 11);
     }
-    for (row, workload) in workloads.iter().enumerate() {
-        let top = TOP + row * ROW_HEIGHT;
+    let mut top = TOP;
+    for workload in workloads {
         let name = workload["name"].as_str().unwrap_or_default().replace('`', "");
-        let (x, y) = (LEFT - 10, top + 22);
+        let (x, y) = (LEFT - 10, top + row_height(workload) / 2 - 2);
         let _ = writeln!(out, r#"<text x="{x}" y="{y}" text-anchor="end">{name}</text>"#);
         let bars = ratios(workload).into_iter().zip(SYSTEMS);
         let bars = bars.filter_map(|(ratio, (.., colour))| Some((ratio?, colour)));
         for (at, (ratio, colour)) in bars.enumerate() {
             out += &bar(top + at * BAR_HEIGHT, ratio * scale, colour, ratio);
         }
+        top += row_height(workload);
     }
     out + "</svg>\n"
 }
@@ -80,8 +83,8 @@ mod tests {
         let ratios = json!({"3-groups": 0.5, "redis-cluster": 2.0});
         let chart = render(&json!({"workloads": [{"name": "`SET`", "ratios": ratios}]}));
         assert!(chart.contains(">SET<"), "{chart}");
-        assert!(chart.contains(r#"y="56" width="120""#), "{chart}");
-        assert!(chart.contains(r#"y="68" width="480""#), "{chart}");
-        assert!(!chart.contains(r#"y="80""#), "{chart}");
+        assert!(chart.contains(r#"y="76" width="120""#), "{chart}");
+        assert!(chart.contains(r#"y="88" width="480""#), "{chart}");
+        assert!(!chart.contains(r#"y="100""#), "{chart}");
     }
 }

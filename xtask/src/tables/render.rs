@@ -29,37 +29,48 @@ pub fn table(root: &Path, name: &str) -> Result<String> {
     }
 }
 
+/// The systems of `ratio-to-redis.py`: their names in the results, and their titles.
+const SYSTEMS: [(&str, &str); 8] = [
+    ("1-node", "1 node"),
+    ("1-group", "3 nodes, 1 group"),
+    ("3-groups", "**3 nodes, 3 groups (default)**"),
+    ("redis", "Redis"),
+    ("valkey", "Valkey"),
+    ("redis-cluster", "Redis Cluster"),
+    ("redis-cluster-wait-1", "Redis Cluster, `WAIT 1`"),
+    ("etcd", "etcd"),
+];
+
 /// Renders throughput as ratios to the baseline, and then latency, with a column per system.
 fn ratio_to_redis(results: &Value) -> String {
-    const SYSTEMS: [&str; 6] = ["redis", "1-node", "1-group", "3-groups", "redis-cluster", "etcd"];
-    const TITLES: &str = "1 node | 3 nodes, 1 group | **3 nodes, 3 groups (default)** | Redis Cluster | etcd |\n\
-         |---|---:|---:|---:|---:|---:|---:|\n";
-    let mut out = format!("| throughput | baseline, ops/s | {TITLES}");
+    let titles = SYSTEMS.map(|(_, title)| title).join(" | ");
+    let header = format!("{titles} |\n|---|{}", "---:|".repeat(SYSTEMS.len()));
+    let systems = SYSTEMS.map(|(system, _)| system);
+    let mut out = format!("| throughput | baseline, ops/s | {header}---:|\n");
     for workload in results["workloads"].as_array().into_iter().flatten() {
-        let ratios = SYSTEMS.map(|system| format_number(&workload["ratios"][system], 1.0, 2));
+        let ratios = systems.map(|system| format_number(&workload["ratios"][system], 1.0, 2));
         let (name, baseline) =
             (text(&workload["name"]), format_number(&workload["baseline"], 1.0, 0));
-        let _ = writeln!(out, "| {name} | {baseline} | {} |", ratios[1..].join(" | "));
+        let _ = writeln!(out, "| {name} | {baseline} | {} |", ratios.join(" | "));
     }
     let setting = &results["setting"];
-    let _ = write!(
-        out,
-        "\n| ms at {} ops/s | Redis | {TITLES}",
-        format_number(&setting["rate"], 1.0, 0)
-    );
+    let _ = writeln!(out, "\n| ms at {} ops/s | {header}", format_number(&setting["rate"], 1.0, 0));
     for kind in ["writes", "reads"] {
         for (figure, title) in [("p50_us", "p50"), ("p99_us", "p99"), ("p999_us", "p99.9")] {
             let millis = |system| format_number(&results["latency"][kind][system][figure], 1e-3, 2);
-            let _ = writeln!(out, "| {kind}, {title} | {} |", SYSTEMS.map(millis).join(" | "));
+            let _ = writeln!(out, "| {kind}, {title} | {} |", systems.map(millis).join(" | "));
         }
     }
+    let valkey =
+        results["versions"]["valkey"].as_str().map(|version| format!(", Valkey {version}"));
     out + &format!(
         "\n`python3 bench/ratio-to-redis.py`: medians of {} interleaved rounds, latency runs of {} s; \
-         etcd {}, Redis {}; {}\n",
+         etcd {}, Redis {}{}; {}\n",
         setting["rounds"],
         setting["seconds"],
         text(&results["versions"]["etcd"]),
         text(&results["versions"]["redis-cluster"]),
+        valkey.unwrap_or_default(),
         format_servers(results),
     )
 }
