@@ -1,0 +1,129 @@
+#!/usr/bin/env python3
+"""User-space instructions per command, counted by callgrind. Fails if one exceeds its limit.
+
+The load comes from redis-benchmark: 64 clients, 50,000 existing keys of 128 B, and a sorted set of
+as many members. Callgrind slows the node down, which would inflate whatever a clock triggers. So
+the slow log, retries and consistency checks are off, and heartbeats are rare. Batches are larger
+than at full speed, and no flush is included. The limits are for x86-64.
+
+Needs: cargo build --release; valgrind, cc and redis-benchmark in PATH.
+"""
+
+import re
+import statistics
+from concurrent.futures import ThreadPoolExecutor
+
+import runner
+from runner import ROOT, Run, output
+from runner.client import Client
+from runner.load import redis_benchmark
+from runner.ratio import GET, KEYS, SET, ZADD, Workload
+from runner.systems import Kontiki
+
+# Its keys outlive the run, so that no expiry is counted.
+LIMITER = (
+    "local n=redis.call('incr',KEYS[1]) if n==1 then redis.call('expire',KEYS[1],6000) end return n"
+)
+SCRIPT = ("EVAL", LIMITER, "1", "r:__rand_int__")
+
+# The limits by the number of nodes. Of three nodes, a follower is counted.
+LIMITS = {
+    1: {
+        Workload("pipelined `SET`", 64, 16, 20_480, SET): 9_500,
+        Workload("pipelined `GET`", 64, 16, 20_480, GET): 5_000,
+        Workload("`ZADD` on one large key", 64, 1, 6_400, ZADD): 35_000,
+        Workload("a rate limiter's script", 64, 1, 3_200, SCRIPT): 80_000,
+    },
+    3: {Workload("pipelined `SET`, on a follower", 64, 16, 20_480, SET): 5_500},
+}
+
+CONFIG = """\
+memory = "4GiB"
+election-timeout = "4500ms"
+heartbeat = "1500ms"
+write-deadline = "60s"
+request-timeout = "25s"
+retry-after = "20s"
+check-interval = "1h"
+"""
+
+# Keeps glibc from using `rep movsb` and `rep stosb`, of which callgrind counts every byte.
+TUNABLES = ":".join(f"glibc.cpu.x86_rep_{name}_threshold={10**9}" for name in ("movsb", "stosb"))
+
+
+class Profiled(Kontiki):
+    """One group under callgrind, with its data loaded."""
+
+    def __init__(self, run: Run, name: str, nodes: int) -> None:
+        config, clock = run.directory / "config.toml", run.directory.resolve() / "slow-clock.so"
+        config.write_text(CONFIG)
+        output("cc", "-O2", "-shared", "-fPIC", ROOT / "bench/slow-clock.c", "-o", clock)
+        launcher = ["env", f"GLIBC_TUNABLES={TUNABLES}", f"LD_PRELOAD={clock}"]
+        launcher += ["valgrind", "-q", "--tool=callgrind", "--trace-children=yes"]
+        launcher += ["--instr-atstart=no", f"--callgrind-out-file={run.directory / name}/out.%p"]
+        super().__init__(run, name, "--config", str(config), nodes=nodes, launcher=launcher)
+        self.port = self.leader()
+        pids = self.pids()
+        leader = pids.pop(self.ports.index(self.port))
+        # The last one is counted. The leader's speed determines the size of a follower's batches.
+        self.instrumented = [leader, *pids[:1]]
+        self.fill()
+        self.control("instrumentation", "on")
+
+    def fill(self) -> None:
+        client = Client(self.port)
+        client.call("CONFIG", "SET", "slowlog-log-slower-than", 10**9)
+        for first in range(0, KEYS, 500):
+            client.pipeline([("SET", f"k:{n:012}", SET[2]) for n in range(first, first + 500)])
+        for first in range(0, KEYS, 100):
+            members = ((n * 7919 % KEYS, f"m{n:012}") for n in range(first, first + 100))
+            client.call("ZADD", "z", *(word for member in members for word in member))
+
+    def control(self, *words: str) -> None:
+        """Sends a command to callgrind, once all nodes have applied their logs."""
+        if len(self.ports) > 1:
+            for port in self.ports:
+                Client(port).call("DBSIZE")
+        with ThreadPoolExecutor() as pool:
+            list(pool.map(lambda pid: output("vgdb", f"--pid={pid}", *words), self.instrumented))
+
+    def count(self, workload: Workload) -> float:
+        """Returns the instructions per command, after a warm-up."""
+        _, clients, depth, requests, command = workload
+        for load in (1, 64), (clients, 8 * clients), (clients, requests):
+            self.control("zero")
+            redis_benchmark(self.port, *load, "-P", depth, *command, keys=KEYS)
+        self.control("dump")
+        if self.leader() != self.port:
+            raise SystemExit("error: the leader changed during the measurement")
+        [dump] = self.directory.glob(f"out.{self.instrumented[-1]}.*")
+        total = re.search(rb"^totals: ([1-9]\d*)$", dump.read_bytes(), re.MULTILINE)
+        if not total:
+            raise SystemExit(f"error: no instruction count in {dump}")
+        dump.unlink()
+        return int(total[1]) / requests
+
+
+def main() -> None:
+    parser = runner.parser(__doc__)
+    parser.set_defaults(rounds=1)
+    exceeded = []
+    with runner.start(parser, "valgrind", "vgdb", "cc", "redis-benchmark") as run:
+        print("| instructions per command | counted | limit |\n|---|---:|---:|")
+        for nodes, limits in LIMITS.items():
+            rounds = []
+            for turn in range(run.rounds):
+                cluster = Profiled(run, f"{nodes}-nodes-{turn}", nodes)
+                rounds.append({workload: cluster.count(workload) for workload in limits})
+                run.close()
+            for workload, limit in limits.items():
+                count = round(statistics.median(counts[workload] for counts in rounds))
+                print(f"| {workload.name} | {count:,} | {limit:,} |", flush=True)
+                if count > limit:
+                    exceeded.append(workload.name)
+    if exceeded:
+        raise SystemExit(f"error: above the limit: {'; '.join(exceeded)}")
+
+
+if __name__ == "__main__":
+    main()
