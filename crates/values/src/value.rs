@@ -248,16 +248,23 @@ impl Row {
 
     /// Emits the page writes that [`Value::into_pages`] has deferred.
     pub fn write_pages(&mut self, put: Put<'_>) {
-        let Self::Held(held) = self else { return };
+        self.write_pages_beyond(0, put);
+    }
+
+    /// Like [`Row::write_pages`], but leaves up to `pages_max` pages dirty, and returns their number.
+    pub fn write_pages_beyond(&mut self, pages_max: usize, put: Put<'_>) -> usize {
+        let Self::Held(held) = self else { return 0 };
         let mut collection = held.collection.copied();
-        let mut number = 0;
+        let (mut number, mut pages) = (0, 0);
         if let Some(unshared) = Arc::get_mut(&mut collection) {
             unshared.each_tree(&mut |tree| {
-                tree.write(&mut |change| put(page_number(number, change.page), change));
+                let mut put = |change: PageChange| put(page_number(number, change.page), change);
+                pages += tree.write_beyond(pages_max.saturating_sub(pages), &mut put);
                 number += 1;
             });
         }
         *self = Self::Held(Arc::new(Held { header: held.header, collection }));
+        pages
     }
 
     /// Returns the row's header.
@@ -353,8 +360,8 @@ impl Value {
     /// Otherwise all pages are written, under the new generation `edition`. A value that needs no
     /// pages is returned unchanged.
     ///
-    /// With `may_defer`, the writes are deferred to [`Row::write_pages`] unless pages were
-    /// allocated or freed.
+    /// With `may_defer`, only pages that are allocated or freed are emitted, and all contents are
+    /// deferred to [`Row::write_pages`].
     pub fn into_pages(
         self,
         (slot, known): (Slot, Option<PageLocation>),
@@ -375,18 +382,16 @@ impl Value {
             unshared.each_tree(&mut |tree| known = tree.location().map(|(_, at)| at).or(known));
         }
         let (mut trees, mut has_pages, mut is_known) = (0, false, known.is_some());
-        let mut is_deferred = may_defer;
         unshared.each_tree(&mut |tree| {
             trees += 1;
             has_pages |= tree.location().is_some();
             is_known &= tree.location() == known.map(|location| (slot, location));
-            is_deferred &= tree.has_same_pages();
         });
         // A small collection stays in one row, unless its trees already have pages.
         if trees == 0 || !has_pages && unshared.bytes() <= UNPAGED_BYTES_MAX {
             return unpaged(Self::Held(collection));
         }
-        is_deferred &= is_known;
+        let is_deferred = may_defer && is_known;
         let keeps_generation = is_known || injected(InjectedBug::LifeServesTwice);
         let generation =
             known.filter(|_| keeps_generation).map_or(edition, |location| location.generation);
@@ -395,7 +400,7 @@ impl Value {
         unshared.each_tree(&mut |tree| {
             let mut put = |change: PageChange| put(page_number(number, change.page), change);
             match is_known {
-                true if is_deferred => {}
+                true if is_deferred => tree.allocate(&mut put),
                 true => tree.write(&mut put),
                 false => tree.write_whole(&mut put),
             }

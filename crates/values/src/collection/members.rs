@@ -345,6 +345,10 @@ impl<V: MemberValue> Stored for Element<V> {
 }
 
 impl<V> Element<V> {
+    fn compare(&self, hash: u64, name: &[u8]) -> std::cmp::Ordering {
+        self.hash.cmp(&hash).then_with(|| self.name[..].cmp(name))
+    }
+
     fn pair(&self) -> (&Blob, &V) {
         (&self.name, &self.value)
     }
@@ -384,7 +388,7 @@ impl<V: MemberValue> LargeMap<V> {
     /// Returns the index of `name`, or its insertion point as an error.
     fn find(&self, name: &[u8]) -> Result<usize, usize> {
         let hash = name_hash(name);
-        let is_before = |element: &Element<V>| (element.hash, &element.name[..]) < (hash, name);
+        let is_before = |element: &Element<V>| element.compare(hash, name).is_lt();
         let at = self.tree.partition_point_at(hash, is_before);
         match self.tree.get(at) {
             Some(element) if *element.name == *name => Ok(at),
@@ -393,8 +397,9 @@ impl<V: MemberValue> LargeMap<V> {
     }
 
     pub(super) fn get(&self, name: &[u8]) -> Option<&V> {
-        let at = self.find(name).ok()?;
-        self.tree.get(at).map(|element| &element.value)
+        let hash = name_hash(name);
+        let element = self.tree.last_before(hash, |it| it.compare(hash, name).is_le())?;
+        (*element.name == *name).then_some(&element.value)
     }
 
     /// Like [`Members::insert`], for a name and value that own their buffers.

@@ -25,7 +25,7 @@ use kontiki_types::Slot;
 use kontiki_types::injection::{InjectedBug, injected};
 
 use super::tree::link::{Link, LoadNode, NodeRef};
-use super::tree::page_mark::PageMark;
+use super::tree::page_mark::{PageMark, Unwritten};
 use super::tree::{Child, Node, Rank, Tree, WIDTH};
 pub use super::tree::{PageLocation, TreeItem};
 use crate::BadBytes;
@@ -70,6 +70,20 @@ pub trait Paged {
 
     /// Emits the pages that have changed since the last write.
     fn write(&mut self, put: &mut dyn FnMut(PageChange));
+
+    /// Emits the pages that were allocated or freed, whose numbers must not depend on when the
+    /// others are written.
+    fn allocate(&mut self, put: &mut dyn FnMut(PageChange)) {
+        self.write(put);
+    }
+
+    /// After [`Paged::allocate`], emits dirty pages until at most `pages_max` remain, and returns
+    /// their number.
+    fn write_beyond(&mut self, pages_max: usize, put: &mut dyn FnMut(PageChange)) -> usize {
+        let _ = pages_max;
+        self.write(put);
+        0
+    }
 
     /// Emits all nodes as new pages.
     fn write_whole(&mut self, put: &mut dyn FnMut(PageChange));
@@ -124,11 +138,42 @@ impl<T: Stored> Child<T> {
     /// the tree would otherwise mistake its own dirty pages for clean. That copy may be the source
     /// of a `COPY`, or the value that a rollback restores.
     fn unshare_dirty(&mut self) {
-        if self.mark.is_dirty()
-            && matches!(&**self.node.get(), Node::Inner(_))
-            && let Node::Inner(children) = self.node.make_mut()
-        {
-            children.iter_mut().for_each(Self::unshare_dirty);
+        if self.mark.is_dirty() {
+            self.children_mut().iter_mut().for_each(Self::unshare_dirty);
+        }
+    }
+
+    /// Unshares an interior node, and returns its children. A leaf stays shared.
+    fn children_mut(&mut self) -> &mut [Self] {
+        match matches!(&**self.node.get(), Node::Inner(_)).then(|| self.node.make_mut()) {
+            Some(Node::Inner(children)) => children,
+            _ => &mut [],
+        }
+    }
+
+    /// Numbers and emits the new nodes of this subtree, in the order of [`Child::write`]. They stay
+    /// dirty.
+    fn allocate(&mut self, next: &mut u64, put: &mut dyn FnMut(PageChange)) {
+        if !self.mark.has_new() {
+            return;
+        }
+        self.children_mut().iter_mut().for_each(|child| child.allocate(next, put));
+        let page = self.mark.page().unwrap_or_else(|| {
+            put(PageChange { page: *next, node: Some(self.node.get().clone()), is_new: true });
+            std::mem::replace(next, *next + 1)
+        });
+        self.mark = PageMark::dirty(page);
+    }
+
+    /// Writes the first `count` dirty nodes of this subtree, and subtracts their number from it.
+    fn write_first(&mut self, count: &mut usize, next: &mut u64, put: &mut dyn FnMut(PageChange)) {
+        if *count == 0 || !self.mark.is_dirty() {
+            return;
+        }
+        self.children_mut().iter_mut().for_each(|child| child.write_first(count, next, put));
+        if *count > 0 {
+            *count -= 1;
+            self.write(false, next, put);
         }
     }
 
@@ -170,19 +215,35 @@ impl<T: Stored> Paged for Tree<T> {
     }
 
     fn has_same_pages(&self) -> bool {
-        !self.has_new_nodes && self.freed_pages.is_empty()
+        !self.unwritten.has_new_nodes && self.unwritten.freed_pages.is_empty()
     }
 
     fn write(&mut self, put: &mut dyn FnMut(PageChange)) {
-        self.has_new_nodes = false;
-        for page in std::mem::take(&mut self.freed_pages) {
-            if injected(InjectedBug::GonePageStays) {
-                break;
-            }
-            put(PageChange { page, node: None, is_new: false });
-        }
+        self.delete_freed_pages(put);
+        self.unwritten = Unwritten::default();
         self.root.unshare_dirty();
         self.root.write(false, &mut self.next_page, put);
+    }
+
+    fn allocate(&mut self, put: &mut dyn FnMut(PageChange)) {
+        if self.has_same_pages() {
+            return;
+        }
+        self.delete_freed_pages(put);
+        let first = self.next_page;
+        self.root.allocate(&mut self.next_page, put);
+        self.unwritten.has_new_nodes = false;
+        self.unwritten.dirty_pages += (self.next_page - first) as usize;
+    }
+
+    fn write_beyond(&mut self, pages_max: usize, put: &mut dyn FnMut(PageChange)) -> usize {
+        if pages_max == 0 {
+            self.write(put);
+        }
+        let mut excess = self.unwritten.dirty_pages.saturating_sub(pages_max);
+        self.unwritten.dirty_pages -= excess;
+        self.root.write_first(&mut excess, &mut self.next_page, put);
+        self.unwritten.dirty_pages.max(self.root.mark.is_dirty().into())
     }
 
     fn write_whole(&mut self, put: &mut dyn FnMut(PageChange)) {
@@ -190,8 +251,7 @@ impl<T: Stored> Paged for Tree<T> {
             // Rebuild the tree, because its shape may depend on what this replica had in memory.
             *self = self.iter().cloned().collect();
         }
-        self.freed_pages.clear();
-        self.has_new_nodes = false;
+        self.unwritten = Unwritten::default();
         self.next_page = self.root.max_page() + 1;
         self.root.unshare_dirty();
         self.root.write(true, &mut self.next_page, put);
@@ -211,6 +271,15 @@ impl<T: Stored> Paged for Tree<T> {
 }
 
 impl<T: Stored> Tree<T> {
+    fn delete_freed_pages(&mut self, put: &mut dyn FnMut(PageChange)) {
+        for page in std::mem::take(&mut self.unwritten.freed_pages) {
+            if injected(InjectedBug::GonePageStays) {
+                break;
+            }
+            put(PageChange { page, node: None, is_new: false });
+        }
+    }
+
     /// Appends the root reference that [`Pages::tree`] reads.
     pub(super) fn put_root(&self, out: &mut Vec<u8>) {
         self.root.put(out);
@@ -273,14 +342,7 @@ impl Pages {
         let root = Child::from_ref(node_ref, node);
         let next_page = cursor.varint()?;
         let location = Some(self.location);
-        Ok(Tree {
-            root,
-            location,
-            next_page,
-            freed_pages: Vec::new(),
-            has_new_nodes: false,
-            is_loaded,
-        })
+        Ok(Tree { root, location, next_page, unwritten: Unwritten::default(), is_loaded })
     }
 
     /// Fails if a preloaded page is not referenced by any tree.
@@ -383,6 +445,52 @@ impl<T> Child<T> {
             node,
             mark: PageMark::clean(node_ref.page),
             rank: Rank::default(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::collection::sorted_set::Scored;
+    use crate::hash64;
+
+    fn recorder(pages: &mut BTreeMap<u64, Vec<u8>>) -> impl FnMut(PageChange) {
+        |PageChange { page, node, is_new }| {
+            assert_eq!(pages.remove(&page).is_none(), is_new);
+            if let Some(node) = node {
+                node.put(pages.entry(page).or_default());
+            }
+        }
+    }
+
+    /// Replicas write at different times, and earlier releases did so after each allocation.
+    #[test]
+    fn pages_do_not_depend_on_when_they_are_written() {
+        let (mut eager, mut lazy) = (Tree::<Scored>::default(), Tree::<Scored>::default());
+        let (mut eager_pages, mut lazy_pages) = (BTreeMap::new(), BTreeMap::new());
+        eager.write_whole(&mut recorder(&mut eager_pages));
+        lazy.write_whole(&mut recorder(&mut lazy_pages));
+        let mut draws = (0..).map(|seed| hash64(seed, b"") as usize);
+        let mut below = |end: usize| draws.next().unwrap() % end;
+        for step in 0..900 {
+            for _ in 0..below(40) {
+                let at = below(eager.len() + 1);
+                if below(800) > step {
+                    let item = Scored { score: step as f64, name: (&Bytes::new()).into() };
+                    eager.insert(at, item.clone());
+                    lazy.insert(at, item);
+                } else {
+                    assert_eq!(eager.remove(at), lazy.remove(at));
+                }
+            }
+            eager.write(&mut recorder(&mut eager_pages));
+            lazy.allocate(&mut recorder(&mut lazy_pages));
+            assert!(eager_pages.keys().eq(lazy_pages.keys()), "step {step}");
+            let pages_max = below(150);
+            let dirty = lazy.write_beyond(pages_max, &mut recorder(&mut lazy_pages));
+            let outdated = eager_pages.iter().zip(&lazy_pages).filter(|(a, b)| a != b).count();
+            assert!(outdated <= dirty && dirty <= pages_max, "step {step}");
         }
     }
 }

@@ -54,8 +54,9 @@ impl<T: Clone> Link<T> {
 
     /// Returns the node for modification, cloning it first if it is shared.
     pub(in crate::collection) fn make_mut(&mut self) -> &mut Node<T> {
-        let loaded = Arc::clone(self.get());
-        *self = Self::Loaded(loaded);
+        if let Self::Lazy(_) = self {
+            *self = Self::Loaded(Arc::clone(self.get()));
+        }
         match self {
             Self::Loaded(node) => Arc::make_mut(node),
             Self::Lazy(_) => unreachable!("the node was just loaded"),

@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use kontiki_types::Slot;
 use link::Link;
-use page_mark::PageMark;
+use page_mark::{PageMark, Unwritten};
 
 /// The maximum number of entries per node.
 pub(super) const WIDTH: usize = 32;
@@ -57,10 +57,7 @@ pub struct Tree<T> {
     pub(super) location: Option<(Slot, PageLocation)>,
     /// The next page number to allocate.
     pub(super) next_page: u64,
-    /// The pages of removed nodes, to be deleted.
-    pub(super) freed_pages: Vec<u64>,
-    /// Whether nodes were created since the pages were last written.
-    pub(super) has_new_nodes: bool,
+    pub(super) unwritten: Unwritten,
     /// Whether all nodes are loaded, or `None` if the tree was never loaded lazily.
     pub(super) is_loaded: Option<Arc<AtomicBool>>,
 }
@@ -119,8 +116,7 @@ impl<T> Tree<T> {
             root,
             location: None,
             next_page: 0,
-            freed_pages: Vec::new(),
-            has_new_nodes: true,
+            unwritten: Unwritten { has_new_nodes: true, ..Unwritten::default() },
             is_loaded: None,
         }
     }
@@ -149,12 +145,21 @@ impl<T: TreeItem> Tree<T> {
     /// Like `partition_point`, but uses the cached ranks. `is_before` must hold for all items below
     /// `rank`, and for none above it.
     pub(crate) fn partition_point_at(&self, rank: u64, is_before: impl Fn(&T) -> bool) -> usize {
-        let is_left = |child: &Child<T>| match child.rank().cmp(&rank) {
-            Less => true,
-            Greater => false,
-            Equal => child.node.get().first().is_some_and(&is_before),
-        };
-        self.search(is_left, &is_before)
+        self.search(|child| child.starts_before(rank, &is_before), &is_before)
+    }
+
+    /// Returns the item before [`Tree::partition_point_at`], without computing its index.
+    pub(crate) fn last_before(&self, rank: u64, is_before: impl Fn(&T) -> bool) -> Option<&T> {
+        let mut node = self.root.node.get();
+        loop {
+            match &**node {
+                Node::Leaf(items) => return items[..items.partition_point(is_before)].last(),
+                Node::Inner(children) => {
+                    let end = children.partition_point(|it| it.starts_before(rank, &is_before));
+                    node = children[..end].last()?.node.get();
+                }
+            }
+        }
     }
 
     /// Descends to the partition point. `is_left` returns whether a child's first item precedes it.
@@ -211,8 +216,9 @@ impl<T: TreeItem> Tree<T> {
         inserts: bool,
         edit: impl FnOnce(&mut Vec<T>, usize) -> R,
     ) -> R {
-        let has_new_nodes = &mut self.has_new_nodes;
-        let (result, right) = self.root.update(|node| node.edit(at, inserts, edit, has_new_nodes));
+        let (result, right) = self
+            .root
+            .update(&mut self.unwritten, |node, unwritten| node.edit(at, inserts, edit, unwritten));
         if let Some(right) = right {
             let left = std::mem::take(&mut self.root);
             self.root = Child::from_node(Node::Inner(vec![left, right]));
@@ -222,8 +228,8 @@ impl<T: TreeItem> Tree<T> {
 
     /// Removes the item at `at`.
     pub(crate) fn remove(&mut self, at: usize) -> Option<T> {
-        let freed_pages = &mut self.freed_pages;
-        let item = self.root.update(|node| node.remove(at, freed_pages));
+        let item =
+            self.root.update(&mut self.unwritten, |node, unwritten| node.remove(at, unwritten));
         // Collapse the root while it has at most one child.
         while let Node::Inner(children) = &**self.root.node.get() {
             let only = match children.as_slice() {
@@ -231,7 +237,7 @@ impl<T: TreeItem> Tree<T> {
                 [only] => only.clone(),
                 _ => break,
             };
-            self.freed_pages.extend(self.root.mark.page());
+            self.unwritten.free(&self.root.mark);
             self.root = only;
         }
         item
@@ -270,21 +276,41 @@ impl<T: TreeItem> Child<T> {
         Self { count, node: Link::Loaded(Arc::new(node)), mark: PageMark::default(), rank }
     }
 
+    #[inline]
     fn rank(&self) -> u64 {
-        let cached = self.rank.get();
-        if cached != Rank::UNKNOWN {
-            return cached;
+        match self.rank.get() {
+            Rank::UNKNOWN => self.compute_rank(),
+            cached => cached,
         }
+    }
+
+    #[cold]
+    fn compute_rank(&self) -> u64 {
         let rank = self.node.get().first().map_or(Rank::UNKNOWN, TreeItem::rank);
         self.rank.0.store(rank, Ordering::Relaxed);
         rank
     }
 
-    fn update<R>(&mut self, change: impl FnOnce(&mut Node<T>) -> R) -> R {
+    /// Returns whether `is_before` holds for the first item; see [`Tree::partition_point_at`].
+    #[inline]
+    fn starts_before(&self, rank: u64, is_before: impl Fn(&T) -> bool) -> bool {
+        match self.rank().cmp(&rank) {
+            Less => true,
+            Greater => false,
+            Equal => self.node.get().first().is_some_and(is_before),
+        }
+    }
+
+    fn update<R>(
+        &mut self,
+        unwritten: &mut Unwritten,
+        change: impl FnOnce(&mut Node<T>, &mut Unwritten) -> R,
+    ) -> R {
         let node = self.node.make_mut();
-        let result = change(node);
+        let result = change(node, unwritten);
         (self.count, self.rank) = (node.count(), node.rank());
-        self.mark.mark_dirty();
+        unwritten.dirty_pages += usize::from(!self.mark.is_dirty());
+        self.mark.mark_dirty(unwritten.has_new_nodes);
         result
     }
 
@@ -366,19 +392,19 @@ impl<T: TreeItem> Node<T> {
     }
 
     /// Edits the leaf that contains index `at`. If this node splits, also returns its new right
-    /// sibling. Sets `has_new_nodes` if any node was created.
+    /// sibling.
     fn edit<R>(
         &mut self,
         at: usize,
         inserts: bool,
         edit: impl FnOnce(&mut Vec<T>, usize) -> R,
-        has_new_nodes: &mut bool,
+        unwritten: &mut Unwritten,
     ) -> (R, Option<Child<T>>) {
         match self {
             Self::Leaf(items) => {
                 let result = edit(items, at);
                 let right = split(items, at).or_else(|| split_oversized(items));
-                *has_new_nodes |= right.is_some();
+                unwritten.has_new_nodes |= right.is_some();
                 (result, right.map(|items| Child::from_node(Self::Leaf(items))))
             }
             Self::Inner(children) => {
@@ -386,8 +412,9 @@ impl<T: TreeItem> Node<T> {
                 let before = usize::from(inserts && at > 0);
                 let (index, offset) = locate_child(children, at - before);
                 let offset = offset + before;
-                let (result, sibling) =
-                    children[index].update(|node| node.edit(offset, inserts, edit, has_new_nodes));
+                let (result, sibling) = children[index].update(unwritten, |node, unwritten| {
+                    node.edit(offset, inserts, edit, unwritten)
+                });
                 let right = sibling.and_then(|sibling| {
                     children.insert(index + 1, sibling);
                     split(children, index + 1)
@@ -397,17 +424,18 @@ impl<T: TreeItem> Node<T> {
         }
     }
 
-    /// Removes the item at `at`, and adds the pages of removed nodes to `freed_pages`.
-    fn remove(&mut self, at: usize, freed_pages: &mut Vec<u64>) -> Option<T> {
+    /// Removes the item at `at`.
+    fn remove(&mut self, at: usize, unwritten: &mut Unwritten) -> Option<T> {
         match self {
             Self::Leaf(items) => (at < items.len()).then(|| items.remove(at)),
             Self::Inner(children) => {
                 let (index, offset) = locate_child(children, at);
-                let item = children[index].update(|node| node.remove(offset, freed_pages));
+                let item = children[index]
+                    .update(unwritten, |node, unwritten| node.remove(offset, unwritten));
                 if children[index].count == 0 {
-                    freed_pages.extend(children.remove(index).mark.page());
+                    unwritten.free(&children.remove(index).mark);
                 } else if children[index].node.get().is_underfull() {
-                    merge_siblings(children, index, freed_pages);
+                    merge_siblings(children, index, unwritten);
                 }
                 item
             }
@@ -453,7 +481,7 @@ fn split_oversized<T: TreeItem>(items: &mut Vec<T>) -> Option<Vec<T>> {
 fn merge_siblings<T: TreeItem>(
     children: &mut Vec<Child<T>>,
     index: usize,
-    freed_pages: &mut Vec<u64>,
+    unwritten: &mut Unwritten,
 ) {
     let left = index.min(children.len().saturating_sub(2));
     let Some([left_child, right_child]) = children.get_mut(left..left + 2) else { return };
@@ -465,8 +493,8 @@ fn merge_siblings<T: TreeItem>(
         return;
     }
     let right = std::mem::take(right_child);
-    freed_pages.extend(right.mark.page());
-    left_child.update(|node| match (node, right.node.into_node()) {
+    unwritten.free(&right.mark);
+    left_child.update(unwritten, |node, _| match (node, right.node.into_node()) {
         (Node::Leaf(items), Node::Leaf(others)) => items.extend(others),
         (Node::Inner(children), Node::Inner(others)) => children.extend(others),
         _ => unreachable!("siblings have the same height"),
