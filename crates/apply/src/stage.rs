@@ -477,11 +477,21 @@ impl<E: Engine, D: Disk> Stage<E, D> {
         Ok(())
     }
 
+    /// Commits a group's changes to its store; see [`Machine::commit`].
+    ///
+    /// # Errors
+    /// Fails if the state cannot be written.
+    pub fn commit(&mut self, group: GroupId) -> Result<(), StageError> {
+        let result = self.machines.get_mut(group).map_or(Ok(()), Machine::commit);
+        result.map_err(|error| StageError::from_machine_error(group, &error))
+    }
+
     fn build_snapshot(
-        &self,
+        &mut self,
         group: GroupId,
         outputs: &mut Outputs<E, D>,
     ) -> Result<(), StageError> {
+        self.commit(group)?;
         let export = self.machines.get(group).map(Machine::export).transpose();
         match (export, self.members.get(&group)) {
             (Ok(Some(export)), Some(members)) => {

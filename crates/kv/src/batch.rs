@@ -8,8 +8,7 @@ mod dirty_keys;
 mod pages;
 mod script_cache;
 
-use std::cell::{Cell, RefCell};
-use std::sync::Arc;
+use std::cell::Cell;
 
 use bytes::Bytes;
 use kontiki_types::{ClusterVersion, Index, LogTime, SLOTS, Slot};
@@ -24,7 +23,6 @@ use crate::state::expiry_stats::Expiring;
 use crate::state::export_cache::ExportCache;
 use crate::state::lookup_stats::Lookups;
 use crate::state::overlay::{Merged, Overlay};
-use crate::state::pages::materialize;
 use crate::state::scan::KeyScanner;
 use crate::state::slots::Slots;
 use crate::state::watch_markers::Marker;
@@ -38,11 +36,11 @@ use kontiki_commands::notifications::Events;
 use kontiki_commands::{Access, AccessMut, EventClass, Lookup, Meter, Record, Used};
 use kontiki_values::checksum::hash64;
 use kontiki_values::collection::pages::PageLocation;
+use kontiki_values::layer::KeyedRow;
 use kontiki_values::layout::{self, Header};
 use kontiki_values::page_key::PageKey;
 use kontiki_values::position::ScanPosition;
-use kontiki_values::value::PagedValue;
-use kontiki_values::{BadBytes, PageRows, PatchedString, Row, Store, Value, sizes};
+use kontiki_values::{BadBytes, PatchedString, Store, Value, sizes};
 
 /// Flag set in the version of a key that has expired but is not deleted yet. It makes the version
 /// differ from every version that the key had before, whether live or absent.
@@ -64,9 +62,6 @@ pub(crate) struct Batch<'a, S> {
     pub(crate) index: Index,
     /// The time that commands observe: log time, or the time of their speculative execution.
     pub(crate) now: LogTime,
-    /// The row last read from the store, cached because commands read a value before they modify
-    /// it.
-    pub(crate) last_read: &'a RefCell<LastRead>,
     pub(crate) export_cache: &'a mut ExportCache,
     pub(crate) locks: &'a Locks,
     pub(crate) lookups: &'a Lookups,
@@ -92,24 +87,8 @@ pub(crate) struct Batch<'a, S> {
     pub(crate) error: Cell<Option<MachineError>>,
 }
 
-/// A single-row read cache, which also caches misses.
-#[derive(Debug, Default)]
-pub(crate) struct LastRead {
-    key: Vec<u8>,
-    row: Option<Row>,
-}
-
-impl LastRead {
-    /// Invalidates the cache. Must be called whenever the store changes.
-    pub(crate) fn clear(&mut self) {
-        // The empty key matches no row.
-        self.key.clear();
-        self.row = None;
-    }
-}
-
 /// A row with its decoded header.
-type HeaderAndRow = (Header, Row);
+type HeaderAndRow = (Header, KeyedRow);
 
 impl<S: Store> Batch<'_, S> {
     /// Returns the key's row in the live incarnation, even if it has expired.
@@ -119,10 +98,7 @@ impl<S: Store> Batch<'_, S> {
         }
         let incarnation = self.tables.slots.get(position.slot()).incarnation;
         let row_key = layout::data(position, incarnation, key);
-        let row = match self.overlay.get(&row_key) {
-            Some(changed) => changed.clone(),
-            None => self.read_store(&row_key),
-        }?;
+        let row = self.check(self.merged().keyed(&row_key)).filter(|row| !row.is_tombstone())?;
         let header = self.check(row.header())?;
         Some((header, row))
     }
@@ -134,8 +110,9 @@ impl<S: Store> Batch<'_, S> {
         // Entries of earlier versions must be charged as they were then.
         let extent =
             if self.cluster_version < ClusterVersion::FOURTH { Extent::Whole } else { extent };
-        let found = row.and_then(|(header, row)| {
-            extent.read(key, header, &self.decode_row(position, key, row)?, self.meter)
+        let found = row.and_then(|(header, mut row)| {
+            self.check(self.merged().decode(&header, &mut row))?;
+            extent.read(key, header, &row, self.meter)
         });
         if found.is_some() && self.key_usage.is_some() {
             // As in Redis, a write command accesses its keys even if it changes nothing.
@@ -161,42 +138,8 @@ impl<S: Store> Batch<'_, S> {
         self.row(position, key).map(|(header, _)| header)
     }
 
-    fn read_store(&self, key: &[u8]) -> Option<Row> {
-        let mut last = self.last_read.borrow_mut();
-        if last.key != key {
-            last.row = self.check(self.store.get(key)).flatten();
-            last.key.clear();
-            last.key.extend_from_slice(key);
-        }
-        last.row.clone()
-    }
-
-    /// Decodes a row into the in-memory form that commands operate on, and caches the result.
-    fn decode_row(&self, position: ScanPosition, key: &[u8], row: Row) -> Option<Row> {
-        let incarnation = self.tables.slots.get(position.slot()).incarnation;
-        let rows = Merged { store: self.store, overlay: self.overlay };
-        let slot_incarnation = (position.slot(), incarnation);
-        let decoded = materialize(&rows, slot_incarnation, &row, |home| {
-            self.page_rows(slot_incarnation, home)
-        });
-        let Some(decoded) = self.check(decoded)? else { return Some(row) };
-        let row_key = layout::data(position, incarnation, key);
-        if self.overlay.get(&row_key).is_none() {
-            self.store.unfolded(&row_key, &decoded);
-            self.last_read.borrow_mut().row = Some(decoded.clone());
-        }
-        Some(decoded)
-    }
-
-    /// Returns a handle for loading pages lazily, or `None` if the collection has uncommitted page
-    /// changes.
-    fn page_rows(
-        &self,
-        (slot, incarnation): (Slot, u64),
-        home: PageLocation,
-    ) -> Option<Arc<dyn PageRows>> {
-        let (from, to) = layout::pages_of(slot, incarnation, home.generation);
-        if self.overlay.has_changes_in(&from, &to) { None } else { self.store.page_rows() }
+    fn merged(&self) -> Merged<'_, S> {
+        Merged { store: self.store, overlay: self.overlay }
     }
 
     pub(crate) fn check<T>(&self, result: Result<T, impl Into<MachineError>>) -> Option<T> {
@@ -227,7 +170,7 @@ impl<S: Store> Batch<'_, S> {
 
     fn scanner(&self) -> KeyScanner<'_, Merged<'_, S>> {
         KeyScanner {
-            rows: Merged { store: self.store, overlay: self.overlay },
+            rows: self.merged(),
             slots: &self.tables.slots,
             now: self.now,
             generation: self.tables.generation,
@@ -239,15 +182,14 @@ impl<S: Store> Batch<'_, S> {
     /// Writes a new version of a key over `old`, and updates the slot table, expiry index and
     /// counters.
     ///
-    /// `row` builds the new row from its row key and version, and returns whether page writes were
-    /// deferred.
+    /// `row` builds the new row from its row key and version.
     fn write(
         &mut self,
         position: ScanPosition,
         key: &[u8],
         expires: Option<LogTime>,
         old: Option<Header>,
-        row: impl FnOnce(&mut Self, &[u8], u64) -> (Row, bool),
+        row: impl FnOnce(&mut Self, &[u8], u64) -> KeyedRow,
     ) {
         let slot = position.slot();
         match old {
@@ -284,20 +226,12 @@ impl<S: Store> Batch<'_, S> {
                 *self.next_due = expires.0.min(*self.next_due);
             }
         }
-        let row_key = Bytes::copy_from_slice(&layout::data(position, incarnation, key));
-        let (row, is_deferred) = row(self, &row_key, version);
+        let row_key = layout::data(position, incarnation, key);
+        let row = row(self, &row_key, version);
         if self.tables.slots.sizes.is_some() {
-            self.update_size_totals(
-                &row_key,
-                (slot, incarnation),
-                old_size,
-                sizes::key_size(key, &row),
-            );
+            self.update_size_totals(&row_key, (slot, incarnation), old_size, key_size(key, &row));
         }
-        match is_deferred {
-            true => self.overlay.put_deferred(row_key, row),
-            false => self.overlay.put(row_key, row),
-        }
+        self.overlay.set(row);
     }
 
     /// Records an access to the key, for LRU and LFU eviction.
@@ -313,7 +247,7 @@ impl<S: Store> Batch<'_, S> {
             return 0;
         }
         let row = self.row(position, key);
-        row.and_then(|(_, row)| self.check(sizes::key_size(key, &row))).unwrap_or_default()
+        row.and_then(|(_, row)| self.check(key_size(key, &row))).unwrap_or_default()
     }
 
     /// Updates the size totals for a key whose size changes from `old_size` to `new_size`.
@@ -351,7 +285,7 @@ impl<S: Store> Batch<'_, S> {
         self.tables.slots.record_delete(slot);
         self.remove_expiry(expiry, slot, incarnation, key);
         self.update_key_counts((slot, incarnation), key, -1, 0);
-        self.overlay.delete(Bytes::copy_from_slice(&row_key));
+        self.overlay.delete(&*row_key);
     }
 
     fn remove_expiry(&mut self, expiry: Option<LogTime>, slot: Slot, incarnation: u64, key: &[u8]) {
@@ -492,13 +426,11 @@ impl<S: Store> AccessMut for Batch<'_, S> {
         let expires = expires.map(|at| at.max(LogTime(1)));
         let old_home = old.and_then(|old| old.location);
         self.write(position, key, expires, old, |batch, row_key, version| {
-            let of = (position.slot(), row_key);
-            let PagedValue { value, location: home, is_deferred } =
-                batch.put_pages(of, value, old_home, version);
-            (
-                Row::of(Header { kind: value.kind(), expires, version, location: home }, &value),
-                is_deferred,
-            )
+            let (value, location) = match (value, old_home) {
+                (value @ (Value::String(_) | Value::Form(..)), None) => (value, None),
+                (value, _) => batch.put_pages((position.slot(), row_key), value, old_home, version),
+            };
+            KeyedRow::of(row_key, Header { kind: value.kind(), expires, version, location }, &value)
         });
     }
 
@@ -511,10 +443,14 @@ impl<S: Store> AccessMut for Batch<'_, S> {
         let record = self.get(key)?;
         if let Value::Held(_) = record.value {
             let position = ScanPosition::of(key);
+            // A migrating slot's running checksum needs the old row when the new one is written.
+            if self.is_tracked(position.slot()) {
+                return Some(record);
+            }
             let incarnation = self.tables.slots.get(position.slot()).incarnation;
             self.borrowed_size = Some(self.size(position, key));
-            let row = self.overlay.take_for_update(&layout::data(position, incarnation, key));
-            self.borrowed_header = row.and_then(|row| self.check(row.header()));
+            self.borrowed_header =
+                self.overlay.take_for_update(&layout::data(position, incarnation, key));
         }
         Some(record)
     }
@@ -524,8 +460,11 @@ impl<S: Store> AccessMut for Batch<'_, S> {
         if let Some(header) = self.borrowed_header.take() {
             let position = ScanPosition::of(key);
             let incarnation = self.tables.slots.get(position.slot()).incarnation;
-            let row_key = Bytes::copy_from_slice(&layout::data(position, incarnation, key));
-            self.overlay.put(row_key, Row::of(header, &value));
+            self.overlay.set(KeyedRow::of(
+                &layout::data(position, incarnation, key),
+                header,
+                &value,
+            ));
         }
     }
 
@@ -534,12 +473,13 @@ impl<S: Store> AccessMut for Batch<'_, S> {
         if let Some((header, row)) = self.row(position, key)
             && !header.is_expired(self.now)
         {
-            if let Some(string) = PatchedString::of(&row.value(header.kind)) {
+            let value = row.value(header.kind);
+            if let Some(string) = PatchedString::of(&value) {
                 return self.put_patched(key, string, expires);
             }
             let expires = expires.map(|at| at.max(LogTime(1)));
-            self.write(position, key, expires, Some(header), |_, _, version| {
-                (row.with(Header { expires, version, ..header }), false)
+            self.write(position, key, expires, Some(header), |_, row_key, version| {
+                KeyedRow::of(row_key, Header { expires, version, ..header }, &value)
             });
         }
     }
@@ -644,6 +584,10 @@ impl<S: Store> AccessMut for Batch<'_, S> {
     }
 }
 
+fn key_size(key: &[u8], row: &KeyedRow) -> Result<u64, BadBytes> {
+    row.to_row().map_or(Ok(0), |row| sizes::key_size(key, &row))
+}
+
 /// The part of a string that a lookup needs.
 #[derive(Clone, Copy)]
 pub(crate) enum Extent {
@@ -654,20 +598,26 @@ pub(crate) enum Extent {
 
 impl Extent {
     /// Converts a live row to a record. Returns `None` if that exceeds the budget.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn read(
         self,
         key: &[u8],
         header: Header,
-        row: &Row,
+        row: &KeyedRow,
         meter: Meter<'_>,
     ) -> Option<Record> {
         let Header { kind, expires, version, .. } = header;
-        let value = match self {
-            Self::Whole => Some(row.value(kind).contiguous()).filter(|it| meter.read(key, it)),
-            Self::Partial => Some(row.value(kind)).filter(|it| meter.read_partial(key, it)),
+        let mut value = row.value(kind);
+        let fits = match self {
+            Self::Whole => {
+                if let Value::Held(_) = value {
+                    value = value.contiguous();
+                }
+                meter.read(key, &value)
+            }
+            Self::Partial => meter.read_partial(key, &value),
         };
-        Some(Record { value: value?, expires, version })
+        fits.then_some(Record { value, expires, version })
     }
 }
 

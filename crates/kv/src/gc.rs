@@ -9,11 +9,11 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use kontiki_types::Slot;
 use kontiki_types::injection::{InjectedBug, injected};
-use kontiki_values::{Row, layout};
+use kontiki_values::{Row, Store, layout};
 
 use crate::MachineError;
 use crate::state::delta_log::Tables;
-use crate::state::overlay::{Overlay, Rows};
+use crate::state::overlay::{Merged, Overlay, Rows};
 use crate::state::scan::ReadPacer;
 
 /// The base number of rows deleted per commit. Each entry in the commit adds [`PER_ENTRY`].
@@ -74,12 +74,11 @@ impl GarbageCollector {
         self.slots.is_empty() && !self.has_old_expiries
     }
 
-    /// Deletes up to `limit` dead rows. `rows` must include every write before the last flush, so
-    /// the current batch's overlay must be empty.
+    /// Deletes up to `limit` dead rows.
     pub(crate) fn collect(
         &mut self,
         limit: usize,
-        rows: &impl Rows,
+        store: &impl Store,
         tables: &mut Tables,
         overlay: &mut Overlay,
     ) -> Result<(), MachineError> {
@@ -91,8 +90,8 @@ impl GarbageCollector {
             }
             let batch_size = remaining.min(pacer.rows());
             let chunk = match self.next_slot_range(tables) {
-                Some(range) => self.collect_data(range, batch_size, rows, tables, overlay)?,
-                None => self.collect_expiries(batch_size, rows, tables, overlay)?,
+                Some(range) => self.collect_data(range, batch_size, store, tables, overlay)?,
+                None => self.collect_expiries(batch_size, store, tables, overlay)?,
             };
             pacer.observe(&chunk);
             remaining -= chunk.len();
@@ -125,7 +124,7 @@ impl GarbageCollector {
         &mut self,
         (first, last): (Slot, Slot),
         limit: usize,
-        rows: &impl Rows,
+        store: &impl Store,
         tables: &mut Tables,
         overlay: &mut Overlay,
     ) -> Result<Vec<(Bytes, Row)>, MachineError> {
@@ -135,11 +134,12 @@ impl GarbageCollector {
             true => layout::data_slot_end(last),
             false => layout::data_before(last, tables.slots.get(last).incarnation).1,
         };
-        let chunk = rows.range(self.cursor.as_ref().unwrap_or(&start), &end, limit)?;
+        let chunk =
+            Merged { store, overlay }.range(self.cursor.as_ref().unwrap_or(&start), &end, limit)?;
         for (key, _) in &chunk {
             let (slot, incarnation, _) = layout::read_data_key(key)?;
             if ignores_incarnation || incarnation < tables.slots.get(slot).incarnation {
-                overlay.delete(key.clone());
+                overlay.delete(key);
                 tables.slots.mark_swept(slot, incarnation);
                 self.deleted += 1;
                 self.cursor = Some(layout::successor(key));
@@ -168,14 +168,15 @@ impl GarbageCollector {
     fn collect_expiries(
         &mut self,
         limit: usize,
-        rows: &impl Rows,
+        store: &impl Store,
         tables: &Tables,
         overlay: &mut Overlay,
     ) -> Result<Vec<(Bytes, Row)>, MachineError> {
         let (start, end) = layout::expiry_before_generation(tables.generation);
-        let chunk = rows.range(self.cursor.as_ref().unwrap_or(&start), &end, limit)?;
+        let chunk =
+            Merged { store, overlay }.range(self.cursor.as_ref().unwrap_or(&start), &end, limit)?;
         self.deleted += chunk.len() as u64;
-        chunk.iter().for_each(|(key, _)| overlay.delete(key.clone()));
+        chunk.iter().for_each(|(key, _)| overlay.delete(key));
         self.has_old_expiries = chunk.len() == limit;
         self.cursor =
             chunk.last().filter(|_| self.has_old_expiries).map(|(last, _)| layout::successor(last));

@@ -19,7 +19,7 @@
 //! - The logical state (keys with their values, expiries and versions, slots, completion records,
 //!   log time) is a function of the log prefix alone. It does not depend on batching, restarts or
 //!   snapshots. [`Machine::state_hash`] covers exactly this state.
-//! - A store commit atomically contains all effects of a batch and its applied index.
+//! - A store commit atomically contains all effects of some entries and their applied index.
 //! - A write takes effect at most once. A retry gets the same reply while the completion record is
 //!   live, and is rejected afterwards, never executed again (rule "exactly once").
 //! - Log time never decreases, and a key is never visible once log time has reached its expiry.

@@ -14,12 +14,14 @@ mod register;
 mod run;
 mod savepoint;
 mod write;
+mod write_back;
 
 use checkpoint::EntryProgress;
 use evict::EvictionState;
 pub use offload::{Asked, OffloadedRead};
 pub use register::Register;
 pub(crate) use write::Completed;
+use write_back::WriteBack;
 
 use std::cell::{Cell, RefCell};
 
@@ -35,10 +37,10 @@ use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClusterVersion, Index, LogId, LogTime, Slot};
 use kontiki_values::layout::{self, read_cluster_version};
 use kontiki_values::position::ScanPosition;
-use kontiki_values::{BadBytes, Reply, Row, Store, WriteSet};
+use kontiki_values::{BadBytes, Reply, Row, Store};
 use smallvec::SmallVec;
 
-use crate::batch::{Batch, LastRead, PageGcCursor};
+use crate::batch::{Batch, PageGcCursor};
 use crate::expiry::{self, first_expiry};
 use crate::gc::{self, GarbageCollector};
 use crate::locks::Locks;
@@ -70,15 +72,17 @@ pub struct Machine<S> {
     expiry_cursor: ExpiryCursor,
     /// See [`Machine::effective_scripts`].
     effective_scripts: Vec<Index>,
+    /// The payload that [`Machine::takes_long`] has decoded last, kept for its commit.
+    decoded_effects: RefCell<Option<(Bytes, kontiki_commands::ScriptEffects)>>,
     /// A lower bound on the earliest expiry in the expiry index, or `u64::MAX` if it is empty.
     next_due: u64,
     /// The earliest expiry that `next_due` has passed because its key was locked, frozen or staged.
     /// A restarted replica has not passed it, and both must count keys alike.
     first_skipped: u64,
-    /// The uncommitted row changes. Empty between calls, as is `changes`.
     pub(crate) overlay: Overlay,
-    changes: WriteSet,
-    last_read: RefCell<LastRead>,
+    /// The last applied entry, which the store may not have yet.
+    applied: LogId,
+    write_back: WriteBack,
     scratch: Vec<u8>,
     /// The slot ownership component. Without one, the machine serves every slot.
     ownership: Option<Box<dyn SlotOwnership>>,
@@ -133,7 +137,10 @@ impl<S: Store> Machine<S> {
         if next_due == u64::MAX {
             tables.slots.expiry_totals.reset();
         }
+        let mut overlay = Overlay::new(store.row_hasher());
+        overlay.report_usage(&store, 0);
         Ok(Self {
+            applied: store.applied(),
             store,
             cluster_version: cluster_version.unwrap_or_default(),
             tables,
@@ -142,11 +149,11 @@ impl<S: Store> Machine<S> {
             page_gc_cursor: None,
             expiry_cursor: ExpiryCursor::default(),
             effective_scripts: Vec::new(),
+            decoded_effects: RefCell::default(),
             next_due,
             first_skipped: u64::MAX,
-            overlay: Overlay::default(),
-            changes: WriteSet::new(),
-            last_read: RefCell::default(),
+            overlay,
+            write_back: WriteBack::default(),
             scratch: Vec::new(),
             ownership: None,
             factory: None,
@@ -183,7 +190,8 @@ impl<S: Store> Machine<S> {
         mut self,
         restore: impl FnOnce(Option<Bytes>) -> Result<Box<dyn SlotOwnership>, BadBytes>,
     ) -> Result<Self, MachineError> {
-        self.ownership = Some(restore(self.store.get(&layout::OWNERSHIP)?.map(Row::into_bytes))?);
+        self.ownership =
+            Some(restore(self.merged().get(&layout::OWNERSHIP)?.map(Row::into_bytes))?);
         Ok(self)
     }
 
@@ -197,7 +205,7 @@ impl<S: Store> Machine<S> {
         mut self,
         factory: Box<dyn OwnershipFactory>,
     ) -> Result<Self, MachineError> {
-        let state = self.store.get(&layout::OWNERSHIP)?.map(Row::into_bytes);
+        let state = self.merged().get(&layout::OWNERSHIP)?.map(Row::into_bytes);
         self.ownership = state.map(|state| factory.restore(&state)).transpose()?;
         self.factory = Some(factory);
         Ok(self)
@@ -218,8 +226,8 @@ impl<S: Store> Machine<S> {
         if !machine.is_new || machine.applied() != LogId::ZERO {
             return Err(BadBytes::new("cannot bootstrap a group in a non-empty store").into());
         }
-        machine.overlay.put(Bytes::from_static(&layout::OWNERSHIP), ownership.to_bytes());
-        machine.commit(LogTime(0), begins_after)?;
+        machine.overlay.put(layout::OWNERSHIP, ownership.to_bytes());
+        machine.commit_at(begins_after)?;
         Ok(machine.into_store())
     }
 
@@ -244,7 +252,7 @@ impl<S: Store> Machine<S> {
         self
     }
 
-    /// Applies committed entries, usually in a single store commit, and appends an outcome for each
+    /// Applies committed entries, usually as a single batch, and appends an outcome for each
     /// write.
     ///
     /// A `None` payload is a no-op or a membership change. The entries must be contiguous, and the
@@ -267,7 +275,7 @@ impl<S: Store> Machine<S> {
         Ok(())
     }
 
-    /// Applies as many entries as fit into one commit, at least one, and returns their number. This
+    /// Applies as many entries as fit into one batch, at least one, and returns their number. This
     /// lets a driver deliver the outcomes and serve other groups before it continues.
     ///
     /// # Errors
@@ -292,18 +300,16 @@ impl<S: Store> Machine<S> {
         let outcome_count = outcomes.len();
         let gc_limit = gc::PER_COMMIT + gc::PER_ENTRY * entries.len();
         self.poison_on_error(|machine| {
-            let time = machine.tables.log_time;
             if let Some(key_usage) = &mut machine.eviction.key_usage {
                 key_usage.reserve(machine.tables.slots.keys());
             }
-            // Background work comes first, because it requires an empty overlay.
             if !machine.defers_gc {
                 machine.collect_garbage(gc_limit)?;
                 machine.count_expiry_rows(counts::PER_COMMIT)?;
                 machine.count_sizes(counts::PER_COMMIT)?;
             }
             let count = machine.apply_entries(entries, outcomes)?;
-            machine.commit(time, entries[count - 1].0).map(|()| count)
+            machine.end_batch(entries[count - 1].0).map(|()| count)
         })
         .inspect_err(|_| outcomes.truncate(outcome_count))
     }
@@ -329,9 +335,8 @@ impl<S: Store> Machine<S> {
             return Ok(false);
         }
         self.poison_on_error(|machine| {
-            let time = machine.tables.log_time;
             machine.collect_garbage(GC_STEP_ROWS)?;
-            machine.commit(time, machine.store.applied())?;
+            machine.end_batch(machine.applied)?;
             Ok(!machine.garbage.is_empty())
         })
     }
@@ -457,7 +462,7 @@ impl<S: Store> Machine<S> {
         self.check_usable()?;
         let time = self.tables.log_time.max(now);
         let view = QueryView { expired_by: time, ..self.view(time) };
-        look(&view, self.store.applied().index);
+        look(&view, self.applied.index);
         view.error.take().or_else(|| self.page_failure()).map_or(Ok(()), Err)
     }
 
@@ -470,6 +475,7 @@ impl<S: Store> Machine<S> {
     fn view(&self, clock: LogTime) -> QueryView<'_, S> {
         QueryView {
             store: &self.store,
+            overlay: &self.overlay,
             tables: &self.tables,
             cluster_version: self.cluster_version,
             meter: Meter::UNLIMITED,
@@ -549,12 +555,14 @@ impl<S: Store> Machine<S> {
     fn prefetch_row(&self, key: &[u8]) {
         let position = ScanPosition::of(key);
         let incarnation = self.tables.slots.get(position.slot()).incarnation;
-        self.store.prefetch(&layout::data(position, incarnation, key));
+        if self.overlay.cached(incarnation, key).is_none() {
+            self.store.prefetch(&layout::data(position, incarnation, key));
+        }
     }
 
     /// Returns the log id of the last applied entry.
     pub fn applied(&self) -> LogId {
-        self.store.applied()
+        self.applied
     }
 
     /// Returns the group's cluster version as of the last applied entry.
@@ -575,7 +583,7 @@ impl<S: Store> Machine<S> {
         Some(LogTime(self.next_due)).filter(|due| due.0 != u64::MAX)
     }
 
-    /// Returns the underlying store.
+    /// Returns the underlying store, which lacks the changes that await [`Machine::commit`].
     pub fn store(&self) -> &S {
         &self.store
     }
@@ -594,7 +602,7 @@ impl<S: Store> Machine<S> {
     }
 
     /// Returns the rows as of the entry being applied, including uncommitted changes.
-    fn merged(&self) -> Merged<'_, S> {
+    pub(crate) fn merged(&self) -> Merged<'_, S> {
         Merged { store: &self.store, overlay: &self.overlay }
     }
 
@@ -629,7 +637,7 @@ impl<S: Store> Machine<S> {
         entries: &[(LogId, Option<Bytes>)],
         outcomes: &mut Vec<Outcome>,
     ) -> Result<usize, MachineError> {
-        (self.progress.previous, self.effort) = (self.store.applied(), 0);
+        (self.progress.previous, self.effort) = (self.applied, 0);
         for (count, (id, payload)) in entries.iter().enumerate() {
             // End the batch early once it is large, so that a pipeline cannot accumulate many
             // budgets.
@@ -730,12 +738,14 @@ impl<S: Store> Machine<S> {
         let mut batch = self.batch();
         let result = update(&mut *ownership, time, &mut batch);
         let (error, slots_changed) = (batch.error.take(), batch.slots_changed);
-        self.overlay.put(Bytes::from_static(&layout::OWNERSHIP), ownership.to_bytes());
+        self.overlay.put(layout::OWNERSHIP, ownership.to_bytes());
         self.ownership = Some(ownership);
         self.ownership_index = index;
         let result = result.map_err(|source| MachineError::Entry { index, source })?;
         error.map_or(Ok(()), Err)?;
         if slots_changed {
+            // Imported collections load their pages lazily only from the store.
+            self.write_back.is_forced = true;
             self.garbage.rescan(&self.tables);
         }
         if slots_changed || was_frozen {
@@ -759,7 +769,6 @@ impl<S: Store> Machine<S> {
             meter: Meter::UNLIMITED,
             index: self.current_index,
             now,
-            last_read: &self.last_read,
             export_cache: &mut self.export_cache,
             locks: &self.locks,
             lookups: &self.applied_lookups,
@@ -782,28 +791,11 @@ impl<S: Store> Machine<S> {
         if self.garbage.is_empty() {
             return Ok(());
         }
-        let rows = Stored(&self.store);
-        self.garbage.collect(limit, &rows, &mut self.tables, &mut self.overlay)
+        self.garbage.collect(limit, &self.store, &mut self.tables, &mut self.overlay)
     }
 
     fn put_cluster_version(&mut self) {
-        self.overlay.put(Bytes::from_static(&layout::META), vec![self.cluster_version.get()]);
-    }
-
-    fn commit(&mut self, time_before: LogTime, applied: LogId) -> Result<(), MachineError> {
-        self.page_failure().map_or(Ok(()), Err)?;
-        self.delta_log.finish_batch(&mut self.tables, time_before, &mut self.overlay);
-        if self.is_new {
-            self.put_cluster_version();
-            self.is_new = false;
-        }
-        self.overlay.write_all_pages()?;
-        self.overlay.drain_into(&mut self.changes);
-        self.tables.markers.commit();
-        self.last_read.get_mut().clear();
-        self.store.commit(&mut self.changes, applied)?;
-        self.changes.clear();
-        Ok(())
+        self.overlay.put(layout::META, vec![self.cluster_version.get()]);
     }
 }
 
@@ -823,7 +815,9 @@ fn names_keys(write: &Write) -> bool {
 const GC_STEP_ROWS: usize = 1024;
 
 /// Returns the stored cluster version, or `None` if the store is empty.
-fn stored_cluster_version<S: Store>(store: &S) -> Result<Option<ClusterVersion>, MachineError> {
+pub(crate) fn stored_cluster_version<S: Store>(
+    store: &S,
+) -> Result<Option<ClusterVersion>, MachineError> {
     match store.get(&layout::META)?.map(Row::into_bytes).as_deref() {
         Some(&[_]) if injected(InjectedBug::LevelForgottenAtStart) => {
             Ok(Some(ClusterVersion::FIRST))

@@ -7,6 +7,7 @@ use kontiki_commands::key_usage::AccessTable;
 use kontiki_commands::{Access, Lookup, Meter, Record, Used};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClusterVersion, LogTime, Slot};
+use kontiki_values::layer::KeyedRow;
 use kontiki_values::layout::{self, Header};
 use kontiki_values::page_key::PageKey;
 use kontiki_values::position::ScanPosition;
@@ -17,8 +18,7 @@ use crate::expiry::first_expiry;
 use crate::ownership::first_unserved;
 use crate::state::delta_log::Tables;
 use crate::state::lookup_stats::Lookups;
-use crate::state::overlay::Stored;
-use crate::state::pages::materialize;
+use crate::state::overlay::{Merged, Overlay};
 use crate::state::scan::KeyScanner;
 use crate::state::script_rows;
 use crate::{MachineError, SlotOwnership};
@@ -26,6 +26,7 @@ use crate::{MachineError, SlotOwnership};
 /// A read-only view of the state as of the last applied entry.
 pub(crate) struct QueryView<'a, S> {
     pub(crate) store: &'a S,
+    pub(crate) overlay: &'a Overlay,
     pub(crate) tables: &'a Tables,
     pub(crate) cluster_version: ClusterVersion,
     pub(crate) meter: Meter<'a>,
@@ -46,11 +47,14 @@ pub(crate) struct QueryView<'a, S> {
 }
 
 impl<S: Store> QueryView<'_, S> {
-    fn row(&self, position: ScanPosition, key: &[u8]) -> Option<(Header, Row)> {
-        if PageKey::is_page_key(key) {
-            return None;
-        }
-        let row = self.check(self.store.get(&self.row_key(position, key))).flatten()?;
+    fn merged(&self) -> Merged<'_, S> {
+        Merged { store: self.store, overlay: self.overlay }
+    }
+
+    #[inline(always)]
+    fn row(&self, key: &[u8]) -> Option<(Header, KeyedRow)> {
+        let incarnation = self.tables.slots.incarnation_of(key);
+        let row = self.overlay.cached(incarnation, key).or_else(|| self.load(incarnation, key))?;
         let header = self.check(row.header())?;
         if header.expires.is_some_and(|expires| self.is_expired_by_clock_only(expires.0)) {
             self.needs_tick.set(true);
@@ -69,8 +73,7 @@ impl<S: Store> QueryView<'_, S> {
     }
 
     fn record(&self, key: &[u8], extent: Extent) -> Option<Record> {
-        let position = ScanPosition::of(key);
-        let (header, mut row) = self.row(position, key)?;
+        let (header, mut row) = self.row(key)?;
         let now = match injected(InjectedBug::ExpiryByLocalClock) {
             true => self.clock,
             false => self.expired_by,
@@ -78,26 +81,23 @@ impl<S: Store> QueryView<'_, S> {
         if header.is_expired(now) {
             return None;
         }
-        let slot_incarnation =
-            (position.slot(), self.tables.slots.get(position.slot()).incarnation);
-        if let Some(decoded) =
-            self.check(materialize(&Stored(self.store), slot_incarnation, &row, |_| {
-                self.store.page_rows()
-            }))?
-        {
-            self.store.unfolded(&self.row_key(position, key), &decoded);
-            row = decoded;
-        }
+        self.check(self.merged().decode(&header, &mut row))?;
         extent.read(key, header, &row, self.meter)
     }
 
     /// Returns the expiry in a key's row, even if it has passed.
     pub(crate) fn expiry(&self, key: &[u8]) -> Option<LogTime> {
-        self.row(ScanPosition::of(key), key)?.0.expires
+        self.row(key)?.0.expires
     }
 
-    fn row_key(&self, position: ScanPosition, key: &[u8]) -> layout::DataKey {
-        layout::data(position, self.tables.slots.get(position.slot()).incarnation, key)
+    /// Reads a row that is not in the key table.
+    #[inline(never)]
+    fn load(&self, incarnation: u64, key: &[u8]) -> Option<KeyedRow> {
+        if PageKey::is_page_key(key) {
+            return None;
+        }
+        let row_key = layout::data(ScanPosition::of(key), incarnation, key);
+        self.check(self.merged().keyed(&row_key)).filter(|row| !row.is_tombstone())
     }
 
     /// Returns whether the clock has reached the expiry `expiry`, but log time has not.
@@ -117,8 +117,8 @@ impl<S: Store> QueryView<'_, S> {
 
     /// Returns a keyspace scanner, or `None` if any key has expired only by the clock. The reply is
     /// then discarded.
-    fn scanner(&self) -> Option<KeyScanner<'_, Stored<'_, S>>> {
-        let rows = Stored(self.store);
+    fn scanner(&self) -> Option<KeyScanner<'_, Merged<'_, S>>> {
+        let rows = self.merged();
         let now = self.expired_by.0;
         // Look past keys that have expired by log time but are not deleted yet.
         let next_due = match self.next_due <= now {
@@ -166,11 +166,10 @@ impl<S: Store> Access for QueryView<'_, S> {
     }
 
     fn page(&self, key: &[u8], number: u64) -> Option<Bytes> {
-        let position = ScanPosition::of(key);
-        let generation = self.row(position, key)?.0.location?.generation;
-        let page = PageKey { slot: position.slot(), generation, page: number };
+        let generation = self.row(key)?.0.location?.generation;
+        let page = PageKey { slot: Slot::of(key), generation, page: number };
         let row_key = layout::page(page, self.tables.slots.get(page.slot).incarnation);
-        Some(layout::value(&self.check(self.store.get(&row_key)).flatten()?.to_bytes()))
+        Some(layout::value(&self.check(self.merged().get(&row_key)).flatten()?.to_bytes()))
     }
 
     fn level(&self) -> ClusterVersion {
@@ -202,9 +201,8 @@ impl<S: Store> Access for QueryView<'_, S> {
     }
 
     fn version(&self, key: &[u8]) -> u64 {
-        let position = ScanPosition::of(key);
-        let header = self.row(position, key).map(|(header, _)| header);
-        version(self.tables, self.cluster_version, (position.slot(), key), header, self.expired_by)
+        let header = self.row(key).map(|(header, _)| header);
+        version(self.tables, self.cluster_version, (Slot::of(key), key), header, self.expired_by)
     }
 
     fn choose(&self, database: Option<u8>) -> Option<u8> {
@@ -232,11 +230,11 @@ impl<S: Store> Access for QueryView<'_, S> {
     }
 
     fn script(&self, sha1: &[u8]) -> Option<Bytes> {
-        script_rows::text(self.check(self.store.get(&layout::script(sha1))).flatten())
+        script_rows::text(self.check(self.merged().get(&layout::script(sha1))).flatten())
     }
 
     fn is_script_cold(&self, sha1: &[u8]) -> bool {
-        let row = |key: &[u8]| self.check(self.store.get(key)).flatten().map(Row::into_bytes);
+        let row = |key: &[u8]| self.check(self.merged().get(key)).flatten().map(Row::into_bytes);
         row(&layout::script(sha1)).is_some_and(|row| script_rows::is_evictable(&row))
             && !script_rows::is_recent(&row(&layout::SCRIPT_LRU).unwrap_or_default(), sha1)
     }

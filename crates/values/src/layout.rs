@@ -93,6 +93,7 @@ pub fn reply(client: ClientId, seq: Seq, slot: Slot) -> Bytes {
 }
 
 /// Returns the key of a data row: slot, slot incarnation, scan hash and key.
+#[inline]
 pub fn data(position: ScanPosition, incarnation: u64, key: &[u8]) -> DataKey {
     let length = PREFIX + key.len();
     if length <= INLINE {
@@ -115,15 +116,39 @@ pub fn page(page: PageKey, incarnation: u64) -> DataKey {
 /// The length of a data row key's prefix: table, slot, incarnation and hash.
 const PREFIX: usize = 16;
 
+/// The length of the part of that prefix before the hash.
+const SLOT_PREFIX: usize = 11;
+
+/// Returns the incarnation and the key in a data row's key, or `None` for another table.
+#[inline]
+pub fn split_data_key(row_key: &[u8]) -> Option<(u64, &[u8])> {
+    let ([DATA, _, _, rest @ ..], key) = row_key.split_first_chunk::<PREFIX>()? else {
+        return None;
+    };
+    Some((u64::from_be_bytes(*rest.first_chunk()?), key))
+}
+
+/// Returns the prefix that a data row's key shares with all rows of its slot incarnation.
+pub fn slot_prefix(row_key: &[u8]) -> Option<&[u8]> {
+    row_key.get(..SLOT_PREFIX)
+}
+
+/// Returns whether a row key is that of a collection's page, whose position has the top bit set.
+#[inline]
+pub fn is_page(row_key: &[u8]) -> bool {
+    row_key.get(SLOT_PREFIX).is_some_and(|&hash| row_key[0] == DATA && hash >= 0x80)
+}
+
+#[inline]
 fn data_prefix(position: ScanPosition, incarnation: u64) -> [u8; PREFIX] {
     let mut prefix = [DATA; PREFIX];
-    prefix[..11].copy_from_slice(&incarnation_prefix(position.slot(), incarnation));
-    prefix[11..].copy_from_slice(&position.hash_bytes());
+    prefix[..SLOT_PREFIX].copy_from_slice(&incarnation_prefix(position.slot(), incarnation));
+    prefix[SLOT_PREFIX..].copy_from_slice(&position.hash_bytes());
     prefix
 }
 
-fn incarnation_prefix(slot: Slot, incarnation: u64) -> [u8; 11] {
-    let mut prefix = [DATA; 11];
+fn incarnation_prefix(slot: Slot, incarnation: u64) -> [u8; SLOT_PREFIX] {
+    let mut prefix = [DATA; SLOT_PREFIX];
     prefix[1..3].copy_from_slice(&slot.get().to_be_bytes());
     prefix[3..].copy_from_slice(&incarnation.to_be_bytes());
     prefix
@@ -143,6 +168,7 @@ pub enum DataKey {
 impl core::ops::Deref for DataKey {
     type Target = [u8];
 
+    #[inline]
     fn deref(&self) -> &[u8] {
         match self {
             Self::Inline(bytes, length) => &bytes[..*length],
@@ -535,15 +561,21 @@ pub fn data_row(header: Header, value: &[u8]) -> Bytes {
 /// as 1, because 0 means none and both are long past.
 pub(crate) fn encode_header(header: Header, capacity: usize) -> Vec<u8> {
     let mut row = Vec::with_capacity(LONG_HEADER + capacity);
-    row.push(if header.location.is_some() { WITH_PAGES } else { FORMAT });
-    row.push(header.kind.byte());
-    row.extend_from_slice(&header.expires.map_or(0, |at| at.0.max(1)).to_be_bytes());
-    row.extend_from_slice(&header.version.to_be_bytes());
+    row.extend_from_slice(&short_header(header));
     if let Some(PageLocation { generation, edition }) = header.location {
         row.extend_from_slice(&generation.to_be_bytes());
         row.extend_from_slice(&edition.to_be_bytes());
     }
     row
+}
+
+/// Encodes a data row's header, without the location of its pages.
+pub(crate) fn short_header(header: Header) -> [u8; HEADER] {
+    let mut bytes = [if header.location.is_some() { WITH_PAGES } else { FORMAT }; HEADER];
+    bytes[1] = header.kind.byte();
+    bytes[2..10].copy_from_slice(&header.expires.map_or(0, |at| at.0.max(1)).to_be_bytes());
+    bytes[10..].copy_from_slice(&header.version.to_be_bytes());
+    bytes
 }
 
 /// Decodes the header of a data row.
@@ -566,8 +598,14 @@ pub fn read_header(row: &[u8]) -> Result<Header, BadBytes> {
 /// Returns the value of a data row, or the trunk of a paged collection. The header must have been
 /// validated.
 pub fn value(row: &Bytes) -> Bytes {
+    row.slice(value_offset(row)..)
+}
+
+/// Returns the offset of the value in a data row.
+#[inline]
+pub(crate) fn value_offset(row: &[u8]) -> usize {
     let header = if row.first() == Some(&WITH_PAGES) { LONG_HEADER } else { HEADER };
-    row.slice(header.min(row.len())..)
+    header.min(row.len())
 }
 
 #[cfg(test)]

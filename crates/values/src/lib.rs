@@ -8,7 +8,7 @@
 //! |---|---|---|
 //! | values | [`value`], [`kind`], [`collection`], [`patched_string`] | A [`Value`] is a string, list, hash, set, sorted set or stream. Large collections are copy-on-write trees, stored as pages. |
 //! | derived types | [`geo`], [`hyperloglog`], [`integer`] | Geohashes in sorted sets; sketches and integers in strings. |
-//! | storage | [`store`], [`mem_store`], [`layout`], [`page_key`], [`position`], [`sizes`] | The [`Store`] interface to a state engine, the format of each [`Row`], the `SCAN` order, and key sizes for `maxmemory`. |
+//! | storage | [`store`], [`mem_store`], [`layer`], [`layout`], [`page_key`], [`position`], [`sizes`] | The [`Store`] interface to a state engine, the format of each [`Row`], the `SCAN` order, and key sizes for `maxmemory`. |
 //! | log codec | [`codec`], [`reply`] | The encoding of commands and of each [`Reply`], in log entries and completion records. |
 //! | RDB | [`rdb`] | Redis' serialization format, for `DUMP`, `RESTORE` and reading RDB files. |
 //! | primitives | [`encoding`], [`checksum`] | Varints, bounds-checked reading and the stable hash function. |
@@ -33,6 +33,7 @@ pub mod geo;
 pub mod hyperloglog;
 pub mod integer;
 pub mod kind;
+pub mod layer;
 pub mod layout;
 pub mod mem_store;
 pub mod page_key;

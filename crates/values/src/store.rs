@@ -6,6 +6,7 @@ use bytes::Bytes;
 use kontiki_types::LogId;
 
 use crate::Row;
+use crate::layer::{KeyedRow, Layer, RowHasher};
 
 /// The row changes of one commit, where `None` is a deletion. Each key occurs at most once.
 pub type WriteSet = Vec<(Bytes, Option<Row>)>;
@@ -61,6 +62,32 @@ pub trait Store {
     /// See [`StoreError`].
     fn commit(&mut self, batch: &mut WriteSet, applied: LogId) -> Result<(), StoreError>;
 
+    /// Like [`Store::commit`]. The engine may keep the layer as it is.
+    ///
+    /// # Errors
+    /// See [`StoreError`].
+    fn commit_layer(&mut self, layer: Layer, applied: LogId) -> Result<(), StoreError> {
+        self.commit(&mut layer.sorted().map(KeyedRow::to_pair).collect(), applied)
+    }
+
+    /// Returns the hash function for layers. An engine that grants [`TableLimits`] to a server must
+    /// give it a random key.
+    fn row_hasher(&self) -> RowHasher {
+        RowHasher::default()
+    }
+
+    /// Reports the rows that the state machine has in memory, and returns the limits on them. By
+    /// default, it may keep none.
+    fn report_usage(&self, usage: TableUsage) -> TableLimits {
+        let _ = usage;
+        TableLimits::default()
+    }
+
+    /// Frees a row, perhaps in the background.
+    fn discard(&self, row: KeyedRow) {
+        drop(row);
+    }
+
     /// Returns the log id of the last commit, or [`LogId::ZERO`] before the first.
     fn applied(&self) -> LogId;
 
@@ -69,6 +96,26 @@ pub trait Store {
     /// # Errors
     /// See [`StoreError`].
     fn view(&self) -> Result<Self::View, StoreError>;
+}
+
+/// The rows that a state machine has in memory; see [`Store::report_usage`].
+#[derive(Clone, Copy, Debug, Default)]
+pub struct TableUsage {
+    /// The size of the uncommitted changes.
+    pub dirty_bytes: usize,
+    /// The size of the key table.
+    pub cached_bytes: usize,
+    /// The reads that were served from memory since the last report.
+    pub hits: u64,
+}
+
+/// An engine's limits on a [`TableUsage`].
+#[derive(Clone, Copy, Debug, Default)]
+pub struct TableLimits {
+    /// Whether the changes may stay uncommitted.
+    pub may_defer: bool,
+    /// The maximum size of the key table.
+    pub cached_bytes_max: usize,
 }
 
 /// A handle to the latest committed rows of a [`Store`], for lazy page loads. Does not keep the

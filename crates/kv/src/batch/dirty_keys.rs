@@ -37,7 +37,7 @@ pub(super) fn mark_dirty<S: Store>(batch: &mut Batch<'_, S>, slot: Slot, key: &[
 pub(super) fn mark_flushed<S: Store>(batch: &mut Batch<'_, S>, slot: Slot) {
     if batch.is_tracked(slot) {
         let index = Bytes::copy_from_slice(&batch.index.0.to_be_bytes());
-        batch.overlay.put(Bytes::copy_from_slice(&layout::cleared(slot)), index);
+        batch.overlay.put(layout::cleared(slot), index);
         batch.export_cache.record_flush(slot, batch.index);
     }
 }

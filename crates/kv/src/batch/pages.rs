@@ -6,13 +6,11 @@
 //! entry collects some of the pages (see [`expiry`](crate::expiry)). The remaining pages are thus a
 //! function of the log, and migration and consistency checks treat them like any other rows.
 
-use bytes::Bytes;
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{LogTime, Slot};
 use kontiki_values::collection::pages::PageLocation;
 use kontiki_values::layout::{self, ExpiryKey, Header, successor};
 use kontiki_values::page_key::PageKey;
-use kontiki_values::value::PagedValue;
 use kontiki_values::{Kind, Row, Store, Value};
 
 use super::{Batch, dirty_keys};
@@ -31,14 +29,14 @@ pub(crate) type PageGcCursor = Option<((PageKey, u64), Vec<u8>)>;
 
 impl<S: Store> Batch<'_, S> {
     /// Writes the dirty pages of `value`, which replaces the value under `row_key` whose pages are
-    /// `old_home`. Some writes may be deferred: see [`Overlay`](crate::state::overlay::Overlay).
+    /// `old_home`. Returns the value to store, and the location of its pages.
     pub(super) fn put_pages(
         &mut self,
         (slot, row_key): (Slot, &[u8]),
         value: Value,
         old_home: Option<PageLocation>,
         version: u64,
-    ) -> PagedValue {
+    ) -> (Value, Option<PageLocation>) {
         let mut changes = Vec::new();
         // A migrating slot must track every dirty page, so its writes are not deferred.
         let may_defer = !self.is_tracked(slot);
@@ -54,7 +52,10 @@ impl<S: Store> Batch<'_, S> {
             );
         }
         self.tombstone_pages((slot, row_key), old_home, paged.location);
-        paged
+        if paged.is_deferred {
+            self.overlay.defer_pages(row_key);
+        }
+        (paged.value, paged.location)
     }
 
     fn put_page(&mut self, page: PageKey, row: Option<Row>, is_new: bool) {
@@ -62,7 +63,7 @@ impl<S: Store> Batch<'_, S> {
             dirty_keys::mark_dirty(self, page.slot, &page.to_bytes());
         }
         let incarnation = self.tables.slots.get(page.slot).incarnation;
-        let row_key = Bytes::copy_from_slice(&layout::page(page, incarnation));
+        let row_key = &*layout::page(page, incarnation);
         match row {
             Some(row) => {
                 let is_counted = is_new && !injected(InjectedBug::PageUncounted);
@@ -109,7 +110,7 @@ impl<S: Store> Batch<'_, S> {
         limit: usize,
     ) -> Result<usize, MachineError> {
         let Some(tombstone) = PageKey::read(&due.key) else { return Ok(0) };
-        let limit = if injected(InjectedBug::DeadPagesByBatch) && self.overlay.is_empty() {
+        let limit = if injected(InjectedBug::DeadPagesByBatch) && self.overlay.bytes_put() == 0 {
             1
         } else {
             limit

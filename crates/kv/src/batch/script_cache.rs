@@ -61,7 +61,7 @@ pub(super) fn touch<S: Store>(batch: &mut Batch<'_, S>, sha1: &[u8]) {
     let mut scripts = front.into_iter().chain(stored.chunks(SHA1_BYTES).filter(|it| *it != sha1));
     let kept: Vec<&[u8]> = scripts.by_ref().take(EVALUATED_MAX).collect();
     scripts.for_each(|evicted| batch.overlay.delete(layout::script(evicted)));
-    batch.overlay.put(Bytes::from_static(&layout::SCRIPT_LRU), kept.concat());
+    batch.overlay.put(layout::SCRIPT_LRU, kept.concat());
 }
 
 /// Deletes the ring, and returns its evictable scripts as an LRU list.

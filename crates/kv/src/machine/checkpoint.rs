@@ -12,7 +12,7 @@
 use bytes::Bytes;
 use kontiki_commands::budget::{Budget, Scope, Usage};
 use kontiki_commands::command::{Parsed, Write};
-use kontiki_types::{ClientId, Index, LogId, LogTime, Seq};
+use kontiki_types::{ClientId, Index, LogId, Seq};
 use kontiki_values::encoding::Cursor;
 use kontiki_values::{Reply, Store, layout};
 
@@ -34,8 +34,6 @@ pub(super) struct EntryProgress {
     pub(super) raised_low: Option<(ClientId, Seq)>,
     /// The stored checkpoint: an entry's index and its number of completed commands.
     stored: Option<(Index, u64)>,
-    /// The value of `Overlay::bytes_put` at which the overlay is measured again.
-    measure_at: u64,
 }
 
 impl EntryProgress {
@@ -93,29 +91,22 @@ impl<S: Store> Machine<S> {
 
     /// Commits the first `completed` commands of the current entry, if their effects are large.
     pub(super) fn checkpoint_if_large(&mut self, completed: u64) -> Result<(), MachineError> {
-        // Measuring takes a pass over the overlay, so skip it until the limit may have been
-        // reached.
-        if self.overlay.bytes_put() <= self.progress.measure_at.max(OVERLAY_BYTES_MAX) {
-            return Ok(());
-        }
-        if self.overlay.bytes() <= OVERLAY_BYTES_MAX {
-            self.progress.measure_at = self.overlay.bytes_put() + OVERLAY_BYTES_MAX / 8;
+        if self.overlay.bytes_put().min(self.overlay.dirty_bytes() as u64) <= OVERLAY_BYTES_MAX {
             return Ok(());
         }
         if let Some((client, low)) = self.progress.raised_low.take() {
             self.delta_log.log_low_mark(client, low, self.tables.log_time);
         }
         let row = [self.current_index.0.to_be_bytes(), completed.to_be_bytes()].concat();
-        self.overlay.put(Bytes::from_static(&layout::CHECKPOINT), row);
-        (self.progress.stored, self.progress.measure_at) =
-            (Some((self.current_index, completed)), 0);
-        self.commit(LogTime(0), self.progress.previous)
+        self.overlay.put(layout::CHECKPOINT, row);
+        self.progress.stored = Some((self.current_index, completed));
+        self.commit_at(self.progress.previous)
     }
 
     /// Deletes the checkpoint of the entry that has just been applied, if it has one.
     pub(super) fn end_entry(&mut self, entry: LogId) {
         if self.progress.stored.is_some() {
-            self.overlay.delete(Bytes::from_static(&layout::CHECKPOINT));
+            self.overlay.delete(layout::CHECKPOINT);
         }
         self.progress = EntryProgress { previous: entry, ..EntryProgress::default() };
     }

@@ -1,12 +1,13 @@
 //! The coordinator's side of two-phase commit: the entry that decides a batch of
 //! [speculatively executed](kontiki_commands::Speculation) requests.
 
+use bytes::Bytes;
 use kontiki_commands::command::txn::locks::LockSet;
 use kontiki_commands::command::txn::protocol::{Commit, Reads, Txn};
 use kontiki_commands::{Run, ScriptEffects};
 use kontiki_types::Index;
 use kontiki_types::injection::{InjectedBug, injected};
-use kontiki_values::Store;
+use kontiki_values::{BadBytes, Store};
 
 use super::{Machine, names_keys};
 use crate::ownership::first_closed;
@@ -23,7 +24,7 @@ impl<S: Store> Machine<S> {
     ) -> Result<(), MachineError> {
         let txn = record.txn;
         let payload = self.load_payload(txn.id, &effects)?;
-        let Some(decoded) = payload.map(|bytes| ScriptEffects::decode(&bytes)) else {
+        let Some(decoded) = payload.map(|bytes| self.decode_effects(&bytes)) else {
             if !self.may_be_aborted(txn) {
                 self.report_contradiction(txn.id, "commit with missing chunks");
             }
@@ -64,6 +65,12 @@ impl<S: Store> Machine<S> {
             self.batch().expire(expiry::PER_WRITE)?;
         }
         Ok(())
+    }
+
+    /// Decodes a commit's payload, unless [`Machine::takes_long`] has done so.
+    pub(super) fn decode_effects(&self, payload: &Bytes) -> Result<ScriptEffects, BadBytes> {
+        let cached = self.decoded_effects.borrow_mut().take_if(|(bytes, _)| *bytes == *payload);
+        cached.map_or_else(|| ScriptEffects::decode(payload), |(_, effects)| Ok(effects))
     }
 
     /// Returns whether recovery may have aborted the transaction, and deleted its chunks. The abort

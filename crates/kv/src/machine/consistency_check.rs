@@ -40,7 +40,6 @@ impl<S: Store> Machine<S> {
                 leaders: leader_checksum,
             });
         }
-        self.overlay.write_all_pages()?;
         let (rows, tables) = (self.merged(), &self.tables);
         let mut digest = StateDigest::default();
         if check.from == 0 {

@@ -8,7 +8,7 @@ use super::Machine;
 use crate::MachineError;
 use crate::state::databases;
 use crate::state::expiry_stats::{Expiring, KeyCounts};
-use crate::state::overlay::{Rows, Stored};
+use crate::state::overlay::Rows;
 use crate::state::row_totals::RowTotals;
 
 /// Rows of the expiry index that [`Machine::apply`] counts per commit, until the initial scan is
@@ -29,7 +29,7 @@ impl<S: Store> Machine<S> {
     pub fn key_counts(&self) -> Result<KeyCounts, MachineError> {
         let slots = &self.tables().slots;
         let (keys, expiring) = (slots.keys(), slots.expiry_totals.live());
-        let others = databases::count(&Stored(self.store()), slots, None)?;
+        let others = databases::count(&self.merged(), slots, None)?;
         Ok(KeyCounts { keys, expiring, others, size: self.size().unwrap_or_default() })
     }
 
@@ -56,7 +56,7 @@ impl<S: Store> Machine<S> {
         let Some(cursor) = self.tables().slots.expiry_totals.cursor() else { return Ok(false) };
         let (start, end) = layout::expiry_range(self.tables().generation, 0, u64::MAX);
         let from = if cursor.is_empty() { start } else { layout::successor(cursor) };
-        let rows = Stored(self.store()).range(&from, &end, limit)?;
+        let rows = self.merged().range(&from, &end, limit)?;
         let slots = &mut self.tables_mut().slots;
         for (row, _) in &rows {
             let due = read_expiry_key(row)?;

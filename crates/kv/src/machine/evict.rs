@@ -19,7 +19,7 @@ use kontiki_values::{Row, Store, sizes};
 use super::Machine;
 use crate::batch::Batch;
 use crate::eviction::{Limit, Order, Policy};
-use crate::state::overlay::{Rows, Stored};
+use crate::state::overlay::Rows;
 use crate::state::row_totals::RowTotals;
 use crate::state::scan::{LiveRows, ReadPacer};
 use crate::{Gate, MachineError};
@@ -159,7 +159,7 @@ impl<S: Store> Machine<S> {
             is_chosen
         });
         let Some((slot, _)) = slot else { return Ok(()) };
-        let rows = Stored(&self.store);
+        let rows = self.merged();
         let start = ScanPosition::hashed(slot, choice);
         let mut remaining = SAMPLES;
         for from in [start, ScanPosition::start_of(slot)] {
@@ -187,7 +187,7 @@ impl<S: Store> Machine<S> {
         let (mut from, to) = layout::expiry_range(self.tables.generation, now + 1, u64::MAX);
         let mut size = 0;
         while size < excess && candidates.len() < VICTIMS_MAX {
-            let rows = Stored(&self.store).range(&from, &to, SAMPLES)?;
+            let rows = self.merged().range(&from, &to, SAMPLES)?;
             for (row, _) in &rows {
                 let due = read_expiry_key(row)?;
                 let is_live = self.tables.slots.get(due.slot).incarnation == due.incarnation;
@@ -195,7 +195,7 @@ impl<S: Store> Machine<S> {
                 let row_key = layout::data(position, due.incarnation, &due.key);
                 if size < excess
                     && is_live
-                    && let Some(row) = self.store.get(&row_key)?
+                    && let Some(row) = self.merged().get(&row_key)?
                     && let Some(candidate) = self.candidate(due.key, &row, order, true)?
                 {
                     size += candidate.size;
@@ -269,7 +269,7 @@ impl<S: Store> Machine<S> {
             let (start, end) = layout::all_data();
             let from = if cursor.is_empty() { start } else { layout::successor(cursor) };
             let batch_size = pacer.rows().min(remaining);
-            let rows = Stored(&self.store).range(&from, &end, batch_size)?;
+            let rows = self.merged().range(&from, &end, batch_size)?;
             pacer.observe(&rows);
             remaining -= batch_size;
             bytes += rows.iter().map(|(_, row)| row.weight()).sum::<usize>();

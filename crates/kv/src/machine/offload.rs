@@ -13,10 +13,11 @@ use kontiki_types::LogTime;
 
 use super::Machine;
 use crate::query::QueryView;
+use crate::state::overlay::Rows;
 use crate::{MachineError, QueryAnswer};
 use kontiki_commands::TransferredValue;
 use kontiki_commands::command::{LARGE, Read, ScanPosition, Write};
-use kontiki_commands::{Access, Meter, Proposal, Record};
+use kontiki_commands::{Access, Body, Meter, Proposal, Record};
 use kontiki_values::layout;
 use kontiki_values::{BadBytes, Reply, Store, Value};
 
@@ -76,6 +77,15 @@ impl<S: Store> Machine<S> {
         if self.locks.may_unlock_slowly() || Proposal::is_large(payload) {
             return true;
         }
+        if Proposal::is_commit(payload)
+            && let Ok(Proposal { body: Body::Commit(commit), .. }) = Proposal::decode(payload)
+            && commit.effects.staged == 0
+            && let Ok(effects) = self.decode_effects(&commit.effects.tail)
+        {
+            let is_long = self.are_long(effects.runs.iter().flat_map(|run| &run.commands));
+            self.decoded_effects.replace(Some((commit.effects.tail, effects)));
+            return is_long;
+        }
         let Some(mut writes) = Proposal::long_writes(payload) else {
             return Proposal::has_staged_effects(payload);
         };
@@ -83,9 +93,13 @@ impl<S: Store> Machine<S> {
             let Some(resolved) = self.writes_of_step(step) else { return true };
             writes = resolved;
         }
+        self.are_long(writes.iter())
+    }
+
+    fn are_long<'a>(&self, writes: impl Iterator<Item = &'a Write>) -> bool {
         let view = self.view(self.tables.log_time);
         let mut weight = |key: &Bytes| view.get(key).map_or(0, |record| record.value.weight());
-        let efforts = writes.iter().map(|write| write.effort(&mut weight));
+        let efforts = writes.map(|write| write.effort(&mut weight));
         efforts.fold(0, usize::saturating_add) >= LARGE
     }
 
@@ -100,7 +114,7 @@ impl<S: Store> Machine<S> {
         }
         let (from, to) = layout::expiry_range(self.tables.generation, self.next_due, now);
         // A store error is reported when the entry is applied.
-        let due = self.store.range(&self.expiry_cursor.resume(from), &to, MASS_EXPIRY_KEYS);
+        let due = self.merged().range(&self.expiry_cursor.resume(from), &to, MASS_EXPIRY_KEYS);
         due.is_ok_and(|due| due.len() == MASS_EXPIRY_KEYS)
     }
 

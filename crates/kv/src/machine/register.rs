@@ -57,7 +57,7 @@ impl<S: Store> Machine<S> {
         let mut value = self.register()?;
         if let Some(new) = call[1..].strip_prefix(&digest(&value)) {
             value = Bytes::copy_from_slice(new);
-            self.overlay.put(Bytes::from_static(&layout::REGISTER), value.clone());
+            self.overlay.put(layout::REGISTER, value.clone());
         }
         Ok(Reply::Bulk(value))
     }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use kontiki_values::page_key::PageKey;
 use kontiki_values::{Store, layout};
 
-use crate::state::overlay::{Stored, for_each_row};
+use crate::state::overlay::for_each_row;
 use crate::state::pages::materialize;
 use crate::{Gate, Machine, MachineError};
 
@@ -20,7 +20,7 @@ impl<S: Store> Machine<S> {
     /// # Errors
     /// Returns a [`MachineError`] if the state cannot be read.
     pub fn dead_rows(&self) -> Result<u64, MachineError> {
-        let rows = Stored(self.store());
+        let rows = self.merged();
         let mut dead = 0;
         let (mut live_generations, mut pages) = (BTreeSet::new(), BTreeMap::new());
         let first = layout::data_before(kontiki_types::Slot::default(), 0).0;

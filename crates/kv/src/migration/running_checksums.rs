@@ -45,7 +45,7 @@ impl<S: Store> Machine<S> {
             let incarnation = self.tables().slots.get(slot).incarnation;
             while let Some(key) = cached.pending.pop_first() {
                 let row_key = layout::data(ScanPosition::of(&key), incarnation, &key);
-                if let Some(row) = self.store().get(&row_key)? {
+                if let Some(row) = self.merged().get(&row_key)? {
                     cached.add(&key, &row.into_bytes());
                 }
             }
@@ -99,7 +99,7 @@ impl<S: Store> Machine<S> {
         let mut checksums = SlotSums { keys: cached.keys, rows: cached.rows, records: 0 };
         for key in &cached.pending {
             let row_key = layout::data(ScanPosition::of(key), incarnation, key);
-            if let Some(row) = self.store().get(&row_key)? {
+            if let Some(row) = self.merged().get(&row_key)? {
                 checksums.keys += u64::from(!PageKey::is_page_key(key));
                 checksums.rows = checksums.rows.wrapping_add(row_checksum(key, &row.into_bytes()));
             }

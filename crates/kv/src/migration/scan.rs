@@ -8,7 +8,6 @@ use bytes::Bytes;
 use kontiki_types::Slot;
 use kontiki_values::Store;
 
-use crate::state::overlay::Stored;
 use crate::state::scan::{CHUNK, LiveRow, LiveRows};
 use crate::{Machine, MachineError};
 
@@ -35,7 +34,7 @@ impl<S: Store> Machine<S> {
                 // Estimate how many more rows fit, from the average size so far.
                 let remaining = bytes_max.saturating_sub(bytes).saturating_mul(rows);
                 let limit = remaining.checked_div(bytes).map_or(CHUNK, |remaining| remaining + 1);
-                let Some(chunk) = live.chunk(&Stored(self.store()), slot_table, limit)? else {
+                let Some(chunk) = live.chunk(&self.merged(), slot_table, limit)? else {
                     break;
                 };
                 let cost = if chunk.len() < CHUNK / 8 { READ_BYTES } else { 0 };

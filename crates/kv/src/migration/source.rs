@@ -13,7 +13,7 @@ use super::checksums::{add_counters, add_pinned, for_each_dirty};
 use super::item::{Item, read_low, read_record};
 use super::{SlotChanges, SlotPiece};
 use crate::state::export_cache::row_checksum;
-use crate::state::overlay::{Rows, Stored};
+use crate::state::overlay::Rows;
 use crate::state::scan::LiveRow;
 use crate::state::watch_markers::Marker;
 use crate::{Machine, MachineError, SlotSums};
@@ -75,7 +75,7 @@ impl<S: Store> Machine<S> {
             last.extend(cached.map(|(index, key)| (key.clone(), *index)));
             changes.extend(last.into_iter().map(|(key, index)| (index, *slot, key)));
         }
-        for_each_dirty(&Stored(self.store()), &uncached, |slot, key, row| {
+        for_each_dirty(&self.merged(), &uncached, |slot, key, row| {
             let index = Index(Cursor::new(row).u64()?);
             if index > after {
                 let is_key = key.first() == Some(&layout::CHANGED);
@@ -114,7 +114,7 @@ impl<S: Store> Machine<S> {
                 continue;
             };
             let incarnation = self.tables().slots.get(*slot).incarnation;
-            let row = self.store().get(&layout::data(ScanPosition::of(key), incarnation, key))?;
+            let row = self.merged().get(&layout::data(ScanPosition::of(key), incarnation, key))?;
             match &row {
                 Some(row) => Item::Row { key, row: &row.to_bytes() }.encode(&mut out),
                 None => Item::Deleted { key }.encode(&mut out),
@@ -186,7 +186,7 @@ impl<S: Store> Machine<S> {
             let mut cursor =
                 if from.is_empty() { first } else { first.max(layout::successor(from)) };
             while cursor < end {
-                let chunk = Stored(self.store()).range(&cursor, &end, ROWS_PER_READ)?;
+                let chunk = self.merged().range(&cursor, &end, ROWS_PER_READ)?;
                 for (key, row) in &chunk {
                     put(key, &row.to_bytes(), &mut out)?;
                     if out.len() >= bytes_max {
@@ -228,7 +228,7 @@ impl<S: Store> Machine<S> {
             Ok(())
         })?;
         let incarnation_of = |slot| Some(self.tables().slots.get(slot).incarnation);
-        add_pinned(&mut checksums, &Stored(self.store()), slots, incarnation_of)?;
+        add_pinned(&mut checksums, &self.merged(), slots, incarnation_of)?;
         Ok(checksums)
     }
 }

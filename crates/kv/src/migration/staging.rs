@@ -52,7 +52,7 @@ fn put_staged<S: Store>(batch: &mut Batch<'_, S>, slot: Slot, staged: Staged) {
     let mut row = Vec::new();
     staged.state.encode(slot, &mut row);
     row.extend_from_slice(&staged.checksum.to_be_bytes());
-    batch.overlay.put(Bytes::copy_from_slice(&layout::staged(slot)), row);
+    batch.overlay.put(layout::staged(slot), row);
 }
 
 impl<S: Store> Batch<'_, S> {
@@ -255,7 +255,7 @@ impl<S: Store> Batch<'_, S> {
             let before = self.tables.slots.get(slot);
             let has_garbage = before.has_garbage || before.rows() > 0;
             self.tables.slots.install(slot, SlotState { has_garbage, ..state });
-            self.overlay.delete(Bytes::copy_from_slice(&layout::staged(slot)));
+            self.overlay.delete(layout::staged(slot));
         }
         self.merge_pinned(slots, incarnation)?;
         self.delete_pinned(slots, |_, _| incarnation)
@@ -266,7 +266,7 @@ impl<S: Store> Batch<'_, S> {
         if live.incarnation >> 32 == incarnation >> 32 {
             self.tables.slots.flush(slot);
         } else if load_staged(self, slot, incarnation)?.is_some() {
-            self.overlay.delete(Bytes::copy_from_slice(&layout::staged(slot)));
+            self.overlay.delete(layout::staged(slot));
             // Advance past the staged incarnation, which turns its rows into garbage.
             let state = SlotState { incarnation: incarnation + 1, has_garbage: true, ..live };
             self.tables.slots.install(slot, state);

@@ -13,6 +13,7 @@ use super::{
     AUXILIARY, CLIENT, END, FRAME_BYTES_MAX, FRAME_HEADER, HEADER, MAGIC, OWNERSHIP, ROW, SLOT,
     STAGED, put_frame,
 };
+use crate::machine::stored_cluster_version;
 use crate::state::delta_log::{DeltaLog, Tables};
 use crate::state::digest::StateDigest;
 use crate::state::overlay::{Viewed, for_each_row};
@@ -48,15 +49,16 @@ enum Stage {
 }
 
 impl<S: Store> Machine<S> {
-    /// Starts exporting a snapshot of the state as of [`Machine::applied`].
+    /// Starts exporting a snapshot of the state as of [`Machine::applied`] or, with write-back, as of
+    /// the last [`Machine::commit`].
     ///
     /// # Errors
     /// Returns a [`MachineError`] if the store cannot provide a view.
     pub fn export(&self) -> Result<Export<S::View>, MachineError> {
         Ok(Export {
             view: self.store().view()?,
-            cluster_version: self.cluster_version(),
-            applied: self.applied(),
+            cluster_version: stored_cluster_version(self.store())?.unwrap_or_default(),
+            applied: self.store().applied(),
             stage: Stage::Tables,
             items: Vec::new(),
             framed: 0,

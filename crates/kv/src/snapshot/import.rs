@@ -11,7 +11,7 @@ use kontiki_values::encoding::Cursor;
 use kontiki_values::layout::{self, read_cluster_version, read_header};
 use kontiki_values::page_key::PageKey;
 use kontiki_values::position::ScanPosition;
-use kontiki_values::{BadBytes, Kind, Row, Store, StoreError, Value, WriteSet};
+use kontiki_values::{BadBytes, Kind, Row, Store, StoreError, Value};
 
 use super::{
     AUXILIARY, CLIENT, END, FRAME_HEADER, HEADER, MAGIC, OWNERSHIP, ROW, SLOT, STAGED, read_frame,
@@ -54,7 +54,6 @@ pub struct Import<S> {
     tables: Tables,
     overlay: Overlay,
     overlay_bytes: usize,
-    changes: WriteSet,
     /// Buffered bytes of an incomplete frame.
     bytes: Vec<u8>,
     frames: u64,
@@ -85,7 +84,6 @@ impl<S: Store> Import<S> {
             tables: Tables::new(),
             overlay: Overlay::default(),
             overlay_bytes: 0,
-            changes: WriteSet::new(),
             bytes: Vec::new(),
             frames: 0,
             items: Vec::new(),
@@ -143,9 +141,8 @@ impl<S: Store> Import<S> {
         if injected(InjectedBug::LevelNotInSnapshot) {
             self.cluster_version = ClusterVersion::FIRST;
         }
-        self.overlay.put(Bytes::from_static(&layout::META), vec![self.cluster_version.get()]);
-        self.overlay.drain_into(&mut self.changes);
-        self.store.commit(&mut self.changes, applied)?;
+        self.overlay.put(layout::META, vec![self.cluster_version.get()]);
+        self.store.commit_layer(self.overlay.take_dirty()?, applied)?;
         Ok((self.store, applied))
     }
 
@@ -283,8 +280,7 @@ impl<S: Store> Import<S> {
         self.overlay_bytes += key.len() + row.len();
         self.overlay.put(key, row);
         if self.overlay_bytes >= COMMIT_BYTES {
-            self.overlay.drain_into(&mut self.changes);
-            self.store.commit(&mut self.changes, LogId::ZERO)?;
+            self.store.commit_layer(self.overlay.take_dirty()?, LogId::ZERO)?;
             self.overlay_bytes = 0;
         }
         Ok(())

@@ -5,7 +5,7 @@ use kontiki_values::position::ScanPosition;
 use kontiki_values::{Store, layout};
 
 use crate::state::digest::{Items, StateDigest, format_item};
-use crate::state::overlay::{Stored, for_each_row};
+use crate::state::overlay::for_each_row;
 use crate::state::scan::{LiveRow, LiveRows};
 use crate::state::slots::SlotState;
 use crate::{Machine, MachineError};
@@ -47,11 +47,11 @@ impl<S: Store> Machine<S> {
     fn digest_state(&self, mut digest: StateDigest) -> Result<StateDigest, MachineError> {
         let tables = self.tables();
         digest.add_tables(tables);
-        if let Some(state) = self.store().get(&layout::OWNERSHIP)? {
+        if let Some(state) = self.merged().get(&layout::OWNERSHIP)? {
             digest.add_ownership(&state.into_bytes());
         }
         let mut rows = LiveRows::from(ScanPosition::START, &tables.slots);
-        let stored = Stored(self.store());
+        let stored = self.merged();
         let (from, to) = layout::auxiliary_tables();
         for_each_row(&stored, from, &to, |key, row| {
             digest.add_auxiliary(key, row);
@@ -66,7 +66,7 @@ impl<S: Store> Machine<S> {
                 Ok(())
             })
         })?;
-        while let Some(chunk) = rows.chunk(&Stored(self.store()), &tables.slots, usize::MAX)? {
+        while let Some(chunk) = rows.chunk(&self.merged(), &tables.slots, usize::MAX)? {
             for LiveRow { key, row, .. } in chunk {
                 digest.add_row(&key, &row.into_bytes());
             }

@@ -1,14 +1,14 @@
 //! A delta log with incremental checkpoints, which persists the slot table and the client table.
 //!
 //! Both tables are in memory and change with every write. Storing each item as a row would triple
-//! the engine's cost per write. Instead, each commit writes one *delta* with its changes to both
+//! the engine's cost per write. Instead, each commit writes a *delta* with its changes to both
 //! tables, in order. The tables are checkpointed in *pages*: once enough deltas have accumulated,
-//! each commit rewrites a few pages, round-robin. A delta is obsolete once every page is newer.
+//! each delta rewrites a few pages, round-robin. A delta is obsolete once every page is newer.
 //! Recovery loads the pages, and replays each delta onto the pages that predate it.
 //!
 //! # Invariants
 //!
-//! - A page stores the number of the delta in the same commit, so each delta is applied to each
+//! - A page stores the number of the delta written with it, so each delta is applied to each
 //!   page once.
 //! - A delta is overwritten only after every page has been rewritten or found clean. A later delta
 //!   then reuses its row key. With a fresh key each time, the engine would accumulate a tombstone
@@ -85,12 +85,14 @@ impl Tables {
     }
 }
 
-/// The delta log: the current batch's delta, and the bookkeeping for stored deltas and pages.
+/// The delta log: the current delta, and the bookkeeping for stored deltas and pages.
 #[derive(Debug)]
 pub(crate) struct DeltaLog {
     delta: Vec<u8>,
     delta_time: Option<LogTime>,
     pub(crate) delta_bytes_kept: usize,
+    /// The log time and the generation as of the last delta.
+    log_time: LogTime,
     generation: u64,
     next_number: u64,
     /// The stored deltas, oldest first.
@@ -102,8 +104,8 @@ pub(crate) struct DeltaLog {
     stored_bytes: usize,
     next_page: usize,
     pages: Vec<Page>,
-    /// The bytes of pages that may still be rewritten.
-    credit: usize,
+    /// The bytes of pages that may still be rewritten. Negative after a page that exceeded them.
+    credit: isize,
     /// A reusable buffer for encoding a page.
     row: Vec<u8>,
 }
@@ -132,21 +134,28 @@ impl DeltaLog {
         let mut deltas = read_deltas(rows)?;
         deltas.sort_unstable_by_key(|(delta, _)| delta.number);
         let next_position = deltas.iter().map(|(delta, _)| delta.position + 1).max().unwrap_or(1);
-        for (delta, row) in &deltas {
-            replay_delta(row, delta.number, &mut pages, &mut tables)?;
+        let (mut stored, mut free) = (VecDeque::new(), Vec::new());
+        let newest = deltas.last().map(|(delta, _)| delta.number);
+        for (delta, row) in deltas {
+            replay_delta(&row, delta.number, &mut pages, &mut tables)?;
+            let is_obsolete = stored.is_empty() && pages.iter().all(|page| !page.is_dirty);
+            match is_obsolete && Some(delta.number) != newest && free.len() < FREE_MAX {
+                true => free.push(delta.position),
+                false => stored.push_back(delta),
+            }
         }
-        let stored: VecDeque<_> = deltas.into_iter().map(|(delta, _)| delta).collect();
-        // The round-robin restarts, so keep all deltas until it has visited every page again.
+        // The round-robin restarts, so keep the others until it has visited every page again.
         pages.iter_mut().for_each(|page| page.upto = 0);
         let delta_log = Self {
             delta: Vec::new(),
             delta_time: None,
             delta_bytes_kept: DELTA_BYTES_KEPT,
+            log_time: tables.log_time,
             generation: tables.generation,
             next_number: stored.back().map_or(1, |delta| delta.number + 1),
             stored_bytes: stored.iter().map(|delta| delta.bytes).sum(),
             stored,
-            free: Vec::new(),
+            free,
             next_position,
             next_page: 0,
             pages,
@@ -193,26 +202,32 @@ impl DeltaLog {
         }
     }
 
-    /// Writes the batch's delta to `overlay`, and the next pages to checkpoint. `stored_time` is
-    /// the log time of the previous commit.
-    pub(crate) fn finish_batch(
-        &mut self,
-        tables: &mut Tables,
-        stored_time: LogTime,
-        overlay: &mut Overlay,
-    ) {
-        let changed = tables.slots.take_changed();
-        let is_unchanged = stored_time == tables.log_time && self.generation == tables.generation;
-        if self.delta.is_empty() && changed.is_empty() && is_unchanged {
-            return;
+    /// Writes a delta to `overlay` if many completion records have accumulated. The client table is
+    /// unbounded, so sweeping and checkpointing it cannot wait for the commit.
+    pub(crate) fn end_batch(&mut self, tables: &mut Tables, overlay: &mut Overlay) {
+        if self.delta.len() >= self.delta_bytes_kept {
+            self.write_delta(tables, overlay);
         }
-        self.generation = tables.generation;
-        self.log_timestamp(tables.log_time);
-        for slot in changed {
+    }
+
+    /// Writes all remaining changes of the tables to `overlay`.
+    pub(crate) fn commit(&mut self, tables: &mut Tables, overlay: &mut Overlay) {
+        for slot in tables.slots.take_changed() {
+            self.log_timestamp(tables.log_time);
             self.pages[slot_page(slot)].is_dirty = true;
             self.delta.push(SLOT);
             tables.slots.get(slot).encode(slot, &mut self.delta);
         }
+        let is_current = (self.log_time, self.generation) == (tables.log_time, tables.generation);
+        if !self.delta.is_empty() || !is_current {
+            self.write_delta(tables, overlay);
+        }
+    }
+
+    /// Writes the current delta to `overlay`, and the next pages to checkpoint.
+    fn write_delta(&mut self, tables: &mut Tables, overlay: &mut Overlay) {
+        (self.log_time, self.generation) = (tables.log_time, tables.generation);
+        self.log_timestamp(tables.log_time);
         let number = self.next_number;
         self.next_number += 1;
         let position = self.free.pop().unwrap_or(self.next_position);
@@ -227,9 +242,9 @@ impl DeltaLog {
         let bytes = row.len();
         self.stored.push_back(StoredDelta { number, position, bytes });
         self.stored_bytes += bytes;
-        overlay.put(Bytes::copy_from_slice(&layout::delta(position)), row);
+        overlay.put(layout::delta(position), row);
         if self.stored_bytes > self.delta_bytes_kept {
-            self.credit += bytes / DELTA_BYTES_PER_PAGE_BYTE;
+            self.credit += (bytes / DELTA_BYTES_PER_PAGE_BYTE).cast_signed();
             self.rewrite_pages(number, tables, overlay);
         }
     }
@@ -249,22 +264,22 @@ impl DeltaLog {
         put_varint(&mut delta, tables.generation);
         delta.push(TIME);
         delta.extend_from_slice(&tables.log_time.0.to_be_bytes());
-        overlay.put(Bytes::copy_from_slice(&layout::delta(number)), delta);
+        overlay.put(layout::delta(number), delta);
     }
 
     /// Rewrites pages round-robin while credit remains, then releases the obsolete deltas.
     fn rewrite_pages(&mut self, number: u64, tables: &mut Tables, overlay: &mut Overlay) {
         for _ in 0..PAGES {
-            if self.credit == 0 {
+            if self.credit <= 0 {
                 break;
             }
             let page = self.next_page;
             self.next_page = (page + 1) % PAGES;
             let cost = sweep(page, tables, overlay, &mut self.pages[page].is_dirty);
-            self.credit = self.credit.saturating_sub(cost * SWEEP_COST);
+            self.credit -= (cost * SWEEP_COST).cast_signed();
             if self.pages[page].is_dirty {
                 encode_page(page, number, tables, &mut self.row);
-                self.credit = self.credit.saturating_sub(self.row.len());
+                self.credit -= self.row.len().cast_signed();
                 let key = Bytes::copy_from_slice(&page_key(page));
                 overlay.put(key, Bytes::copy_from_slice(&self.row));
             }
@@ -278,11 +293,11 @@ impl DeltaLog {
             if self.free.len() < FREE_MAX {
                 self.free.push(first.position);
             } else {
-                overlay.delete(Bytes::copy_from_slice(&layout::delta(first.position)));
+                overlay.delete(layout::delta(first.position));
             }
         }
         if self.stored_bytes <= self.delta_bytes_kept {
-            self.credit = 0;
+            self.credit = self.credit.min(0);
         }
     }
 }

@@ -2,17 +2,19 @@
 
 pub(crate) mod database_keys;
 pub(crate) mod databases;
+mod deferred_pages;
 pub(crate) mod delta_log;
 pub(crate) mod digest;
 pub(crate) mod expiry_cursor;
 pub(crate) mod expiry_stats;
 pub(crate) mod export_cache;
+mod key_table;
 pub(crate) mod lookup_stats;
+mod memory_rows;
 pub(crate) mod overlay;
 pub(crate) mod pages;
 pub(crate) mod row_totals;
 pub(crate) mod scan;
 pub(crate) mod script_rows;
 pub(crate) mod slots;
-mod undo_log;
 pub(crate) mod watch_markers;

@@ -1,15 +1,14 @@
-//! The overlay: a write buffer for the uncommitted row changes of an apply batch.
+//! The overlay: the rows in memory, layered over the store.
 
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
+use std::cell::RefCell;
 
 use bytes::Bytes;
-use kontiki_values::layout::{self, successor};
-use kontiki_values::page_key::PageKey;
-use kontiki_values::{BadBytes, Row, Store, StoreError, StoreView, WriteSet};
+use kontiki_values::layer::{KeyedRow, Layer, RowHasher};
+use kontiki_values::layout::{self, Header, successor};
+use kontiki_values::store::TableUsage;
+use kontiki_values::{BadBytes, Row, Store, StoreError, StoreView};
 
-use super::undo_log::{Change, Saved, UndoLog};
+use super::memory_rows::MemoryRows;
 use crate::MachineError;
 
 /// A source of ordered rows: a store, a store view, or a store with an overlay.
@@ -35,163 +34,169 @@ impl<V: StoreView> Rows for Viewed<'_, V> {
     }
 }
 
-/// Uncommitted row changes, where `None` is a deletion.
+/// The key table and the uncommitted changes.
 ///
-/// Many commands in a batch may modify the same collection, so page writes are coalesced. Dirty
-/// pages are written only when needed: before the commit, or before the collection is deleted.
+/// Reads need mutable access too: they fill the table, sort the changes, and write deferred pages.
 #[derive(Debug, Default)]
 pub(crate) struct Overlay {
-    rows: BTreeMap<Bytes, Change>,
-    /// The row keys of collections with deferred page writes.
-    deferred: BTreeSet<Bytes>,
-    undo: UndoLog,
+    rows: RefCell<MemoryRows>,
     /// Whether [`Overlay::take_for_update`] saves the row to the undo log, which costs a copy
     /// instead of an in-place update.
     saves_borrowed: bool,
-    /// The total bytes of the rows written since the last commit.
-    bytes_put: u64,
+}
+
+/// The result of [`Overlay::report_usage`].
+pub(crate) struct MemoryStatus {
+    /// Whether the changes may stay uncommitted.
+    pub(crate) may_defer: bool,
+    /// Whether the key table still exceeds its limit.
+    pub(crate) is_oversized: bool,
 }
 
 impl Overlay {
-    pub(crate) fn put(&mut self, key: Bytes, row: impl Into<Row>) {
-        self.set(key, Some(row.into()));
+    pub(crate) fn new(hasher: RowHasher) -> Self {
+        let rows = MemoryRows { dirty: Layer::new(hasher), ..MemoryRows::default() };
+        Self { rows: rows.into(), saves_borrowed: false }
     }
 
-    pub(crate) fn delete(&mut self, key: Bytes) {
-        self.set(key, None);
+    pub(crate) fn put(&mut self, key: impl AsRef<[u8]>, row: impl Into<Row>) {
+        self.set(KeyedRow::new(key.as_ref(), Some(row.into())));
     }
 
-    fn set(&mut self, key: Bytes, row: Option<Row>) {
-        self.bytes_put += (key.len() + row.as_ref().map_or(0, Row::weight)) as u64;
-        let is_deferred = self.deferred.contains(&key);
-        match self.rows.entry(key) {
-            Entry::Vacant(entry) => {
-                let savepoint = self.undo.save(entry.key(), None, is_deferred);
-                entry.insert(Change { row, savepoint });
-            }
-            Entry::Occupied(mut entry) => {
-                let savepoint = self.undo.save(entry.key(), Some(entry.get()), is_deferred);
-                entry.insert(Change { row, savepoint });
-            }
-        }
+    pub(crate) fn delete(&mut self, key: impl AsRef<[u8]>) {
+        self.set(KeyedRow::new(key.as_ref(), None));
     }
 
-    /// Writes the row of a collection whose page writes are deferred.
-    pub(crate) fn put_deferred(&mut self, key: Bytes, row: Row) {
-        self.put(key.clone(), row);
-        self.deferred.insert(key);
+    #[inline]
+    pub(crate) fn set(&mut self, row: KeyedRow) {
+        self.rows.get_mut().set(row);
+    }
+
+    /// Records that the collection under `row_key` has pages that are yet to be written.
+    pub(crate) fn defer_pages(&mut self, row_key: &[u8]) {
+        self.rows.get_mut().deferred.insert(row_key);
     }
 
     /// Takes out the row of a large collection, so that the caller has the only reference and can
-    /// update it in place. The caller must put it back.
-    pub(crate) fn take_for_update(&mut self, key: &[u8]) -> Option<Row> {
-        if self.saves_borrowed {
-            self.save(key);
+    /// update it in place. Returns its header. The caller must put it back.
+    pub(crate) fn take_for_update(&mut self, key: &[u8]) -> Option<Header> {
+        let rows = self.rows.get_mut();
+        let row = rows.take_decoded(key)?;
+        if !self.saves_borrowed {
+            rows.dirty.release();
         }
-        self.rows.get_mut(key)?.row.take_if(|row| matches!(row, Row::Held(_)))
+        row.header().ok()
     }
 
-    /// Sets a savepoint. Unless `saves_borrowed` is set, a rollback is impossible after
-    /// [`Overlay::take_for_update`].
+    /// Sets a savepoint. Unless `saves_borrowed` is set, [`Overlay::take_for_update`] drops it.
+    #[inline]
     pub(crate) fn begin(&mut self, saves_borrowed: bool) {
-        self.undo.begin();
+        self.rows.get_mut().dirty.begin();
         self.saves_borrowed = saves_borrowed;
     }
 
     /// Drops the savepoint, and keeps the changes.
+    #[inline]
     pub(crate) fn release(&mut self) {
-        self.undo.end();
-        self.saves_borrowed = false;
+        self.rows.get_mut().dirty.release();
     }
 
     /// Undoes the changes since the savepoint, and drops it.
     pub(crate) fn roll_back(&mut self) {
-        for (key, Saved { change, was_deferred }) in self.undo.drain() {
-            match was_deferred {
-                true => self.deferred.insert(key.clone()),
-                false => self.deferred.remove(&key),
-            };
-            match change {
-                Some(row) => self.rows.insert(key, Change::from(row)),
-                None => self.rows.remove(&key),
-            };
-        }
-        self.release();
+        self.rows.get_mut().roll_back();
     }
 
     /// Returns the length of the longest row key that has changed since the savepoint.
     pub(crate) fn longest_key_changed(&self) -> usize {
-        self.undo.longest_key()
+        self.rows.borrow().dirty.changed().map(|row| row.key().len()).max().unwrap_or(0)
     }
 
-    /// Returns the bytes of all rows that were put since the last commit, replaced ones included.
+    /// Returns the bytes of all rows that this batch has put, replaced ones included.
+    #[inline]
     pub(crate) fn bytes_put(&self) -> u64 {
-        self.bytes_put
+        self.rows.borrow().bytes_put
     }
 
-    /// Returns the bytes of the rows that the overlay holds.
-    pub(crate) fn bytes(&self) -> u64 {
-        let bytes = |(key, change): (&Bytes, &Change)| {
-            key.len() + change.row.as_ref().map_or(0, Row::weight)
-        };
-        self.rows.iter().map(bytes).sum::<usize>() as u64
+    /// Returns the size of the uncommitted changes.
+    pub(crate) fn dirty_bytes(&self) -> usize {
+        self.rows.borrow().dirty_bytes()
     }
 
-    /// Saves a row of the overlay before it is modified in place.
-    fn save(&mut self, key: &[u8]) {
-        if let Some(change) = self.rows.get_mut(key) {
-            change.savepoint = self.undo.save(key, Some(change), self.deferred.contains(key));
-        }
+    /// Returns the approximate change in the size of the data since the last commit.
+    pub(crate) fn growth(&self) -> i64 {
+        self.rows.borrow().growth
+    }
+
+    /// Returns whether a row was deleted or has shrunk since the last commit.
+    pub(crate) fn has_freed(&self) -> bool {
+        self.rows.borrow().has_freed
     }
 
     /// Writes the deferred pages of the collection with the row key `key`.
     pub(crate) fn write_pages(&mut self, key: &[u8]) -> Result<(), BadBytes> {
-        let Some(key) = self.deferred.get(key).cloned() else { return Ok(()) };
-        self.save(&key);
-        self.deferred.remove(&key);
-        let (slot, incarnation, _) = layout::read_data_key(&key)?;
-        let Some(Change { row: Some(row), .. }) = self.rows.get_mut(&key) else { return Ok(()) };
-        let generation = row.header()?.location.map_or(0, |home| home.generation);
-        let mut pages = Vec::new();
-        row.write_pages(&mut |page, change| pages.push((page, change.node)));
-        for (page, node) in pages {
-            let row_key = layout::page(PageKey { slot, generation, page }, incarnation);
-            self.set(Bytes::copy_from_slice(&row_key), node.map(Row::Page));
-        }
-        Ok(())
+        self.rows.get_mut().write_pages(key)
     }
 
     /// Writes the deferred pages of all collections.
     pub(crate) fn write_all_pages(&mut self) -> Result<(), BadBytes> {
-        while let Some(key) = self.deferred.first().cloned() {
+        while let Some(key) = self.rows.get_mut().deferred.first() {
             self.write_pages(&key)?;
         }
         Ok(())
     }
 
-    /// Returns whether there are no changes.
-    pub(crate) fn is_empty(&self) -> bool {
-        self.rows.is_empty()
-    }
-
-    /// Returns whether any row with `from <= key < to` has changed.
+    /// Returns whether any row with `from <= key < to` is uncommitted.
     pub(crate) fn has_changes_in(&self, from: &[u8], to: &[u8]) -> bool {
-        let bounds = (Bound::Included(from), Bound::Excluded(to));
-        from < to && self.rows.range::<[u8], _>(bounds).next().is_some()
+        let dirty = &mut self.rows.borrow_mut().dirty;
+        dirty.sort(from, to, usize::MAX);
+        dirty.range(from, to).next().is_some()
     }
 
-    /// Returns the change to a row, or `None` if it is unmodified.
-    pub(crate) fn get(&self, key: &[u8]) -> Option<&Option<Row>> {
-        self.rows.get(key).map(|change| &change.row)
+    /// Returns a key's row if the key table has it. This needs no row key.
+    #[inline(always)]
+    pub(crate) fn cached(&self, incarnation: u64, key: &[u8]) -> Option<KeyedRow> {
+        let rows = &mut *self.rows.borrow_mut();
+        let hash = rows.dirty.hasher().of_key(incarnation, key);
+        let row =
+            rows.table.get(hash, |it| layout::split_data_key(it) == Some((incarnation, key)))?;
+        rows.hits += 1;
+        Some(row.clone())
     }
 
-    /// Moves all changes into `batch`, in key order. Deferred pages must have been written.
-    pub(crate) fn drain_into(&mut self, batch: &mut WriteSet) {
-        debug_assert!(self.deferred.is_empty() && !self.undo.is_active());
-        self.bytes_put = 0;
-        batch.extend(
-            core::mem::take(&mut self.rows).into_iter().map(|(key, change)| (key, change.row)),
-        );
+    /// Replaces a row by its decoded form. Returns whether the row is committed.
+    pub(crate) fn cache_decoded(&self, row: &KeyedRow) -> bool {
+        let mut rows = self.rows.borrow_mut();
+        rows.cache_decoded(row);
+        rows.dirty.find(rows.dirty.hasher().of_row(row.key()), row.key()).is_none()
+    }
+
+    pub(crate) fn end_batch(&mut self) -> Result<(), BadBytes> {
+        let rows = self.rows.get_mut();
+        rows.write_excess_pages()?;
+        rows.bytes_put = 0;
+        Ok(())
+    }
+
+    /// Takes the uncommitted changes, which the caller must commit.
+    pub(crate) fn take_dirty(&mut self) -> Result<Layer, BadBytes> {
+        self.write_all_pages()?;
+        let rows = self.rows.get_mut();
+        (rows.bytes_put, rows.growth, rows.has_freed) = (0, 0, false);
+        let next = Layer::new(rows.dirty.hasher().clone());
+        Ok(std::mem::replace(&mut rows.dirty, next))
+    }
+
+    /// Evicts up to `rows_max` excess rows, reports the usage to `store`, and adopts its limit.
+    pub(crate) fn report_usage(&mut self, store: &impl Store, rows_max: usize) -> MemoryStatus {
+        let rows = self.rows.get_mut();
+        rows.last_read = None;
+        rows.table.trim(rows_max);
+        rows.table.discarded.drain(..).for_each(|row| store.discard(row));
+        let (dirty_bytes, cached_bytes) = (rows.dirty_bytes(), rows.table.bytes());
+        let hits = std::mem::take(&mut rows.hits);
+        let limits = store.report_usage(TableUsage { dirty_bytes, cached_bytes, hits });
+        rows.table.bytes_max = limits.cached_bytes_max;
+        MemoryStatus { may_defer: limits.may_defer, is_oversized: rows.table.trim(0) }
     }
 }
 
@@ -201,11 +206,55 @@ pub(crate) struct Merged<'a, S> {
     pub(crate) overlay: &'a Overlay,
 }
 
+/// The size of a range read up to which the next one, for the same request, is twice as long.
+const READ_AHEAD_BYTES_MAX: usize = 16 << 10;
+
 impl<S: Store> Merged<'_, S> {
     pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Row>, StoreError> {
-        match self.overlay.get(key) {
-            Some(changed) => Ok(changed.clone()),
-            None => self.store.get(key),
+        self.overlay.rows.borrow_mut().refresh_page(key).map_err(StoreError::damage)?;
+        Ok(self.keyed(key)?.to_row())
+    }
+
+    /// Returns the row or tombstone under `key`. A page may be outdated.
+    #[inline]
+    pub(crate) fn keyed(&self, key: &[u8]) -> Result<KeyedRow, StoreError> {
+        let mut rows = self.overlay.rows.borrow_mut();
+        rows.get(key).or_else(|hash| Ok(rows.cache(hash, KeyedRow::new(key, self.store.get(key)?))))
+    }
+
+    /// Merges the stored rows in a range with its changes, which are in key order.
+    fn merge<'r>(
+        &self,
+        changes: impl Iterator<Item = &'r KeyedRow>,
+        (from, to): (&[u8], &[u8]),
+        limit: usize,
+    ) -> Result<Vec<(Bytes, Row)>, StoreError> {
+        let (mut changes, mut stored) = (changes.peekable(), self.store.range(from, to, limit)?);
+        if changes.peek().is_none() {
+            return Ok(stored);
+        }
+        let (mut merged, mut requested) = (Vec::new(), limit);
+        // Deletions may hide stored rows, so one read from the store may not be enough.
+        loop {
+            let next =
+                stored.last().filter(|_| stored.len() == requested).map(|it| successor(&it.0));
+            let bytes: usize = stored.iter().map(|(key, row)| key.len() + row.weight()).sum();
+            let mut rows = stored.into_iter().peekable();
+            while merged.len() < limit {
+                let is_next = |change: &&KeyedRow| {
+                    rows.peek().map_or(next.is_none(), |(key, _)| change.key() <= &key[..])
+                };
+                if let Some(change) = changes.next_if(is_next) {
+                    rows.next_if(|(key, _)| key == change.key());
+                    merged.extend(change.to_row().map(|row| (change.to_key(), row)));
+                } else {
+                    let Some(row) = rows.next() else { break };
+                    merged.push(row);
+                }
+            }
+            let Some(next) = next.filter(|_| merged.len() < limit) else { return Ok(merged) };
+            requested = if bytes < READ_AHEAD_BYTES_MAX { 2 * requested } else { requested };
+            stored = self.store.range(&next, to, requested)?;
         }
     }
 }
@@ -217,38 +266,15 @@ impl<S: Store> Rows for Merged<'_, S> {
         if from >= to || limit == 0 {
             return Ok(Vec::new());
         }
-        let bounds = (Bound::Included(from), Bound::Excluded(to));
-        let changed = self.overlay.rows.range::<[u8], _>(bounds);
-        let mut changed = changed.map(|(key, change)| (key, &change.row)).peekable();
-        let mut merged = Vec::new();
-        let mut push = |key: &Bytes, row: &Option<Row>| {
-            merged.extend(row.as_ref().map(|row| (key.clone(), row.clone())));
-            merged.len() >= limit
-        };
-        // Deletions in the overlay may hide stored rows, so one read from the store may not be
-        // enough.
-        let mut from = from.to_vec();
+        let mut rows = self.overlay.rows.borrow_mut();
         loop {
-            let stored = self.store.range(&from, to, limit)?;
-            let is_last = stored.len() < limit;
-            if let Some((last, _)) = stored.last() {
-                from = successor(last);
+            rows.dirty.sort(from, to, usize::MAX);
+            let merged = self.merge(rows.dirty.range(from, to), (from, to), limit)?;
+            let mut is_outdated = false;
+            for (key, _) in &merged {
+                is_outdated |= rows.refresh_page(key).map_err(StoreError::damage)?;
             }
-            let mut is_full = false;
-            for (key, row) in stored {
-                while let Some((other, change)) = changed.next_if(|(other, _)| **other < key) {
-                    is_full |= push(other, change);
-                }
-                is_full |= match changed.next_if(|(other, _)| **other == key) {
-                    Some((_, change)) => push(&key, change),
-                    None => push(&key, &Some(row)),
-                };
-            }
-            if is_last {
-                changed.by_ref().for_each(|(key, change)| is_full |= push(key, change));
-            }
-            if is_last || is_full {
-                merged.truncate(limit);
+            if !is_outdated {
                 return Ok(merged);
             }
         }
@@ -311,10 +337,7 @@ mod tests {
             };
             let answers: Vec<_> =
                 (0..5).flat_map(|limit| [merged(b"a", limit), merged(b"b", limit)]).collect();
-            let mut all = Vec::new();
-            let mut changes = Overlay { rows: overlay.rows.clone(), ..Overlay::default() };
-            changes.drain_into(&mut all);
-            store.commit(&mut all, LogId::ZERO).unwrap();
+            store.commit_layer(overlay.take_dirty().unwrap(), LogId::ZERO).unwrap();
             for (limit, answers) in answers.chunks(2).enumerate() {
                 assert_eq!(answers[0], store.range(b"a", b"z", limit).unwrap(), "case {case}");
                 assert_eq!(answers[1], store.range(b"b", b"z", limit).unwrap(), "case {case}");

@@ -13,14 +13,44 @@ use bytes::Bytes;
 use kontiki_types::Slot;
 
 use crate::MachineError;
-use crate::state::overlay::Rows;
+use crate::state::overlay::{Merged, Rows};
 pub(crate) use kontiki_values::collection::pages::{PageLoader, PageLocation, Pages, Source};
-use kontiki_values::layout::{self, read_data_key, successor};
+use kontiki_values::layer::KeyedRow;
+use kontiki_values::layout::{self, Header, read_data_key, successor};
 use kontiki_values::page_key::PageKey;
-use kontiki_values::{BadBytes, PageRows, Row, StoreError};
+use kontiki_values::{BadBytes, Kind, PageRows, Row, Store, StoreError};
 
 /// Pages per range read.
 const PAGES_PER_READ: usize = 256;
+
+impl<S: Store> Merged<'_, S> {
+    /// Converts a key's row, which has `header`, to the form that commands operate on.
+    #[inline(always)]
+    pub(crate) fn decode(&self, header: &Header, row: &mut KeyedRow) -> Result<(), MachineError> {
+        let is_small = header.location.is_none() && row.unpacked().is_none();
+        match is_small || header.kind == Kind::String || row.is_decoded() {
+            true => Ok(()),
+            false => self.decode_collection(row),
+        }
+    }
+
+    fn decode_collection(&self, keyed: &mut KeyedRow) -> Result<(), MachineError> {
+        let (row_key, Some(row)) = keyed.to_pair() else { return Ok(()) };
+        let (slot, incarnation, _) = read_data_key(&row_key)?;
+        // Lazy loading sees only committed pages.
+        let lazy_rows = |home: PageLocation| {
+            let (from, to) = layout::pages_of(slot, incarnation, home.generation);
+            if self.overlay.has_changes_in(&from, &to) { None } else { self.store.page_rows() }
+        };
+        if let Some(decoded) = materialize(self, (slot, incarnation), &row, lazy_rows)? {
+            *keyed = KeyedRow::new(&row_key, Some(decoded.clone()));
+            if self.overlay.cache_decoded(keyed) {
+                self.store.unfolded(&row_key, &decoded);
+            }
+        }
+        Ok(())
+    }
+}
 
 /// Decodes a row of the given slot and incarnation into the in-memory form that commands operate
 /// on. Returns `None` if it is already in that form.

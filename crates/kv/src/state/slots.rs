@@ -187,6 +187,13 @@ impl Slots {
         self.keys
     }
 
+    /// Returns the live incarnation of a key's slot.
+    #[inline]
+    pub(crate) fn incarnation_of(&self, key: &[u8]) -> u64 {
+        self.get(Slot::of(key)).incarnation
+    }
+
+    #[inline]
     pub(crate) fn get(&self, slot: Slot) -> &SlotState {
         let (chunk, offset) = locate(slot);
         let chunk = self.chunks.get(chunk).and_then(Option::as_deref);

@@ -156,7 +156,8 @@ fn delta_log_stays_bounded() {
                 Machine::open(group.machine.store().clone()).unwrap().with_delta_bytes_kept(1_000);
         }
     }
-    assert!(largest < 8_000, "{largest} bytes");
+    // Rewriting 25 pages takes the credit of 12 KB of deltas, and a restart repeats that round.
+    assert!(largest < 25_000, "{largest} bytes");
 }
 
 /// Restarts at every point while many pages are checkpointed. No delta that a page still needs may

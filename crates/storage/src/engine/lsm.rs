@@ -26,16 +26,19 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kontiki_types::{GroupId, LogId};
+use kontiki_values::layer::{KeyedRow, Layer, RowHasher};
+use kontiki_values::store::{TableLimits, TableUsage};
 use kontiki_values::{PageRows, Row, Store, StoreError, StoreView, WriteSet};
 use kontiki_wal::disk::{Disk, RealDisk, RealLock};
 use lsm_tree::SeqNo;
 
 use self::recovery::{RecoveredTrees, choose_trees};
 use super::budget::Budget;
+use super::cache_pool::CachePool;
 use super::layout::tree_name;
-use super::memtable::layer::Layer;
+use super::memtable::deferred_drop;
 use super::memtable::overlay::{EngineCounters, EngineCounts, FlushBatch, Overlay};
-use super::merge::{Merge, Source};
+use super::merge::{Merge, Source, source};
 use super::sst::paced_io::with_writeback;
 use super::sst::reader::Reader;
 use super::sst::space_sample::SampledRow;
@@ -66,7 +69,7 @@ pub struct FjallConfig {
     /// Maximum unflushed bytes, across all groups. Above it, a commit stalls and flushes the
     /// largest group. Default 64 MiB.
     pub overlay_bytes: usize,
-    /// The row cache size in bytes, divided equally among the groups. Default 64 MiB.
+    /// The total size in bytes of the groups' key tables, which cache rows. Default 64 MiB.
     pub cache_bytes: usize,
     /// Bytes for the block cache and the in-memory row indexes, half for each, shared by all
     /// groups. Default 32 MiB.
@@ -93,6 +96,7 @@ pub struct FjallEngine {
     /// States quarantined by earlier startups, and not yet rechecked.
     quarantined: BTreeMap<GroupId, Vec<PathBuf>>,
     budget: Arc<Budget<GroupShared>>,
+    cache_pool: Arc<CachePool>,
     counters: Arc<EngineCounters>,
     /// The time until which commits skip flushing, because the disk was full.
     full_until: Arc<Mutex<Option<Instant>>>,
@@ -128,10 +132,15 @@ pub(super) struct GroupShared {
     flush_lock: Mutex<()>,
     /// Serializes compactions, which may run concurrently with a flush.
     compaction_lock: Mutex<()>,
-    cache_bytes: usize,
+    cache_pool: Arc<CachePool>,
     budget: Arc<Budget<GroupShared>>,
-    /// The bytes that this group has charged to the budget.
+    /// The committed bytes that this group has charged to the budget.
     charged_bytes: AtomicUsize,
+    /// The state machine's last [`TableUsage`]. Its dirty bytes are charged to the budget too.
+    dirty_bytes: AtomicUsize,
+    cached_bytes: AtomicUsize,
+    /// See [`Overlay::is_fragmented`].
+    is_fragmented: AtomicBool,
     /// Whether a snapshot is being installed. Flushes must then omit the applied position.
     installing: AtomicBool,
     /// See [`Persist::claim_space_check`].
@@ -158,10 +167,9 @@ impl std::fmt::Debug for FjallPages {
 impl PageRows for FjallPages {
     fn get(&self, key: &[u8]) -> Result<Option<Row>, StoreError> {
         let shared = self.0.upgrade().ok_or_else(|| StoreError::new("the state is closed"))?;
-        if let Some(row) = shared.overlay().get(key) {
-            return Ok(row);
+        if let Some(row) = shared.overlay().unflushed(key) {
+            return Ok(row.to_row());
         }
-        // Bypass the row cache, since the collection keeps the decoded node.
         let tree = &shared.tree;
         Ok(tree.get(tree.reader().as_deref(), key, SeqNo::MAX)?.map(Row::from))
     }
@@ -210,6 +218,7 @@ impl FjallEngine {
             damaged,
             quarantined,
             budget: Arc::new(Budget::new(config.overlay_bytes)),
+            cache_pool: Arc::new(CachePool::new(config.cache_bytes)),
             counters: Arc::default(),
             full_until: Arc::default(),
             _lock: lock,
@@ -239,6 +248,7 @@ impl FjallEngine {
         EngineMeter {
             config: self.config,
             trees: Arc::clone(&self.trees),
+            cache_pool: Arc::clone(&self.cache_pool),
             budget: Arc::clone(&self.budget),
             counters: Arc::clone(&self.counters),
         }
@@ -263,12 +273,15 @@ impl FjallEngine {
         let shared = GroupShared {
             group,
             tree,
-            overlay: Mutex::new(Overlay::new(applied, self.config.cache_bytes)),
+            overlay: Mutex::new(Overlay::new(applied)),
             flush_lock: Mutex::new(()),
             compaction_lock: Mutex::new(()),
-            cache_bytes: self.config.cache_bytes,
+            cache_pool: Arc::clone(&self.cache_pool),
             budget: Arc::clone(&self.budget),
             charged_bytes: AtomicUsize::new(0),
+            dirty_bytes: AtomicUsize::new(0),
+            cached_bytes: AtomicUsize::new(0),
+            is_fragmented: AtomicBool::new(false),
             installing: AtomicBool::new(installing),
             is_space_check_pending: AtomicBool::new(false),
             has_stall_flushed: AtomicBool::new(false),
@@ -382,14 +395,16 @@ impl GroupShared {
         self.overlay.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns this group's share of the row cache.
-    fn cache_limit(&self) -> usize {
-        self.budget.scaled(self.cache_bytes) / self.budget.group_count()
+    /// Returns whether the group should be flushed soon.
+    fn is_due(&self) -> bool {
+        let bytes = [&self.charged_bytes, &self.dirty_bytes].map(|it| it.load(Ordering::Relaxed));
+        self.is_fragmented.load(Ordering::Relaxed) || self.budget.is_due(bytes.iter().sum())
     }
 
     /// Reports the overlay's unflushed bytes to the budget.
     fn charge_budget(&self, overlay: &Overlay) {
         let bytes = overlay.bytes();
+        self.is_fragmented.store(overlay.is_fragmented(), Ordering::Relaxed);
         self.budget.update_usage(self.charged_bytes.swap(bytes, Ordering::Relaxed), bytes);
     }
 
@@ -449,7 +464,9 @@ impl GroupShared {
             let is_freed = |row: &&SampledRow| {
                 let newer =
                     row.key.strip_prefix(&[ROW_PREFIX]).and_then(|key| overlay.unflushed(key));
-                newer.is_some_and(|newer| row.is_freed_by(newer.as_ref().map(Row::weight)))
+                newer.is_some_and(|newer| {
+                    row.is_freed_by((!newer.is_tombstone()).then(|| newer.weight()))
+                })
             };
             let freed: u64 = sample.live.iter().filter(is_freed).map(|row| row.weight).sum();
             // Count the net gain. A queue or a cache of constant size replaces all its rows, and
@@ -507,13 +524,6 @@ impl GroupShared {
                 return Err(EngineError::Failed { action: "persist", group, detail, full: false });
             }
         }
-        // Move the flushed rows to the cache, so that reads still find them in memory.
-        for layer in &batch.layers {
-            let mut from = Some(0);
-            while let Some(index) = from {
-                from = self.overlay().cache_flushed_rows(layer, index);
-            }
-        }
         let mut overlay = self.overlay();
         overlay.finish_flush(&batch);
         self.charge_budget(&overlay);
@@ -526,7 +536,7 @@ impl GroupShared {
 
     fn write(&self, batch: &FlushBatch) -> Result<(), FlushError> {
         let tables = self.tree.ensure_created().map_err(FlushError::Tables)?;
-        let bytes = batch.layers.iter().map(|layer| layer.bytes as u64).sum();
+        let bytes = batch.layers.iter().map(|layer| layer.bytes() as u64).sum();
         self.tree.with_writer(|| {
             with_writeback((&tables.tree, &self.tree.path), bytes, || {
                 self.write_rows(batch, tables)
@@ -586,63 +596,29 @@ impl From<lsm_tree::Error> for FlushError {
 
 impl Drop for GroupShared {
     fn drop(&mut self) {
-        self.budget.update_usage(*self.charged_bytes.get_mut(), 0);
+        self.budget.update_usage(*self.charged_bytes.get_mut() + *self.dirty_bytes.get_mut(), 0);
+        self.cache_pool.update_usage((*self.cached_bytes.get_mut(), 0), 1);
     }
 }
 
-impl Store for FjallStore {
-    type View = FjallView;
-
-    fn get(&self, key: &[u8]) -> Result<Option<Row>, StoreError> {
-        let shared = &*self.shared;
-        if let Some(row) = shared.overlay().get(key) {
-            shared.counters.hits.fetch_add(1, Ordering::Relaxed);
-            return Ok(row);
-        }
-        shared.counters.misses.fetch_add(1, Ordering::Relaxed);
-        let row = shared.tree.get(shared.tree.reader().as_deref(), key, SeqNo::MAX)?.map(Row::from);
-        shared.overlay().cache.offer(key, row.as_ref());
-        Ok(row)
+fn check_key(key: &[u8]) -> Result<(), StoreError> {
+    match key.len() {
+        ..=KEY_MAX => Ok(()),
+        length => Err(StoreError::new(format!("a key of {length} bytes; at most {KEY_MAX}"))),
     }
+}
 
-    fn unfolded(&self, key: &[u8], row: &Row) {
-        self.shared.overlay().cache_decoded(key, row);
-    }
-
-    fn page_rows(&self) -> Option<Arc<dyn PageRows>> {
-        Some(Arc::new(FjallPages(Arc::downgrade(&self.shared))))
-    }
-
-    fn page_failure(&self) -> Option<StoreError> {
-        self.shared.page_failure.get().map(StoreError::again)
-    }
-
-    fn prefetch(&self, key: &[u8]) {
-        if self.shared.overlay().get(key).is_none() {
-            self.shared.tree.prefetch(key);
-        }
-    }
-
-    fn range(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<(Bytes, Row)>, StoreError> {
-        if from >= to {
-            return Ok(Vec::new());
-        }
-        let mut overlay = self.shared.overlay();
-        let mut sources = overlay.sources(from, to);
-        let tree = &self.shared.tree;
-        sources.push(tree.range(tree.reader().as_deref(), from, to, SeqNo::MAX));
-        Merge::new(sources)?.collect_live(limit)
-    }
-
-    fn commit(&mut self, batch: &mut WriteSet, applied: LogId) -> Result<(), StoreError> {
-        if let Some((key, _)) = batch.iter().find(|(key, _)| key.len() > KEY_MAX) {
-            let length = key.len();
-            return Err(StoreError::new(format!("a key of {length} bytes; at most {KEY_MAX}")));
-        }
+impl FjallStore {
+    /// Commits the rows that `insert` adds, and stalls if they exceed the budget.
+    fn commit_with(
+        &self,
+        applied: LogId,
+        insert: impl FnOnce(&mut Overlay),
+    ) -> Result<(), StoreError> {
         {
             let mut overlay = self.shared.overlay();
-            overlay.commit(batch, applied);
-            overlay.cache.set_limit(self.shared.cache_limit());
+            insert(&mut overlay);
+            overlay.applied = applied;
             self.shared.charge_budget(&overlay);
         }
         let group_bytes = self.shared.charged_bytes.load(Ordering::Relaxed);
@@ -664,6 +640,82 @@ impl Store for FjallStore {
             counters.stall_micros.fetch_add(micros, Ordering::Relaxed);
         }
         Ok(())
+    }
+}
+
+impl Store for FjallStore {
+    type View = FjallView;
+
+    fn get(&self, key: &[u8]) -> Result<Option<Row>, StoreError> {
+        let shared = &*self.shared;
+        if let Some(row) = shared.overlay().unflushed(key) {
+            shared.counters.hits.fetch_add(1, Ordering::Relaxed);
+            return Ok(row.to_row());
+        }
+        shared.counters.misses.fetch_add(1, Ordering::Relaxed);
+        Ok(shared.tree.get(shared.tree.reader().as_deref(), key, SeqNo::MAX)?.map(Row::from))
+    }
+
+    fn page_rows(&self) -> Option<Arc<dyn PageRows>> {
+        Some(Arc::new(FjallPages(Arc::downgrade(&self.shared))))
+    }
+
+    fn page_failure(&self) -> Option<StoreError> {
+        self.shared.page_failure.get().map(StoreError::again)
+    }
+
+    fn prefetch(&self, key: &[u8]) {
+        if self.shared.overlay().unflushed(key).is_none() {
+            self.shared.tree.prefetch(key);
+        }
+    }
+
+    fn range(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<(Bytes, Row)>, StoreError> {
+        if from >= to {
+            return Ok(Vec::new());
+        }
+        let mut overlay = self.shared.overlay();
+        let mut sources = overlay.sources(from, to);
+        let tree = &self.shared.tree;
+        sources.push(tree.range(tree.reader().as_deref(), from, to, SeqNo::MAX));
+        Merge::new(sources)?.collect_live(limit)
+    }
+
+    fn commit(&mut self, batch: &mut WriteSet, applied: LogId) -> Result<(), StoreError> {
+        batch.iter().try_for_each(|(key, _)| check_key(key))?;
+        self.commit_with(applied, |overlay| {
+            batch.drain(..).for_each(|(key, row)| overlay.insert(KeyedRow::new(&key, row)));
+        })
+    }
+
+    fn commit_layer(&mut self, layer: Layer, applied: LogId) -> Result<(), StoreError> {
+        if layer.longest_key() > KEY_MAX {
+            layer.iter().try_for_each(|row| check_key(row.key()))?;
+        }
+        self.commit_with(applied, |overlay| overlay.insert_layer(layer))
+    }
+
+    fn row_hasher(&self) -> RowHasher {
+        self.shared.overlay().hasher().clone()
+    }
+
+    fn report_usage(&self, usage: TableUsage) -> TableLimits {
+        let (shared, TableUsage { dirty_bytes, cached_bytes, hits }) = (&*self.shared, usage);
+        let GroupShared { budget, cache_pool, .. } = shared;
+        shared.counters.hits.fetch_add(hits, Ordering::Relaxed);
+        budget.update_usage(shared.dirty_bytes.swap(dirty_bytes, Ordering::Relaxed), dirty_bytes);
+        let cached = (shared.cached_bytes.swap(cached_bytes, Ordering::Relaxed), cached_bytes);
+        // While most of the group's bytes are committed, a flush frees enough without the others.
+        let is_needed =
+            shared.is_due() && dirty_bytes >= shared.charged_bytes.load(Ordering::Relaxed);
+        TableLimits {
+            may_defer: !is_needed && !budget.is_exceeded(),
+            cached_bytes_max: cache_pool.update_usage(cached, budget.group_count()),
+        }
+    }
+
+    fn discard(&self, row: KeyedRow) {
+        deferred_drop::drop_row(row);
     }
 
     fn applied(&self) -> LogId {
@@ -696,7 +748,7 @@ impl Persist for FjallPersister {
     }
 
     fn is_due(&self) -> bool {
-        self.shared.budget.is_due(self.shared.charged_bytes.load(Ordering::Relaxed))
+        self.shared.is_due()
     }
 
     fn claim_space_check(&self) -> bool {
@@ -722,8 +774,10 @@ impl Persist for FjallPersister {
 
 impl StoreView for FjallView {
     fn get(&self, key: &[u8]) -> Result<Option<Row>, StoreError> {
-        if let Some(row) = self.layers.iter().find_map(|layer| layer.get(key)) {
-            return Ok(row.clone());
+        if let Some(row) =
+            self.layers.iter().find_map(|layer| layer.find(layer.hasher().of_row(key), key))
+        {
+            return Ok(row.to_row());
         }
         Ok(self.tree.get(self.reader.as_deref(), key, self.seqno)?.map(Row::from))
     }
@@ -733,7 +787,7 @@ impl StoreView for FjallView {
             return Ok(Vec::new());
         }
         let mut sources: Vec<Source<'_>> =
-            self.layers.iter().map(|layer| layer.range(from, to)).collect();
+            self.layers.iter().map(|layer| source(layer.range(from, to))).collect();
         sources.push(self.tree.range(self.reader.as_deref(), from, to, self.seqno));
         Merge::new(sources)?.collect_live(limit)
     }

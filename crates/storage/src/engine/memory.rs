@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use bytes::Bytes;
 use kontiki_types::{GroupId, LogId};
+use kontiki_values::store::{TableLimits, TableUsage};
 use kontiki_values::{PageRows, Row, Store, StoreError, StoreView, WriteSet};
 
 use super::{
@@ -306,6 +307,11 @@ impl Store for MemoryStore {
         let replaced = batch.drain(..).map(replace).collect();
         state.undo.push((before, replaced));
         Ok(())
+    }
+
+    /// Grants so little that simulated loads evict rows and commit.
+    fn report_usage(&self, usage: TableUsage) -> TableLimits {
+        TableLimits { may_defer: usage.dirty_bytes < 64 << 10, cached_bytes_max: 2 << 10 }
     }
 
     fn applied(&self) -> LogId {

@@ -1,6 +1,7 @@
 //! A merging iterator over sorted row sources. For each key, the newest source wins.
 
 use bytes::Bytes;
+use kontiki_values::layer::KeyedRow;
 use kontiki_values::{Row as Stored, StoreError};
 
 /// A key and its row, or `None` for a tombstone.
@@ -8,6 +9,11 @@ pub(super) type Row = (Bytes, Option<Stored>);
 
 /// An iterator over rows in key order.
 pub(super) type Source<'a> = Box<dyn Iterator<Item = Result<Row, StoreError>> + 'a>;
+
+/// Converts a layer's rows, which must be in key order.
+pub(super) fn source<'a>(rows: impl Iterator<Item = &'a KeyedRow> + 'a) -> Source<'a> {
+    Box::new(rows.map(|row| Ok(row.to_pair())))
+}
 
 /// An iterator over the merged rows, including tombstones.
 pub(crate) struct Merge<'a> {

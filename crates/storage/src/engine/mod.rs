@@ -6,6 +6,7 @@
 //! to a persisted index, and a restart replays the rest.
 
 mod budget;
+mod cache_pool;
 mod corruption;
 mod io_pause;
 mod layout;

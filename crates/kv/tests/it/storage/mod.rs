@@ -8,3 +8,4 @@ mod prefetch;
 mod size_estimate;
 mod snapshots;
 mod tombstones;
+mod write_back;

@@ -139,6 +139,8 @@ fn selective_search_is_inline_and_wide_one_offloaded() {
         "GEORADIUS geo 10 7 20 km",
         "GEORADIUSBYMEMBER_RO geo element-number-015100 20 km",
     ] {
+        // The machine keeps the last collection that it has read.
+        ask("EXISTS other");
         let Asked::Answer(answer) = ask(request) else { panic!("{request} was offloaded") };
         let pages = cold.pages();
         assert!((1..200).contains(&pages), "{request}: {pages} pages");

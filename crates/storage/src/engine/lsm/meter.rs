@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::{FjallConfig, GroupShared};
 use crate::engine::budget::Budget;
+use crate::engine::cache_pool::CachePool;
 use crate::engine::memtable::overlay::{EngineCounters, EngineCounts};
 use crate::engine::sst::tables::Trees;
 
@@ -15,15 +16,16 @@ pub struct EngineMeter {
     pub(super) config: FjallConfig,
     pub(in crate::engine) trees: Arc<Trees>,
     pub(in crate::engine) budget: Arc<Budget<GroupShared>>,
+    pub(super) cache_pool: Arc<CachePool>,
     pub(super) counters: Arc<EngineCounters>,
 }
 
 /// An engine's current memory and disk usage, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EngineUsage {
-    /// Unflushed commits.
+    /// Unflushed changes.
     pub overlay: u64,
-    /// The row cache.
+    /// The key tables, which cache rows.
     pub cache: u64,
     /// The block cache and the row indexes.
     pub block_cache: u64,
@@ -55,9 +57,22 @@ impl EngineMeter {
     /// Scales the limits for unflushed and cached rows to `percent` of their configured size.
     pub fn set_memory_scale(&self, percent: u32) {
         self.budget.set_scale(percent);
-        for group in self.budget.live_groups() {
-            group.overlay().cache.set_limit(group.cache_limit());
-        }
+        self.set_cache_limit(self.budget.scaled(self.config.cache_bytes));
+    }
+
+    /// Sets the limit for cached rows, until the next [`EngineMeter::set_memory_scale`].
+    pub fn set_cache_limit(&self, bytes: usize) {
+        self.cache_pool.set_limit(bytes);
+    }
+
+    /// Returns the size of the cached rows.
+    pub fn cached_bytes(&self) -> usize {
+        self.cache_pool.used()
+    }
+
+    /// Returns whether the unflushed rows are so near their limit that the largest group is due.
+    pub fn is_write_buffer_nearly_full(&self) -> bool {
+        self.budget.used() >= self.budget.scaled(self.config.overlay_bytes) / 4 * 3
     }
 
     /// Pauses non-urgent flushes and compactions for `duration`, while clients are blocked on a few
@@ -82,11 +97,11 @@ impl EngineMeter {
     pub fn usage(&self) -> EngineUsage {
         let mut usage = EngineUsage {
             overlay: self.budget.used() as u64,
+            cache: self.cached_bytes() as u64,
             block_cache: self.trees.cache.size() + self.trees.row_indexes.bytes(),
             ..EngineUsage::default()
         };
         for group in self.budget.live_groups() {
-            usage.cache += group.overlay().cache.bytes() as u64;
             usage.disk += group.tree.reader().map_or(0, |reader| reader.disk_bytes);
         }
         usage

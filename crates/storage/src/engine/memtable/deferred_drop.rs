@@ -6,17 +6,16 @@
 use std::thread;
 
 use kontiki_values::Row;
+use kontiki_values::layer::KeyedRow;
 
 /// Rows smaller than this are freed inline.
 const LARGE_ROW_BYTES: usize = 1 << 20;
 
-/// Drops a row that was evicted, or replaced by `replacement`.
-pub(crate) fn drop_row(row: Option<Row>, replacement: Option<&Row>) {
-    // An updated collection shares most of its memory with its predecessor.
-    let shares_memory = matches!(replacement, Some(Row::Held(_)));
+/// Drops a row that was evicted, deleted or replaced by another type.
+pub(crate) fn drop_row(row: KeyedRow) {
     let is_large =
         |row: &Row| matches!(row, Row::Held(_)) && row.weight_with_pages() >= LARGE_ROW_BYTES;
-    if let Some(row) = row.filter(|row| !shares_memory && is_large(row)) {
+    if let Some(row) = row.into_unshared().filter(is_large) {
         // If the spawn fails, the row is dropped inline.
         let _ = thread::Builder::new().name("free".into()).spawn(move || drop(row));
     }

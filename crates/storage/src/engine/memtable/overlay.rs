@@ -1,67 +1,36 @@
-//! A group's memtable: its unflushed commits and its row cache.
+//! A group's memtable: its unflushed commits.
 //!
-//! Commits go into the *active* layer. A flush or a view *freezes* that layer, which makes it
+//! Small commits go into the *active* layer. A large commit, a flush or a view *freezes* it, making it
 //! immutable and shared. A flush atomically writes all frozen layers and the applied position to
 //! tables, and then drops the layers. A lookup therefore checks the active layer, then the frozen
 //! layers from newest to oldest, then the tables.
 
-use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
-use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use kontiki_types::LogId;
-use kontiki_values::{Row, StoreError, WriteSet};
+use kontiki_values::StoreError;
+use kontiki_values::layer::{KeyedRow, Layer, RowHasher};
 
-use super::cache::Cache;
-use super::layer::Layer;
-use super::row_key::{KeyParts, RowKey, SearchKey};
-use crate::engine::merge::{Merge, Source};
+use super::deferred_drop;
+use crate::engine::merge::{Merge, Source, source};
 
 /// Maximum number of frozen layers before they are merged. Only views create that many.
 const LAYERS_MAX: usize = 8;
 
-/// The number of rows per step of [`Overlay::cache_flushed_rows`].
-const CACHE_STEP_ROWS: usize = 512;
+/// The number of large frozen layers that make a flush due, since every miss probes them all.
+const LARGE_LAYERS_MAX: usize = 3;
 
-/// The active layer, which receives new commits.
-///
-/// Writes use only the hash index. The key order is updated lazily, on range reads.
-struct ActiveLayer {
-    layer: Layer,
-    /// The keys and indexes of the first `ordered` rows, sorted.
-    order: BTreeMap<RowKey, usize>,
-    ordered: usize,
-}
-
-impl ActiveLayer {
-    fn new(hasher: &RandomState) -> Self {
-        Self { layer: Layer::new(hasher), order: BTreeMap::new(), ordered: 0 }
-    }
-
-    /// Returns the rows with `from <= key < to`.
-    fn range<'a>(&'a mut self, from: &[u8], to: &[u8]) -> Source<'a> {
-        for index in self.ordered..self.layer.rows.len() {
-            self.order.insert(self.layer.rows.get(index).key.clone(), index);
-        }
-        self.ordered = self.layer.rows.len();
-        let (from, to) = (SearchKey::new(from), SearchKey::new(to));
-        let bounds = (Bound::Included(from.as_key_parts()), Bound::Excluded(to.as_key_parts()));
-        let entries = self.order.range::<dyn KeyParts, _>(bounds);
-        Box::new(entries.map(|(_, &index)| Ok(self.layer.rows.get(index).to_pair())))
-    }
-}
+/// The number of rows from which a commit stays a layer of its own. Fewer are merged or sorted in
+/// about a millisecond.
+const LARGE_ROWS_MIN: usize = 4096;
 
 pub(crate) struct Overlay {
-    active: ActiveLayer,
+    active: Layer,
     /// The frozen layers, oldest first.
     frozen: Vec<Arc<Layer>>,
     frozen_bytes: usize,
-    /// Cached rows from the tables. Invariant: any layer shadows the cache, and the cache has no
-    /// entry for a key in the active layer.
-    pub cache: Cache,
-    hasher: RandomState,
     /// The position of the last commit.
     pub applied: LogId,
     /// The position up to which all commits are flushed.
@@ -75,74 +44,71 @@ pub(crate) struct FlushBatch {
 }
 
 impl Overlay {
-    pub(crate) fn new(persisted: LogId, cache_bytes: usize) -> Self {
-        let hasher = RandomState::new();
-        Self {
-            active: ActiveLayer::new(&hasher),
-            frozen: Vec::new(),
-            frozen_bytes: 0,
-            cache: Cache::new(cache_bytes),
-            hasher,
-            applied: persisted,
-            persisted,
-        }
+    pub(crate) fn new(persisted: LogId) -> Self {
+        let active = Layer::new(RowHasher::new(RandomState::new().build_hasher()));
+        Self { active, frozen: Vec::new(), frozen_bytes: 0, applied: persisted, persisted }
     }
 
-    pub(crate) fn commit(&mut self, batch: &mut WriteSet, applied: LogId) {
-        for (key, row) in batch.drain(..) {
-            if let Some(key) = self.active.layer.insert(key, row) {
-                self.cache.invalidate(key);
-            }
-        }
-        self.applied = applied;
+    /// Returns the hash function of all layers.
+    pub(crate) fn hasher(&self) -> &RowHasher {
+        self.active.hasher()
     }
 
-    /// Looks up `key` in the layers and the cache. Returns `None` on a miss.
-    pub(crate) fn get(&mut self, key: &[u8]) -> Option<Option<Row>> {
-        self.unflushed(key).cloned().or_else(|| self.cache.get(key))
+    pub(crate) fn insert(&mut self, row: KeyedRow) {
+        // An updated collection shares most of its memory with its predecessor.
+        let shares_memory = row.is_decoded();
+        let old = self.active.insert(self.hasher().of_row(row.key()), row);
+        old.filter(|_| !shares_memory).into_iter().for_each(deferred_drop::drop_row);
+    }
+
+    pub(crate) fn insert_layer(&mut self, layer: Layer) {
+        if layer.len() < LARGE_ROWS_MIN || layer.hasher() != self.hasher() {
+            return layer.iter().for_each(|row| self.insert(row.clone()));
+        }
+        self.freeze();
+        self.active = layer;
     }
 
     /// Returns the newest unflushed row or tombstone for `key`, if there is one.
-    pub(crate) fn unflushed(&self, key: &[u8]) -> Option<&Option<Row>> {
-        let hash = self.hasher.hash_one(key);
-        self.layers().find_map(|layer| layer.find(hash, key)).map(|row| &row.row)
+    pub(crate) fn unflushed(&self, key: &[u8]) -> Option<&KeyedRow> {
+        let hash = (self.bytes() > 0).then(|| self.hasher().of_row(key))?;
+        self.layers().find_map(|layer| layer.find(hash, key))
     }
 
     /// Returns the layers, newest first.
     fn layers(&self) -> impl Iterator<Item = &Layer> {
-        std::iter::once(&self.active.layer).chain(self.frozen.iter().rev().map(|layer| &**layer))
-    }
-
-    /// Caches the decoded form of a row, unless a layer has a version of that key.
-    pub(crate) fn cache_decoded(&mut self, key: &[u8], row: &Row) {
-        if self.unflushed(key).is_none() {
-            self.cache.offer(key, Some(row));
-        }
+        std::iter::once(&self.active).chain(self.frozen.iter().rev().map(|layer| &**layer))
     }
 
     /// Returns an iterator per layer over the rows with `from <= key < to`, newest layer first.
     pub(crate) fn sources<'a>(&'a mut self, from: &[u8], to: &[u8]) -> Vec<Source<'a>> {
-        let mut sources = vec![self.active.range(from, to)];
-        sources.extend(self.frozen.iter().rev().map(|layer| layer.range(from, to)));
-        sources
+        self.active.sort(from, to, usize::MAX);
+        self.layers().map(|layer| source(layer.range(from, to))).collect()
     }
 
     /// Returns the number of unflushed bytes.
     pub(crate) fn bytes(&self) -> usize {
-        self.active.layer.bytes + self.frozen_bytes
+        self.active.bytes() + self.frozen_bytes
     }
 
     /// Returns the number of unflushed bytes, without tombstones.
     pub(crate) fn live_bytes(&self) -> usize {
-        self.layers().map(|layer| layer.bytes.saturating_sub(layer.tombstone_bytes)).sum()
+        self.layers().map(Layer::live_bytes).sum()
+    }
+
+    /// Returns whether there are so many layers that they should be flushed.
+    pub(crate) fn is_fragmented(&self) -> bool {
+        self.frozen.iter().filter(|layer| layer.len() >= LARGE_ROWS_MIN).count() > LARGE_LAYERS_MAX
     }
 
     /// Freezes the active layer and returns all frozen layers, oldest first.
     pub(crate) fn freeze(&mut self) -> Vec<Arc<Layer>> {
-        if self.active.layer.rows.len() > 0 {
-            let active = std::mem::replace(&mut self.active, ActiveLayer::new(&self.hasher));
-            self.frozen_bytes += active.layer.bytes;
-            self.frozen.push(Arc::new(active.layer));
+        if !self.active.is_empty() {
+            // Range reads of small tables then need not wait until the whole layer is sorted.
+            self.active.sort(&[], &[0xff], LARGE_ROWS_MIN);
+            let next = Layer::new(self.hasher().clone());
+            self.frozen_bytes += self.active.bytes();
+            self.frozen.push(Arc::new(std::mem::replace(&mut self.active, next)));
         }
         if self.frozen.len() > LAYERS_MAX {
             self.merge_newest();
@@ -157,26 +123,12 @@ impl Overlay {
         is_dirty.then_some(FlushBatch { layers, applied: self.applied })
     }
 
-    /// Offers a flushed layer's rows to the cache, starting at index `from`, before the layer is
-    /// dropped. Returns the index to continue from. A step takes a fraction of a millisecond.
-    pub(crate) fn cache_flushed_rows(&mut self, layer: &Layer, from: usize) -> Option<usize> {
-        let end = layer.rows.len().min(from + CACHE_STEP_ROWS);
-        for index in from..end {
-            let row = layer.rows.get(index);
-            let is_page = row.row.as_ref().is_some_and(Row::is_page);
-            if !is_page && self.active.layer.find(row.hash, row.key.bytes()).is_none() {
-                self.cache.offer(row.key.bytes(), row.row.as_ref());
-            }
-        }
-        (end < layer.rows.len()).then_some(end)
-    }
-
     /// Drops the layers of a flushed batch.
     pub(crate) fn finish_flush(&mut self, batch: &FlushBatch) {
         let is_flushed =
             |layer: &Arc<Layer>| batch.layers.iter().any(|other| Arc::ptr_eq(layer, other));
         self.frozen.retain(|layer| !is_flushed(layer));
-        self.frozen_bytes = self.frozen.iter().map(|layer| layer.bytes).sum();
+        self.frozen_bytes = self.frozen.iter().map(|layer| layer.bytes()).sum();
         self.persisted = batch.applied;
     }
 
@@ -184,21 +136,19 @@ impl Overlay {
     // is harmless.
     fn merge_newest(&mut self) {
         let newest = self.frozen.split_off(LAYERS_MAX / 2);
-        let sources: Vec<Source<'_>> =
-            newest.iter().rev().map(|layer| layer.sorted_rows()).collect();
-        let mut merged = Layer::new(&self.hasher);
-        for (key, row) in Merge::new(sources).into_iter().flatten().flatten() {
-            merged.insert(key, row);
+        let mut merged = Layer::new(self.hasher().clone());
+        for row in newest.iter().flat_map(|layer| layer.iter()) {
+            merged.insert(self.hasher().of_row(row.key()), row.clone());
         }
         self.frozen.push(Arc::new(merged));
-        self.frozen_bytes = self.frozen.iter().map(|layer| layer.bytes).sum();
+        self.frozen_bytes = self.frozen.iter().map(|layer| layer.bytes()).sum();
     }
 }
 
 impl FlushBatch {
     /// Returns the latest version of each row in key order, including tombstones.
     pub(crate) fn rows(&self) -> Result<Merge<'_>, StoreError> {
-        Merge::new(self.layers.iter().rev().map(|layer| layer.sorted_rows()).collect())
+        Merge::new(self.layers.iter().rev().map(|layer| source(layer.sorted())).collect())
     }
 }
 

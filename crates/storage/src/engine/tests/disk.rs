@@ -5,6 +5,9 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use kontiki_values::layer::{KeyedRow, Layer};
+use kontiki_values::store::TableUsage;
+
 use super::*;
 use kontiki_types::SplitMix64;
 
@@ -327,29 +330,51 @@ fn stall_flushes_largest_group() {
     assert_eq!((rows(&idle).len(), rows(&busy).len()), (520, 550));
 }
 
-// Scaling down the limits frees row memory immediately, and keeps it low.
 #[test]
-fn scaling_down_frees_row_cache() {
+fn limits_rows_of_state_machine() {
     let dir = tempfile::tempdir().unwrap();
     let config =
         FjallConfig { overlay_bytes: 4 << 20, cache_bytes: 1 << 20, block_cache_bytes: 1 << 20 };
     let mut engine = FjallEngine::open(dir.path(), config).unwrap();
-    let mut store = engine.open_group(GROUP_1).unwrap();
-    let value = "x".repeat(1 << 10);
-    for index in 1..=1000 {
-        commit(&mut store, index, &[put(&format!("key {index}"), &value)]);
-    }
-    assert!(!store.persister().is_due());
+    let (mut store, meter) = (engine.open_group(GROUP_1).unwrap(), engine.meter());
+    let usage = |dirty_bytes| TableUsage { dirty_bytes, cached_bytes: 900 << 10, hits: 0 };
+    assert!(store.report_usage(usage(1 << 20)).may_defer && !store.persister().is_due());
+    assert!(!store.report_usage(usage(3 << 20)).may_defer && store.persister().is_due());
+    assert_eq!((meter.usage().overlay, meter.usage().cache), (3 << 20, 900 << 10));
+
+    assert_eq!(store.report_usage(usage(0)).cached_bytes_max, 1 << 20);
+    commit(&mut store, 1, &[put("key", &"x".repeat(3 << 20))]);
+    assert!(store.report_usage(usage(1 << 10)).may_defer, "the flush needs no second commit");
+    assert!(!store.report_usage(usage(1 << 20)).may_defer, "a full buffer stalls writes");
     store.persister().persist().unwrap();
-    let meter = engine.meter();
-    let before = meter.usage();
-    assert!(before.cache > 900 << 10 && before.overlay == 0 && before.disk > 0, "{before:?}");
     assert!(meter.counts().table_bytes_written > 0);
+
     meter.set_memory_scale(10);
-    assert_eq!(unwrap_value(store.get(&bytes("key 1000"))), Some(bytes(&value)));
-    assert!(meter.usage().cache <= 110 << 10, "{:?}", meter.usage());
-    meter.set_memory_scale(100);
-    assert_eq!(rows(&store).len(), 1000);
+    assert!(store.report_usage(usage(1)).cached_bytes_max <= 110 << 10);
+    drop(store);
+    assert_eq!((meter.usage().overlay, meter.usage().cache), (0, 0));
+}
+
+#[test]
+fn newest_of_large_and_small_commits_wins() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut engine = FjallEngine::open(dir.path(), FjallConfig::default()).unwrap();
+    let mut store = engine.open_group(GROUP_1).unwrap();
+    let mut model = std::collections::BTreeMap::new();
+    for (round, count) in [10, 5500, 20, 5400, 5300, 30, 5200, 5100].into_iter().enumerate() {
+        assert!(!store.persister().is_due());
+        let mut layer = Layer::new(store.row_hasher());
+        for key in (0..count).map(|number| bytes(&number.to_string())) {
+            let row = kontiki_values::Row::from(vec![round as u8]);
+            layer.insert(layer.hasher().of_row(&key), KeyedRow::new(&key, Some(row.clone())));
+            model.insert(key, row);
+        }
+        store.commit_layer(layer, store.applied()).unwrap();
+        assert!(model.iter().all(|(key, row)| store.get(key).unwrap().as_ref() == Some(row)));
+    }
+    assert!(store.persister().is_due(), "every miss probes all layers");
+    store.persister().persist().unwrap();
+    assert!(store.range(b"", b"z", usize::MAX).unwrap().into_iter().eq(model));
 }
 
 // A flush may be in progress when a replica is removed, and a new replica may follow.

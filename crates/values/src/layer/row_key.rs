@@ -13,7 +13,7 @@ use bytes::Bytes;
 /// ordered by their heads.
 type Head = (u64, u64);
 
-fn head(key: &[u8]) -> Head {
+pub(super) fn head(key: &[u8]) -> Head {
     let mut first = [0; 16];
     let length = key.len().min(16);
     first[..length].copy_from_slice(&key[..length]);
@@ -31,14 +31,6 @@ pub(crate) struct RowKey {
 impl RowKey {
     pub(crate) fn new(bytes: Bytes) -> Self {
         Self { head: head(&bytes), bytes }
-    }
-
-    pub(crate) fn bytes(&self) -> &Bytes {
-        &self.bytes
-    }
-
-    pub(crate) fn is_before(&self, other: &SearchKey<'_>) -> bool {
-        compare(self.parts(), other.parts()).is_lt()
     }
 }
 

@@ -1,0 +1,166 @@
+//! A row together with its key.
+//!
+//! Cache misses dominate the time of a lookup, so a small row shares one allocation with its key and
+//! its reference count. Reading it copies the value.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::layout::{self, Header};
+use crate::{BadBytes, Kind, Row, Value};
+
+/// The size of the largest packed row, with its key. No row this small is kept decoded, unless it
+/// has pages.
+const PACKED_BYTES_MAX: usize = 512;
+
+/// The bytes before a packed key: its length, and whether a row follows.
+const PACKED_PREFIX: usize = 2;
+
+/// A row key with its row or tombstone. Cloning is cheap.
+#[derive(Clone, Debug)]
+pub struct KeyedRow(Repr);
+
+#[derive(Clone, Debug)]
+enum Repr {
+    Packed(Arc<[u8]>),
+    Separate(Arc<Separate>),
+}
+
+#[derive(Debug)]
+struct Separate {
+    key: Bytes,
+    row: Option<Row>,
+    weight: usize,
+}
+
+impl KeyedRow {
+    /// Pairs a key with a row, or with a tombstone for `None`.
+    pub fn new(key: &[u8], row: Option<Row>) -> Self {
+        let packed = match &row {
+            None => Self::pack(key, None),
+            Some(Row::Bytes(row)) => Self::pack(key, Some((&[], row))),
+            Some(_) => None,
+        };
+        packed.unwrap_or_else(|| {
+            let (key, weight) = (Bytes::copy_from_slice(key), row.as_ref().map_or(0, Row::weight));
+            Self(Repr::Separate(Arc::new(Separate { key, row, weight })))
+        })
+    }
+
+    /// Builds a data row, like [`Row::of`].
+    pub fn of(key: &[u8], header: Header, value: &Value) -> Self {
+        let packed = match (value, header.location) {
+            (Value::String(bytes) | Value::Form(_, bytes), None) => {
+                Self::pack(key, Some((&layout::short_header(header), bytes)))
+            }
+            _ => None,
+        };
+        packed.unwrap_or_else(|| Self::new(key, Some(Row::of(header, value))))
+    }
+
+    #[inline]
+    fn pack(key: &[u8], row: Option<(&[u8], &[u8])>) -> Option<Self> {
+        let (header, value) = row.unwrap_or_default();
+        let prefix: [u8; PACKED_PREFIX] = [key.len().try_into().ok()?, row.is_some().into()];
+        let (mut buffer, mut length) = ([0; PACKED_BYTES_MAX], 0);
+        for part in [&prefix, key, header, value] {
+            buffer.get_mut(length..length + part.len())?.copy_from_slice(part);
+            length += part.len();
+        }
+        Some(Self(Repr::Packed(buffer[..length].into())))
+    }
+
+    /// Returns the row key.
+    #[inline]
+    pub fn key(&self) -> &[u8] {
+        match &self.0 {
+            Repr::Packed(bytes) => &bytes[PACKED_PREFIX..][..usize::from(bytes[0])],
+            Repr::Separate(separate) => &separate.key,
+        }
+    }
+
+    /// Returns whether the key has no row.
+    #[inline]
+    pub fn is_tombstone(&self) -> bool {
+        match &self.0 {
+            Repr::Packed(bytes) => bytes[1] == 0,
+            Repr::Separate(separate) => separate.row.is_none(),
+        }
+    }
+
+    /// Returns the bytes of a packed row, or none for any other.
+    #[inline]
+    fn packed(&self) -> &[u8] {
+        match &self.0 {
+            Repr::Packed(bytes) => &bytes[PACKED_PREFIX + usize::from(bytes[0])..],
+            Repr::Separate(_) => &[],
+        }
+    }
+
+    /// Returns the row if it is large or decoded.
+    #[inline]
+    pub fn unpacked(&self) -> Option<&Row> {
+        match &self.0 {
+            Repr::Packed(_) => None,
+            Repr::Separate(separate) => separate.row.as_ref(),
+        }
+    }
+
+    /// Returns whether this is a [`Row::Held`].
+    #[inline]
+    pub fn is_decoded(&self) -> bool {
+        matches!(self.unpacked(), Some(Row::Held(_)))
+    }
+
+    /// Returns the row if it is not packed, and this was the last reference to it.
+    pub fn into_unshared(self) -> Option<Row> {
+        let Repr::Separate(separate) = self.0 else { return None };
+        Arc::into_inner(separate)?.row
+    }
+
+    /// Returns the row, or `None` for a tombstone.
+    pub fn to_row(&self) -> Option<Row> {
+        let unpack = || Row::Bytes(Bytes::copy_from_slice(self.packed()));
+        self.unpacked().cloned().or_else(|| (!self.is_tombstone()).then(unpack))
+    }
+
+    /// Returns the row key in a buffer of its own, which does not keep the row alive.
+    pub fn to_key(&self) -> Bytes {
+        match &self.0 {
+            Repr::Packed(_) => Bytes::copy_from_slice(self.key()),
+            Repr::Separate(separate) => separate.key.clone(),
+        }
+    }
+
+    /// Returns the key and the row.
+    pub fn to_pair(&self) -> (Bytes, Option<Row>) {
+        (self.to_key(), self.to_row())
+    }
+
+    /// Returns the row's [`Row::weight`], or 0 for a tombstone.
+    #[inline]
+    pub fn weight(&self) -> usize {
+        match &self.0 {
+            Repr::Packed(_) => self.packed().len(),
+            Repr::Separate(separate) => separate.weight,
+        }
+    }
+
+    /// Returns the header of a data row.
+    #[inline]
+    pub fn header(&self) -> Result<Header, BadBytes> {
+        self.unpacked().map_or_else(|| layout::read_header(self.packed()), Row::header)
+    }
+
+    /// Returns the value in a data row.
+    #[inline(always)]
+    pub fn value(&self, kind: Kind) -> Value {
+        if let Some(row) = self.unpacked() {
+            return row.value(kind);
+        }
+        let row = self.packed();
+        let bytes = Box::<[u8]>::from(&row[layout::value_offset(row)..]).into();
+        if kind == Kind::String { Value::String(bytes) } else { Value::Form(kind, bytes) }
+    }
+}
