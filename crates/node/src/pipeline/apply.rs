@@ -5,6 +5,7 @@
 //! between batches of entries, so each sees a single state (rule "one state per read"). Large work
 //! never delays replication: it runs off the event loop, which is notified on completion.
 
+mod flush;
 mod request;
 mod thread;
 
@@ -24,7 +25,7 @@ use kontiki_kv::{Access, KeyCounts, LookupCounts, StoreView, TxnCounts};
 use kontiki_raft::{Entries, Entry, EntryData};
 use kontiki_replica::PendingRead;
 use kontiki_storage::disk::RealDisk;
-use kontiki_storage::engine::{Engine, EngineMeter, GroupStore, Persist as _};
+use kontiki_storage::engine::{Engine, EngineMeter, GroupStore};
 use kontiki_types::{GroupId, GroupMap, Index, LogId, LogTime};
 use tracing::warn;
 
@@ -72,6 +73,8 @@ pub(crate) struct ApplyStage<E: Engine> {
     pub(crate) scratch: Vec<(LogId, Option<Bytes>)>,
     /// The time limit for reads, while the event loop runs the stage inline.
     pub(crate) inline_until: Option<Instant>,
+    /// The last time that quiet groups were committed.
+    pub(crate) committed_at: Instant,
     /// Outputs that are yet to be dispatched.
     pub(crate) outputs: Outputs<E, RealDisk>,
     /// Pending inputs for the event loop.
@@ -146,13 +149,19 @@ where
 {
     fn run(&mut self, slice: Slice<StageRequest>) -> Result<Completion<StageRequest>, StageError> {
         self.inline_until = slice.is_inline().then(|| Instant::now() + INLINE_READ_TIME_MAX);
+        if !slice.is_inline() {
+            self.commit_quiet_groups()?;
+        }
         let completion = slice.run(self);
         self.dispatch();
         completion
     }
 
     fn run_idle_work(&mut self) -> bool {
-        self.collect_garbage()
+        self.collect_garbage().unwrap_or_else(|error| {
+            self.node.local.events.send(Input::StageFailed(error));
+            false
+        })
     }
 
     fn results(&mut self) -> &mut Vec<Input> {
@@ -250,7 +259,8 @@ impl<E: Engine> Executor<StageRequest> for ApplyStage<E> {
             }
         };
         self.stage.query(group, log_time, reads, answer, &mut self.outputs)?;
-        if let Some(machine) = self.stage.machines().get(group) {
+        if let Some(machine) = self.stage.machines_mut().get_mut(group) {
+            machine.report_usage();
             let (lookups, _) = machine.lookups();
             let before =
                 std::mem::replace(&mut self.published.get_or_default(group).lookups.0, lookups);
@@ -269,7 +279,7 @@ impl<E: Engine> Executor<StageRequest> for ApplyStage<E> {
 
     fn handle(&mut self, request: StageRequest) -> Result<(), StageError> {
         match request {
-            StageRequest::PersistEngine { group } => self.request_flush(group, FlushReason::Log),
+            StageRequest::PersistEngine { group } => self.flush(group, FlushReason::Log)?,
             StageRequest::RememberPeer(peer) => {
                 if let Err(error) = self.peers.insert(*peer) {
                     warn!(%error, "cannot save a peer's address to peers.json");
@@ -296,6 +306,7 @@ impl<E: Engine> Executor<StageRequest> for ApplyStage<E> {
                 }
             }
             StageRequest::TakeView { group, reply } => {
+                self.stage.commit(group)?;
                 match self.stage.machines().get(group).map(views::take) {
                     // The requester may be gone.
                     Some(Ok(view)) => drop(reply.send(view)),
@@ -351,7 +362,7 @@ impl<E: Engine> ApplyStage<E> {
         }
     }
 
-    /// Applies as much of a batch as fits into one commit, and returns the number of entries.
+    /// Applies as much of a batch as fits into the budget, and returns the number of entries.
     fn apply_batch(
         &mut self,
         group: GroupId,
@@ -377,6 +388,7 @@ impl<E: Engine> ApplyStage<E> {
         let mut garbage = Default::default();
         if let Some(machine) = self.stage.machines_mut().get_mut(group) {
             garbage = machine.gc_stats();
+            machine.enable_write_back();
             // When inline, leave garbage collection to the apply thread's idle time.
             machine.defer_gc(self.inline_until.is_some());
             machine.track_changed_keys(!messages.tracking().is_off());
@@ -395,9 +407,7 @@ impl<E: Engine> ApplyStage<E> {
         let keys =
             machine.key_counts().map_err(|error| StageError::from_machine_error(group, &error))?;
         let (removed, (_, lookups)) = ((machine.expired(), machine.evicted()), machine.lookups());
-        let (due, garbage) = (machine.store().persister().is_due(), machine.gc_stats());
-        let checks_space = machine.store().persister().claim_space_check();
-        let txns = machine.txn_counts();
+        let (garbage, txns) = (machine.gc_stats(), machine.txn_counts());
         let metrics = &self.node.local.metrics;
         metrics.entries_applied.inc_by(start.entries as u64);
         metrics.command_bytes_applied.inc_by(start.bytes as u64);
@@ -422,26 +432,22 @@ impl<E: Engine> ApplyStage<E> {
         // Deleted rows occupy disk space until the deletions are flushed.
         let has_cleaned = garbage.0 == 0 && garbage_before.0 > 0;
         if has_cleaned || self.meter.is_space_scarce() {
-            self.request_flush(group, FlushReason::Deleted);
+            self.flush(group, FlushReason::Deleted)?;
         }
-        if checks_space {
-            self.request_flush(group, FlushReason::SpaceCheck);
-        }
-        if due {
-            self.request_flush(group, FlushReason::Memory);
-        }
-        Ok(())
+        self.flush_if_due(group);
+        self.relieve_write_buffer()
     }
 
     /// Runs one step of idle work: garbage collection after `FLUSHALL` and migrations, and counting
     /// expiring keys after startup. Returns whether more remains.
-    fn collect_garbage(&mut self) -> bool {
+    fn collect_garbage(&mut self) -> Result<bool, StageError> {
         if self.meter.is_background_io_paused() {
-            return true;
+            return Ok(true);
         }
         let mut has_garbage = false;
         let mut cleaned = Vec::new();
         for (group, machine) in self.stage.machines_mut().iter_mut() {
+            has_garbage |= machine.trim_key_table();
             let before = machine.gc_stats();
             match machine.run_gc_step() {
                 Ok(more) => {
@@ -471,15 +477,8 @@ impl<E: Engine> ApplyStage<E> {
             }
         }
         // Deleted rows occupy disk space until the deletions are flushed.
-        cleaned.into_iter().for_each(|group| self.request_flush(group, FlushReason::Deleted));
-        has_garbage
-    }
-
-    fn request_flush(&mut self, group: GroupId, reason: FlushReason) {
-        if let Some(machine) = self.stage.machines().get(group) {
-            let persister = machine.store().persister();
-            self.persist.send(PersistJob { group, persister, reason });
-        }
+        cleaned.into_iter().try_for_each(|group| self.flush(group, FlushReason::Deleted))?;
+        Ok(has_garbage)
     }
 }
 
