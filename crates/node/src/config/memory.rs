@@ -3,10 +3,12 @@
 //! `memory` limits the whole process. After a fixed overhead, every cache, queue and buffer that
 //! can grow gets a share, so that the total stays within the limit even if all are full. The
 //! allocator retains some freed memory, so the resident size is monitored too: the caches shrink
-//! while it exceeds the limit, and grow back once there is headroom.
+//! while it exceeds the limit, and grow back once there is headroom. Most shares are rarely full, so
+//! the key tables may [borrow](super::memory_loan) what is free.
 
 use kontiki_storage::engine::{EngineMeter, FjallConfig};
 
+use crate::config::memory_loan::Loan;
 use crate::config::settings::Settings;
 
 /// The fixed overhead: code, thread stacks and untracked allocations.
@@ -23,7 +25,7 @@ pub(crate) struct Budgets {
     pub(crate) memory: u64,
     /// Applied changes that are not yet flushed to SSTables.
     pub(crate) overlay: u64,
-    /// The row cache.
+    /// The key tables, without a loan.
     pub(crate) rows: u64,
     /// The block cache: SSTable data, index and filter blocks.
     pub(crate) blocks: u64,
@@ -103,6 +105,7 @@ pub(crate) struct Governor {
     engine: EngineMeter,
     /// The caches' current size, as a percentage of their share.
     percent: u32,
+    loan: Loan,
 }
 
 /// The step by which the caches shrink or grow.
@@ -111,7 +114,7 @@ const PERCENT_MIN: u32 = 10;
 
 impl Governor {
     pub(crate) fn new(memory: u64, engine: EngineMeter) -> Self {
-        Self { memory, engine, percent: 100 }
+        Self { memory, engine, percent: 100, loan: Loan::default() }
     }
 
     /// Resizes the caches given the resident size. Call this about once a second.
@@ -121,6 +124,11 @@ impl Governor {
             self.percent = percent;
             self.engine.set_memory_scale(percent);
         }
+        let cached = self.engine.cached_bytes() as u64;
+        let share = self.engine.limits().cache_bytes as u64;
+        let limit = self.loan.limit((resident, self.memory), (cached, share));
+        let limit = limit.unwrap_or(share * u64::from(percent) / 100);
+        self.engine.set_cache_limit(usize::try_from(limit).unwrap_or(usize::MAX));
     }
 }
 

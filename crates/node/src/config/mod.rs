@@ -6,5 +6,6 @@ pub(crate) mod descriptors;
 pub(crate) mod listeners;
 pub(crate) mod management;
 pub(crate) mod memory;
+mod memory_loan;
 pub(crate) mod settings;
 pub(crate) mod validation;
