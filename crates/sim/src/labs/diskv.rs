@@ -249,6 +249,7 @@ fn check_disk_use(service: &mut Service, limit: u64) -> Checked {
             service.leader()?;
         }
         service.settle()?;
+        service.cluster.commit_states();
         let nodes = service.cluster.node_ids().into_iter();
         let bytes: u64 = nodes.map(|node| service.cluster.live_bytes(node)).sum();
         demand!(bytes <= limit, "the nodes keep {bytes} bytes; {limit} are allowed");

@@ -273,6 +273,7 @@ fn snapshot_size(seed: u64) -> Checked {
         }
     }
     check_logs(&mut service)?;
+    service.cluster.commit_states();
     for node in service.cluster.node_ids() {
         let bytes = service.cluster.state_bytes(node).unwrap_or(u64::MAX);
         demand!(bytes <= 500, "a snapshot of {node} has {bytes} bytes");

@@ -80,6 +80,7 @@ fn set(service: &mut Service, clerk: Clerk, key: &str, value: &[u8]) -> Checked 
 /// Returns the size of the node's live state after log compaction.
 fn live_bytes(service: &mut Service) -> Result<u64, Violation> {
     service.settle()?;
+    service.cluster.commit_states();
     let bytes = service.cluster.node_ids().into_iter().map(|node| service.cluster.live_bytes(node));
     Ok(bytes.max().unwrap_or(0))
 }

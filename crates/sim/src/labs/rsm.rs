@@ -249,6 +249,7 @@ fn snapshot(seed: u64) -> Checked {
         increment(&mut service, clerk)?;
     }
     service.settle()?;
+    service.cluster.commit_states();
     for node in service.cluster.node_ids() {
         let bytes = service.cluster.live_bytes(node);
         demand!(bytes <= 2 * SMALL_LOG, "{node} keeps {bytes} bytes");

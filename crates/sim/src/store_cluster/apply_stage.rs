@@ -88,6 +88,8 @@ pub(super) struct ApplyStage {
     seed: u64,
     random: Random,
     is_inline: bool,
+    /// Whether an entry was applied since the last housekeeping.
+    is_busy: bool,
     /// The script engine, created on first use.
     scripts: Option<Engine>,
     /// The highest cluster version that the node supports.
@@ -115,6 +117,7 @@ impl ApplyStage {
             seed: random.number(),
             random,
             is_inline: false,
+            is_busy: false,
             scripts: None,
             max_version: newest,
             snapshots_installed: 0,
@@ -127,6 +130,7 @@ impl ApplyStage {
         if self.offloaded.contains_key(&group) {
             return Err("the state is offloaded".to_owned());
         }
+        self.commit_all();
         let Some(machine) = self.stage.machines_mut().remove(group) else { return Ok(()) };
         let mut store = machine.into_store();
         let rows = store.range(&[], &[0xff], usize::MAX).map_err(|error| error.to_string())?;
@@ -190,8 +194,22 @@ impl ApplyStage {
         output
     }
 
+    /// Commits all states, unless an entry was applied since the last call.
+    pub(super) fn commit_if_quiet(&mut self) {
+        if !std::mem::take(&mut self.is_busy) {
+            self.commit_all();
+        }
+    }
+
+    /// Commits the states that are not offloaded.
+    pub(super) fn commit_all(&mut self) {
+        // A failure poisons the machine, and so fails its next entry or read.
+        self.stage.machines_mut().iter_mut().for_each(|(_, machine)| drop(machine.commit()));
+    }
+
     /// Persists the group's state, and returns the event that reports the persisted position.
-    pub(super) fn persist(&self, group: GroupId) -> Option<Event> {
+    pub(super) fn persist(&mut self, group: GroupId) -> Option<Event> {
+        self.stage.commit(group).ok()?;
         let persister = self.machine(group)?.store().persister();
         let applied = persister.persist().ok()?;
         Some(Event::EnginePersisted { group, applied, of: persister.presence() })
@@ -310,7 +328,14 @@ impl Executor<Inspect> for ApplyStage {
         let Some(before) = self.machine(group).map(Machine::applied) else {
             return Ok(batch.len());
         };
-        // As after large effects, which end a commit early.
+        self.is_busy = true;
+        // Without write-back, a crash can leave the state of any batch.
+        if let Some(machine) = self.stage.machines_mut().get_mut(group)
+            && !self.seed.is_multiple_of(4)
+        {
+            machine.enable_write_back();
+        }
+        // As after large effects, which end a batch early.
         if self.random.chance(self.slow_permille) {
             batch.truncate(batch.partition_point(|(id, _)| id.index <= before.index) + 1);
         }

@@ -202,6 +202,12 @@ impl StoreCluster {
         Ok(())
     }
 
+    /// Commits all states, so that [`StoreCluster::state_bytes`] includes every applied entry.
+    pub fn commit_states(&mut self) {
+        let running = self.nodes.values_mut().filter_map(|node| node.running.as_mut());
+        running.for_each(|node| node.stage.commit_all());
+    }
+
     /// Silently corrupts a key's row in a running node's replica of `group`.
     ///
     /// # Errors

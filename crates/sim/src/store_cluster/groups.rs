@@ -162,7 +162,7 @@ impl StoreCluster {
         self.machine(group, node)?.dead_rows().ok()
     }
 
-    /// Returns the size of a snapshot of a running node's current state.
+    /// Returns the size of a snapshot of a running node's [committed](StoreCluster::commit_states) state.
     pub fn state_bytes(&self, node: NodeId) -> Option<u64> {
         self.state_bytes_of(GROUP, node)
     }

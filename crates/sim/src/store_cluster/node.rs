@@ -430,6 +430,7 @@ impl Running {
                 Ok(())
             }
             Step::Housekeeping => {
+                self.stage.commit_if_quiet();
                 if self.migration.is_sharded() {
                     self.stage.collect_garbage()?;
                 }

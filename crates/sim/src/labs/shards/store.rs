@@ -266,6 +266,7 @@ fn delete(seed: u64) -> Checked {
     }
     sharded.check(&keys, 1000)?;
     sharded.service.cluster.run(Duration::from_secs(3))?;
+    sharded.service.cluster.commit_states();
     let mut bytes = 0;
     for group in [GroupId(1), GroupId(2)] {
         for node in ShardedStore::nodes(group) {
