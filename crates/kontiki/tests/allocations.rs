@@ -71,6 +71,6 @@ fn allocations_per_command_are_bounded() {
     stream.read_exact(&mut [0; b"+OK\r\n".len()]).expect("a reply in time");
     let set = allocations(&mut stream, |key| format!("SET k{key} v"), "+OK\r\n");
     let get = allocations(&mut stream, |key| format!("GET k{key}"), "$1\r\nv\r\n");
-    // Each limit is less than one allocation above the count.
-    assert!(set < 10.5 && get < 1.5, "SET makes {set} allocations, and GET {get}");
+    // Each limit is less than one allocation above the count. `GET` copies a small value.
+    assert!(set < 3.5 && get < 2.5, "SET makes {set} allocations, and GET {get}");
 }
