@@ -141,7 +141,8 @@ fn paged_collections_match_write_through() {
                 let mut commands: Vec<_> =
                     (0..4).map(|_| parsed(&collection_command(&mut random))).collect();
                 let rolls_back = random.below(2) == 0;
-                let excessive = ["KEYS *", "SADD s a", "SRANDMEMBER s -1000000000"].map(parsed);
+                let add = format!("SADD s {}", "x".repeat(100_000));
+                let excessive = ["KEYS *", &add, "SRANDMEMBER s -10000"].map(parsed);
                 commands.extend(excessive.into_iter().filter(|_| rolls_back));
                 let reply =
                     reference.execute(&command::Write::Exec { watched: Vec::new(), commands });
