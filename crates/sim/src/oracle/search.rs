@@ -31,11 +31,15 @@ pub(super) fn check(history: &History) -> Checked {
         order: Vec::new(),
         visited: BTreeSet::new(),
         longest: None,
+        unknowns_left: usize::MAX,
     };
     if search.extend(&State::default()) {
         return Ok(());
     }
     let is_exhausted = search.visited.len() >= STATES_MAX;
+    if is_exhausted && search.deepen() {
+        return Ok(());
+    }
     let property = if is_exhausted { "The check is conclusive" } else { "Strict serializability" };
     Err(Violation::new(property, search.longest.map(|it| it.describe(history)).unwrap_or_default()))
 }
@@ -50,6 +54,8 @@ struct Search<'a> {
     /// The hashes of the (placed operations, state) pairs that have been explored.
     visited: BTreeSet<u64>,
     longest: Option<DeadEnd>,
+    /// The number of further operations with an unknown outcome that the order may have.
+    unknowns_left: usize,
 }
 
 /// A valid order that cannot be extended.
@@ -60,6 +66,21 @@ struct DeadEnd {
 }
 
 impl Search<'_> {
+    /// Searches again by iterative deepening on the number of unknown outcomes. After one that never
+    /// took effect, a depth-first search tries all permutations of the others.
+    fn deepen(&mut self) -> bool {
+        for count in 0..self.history.operations.iter().filter(|it| it.is_optional()).count() {
+            (self.unknowns_left, self.visited) = (count, BTreeSet::new());
+            if self.extend(&State::default()) {
+                return true;
+            }
+            if self.visited.len() >= STATES_MAX {
+                break;
+            }
+        }
+        false
+    }
+
     /// Returns whether the current order, which leads to `state`, can be completed.
     fn extend(&mut self, state: &State) -> bool {
         let operations = &self.history.operations;
@@ -88,6 +109,7 @@ impl Search<'_> {
         // Unknown outcomes fit anywhere, in any order, so they come after all other choices.
         let choices = [false, true]
             .into_iter()
+            .take(if self.unknowns_left > 0 { 2 } else { 1 })
             .flat_map(|is_optional| times.iter().map(move |&is_late| (is_optional, is_late)));
         for (is_optional, is_late) in choices {
             for &id in candidates.iter().filter(|&&id| operations[id].is_optional() == is_optional)
@@ -120,7 +142,10 @@ impl Search<'_> {
     fn place(&mut self, id: usize, next: &State) -> bool {
         self.is_placed[id] = true;
         self.order.push(id);
+        let unknowns = usize::from(self.history.operations[id].is_optional());
+        self.unknowns_left -= unknowns;
         let is_complete = self.extend(next);
+        self.unknowns_left += unknowns;
         self.order.pop();
         self.is_placed[id] = false;
         is_complete
