@@ -29,6 +29,8 @@ pub(crate) struct ScriptMemory {
     pub(crate) slow_bytes_max: usize,
     pool_bytes_max: usize,
     resident_bytes_max: u64,
+    /// The resident set size up to which the key tables keep their loan, and scripts their whole pool.
+    lent_bytes_max: u64,
     /// Growth that is tolerated beyond `resident_bytes_max`, which other work may have reached.
     growth_bytes_max: u64,
     pool: Mutex<Pool>,
@@ -64,6 +66,7 @@ impl ScriptMemory {
             slow_bytes_max: size((6 * sixteenth).min(INTERPRETER_BYTES_MAX)),
             pool_bytes_max: size(7 * sixteenth),
             resident_bytes_max: sixteenth.saturating_mul(20),
+            lent_bytes_max: 15 * sixteenth,
             growth_bytes_max: sixteenth,
             pool: Mutex::default(),
         }
@@ -80,7 +83,11 @@ impl ScriptMemory {
 
     /// Returns whether scripts that started at a resident set size of `before` must stop at `now`.
     pub(crate) fn is_exhausted(&self, before: u64, now: u64) -> bool {
-        now > self.resident_bytes_max.max(before.saturating_add(self.growth_bytes_max))
+        let with_pool = before.min(self.lent_bytes_max).saturating_add(self.pool_bytes_max as u64);
+        now > self
+            .resident_bytes_max
+            .max(with_pool)
+            .max(before.saturating_add(self.growth_bytes_max))
     }
 
     fn pool(&self) -> MutexGuard<'_, Pool> {
@@ -175,6 +182,13 @@ mod tests {
 
         assert!(!small.try_grow(40 * MIB));
         assert_eq!([&oldest, &small].map(Lease::is_revoked), [false, true]);
+    }
+
+    #[test]
+    fn full_key_tables_leave_scripts_their_pool() {
+        let memory = ScriptMemory::new(512 << 20);
+        assert!(!memory.is_exhausted(480 << 20, 704 << 20));
+        assert!(memory.is_exhausted(600 << 20, 705 << 20));
     }
 
     #[test]
