@@ -400,7 +400,10 @@ impl<S: Store> Machine<S> {
         let usage = Usage::new(self.read_budget, Scope::Query);
         let view = QueryView { meter: usage.meter(), ..self.view(clock) };
         let lookups = self.query_lookups.counts();
-        let reply = read.execute(&view);
+        let mut reply = read.execute(&view);
+        if let (Read::Dated { .. }, Reply::Array(answer)) = (read, &mut reply) {
+            self.append_window(answer, view.valid_until.get());
+        }
         match view.error.take().or_else(|| self.page_failure()) {
             Some(error) => Err(error),
             None if view.needs_tick.get() => {
@@ -409,6 +412,16 @@ impl<S: Store> Machine<S> {
                 Ok(QueryAnswer::Due)
             }
             None => Ok(QueryAnswer::Reply(reply)),
+        }
+    }
+
+    /// Appends the log times between which a part of a cross-group read is valid. Gateways before
+    /// cluster version 4 would reject them.
+    fn append_window(&self, answer: &mut Vec<Reply>, valid_until: u64) {
+        if self.cluster_version >= ClusterVersion::FOURTH {
+            answer.extend(
+                [self.log_time().0, valid_until].map(|at| Reply::Integer(at.cast_signed())),
+            );
         }
     }
 
@@ -484,6 +497,7 @@ impl<S: Store> Machine<S> {
             clock,
             expired_by: self.tables.log_time,
             needs_tick: Cell::new(false),
+            valid_until: Cell::new(u64::MAX),
             lookups: &self.query_lookups,
             last_micros: &self.last_micros,
             key_usage: self.eviction.key_usage.as_ref(),

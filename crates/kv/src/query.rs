@@ -38,6 +38,8 @@ pub(crate) struct QueryView<'a, S> {
     pub(crate) expired_by: LogTime,
     /// Whether the reply depends on a key that has expired by `clock`, but not by log time.
     pub(crate) needs_tick: Cell<bool>,
+    /// The earliest expiry of a key that was found alive.
+    pub(crate) valid_until: Cell<u64>,
     pub(crate) lookups: &'a Lookups,
     pub(crate) last_micros: &'a Cell<u64>,
     pub(crate) key_usage: Option<&'a AccessTable>,
@@ -56,8 +58,9 @@ impl<S: Store> QueryView<'_, S> {
         let incarnation = self.tables.slots.incarnation_of(key);
         let row = self.overlay.cached(incarnation, key).or_else(|| self.load(incarnation, key))?;
         let header = self.check(row.header())?;
-        if header.expires.is_some_and(|expires| self.is_expired_by_clock_only(expires.0)) {
-            self.needs_tick.set(true);
+        if let Some(LogTime(expiry)) = header.expires.filter(|at| *at > self.expired_by) {
+            self.valid_until.set(self.valid_until.get().min(expiry));
+            self.needs_tick.set(self.needs_tick.get() || self.is_expired_by_clock_only(expiry));
         }
         Some((header, row))
     }

@@ -81,6 +81,7 @@ impl<S: Store> Machine<S> {
         clock: LogTime,
     ) -> Result<QueryAnswer, MachineError> {
         let (mut prefix, mut versions) = (Prefix::new(run.reads.len()), Vec::new());
+        let mut valid_until = u64::MAX;
         for read in run.iter() {
             let admitted = match waiting_since.filter(|_| prefix.is_empty()) {
                 Some(since) => self.admit_read(&read.clone().waiting_since(since), clock).map(drop),
@@ -103,6 +104,7 @@ impl<S: Store> Machine<S> {
             let lookups = self.query_lookups.counts();
             let reply = read.execute(&view);
             if run.with_versions {
+                valid_until = valid_until.min(view.valid_until.get());
                 let version = |key| Reply::Integer(view.version(key).cast_signed());
                 read.each_key(&mut |key| versions.push(version(key)));
             }
@@ -116,8 +118,11 @@ impl<S: Store> Machine<S> {
             }
             prefix.push(reply, usage.effort());
         }
-        let reply = Reply::Array(vec![prefix.into_reply(), Reply::Array(versions)]);
-        self.page_failure().map_or(Ok(QueryAnswer::Reply(reply)), Err)
+        let mut answer = vec![prefix.into_reply(), Reply::Array(versions)];
+        if run.with_versions {
+            self.append_window(&mut answer, valid_until);
+        }
+        self.page_failure().map_or(Ok(QueryAnswer::Reply(Reply::Array(answer))), Err)
     }
 
     /// Returns whether a read would be [offloaded](Machine::query_or_offload).

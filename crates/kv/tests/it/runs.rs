@@ -1,7 +1,7 @@
 //! Runs: their commands have the results of separate entries, and replicas end them at the same one.
 
 use kontiki_kv::command::run::{ReadRun, WriteRun, may_be_logged};
-use kontiki_kv::command::{Parsed, Spread, parse};
+use kontiki_kv::command::{Parsed, Read, Spread, parse};
 use kontiki_kv::{Reply, Verdict};
 use kontiki_types::Slot;
 
@@ -68,6 +68,22 @@ fn run_ends_before_a_large_reply_without_its_effect() {
     let reads = ReadRun { reads: commands("GET n; GET string; GET n"), with_versions: false };
     let prefix = Reply::Array(vec![bulk("3"), Reply::Bulk(large.into())]);
     assert!(group.execute_read(&reads.into()) == Reply::Array(vec![prefix, Reply::Array(vec![])]));
+}
+
+#[test]
+fn parts_of_cross_group_reads_report_when_they_are_valid() {
+    for (mut group, window) in [(Group::new(), &[][..]), (Group::upgraded(), &[20, 50])] {
+        for (key, deadline) in [("gone", 10), ("unread", 30), ("a", 50), ("b", 90)] {
+            group.run(&format!("SET {key} v PXAT {deadline}"));
+        }
+        group.tick(20);
+        let reads = commands("MGET gone a; GET b");
+        let dated = Read::Dated { reads: reads.clone(), watched: Vec::new() };
+        for read in [dated, ReadRun { reads, with_versions: true }.into()] {
+            let Reply::Array(answer) = group.execute_read(&read) else { panic!("{read:?}") };
+            assert_eq!(answer[2..], window.iter().copied().map(Reply::Integer).collect::<Vec<_>>());
+        }
+    }
 }
 
 #[test]

@@ -14,6 +14,7 @@ use kontiki_kv::command::{Parsed, Read, Spread};
 use kontiki_types::{GroupId, Slot};
 
 use super::backlog::Waiting;
+use crate::connection::txn::read_window::ReadWindow;
 use crate::connection::txn::snapshot_read::{initial_reply, merge};
 use crate::routing_table::RoutingTable;
 use crate::types::{Answer, Failure, Target};
@@ -29,6 +30,7 @@ pub(super) struct Reads {
     has_runs: bool,
     is_validated: bool,
     is_first_round: bool,
+    window: ReadWindow,
 }
 
 /// The reads of one group.
@@ -82,6 +84,7 @@ impl Reads {
             has_runs,
             is_validated: false,
             is_first_round: false,
+            window: ReadWindow::UNBOUNDED,
         };
         if has_runs
             && let Some(owner) = commands.clone().next().and_then(|first| first.owner(routing))
@@ -170,7 +173,7 @@ impl Reads {
             }
             Answer::Reply(Reply::Array(pair)) => {
                 if let Ok([Reply::Array(replies), Reply::Array(versions)]) =
-                    <[_; 2]>::try_from(pair)
+                    <[_; 2]>::try_from(self.window.narrow(pair))
                 {
                     (part.replies, part.versions) = (replies.into_iter(), versions.into_iter());
                 }
@@ -219,7 +222,7 @@ impl Reads {
                             );
                             Some(merged)
                         });
-                    merged.filter(|_| !has_conflict)
+                    merged.filter(|_| !has_conflict && !self.window.is_empty())
                 }
             };
             let Some(reply) = reply else { break };

@@ -21,6 +21,7 @@ use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{LogTime, Slot};
 
 use super::coordinated::CoordinatedTxn;
+use super::read_window::ReadWindow;
 use super::scatter_gather::PARTS_MAX;
 use crate::connection::args::is_whole_keyspace;
 use crate::connection::pipeline::order::OrderScope;
@@ -58,6 +59,7 @@ pub(crate) struct SnapshotRead {
     fetched_bytes: usize,
     /// Whether a part has returned replies in this round, so that another must validate them.
     has_new_replies: bool,
+    window: ReadWindow,
 }
 
 /// The part of a snapshot read that goes to one group or slot.
@@ -120,6 +122,7 @@ impl SnapshotRead {
             pending,
             fetched_bytes: 0,
             has_new_replies: false,
+            window: ReadWindow::UNBOUNDED,
         };
         let parts = new.split(routing).filter(|parts| !parts.is_empty())?;
         Some(Self { parts, ..new })
@@ -211,7 +214,7 @@ impl SnapshotRead {
                 }
                 false
             }
-            (Reply::Array(pair), None) => match <[Reply; 2]>::try_from(pair) {
+            (Reply::Array(pair), None) => match <[Reply; 2]>::try_from(self.window.narrow(pair)) {
                 Ok([Reply::Array(replies), Reply::Array(versions)])
                     if replies.len() == part.reads.len() =>
                 {
@@ -238,6 +241,10 @@ impl SnapshotRead {
         let needs_validation = std::mem::take(&mut self.has_new_replies);
         if needs_validation && !injected(InjectedBug::ReadGroupByGroup) {
             return ReadStep::Validate;
+        }
+        if self.window.is_empty() {
+            // A coordinator executes at one timestamp.
+            return self.give_up();
         }
         ReadStep::Done(self.finish(now))
     }
@@ -495,7 +502,7 @@ impl Connection {
                     .filter(|_| snapshot.attempts < ATTEMPTS_MAX)
                 {
                     Some(parts) => {
-                        snapshot.parts = parts;
+                        (snapshot.parts, snapshot.window) = (parts, ReadWindow::UNBOUNDED);
                         self.start_snapshot_round(snapshot, first, requests)
                     }
                     None => {
