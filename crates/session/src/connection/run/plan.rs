@@ -3,12 +3,11 @@
 
 use kontiki_kv::command::functions::{accesses_system_key, libraries_of};
 use kontiki_kv::command::scripts::{self, Eval};
-use kontiki_kv::command::sort::finds_other_slots;
 use kontiki_kv::command::{Parsed, run};
 use kontiki_types::{ClusterVersion, GroupId, Slot};
 
 use super::backlog::{BYTES_MAX, Backlog, Waiting};
-use crate::connection::args::is_whole_keyspace;
+use crate::connection::args::{has_key_patterns, is_whole_keyspace};
 use crate::connection::txn::coordinated::transaction;
 use crate::routing_table::RoutingTable;
 
@@ -60,7 +59,7 @@ impl RunPlanner<'_> {
         let names_its_keys = |command: &Parsed| {
             !is_whole_keyspace(command)
                 && !accesses_system_key(command)
-                && !finds_other_slots(command)
+                && !has_key_patterns(command)
         };
         let is_routable = slot.is_some()
             || match command.keys().is_empty() {

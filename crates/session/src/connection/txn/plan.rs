@@ -7,14 +7,13 @@ use kontiki_kv::Reply;
 use kontiki_kv::command::functions::libraries_of;
 use kontiki_kv::command::keyspace::SwapDb;
 use kontiki_kv::command::scripts::{self, ExecScripts};
-use kontiki_kv::command::sort::finds_other_slots;
 use kontiki_kv::command::{Parsed, Read, Spread, Write};
 use kontiki_types::{NodeId, Slot};
 
 use super::coordinated::CoordinatedTxn;
 use super::scatter_gather::ScatterGather;
 use super::snapshot_read::SnapshotRead;
-use crate::connection::args::is_whole_keyspace;
+use crate::connection::args::{has_key_patterns, is_whole_keyspace};
 use crate::connection::cluster::CROSS_SLOT;
 use crate::connection::{error, legacy_v2};
 use crate::routing_table::RoutingTable;
@@ -53,7 +52,7 @@ impl Planner<'_> {
         if !routing.is_sharded() {
             return Plan::SingleGroup(command, Target::Group(FIRST_GROUP));
         }
-        if self.may_span && (finds_other_slots(&command) || self.writes_whole_store(&command)) {
+        if self.may_span && (has_key_patterns(&command) || self.writes_whole_store(&command)) {
             return self.coordinate(CoordinatedTxn::with_dynamic_keys(command, routing));
         }
         let spans = slot.is_none() && !command.keys().is_empty();
@@ -101,7 +100,7 @@ impl Planner<'_> {
         // The keys of these commands are known only when they run.
         let has_dynamic_keys = commands.iter().any(|command| {
             is_whole_keyspace(command)
-                || routing.is_sharded() && self.may_span && finds_other_slots(command)
+                || routing.is_sharded() && self.may_span && has_key_patterns(command)
         });
         let spans = slots.len() > 1 || has_dynamic_keys;
         let slot = slots.first().copied().filter(|_| !spans);

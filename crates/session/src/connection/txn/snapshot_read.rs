@@ -14,7 +14,6 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kontiki_kv::command::sort::finds_other_slots;
 use kontiki_kv::command::{Gather, Parsed, Read, Spread, scripts};
 use kontiki_kv::{OffloadedRead, Reply, TransferredValue, Values};
 use kontiki_types::injection::{InjectedBug, injected};
@@ -23,7 +22,7 @@ use kontiki_types::{LogTime, Slot};
 use super::coordinated::CoordinatedTxn;
 use super::read_window::ReadWindow;
 use super::scatter_gather::PARTS_MAX;
-use crate::connection::args::is_whole_keyspace;
+use crate::connection::args::{has_key_patterns, is_whole_keyspace};
 use crate::connection::pipeline::order::OrderScope;
 use crate::connection::pipeline::read_order::KeyHashes;
 use crate::connection::{CommandState, Connection, error, into_reply};
@@ -153,7 +152,7 @@ impl SnapshotRead {
         for (command_index, command) in self.commands.iter().enumerate() {
             match command {
                 Parsed::Read(Read::Answer(_)) => continue,
-                Parsed::Read(_) if !finds_other_slots(command) && !is_whole_keyspace(command) => {}
+                Parsed::Read(_) if !has_key_patterns(command) && !is_whole_keyspace(command) => {}
                 _ => return None,
             }
             let mut parts: BTreeMap<Target, (Vec<Bytes>, Vec<usize>)> = BTreeMap::new();
