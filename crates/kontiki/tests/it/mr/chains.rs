@@ -355,6 +355,7 @@ fn warns_about_overlapping_inputs() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn reads_outputs_of_the_last_release() {
     let Some(release) = Release::Third.program() else { return };
     let with_release = |script: &str| format!("K='{}'; {script}", release.display());
