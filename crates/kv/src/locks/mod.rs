@@ -77,7 +77,7 @@ impl Locks {
         };
         let barrier = self.barriers.iter().find(|barrier| Some(barrier.txn.id) != acquirer);
         let barrier = barrier.map(|barrier| Slot::of(&barrier.key));
-        let locked = self.prepared.write_conflict(write).or(acquirer.and(barrier));
+        let locked = self.prepared.write_conflict(write, version).or(acquirer.and(barrier));
         locked.or_else(|| self.legacy_v2.write_conflict(write, version, barrier))
     }
 

@@ -14,11 +14,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kontiki_commands::command::sort::{Sort, SortStore, Sorting};
 use kontiki_commands::command::txn::encoding::{decode_field, encode_field};
 use kontiki_commands::command::txn::locks::LockSet;
 use kontiki_commands::command::txn::protocol::{CommitRecord, InDoubt, Part, Payload, Txn, TxnId};
-use kontiki_commands::command::{Read, Write};
-use kontiki_types::{Index, LogTime, Slot};
+use kontiki_commands::command::{Parsed, Read, Write};
+use kontiki_types::{ClusterVersion, Index, LogTime, Slot};
 use kontiki_values::codec::fields;
 use kontiki_values::layout;
 
@@ -90,7 +91,7 @@ impl PreparedTable {
     }
 
     /// Returns the slot of a prepared transaction's lock that `write` must wait for, if any.
-    pub(super) fn write_conflict(&self, write: &Write) -> Option<Slot> {
+    pub(super) fn write_conflict(&self, write: &Write, version: ClusterVersion) -> Option<Slot> {
         if self.participations.is_empty() {
             return None;
         }
@@ -101,7 +102,29 @@ impl PreparedTable {
         write.each_key(&mut |key| {
             locked = locked.or_else(|| self.holder(key).map(|_| Slot::of(key)));
         });
-        locked
+        locked.or_else(|| {
+            self.write_pattern_conflict(write).filter(|_| version >= ClusterVersion::FOURTH)
+        })
+    }
+
+    fn write_pattern_conflict(&self, write: &Write) -> Option<Slot> {
+        if let Write::Exec { commands, .. } | Write::Transaction { commands, .. } = write {
+            return commands.iter().find_map(|command| match command {
+                Parsed::Read(read) => self.read_pattern_conflict(read),
+                Parsed::Write(write) => self.write_pattern_conflict(write),
+            });
+        }
+        write.data().and_then(|SortStore { key, how, .. }| self.pattern_conflict(key, how))
+    }
+
+    fn read_pattern_conflict(&self, read: &Read) -> Option<Slot> {
+        read.data().and_then(|Sort { key, how }| self.pattern_conflict(key, how))
+    }
+
+    /// The patterns of a `SORT` may name any key in the slot of `key`, so any lock there conflicts.
+    fn pattern_conflict(&self, key: &[u8], how: &Sorting) -> Option<Slot> {
+        let slot = Slot::of(key);
+        (how.has_patterns() && self.has_lock_in(|other| other == slot)).then_some(slot)
     }
 
     /// Returns the slot of a lock that a read must wait for, if it was taken at or before `since`.
@@ -134,7 +157,7 @@ impl PreparedTable {
                 locked.get_or_insert_with(|| Slot::of(key));
             }
         });
-        locked.filter(|_| must_wait)
+        locked.filter(|_| must_wait).or_else(|| self.read_pattern_conflict(read))
     }
 
     /// Returns the transaction that has locked `key`, if any.
@@ -150,12 +173,15 @@ impl PreparedTable {
     /// Returns whether a slot matching `predicate` has a lock or a commit record, and thus cannot
     /// migrate.
     pub(super) fn pins(&self, predicate: impl Fn(Slot) -> bool) -> bool {
-        let is_locked = |prepared: &Prepared| match &prepared.locks {
+        self.has_lock_in(&predicate)
+            || self.commit_records.values().any(|record| predicate(record.txn.home))
+    }
+
+    fn has_lock_in(&self, predicate: impl Fn(Slot) -> bool) -> bool {
+        self.all().any(|prepared| match &prepared.locks {
             LockSet::Keys(keys) => keys.iter().any(|key| predicate(Slot::of(key))),
             LockSet::Group => true,
-        };
-        self.all().any(is_locked)
-            || self.commit_records.values().any(|record| predicate(record.txn.home))
+        })
     }
 
     pub(crate) fn is_committed(&self, id: TxnId) -> bool {

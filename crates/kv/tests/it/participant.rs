@@ -3,9 +3,9 @@
 
 use kontiki_commands::command::txn::protocol::{Part, Payload, Reads, Step, Txn};
 use kontiki_kv::{
-    Import, LockSet, MemStore, QueryAnswer, Reply, TxnId, Verdict, command, encode_field,
+    Import, LockSet, MemStore, Proposal, QueryAnswer, Reply, TxnId, Verdict, command, encode_field,
 };
-use kontiki_types::{ClientId, LogTime, Seq, Slot};
+use kontiki_types::{ClientId, ClusterVersion, LogTime, Seq, Slot};
 
 use crate::ownership::ImportingOwnership;
 use crate::support::group::{Group, WINDOW, Write, bulk, done, read, write};
@@ -74,6 +74,30 @@ fn waiting_read_does_not_combine_a_locked_key_with_a_later_write() {
     let query = |line| group.machine.query(&read(line).waiting_since(since), LogTime(0)).unwrap();
     assert_eq!(query("GET k"), QueryAnswer::Reply(Reply::Nil));
     assert!(matches!(query("MGET k other"), QueryAnswer::Closed { .. }));
+}
+
+#[test]
+fn sort_patterns_wait_for_any_lock_in_their_slot() {
+    for version in [ClusterVersion::THIRD, ClusterVersion::FOURTH] {
+        let machine = ImportingOwnership::open_machine(MemStore::new());
+        let mut group = Group { machine, log: Vec::new() };
+        group.apply(&[Proposal::upgrade(LogTime(0), version)]);
+        submit(&mut group, 1, prepare(1, Reads::default()));
+        let sort = "SORT {k}list GET {k}*";
+        assert!(matches!(group.query_at(sort, 0), QueryAnswer::Closed { .. }));
+        for unaffected in ["SORT {k}list GET #", "SORT {other}list BY {other}*"] {
+            assert_eq!(group.query(unaffected), Reply::Array(Vec::new()));
+        }
+        let commands = vec![command::Parsed::Read(read(sort))];
+        let exec = command::Write::Exec { watched: Vec::new(), commands };
+        for (client, write) in [(2, write("SORT {k}list BY {k}* STORE {k}to")), (3, exec)] {
+            let entry = Write::from_command(client, 1, Slot::of(b"k"), &write).proposal();
+            let is_applied = matches!(group.write(entry), Verdict::Done(_));
+            assert_eq!(is_applied, version == ClusterVersion::THIRD, "{write:?}");
+        }
+        submit(&mut group, 2, resolve(1, true));
+        assert_eq!(group.query(sort), Reply::Array(Vec::new()));
+    }
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use kontiki_kv::command::keyspace::SwapDb;
-use kontiki_kv::command::sort::{Sort, SortStore};
+use kontiki_kv::command::sort::{Sort, SortStore, Sorting};
 use kontiki_kv::command::{Parsed, Spread, no_writes, parse_in};
 use kontiki_kv::table::{self, Entry};
 use kontiki_kv::{FormLimits, Reply};
@@ -77,11 +77,11 @@ pub(crate) fn is_whole_keyspace(command: &Parsed) -> bool {
 }
 
 /// Returns whether a command derives keys from stored data. Even within one slot, it needs a
-/// coordinator, since a replica checks only the locks of declared keys.
+/// coordinator, since replicas before cluster version 4 check only the locks of declared keys.
 pub(crate) fn has_key_patterns(command: &Parsed) -> bool {
     let stored = || command.data::<SortStore>().map(|sort| &sort.how);
     let how = command.data::<Sort>().map(|sort| &sort.how).or_else(stored);
-    how.is_some_and(|how| how.by.iter().chain(&how.gets).any(|pattern| pattern.contains(&b'*')))
+    how.is_some_and(Sorting::has_patterns)
 }
 
 pub(crate) fn parse_integer(bytes: &[u8]) -> Option<i64> {

@@ -216,6 +216,11 @@ struct SortItem {
 }
 
 impl Sorting {
+    /// Returns whether the sort reads keys whose names depend on the elements.
+    pub fn has_patterns(&self) -> bool {
+        self.by.iter().chain(&self.gets).any(|pattern| pattern.contains(&b'*'))
+    }
+
     /// Returns the values to reply with or store.
     fn output_values<'a>(
         &'a self,
