@@ -79,13 +79,17 @@ fn descriptor_in_a_bucket_gives_columns_and_completeness() {
     };
     let sum = ["sum", "--of", "count", "--input", &output, "--output-file", "-"];
     let sum = || run(&server.url(), &sum).output().expect("run kontiki");
+    let assert_sum = |expected: &[u8]| {
+        let finished = sum();
+        assert_eq!(finished.stdout, expected, "{}", stderr(&finished));
+    };
     succeed(job(&["wc"], &format!("{output}/a")));
-    assert_eq!(sum().stdout, b"sum_count\n3\n");
+    assert_sum(b"sum_count\n3\n");
     // This job was killed before its first part, so it can run again.
     server.put("out/b/.output.json", r#"{"content":"lines","unfinished":true}"#);
     assert!(stderr(&sum()).contains("out/b is not complete"));
     succeed(job(&["wc"], &format!("{output}/b")));
-    assert_eq!(sum().stdout, b"sum_count\n6\n");
+    assert_sum(b"sum_count\n6\n");
 }
 
 /// Multipart uploads and ranged downloads are byte-exact, despite 503 responses and connections

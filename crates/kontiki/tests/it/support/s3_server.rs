@@ -188,6 +188,7 @@ fn take(count: &AtomicU64) -> bool {
 
 impl Shared {
     fn serve(&self, stream: TcpStream) -> io::Result<()> {
+        stream.set_nodelay(true)?;
         let mut writer = stream.try_clone()?;
         let mut reader = BufReader::new(stream);
         while let Some(request) = read(&mut reader)? {
@@ -216,7 +217,10 @@ impl Shared {
                 writer.write_all(&response.body[..response.body.len() / 2])?;
                 return Ok(());
             }
-            writer.write_all(&response.body)?;
+            // The client would take a body for the start of the next response.
+            if request.method != "HEAD" {
+                writer.write_all(&response.body)?;
+            }
         }
         Ok(())
     }
