@@ -151,7 +151,7 @@ pub fn discard(output: &Path) {
 /// whether its own or upstream.
 ///
 /// # Errors
-/// Fails if its job has not finished, or its descriptor is invalid.
+/// Fails if its job has not finished, its descriptor is invalid, or an object store fails.
 pub fn check_complete(output: &Path) -> io::Result<Option<String>> {
     let (files, dir, name) = (InputFiles::default(), output.join(""), output.display());
     let dir = dir.as_os_str().as_bytes();
@@ -183,7 +183,8 @@ pub fn check_complete(output: &Path) -> io::Result<Option<String>> {
             "{name} has outputs of items that have changed or are no longer listed\nhint: run \
              `mr each` again with --rerun-changed or --prune"
         ))),
-        Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+        // `Other` is a failure of an object store, after which the parts may still be readable.
+        Err(error) if matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::Other) => {
             Err(io::Error::other(format!("{name}: {error}")))
         }
         // A bucket's policy may grant access to the parts alone.

@@ -90,6 +90,12 @@ fn descriptor_in_a_bucket_gives_columns_and_completeness() {
     assert!(stderr(&sum()).contains("out/b is not complete"));
     succeed(job(&["wc"], &format!("{output}/b")));
     assert_sum(b"sum_count\n6\n");
+
+    // An output whose state is unknown may be unfinished.
+    server.put("out/c/.output.json", r#"{"content":"lines","unfinished":true}"#);
+    server.break_key("out/c/.output.json");
+    let failed = sum();
+    assert!(!failed.status.success() && stderr(&failed).contains("out/c"), "{}", stderr(&failed));
 }
 
 /// Multipart uploads and ranged downloads are byte-exact, despite 503 responses and connections

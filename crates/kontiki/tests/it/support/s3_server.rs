@@ -57,6 +57,8 @@ struct Shared {
     silent: AtomicU64,
     /// Number of upcoming uploads whose completion is denied.
     denied: AtomicU64,
+    /// The key whose requests fail permanently.
+    broken_key: Mutex<Option<String>>,
     requests: AtomicU64,
     parts: AtomicU64,
 }
@@ -125,6 +127,11 @@ impl S3Server {
     /// Denies the completion of the next `uploads` uploads.
     pub(crate) fn deny_completions(&self, uploads: u64) {
         self.shared.denied.store(uploads, SeqCst);
+    }
+
+    /// Answers all requests for `key` with an error that is not retried.
+    pub(crate) fn break_key(&self, key: &str) {
+        *self.shared.broken_key.lock().expect("a lock") = Some(key.to_owned());
     }
 
     /// Returns the number of injected failures that have not occurred yet.
@@ -235,6 +242,9 @@ impl Shared {
         }
         if request.bucket != BUCKET {
             return Response::error("404 Not Found", "NoSuchBucket");
+        }
+        if self.broken_key.lock().expect("a lock").as_ref() == Some(&request.key) {
+            return Response::error("400 Bad Request", "InvalidRequest");
         }
         let mut contents = self.contents.lock().expect("a lock");
         let upload = request.query.get("uploadId").cloned().unwrap_or_default();
