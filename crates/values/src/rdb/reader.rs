@@ -1,6 +1,6 @@
 //! RDB primitives: lengths, numbers and strings.
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 
 use super::lzf;
 use crate::BadBytes;
@@ -80,16 +80,19 @@ impl Reader {
     pub fn take(&mut self, length: u64) -> Result<Bytes, BadBytes> {
         match usize::try_from(length) {
             Ok(length) if length <= self.rest.len() => Ok(self.rest.split_to(length)),
-            _ => {
-                self.is_short = true;
-                Err(BadBytes::new("RDB: unexpected end of input"))
-            }
+            _ => Err(self.truncated()),
         }
     }
 
+    fn truncated(&mut self) -> BadBytes {
+        self.is_short = true;
+        BadBytes::new("RDB: unexpected end of input")
+    }
+
     pub(super) fn array<const N: usize>(&mut self) -> Result<[u8; N], BadBytes> {
-        let bytes = self.take(N as u64)?;
-        bytes[..].try_into().map_err(|_| BadBytes::new("RDB: unexpected end of input"))
+        let bytes = self.rest.first_chunk().copied().ok_or_else(|| self.truncated())?;
+        self.rest.advance(N);
+        Ok(bytes)
     }
 
     /// Reads one byte.
