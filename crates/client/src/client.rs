@@ -15,6 +15,7 @@ use kontiki_net::{FailureCode, KeyForm};
 use kontiki_types::Slot;
 use tokio::task::JoinSet;
 use tonic::Response;
+use tonic::metadata::MetadataValue;
 
 use crate::error::{Error, Reason};
 use crate::nodes::{Node, Nodes};
@@ -23,6 +24,15 @@ use crate::reply::Reply;
 use crate::request_ids::RequestIds;
 use crate::retry::{Kind, retry};
 use crate::types::{Compare, Op, OpResult, Status, Version, Versioned};
+
+/// The metadata entry of a `Batch` call that needs no results. Nodes of earlier releases ignore it.
+#[doc(hidden)]
+pub const LOAD_METADATA: &str = "kontiki-load";
+
+/// The bytes by which a collection's row in a load may exceed `entry-bytes-max`. An element may have
+/// filled an entry when it was added, with less framing and under a shorter key.
+#[doc(hidden)]
+pub const LOAD_ALLOWANCE_BYTES: usize = 128 << 10;
 
 /// A cluster client. Clones share the same client, and calls may run concurrently.
 ///
@@ -212,6 +222,47 @@ impl Client {
         self.batch_by_slot(KeyForm::Stored, ops.into_iter().collect()).await
     }
 
+    /// Applies sets and deletes like [`Client::batch_stored`], but as one request without results.
+    /// That is one log entry if a single group [owns](Client::slots) all keys.
+    ///
+    /// # Errors
+    /// See [`Client::batch`].
+    pub async fn load_stored(&self, ops: &[Op]) -> Result<(), Error> {
+        match self.send_load(ops.to_vec()).await {
+            // The store has `cross-slot = "refuse"`, or cluster version 1.
+            Err(Error::NotApplied { message, .. }) if message.contains("CROSSSLOT") => {}
+            result => return result,
+        }
+        let mut parts: BTreeMap<Slot, Vec<Op>> = BTreeMap::new();
+        for op in ops {
+            parts.entry(Slot::of(op.key())).or_default().push(op.clone());
+        }
+        let mut calls = JoinSet::new();
+        for part in parts.into_values() {
+            let client = self.clone();
+            calls.spawn(async move { client.send_load(part).await });
+        }
+        while let Some(joined) = calls.join_next().await {
+            joined.map_err(|error| task_error(&error))??;
+        }
+        Ok(())
+    }
+
+    async fn send_load(&self, ops: Vec<Op>) -> Result<(), Error> {
+        let slot = ops.first().map(|op| Slot::of(op.key()));
+        let (ops, length) = to_proto(ops);
+        let length = length.saturating_sub(LOAD_ALLOWANCE_BYTES);
+        let request = |session| BatchRequest { session: Some(session), ops };
+        let attempt = |node: Node, request| async move {
+            let mut request = KeyForm::Stored.request(request);
+            request.metadata_mut().insert(LOAD_METADATA, MetadataValue::from_static("1"));
+            node.kv().batch(request).await
+        };
+        let response = self.write(length, slot, request, attempt).await?;
+        self.0.request_ids.observe_log_time(response.log_time_ms);
+        Ok(())
+    }
+
     async fn batch_by_slot(&self, form: KeyForm, ops: Vec<Op>) -> Result<Vec<OpResult>, Error> {
         let Inner { nodes, options, .. } = &*self.0;
         // A client without discovery must ask, or a restore would depend on `cross-slot`.
@@ -238,10 +289,7 @@ impl Client {
         }
         let mut merged = Vec::new();
         while let Some(joined) = calls.join_next().await {
-            let (positions, results) = joined.map_err(|error| Error::Unknown {
-                reason: Reason::Internal,
-                message: error.to_string(),
-            })??;
+            let (positions, results) = joined.map_err(|error| task_error(&error))??;
             merged.extend(positions.into_iter().zip(results));
         }
         merged.sort_by_key(|(position, _)| *position);
@@ -471,6 +519,10 @@ async fn open_session(nodes: &Nodes, options: &Options) -> Result<OpenSessionRes
 async fn fetch_status(nodes: &Nodes, options: &Options) -> Result<StatusResponse, Error> {
     let attempt = |node: Node, request| async move { node.kv().status(request).await };
     retry(nodes, options, Kind::Idempotent, None, StatusRequest {}, attempt).await
+}
+
+fn task_error(error: &tokio::task::JoinError) -> Error {
+    Error::Unknown { reason: Reason::Internal, message: error.to_string() }
 }
 
 fn to_bytes(bytes: impl AsRef<[u8]>) -> Bytes {

@@ -59,6 +59,8 @@ pub use admin::{
 #[doc(hidden)]
 pub use audit::AUDIT_METADATA;
 pub use client::Client;
+#[doc(hidden)]
+pub use client::{LOAD_ALLOWANCE_BYTES, LOAD_METADATA};
 pub use error::{Error, Outcome, Reason};
 pub use options::Options;
 pub use reply::Reply;

@@ -2,5 +2,6 @@
 
 pub(crate) mod barrier;
 pub(crate) mod command;
+mod load;
 pub(crate) mod service;
 pub(crate) mod views;

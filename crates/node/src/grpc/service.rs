@@ -4,11 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kontiki_kv::command::keys::{Del, Exists};
-use kontiki_kv::command::strings::{Append, Set};
-use kontiki_kv::command::{Deadline, Expiry, Parsed, Read, Write};
-use kontiki_kv::{
-    KeyRow, Proposal, Reply, RequestId, WriteRequest, check_client_key, check_existing_key,
-};
+use kontiki_kv::command::strings::Append;
+use kontiki_kv::command::{Parsed, Read, Write};
+use kontiki_kv::{Proposal, Reply, RequestId, WriteRequest, check_client_key, check_existing_key};
 use kontiki_net::proto::kv_server::Kv;
 use kontiki_net::proto::{self, op};
 use kontiki_net::{Failure as NetFailure, FailureCode, KeyForm};
@@ -21,6 +19,7 @@ use tokio::sync::oneshot;
 use tonic::{Response, Status};
 
 use crate::audit::Actor;
+use crate::grpc::load::{self, set};
 use crate::input::Input;
 use crate::shared::Shared;
 
@@ -130,7 +129,7 @@ impl KvService {
         let mut command = Vec::new();
         write.encode(&mut command);
         let max = self.0.local.settings.entry_bytes_max();
-        if command.len() > max {
+        if command.len() > max.saturating_add(load::allowance(&write)) {
             let message = format!(
                 "the write has {} bytes, which exceeds entry-bytes-max ({max})",
                 command.len()
@@ -298,12 +297,19 @@ impl Kv for KvService {
         request: tonic::Request<proto::BatchRequest>,
     ) -> RpcResult<proto::BatchResponse> {
         let form = KeyForm::of(&request);
+        let is_load = request.metadata().contains_key(kontiki_client::LOAD_METADATA);
         let proto::BatchRequest { session, ops } = request.into_inner();
         if form == KeyForm::Client {
             self.check_loaded()?;
             check_keys(&ops)?;
         }
-        let results = self.execute_ops(session, Vec::new(), ops).await?.unwrap_or_default();
+        let results = if is_load && let Some(commands) = load::commands(&ops) {
+            let replies = self.transaction(session, Vec::new(), commands).await?;
+            load::check(&ops, &replies.ok_or_else(unexpected)?, self.now())?;
+            Vec::new()
+        } else {
+            self.execute_ops(session, Vec::new(), ops).await?.unwrap_or_default()
+        };
         Ok(Response::new(proto::BatchResponse { results, log_time_ms: self.now() }))
     }
 
@@ -451,11 +457,7 @@ impl KvService {
         let commands = ops.iter().flat_map(|op| match op {
             op::Op::Get(get) => vec![read_version(get.key.clone())],
             op::Op::Set(args) => {
-                let (key, expires) = (args.key.clone(), args.expires_at_ms);
-                let kind = u8::try_from(args.kind).unwrap_or_default();
-                let write = KeyRow::unpacked(&key, kind, &args.value, expires);
-                let write = write.unwrap_or_else(|| set(key, args.value.clone(), expires));
-                vec![Parsed::Write(write), read_version(args.key.clone())]
+                vec![Parsed::Write(load::put_row(args)), read_version(args.key.clone())]
             }
             op::Op::Append(args) => vec![
                 Append { key: args.key.clone(), value: args.value.clone() }.into(),
@@ -466,15 +468,11 @@ impl KvService {
         let Some(replies) = self.transaction(session, compare, commands.collect()).await? else {
             return Ok(None);
         };
-        // As in MULTI, one failed operation does not undo the others, so "not applied" would be
-        // false.
         let mut index = 0;
         for (nth, op) in ops.iter().enumerate() {
             let is_write = matches!(op, op::Op::Set(_) | op::Op::Append(_));
             if let Some(Reply::Error(line)) = replies.get(index).filter(|_| is_write) {
-                let line = String::from_utf8_lossy(line);
-                let message = format!("operation {nth} failed, and the others took effect: {line}");
-                return Err(NetFailure::unknown(FailureCode::Invalid, message).into());
+                return Err(load::partial_failure(nth, line).into());
             }
             index += 1 + usize::from(is_write);
         }
@@ -526,15 +524,6 @@ fn routes(routing: &RoutingTable) -> Vec<proto::Route> {
         }
     }
     routes
-}
-
-/// Builds a `SET` that expires at log time `expires_at_ms`, or never if that is 0.
-fn set(key: Bytes, value: Bytes, expires_at_ms: u64) -> Write {
-    let expiry = match expires_at_ms {
-        0 => Expiry::Clear,
-        at => Expiry::Until(Deadline::At(i64::try_from(at).unwrap_or(i64::MAX))),
-    };
-    Set { expiry, ..Set::new(key, value) }.into()
 }
 
 fn read_version(key: Bytes) -> Parsed {

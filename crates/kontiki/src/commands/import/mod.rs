@@ -8,7 +8,7 @@ mod live;
 
 use anyhow::{Result, bail};
 use bytes::Bytes;
-use kontiki_client::{AnyRow, Row};
+use kontiki_client::{AnyRow, LOAD_ALLOWANCE_BYTES, Row};
 use kontiki_kv::command::MAX_VALUE_BYTES;
 use kontiki_kv::{KeyRow, Reply, Value, check_client_key};
 use kontiki_types::{DATABASES, LogTime, key_in};
@@ -92,11 +92,11 @@ impl ImportSummary {
             AnyRow { row: Row { key: row.key, value, expires_at_ms: expires_at }, kind }
         });
         let rows: Vec<AnyRow> = rows.collect();
-        // A write contains its key twice.
-        let part_bytes_max = MAX_VALUE_BYTES - 2 * stored_key.len() - ENTRY_OVERHEAD_BYTES;
+        let part_bytes_max =
+            MAX_VALUE_BYTES + LOAD_ALLOWANCE_BYTES - stored_key.len() - ENTRY_OVERHEAD_BYTES;
         if rows.iter().any(|any_row| any_row.kind != 0 && any_row.row.value.len() > part_bytes_max)
         {
-            let reason = "an element, or the consumer groups of a stream, of 8 MiB or more";
+            let reason = "an element, or the consumer groups of a stream, of more than 8 MiB";
             self.skip_key(database, key, reason);
             return Vec::new();
         }
