@@ -680,6 +680,12 @@ impl<'a> Speculation<'a> {
             Parsed::Read(read) => return read.execute(self),
             Parsed::Write(write) => write,
         };
+        // The write becomes an effect, which every replica must be able to decode. Scripts
+        // themselves need version 2.
+        let version = self.source.level.max(ClusterVersion::SECOND);
+        if version < ClusterVersion::NEWEST && write.min_cluster_version() > version {
+            return error::cluster_version(write.min_cluster_version(), version);
+        }
         if effects::needs_all_groups(write)
             && self.first_unserved(Slot::default(), Slot::LAST).is_some()
         {

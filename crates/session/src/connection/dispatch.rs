@@ -190,6 +190,11 @@ impl Connection {
         if !entry.is(Flag::Blocking) {
             return self.route(command, host);
         }
+        // The attempts need the same cluster version as the whole command.
+        let command = match host.routing_table().adapt_to_cluster_version(command) {
+            Ok(command) => command,
+            Err(refusal) => return Step::Reply(refusal),
+        };
         match command::blocking(
             &table::with_stored_keys(self.client.database(), entry, args),
             host.random(),

@@ -63,7 +63,8 @@ pub(super) fn canonical(command: &Command, reply: Reply) -> Reply {
         ("HGETALL", Reply::Array(items)) => sorted(&items, 2),
         (name @ ("SCAN" | "SSCAN" | "HSCAN" | "ZSCAN"), Reply::Array(parts)) => match &parts[..] {
             [cursor, Reply::Array(items)] => {
-                let width = if matches!(name, "HSCAN" | "ZSCAN") { 2 } else { 1 };
+                let has_values = command.0.last().is_none_or(|word| word != "NOVALUES");
+                let width = if matches!(name, "HSCAN" | "ZSCAN") && has_values { 2 } else { 1 };
                 Reply::Array(vec![cursor.clone(), sorted(items, width)])
             }
             _ => Reply::Array(parts),

@@ -11,8 +11,10 @@ use kontiki_values::{Kind, Reply};
 
 use crate::command::generic::keys::{Exists, ObjectUse, Touch};
 use crate::command::generic::keyspace::ScanRequest;
+use crate::command::scripting::scripts::ExecScripts;
 use crate::command::table::tags;
 use crate::command::types::lcs::RefusedLcs;
+use crate::command::types::streams::XRead;
 use crate::command::{Parsed, Read, Write};
 
 impl Parsed {
@@ -39,7 +41,10 @@ impl Write {
     /// commands are opaque here, so only the ownership component knows their real requirement.
     pub fn min_cluster_version(&self) -> ClusterVersion {
         let required = match self {
-            Self::Data(command) => tags::write_cluster_version(command.tag()),
+            Self::Data(command) => {
+                let nested = self.data().map(|exec: &ExecScripts| highest_version(&exec.commands));
+                tags::write_cluster_version(command.tag()).max(nested.unwrap_or_default())
+            }
             Self::Exec { commands, .. } | Self::Transaction { commands, .. } => {
                 highest_version(commands)
             }
@@ -64,6 +69,9 @@ impl Read {
     /// Returns the cluster version that a group needs to execute the command.
     pub fn min_cluster_version(&self) -> ClusterVersion {
         let required = match self {
+            Self::Data(_) if self.data().is_some_and(XRead::reads_last_entry) => {
+                ClusterVersion::FOURTH
+            }
             Self::Data(command) => tags::read_cluster_version(command.tag()),
             Self::Answer(reply) => version_of_reply(reply),
             Self::IfLive { .. }
@@ -191,6 +199,22 @@ mod tests {
                 "{line}"
             );
         }
+    }
+
+    #[test]
+    fn later_commands_and_options_need_version_4() {
+        let lines = "SET k v IFEQ w; DELEX k; DELIFEQ k v; DIGEST k; MSETEX 1 k v; \
+                     ZRANK k m WITHSCORE; HSCAN k 0 NOVALUES; XREAD STREAMS a b 0 +; \
+                     XDELEX k IDS 1 1; XACKDEL k g IDS 1 1; XTRIM k MAXLEN 1 ACKED; \
+                     XADD k DELREF MAXLEN 1 * f v";
+        for line in lines.split("; ") {
+            let command = parse_line(line).downgrade_to(ClusterVersion::THIRD);
+            let exec = ExecScripts { watched: Vec::new(), commands: vec![command.clone()] };
+            for command in [command, exec.into()] {
+                assert_eq!(command.min_cluster_version(), ClusterVersion::FOURTH, "{line}");
+            }
+        }
+        assert_eq!(parse_line("XTRIM k MAXLEN 1 KEEPREF"), parse_line("XTRIM k MAXLEN 1"));
     }
 
     #[test]

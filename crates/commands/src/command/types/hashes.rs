@@ -5,7 +5,7 @@ use kontiki_values::codec::tagged;
 use kontiki_values::collection::hash::Hash;
 use kontiki_values::{Kind, Reply};
 
-use super::element_scan::{Walk, parse_scan, scan_reply};
+use super::element_scan::{Walk, parse_scan_with_values, scan_reply};
 use super::sampling::{Draw, parse_sample_options, sample_metered};
 use crate::command::framework::args::{Args, fail};
 use crate::command::framework::declare::{Cost, LARGE, ReadCommand, WriteCommand, command};
@@ -401,11 +401,15 @@ const HSCAN: Entry = Entry::new("hscan", -3, Group::Hash, "2.8.0")
     .categories(&[Category::Hash])
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .tips(&["nondeterministic_output"])
-    .syntax("key cursor [MATCH pattern] [COUNT count]")
+    .syntax("key cursor [MATCH pattern] [COUNT count] [NOVALUES]")
     .parses_to::<HScan>(|args| {
         let key = args.at(1);
-        parse_scan(args, Kind::Hash, |walk| HScan { key: key.clone(), walk }.into())
+        parse_scan_with_values(args, Kind::Hash, |walk, with_values| match with_values {
+            true => HScan { key, walk }.into(),
+            false => HScanFields { key, walk }.into(),
+        })
     })
+    .also::<HScanFields>()
     .doc("O(COUNT) for each call", "Iterates over the fields of a hash with a cursor.");
 
 command! {
@@ -420,6 +424,19 @@ impl ReadCommand for HScan {
         scan_reply(state.meter(), (&self.key, &self.walk), step, |value, replies| {
             replies.push(bulk(value))
         })
+    }
+}
+
+command! {
+    /// HSCAN with NOVALUES.
+    read 122 since FOURTH: HScanFields [key] { key: Bytes, walk: Walk }
+}
+
+impl ReadCommand for HScanFields {
+    fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
+        let hash = look_up::<Hash>(state, &self.key)?.unwrap_or_default();
+        let step = |cursor, count| hash.0.scan(cursor, count);
+        scan_reply(state.meter(), (&self.key, &self.walk), step, |_, _| {})
     }
 }
 

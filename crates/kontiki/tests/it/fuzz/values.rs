@@ -151,6 +151,7 @@ fn ordinary(name: &str, kind: &str, is_id: bool, context: Context, random: &mut 
         _ if is_id => match (command, name) {
             ("xadd", _) => &["*"],
             ("xreadgroup", _) => &[">", ">", "0"],
+            ("xread", _) => &["0", "1-1", "3", "+"],
             (_, "start") => &["-", "0", "(1-1"],
             (_, "end") => &["+", "2"],
             _ => &["0", "1-1", "2-1", "3"],
@@ -176,12 +177,13 @@ fn ordinary(name: &str, kind: &str, is_id: bool, context: Context, random: &mut 
         ("encoding", _) => &["u8", "i1", "u63", "i64"],
         ("type", _) => &KINDS,
         ("subcommand", _) => &["GETREG", "DECODE", "ENCODING", "TODENSE"],
-        ("timeout", _) if command != "client|pause" && command != "wait" => &["0.001"],
+        ("timeout", _) if command != "client|pause" && !command.starts_with("wait") => &["0.001"],
         ("min" | "max", _) if command.contains("lex") => &["-", "+", "[1", "(b"],
         ("min" | "max", _) => &["-inf", "+inf", "1", "(3"],
         ("seconds" | "ttl", _) => &["1", "100000000"],
         (_, "unix-time") => &["1", "4102444800", "4102444800000"],
         ("cursor" | "bit" | "db" | "destination-db" | "index1" | "index2", _) => &["0", "1"],
+        ("digest", _) => &["0123456789abcdef"],
         ("protover", _) => &["2", "3"],
         ("start" | "stop" | "end" | "index" | "rank" | "count", _) => {
             &["0", "1", "2", "10", "-1", "-2"]

@@ -183,6 +183,44 @@ impl Stream {
         entries
     }
 
+    /// Trims like [`Stream::trim`], but removes an entry only if `release` returns true for it.
+    /// `release` may modify the groups, but not the entries.
+    ///
+    /// # Errors
+    /// The first error of `release`. The stream is then partly trimmed.
+    pub fn trim_selectively<E>(
+        &mut self,
+        keep: Keep,
+        limit: Option<u64>,
+        mut release: impl FnMut(&mut Self, Id) -> Result<bool, E>,
+    ) -> Result<usize, E> {
+        let (len, deleted, blocks) = (self.len(), self.deleted, self.blocks.clone());
+        // Whether the entries up to `last` are due, if `left` entries would remain without them.
+        let is_due = |last: Id, left: usize| match keep {
+            Keep::Last { count } => left as u64 >= count,
+            Keep::From { id } => last < id,
+        };
+        for block in blocks.iter() {
+            let is_whole = is_due(block.last, self.len() - block.live);
+            let removed = (len - self.len() + block.live) as u64;
+            if limit.is_some_and(|limit| !is_whole || limit > 0 && removed > limit) {
+                break;
+            }
+            let ids: Vec<Id> = self.range(block.first, block.last).map(|entry| entry.id).collect();
+            for id in ids {
+                if is_due(id, self.len() - 1) && release(self, id)? {
+                    self.delete(id);
+                }
+            }
+            if !is_whole {
+                break;
+            }
+        }
+        // A trim does not count as a deletion.
+        self.deleted = deleted;
+        Ok(len - self.len())
+    }
+
     /// Deletes an entry. Returns false if it does not exist.
     pub fn delete(&mut self, id: Id) -> bool {
         let at = self.entries.partition_point_at(id.ms(), |entry| entry.id < id);
