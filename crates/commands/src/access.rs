@@ -93,6 +93,13 @@ pub trait Access {
         }
     }
 
+    /// Stops or resumes recording accesses to existing keys for LRU and LFU. Returns the previous
+    /// setting.
+    fn set_no_touch(&self, is_no_touch: bool) -> bool {
+        let _ = is_no_touch;
+        false
+    }
+
     /// Returns the key's access statistic, if the eviction policy tracks one.
     fn used(&self, key: &[u8]) -> Option<Used> {
         let _ = key;

@@ -208,8 +208,13 @@ impl<S: Store> Batch<'_, S> {
         }
         dirty_keys::mark_dirty(self, slot, key);
         self.watched_keys.record_change(key);
-        if self.accessed.take() != Some(position) {
-            self.record_access(position);
+        if let Some(uses) = self.key_usage {
+            let is_recorded = self.accessed.take() == Some(position);
+            if old.is_none_or(|old| old.is_expired(self.now)) {
+                uses.record_creation(position, self.now);
+            } else if !is_recorded {
+                uses.record_access(position, self.now);
+            }
         }
         let old_size = self.borrowed_size.take().unwrap_or_else(|| self.size(position, key));
         let version = self.tables.slots.record_write(slot, old.is_none());
@@ -365,6 +370,12 @@ impl<S: Store> Access for Batch<'_, S> {
 
     fn look_up(&self, key: &[u8]) -> Option<Record> {
         self.find(key, Lookup::READ, Extent::Whole)
+    }
+
+    fn set_no_touch(&self, is_no_touch: bool) -> bool {
+        // A lookup that was not recorded must not stand in for the next command's write.
+        self.accessed.set(None);
+        self.key_usage.is_some_and(|uses| uses.set_no_touch(is_no_touch))
     }
 
     fn look_at(&self, key: &[u8]) -> Option<Record> {

@@ -191,6 +191,10 @@ impl<S: Store> Access for QueryView<'_, S> {
         self.find(key, Lookup::READ, Extent::Whole)
     }
 
+    fn set_no_touch(&self, is_no_touch: bool) -> bool {
+        self.key_usage.is_some_and(|uses| uses.set_no_touch(is_no_touch))
+    }
+
     fn look_at(&self, key: &[u8]) -> Option<Record> {
         self.find(key, Lookup::NO_TOUCH, Extent::Whole)
     }

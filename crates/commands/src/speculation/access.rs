@@ -124,6 +124,10 @@ impl Access for Speculation<'_> {
         Some(record)
     }
 
+    fn set_no_touch(&self, is_no_touch: bool) -> bool {
+        self.accesses.is_no_touch.replace(is_no_touch)
+    }
+
     fn used(&self, key: &[u8]) -> Option<Used> {
         self.access_statistic(key)
     }

@@ -763,6 +763,9 @@ impl<'a> Speculation<'a> {
     }
 
     fn write(&mut self, write: &Write) -> Reply {
+        if write.is_no_touch() {
+            return self.write_without_touch(write);
+        }
         if let Some(reply) = self.run_scripting_write(write) {
             // Charge the script's reply too, since a transaction accumulates its replies.
             let meter = self.meter();

@@ -141,7 +141,7 @@ impl<S: Store> Machine<S> {
         let lookups = self.query_lookups.counts();
         let (mut records, mut bytes) = (BTreeMap::new(), 0);
         read.each_key(&mut |key| {
-            let record = view.look_up(key);
+            let record = if read.is_no_touch() { view.look_at(key) } else { view.look_up(key) };
             bytes += record.as_ref().map_or(0, |record| record.value.weight());
             let copied = match record.as_ref().map(|record| &record.value) {
                 Some(Value::String(bytes) | Value::Form(_, bytes)) => bytes.len() as u64,

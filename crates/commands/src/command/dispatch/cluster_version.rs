@@ -41,6 +41,7 @@ impl Write {
     /// commands are opaque here, so only the ownership component knows their real requirement.
     pub fn min_cluster_version(&self) -> ClusterVersion {
         let required = match self {
+            Self::Data(command) if command.is_no_touch() => ClusterVersion::FOURTH,
             Self::Data(command) => {
                 let nested = self.data().map(|exec: &ExecScripts| highest_version(&exec.commands));
                 tags::write_cluster_version(command.tag()).max(nested.unwrap_or_default())
@@ -69,6 +70,7 @@ impl Read {
     /// Returns the cluster version that a group needs to execute the command.
     pub fn min_cluster_version(&self) -> ClusterVersion {
         let required = match self {
+            Self::Data(command) if command.is_no_touch() => ClusterVersion::FOURTH,
             Self::Data(_) if self.data().is_some_and(XRead::reads_last_entry) => {
                 ClusterVersion::FOURTH
             }

@@ -8,6 +8,7 @@ use kontiki_values::codec::{DecodeError, Reader};
 use super::index::str_eq;
 use super::{CommandId, Entry, Flag};
 use crate::command::framework::declare::{CommandEncoding, Decoder};
+use crate::command::framework::no_touch;
 use crate::command::{Read, TABLES, Write, run};
 
 type ReadDecoder = fn(&mut Reader<'_>) -> Result<Read, DecodeError>;
@@ -87,6 +88,8 @@ pub(super) const fn build(tables: &[&[&Entry]]) -> [[Option<CommandEncoding>; 25
         add(&mut encodings, Some(run::ENCODINGS[at]));
         at += 1;
     }
+    add(&mut encodings, Some(no_touch::ENCODINGS[0]));
+    add(&mut encodings, Some(no_touch::ENCODINGS[1]));
     encodings
 }
 

@@ -381,6 +381,8 @@ fn coordinator_requests() -> Vec<Parsed> {
         Publish { is_for_shard: true, channel: key.clone(), payload: key.clone() }.into(),
         WriteRun::new(vec![parse_line("GET k"), parse_line("INCR k")]).into(),
         ReadRun { reads: vec![parse_line("GET k")], with_versions: true }.into(),
+        parse_line("GET k").with_no_touch(true),
+        parse_line("INCR k").with_no_touch(true),
         StaleVersions { keys: vec![key.clone()] }.into(),
         AwaitedKeys { keys: vec![key.clone()] }.into(),
         WatchAbsent { keys: vec![key.clone()] }.into(),

@@ -172,7 +172,8 @@ impl XRead {
 pub fn combine_xreads(commands: &[Parsed]) -> Option<Parsed> {
     let reads: Vec<&XRead> = commands.iter().map(Parsed::data).collect::<Option<_>>()?;
     let streams = reads.iter().flat_map(|read| read.streams.iter().cloned()).collect();
-    Some(XRead { streams, count: reads.first()?.count }.into())
+    let combined = Parsed::from(XRead { streams, count: reads.first()?.count });
+    Some(combined.with_no_touch(commands.iter().any(Parsed::is_no_touch)))
 }
 
 impl ReadCommand for XRead {
