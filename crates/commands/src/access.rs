@@ -43,6 +43,17 @@ pub trait Access {
     /// a query, it is the current log time, which may be ahead of the state's.
     fn now(&self) -> LogTime;
 
+    /// Returns the time for relative deadlines and stream timestamps. It differs from
+    /// [`Access::now`] only for the importer's writes, for which nothing has expired.
+    fn clock(&self) -> LogTime {
+        self.now()
+    }
+
+    /// Returns the group's [import epoch](crate::command::import::is_following).
+    fn import_epoch(&self) -> u64 {
+        0
+    }
+
     /// Returns the log time of the last applied entry, up to which expired keys may be deleted.
     fn log_time(&self) -> LogTime {
         self.now()
@@ -290,6 +301,11 @@ pub trait AccessMut: Access {
     /// Records an access to `key` for LRU and LFU, without reading it.
     fn touch(&mut self, key: &[u8]) {
         let _ = key;
+    }
+
+    /// Raises the group's import epoch to at least `epoch`.
+    fn raise_import_epoch(&mut self, epoch: u64) {
+        let _ = epoch;
     }
 
     /// Empties the script cache.

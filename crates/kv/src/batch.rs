@@ -29,6 +29,7 @@ use crate::state::watch_markers::Marker;
 use crate::watched_keys::WatchedKeys;
 use crate::{Gate, MachineError, SlotOwnership};
 use kontiki_commands::budget::SLOT_TABLE_STEPS;
+use kontiki_commands::command::import::IMPORT_TIME;
 use kontiki_commands::command::txn::publish::{Publication, Publish};
 use kontiki_commands::command::txn::watch::ABSENT_VERSION;
 use kontiki_commands::key_usage::AccessTable;
@@ -213,7 +214,7 @@ impl<S: Store> Batch<'_, S> {
             if old.is_none_or(|old| old.is_expired(self.now)) {
                 uses.record_creation(position, self.now);
             } else if !is_recorded {
-                uses.record_access(position, self.now);
+                uses.record_access(position, self.clock());
             }
         }
         let old_size = self.borrowed_size.take().unwrap_or_else(|| self.size(position, key));
@@ -320,6 +321,7 @@ impl<S: Store> Batch<'_, S> {
             slots.expiry_totals.add(&row, (slot, incarnation), Expiring::single(expiry.0), is_live);
         }
         self.expiry_cursor.note_insert(&row);
+        self.tables.import.note_expiry(expiry, self.tables.log_time);
         self.overlay.put(row, Bytes::new());
     }
 
@@ -350,6 +352,11 @@ impl<S: Store> Batch<'_, S> {
 impl<S: Store> Access for Batch<'_, S> {
     fn now(&self) -> LogTime {
         self.now
+    }
+
+    fn clock(&self) -> LogTime {
+        let is_import = self.now == IMPORT_TIME && self.tables.import.is_following();
+        if is_import { self.tables.log_time } else { self.now }
     }
 
     fn keyspace_version(&self) -> u64 {
@@ -567,6 +574,14 @@ impl<S: Store> AccessMut for Batch<'_, S> {
 
     fn touch(&mut self, key: &[u8]) {
         self.record_access(ScanPosition::of(key));
+    }
+
+    fn raise_import_epoch(&mut self, epoch: u64) {
+        if self.tables.import.raise(epoch, self.overlay) {
+            // Revisit the rows that the sweep has skipped.
+            *self.next_due = (*self.next_due).min(*self.first_skipped);
+            *self.expiry_cursor = ExpiryCursor::default();
+        }
     }
 
     fn forget_scripts(&mut self) {

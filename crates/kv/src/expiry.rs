@@ -41,8 +41,8 @@ impl<S: Store> Batch<'_, S> {
         // or a collection's tombstone, which is inserted at log time and is missing from the rows
         // already read.
         let (mut has_skipped, mut has_inserted) = (false, false);
-        while *self.next_due <= self.tables.log_time.0 && remaining > 0 {
-            let now = self.tables.log_time.0;
+        let now = self.tables.sweep_time().0;
+        while *self.next_due <= now && remaining > 0 {
             let (from, to) = layout::expiry_range(self.tables.generation, *self.next_due, now);
             let from = resume_key.take().unwrap_or_else(|| self.expiry_cursor.resume(from));
             let merged = Merged { store: self.store, overlay: self.overlay };
@@ -66,9 +66,11 @@ impl<S: Store> Batch<'_, S> {
                 if is_locked {
                     self.locks.prepared.has_skipped_expiry.set(true);
                 }
-                if is_locked || self.is_frozen(due.slot) || due.incarnation > live {
-                    // The key is locked, or the slot is frozen or still staged. The row is revisited
-                    // after an unlock or an ownership change.
+                let is_imported =
+                    self.tables.import.is_following() && !PageKey::is_page_key(&due.key);
+                if is_locked || is_imported || self.is_frozen(due.slot) || due.incarnation > live {
+                    // The key is locked or left to an import's source, or the slot is frozen or still
+                    // staged. The row is revisited when that changes.
                     resume_key = Some(layout::successor(&row));
                     has_skipped = true;
                     *self.first_skipped = due.expires_at.min(*self.first_skipped);

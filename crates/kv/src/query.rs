@@ -155,6 +155,10 @@ impl<S: Store> Access for QueryView<'_, S> {
         self.tables.log_time
     }
 
+    fn import_epoch(&self) -> u64 {
+        self.tables.import.get()
+    }
+
     fn unique_micros(&self, earliest: u64) -> u64 {
         self.last_micros.set(earliest.max(self.last_micros.get().saturating_add(1)));
         self.last_micros.get()

@@ -45,6 +45,7 @@ pub(crate) mod dispatch;
 pub(crate) mod framework;
 pub mod generic;
 pub mod glob;
+pub mod import;
 pub(crate) mod numeric;
 pub mod run;
 pub mod scripting;

@@ -89,6 +89,10 @@ impl Access for Speculation<'_> {
         self.now
     }
 
+    fn clock(&self) -> LogTime {
+        self.clock
+    }
+
     fn level(&self) -> ClusterVersion {
         self.source.level
     }

@@ -53,6 +53,8 @@ pub(super) struct Source<'a> {
     /// The coordinator's group.
     pub(super) own: GroupId,
     pub(super) level: ClusterVersion,
+    /// The own group's import epoch when the execution began.
+    pub(super) import_epoch: u64,
     /// Whether accesses to keys are logged, because the eviction policy needs them.
     pub(super) logs_access: bool,
     /// Whether the store has other groups, and transactions may involve them.
@@ -86,7 +88,9 @@ impl<'a> Source<'a> {
         let groups = base.groups();
         let assumes_one_group = groups.as_ref().is_some_and(|groups| !groups.is_sharded());
         let (mut level, mut tracks_access) = (ClusterVersion::default(), false);
+        let mut import_epoch = 0;
         base.look(&mut |state, _| {
+            import_epoch = state.import_epoch();
             (level, tracks_access) = (state.level(), state.used(b"").is_some())
         });
         let may_span = groups.as_ref().is_some_and(|groups| groups.may_span());
@@ -96,6 +100,7 @@ impl<'a> Source<'a> {
             working_set: Arc::new(WorkingSet::new(groups.clone())),
             groups,
             level,
+            import_epoch,
             logs_access: tracks_access && level >= ClusterVersion::FOURTH,
             may_span: may_span && level >= ClusterVersion::THIRD,
             assumes_one_group: assumes_one_group && level >= ClusterVersion::THIRD,
@@ -109,6 +114,11 @@ impl<'a> Source<'a> {
             prefetched: RefCell::default(),
             keyspaces: RefCell::default(),
         }
+    }
+
+    /// Lets the batch involve other groups, even if `cross-slot` forbids that to clients.
+    pub(super) fn span_all_groups(&mut self) {
+        self.may_span = self.groups.as_ref().is_some_and(|groups| groups.is_sharded());
     }
 
     pub(super) fn validated_at(&self) -> Option<Index> {

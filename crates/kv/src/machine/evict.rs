@@ -106,7 +106,7 @@ impl<S: Store> Machine<S> {
     /// # Errors
     /// Returns a [`MachineError`] if the state cannot be read.
     pub fn victims(&mut self) -> Result<Vec<(Bytes, u64)>, MachineError> {
-        let mut excess = self.excess();
+        let mut excess = if self.tables.import.is_following() { 0 } else { self.excess() };
         let mut victims = BTreeMap::new();
         let Policy::Evict { order, only_expiring } = self.eviction.limit.policy else {
             return Ok(Vec::new());
@@ -239,13 +239,14 @@ impl<S: Store> Machine<S> {
         Ok(Some(Candidate { rank, size, key, version: header.version }))
     }
 
-    /// Applies an eviction entry. Skips victims whose slot is not served or has locked keys.
+    /// Applies an eviction entry. Skips victims whose slot is not served or has locked keys, and all
+    /// during a live import.
     pub(super) fn evict(&mut self, victims: &[(Bytes, u64)]) -> Result<(), MachineError> {
         let open = |key: &[u8]| {
             let slot = Slot::of(key);
             let is_open =
                 self.ownership.as_ref().is_none_or(|ownership| ownership.gate(slot) == Gate::Open);
-            is_open && self.locks.may_evict(key, slot)
+            is_open && !self.tables.import.is_following() && self.locks.may_evict(key, slot)
         };
         let eligible: Vec<_> = victims.iter().filter(|(key, _)| open(key)).collect();
         let mut batch = self.batch();

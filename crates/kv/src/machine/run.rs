@@ -5,7 +5,7 @@ use bytes::Bytes;
 use kontiki_commands::Access as _;
 use kontiki_commands::budget::{Budget, Scope, Usage};
 use kontiki_commands::command::run::{Prefix, ReadRun, WriteRun};
-use kontiki_commands::command::{Parsed, Read, Write};
+use kontiki_commands::command::{Parsed, Read, Write, import};
 use kontiki_types::{Index, LogTime, Slot};
 use kontiki_values::{Reply, Store};
 
@@ -52,6 +52,11 @@ impl<S: Store> Machine<S> {
     fn write_in_run(&mut self, write: &Write) -> Result<Option<Reply>, MachineError> {
         if write.covers_keyspace() || !self.has_valid_keys(write) {
             return Ok(None);
+        }
+        if self.tables.import.is_following()
+            && let Some(refusal) = import::refusal(write, self.import_epoch())
+        {
+            return Ok(Some(refusal));
         }
         self.within_budget(Some(Budget::IN_RUN), write, |batch| write.execute(batch))
             .map(Result::ok)

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use kontiki_commands::AccessMut as _;
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{LogTime, Slot};
 use kontiki_values::encoding::{BadBytes, Cursor};
@@ -142,7 +143,7 @@ impl<S: Store> Batch<'_, S> {
             Item::Cleared { slot } | Item::Slot { slot, .. } => *slot,
             Item::Record { record, .. } => record.slot,
             Item::Marker(marker) => marker.slot(),
-            Item::Low { .. } => slots.first().copied().unwrap_or_default(),
+            Item::Low { .. } | Item::ImportEpoch(_) => slots.first().copied().unwrap_or_default(),
         };
         let unexpected_slot = || BadBytes::new("migration chunk: unexpected slot");
         slots.binary_search(&slot).map_err(|_| unexpected_slot())?;
@@ -182,6 +183,7 @@ impl<S: Store> Batch<'_, S> {
                 staged.state = SlotState { version, deleted, ..staged.state };
                 self.tables.markers.remove_slot(slot, self.overlay);
             }
+            Item::ImportEpoch(epoch) => self.raise_import_epoch(epoch),
             // Markers need no staging, since nothing reads them until the slot is served.
             Item::Marker(marker) => self.tables.markers.insert(marker, self.overlay),
             Item::Low { client, low, until } => {

@@ -6,6 +6,7 @@
 use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
+use kontiki_commands::command::import::IMPORT_KEY;
 use kontiki_commands::key_row::{KeyRow, export_part};
 use kontiki_types::{LogId, LogTime, SLOTS, SYSTEM_DATABASE, Slot};
 use kontiki_values::position::ScanPosition;
@@ -210,8 +211,10 @@ impl<V: StoreView> KeyView<V> {
                     return Ok(page);
                 }
                 let header = row.header()?;
-                let is_wanted =
-                    key.starts_with(prefix) && (any_kind || header.kind == Kind::String);
+                // A store that is restored from a backup follows no source.
+                let is_wanted = key.starts_with(prefix)
+                    && key != IMPORT_KEY
+                    && (any_kind || header.kind == Kind::String);
                 if is_wanted && !header.is_expired(self.log_time) {
                     let offset = within.take().filter(|(_, cached_key)| *cached_key == key);
                     let offset = offset.map_or(0, |(offset, _)| offset);

@@ -3,6 +3,9 @@ use kontiki_values::{FormLimits, Kind, Reply, Value, rdb};
 use proptest::prelude::*;
 
 use super::*;
+use crate::command::import::{
+    ImportAction, ImportCheckpoint, ImportFence, ImportStep, RaiseImportEpoch,
+};
 use crate::command::run::{AwaitedKeys, ReadRun, StaleVersions, WriteRun};
 use crate::command::scripting::functions::{
     Function, Home, KeepLibraries, Library, libraries_of, with_libraries,
@@ -385,6 +388,14 @@ fn coordinator_requests() -> Vec<Parsed> {
         parse_line("INCR k").with_no_touch(true),
         StaleVersions { keys: vec![key.clone()] }.into(),
         AwaitedKeys { keys: vec![key.clone()] }.into(),
+        Parsed::Write(ImportStep::request(
+            ImportAction::Apply,
+            Some((3, 300)),
+            ImportCheckpoint { data: key.clone(), ..ImportCheckpoint::default() },
+            vec![parse_line("INCR k")],
+        )),
+        ImportFence { epoch: 300 }.into(),
+        RaiseImportEpoch { epoch: 300 }.into(),
         WatchAbsent { keys: vec![key.clone()] }.into(),
         RecordAccess { keys: vec![key.clone()], scripts: vec![key.clone()] }.into(),
         Assign { key: key.clone(), value: None, events: vec![key] }.into(),

@@ -241,7 +241,7 @@ impl XAdd {
             NewId::Within { ms } if ms == stream.last.ms() => next,
             NewId::Within { ms } => Id::new(ms, 0),
             // Ids must increase even if log time has not advanced, or the last id was explicit.
-            NewId::Auto => next.max(Id::new(state.now().millis(), 0)),
+            NewId::Auto => next.max(Id::new(state.clock().millis(), 0)),
         };
         let overflowed = matches!(self.id, NewId::Within { ms } if ms != id.ms());
         if id < next || overflowed {
