@@ -11,7 +11,7 @@ use kontiki_net::proto::{
     OpenSessionRequest, OpenSessionResponse, PutIfVersionRequest, Session, SetRequest,
     StatusRequest, StatusResponse, TransactionRequest,
 };
-use kontiki_net::{FailureCode, KeyForm};
+use kontiki_net::{FailureCode, KeyForm, with_import_epoch};
 use kontiki_types::Slot;
 use tokio::task::JoinSet;
 use tonic::Response;
@@ -38,7 +38,10 @@ pub const LOAD_ALLOWANCE_BYTES: usize = 128 << 10;
 ///
 /// Requires a tokio runtime with I/O and time enabled.
 #[derive(Clone)]
-pub struct Client(Arc<Inner>);
+pub struct Client(Arc<Inner>, ImportEpoch);
+
+/// See [`Client::with_import_epoch`].
+type ImportEpoch = Option<u64>;
 
 struct Inner {
     nodes: Nodes,
@@ -71,7 +74,7 @@ impl Client {
         let request_ids = RequestIds::new(session_info.log_time_ms, retention)
             .map_err(|error| Error::not_applied(Reason::Internal, error.to_string()))?;
         let entry_bytes_max = AtomicU64::new(session_info.entry_bytes_max);
-        Ok(Self(Arc::new(Inner { nodes, options, request_ids, entry_bytes_max })))
+        Ok(Self(Arc::new(Inner { nodes, options, request_ids, entry_bytes_max }), None))
     }
 
     /// Creates an admin client that uses only the given nodes and connects lazily. Each node
@@ -91,7 +94,7 @@ impl Client {
         let request_ids = RequestIds::without_log_time()
             .map_err(|error| Error::not_applied(Reason::Internal, error.to_string()))?;
         let entry_bytes_max = AtomicU64::new(u64::MAX);
-        Ok(Self(Arc::new(Inner { nodes, options, request_ids, entry_bytes_max })))
+        Ok(Self(Arc::new(Inner { nodes, options, request_ids, entry_bytes_max }), None))
     }
 
     /// Returns a key's value and version, or `None` if it does not exist. Linearizable.
@@ -254,7 +257,7 @@ impl Client {
         let length = length.saturating_sub(LOAD_ALLOWANCE_BYTES);
         let request = |session| BatchRequest { session: Some(session), ops };
         let attempt = |node: Node, request| async move {
-            let mut request = KeyForm::Stored.request(request);
+            let mut request = self.request(KeyForm::Stored, request);
             request.metadata_mut().insert(LOAD_METADATA, MetadataValue::from_static("1"));
             node.kv().batch(request).await
         };
@@ -303,7 +306,7 @@ impl Client {
         let sent = ops.clone();
         let request = |session| BatchRequest { session: Some(session), ops: sent };
         let attempt =
-            |node: Node, request| async move { node.kv().batch(form.request(request)).await };
+            |node: Node, request| async move { node.kv().batch(self.request(form, request)).await };
         let response = self.write(length, slot, request, attempt).await?;
         self.0.request_ids.observe_log_time(response.log_time_ms);
         decode_results(&ops, response.results)
@@ -357,8 +360,9 @@ impl Client {
         let length = length + compares.iter().map(|compare| compare.key.len()).sum::<usize>();
         let sent = ops.clone();
         let request = |session| TransactionRequest { session: Some(session), compares, ops: sent };
-        let attempt =
-            |node: Node, request| async move { node.kv().transaction(form.request(request)).await };
+        let attempt = |node: Node, request| async move {
+            node.kv().transaction(self.request(form, request)).await
+        };
         let response = self.write(length, slot, request, attempt).await?;
         self.0.request_ids.observe_log_time(response.log_time_ms);
         match response.succeeded {
@@ -420,6 +424,23 @@ impl Client {
         self.0.nodes.is_sharded()
     }
 
+    /// Returns a client whose batches and transactions belong to the [live
+    /// import](Client::begin_import) with this epoch. They see nothing as expired, and fail with
+    /// `FENCED` once the epoch is over.
+    #[must_use]
+    pub fn with_import_epoch(&self, epoch: u64) -> Self {
+        Self(Arc::clone(&self.0), Some(epoch))
+    }
+
+    /// Adds the metadata to a batch or a transaction.
+    fn request<T>(&self, form: KeyForm, message: T) -> tonic::Request<T> {
+        with_import_epoch(form.request(message), self.1)
+    }
+
+    pub(crate) fn observe_log_time(&self, millis: u64) {
+        self.0.request_ids.observe_log_time(millis);
+    }
+
     pub(crate) fn options(&self) -> Options {
         self.0.options.clone()
     }
@@ -470,7 +491,7 @@ impl Client {
 
     /// Sends an exactly-once write of `length` bytes to `slot`. `request` builds the message from
     /// its request id.
-    async fn write<R, T, F>(
+    pub(crate) async fn write<R, T, F>(
         &self,
         length: usize,
         slot: Option<Slot>,
