@@ -45,6 +45,7 @@ pub use config::listeners::Addresses;
 pub use config::management::{BackupDestination, BackupSchedule, Management, RestoreSource};
 pub use config::settings::{Membership, RaftLimits, Settings};
 pub use error::StartError;
+pub use health::import::reports_import;
 pub use health::render::{condition_name, health_json};
 pub use kontiki_replica::host::PipelineOrder;
 pub use kontiki_replica::{CrossSlot, GroupConfig, Redirect, RedisMode};

@@ -18,6 +18,7 @@ mod health;
 mod hosts;
 mod idle;
 mod import;
+mod import_state;
 mod membership;
 mod monitoring;
 mod name_lookups;
