@@ -41,6 +41,7 @@ mod views;
 
 pub use backup::export::{RdbSummary, export_rdb};
 pub use cluster::bootstrap::is_stale;
+pub use config::byte_size::parse_byte_size;
 pub use config::listeners::Addresses;
 pub use config::management::{BackupDestination, BackupSchedule, Management, RestoreSource};
 pub use config::settings::{Membership, RaftLimits, Settings};
