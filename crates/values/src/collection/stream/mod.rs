@@ -138,7 +138,20 @@ impl Stream {
         self.bytes += entry.body.len();
         self.entries.push(entry);
         self.last = id;
-        self.added += 1;
+        self.added = self.added.wrapping_add(1);
+    }
+
+    /// Removes the deleted ids from `id` on from the last block, so that the blocks stay ordered when
+    /// `id` is appended. There are such ids only if `XSETID` has lowered the last id.
+    pub fn release_ids_from(&mut self, id: Id) {
+        let (at, last_live) = (self.blocks.len().saturating_sub(1), self.last_entry_id());
+        match self.blocks.get(at) {
+            Some(block) if block.live == 0 && block.first >= id => drop(self.blocks.remove(at)),
+            Some(block) if block.last >= id => {
+                self.blocks.update(at, |block| block.last = last_live.unwrap_or(block.first));
+            }
+            _ => {}
+        }
     }
 
     /// Trims the stream, and returns the number of entries removed.
@@ -305,7 +318,7 @@ impl Collection for Stream {
         for block in self.blocks.iter() {
             block.put(out);
             for entry in entries.by_ref().take(block.live) {
-                put_varint(out, entry.id.ms() - block.first.ms());
+                put_varint(out, entry.id.ms().wrapping_sub(block.first.ms()));
                 put_varint(out, entry.id.seq());
                 put_blob(out, &entry.body);
             }
@@ -405,7 +418,8 @@ impl Typed for Stream {
         let (last, deleted) = (Id::take(&mut cursor)?, Id::take(&mut cursor)?);
         let added = cursor.varint()?;
         let (mut blocks, mut entries, mut bytes) = (Vec::new(), Vec::new(), 0);
-        // Ids at or below this one are out of order.
+        // Ids at or below this one are out of order. Deleted entries do not count, since `XSETID`
+        // makes their ids available again.
         let mut previous = Id::ZERO;
         for _ in 0..cursor.varint()? {
             let block = Block::take(&mut cursor, encoded)?;
@@ -418,7 +432,6 @@ impl Typed for Stream {
                 entries.push(entry);
             }
             check_order(previous <= block.last)?;
-            previous = block.last;
             blocks.push(block);
         }
         let groups = take_groups(&mut cursor, encoded)?;
@@ -486,8 +499,7 @@ fn check_order(is_ordered: bool) -> Result<(), BadBytes> {
 }
 
 fn take_entry(cursor: &mut Cursor<'_>, encoded: &Bytes, first: Id) -> Result<Entry, BadBytes> {
-    let ms = first.ms().checked_add(cursor.varint()?);
-    let ms = ms.ok_or_else(|| BadBytes::new("stream: id overflow"))?;
+    let ms = first.ms().wrapping_add(cursor.varint()?);
     let id = Id::new(ms, cursor.varint()?);
     let body = take_blob(cursor, encoded)?;
     // Slicing a small buffer is fine, but don't keep a large one alive.

@@ -1,6 +1,7 @@
 //! Stream writes: XADD, XTRIM, XDEL and XSETID.
 
 use bytes::Bytes;
+use kontiki_types::ClusterVersion;
 use kontiki_values::codec::{fields, tagged};
 use kontiki_values::collection::stream::{Id, Keep, Stream};
 use kontiki_values::{Kind, Reply};
@@ -248,6 +249,9 @@ impl XAdd {
             return Err(error::fixed(
                 "ERR The ID specified in XADD is equal or smaller than the target stream top item",
             ));
+        }
+        if state.level() >= ClusterVersion::FOURTH {
+            stream.release_ids_from(id);
         }
         stream.append(id, &self.pairs);
         let trimmed =
