@@ -27,6 +27,7 @@ mod pages;
 mod plan;
 mod reads;
 mod recency;
+mod restore;
 mod run;
 mod working_set;
 
@@ -41,6 +42,7 @@ use kontiki_values::Reply;
 
 use crate::budget::{BATCH_EFFORT_MAX, Budget, Scope, Usage, logical_bytes, reply_weight};
 use crate::command::framework::error;
+use crate::command::generic::dump::LargeRestore;
 use crate::command::import::{ImportStep, is_following, is_import};
 use crate::command::scripting::functions::{self, Fcall, Function, Library, Running};
 use crate::command::scripting::scripts::{Eval, ExecScripts, KeepScript, Lacked};
@@ -490,7 +492,8 @@ impl<'a> Speculation<'a> {
         };
         let checked = checked.map(|bytes| bytes + self.command_bytes);
         let bytes = *checked.as_ref().unwrap_or(&bytes_max);
-        let is_exempt = self.is_import || is_alone && self.may_span && !runs_scripts(write);
+        let may_stage = self.may_span || self.source.level >= ClusterVersion::FOURTH;
+        let is_exempt = self.is_import || is_alone && may_stage && !runs_scripts(write);
         if checked.is_ok() && (bytes <= bytes_max || is_exempt) {
             for (group, effect) in self.take_access_effects(&changes) {
                 match group == self.source.own {
@@ -534,8 +537,8 @@ impl<'a> Speculation<'a> {
 
     /// Resets the per-write state.
     fn begin_write(&mut self, slot: Slot, write: &Write, decision: Option<&Decision>) {
-        let has_several = matches!(write, Write::Exec { .. } | Write::Transaction { .. })
-            || crate::command::scripts::needs_leader(write);
+        let has_several =
+            matches!(write, Write::Exec { .. } | Write::Transaction { .. }) || is_script(write);
         let scope = if has_several { Scope::Transaction } else { Scope::Command };
         self.usage = Rc::new(Usage::new(Budget::STANDARD, scope));
         (self.needs_memory, self.command_bytes, self.slot) = (false, 0, slot);
@@ -701,6 +704,9 @@ impl<'a> Speculation<'a> {
         // themselves need version 2.
         let version = self.source.level.max(ClusterVersion::SECOND);
         if version < ClusterVersion::NEWEST && write.min_cluster_version() > version {
+            if let Some(restore) = write.data::<LargeRestore>() {
+                return self.call(&restore.downgraded());
+            }
             return error::cluster_version(write.min_cluster_version(), version);
         }
         if effects::needs_all_groups(write)
@@ -791,6 +797,9 @@ impl<'a> Speculation<'a> {
         if write.is_no_touch() {
             return self.write_without_touch(write);
         }
+        if let Some(restore) = write.data() {
+            return self.restore_large(restore);
+        }
         if let Some(reply) = self.run_scripting_write(write) {
             // Charge the script's reply too, since a transaction accumulates its replies.
             let meter = self.meter();
@@ -841,9 +850,12 @@ impl<'a> Speculation<'a> {
     }
 }
 
+fn is_script(write: &Write) -> bool {
+    crate::command::scripts::needs_leader(write) && write.data::<LargeRestore>().is_none()
+}
+
 /// Returns whether a request is a script, or a transaction with scripts.
 fn runs_scripts(write: &Write) -> bool {
-    let is_script = |write: &Write| crate::command::scripts::needs_leader(write);
     match write.data::<ExecScripts>() {
         Some(ExecScripts { commands, .. }) => commands
             .iter()

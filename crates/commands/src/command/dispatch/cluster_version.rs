@@ -6,9 +6,12 @@
 
 use bytes::Bytes;
 use kontiki_types::{ClusterVersion, split_key};
+use kontiki_values::collection::field_expiry::FieldExpiry;
 use kontiki_values::collection::stream::PENDING_PARTS;
 use kontiki_values::{Kind, Reply};
 
+use crate::command::generic::dump::LargeRestore;
+use crate::command::generic::dump::Restore;
 use crate::command::generic::keys::{Exists, ObjectUse, Touch};
 use crate::command::generic::keyspace::ScanRequest;
 use crate::command::scripting::scripts::ExecScripts;
@@ -32,6 +35,11 @@ impl Parsed {
         if let Some(Touch { keys }) = self.data().filter(|_| version < ClusterVersion::FOURTH) {
             return Exists { keys: keys.clone() }.into();
         }
+        if let Some(restore) =
+            self.data::<LargeRestore>().filter(|_| version < ClusterVersion::FOURTH)
+        {
+            return restore.downgraded().downgrade_to(version);
+        }
         if version == ClusterVersion::FIRST { downgrade_to_version_1(self) } else { self }
     }
 }
@@ -41,6 +49,7 @@ impl Write {
     /// commands are opaque here, so only the ownership component knows their real requirement.
     pub fn min_cluster_version(&self) -> ClusterVersion {
         let required = match self {
+            _ if has_field_deadlines(self) => ClusterVersion::FOURTH,
             Self::Data(command) if command.is_no_touch() => ClusterVersion::FOURTH,
             Self::Data(command) => {
                 let nested = self.data().map(|exec: &ExecScripts| highest_version(&exec.commands));
@@ -98,6 +107,16 @@ impl Read {
             }
         };
         required.max(version_of_keys(|visit| self.each_key(visit)))
+    }
+}
+
+/// Returns whether a write carries a whole hash in the encoding with deadlines.
+fn has_field_deadlines(write: &Write) -> bool {
+    match (write, write.data()) {
+        (Write::PutForm { kind, form, .. }, _) | (_, Some(Restore { kind, form, .. })) => {
+            FieldExpiry::read(*kind, form).is_some()
+        }
+        _ => false,
     }
 }
 
@@ -217,6 +236,17 @@ mod tests {
             }
         }
         assert_eq!(parse_line("XTRIM k MAXLEN 1 KEEPREF"), parse_line("XTRIM k MAXLEN 1"));
+    }
+
+    #[test]
+    fn large_restore_is_a_plain_one_before_version_4() {
+        let value = kontiki_values::Value::String(vec![7; 1 << 20].into());
+        let payload = kontiki_values::rdb::dump(&value).unwrap();
+        let words = ["RESTORE".into(), "k".into(), "0".into(), payload];
+        let command = crate::command::parse(&words, 0).unwrap();
+        assert_eq!(command.min_cluster_version(), ClusterVersion::FOURTH);
+        let downgraded = command.downgrade_to(ClusterVersion::THIRD);
+        assert!(downgraded.data::<crate::command::dump::Restore>().is_some());
     }
 
     #[test]

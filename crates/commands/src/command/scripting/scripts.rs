@@ -209,7 +209,7 @@ pub(crate) fn needs_speculation(encoded: &[u8]) -> bool {
 
 #[inline]
 fn is_speculative_tag(tag: u8) -> bool {
-    matches!(tag, 141..=143 | 146 | 161..=164 | 168)
+    matches!(tag, 141..=143 | 146 | 161..=164 | 168 | 169)
 }
 
 /// Returns the slot to route a keyless script to, derived from its SHA-1. Returns `None` if the

@@ -3,6 +3,7 @@ use kontiki_values::{FormLimits, Kind, Reply, Value, rdb};
 use proptest::prelude::*;
 
 use super::*;
+use crate::command::generic::dump::LargeRestore;
 use crate::command::import::{
     ImportAction, ImportCheckpoint, ImportFence, ImportStep, RaiseImportEpoch,
 };
@@ -66,6 +67,12 @@ const REQUESTS: &[&str] = &[
     "HDEL k a b",
     "HGET k a",
     "HLEN k",
+    "HEXPIRE k 5 XX GT FIELDS 2 a b",
+    "HPERSIST k FIELDS 1 a",
+    "HPTTL k FIELDS 1 a",
+    "HGETDEL k FIELDS 1 a",
+    "HGETEX k PERSIST FIELDS 1 a",
+    "HSETEX k NX FNX PXAT 7 FIELDS 1 a v",
     "HMGET k a b",
     "HGETALL k",
     "HSET k a 1 b 2",
@@ -248,6 +255,7 @@ fn samples() -> Vec<Parsed> {
         KeepScript { text: key.clone(), is_loaded: true }.into(),
         Parsed::Read(text_of(&evalsha()).unwrap()),
         keep_libraries(&key),
+        LargeRestore { key: key.clone(), payload: key.clone(), ends: None, replaces: true }.into(),
         acl_command("ACL SETUSER ann on >secret ~k"),
         acl_command("ACL DELUSER ann bob"),
         acl_command("ACL LIST"),
