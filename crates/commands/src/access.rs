@@ -89,6 +89,13 @@ pub trait Access {
         self.get(key)
     }
 
+    /// Looks up `key` like [`Access::look_up`], for a command that reads only these hash fields. The
+    /// reply then does not depend on the deadlines of the others.
+    fn look_up_fields(&self, key: &[u8], fields: &[Bytes]) -> Option<Record> {
+        let _ = fields;
+        self.look_up(key)
+    }
+
     /// Looks up `key` like [`Access::look_up`], but leaves its LRU/LFU statistics untouched.
     fn look_at(&self, key: &[u8]) -> Option<Record> {
         self.look_up(key)

@@ -4,6 +4,10 @@
 //! then on. Its row is deleted later: each entry deletes a bounded number of expired keys, in
 //! (expiry, slot, key) order. The pages of deleted large collections are collected the same way.
 //! Both depend only on the log, so key versions and key counts agree on all replicas.
+//!
+//! Hash fields expire by the same rule and in the same sweep, where each counts as one key.
+
+use std::collections::BTreeSet;
 
 use kontiki_commands::{AccessMut, EventClass};
 use kontiki_types::LogTime;
@@ -13,7 +17,8 @@ use kontiki_values::layout::{self, read_expiry_key};
 use kontiki_values::page_key::PageKey;
 
 use crate::MachineError;
-use crate::batch::Batch;
+use crate::batch::{Batch, Reclaimed};
+use crate::state::field_index::is_field_row;
 use crate::state::overlay::{Merged, Rows};
 
 /// The maximum number of keys that a tick deletes. If a backlog remains,
@@ -50,7 +55,9 @@ impl<S: Store> Batch<'_, S> {
             let rows = merged.range(&from, &to, batch_size)?;
             let is_last = rows.len() < batch_size;
             let mut wrote_tombstones = false;
-            for (row, _) in rows {
+            // The hashes deleted at a field row, whose later rows may have been read already.
+            let mut deleted = BTreeSet::new();
+            for (row, value) in rows {
                 let due = read_expiry_key(&row)?;
                 *self.next_due = due.expires_at;
                 if remaining == 0 {
@@ -88,6 +95,26 @@ impl<S: Store> Batch<'_, S> {
                         return Ok(());
                     }
                     remaining -= collected / PAGES_PER_KEY;
+                } else if live == due.incarnation && deleted.contains(&due.key) {
+                    // The row went with its key.
+                } else if live == due.incarnation && is_field_row(&value) {
+                    match self.reclaim_fields(&due.key, LogTime(now), remaining) {
+                        Reclaimed::Key { had_pages } => {
+                            wrote_tombstones |= had_pages;
+                            has_inserted |= had_pages;
+                            deleted.insert(due.key);
+                            remaining -= 1;
+                        }
+                        Reclaimed::Fields(count) if count == remaining => {
+                            // More fields may have this deadline, so the row may have stayed.
+                            self.expiry_cursor.deleted = previous;
+                            return Ok(());
+                        }
+                        Reclaimed::Fields(0) => self.overlay.delete(row),
+                        Reclaimed::Fields(count) => remaining -= count,
+                    }
+                } else if is_field_row(&value) {
+                    self.overlay.delete(row);
                 } else if live == due.incarnation {
                     let home = self.page_location(due.slot, &due.key);
                     wrote_tombstones |= home.is_some();

@@ -581,6 +581,7 @@ pub(crate) fn short_header(header: Header) -> [u8; HEADER] {
 }
 
 /// Decodes the header of a data row.
+#[inline]
 pub fn read_header(row: &[u8]) -> Result<Header, BadBytes> {
     let mut cursor = Cursor::new(row);
     let format = cursor.u8()?;

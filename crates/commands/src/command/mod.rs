@@ -340,6 +340,8 @@ const TABLES: &[&[&table::Entry]] = &[
     types::bits::COMMANDS,
     types::bit_fields::COMMANDS,
     types::hashes::COMMANDS,
+    types::field_expiry::ttl::COMMANDS,
+    types::field_expiry::get_set::COMMANDS,
     types::lists::COMMANDS,
     types::lists::blocking::COMMANDS,
     types::sorted_sets::blocking::COMMANDS,

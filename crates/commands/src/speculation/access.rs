@@ -30,7 +30,7 @@ impl Speculation<'_> {
     /// Writes a key to the overlay.
     fn put_record(&mut self, key: &[u8], record: Record) {
         self.meter().write(key, &record.value);
-        if let Some(expiry) = record.expires.filter(|expiry| *expiry > self.now) {
+        if let Some(expiry) = self.next_expiry(&record) {
             self.earliest_expiry = Some(self.earliest_expiry.map_or(expiry, |at| at.min(expiry)));
         }
         self.changes.set(key, Some(record));

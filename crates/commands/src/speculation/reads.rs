@@ -7,8 +7,9 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClusterVersion, GroupId, Index, LogTime, SLOTS, Slot};
-use kontiki_values::Value;
+use kontiki_values::collection::field_expiry::pages_version;
 use kontiki_values::collection::pages::{self, Pages};
+use kontiki_values::{Kind, Value};
 
 use super::overlay::{KeyRead, ReadSet};
 use super::pages::{FetchedPages, Readahead};
@@ -71,7 +72,7 @@ pub(super) struct Source<'a> {
     /// The latest log time at which a key was found absent, and so may have expired. Keys that were
     /// found alive must still be alive then.
     pub(super) horizon: Cell<LogTime>,
-    /// The earliest expiry of a key that was found alive.
+    /// The earliest expiry of a key or hash field that was found alive.
     pub(super) valid_until: Cell<Option<LogTime>>,
     /// Bytes of the values in the read set.
     cached_bytes: Cell<usize>,
@@ -358,7 +359,8 @@ impl Speculation<'_> {
         let state = self.key_state(group, &key, KeyState::of_record);
         let record = state.and_then(|(log_time, state)| {
             let record = self.open(group, &key, state).filter(|record| self.is_live(record));
-            if record.is_none() {
+            // Any hash may have lost fields to expiry.
+            if record.as_ref().is_none_or(|record| record.value.kind() == Kind::Hash) {
                 self.source.raise_horizon(log_time);
             }
             record
@@ -383,7 +385,7 @@ impl Speculation<'_> {
                     groups: Arc::clone(self.source.groups.as_ref()?),
                     group,
                     key: key.clone(),
-                    version,
+                    version: pages_version(kind, location, &trunk, version),
                     readahead: Mutex::new(Readahead::new(&self.source.working_set)),
                 });
                 let pages =
@@ -399,14 +401,21 @@ impl Speculation<'_> {
     }
 
     /// Returns whether a record has not expired at the execution's timestamp. If so, the batch must
-    /// commit before it does.
+    /// commit before it or one of its fields does.
     pub(super) fn is_live(&self, record: &Record) -> bool {
-        let Some(expires) = record.expires else { return true };
-        if expires > self.now {
+        let is_live = record.expires.is_none_or(|expires| expires > self.now)
+            && !record.value.field_expiry().are_all_expired(self.now);
+        if is_live && let Some(expires) = self.next_expiry(record) {
             let valid_until = &self.source.valid_until;
             valid_until.set(Some(valid_until.get().map_or(expires, |until| until.min(expires))));
         }
-        expires > self.now
+        is_live
+    }
+
+    /// Returns the first time after the execution's timestamp at which a key or its fields expire.
+    pub(super) fn next_expiry(&self, record: &Record) -> Option<LogTime> {
+        let own = record.expires.filter(|expires| *expires > self.now);
+        own.into_iter().chain(record.value.next_field_deadline(self.now)).min()
     }
 
     /// Returns the live record of a key, including uncommitted changes. Reads no pages.

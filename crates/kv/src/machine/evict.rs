@@ -19,6 +19,7 @@ use kontiki_values::{Row, Store, sizes};
 use super::Machine;
 use crate::batch::Batch;
 use crate::eviction::{Limit, Order, Policy};
+use crate::state::field_index::is_field_row;
 use crate::state::overlay::Rows;
 use crate::state::row_totals::RowTotals;
 use crate::state::scan::{LiveRows, ReadPacer};
@@ -188,7 +189,7 @@ impl<S: Store> Machine<S> {
         let mut size = 0;
         while size < excess && candidates.len() < VICTIMS_MAX {
             let rows = self.merged().range(&from, &to, SAMPLES)?;
-            for (row, _) in &rows {
+            for (row, _) in rows.iter().filter(|(_, value)| !is_field_row(value)) {
                 let due = read_expiry_key(row)?;
                 let is_live = self.tables.slots.get(due.slot).incarnation == due.incarnation;
                 let position = ScanPosition::of(&due.key);
@@ -217,7 +218,7 @@ impl<S: Store> Machine<S> {
         order: Order,
         only_expiring: bool,
     ) -> Result<Option<Candidate>, MachineError> {
-        let header = row.header()?;
+        let header = row.meta()?;
         let position = ScanPosition::of(&key);
         if only_expiring && header.expires.is_none()
             || header.is_expired(self.tables.log_time)
@@ -311,7 +312,7 @@ impl<S: Store> Batch<'_, S> {
         if header.version != version || header.is_expired(self.now) {
             return false;
         }
-        self.remove_row(key, header.expires, header.location);
+        self.remove_key(key, &header);
         self.tell(EventClass::Evicted, "evicted", key);
         true
     }

@@ -202,8 +202,8 @@ impl<S: Store> Machine<S> {
         let is_unchanged = |(key, version): &(Bytes, Option<u64>)| {
             let header = batch.header(ScanPosition::of(key), key);
             [now, log_time].into_iter().all(|time| {
-                header.filter(|header| !header.is_expired(time)).map(|live| live.version)
-                    == *version
+                let live = header.filter(|header| !header.is_expired(time));
+                live.map(|live| batch.observe(key, live, time).version) == *version
             })
         };
         let is_valid = reads.keys.iter().all(is_unchanged)

@@ -7,10 +7,9 @@ use kontiki_commands::AccessMut as _;
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{LogTime, Slot};
 use kontiki_values::encoding::{BadBytes, Cursor};
-use kontiki_values::layout::{self, read_header};
 use kontiki_values::page_key::PageKey;
 use kontiki_values::position::ScanPosition;
-use kontiki_values::{Row, Store, sizes};
+use kontiki_values::{KeyMeta, Row, Store, layout, sizes};
 
 use super::checksums::{add_counters, add_pinned, for_each_dirty, for_each_pinned};
 use super::item::{Item, for_each_item, put_low, put_record, read_low, read_record};
@@ -18,6 +17,7 @@ use super::stored_incarnation;
 use crate::batch::Batch;
 use crate::state::delta_log::free_reply;
 use crate::state::export_cache::row_checksum;
+use crate::state::field_index::FieldRow;
 use crate::state::overlay::{Merged, for_each_row};
 use crate::state::slots::SlotState;
 use crate::{MachineError, SlotRows, SlotSums};
@@ -118,7 +118,10 @@ impl<S: Store> Batch<'_, S> {
         let row_key = layout::data(position, state.incarnation, key);
         let old = Merged { store: self.store, overlay: self.overlay }.get(&row_key)?;
         let Some(old) = old.map(Row::into_bytes) else { return Ok(()) };
-        if let Some(expiry) = read_header(&old)?.expires {
+        let KeyMeta { expires, fields, .. } = KeyMeta::read(&old)?;
+        let field_rows = FieldRow::all(expires, fields);
+        self.delete_field_rows(field_rows, (position.slot(), state.incarnation), key);
+        if let Some(expiry) = expires {
             self.delete_expiry(expiry, position.slot(), state.incarnation, key);
         }
         if !PageKey::is_page_key(key) {
@@ -156,7 +159,9 @@ impl<S: Store> Batch<'_, S> {
                 self.update_key_counts((slot, incarnation), key, 1, 0);
                 *staged.state.counter_for(key) += 1;
                 staged.checksum = staged.checksum.wrapping_add(row_checksum(key, row));
-                if let Some(expiry) = read_header(row)?.expires {
+                let KeyMeta { expires, fields, .. } = KeyMeta::read(row)?;
+                self.put_field_rows(FieldRow::all(expires, fields), (slot, incarnation), key);
+                if let Some(expiry) = expires {
                     self.put_expiry(expiry, slot, incarnation, key);
                 }
                 let row_key = layout::data(ScanPosition::of(key), incarnation, key);

@@ -6,6 +6,7 @@ use std::convert::identity;
 use bytes::Bytes;
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClusterVersion, LogTime};
+use kontiki_values::collection::field_expiry::FieldExpiry;
 use kontiki_values::{Kind, Reply, Value};
 
 use crate::budget::logical_bytes;
@@ -236,8 +237,10 @@ fn put_form(
         Kind::String => Ok(Value::String(form.clone())),
         kind => Value::read(kind, form),
     };
-    // Append a later part of a large collection to the parts already stored.
-    if before > 0 {
+    // Append a later part of a large collection to the parts already stored. Those of a hash are
+    // gone if all their fields have expired.
+    let has_expired = || FieldExpiry::read(kind, form).is_some() && state.get(key).is_none();
+    if before > 0 && !has_expired() {
         let Some(stored) = state.get(key) else {
             return error::fixed("ERR a part of a collection that is not there");
         };
