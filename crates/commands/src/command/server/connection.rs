@@ -95,7 +95,8 @@ const CLIENT: Entry = Entry::new("client", -2, Group::Connection, "2.4.0")
         Entry::new("client|setinfo", 4, Group::Connection, "7.2.0")
             .flags(&[Flag::Noscript, Flag::Loading, Flag::Stale])
             .categories(&[Category::Connection])
-            .syntax("attribute value")
+            .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
+            .syntax("attribute:LIB-NAME libname|LIB-VER libver")
             .doc("O(1)", "Records the name or version of the client library."),
         Entry::new("client|setname", 3, Group::Connection, "2.6.9")
             .flags(&[Flag::Noscript, Flag::Loading, Flag::Stale])
@@ -182,4 +183,4 @@ const WAITAOF: Entry = Entry::new("waitaof", 4, Group::Generic, "7.2.0")
         "O(1)",
         "Returns the numbers of local and other copies of this connection's writes on disk.",
     )
-    .differs("Never blocks, like `WAIT`. One node of the majority counts as local.");
+    .differs("Like `WAIT`, never blocks, and is not for scripts. The local count is always 1.");

@@ -108,14 +108,14 @@ impl WriteCommand for DelEx {
     }
 
     fn key_flags(&self) -> &'static str {
-        if self.condition.is_some() { "RW access delete" } else { "RM delete" }
+        if self.condition.is_some() { "RW delete" } else { "RM delete" }
     }
 }
 
 const DELIFEQ: Entry = Entry::new("delifeq", 3, Group::String, "9.0.0")
     .flags(&[Flag::Write, Flag::Fast])
     .categories(&[Category::String])
-    .keys(&[KeySpec::new("RM access delete", 1, 0, 1)])
+    .keys(&[KeySpec::new("RM delete", 1, 0, 1)])
     .syntax("key value")
     .parses_to::<DelIfEq>(|args| Ok(DelIfEq { key: args.at(1), value: args.at(2) }.into()))
     .doc("O(N) in the length of the value", "Deletes a key if it holds the given string.");

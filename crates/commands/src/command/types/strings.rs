@@ -503,6 +503,10 @@ impl WriteCommand for CompareAndSet {
         };
         Ok(if *get { before.map_or(Reply::Nil, Reply::Bulk) } else { reply })
     }
+
+    fn key_flags(&self) -> &'static str {
+        if self.get { "RW access update" } else { "RW update" }
+    }
 }
 
 /// The options of SET, of which MSETEX has a subset.

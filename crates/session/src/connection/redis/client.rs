@@ -48,7 +48,7 @@ impl Connection {
                 None => invalid_name(),
             },
             ("setinfo", [attribute_name, value]) => {
-                self.set_info(&to_lowercase(attribute_name), value, host)
+                self.set_info(&to_text(attribute_name), value, host)
             }
             ("info", []) => {
                 self.publish_sizes(args, host);
@@ -140,18 +140,18 @@ impl Connection {
     }
 
     fn set_info(&mut self, attribute_name: &str, value: &[u8], host: &dyn Host) -> Reply {
+        let description = self.client.description_mut();
+        let attribute = match attribute_name.to_ascii_lowercase().as_str() {
+            "lib-name" => &mut description.library_name,
+            "lib-ver" => &mut description.library_version,
+            _ => return error(&format!("ERR Unrecognized option '{attribute_name}'")),
+        };
         let Some(value) = parse_attribute(value) else {
             return error(&format!(
                 "ERR {attribute_name} cannot contain spaces, newlines or special characters."
             ));
         };
-        match attribute_name {
-            "lib-name" => {
-                self.client.description_mut().library_name = value;
-            }
-            "lib-ver" => self.client.description_mut().library_version = value,
-            _ => return error(&format!("ERR Unrecognized option '{attribute_name}'")),
-        }
+        *attribute = value;
         self.client.publish_description(host);
         Reply::Ok
     }
