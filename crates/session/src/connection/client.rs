@@ -172,5 +172,5 @@ pub(crate) fn invalid_name() -> Reply {
     error("ERR Client names cannot contain spaces, newlines or special characters.")
 }
 
-/// The Redis version whose commands and error messages Kontiki follows.
-pub const COMPATIBLE_WITH: &str = "7.0.15";
+/// The Redis version that Kontiki reports, and whose commands it has.
+pub const COMPATIBLE_WITH: &str = "7.4.0";
