@@ -62,7 +62,7 @@ pub(crate) async fn connect(connector: &Connector, action: &[&str]) -> Result<Cl
 }
 
 /// Counts a store's keys, excluding system keys.
-async fn count_keys(client: &Client) -> Result<u64> {
+pub(crate) async fn count_keys(client: &Client) -> Result<u64> {
     let views = client.open_views().await.map_err(client_error)?;
     for view in &views.groups {
         let _ = view.node.close_view(view.opened.view).await;
@@ -127,6 +127,10 @@ impl BulkLoader {
             source_keys: None,
             hint,
         }
+    }
+
+    pub(crate) fn client(&self) -> &Client {
+        &self.client
     }
 
     /// Submits rows for writing. Returns the number of keys acknowledged so far.

@@ -225,8 +225,10 @@ fn skips_overlong_and_reserved_keys() {
     for from in [file, format!("redis://{}", redis.address)] {
         let lines = skipped_items(&import(&from, &store, &[]));
         let count = |word| lines.iter().filter(|line| line.contains(word)).count();
-        let counts = ["FUNCTION LOAD", "kkk", "long string", "long element", "reserved"].map(count);
-        assert_eq!((counts, lines.len()), ([1, 1, 1, 1, 3], 7), "{lines:?}");
+        let counts = ["kkk", "long string", "long element", "reserved"].map(count);
+        assert_eq!((counts, lines.len()), ([1, 1, 1, 3], 6), "{lines:?}");
+        assert_eq!(client.text(&["FCALL", "f", "0"]), "1");
+        client.text(&["FUNCTION", "FLUSH"]);
         assert_eq!(client.text(&["ACL", "USERS"]), "app\ndefault");
         assert_eq!(client.text(&["KEYS", "*"]), "fits");
         let keyspace = client.text(&["INFO", "keyspace"]);
