@@ -52,6 +52,10 @@ pub(super) fn canonical(command: &Command, reply: Reply) -> Reply {
         ("TTL" | "PTTL" | "EXPIRETIME" | "PEXPIRETIME", Reply::Integer(time)) => {
             Reply::Integer(time.min(0))
         }
+        ("HTTL" | "HPTTL" | "HEXPIRETIME" | "HPEXPIRETIME", Reply::Array(times)) => {
+            let ttl = Command::new(&["TTL"]);
+            Reply::Array(times.into_iter().map(|time| canonical(&ttl, time)).collect())
+        }
         // These results depend on the encoding, on idle times or on chance.
         ("DUMP" | "OBJECT" | "MEMORY" | "RANDOMKEY" | "PFDEBUG", _) => Reply::Integer(1),
         ("XINFO", _) if command.0[1] != "GROUPS" => Reply::Integer(1),

@@ -183,6 +183,7 @@ const EXAMPLES: &[&str] = &[
     "blmpop 1 1 a left",
     "blmove a b left right 1",
     "brpoplpush a b 1",
+    "hsetex k fields 1 f v",
     "lmove a b left right",
     "lmpop 1 a left",
     "sintercard 2 a b",

@@ -271,13 +271,14 @@ pub(super) fn pattern(random: &mut Random) -> Bytes {
 /// Returns a payload for RESTORE. A damaged one has a valid checksum, so that it reaches the
 /// decoder.
 fn payload(is_damaged: bool, random: &mut Random) -> Bytes {
-    // A string, a set, a hash, a sorted set, and a list of one plain node.
+    // A string, a set, a hash without and with a deadline, a sorted set, and a list of one plain node.
     let mut body = pick(
         random,
         &[
             &b"\x00\x01a"[..],
             b"\x02\x02\x01a\x01b",
             b"\x04\x01\x01a\x01b",
+            b"\x18\0\0\0\0\0\x04\0\0\x01\x01\x01a\x01b",
             b"\x05\x01\x01a\0\0\0\0\0\0\xf0\x3f",
             b"\x12\x01\x01\x01a",
         ],
