@@ -6,6 +6,7 @@ mod commands;
 mod contradictions;
 mod eviction;
 mod exactly_once;
+mod field_expiry;
 mod import;
 mod large_strings;
 mod legacy_v2;
