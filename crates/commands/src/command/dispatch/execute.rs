@@ -11,6 +11,7 @@ use kontiki_values::{Kind, Reply, Value};
 
 use crate::budget::logical_bytes;
 use crate::command::framework::{blocking, error};
+use crate::command::import::is_following;
 use crate::command::txn::encoding::encode_field;
 use crate::command::txn::shipped_values;
 use crate::command::txn::values::{TransferredValue, Values};
@@ -134,6 +135,10 @@ impl Read {
 
 impl Write {
     pub(crate) fn ready(&self, state: &dyn Access) -> Result<u64, Reply> {
+        // A client must get its `READONLY` without waiting for an element.
+        if is_following(state.import_epoch()) {
+            return Ok(1);
+        }
         let Self::Data(command) = self else { return Ok(0) };
         honoring_no_touch(command, state, || command.ready(state))
     }
