@@ -356,7 +356,6 @@ impl<S: Store> Batch<'_, S> {
             slots.expiry_totals.add(&row, (slot, incarnation), Expiring::single(expiry.0), is_live);
         }
         self.expiry_cursor.note_insert(&row);
-        self.tables.import.note_expiry(expiry, self.tables.log_time);
         self.overlay.put(row, Bytes::new());
     }
 

@@ -42,7 +42,6 @@ impl<S: Store> Batch<'_, S> {
             let row_key =
                 layout::expiry_key(self.tables.generation, row.due.0, slot, incarnation, key);
             self.expiry_cursor.note_insert(&row_key);
-            self.tables.import.note_expiry(row.due, self.tables.log_time);
             self.overlay.put(row_key, row.value());
             *self.next_due = row.due.0.min(*self.next_due);
         }

@@ -7,8 +7,11 @@ use kontiki_values::Store;
 
 use super::Machine;
 use crate::LockSet;
-use crate::expiry::first_expiry;
 use crate::state::import_epoch::TOMBSTONE_TIME;
+
+/// The longest that log time stands still once a key has expired during an import. It bounds the
+/// delay of a read that finds an expiry which log time has not reached.
+const TICK_INTERVAL_MS: u64 = 50;
 
 impl<S: Store> Machine<S> {
     /// Returns the group's [import epoch](import::is_following).
@@ -42,17 +45,15 @@ impl<S: Store> Machine<S> {
     }
 
     /// Returns when a group that follows a source needs its next tick. Expired keys stay, so they
-    /// are no backlog. But reads still wait for log time to reach each later expiry.
+    /// are no backlog, but they hide later deadlines for which reads may wait.
     pub(super) fn next_due_in_import(&self) -> u64 {
-        let (now, cached) = (self.tables.log_time.0, &self.tables.import.next_expiry);
-        if self.next_due <= TOMBSTONE_TIME.0 || self.next_due > now {
-            return self.next_due;
+        let now = self.tables.log_time.0;
+        let has_garbage = self.next_due <= TOMBSTONE_TIME.0;
+        let has_expired = self.next_due.min(self.first_skipped) <= now;
+        if has_expired && !has_garbage {
+            now.saturating_add(TICK_INTERVAL_MS)
+        } else {
+            self.next_due
         }
-        if cached.get() <= now {
-            let next = first_expiry(&self.merged(), self.tables.generation, now.saturating_add(1));
-            // An early tick is harmless, and the next command on these rows reports the error.
-            cached.set(next.unwrap_or(now));
-        }
-        cached.get()
     }
 }

@@ -1,7 +1,5 @@
 //! A group's share of the state of a [live import](kontiki_commands::command::import).
 
-use std::cell::Cell;
-
 use kontiki_commands::command::import;
 use kontiki_types::LogTime;
 use kontiki_values::encoding::Cursor;
@@ -16,42 +14,31 @@ pub(crate) const TOMBSTONE_TIME: LogTime = LogTime(1);
 
 /// The import epoch, which has a row of its own once it is above 0.
 #[derive(Debug, Default)]
-pub(crate) struct ImportEpoch {
-    epoch: u64,
-    /// A cached lower bound on the earliest expiry after log time. Invalid once log time reaches it.
-    pub(crate) next_expiry: Cell<u64>,
-}
+pub(crate) struct ImportEpoch(u64);
 
 impl ImportEpoch {
     pub(crate) fn open(store: &impl Store) -> Result<Self, MachineError> {
         let row = store.get(&layout::IMPORT_EPOCH)?;
         let epoch = row.map_or(Ok(0), |row| Cursor::new(&row.into_bytes()).u64())?;
-        Ok(Self { epoch, ..Self::default() })
+        Ok(Self(epoch))
     }
 
     pub(crate) fn get(&self) -> u64 {
-        self.epoch
+        self.0
     }
 
     #[inline]
     pub(crate) fn is_following(&self) -> bool {
-        import::is_following(self.epoch)
+        import::is_following(self.0)
     }
 
     /// Adopts `epoch` if it is newer, and returns whether it was.
     pub(crate) fn raise(&mut self, epoch: u64, overlay: &mut Overlay) -> bool {
-        let is_newer = epoch > self.epoch;
+        let is_newer = epoch > self.0;
         if is_newer {
-            *self = Self { epoch, ..Self::default() };
+            self.0 = epoch;
             overlay.put(layout::IMPORT_EPOCH, epoch.to_be_bytes().to_vec());
         }
         is_newer
-    }
-
-    /// Notes a new row in the expiry index.
-    pub(crate) fn note_expiry(&self, expiry: LogTime, log_time: LogTime) {
-        if expiry > log_time {
-            self.next_expiry.update(|next| next.min(expiry.0));
-        }
     }
 }

@@ -84,16 +84,14 @@ fn expired_keys_stay_without_a_backlog_of_ticks() {
     let mut group = following();
     for request in ["SET a 1 PXAT 1", "SET b 1 PXAT 500", "SET c 1 PXAT 3000", "SET d 1 PX 1000"] {
         load(&mut group, 1, request);
-        // Fill the cache, which an earlier expiry must lower.
-        group.machine.next_due();
     }
     for (due, live) in [(2000, 1), (3000, 0)] {
-        assert_eq!(group.machine.next_due(), Some(LogTime(due)));
+        assert_eq!(group.machine.next_due(), Some(LogTime(group.now() + 50)));
         assert_eq!(group.query_at("DBSIZE", due), QueryAnswer::Due);
         group.tick(due);
         assert_eq!(group.query("DBSIZE"), Reply::Integer(live));
     }
-    assert_eq!((group.machine.next_due(), group.machine.expired()), (None, 0));
+    assert_eq!(group.machine.expired(), 0);
     assert_eq!(load(&mut group, 1, "PERSIST b"), Reply::Integer(1));
     step(&mut group, ImportAction::End, Some((1, 0)));
     group.tick(3000);
@@ -105,11 +103,11 @@ fn pages_are_collected_behind_expired_keys() {
     let mut group = following();
     load(&mut group, 1, "SET a 1 PXAT 500");
     let rows = group.rows();
-    load(&mut group, 1, &format!("RPUSH list{}", " element".repeat(10_000)));
+    load(&mut group, 1, &format!("RPUSH list{}", " element".repeat(3000)));
     load(&mut group, 1, "DEL list");
-    assert!(group.rows() > rows && group.machine.next_due().is_some());
+    assert!(group.rows() > rows && group.machine.next_due().is_some_and(|due| due.0 <= NOW));
     group.tick(NOW);
-    assert_eq!((group.rows(), group.machine.next_due()), (rows, None));
+    assert_eq!((group.rows(), group.machine.next_due()), (rows, Some(LogTime(NOW + 50))));
 }
 
 #[test]

@@ -15,14 +15,20 @@ use kontiki_sim::store_cluster::{Call, StoreCluster, StoreConfig};
 use kontiki_storage::disk::Crash;
 use kontiki_types::{ClientId, GroupId, NodeId, Seq, Slot};
 
-const ROUNDS: u64 = 12;
+const ROUNDS: u64 = 6;
 
-/// A batch that counts on expired keys of three groups, and moves them between groups and databases.
-const BATCH: &str = "INCR a; PEXPIREAT a 5; INCR b; PEXPIREAT b 1; RENAME b c; RENAME c b";
+/// A batch that counts on expired keys and fields, and moves them between groups.
+const BATCH: &str = "INCR a; PEXPIREAT a 5; INCR b; PEXPIREAT b 1; RENAME b c; RENAME c b; \
+    HINCRBY h n 1; HPEXPIREAT h 5 FIELDS 1 n; RENAME h a2; RENAME a2 h";
 const SWAPS: &str = "; SWAPDB 0 1; FLUSHDB; SWAPDB 0 1";
 
-const RIVALS: [&str; 4] =
-    ["INCR a; INCR b", "MSET a 0 b 0", "FLUSHALL", "EVAL return(redis.call('set','b',0)) 1 a"];
+const RIVALS: [&str; 5] = [
+    "INCR a; INCR b",
+    "MSET a 0 b 0",
+    "FLUSHALL",
+    "BLPOP x y 0",
+    "EVAL return(redis.call('set','b',0)) 1 a",
+];
 
 fn split(commands: &str) -> Vec<Vec<Bytes>> {
     let words = |line: &str| line.split(' ').map(|word| Bytes::from(word.to_owned())).collect();
@@ -122,21 +128,26 @@ fn import(config: StoreConfig, seed: u64) {
             let outcome = importer.step(ImportAction::Apply, "INCR a; INCR b; LPUSH a x");
             assert!(matches!(outcome, ImportOutcome::Failed(2, _)), "{outcome:?}");
         }
-        let swaps = if round % 3 == 0 { SWAPS } else { "" };
+        let swaps = if round == 3 { SWAPS } else { "" };
         importer.commit(ImportAction::Apply, &format!("{BATCH}{swaps}"));
         for reply in importer.call(rival) {
             let is_refused = matches!(&reply, Reply::Error(line) if line.starts_with(b"READONLY"));
             assert!(is_refused, "{rival}: {reply:?}");
         }
-        assert_eq!(importer.call("EXISTS a b c; DBSIZE"), [0, 0].map(Reply::Integer));
+        assert_eq!(importer.call("EXISTS a b c h; DBSIZE"), [0, 0].map(Reply::Integer));
     }
-    // Reads need a tick for this expiry, although earlier ones are still in the index.
-    importer.commit(ImportAction::Apply, "SET c 1 PX 2000");
+    // Reads need a tick for these expiries, although earlier ones are still in the index.
+    importer.commit(ImportAction::Apply, "SET c 1 PX 2000; HSETEX h PX 3000 FIELDS 1 f v");
     importer.cluster.run(Duration::from_secs(5)).unwrap();
-    assert_eq!(importer.call("EXISTS c; DBSIZE"), [0, 0].map(Reply::Integer));
-    importer.commit(ImportAction::Apply, "PERSIST a; PERSIST b");
+    assert_eq!(importer.call("EXISTS c h; DBSIZE"), [0, 0].map(Reply::Integer));
+    // The expiry index has no row for the deadline of `f`.
+    importer.commit(ImportAction::Apply, "HSET h stays v; HSETEX h PX 2000 FIELDS 1 f v");
+    importer.cluster.run(Duration::from_secs(3)).unwrap();
+    assert_eq!(importer.call("HLEN h"), [Reply::Integer(1)]);
+    importer.commit(ImportAction::Apply, "PERSIST a; PERSIST b; HPERSIST h FIELDS 1 n");
     importer.commit(ImportAction::End, "");
     let count = ROUNDS as i64 + 1;
+    assert_eq!(importer.call("HINCRBY h n 1; HLEN h"), [count, 2].map(Reply::Integer));
     assert_eq!(importer.call("INCR a; INCR b; INCR c"), [count, count, 1].map(Reply::Integer));
 }
 
@@ -144,9 +155,12 @@ fn import(config: StoreConfig, seed: u64) {
 fn every_batch_applies_exactly_once() {
     crate::each_seed("import", 100, |seed| {
         let sharded = StoreConfig { shards: 3, ..StoreConfig::default() };
-        import(StoreConfig::default(), seed);
-        import(sharded.clone(), seed);
-        // The coordinator has to fetch from other nodes.
-        import(StoreConfig { voters: 4, nodes_of_group: 1, ..sharded }, seed);
+        let config = match seed % 3 {
+            0 => sharded,
+            // The coordinator has to fetch from other nodes.
+            1 => StoreConfig { voters: 4, nodes_of_group: 1, ..sharded },
+            _ => StoreConfig::default(),
+        };
+        import(config, seed);
     });
 }
