@@ -197,6 +197,7 @@ impl Stream {
     }
 
     /// Trims like [`Stream::trim`], but removes an entry only if `release` returns true for it.
+    /// As in Redis, even an approximate trim may then remove part of a block.
     /// `release` may modify the groups, but not the entries.
     ///
     /// # Errors
@@ -216,7 +217,7 @@ impl Stream {
         for block in blocks.iter() {
             let is_whole = is_due(block.last, self.len() - block.live);
             let removed = (len - self.len() + block.live) as u64;
-            if limit.is_some_and(|limit| !is_whole || limit > 0 && removed > limit) {
+            if limit.is_some_and(|limit| limit > 0 && removed > limit) {
                 break;
             }
             let ids: Vec<Id> = self.range(block.first, block.last).map(|entry| entry.id).collect();

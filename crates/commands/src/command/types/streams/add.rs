@@ -285,7 +285,7 @@ command! {
 
 command! {
     /// XTRIM with DELREF or ACKED.
-    write 126 since FOURTH: XTrimWithPolicy [key] { key: Bytes, trim: Trim, policy: RemovalPolicy }
+    write 126 since FOURTH long: XTrimWithPolicy [key] { key: Bytes, trim: Trim, policy: RemovalPolicy }
 }
 
 fn parse_trim(args: &Args<'_>) -> Result<Parsed, Reply> {
