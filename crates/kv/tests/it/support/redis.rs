@@ -7,7 +7,7 @@ use kontiki_testkit::resp;
 pub use kontiki_testkit::resp::Frame;
 
 /// A `redis-server` child process, killed on drop.
-pub struct Server(RedisServer);
+pub struct Server(RedisServer, pub Reference);
 
 impl Server {
     /// Starts a server with Kontiki's limits. Returns `None` if Redis is not installed, which is a
@@ -19,7 +19,7 @@ impl Server {
     /// Starts the given server with Kontiki's limits. Returns `None` if it is not installed.
     pub fn start_reference(reference: Reference) -> Option<Self> {
         let arguments = ["--proto-max-bulk-len", "8mb", "--databases", "16"];
-        RedisServer::start_reference(reference, &arguments).map(Self)
+        RedisServer::start_reference(reference, &arguments).map(|server| Self(server, reference))
     }
 
     pub fn connect(&self, protocol: Protocol) -> Client {
