@@ -23,6 +23,7 @@ use super::connection::{Connection, Info};
 use super::replication::Position;
 use super::source::Source;
 use crate::connect::client_error;
+use crate::progress::notice;
 
 /// The primary of a demoted source. Nothing can listen on port 0.
 const NO_PRIMARY: [&str; 2] = ["127.0.0.1", "0"];
@@ -31,7 +32,7 @@ const IMPORTER_HINT: &str = "hint: check that `kontiki import --follow` is runni
 pub(super) struct Cutover<'a> {
     pub(super) client: &'a Client,
     pub(super) source: &'a Source,
-    /// How long the importer may take to catch up before the pause.
+    /// The largest lag at which the cutover waits for the importer.
     pub(super) timeout: Duration,
     pub(super) pause: Duration,
     /// The spool directory of a comparison during the pause, if one is wanted.
@@ -60,12 +61,7 @@ impl Cutover<'_> {
                 info.get("role") == Some("master"),
                 "{source} is a replica\nhint: pass the URL of its primary, which has the writers"
             );
-            // Keep the importer's backlog out of the pause.
-            let (goal, deadline) = (Position::latest(&info)?, Instant::now() + self.timeout);
-            ensure!(
-                await_position(self.client, &goal, deadline).await?.is_some(),
-                "the store did not catch up within --timeout; nothing was paused\n{IMPORTER_HINT}"
-            );
+            self.catch_up(&mut redis).await?;
             let start = *paused_at.insert(Instant::now());
             redis.run(&["CLIENT", "PAUSE", &self.pause.as_millis().to_string(), "WRITE"]).await?;
             if let Err(error) = self.drain(start + self.pause).await {
@@ -76,7 +72,10 @@ impl Cutover<'_> {
         }
         let switched = self.switch(&mut redis).await;
         // Whichever role the source has now, its clients should not wait any longer.
-        let _ = redis.run(&["CLIENT", "UNPAUSE"]).await;
+        if let Err(error) = redis.run(&["CLIENT", "UNPAUSE"]).await {
+            notice(format_args!("warning: the writers stay paused until --pause lapses: {error}"));
+            paused_at = None;
+        }
         let offset = switched?;
         println!(
             "cut over at offset {offset}: the store accepts writes, and {source} rejects them"
@@ -85,6 +84,24 @@ impl Cutover<'_> {
             println!("writes were paused for {} ms", start.elapsed().as_millis());
         }
         Ok(())
+    }
+
+    /// Waits for as long as the lag shrinks quickly, to keep it out of the pause.
+    async fn catch_up(&self, redis: &mut Connection) -> Result<()> {
+        let mut previous = Duration::MAX;
+        loop {
+            let start = Instant::now();
+            let goal = Position::latest(&redis.info("replication").await?)?;
+            ensure!(
+                await_position(self.client, &goal, start + self.timeout).await?.is_some(),
+                "the store did not catch up within --timeout; nothing was paused\n{IMPORTER_HINT}"
+            );
+            let lag = start.elapsed();
+            if lag >= previous / 4 * 3 {
+                return Ok(());
+            }
+            previous = lag;
+        }
     }
 
     /// Waits until the store equals the paused source.

@@ -25,10 +25,9 @@ use super::replication::{
 use super::source::Source;
 use super::target::{Rejected, Target};
 use super::{ImportSummary, contents, file};
-use crate::cli::print_stderr;
 use crate::commands::bulk::{BulkLoader, count_keys};
 use crate::connect::client_error;
-use crate::progress::ProgressLine;
+use crate::progress::{ProgressLine, notice};
 
 /// The limit on the source's transactions in one batch.
 const BATCH_TRANSACTIONS: usize = 2048;
@@ -78,7 +77,7 @@ async fn attach<'a>(client: &'a Client, source: &'a Source) -> Result<(Target<'a
     match &state {
         None => {
             ensure_empty(client).await?;
-            print_stderr(format_args!("requesting a snapshot from {source}"));
+            notice(format_args!("requesting a snapshot from {source}"));
             link = Some(Link::open(source, None).await?);
         }
         // After a failover, the same history continues at another address.
@@ -140,7 +139,7 @@ impl Follower<'_> {
             let mut snapshot = None;
             if link.has_snapshot {
                 if self.target.phase()?.position().is_some() {
-                    print_stderr(format_args!(
+                    notice(format_args!(
                         "copying again: the source has restarted, or its repl-backlog-size did \
                          not cover the interruption"
                     ));
@@ -172,7 +171,7 @@ impl Follower<'_> {
             "cannot import the {} keys listed on stdout",
             summary.skipped
         );
-        print_stderr(format_args!("loading {} keys", summary.keys));
+        notice(format_args!("loading {} keys", summary.keys));
 
         let command = |args| Command { database: 0, args };
         let flush = [words(&["FLUSHALL"]), words(&["FUNCTION", "FLUSH"])].map(command);
@@ -209,7 +208,7 @@ impl Follower<'_> {
             let status = format!("offset {}, lag {} bytes", last.offset, end.offset - last.offset);
             progress.update(format_args!("{status}"));
             if logged_at.elapsed() >= LOG_INTERVAL && !std::io::stderr().is_terminal() {
-                print_stderr(format_args!("{status}"));
+                notice(format_args!("{status}"));
                 logged_at = Instant::now();
             }
             let mut transactions = match receiver.next().await? {

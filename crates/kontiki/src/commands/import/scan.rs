@@ -7,7 +7,7 @@ use bytes::Bytes;
 use kontiki_resp::Reply;
 
 use super::connection::{Connection, bulk};
-use crate::cli::print_stderr;
+use crate::progress::notice;
 
 /// Maximum number of keys per pipeline, and the target size of their replies.
 const PIPELINE_KEYS: usize = 256;
@@ -98,7 +98,7 @@ async fn dump(
 pub(super) async fn libraries(redis: &mut Connection) -> Result<Vec<Bytes>> {
     let reply = redis.try_run(&["FUNCTION", "LIST", "WITHCODE"]).await?;
     if matches!(&reply, Reply::Error(error) if error.starts_with(b"NOPERM")) {
-        print_stderr(format_args!(
+        notice(format_args!(
             "warning: ignoring any function libraries: FUNCTION LIST is forbidden"
         ));
     }

@@ -14,7 +14,7 @@ use kontiki_types::DATABASES;
 use super::checkpoint::Phase;
 use super::replication::Command;
 use super::source::Source;
-use crate::cli::print_stderr;
+use crate::progress::notice;
 
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// A dead importer has at most one write in flight. Only a live one wins the race more often.
@@ -139,7 +139,7 @@ async fn retry<T, F: Future<Output = Result<T, ImportError>>>(
         match call().await {
             Err(ImportError::Client(error @ (Error::MayRetry { .. } | Error::Unknown { .. }))) => {
                 if reported.as_ref() != Some(&error) {
-                    print_stderr(format_args!("waiting for the store: {error}"));
+                    notice(format_args!("waiting for the store: {error}"));
                     reported = Some(error);
                 }
                 tokio::time::sleep(RETRY_DELAY).await;

@@ -6,10 +6,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, bail};
 
 use super::position::Position;
-use crate::cli::print_stderr;
 use crate::commands::import::connection::{Connection, LinkDown, words};
 use crate::commands::import::source::Source;
-use crate::progress::ProgressLine;
+use crate::progress::{ProgressLine, notice};
 
 pub(crate) const PLAIN_IMPORT_HINT: &str =
     "hint: stop the writers, and use the plain import (`kontiki import URL`, without --follow)";
@@ -58,7 +57,7 @@ impl Link {
         loop {
             let LinkDown(problem) = error.downcast()?;
             if problem != reported {
-                print_stderr(format_args!("reconnecting: {problem}"));
+                notice(format_args!("reconnecting: {problem}"));
                 reported = problem;
             }
             tokio::time::sleep(RECONNECT_DELAY).await;

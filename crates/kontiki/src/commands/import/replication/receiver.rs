@@ -16,9 +16,9 @@ use tokio::task::JoinSet;
 use super::handshake::Link;
 use super::position::Position;
 use super::spool::Spool;
-use crate::cli::print_stderr;
 use crate::commands::import::connection::{Connection, words};
 use crate::commands::import::source::Source;
+use crate::progress::notice;
 
 /// The interval of repeated acknowledgements, which serve as heartbeats.
 const HEARTBEAT: Duration = Duration::from_millis(250);
@@ -98,7 +98,7 @@ impl Pump {
             if link.has_snapshot {
                 return Ok(link);
             }
-            print_stderr(format_args!("reconnected at offset {}", position.offset));
+            notice(format_args!("reconnected at offset {}", position.offset));
             self.received.send_replace(link.start);
             connection = link.connection;
         }
