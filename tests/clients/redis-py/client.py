@@ -108,7 +108,8 @@ def errors(client):
 
 def client_side_cache(port: int, other: redis.Redis) -> None:
     cached = redis.Redis(port=port, protocol=3, cache_config=CacheConfig(), decode_responses=True, socket_timeout=20)
-    other.set("py:cached", "old")
+    # This node might apply a write of `other` during the read, which would invalidate it at once.
+    cached.set("py:cached", "old")
     assert cached.get("py:cached") == "old"
     assert cached.get_cache().size == 1
     other.set("py:cached", "new")
