@@ -301,8 +301,13 @@ impl Connector {
         let text = error.to_string();
         let (cause, hint) = self.explain(&error, &text);
         // Only a port that has responded in another protocol is worth a probe.
-        let symptoms =
-            ["h2 protocol error", "http2 error", "InvalidContentType", "connection error"];
+        let symptoms = [
+            "h2 protocol error",
+            "http2 error",
+            "InvalidContentType",
+            "connection error",
+            "grpc-status header missing",
+        ];
         let is_garbled = symptoms.iter().any(|symptom| text.contains(symptom));
         let probed = is_garbled.then(|| wrong_port::probe(&self.addr));
         let (cause, hint) = probed.flatten().unwrap_or_else(|| (cause, hint.to_owned()));

@@ -45,7 +45,7 @@ fn one_command_starts_a_durable_node() {
     let limit = Client::new(&resp).text(&["CONFIG", "GET", "maxmemory"]);
     assert_eq!(limit, "maxmemory\n2147483648");
     for tool in ["get k", "cluster status", "cluster slots", "backup file"] {
-        for addr in [&resp, &format!("redis://me:swordfish@{resp}/0")] {
+        for addr in [&resp, &http, &format!("redis://me:swordfish@{resp}/0")] {
             let line = format!("{tool} --addr {addr}");
             let stderr = assert_refused(&dir, &line, &format!("write --addr {grpc}"));
             assert!(!stderr.contains("swordfish"), "{stderr}");
@@ -103,6 +103,9 @@ fn redis_arguments_get_their_replacement() {
 #[test]
 #[ignore = "slow"]
 fn grows_into_a_cluster_by_the_documented_steps() {
+    if kontiki_testkit::skip::lacks_loopback_aliases() {
+        return;
+    }
     let page = include_str!("../../../../../docs/operate/deploy.md");
     let (_, section) = page.split_once("## A single node").expect("the section");
     let mut nodes = Nodes::new();
