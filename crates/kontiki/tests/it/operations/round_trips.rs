@@ -200,23 +200,28 @@ fn fill_large(server: &mut Connection) -> [&'static str; 6] {
 #[test]
 #[ignore = "slow"]
 fn restore_accepts_dumps_beyond_an_entry() {
+    if kontiki_testkit::skip::lacks_loopback_aliases() {
+        return;
+    }
+    let (_root, dir) = temp_dir();
+    let cluster = Cluster::with_nodes(1, &dir.join("data"), &dir, 1);
+    let mut source = Connection::new(&cluster.nodes[0].resp);
+    let dumps = fill_large(&mut source).map(|key| (key, source.dump(key)));
+    drop(cluster);
     // The gateway is the leader, a follower, or a node without a replica.
-    for layout in [["--groups", "1", "--replicas", "3"], ["--groups", "3", "--replicas", "1"]] {
+    let layouts = [["--groups", "1", "--replicas", "3"], ["--groups", "3", "--replicas", "1"]];
+    for (layout, dumps) in layouts.into_iter().zip(dumps.chunks(3)) {
         let mut nodes = Nodes::new();
         let limits = ["--memory", "512MiB", "--election-timeout", "2s", "--request-timeout", "20s"];
         (1..=3).for_each(|id| nodes.start(id, 3, &[&layout[..], &limits].concat()));
         nodes.await_ready();
         let mut gateways = [1, 2, 3].map(|id| Connection::new(&nodes.resp(id)));
-        let (_root, dir) = temp_dir();
-        let source = Cluster::with_nodes(1, &dir.join("data"), &dir, 1);
-        let mut source = Connection::new(&source.nodes[0].resp);
-        for (number, key) in fill_large(&mut source).into_iter().enumerate() {
-            let (payload, gateway) = (source.dump(key), &mut gateways[number % 3]);
+        for (number, (key, payload)) in dumps.iter().enumerate() {
             let lines =
                 "SET copy old; RESTORE copy 4102444800000 BLOB REPLACE ABSTTL; EXPIRETIME copy";
-            assert_eq!(gateway.headers(lines, &payload), "+OK +OK :4102444800", "{key}");
+            assert_eq!(gateways[number].headers(lines, payload), "+OK +OK :4102444800", "{key}");
             // Only a node with a replica can send such a reply.
-            let is_copy = |it: &mut Connection| matches!(&it.pipeline(&["DUMP copy"], b"")[0], Frame::Bulk(_, it) if *it == payload);
+            let is_copy = |it: &mut Connection| matches!(&it.pipeline(&["DUMP copy"], b"")[0], Frame::Bulk(_, it) if it == payload);
             assert!(gateways.iter_mut().any(is_copy), "{key}");
         }
     }
