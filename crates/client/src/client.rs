@@ -34,6 +34,9 @@ pub const LOAD_METADATA: &str = "kontiki-load";
 #[doc(hidden)]
 pub const LOAD_ALLOWANCE_BYTES: usize = 128 << 10;
 
+/// The most concurrent calls of a load that is split by slot. More would only time out in a queue.
+const SLOT_LOADS_MAX: usize = 128;
+
 /// A cluster client. Clones share the same client, and calls may run concurrently.
 ///
 /// Requires a tokio runtime with I/O and time enabled.
@@ -242,6 +245,11 @@ impl Client {
         }
         let mut calls = JoinSet::new();
         for part in parts.into_values() {
+            if calls.len() == SLOT_LOADS_MAX
+                && let Some(joined) = calls.join_next().await
+            {
+                joined.map_err(|error| task_error(&error))??;
+            }
             let client = self.clone();
             calls.spawn(async move { client.send_load(part).await });
         }
