@@ -9,12 +9,8 @@ use kontiki_values::codec::{fields, tagged};
 use kontiki_values::{BadBytes, Reply};
 
 use super::framework::declare::{CommandEncoding, Declared, WriteCommand, command};
-use super::scripting::scripts::{self, ExecScripts, KeepScript, ScriptFlush};
-use super::server::users::{ChangeUser, DeleteUsers};
+use super::scripting::scripts::{self, ExecScripts};
 use super::txn::encoding::decode_reply;
-use super::txn::publish::Publish;
-use super::txn::record_access::RecordAccess;
-use super::txn::watch::WatchAbsent;
 use super::{Parsed, Write};
 use crate::AccessMut;
 
@@ -203,38 +199,4 @@ impl WriteCommand for RaiseImportEpoch {
 /// Returns whether a write is the importer's, and so must execute alone at [`IMPORT_TIME`].
 pub fn is_import(write: &Write) -> bool {
     ImportStep::of(write).is_some() || ImportFence::of(write).is_some()
-}
-
-/// Returns the error for a write that a group with this import epoch refuses.
-pub fn refusal(write: &Write, epoch: u64) -> Option<Reply> {
-    match ImportFence::of(write) {
-        Some(fence) => (fence.epoch != epoch || !is_following(epoch)).then_some(FENCED),
-        None => (is_following(epoch) && changes_imported_data(write)).then_some(READ_ONLY),
-    }
-}
-
-/// Returns whether a write may change keys or function libraries. Scripts and protocol steps do
-/// not count, because their effects are checked instead.
-fn changes_imported_data(write: &Write) -> bool {
-    const HARMLESS: [u8; 8] = [
-        ChangeUser::ENCODING.tag,
-        DeleteUsers::ENCODING.tag,
-        ImportFence::ENCODING.tag,
-        KeepScript::ENCODING.tag,
-        Publish::ENCODING.tag,
-        RecordAccess::ENCODING.tag,
-        ScriptFlush::ENCODING.tag,
-        WatchAbsent::ENCODING.tag,
-    ];
-    match (write, write.data()) {
-        (Write::Exec { commands, .. } | Write::Transaction { commands, .. }, _)
-        | (_, Some(ExecScripts { commands, .. })) => commands
-            .iter()
-            .any(|command| matches!(command, Parsed::Write(write) if changes_imported_data(write))),
-        (Write::Data(command), _) => {
-            !HARMLESS.contains(&command.tag()) && !scripts::needs_leader(write)
-        }
-        (Write::Steward { .. } | Write::Txn { .. } | Write::Joint { .. }, _) => false,
-        _ => true,
-    }
 }

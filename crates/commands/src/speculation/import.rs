@@ -18,7 +18,7 @@ impl Speculation<'_> {
     /// epoch is logged with a fence, since the epoch may change before the commit.
     pub(super) fn check_import_epoch(&mut self, write: &Write) -> Option<Reply> {
         let epoch = self.source.import_epoch;
-        let refusal = import::refusal(write, epoch);
+        let refusal = write.import_refusal(epoch);
         if refusal.is_some() || self.is_import {
             self.push_effect(self.source.own, ImportFence { epoch }.into());
         }

@@ -40,7 +40,7 @@ impl<S: Store> Machine<S> {
             None if now == IMPORT_TIME => {
                 self.is_import_time(now) || effect.data::<RaiseImportEpoch>().is_none()
             }
-            None => !import::is_following(epoch) || import::refusal(effect, epoch).is_none(),
+            None => !import::is_following(epoch) || effect.import_refusal(epoch).is_none(),
         })
     }
 

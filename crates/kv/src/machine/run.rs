@@ -5,7 +5,7 @@ use bytes::Bytes;
 use kontiki_commands::Access as _;
 use kontiki_commands::budget::{Budget, Scope, Usage};
 use kontiki_commands::command::run::{Prefix, ReadRun, WriteRun};
-use kontiki_commands::command::{Parsed, Read, Write, import};
+use kontiki_commands::command::{Parsed, Read, Write};
 use kontiki_types::{Index, LogTime, Slot};
 use kontiki_values::{Reply, Store};
 
@@ -54,7 +54,7 @@ impl<S: Store> Machine<S> {
             return Ok(None);
         }
         if self.tables.import.is_following()
-            && let Some(refusal) = import::refusal(write, self.import_epoch())
+            && let Some(refusal) = write.import_refusal(self.import_epoch())
         {
             return Ok(Some(refusal));
         }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use kontiki_commands::WriteRequest;
 use kontiki_commands::budget::{Budget, reply_weight};
 use kontiki_commands::command::Write;
-use kontiki_commands::command::import::{self, IMPORT_TIME, ImportFence};
+use kontiki_commands::command::import::{IMPORT_TIME, ImportFence};
 use kontiki_commands::command::run::WriteRun;
 use kontiki_commands::command::txn::protocol::{Control, Step};
 use kontiki_commands::key_rules::{KEY_BYTES_MAX, RESERVED, STORED_KEY_BYTES_MAX};
@@ -221,7 +221,7 @@ impl<S: Store> Machine<S> {
         }
         let is_import = ImportFence::of(&write).is_some();
         if (is_import || self.tables.import.is_following())
-            && let Some(refusal) = import::refusal(&write, self.import_epoch())
+            && let Some(refusal) = write.import_refusal(self.import_epoch())
         {
             return Ok(refusal);
         }
