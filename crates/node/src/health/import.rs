@@ -14,7 +14,7 @@ use crate::shared::Shared;
 
 const READ_ONLY: &str = "the store follows a Redis server and is read-only";
 
-const ADVICE: &str = "To accept writes, finish the import with `kontiki import --cutover`, or give \
+const ADVICE: &str = "To accept writes, finish the import with `kontiki import --cutover URL`, or give \
     it up with `kontiki import --abandon`.";
 
 /// The time after which the verdict does without the checkpoint.
