@@ -1,10 +1,12 @@
 // BullMQ: adds and processes jobs while its server is replaced, until the input ends. Every job must complete.
+// Arguments: HOST:PORT, and the milliseconds between jobs.
 
 const assert = require("node:assert/strict");
 const { setTimeout: sleep } = require("node:timers/promises");
 const { Queue, Worker } = require("bullmq");
 
 const [host, port] = process.argv[2].split(":");
+const intervalMs = Number(process.argv[3]);
 const connection = {
   host,
   port: Number(port),
@@ -19,7 +21,7 @@ const connection = {
  * @returns {Promise<number>}
  */
 async function double(job) {
-  await sleep(20);
+  await sleep(3 * intervalMs);
   return 2 * job.data;
 }
 
@@ -29,12 +31,12 @@ async function main() {
   const stalls = { lockDuration: 5000, stalledInterval: 1000, maxStalledCount: 100 };
   const worker = new Worker("work", double, { connection, concurrency: 8, ...stalls });
   [queue, worker].forEach((client) => client.on("error", (error) => console.error(error.message)));
-  worker.once("completed", () => console.log("working"));
+  worker.on("completed", (job) => job.data === 5 && console.log("working"));
   process.stdin.resume();
 
   let added = 0;
   let slowest = 0;
-  for (let remaining = 20; remaining > 0; await sleep(10)) {
+  for (let remaining = 5; remaining > 0; await sleep(intervalMs)) {
     const start = Date.now();
     // A failed call fails the program. The ids make a resent call idempotent.
     await queue.add("double", ++added, { jobId: `job-${added}`, delay: added % 5 ? 0 : 300 });

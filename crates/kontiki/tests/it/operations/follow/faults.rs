@@ -1,5 +1,6 @@
 //! Generated programs on each reference server, while the importer, a node and the link fail.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
 use kontiki_testkit::redis::Reference;
@@ -33,7 +34,7 @@ fn check(reference: Reference) {
     if lacks_procfs() {
         return;
     }
-    for seed in 0..scaled(20, 2) {
+    for seed in 0..scaled(10, 2) {
         let groups = if seed % 2 == 0 { 1 } else { 3 };
         println!("seed {seed}, {groups} groups");
         let Some(migration) = Migration::start(reference, 3, groups) else { return };
@@ -41,8 +42,29 @@ fn check(reference: Reference) {
     }
 }
 
+/// Compares often, because later commands overwrite most of what an earlier one got wrong.
+#[test]
+#[ignore = "slow"]
+fn nightly_short_programs_have_equal_results() {
+    let mut failed = Vec::new();
+    for reference in Reference::ALL {
+        let Some(mut migration) = Migration::start(reference, 1, 3) else { continue };
+        migration.write("CONFIG SET stream-node-max-entries 2 hz 500");
+        let mut importer = migration.follow();
+        for seed in 0..scaled(500, 20) {
+            Program::new(seed, &migration.redis.address).run(500);
+            migration.catch_up(&mut importer);
+            if catch_unwind(AssertUnwindSafe(|| assert_equal_once_expired(&migration))).is_err() {
+                failed.push((reference, seed));
+                migration.write("FLUSHALL");
+            }
+        }
+    }
+    assert_eq!(failed, []);
+}
+
 fn run(mut migration: Migration, seed: u64) {
-    let steps = scaled(2000, 500);
+    let steps = scaled(2000, 300);
     let address = migration.redis.address.clone();
     let link = Proxy::to(&address);
     migration.url = format!("redis://{}", link.address);

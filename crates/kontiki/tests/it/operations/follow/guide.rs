@@ -29,7 +29,7 @@ fn running_queue_moves_without_losing_a_job() {
     let service = Proxy::to(&migration.redis.address);
     let mut queue = Program::new("node")
         .args([scripts_dir().join("switch/bullmq_jobs.js")])
-        .args([&service.address])
+        .args([service.address.as_str(), scaled("5", "150")])
         .env("NODE_PATH", home.join("node/node_modules"))
         .spawn_logged_with_stdin(&migration.dir.path().join("queue"))
         .expect("a process");
@@ -42,7 +42,11 @@ fn running_queue_moves_without_losing_a_job() {
             let text = text.replace("old:6379", &migration.redis.address);
             text.replace("new:7101", &migration.cluster.nodes[0].grpc)
         };
-        let line = localize(&command);
+        let mut line = localize(&command);
+        // The default timeouts are time bounds, which only the full form asserts.
+        if !is_full() && command.starts_with("kontiki") {
+            line = line.replace("--cutover", "--cutover --pause 120") + " --timeout 120";
+        }
         let (program, arguments) = line.split_once(' ').expect("arguments");
         let program = if program == "kontiki" { kontiki() } else { program.into() };
         let actual = if command.contains("--follow") {

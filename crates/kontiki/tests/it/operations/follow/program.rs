@@ -16,6 +16,8 @@ pub(super) const SHORT_TTL_MS: u64 = 60;
 
 /// Commands, separated by semicolons. `a|b` is a choice, in which `,` separates words. `@name` is a
 /// key, and [`Program::word`] expands `%name`.
+///
+/// `XDELEX … DELREF` is absent: on deleted entries, Redis 8.8 diverges even from its own replicas.
 const TEMPLATES: &str = "
     SET @string %m |NX|XX|GET |KEEPTTL|PX,%ms|EX,%s|PXAT,%atms|EXAT,%at; SETNX|GETSET|APPEND @string %m;
     SET @string %m IFEQ|IFNE %m |PX,%ms; DELEX @string IFEQ|IFNE %m; DELIFEQ @string %m;
@@ -55,7 +57,7 @@ const TEMPLATES: &str = "
     XGROUP CREATE @stream g|h 0|$ MKSTREAM; XGROUP SETID @stream g|h %id; XGROUP DESTROY @stream h;
     XGROUP CREATECONSUMER|DELCONSUMER @stream g|h %m; XACK @stream g|h %id;
     XREADGROUP GROUP g|h %m COUNT 2 ||NOACK STREAMS @stream >; XCLAIM @stream g|h %m 0 %id |JUSTID;
-    XAUTOCLAIM @stream g|h %m 0 0 COUNT 2; XDELEX @stream |DELREF|ACKED IDS 2 %id %id;
+    XAUTOCLAIM @stream g|h %m 0 0 COUNT 2; XDELEX @stream |KEEPREF|ACKED IDS 2 %id %id;
     XACKDEL @stream g|h |DELREF|ACKED IDS 2 %id %id; PUBLISH|SPUBLISH channel %m;
     EVAL %restore 2 @any @other %ms|0; EVAL %script 2 @set @list %db;
     FUNCTION LOAD REPLACE %library; FCALL push 1 @list";
