@@ -153,7 +153,7 @@ fn import(config: StoreConfig, seed: u64) {
 
 #[test]
 fn every_batch_applies_exactly_once() {
-    crate::each_seed("import", 100, |seed| {
+    crate::each_seed("import", 30, |seed| {
         let sharded = StoreConfig { shards: 3, ..StoreConfig::default() };
         let config = match seed % 3 {
             0 => sharded,

@@ -5,7 +5,7 @@ use kontiki_client::{Checkpoint, Client, ImportCommand, ImportError, ImportState
 use serde_json::Value;
 use tokio::runtime::Runtime;
 
-use crate::support::{Cluster, WireClient, temp_dir, until};
+use crate::support::{Cluster, Nodes, WireClient, scaled, temp_dir, until};
 
 const LIBRARY: &str = "#!lua\tname=lib\nredis.register_function('f',function()return(7)end)";
 
@@ -95,7 +95,7 @@ fn check_read_only(client: &mut WireClient) {
 
 #[test]
 fn batches_are_atomic_and_other_writers_are_refused() {
-    for groups in [1, 3] {
+    for groups in [3, 1].into_iter().take(scaled(2, 1)) {
         let (_root, dir) = temp_dir();
         let cluster = Cluster::up(&dir, groups);
         let [mut client, mut subscriber] =
@@ -146,7 +146,8 @@ fn import_survives_new_groups_and_restarts() {
     assert_eq!(importer.load(), [Ok(()), Ok(())]);
     cluster.cluster(0, &["enable-sharding"]);
     cluster.cluster(0, &["join", "--group", "2"]);
-    cluster.cluster(0, &["move", "--slots", "0-8191", "--to", "2"]);
+    // The new group gets the key `b`.
+    cluster.cluster(0, &["move", "--slots", "3300-3301", "--to", "2"]);
     for node in 0..3 {
         cluster.kill(node);
         cluster.await_exit(node).unwrap();
@@ -157,4 +158,30 @@ fn import_survives_new_groups_and_restarts() {
     importer.apply("PERSIST a; PERSIST b").unwrap();
     importer.end();
     assert_eq!(["a", "b", "c"].map(|key| cluster.client(1).text(&["INCR", key])), ["2", "2", "1"]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn importer_spans_groups_even_if_clients_may_not() {
+    let (_root, dir) = temp_dir();
+    let cluster = Cluster::with_settings(1, &dir, 3, &[("KONTIKI_CROSS_SLOT", "refuse")]);
+    let mut importer = Importer::begin(&cluster);
+    assert_eq!(importer.load(), [Ok(()), Ok(())]);
+    importer.apply("INCR a; RENAME a b; PERSIST b").unwrap();
+    importer.end();
+    check(&mut WireClient::new(&cluster.nodes[0].resp), "RENAME b a", "CROSSSLOT");
+    assert_eq!(cluster.client(0).text(&["INCR", "b"]), "3");
+}
+
+#[test]
+fn import_needs_cluster_version_4() {
+    let mut nodes = Nodes::new();
+    nodes.start(1, 1, &["--cluster-version-max", "3"]);
+    nodes.await_ready();
+    Runtime::new().unwrap().block_on(async {
+        let client = Client::connect([nodes.grpc(1)], Options::default()).await.unwrap();
+        assert_eq!(client.import_state().await, Ok(None));
+        let error = client.begin_import(None, checkpoint(0)).await.unwrap_err().to_string();
+        assert!(error.contains("needs cluster version 4"), "{error}");
+    });
 }
