@@ -1,6 +1,7 @@
 //! DUMP and RESTORE, which use Redis' RDB serialisation format.
 
 use bytes::Bytes;
+use kontiki_values::collection::{BYTES_MAX, Collection};
 use kontiki_values::rdb::{self, Decoded};
 use kontiki_values::{Kind, Reply, Value};
 
@@ -13,8 +14,7 @@ use crate::command::framework::entry::{Category, Entry, Flag, Group, KeySpec};
 use crate::command::framework::error;
 use crate::command::framework::no_touch::command_tag;
 use crate::command::{MAX_VALUE_BYTES, Parsed, Read};
-use crate::key_row::export_part;
-use crate::{Access, AccessMut, EventClass, KeyRow, Record};
+use crate::{Access, AccessMut, EventClass, Record};
 
 /// The longest payload, whatever the node's settings.
 pub const PAYLOAD_BYTES_MAX: usize = 512 << 20;
@@ -209,28 +209,32 @@ fn decode_value(reader: &mut rdb::Reader) -> Result<Value, Reply> {
         }
         Ok(Decoded::Empty) | Err(_) => return Err(error::fixed(error::BAD_DATA)),
     };
-    if value.string_len().is_some_and(|bytes| bytes > MAX_VALUE_BYTES) {
-        return Err(error::fixed(error::VALUE_TOO_LARGE));
+    let Value::Held(collection) = &value else {
+        // A stream counts as small however long the names of its consumers are.
+        let fits = value.to_bytes().len() <= MAX_VALUE_BYTES;
+        return if fits { Ok(value) } else { Err(error::fixed(error::VALUE_TOO_LARGE)) };
+    };
+    if !matches!(value.kind(), Kind::List | Kind::Stream) && collection.bytes() > BYTES_MAX {
+        return Err(error::fixed("ERR the payload has a collection of more than 128 MiB"));
     }
-    match KeyRow::size_limit_error(b"", &value) {
-        Some(reason) => Err(error::concat(&[b"ERR the payload has ", reason.as_bytes()])),
-        None if has_oversized_part(&value) => Err(error::fixed(
+    if has_oversized_part(&**collection) {
+        return Err(error::fixed(
             "ERR the payload has an element, or consumer groups, of more than 8 MiB",
-        )),
-        None => Ok(value),
+        ));
     }
+    Ok(value)
 }
 
-/// Returns whether a value has a part that a migration or a backup could not move in one message.
-fn has_oversized_part(value: &Value) -> bool {
-    // A stream's size does not count the names of its consumers.
-    let mut next = (value.kind() == Kind::Stream || value.weight() > LARGE).then_some(0);
+/// Returns whether a collection has a part that a migration or a backup could not move in one
+/// message.
+fn has_oversized_part(collection: &dyn Collection) -> bool {
+    let (mut next, mut part) = (Some(0), Vec::new());
     while let Some(before) = next {
-        let (part, following) = export_part(value, before);
+        part.clear();
+        next = collection.put_part(before, MAX_VALUE_BYTES / 8, &mut part);
         if part.len() > MAX_VALUE_BYTES + PART_OVERHEAD_BYTES {
             return true;
         }
-        next = following;
     }
     false
 }
