@@ -52,6 +52,7 @@ impl Connection {
         let normalize = |(line, reply): (String, Frame)| {
             let is_layout = |pair: &&[Frame]| matches!(&pair[0], Frame::Bulk(_, name) if name.starts_with(b"radix"));
             let frames = match &line[..2] {
+                "ZR" => reply.elements().chunks(2).flat_map(without_sign_of_zero).collect(),
                 "SM" => vec![reply.sorted()],
                 "XI" => reply
                     .elements()
@@ -65,6 +66,16 @@ impl Connection {
             (line, frames)
         };
         lines.into_iter().zip(replies).map(normalize).collect()
+    }
+}
+
+/// Normalizes a member's score. As in Redis 7.0, only the encoding of large sorted sets has -0.
+fn without_sign_of_zero(pair: &[Frame]) -> [Frame; 2] {
+    match &pair[1] {
+        Frame::Bulk(kind, score) if score == b"-0" => {
+            [pair[0].clone(), Frame::Bulk(*kind, b"0".into())]
+        }
+        score => [pair[0].clone(), score.clone()],
     }
 }
 
