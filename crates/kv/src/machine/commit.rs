@@ -102,10 +102,7 @@ impl<S: Store> Machine<S> {
         let is_locked = keyspace.is_some() && locks.conflicts(&LockSet::Group)
             || reads.keys.iter().any(|(key, _)| locks.is_locked(key))
             || writes().any(|write| locks.write_conflict(write, version).is_some());
-        if is_locked
-            || !self.serves_all(&reads, writes())
-            || !self.import_allows(writes(), effects.now)
-        {
+        if is_locked || !self.serves_all(&reads, writes()) {
             self.locks.counts.conflicts += u64::from(is_locked);
             return Ok(false);
         }

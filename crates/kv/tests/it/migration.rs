@@ -1,7 +1,6 @@
 //! End-to-end slot migration between the machines of two groups, using `OwnedSlots`, a controller
 //! and the migration drivers of `kontiki-shard`.
 
-mod import;
 mod keyspace;
 mod large;
 mod watch;

@@ -130,9 +130,7 @@ impl HealthMonitor {
             survey = self.poll(|id| survey.reports.contains_key(&id)).await;
             verdict = survey.verdict(&targets);
         }
-        let mut verdict = super::backups::amend(&self.node.control, verdict).await;
-        super::import::amend(&self.node, &mut verdict).await;
-        verdict
+        super::backups::amend(&self.node.control, verdict).await
     }
 
     /// Polls this node, and the peers that `includes` selects.

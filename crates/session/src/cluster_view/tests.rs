@@ -129,8 +129,7 @@ impl Network {
 
 fn kill() -> ClientCommand {
     let text = |text: &str| Some(text.to_owned());
-    let filter = KillFilter { user: text("u"), kind: text("k"), ..KillFilter::default() };
-    ClientCommand::Kill { filter, age_seconds: 0 }
+    ClientCommand::Kill(KillFilter { user: text("u"), kind: text("k"), ..KillFilter::default() })
 }
 
 fn killed(count: u64) -> CallStatus {

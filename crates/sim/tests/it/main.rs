@@ -3,7 +3,6 @@
 mod blocking;
 mod chaos;
 mod consistency_check;
-mod import;
 mod labs;
 mod linearizability;
 mod mapreduce;

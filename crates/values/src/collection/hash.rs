@@ -1,4 +1,4 @@
-//! The Redis hash type, without field deadlines.
+//! The Redis hash type.
 
 use std::sync::Arc;
 

@@ -1,9 +1,8 @@
 //! The RDB checksum: CRC-64 with the Jones polynomial, reflected.
 
-use crc::{CRC_64_REDIS, Crc, Table};
+use crc::{CRC_64_REDIS, Crc};
 
-/// Slicing-by-16, since an import checksums every byte of its file.
-static CRC: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
+static CRC: Crc<u64> = Crc::<u64>::new(&CRC_64_REDIS);
 
 pub(super) fn checksum(bytes: &[u8]) -> u64 {
     CRC.checksum(bytes)

@@ -6,4 +6,3 @@ pub(crate) mod log_format;
 pub(crate) mod long_writes;
 pub(crate) mod properties;
 pub(crate) mod queue_use;
-mod read_only;

@@ -213,11 +213,7 @@ command! {
 
 impl ReadCommand for Touch {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
-        // TOUCH overrides CLIENT NO-TOUCH, even in a script.
-        let before = state.set_no_touch(false);
-        let count = count_live(state, &self.keys, Lookup::READ);
-        state.set_no_touch(before);
-        Ok(count)
+        Ok(count_live(state, &self.keys, Lookup::READ))
     }
 
     fn cost(&self) -> Cost {

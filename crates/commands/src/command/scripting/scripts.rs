@@ -12,7 +12,6 @@ use crate::command::framework::args::{Args, fail, is};
 use crate::command::framework::declare::{Keys, ReadCommand, Spread, WriteCommand, command};
 use crate::command::framework::entry::{Begin, Category, Entry, Find, Flag, Group, KeySpec};
 use crate::command::framework::error;
-use crate::command::framework::no_touch::command_tag;
 use crate::command::numeric::text;
 use crate::command::{Parsed, Read, Write};
 use crate::legacy_v2::TxnStep;
@@ -204,12 +203,13 @@ command! {
 
 /// Returns whether an encoded write must be executed by a [`Speculation`](crate::Speculation).
 pub(crate) fn needs_speculation(encoded: &[u8]) -> bool {
-    command_tag(encoded).is_some_and(is_speculative_tag) || TxnStep::is_encoded_speculative(encoded)
+    encoded.get(1).copied().is_some_and(is_speculative_tag)
+        || TxnStep::is_encoded_speculative(encoded)
 }
 
 #[inline]
 fn is_speculative_tag(tag: u8) -> bool {
-    matches!(tag, 141..=143 | 146 | 161..=164 | 168 | 169)
+    matches!(tag, 141..=143 | 146 | 161..=164 | 168)
 }
 
 /// Returns the slot to route a keyless script to, derived from its SHA-1. Returns `None` if the
@@ -250,11 +250,11 @@ where
     C: Into<Parsed> + Into<Write> + 'static,
 {
     if let Some(call) = write.data::<C>() {
-        return Write::with_no_touch(map(call).into(), write.is_no_touch());
+        return map(call).into();
     }
     let Some(ExecScripts { watched, commands }) = write.data() else { return write.clone() };
     let commands = commands.iter().map(|command| match command.data::<C>() {
-        Some(call) => Parsed::with_no_touch(map(call).into(), command.is_no_touch()),
+        Some(call) => map(call).into(),
         None => command.clone(),
     });
     ExecScripts { watched: watched.clone(), commands: commands.collect() }.into()

@@ -122,7 +122,7 @@ impl Builder<'_> {
                 self.argument(part);
             }
             _ => {
-                if matches!(argument.name.as_str(), "numkeys" | "numids" | "numfields") {
+                if argument.name == "numkeys" {
                     self.numkeys = Some(self.args.len());
                 }
                 let value = values::value(argument, self.context, self.random);

@@ -1,6 +1,6 @@
 //! A reference Redis server with a directory of its own.
 
-use kontiki_testkit::redis::{RedisServer, Reference};
+use kontiki_testkit::redis::RedisServer;
 use tempfile::TempDir;
 
 /// A redis-server process, killed on drop.
@@ -12,17 +12,10 @@ pub(crate) struct Redis {
 }
 
 impl Redis {
-    /// Starts Redis 7.0. If it is not installed, reports the test as skipped and returns `None`.
+    /// Starts the server. If it is not installed, reports the test as skipped and returns `None`.
     pub(crate) fn start() -> Option<Self> {
-        Self::start_reference(Reference::Redis7, &[])
-    }
-
-    /// Starts the given server with extra command-line arguments, like [`Self::start`].
-    pub(crate) fn start_reference(reference: Reference, arguments: &[&str]) -> Option<Self> {
         let (dir, path) = super::temp_dir();
-        let path = path.to_string_lossy();
-        let arguments = [&["--databases", "16", "--dir", &path], arguments].concat();
-        let server = RedisServer::start_reference(reference, &arguments)?;
+        let server = RedisServer::start(&["--databases", "16", "--dir", &path.to_string_lossy()])?;
         Some(Self { address: server.address().to_string(), server, dir })
     }
 }
